@@ -11,7 +11,7 @@ use object_store::prefix::PrefixStore;
 use quorate_backup::{BackupError, KeyFile, Repository};
 use tokio::runtime::Builder;
 
-use crate::client::{Connection, StoreClient, create_folders};
+use crate::client::{Connection, DOWNLOADS, StoreClient, create_folders};
 use crate::envelope::Envelope;
 use crate::provider::Provider;
 use crate::secrets::store_error;
@@ -68,6 +68,7 @@ impl Location {
         let runtime = Builder::new_current_thread()
             .enable_all()
             .thread_keep_alive(Duration::from_secs(2))
+            .max_blocking_threads(2 * DOWNLOADS)
             .build();
         let (store, directory) = (self.store()?, self.directory()?.map(Path::to_owned));
         let connection = Arc::new(Connection {

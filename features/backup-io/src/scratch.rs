@@ -1,28 +1,43 @@
 //! Temporary files for the values of a state that is restored only to be read.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
-use std::rc::Rc;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_log::{Config, Disk, DiskError, DiskErrorKind, Identity, Journal, LogError};
 
-/// Files in `$TMPDIR` that have no names there. So nothing is left if the process is killed, and
+/// Files that have no names in their directory. So nothing is left if the process is killed, and
 /// nothing needs to be synced.
-#[derive(Clone, Debug, Default)]
-pub struct ScratchDisk(Rc<RefCell<BTreeMap<String, File>>>);
+#[derive(Clone, Debug)]
+pub struct ScratchDisk(Arc<(PathBuf, Mutex<BTreeMap<String, File>>)>);
 
 impl ScratchDisk {
-    /// Returns an empty journal on a new disk.
+    /// Returns an empty journal on a new disk in `$TMPDIR`.
     ///
     /// # Errors
     /// If `$TMPDIR` cannot be written.
     pub fn journal() -> Result<Journal<Self>, LogError> {
-        let (disk, config) = (Self::default(), Config::default());
-        let identity = Identity::create(&disk, config, [1; 16], 0, 0)?;
-        Ok(Journal::open(disk, identity.directory, config, None)?.0)
+        Self::journal_in(&std::env::temp_dir())
+    }
+
+    /// The same in any directory.
+    ///
+    /// # Errors
+    /// If it cannot be written.
+    pub fn journal_in(directory: &Path) -> Result<Journal<Self>, LogError> {
+        let disk = Self(Arc::new((directory.to_owned(), Mutex::default())));
+        // The first segment is short, because it is filled with zeros and then read.
+        let identity = Identity::create(&disk, Config { segment_bytes: 4096 }, [1; 16], 0, 0)?;
+        let (mut journal, _) = Journal::open(disk, identity.directory, Config::default(), None)?;
+        journal.defer_syncs();
+        Ok(journal)
+    }
+
+    fn files(&self) -> MutexGuard<'_, BTreeMap<String, File>> {
+        self.0.1.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn with<T>(
@@ -31,8 +46,22 @@ impl ScratchDisk {
         name: &str,
         work: impl FnOnce(&File) -> io::Result<T>,
     ) -> Result<T, DiskError> {
-        let result = self.0.borrow().get(name).ok_or_else(missing).and_then(work);
-        result.map_err(|error| failed(operation, &error))
+        let result = self.files().get(name).ok_or_else(missing).and_then(work);
+        result.map_err(|error| self.failed(operation, &error))
+    }
+
+    fn failed(&self, operation: &'static str, error: &io::Error) -> DiskError {
+        let origin = if self.0.0 == std::env::temp_dir() { " ($TMPDIR)" } else { "" };
+        DiskError {
+            kind: match error.kind() {
+                io::ErrorKind::NotFound => DiskErrorKind::NotFound,
+                io::ErrorKind::StorageFull => DiskErrorKind::Full,
+                _ => DiskErrorKind::Other,
+            },
+            operation,
+            file: format!("a file in {}{origin}", self.0.0.display()),
+            reason: error.to_string(),
+        }
     }
 }
 
@@ -40,22 +69,9 @@ fn missing() -> io::Error {
     io::ErrorKind::NotFound.into()
 }
 
-fn failed(operation: &'static str, error: &io::Error) -> DiskError {
-    DiskError {
-        kind: match error.kind() {
-            io::ErrorKind::NotFound => DiskErrorKind::NotFound,
-            io::ErrorKind::StorageFull => DiskErrorKind::Full,
-            _ => DiskErrorKind::Other,
-        },
-        operation,
-        file: format!("a file in {} ($TMPDIR)", std::env::temp_dir().display()),
-        reason: error.to_string(),
-    }
-}
-
 impl Disk for ScratchDisk {
     fn list(&self) -> Result<Vec<String>, DiskError> {
-        Ok(self.0.borrow().keys().cloned().collect())
+        Ok(self.files().keys().cloned().collect())
     }
 
     fn len(&self, name: &str) -> Result<u64, DiskError> {
@@ -76,8 +92,9 @@ impl Disk for ScratchDisk {
     }
 
     fn create(&self, name: &str) -> Result<(), DiskError> {
-        let file = tempfile::tempfile().map_err(|error| failed("create", &error))?;
-        self.0.borrow_mut().insert(name.to_owned(), file);
+        let file =
+            tempfile::tempfile_in(&self.0.0).map_err(|error| self.failed("create", &error))?;
+        self.files().insert(name.to_owned(), file);
         Ok(())
     }
 
@@ -95,15 +112,15 @@ impl Disk for ScratchDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-        let mut files = self.0.borrow_mut();
-        let file = files.remove(from).ok_or_else(|| failed("rename", &missing()))?;
+        let mut files = self.files();
+        let file = files.remove(from).ok_or_else(|| self.failed("rename", &missing()))?;
         files.insert(to.to_owned(), file);
         Ok(())
     }
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
-        let removed = self.0.borrow_mut().remove(name);
-        removed.map(drop).ok_or_else(|| failed("remove", &missing()))
+        let removed = self.files().remove(name);
+        removed.map(drop).ok_or_else(|| self.failed("remove", &missing()))
     }
 
     fn sync_dir(&self) -> Result<(), DiskError> {

@@ -155,7 +155,7 @@ impl Catalog {
     }
 
     /// The newest state in any object; zeros if there is none.
-    pub(crate) fn end(&self) -> Point {
+    pub fn end(&self) -> Point {
         let copied = self.copies.last().map(|copy| copy.point);
         copied.max(self.log.last().map(|chunk| chunk.end)).unwrap_or_default()
     }

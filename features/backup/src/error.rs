@@ -138,6 +138,11 @@ pub enum BackupError {
 }
 
 impl BackupError {
+    /// A [`Self::Member`].
+    pub fn member(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+        Self::Member(error.into())
+    }
+
     /// The named object is missing or invalid.
     pub fn corrupt(name: &str, reason: impl ToString) -> Self {
         Self::Corrupt(name.to_owned(), reason.to_string())

@@ -23,6 +23,15 @@ impl Repository {
         Ok(Catalog { copies, log })
     }
 
+    /// Lists the log from the first of these copies on.
+    ///
+    /// # Errors
+    /// [`BackupError::Store`].
+    pub fn catalog_of(&self, copies: Vec<FullCopy>) -> Result<Catalog, BackupError> {
+        let first = copies.first().map_or(0, |copy| copy.point.index);
+        Ok(Catalog { copies, log: LogChunk::listed(self.0.execute(Request::list(LOG, first))?) })
+    }
+
     /// Executes the requests of a state machine until it is done.
     ///
     /// # Errors
@@ -40,7 +49,11 @@ impl Repository {
         }
     }
 
-    pub(crate) fn copies(&self) -> Result<Vec<FullCopy>, BackupError> {
+    /// Lists the full copies, the oldest first.
+    ///
+    /// # Errors
+    /// [`BackupError::Store`].
+    pub fn copies(&self) -> Result<Vec<FullCopy>, BackupError> {
         self.0.execute(Request::list(FULL, 0)).map(FullCopy::listed)
     }
 

@@ -10,16 +10,17 @@
 //! A restore of one store leaves out the others; see [`Selection`]. The digest of a log chunk
 //! covers all stores, so it is compared only until a command is skipped.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_log::{CopiedValue, Disk, EntryAt, Journal, LogError};
-use quorate_member::{Committed, DiskValues, Purged, StateMachine};
+use quorate_member::{Committed, DiskValues, Halt, Purged, Recipients, StateMachine};
 use quorate_store::{
-    Command, Head, LeaseTime, ReplicatedState, Revision, Selection, Store, StoreId, TenantHeads,
-    UnixMs, Values,
+    BytesError, Command, Head, LeaseTime, ReplicatedState, Revision, Selection, Store, StoreId,
+    TenantHeads, UnixMs, ValueAt, Values,
 };
 
 use crate::BackupError::{Corrupt, NotCovered};
@@ -28,12 +29,14 @@ use crate::log::LogEntries;
 use crate::partial;
 use crate::search::{self, Boundary};
 use crate::timeline::{Reading, Repetition, TOLERANCE_MS, majority_cut};
-use crate::{BackupError, Catalog, FullCopy, LogChunk, RecoveryTarget, Repository};
+use crate::{BackupError, Catalog, FullCopy, LogChunk, Point, RecoveryTarget, Repository};
 
 /// TTL of a lease that is known only from the keys that were attached to it, in seconds.
 const UNKNOWN_TTL_S: i64 = 60;
 /// Number of compacted changes that are purged in one step.
 const PURGE_CHANGES: usize = if cfg!(test) { 2 } else { 100_000 };
+/// Number of entries that are applied at once. Their results are in memory together.
+const APPLY_ENTRIES: usize = 32;
 /// The boundary of a target that is not a time.
 const NO_BOUNDARY: Boundary = Boundary { reached: u64::MAX, next: u64::MAX, jump: None };
 
@@ -51,6 +54,8 @@ pub struct Restored {
     pub tenants: TenantHeads,
     /// Warnings for the operator.
     pub notes: Vec<String>,
+    /// The end of the backup, if the restore has reached it. Any later writes are missing.
+    pub end: Option<Point>,
 }
 
 /// The stores that must be restored.
@@ -164,8 +169,8 @@ pub fn replay<D: Disk, B>(
     Ok(replay_until(backup, scope, until, journal, &mut |_| {}, visit)?.1)
 }
 
-/// As [`replay`], at most up to the entry `last`. Calls `visit_entry` after the copy and after each
-/// entry.
+/// As [`replay`], at most up to the entry `last`. For a tenant, calls `visit_entry` after the copy
+/// and after each entry.
 pub(crate) fn replay_until<D: Disk, B>(
     (repository, catalog): (&Repository, &Catalog),
     scope: Scope<'_>,
@@ -174,7 +179,6 @@ pub(crate) fn replay_until<D: Disk, B>(
     visit_entry: &mut dyn FnMut(&StateMachine),
     visit: &mut dyn FnMut(&ReplicatedState, &dyn Values) -> ControlFlow<B>,
 ) -> Result<(StateMachine, ControlFlow<B>), BackupError> {
-    let values = DiskValues(journal.disk().clone());
     let mut recovery = Recovery::until((repository, catalog), scope, last, journal);
     let (copies, mut errors) = (catalog.copies.iter().take(position + 1), Vec::new());
     let loaded = first_intact(copies.rev().map(|copy| recovery.load(copy)), &mut errors);
@@ -192,7 +196,7 @@ pub(crate) fn replay_until<D: Disk, B>(
     // The default store may be a stub, whose revision stands still.
     let mut logged_revision = 0;
     loop {
-        let flow = visit(state_machine.state(), &values);
+        let flow = visit(state_machine.state(), &recovery.values);
         if flow.is_break() || state_machine.applied().0 >= end {
             return Ok((state_machine, flow));
         }
@@ -230,6 +234,25 @@ fn clock_warning(jump: Duration, revision: Revision) -> String {
     )
 }
 
+/// The values of a replay. Those of the current chunk are still in memory.
+struct ReplayedValues<D> {
+    journal: DiskValues<D>,
+    /// The entries of that chunk, by their location in the journal.
+    chunk: Vec<(EntryAt, Bytes)>,
+}
+
+impl<D: Disk> Values for ReplayedValues<D> {
+    fn read<'a>(&'a self, at: &ValueAt) -> Result<Cow<'a, [u8]>, BytesError> {
+        let start = EntryAt { segment: at.segment, offset: at.offset };
+        let earlier = &self.chunk[..self.chunk.partition_point(|(entry, _)| *entry <= start)];
+        let entry = earlier.last().filter(|(entry, _)| entry.segment == at.segment);
+        let bytes = entry.and_then(|(entry, data)| {
+            data.get((at.offset - entry.offset) as usize..)?.get(..at.len as usize)
+        });
+        bytes.map_or_else(|| self.journal.read(at), |bytes| Ok(Cow::Borrowed(bytes)))
+    }
+}
+
 struct Recovery<'a, D> {
     repository: &'a Repository,
     catalog: &'a Catalog,
@@ -239,6 +262,7 @@ struct Recovery<'a, D> {
     /// For a time: the search may have missed the chunks in which a clock first showed it.
     repetition: Option<Repetition>,
     journal: &'a mut Journal<D>,
+    values: ReplayedValues<D>,
     /// `None` for all stores.
     selection: Option<Selection>,
     /// The last one that was loaded.
@@ -260,6 +284,10 @@ impl<'a, D: Disk> Recovery<'a, D> {
             target: RecoveryTarget::Latest,
             boundary: Boundary { next: last.saturating_add(1), ..NO_BOUNDARY },
             repetition: None,
+            values: ReplayedValues {
+                journal: DiskValues(journal.disk().clone()),
+                chunk: Vec::new(),
+            },
             journal,
             selection: scope.selection(),
             copy: FullCopy::default(),
@@ -332,12 +360,8 @@ impl<'a, D: Disk> Recovery<'a, D> {
         if !is_at_end || matches!(self.target, RecoveryTarget::Revision(_)) {
             return Err(NotCovered(self.target));
         }
-        let mut restored = Restored::latest(state_machine);
-        let end = self.catalog.periods().pop();
-        restored.notes.extend(
-            end.map(|(_, end)| format!("the backup ends with {end}: any later writes are missing")),
-        );
-        Ok(restored)
+        let end = self.catalog.periods().pop().map(|(_, end)| end);
+        Ok(Restored { end, ..Restored::latest(state_machine) })
     }
 
     /// Applies the new entries of a chunk. Returns the revision of the target once it is reached.
@@ -354,14 +378,23 @@ impl<'a, D: Disk> Recovery<'a, D> {
         entries.retain(|entry| entry.index > applied);
         let count = entries.partition_point(|entry| entry.index < self.boundary.next);
         let (mut pending, beyond_target) = entries.split_at(count);
-        let values = DiskValues(self.journal.disk().clone());
+        // Only these stop at an entry that the chunk's name does not show.
+        let visits_each = matches!(self.target, RecoveryTarget::Revision(_))
+            || matches!(self.scope, Scope::Tenant(_));
+        self.values.chunk.clear();
         while !pending.is_empty() {
             let selected = self.select(state_machine, pending)?;
             pending = &pending[selected.len()..];
-            for entry in self.store(selected)? {
-                self.note_time(state_machine, &entry, &name)?;
-                let applied = state_machine.apply(&[entry], &values);
-                applied.map_err(|error| BackupError::corrupt(&name, error))?;
+            for batch in self.store(selected)?.chunks(if visits_each { 1 } else { APPLY_ENTRIES }) {
+                self.note_times(batch);
+                let (values, nobody) = (&self.values, Recipients::Nobody);
+                match state_machine.apply_slice(batch.to_vec(), values, usize::MAX, nobody) {
+                    Ok(_) => {}
+                    Err(Halt::Contradiction { .. }) => {
+                        return Err(BackupError::corrupt(&name, "its cluster time goes backward"));
+                    }
+                    Err(error) => return Err(BackupError::corrupt(&name, error)),
+                }
                 visit(state_machine);
                 if let RecoveryTarget::Revision(revision) = self.target
                     && revision <= state_machine.default_store().revision().get()
@@ -397,25 +430,15 @@ impl<'a, D: Disk> Recovery<'a, D> {
         Ok(entries.to_vec())
     }
 
-    /// Checks and records the clocks of the next entry of the chunk `name`.
-    fn note_time(
-        &mut self,
-        state_machine: &StateMachine,
-        entry: &Committed,
-        name: &str,
-    ) -> Result<(), BackupError> {
-        // An empty entry has no command, and `apply` reports an invalid one.
-        let Ok(Command { wall, time, .. }) = Command::decode(&entry.data) else {
-            return Ok(());
-        };
-        if time < state_machine.time() {
-            return Err(BackupError::corrupt(name, "its cluster time goes backward"));
+    /// Records the clocks of the next entries, if the target is a time.
+    fn note_times(&mut self, entries: &[Committed]) {
+        let Some(repetition) = &mut self.repetition else { return };
+        for Committed { index, data, .. } in entries {
+            // An empty entry has no command, and `apply` reports an invalid one.
+            if let Ok(Command { wall, time, .. }) = Command::decode(data) {
+                repetition.add(Reading { index: *index, wall, time });
+            }
         }
-        if let Some(repetition) = &mut self.repetition {
-            let index = entry.index;
-            repetition.add(Reading { index, wall, time });
-        }
-        Ok(())
     }
 
     /// Writes the entries that have no location to the journal, because the state will refer to the
@@ -433,6 +456,7 @@ impl<'a, D: Disk> Recovery<'a, D> {
         self.journal.sync()?;
         for (entry, location) in unwritten.into_iter().zip(positions) {
             entry.location = Some(location);
+            self.values.chunk.push((location, entry.data.clone()));
         }
         Ok(entries)
     }
@@ -538,6 +562,11 @@ impl Restored {
         Self::at(state_machine, revision)
     }
 
+    /// The store of [`Self::head`].
+    pub fn store(&self) -> &Store {
+        self.state_machine.state().get(self.store).expect("it was restored")
+    }
+
     /// `revision` is one of the default store. Tenants keep their latest one.
     fn at(state_machine: StateMachine, revision: Revision) -> Self {
         let state = state_machine.state();
@@ -547,6 +576,7 @@ impl Restored {
             tenants: state.tenant_heads(),
             state_machine,
             notes: Vec::new(),
+            end: None,
         }
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate_store::UnixMs;
 
 use crate::catalog::Point;
+use crate::sizes::Sizes;
 use crate::upload::Upload;
 
 /// A round that takes longer is reported as a failure.
@@ -24,6 +25,7 @@ pub struct Progress {
     pub error: String,
     /// See [`WriterStatus::newer_write`].
     pub(crate) newer_write: Option<Point>,
+    pub(crate) sizes: Sizes,
 }
 
 /// The state of the backup when this member last wrote it (BACKUP-8). All numbers are 0 if it knows

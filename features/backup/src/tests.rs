@@ -21,7 +21,6 @@ use crate::resume::{Comparison, TailListing};
 
 mod clocks;
 mod generations;
-mod history;
 mod limits;
 mod members;
 mod stores;

@@ -1,28 +1,39 @@
 //! Reads compacted history from the continuous backup, for the operator.
 //!
-//! A thread runs [`HistoryReader`], and passes its pages through a channel with one slot. It ends
-//! at its next object once the call is gone.
+//! A thread replays the backup into a second store, as `quoratectl --from-backup` does, and runs
+//! the search on each state. The values are in files without names in the data directory: `$TMPDIR`
+//! may be in memory, or read-only. The thread ends at its next object once the call is gone.
 //!
+//! LOOKBACK-1: a replay ends before it leaves the member short of memory or disk space.
 //! LOOKBACK-3: only root of the default store makes a member read its backup.
 //! LOOKBACK-4: a process runs one such thread at a time, also if the object store hangs. A call
 //!     then answers from the store's own history, and names the problem.
+//!
+//! Source: docs/decisions/019-flight-recorder.md.
 
+use std::ops::ControlFlow;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_api::grpc::{Api, StoreApi, status};
-use quorate_backup::{HistoryError, HistoryEvent, HistoryReader, KeyFile, LoggedWrite, WriteQuery};
-use quorate_backup_io::Location;
+use quorate_api::grpc::Api;
+use quorate_backup::{BackupError, Catalog, KeyFile, RecoveryTarget, Repository};
+use quorate_backup_io::{Location, ScratchDisk};
+use quorate_member::DiskValues;
 use quorate_net::redact;
 use quorate_node::MemoryBudget;
-use quorate_proto::inspect::{BackupSearch, Gap};
-use quorate_recorder::{Batch, Moment, Search, Source, Write, backup_flags};
-use quorate_store::{Position, Requester, Store, Values};
+use quorate_node::disk::FsDisk;
+use quorate_proto::shell::quote;
+use quorate_recorder::{Moment, Source, backup_flags};
+use quorate_store::{Requester, Revision, Store};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
-use tonic::Status;
 
 /// How long a call waits for its turn, and then for each object.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Disk space that a replay leaves to the log, in bytes. It also leaves half of what it has found.
+const MIN_FREE_BYTES: u64 = 256 << 20;
+/// The memory for each name in a listing, in bytes.
+const NAME_BYTES: u64 = 192;
 
 static TURN: Semaphore = Semaphore::const_new(1);
 
@@ -31,7 +42,9 @@ static TURN: Semaphore = Semaphore::const_new(1);
 pub(crate) struct BackupAccess {
     location: Location,
     cluster_id: u64,
-    max_bytes: usize,
+    data_dir: PathBuf,
+    /// A replay ends once the process has more anonymous memory, in bytes.
+    max_memory_bytes: u64,
     /// Whether this member's uploads fail.
     pub(crate) is_failing: bool,
 }
@@ -49,30 +62,20 @@ pub(crate) enum SearchError {
     #[error("backup search failed: see the member's log")]
     Panicked,
     #[error("{}", redact(&.0.to_string()))]
-    History(#[from] HistoryError),
+    Backup(#[from] BackupError),
 }
 
-enum Message<T> {
-    Event(HistoryEvent),
-    End(T),
-}
+/// Reads a state, and decides whether the replay continues.
+type Visitor<'a> = dyn FnMut(Source<'_>) -> Result<ControlFlow<()>, BackupError> + 'a;
 
-/// The output of the thread. `None` only shows that it makes progress.
-struct Messages<T>(mpsc::Receiver<Option<Result<Message<T>, HistoryError>>>);
-
-impl<T> Messages<T> {
-    async fn next(&mut self) -> Result<Message<T>, SearchError> {
-        loop {
-            // Each progress message restarts the timeout, so a long search is not taken for a
-            // stall.
-            let message = timeout(STALL_TIMEOUT, self.0.recv()).await;
-            let message = message.map_err(|_| SearchError::Stalled)?;
-            // The thread always sends a final message, so a closed channel means that it panicked.
-            if let Some(message) = message.ok_or(SearchError::Panicked)? {
-                return Ok(message?);
-            }
-        }
-    }
+/// The backup of this cluster. Its methods block.
+pub(crate) struct BackupReader {
+    access: BackupAccess,
+    repository: Repository,
+    /// The command of `quoratectl` that does the same search.
+    command: String,
+    /// Why parts of the backup were skipped.
+    pub(crate) problems: Vec<String>,
 }
 
 impl BackupAccess {
@@ -85,8 +88,9 @@ impl BackupAccess {
         api.view(is_root).await.ok()?.then(|| Self {
             location,
             cluster_id: node.cluster_id(),
-            // It borrows from the memory that is reserved for a state transfer.
-            max_bytes: (MemoryBudget::of(node.config()).bytes / 4).min(1 << 30) as usize,
+            data_dir: node.config().data_dir.clone(),
+            // Well before the member begins to close connections.
+            max_memory_bytes: MemoryBudget::of(node.config()).bytes / 4 * 3,
             is_failing: (node.backups().backup_status())
                 .is_some_and(|backup| !backup.error.is_empty()),
         })
@@ -98,167 +102,164 @@ impl BackupAccess {
         backup_flags(url, key_file.as_ref().map(KeyFile::path))
     }
 
-    /// Runs work that has only a result.
+    /// Runs `work` on a thread. `command` is the subcommand of `quoratectl` that does the same.
     pub(crate) async fn run<T: Send + 'static>(
         self,
-        work: impl FnOnce(&HistoryReader<'_>) -> Result<T, HistoryError> + Send + 'static,
+        command: &'static str,
+        work: impl FnOnce(BackupReader) -> Result<T, BackupError> + Send + 'static,
     ) -> Result<T, SearchError> {
-        match self.spawn(|reader, _| work(reader)).await?.next().await? {
-            Message::End(result) => Ok(result),
-            Message::Event(_) => unreachable!("the work cannot emit events"),
-        }
-    }
-
-    async fn spawn<T: Send + 'static, F>(self, work: F) -> Result<Messages<T>, SearchError>
-    where
-        F: FnOnce(&HistoryReader<'_>, &mut dyn FnMut(HistoryEvent)) -> Result<T, HistoryError>,
-        F: Send + 'static,
-    {
-        let turn = timeout(STALL_TIMEOUT, TURN.acquire()).await;
-        let (turn, (sender, receiver)) = (turn.map_err(|_| SearchError::Busy)?, mpsc::channel(1));
+        let turn = timeout(STALL_TIMEOUT, TURN.acquire()).await.map_err(|_| SearchError::Busy)?;
+        // `None` only shows that the thread makes progress.
+        let (sender, mut receiver) = mpsc::channel(1);
         // Not a thread of the runtime, which would delay a shutdown.
         std::thread::spawn(move || {
-            // A send fails once the call is gone. The reader then stops in `on_progress`.
-            let send = |message| _ = sender.blocking_send(Some(message));
-            let repository = (self.location.open()).and_then(|all| all.of_cluster(self.cluster_id));
-            let result = repository.map_err(HistoryError::from).and_then(|repository| {
-                let reader = HistoryReader {
-                    repository: &repository,
-                    max_bytes: self.max_bytes,
-                    // A full channel only means that the call is busy. Stop if it is closed.
-                    on_progress: &|| sender.try_send(None).is_ok() || !sender.is_closed(),
-                };
-                work(&reader, &mut |event| send(Ok(Message::Event(event))))
-            });
+            let progress = sender.clone();
+            // A full channel only means that the call is busy.
+            let is_needed = move || progress.try_send(None).is_ok() || !progress.is_closed();
+            let result = self.open(command, is_needed).and_then(work);
             // Release the turn first: the final send blocks until the call reads it.
             drop(turn);
-            send(result.map(Message::End));
+            let _ = sender.blocking_send(Some(result));
         });
-        Ok(Messages(receiver))
-    }
-}
-
-/// The batches of a search that come from the backup. The store's own history continues them.
-#[derive(Default)]
-pub(crate) struct BackupFeed {
-    /// Ends with whether the period has ended.
-    messages: Option<Messages<bool>>,
-    next: Option<Position>,
-    /// Whether the backup had all, so that the store has nothing to add.
-    pub(crate) has_ended: bool,
-    /// Whether it has failed before the first batch.
-    pub(crate) is_unreachable: bool,
-    /// `None` if the backup was not needed, or not available.
-    pub(crate) report: Option<BackupSearch>,
-}
-
-impl BackupFeed {
-    /// The compacted writes of a search.
-    pub(crate) async fn of_writes(
-        api: &StoreApi,
-        access: Option<BackupAccess>,
-        search: impl Search + Send + 'static,
-    ) -> Result<Self, Status> {
-        let (Some(access), scan) = (access, search.scan()) else {
-            return Ok(Self::default());
-        };
-        let is_compacted = api
-            .node
-            .reader()
-            .read(|store, values: &dyn Values| Ok(scan.is_compacted(Source::of(store, values))));
-        // Avoid the object store if the local history covers the whole search.
-        if !is_compacted.await.map_err(status::read)? {
-            return Ok(Self::default());
-        }
-        let messages = access.spawn(move |reader, emit| {
-            let query = WriteQuery {
-                since: scan.lower_bounds(),
-                until: Moment::upper_bounds(scan.until),
-                wants: &|key, is_deletion| search.wants(key, is_deletion),
-                needs_previous: &|key, is_deletion| search.needs_previous(key, is_deletion),
-            };
-            reader.writes(&query, emit)
-        });
-        Ok(Self::new(messages.await))
-    }
-
-    /// The keys of a search at a compacted moment.
-    pub(crate) async fn of_keys(
-        access: BackupAccess,
-        search: impl Search + Send + 'static,
-        at: Moment,
-    ) -> Self {
-        let messages = access.spawn(move |reader, emit| {
-            let wants = |key: &[u8]| search.wants(key, false);
-            reader.keys_at(Moment::upper_bounds(Some(at)), &wants, emit)?;
-            Ok(true)
-        });
-        Self::new(messages.await)
-    }
-
-    fn new(messages: Result<Messages<bool>, SearchError>) -> Self {
-        let problems = messages.as_ref().err().map(ToString::to_string);
-        let problems = problems.into_iter().collect();
-        Self {
-            is_unreachable: messages.is_err(),
-            messages: messages.ok(),
-            report: Some(BackupSearch { problems }),
-            ..Self::default()
-        }
-    }
-
-    /// Returns `None` at the end, after a failure, and as soon as the store has the rest.
-    pub(crate) async fn next(&mut self, api: &StoreApi) -> Option<Batch> {
-        // The channel is put back only after a batch. Every early return drops it, which stops the
-        // thread.
-        let mut messages = self.messages.take()?;
-        // Read each time, because the store may compact during a long search.
-        let oldest = api.view(Store::oldest).await.ok()?;
-        if self.next.is_some_and(|next| next.revision > oldest) {
-            return None;
-        }
-        let (writes, gap, next) = loop {
-            match messages.next().await {
-                Ok(Message::Event(HistoryEvent::Writes(writes, next))) => {
-                    break (writes, None, next);
-                }
-                // The gap reaches the local history, so the backup has nothing more to add.
-                Ok(Message::Event(HistoryEvent::Gap(_, last))) if last >= oldest => return None,
-                Ok(Message::Event(HistoryEvent::Gap(first, last))) => {
-                    let gap =
-                        Gap { first_revision: first.to_wire(), last_revision: last.to_wire() };
-                    break (Vec::new(), Some(gap), Position::start_of(last.next()));
-                }
-                Ok(Message::Event(HistoryEvent::Problem(error))) => self.note(&error.into()),
-                Ok(Message::End(has_ended)) => {
-                    self.has_ended = has_ended;
-                    return has_ended.then(|| Batch::last(self.next));
-                }
-                Err(error) => {
-                    self.note(&error);
-                    self.is_unreachable = self.next.is_none();
-                    return None;
-                }
+        loop {
+            let message = timeout(STALL_TIMEOUT, receiver.recv()).await;
+            let message = message.map_err(|_| SearchError::Stalled)?;
+            // The thread always sends a final message, so a closed channel means that it panicked.
+            if let Some(result) = message.ok_or(SearchError::Panicked)? {
+                return Ok(result?);
             }
-        };
-        (self.messages, self.next) = (Some(messages), Some(next));
-        Some(Batch::of(writes.into_iter().map(convert).collect(), gap, next))
+        }
     }
 
-    fn note(&mut self, error: &SearchError) {
-        let problems = &mut self.report.get_or_insert_default().problems;
-        problems.push(error.to_string());
-        problems.dedup();
+    fn open(
+        self,
+        command: &str,
+        is_needed: impl Fn() -> bool + 'static,
+    ) -> Result<BackupReader, BackupError> {
+        let flags = self.flags().iter().map(|flag| format!(" {}", quote(flag))).collect::<String>();
+        let command = format!("quoratectl {command}{flags}");
+        let disk = FsDisk::open(&self.data_dir).map_err(BackupError::member)?;
+        let free_bytes = move || disk.free_bytes().ok().flatten().unwrap_or(u64::MAX);
+        let min_free_bytes = MIN_FREE_BYTES.max(free_bytes() / 2);
+        let (max_bytes, advice) = (self.max_memory_bytes, command.clone());
+        let repository = self.location.open()?.of_cluster(self.cluster_id)?;
+        // LOOKBACK-1
+        let repository = repository.observed(move |download| {
+            if !is_needed() {
+                Err(BackupError::Abandoned)
+            } else if download.bytes > 0 && quorate_os::anonymous_bytes() > Some(max_bytes) {
+                Err(too_large("memory", &advice))
+            } else if download.bytes > 0 && free_bytes() < min_free_bytes {
+                Err(too_large("disk space", &advice))
+            } else {
+                Ok(())
+            }
+        });
+        Ok(BackupReader { access: self, repository, command, problems: Vec::new() })
     }
 }
 
-fn convert(write: LoggedWrite) -> Write {
-    Write {
-        key: write.key,
-        position: write.position,
-        time: write.time,
-        before: write.before,
-        after: write.after,
+fn too_large(resource: &str, command: &str) -> BackupError {
+    BackupError::member(format!(
+        "this member does not have enough {resource} to search that part of the backup: run \
+         `{command}` with the same selection, on a machine that does"
+    ))
+}
+
+impl BackupReader {
+    /// Lists the backup from the last full copy before a moment on. Also returns whether there are
+    /// older copies.
+    pub(crate) fn catalog(&self, since: Moment) -> Result<(Catalog, bool), BackupError> {
+        let mut copies = self.repository.copies()?;
+        let skipped = copies.iter().rposition(|copy| match since {
+            Moment::Revision(revision) => copy.point.revision < revision.get(),
+            Moment::Time(time) => copy.point.time < time,
+        });
+        copies.drain(..skipped.unwrap_or(0));
+        let (first, last) = copies.first().zip(copies.last()).ok_or(BackupError::NoCopy)?;
+        // The log has at most one small object for each second.
+        let seconds = last.point.time.0.saturating_sub(first.point.time.0) / 1_000;
+        let names = seconds.min(last.point.index - first.point.index);
+        if names > self.access.max_memory_bytes / 2 / NAME_BYTES {
+            return Err(too_large("memory", &self.command));
+        }
+        Ok((self.repository.catalog_of(copies)?, skipped > Some(0)))
+    }
+
+    /// Shows `visit` the states from the full copy at `position` up to the next one. Notes a
+    /// problem that the next copy may not have, and returns any other.
+    pub(crate) fn replay(
+        &mut self,
+        catalog: &Catalog,
+        position: usize,
+        visit: &mut Visitor<'_>,
+    ) -> Result<ControlFlow<()>, BackupError> {
+        let mut journal = ScratchDisk::journal_in(&self.access.data_dir)?;
+        let backup = (&self.repository, catalog);
+        let flow =
+            quorate_backup::replay(backup, None, position, &mut journal, &mut |state, values| {
+                let store = state.default_store();
+                match visit(Source { store, values, oldest: store.oldest_unpurged() }) {
+                    Ok(ControlFlow::Continue(())) => ControlFlow::Continue(()),
+                    result => ControlFlow::Break(result),
+                }
+            });
+        match flow {
+            Ok(flow) => flow.break_value().unwrap_or(Ok(ControlFlow::Continue(()))),
+            Err(
+                error @ (BackupError::Corrupt(..)
+                | BackupError::NotCovered(_)
+                | BackupError::Member(_)),
+            ) => {
+                self.note(error);
+                Ok(ControlFlow::Continue(()))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Shows `visit` the states from the last full copy before a moment on.
+    pub(crate) fn replay_since(
+        &mut self,
+        since: Moment,
+        visit: &mut Visitor<'_>,
+    ) -> Result<(), BackupError> {
+        let (catalog, _) = self.catalog(since)?;
+        for position in 0..catalog.copies.len() {
+            if self.replay(&catalog, position, visit)?.is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Restores a moment, and passes its revision to `read`.
+    pub(crate) fn at<T>(
+        &self,
+        moment: Moment,
+        read: impl FnOnce(Source<'_>, Revision) -> Result<T, BackupError>,
+    ) -> Result<T, BackupError> {
+        let (catalog, _) = self.catalog(moment)?;
+        let target = match moment {
+            Moment::Revision(revision) => RecoveryTarget::Revision(revision.get()),
+            Moment::Time(time) if time < catalog.end().time => RecoveryTarget::Time(time),
+            // The store has compacted writes that the backup does not have yet.
+            Moment::Time(time) => return Err(BackupError::NotCovered(RecoveryTarget::Time(time))),
+        };
+        let journal = || ScratchDisk::journal_in(&self.access.data_dir);
+        let (restored, mut journal) =
+            quorate_backup::restore_store((&self.repository, &catalog), None, target, &journal)?;
+        journal.sync()?;
+        let (store, values) = (restored.state_machine.default_store(), journal.disk().clone());
+        read(Source::of(store, &DiskValues(values)), restored.head.revision)
+    }
+
+    pub(crate) fn note(&mut self, error: BackupError) {
+        // A member lists only the last full copy before the search, to save memory.
+        let advice = matches!(error, BackupError::Corrupt(..))
+            .then(|| format!(". `{}` also tries earlier full copies", self.command));
+        self.problems.push(SearchError::from(error).to_string() + &advice.unwrap_or_default());
+        self.problems.dedup();
     }
 }
 
@@ -273,18 +274,19 @@ mod tests {
         let access = BackupAccess {
             location: Location { url: directory.path().display().to_string(), key_file: None },
             cluster_id: 1,
-            max_bytes: 1 << 20,
+            data_dir: directory.path().to_owned(),
+            max_memory_bytes: u64::MAX,
             is_failing: false,
         };
         let (release, released) = std::sync::mpsc::channel::<()>();
-        let hanging = access.clone().run(move |_| Ok(released.recv())).await;
+        let hanging = access.clone().run("", move |_| Ok(released.recv())).await;
         assert!(matches!(hanging, Err(SearchError::Stalled)));
         for _ in 0..100 {
-            let result = access.clone().run(|_| Ok(())).await;
+            let result = access.clone().run("", |_| Ok(())).await;
             assert!(matches!(result, Err(SearchError::Busy)));
         }
         drop(release);
         tokio::time::resume();
-        access.run(|_| Ok(())).await.unwrap();
+        access.run("", |_| Ok(())).await.unwrap();
     }
 }

@@ -1,14 +1,17 @@
 //! The versions of a key.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 use quorate_api::grpc::{framed, status};
+use quorate_backup::BackupError;
 use quorate_proto::inspect::{BackupSearch, HistoryRequest, HistoryResponse};
 use quorate_proto::list::limit;
-use quorate_recorder::{summarize, version, version_of};
+use quorate_recorder::{Moment, Versions, summarize, version};
 use quorate_store::{Key, KeyRange, Refusal, Requester, Revision};
 use tonic::Status;
 
-use crate::backup_search::SearchError;
+use crate::backup_search::BackupReader;
 use crate::handlers::InspectApi;
 
 const LIMIT: usize = 100;
@@ -53,19 +56,10 @@ impl InspectApi<'_> {
             member started with --backup-to";
         let access = (self.backup.clone()).ok_or_else(|| Status::failed_precondition(reason))?;
         let before = Revision::from_wire(request.before_revision).unwrap_or(Revision::MAX_LOADED);
-        let (key, limit) = (request.key.clone(), limit(request.limit, LIMIT));
-        let page = access.run(move |reader| reader.versions(&key, before, limit)).await;
-        let page = page.map_err(|error| Status::failed_precondition(error.to_string()))?;
-        let problem = page.problem.map(|error| SearchError::from(error).to_string());
-        let versions = page.versions.into_iter();
-        let versions = versions.map(|(version, time, value)| version_of(&version, time, value));
-        Ok(HistoryResponse {
-            header: self.api.latest_header(),
-            versions: versions.collect(),
-            more: page.next_before.is_some(),
-            next_before_revision: page.next_before.map_or(0, Revision::to_wire),
-            backup: Some(BackupSearch { problems: problem.into_iter().collect() }),
-        })
+        let (key, limit) = (Key::from(&request.key[..]), limit(request.limit, LIMIT).max(2));
+        let page = access.run("history", move |backup| backup_page(backup, key, before, limit));
+        let page = page.await.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        Ok(HistoryResponse { header: self.api.latest_header(), ..page })
     }
 
     async fn versions_in_store(&self, request: &HistoryRequest) -> Result<HistoryResponse, Status> {
@@ -94,4 +88,33 @@ impl InspectApi<'_> {
             ..HistoryResponse::default()
         })
     }
+}
+
+/// Replays only one full copy and its log, so a page that is not the last may be empty.
+fn backup_page(
+    mut backup: BackupReader,
+    key: Key,
+    before: Revision,
+    limit: usize,
+) -> Result<HistoryResponse, BackupError> {
+    let (catalog, has_older) = backup.catalog(Moment::Revision(before.previous()))?;
+    let mut versions = Versions::new(key, before, limit, MAX_BYTES);
+    let _ = backup.replay(&catalog, 0, &mut |source| {
+        versions.add(source).map_err(BackupError::member)?;
+        let has_all = source.store.revision().next() >= before;
+        Ok(if has_all { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    })?;
+    // The next page repeats the oldest version. The key was not written between that and the copy.
+    let copied = Revision::new(catalog.copies[0].point.revision).min(Revision::MAX_LOADED);
+    let last = match versions.oldest() {
+        oldest if versions.is_full() => oldest,
+        oldest => has_older.then(|| oldest.map_or(copied, |oldest| oldest.min(copied))),
+    };
+    Ok(HistoryResponse {
+        header: None,
+        versions: versions.finish(),
+        more: last.is_some(),
+        next_before_revision: last.map_or(0, |last| last.next().to_wire()),
+        backup: Some(BackupSearch { problems: backup.problems }),
+    })
 }

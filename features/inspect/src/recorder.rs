@@ -6,28 +6,81 @@
 //! RECORDER-1: a response has each write that was committed before its call, or is marked as stale.
 //!     It is not refused, because operators also need it when the quorum is lost.
 
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_api::decoder::Permit;
 use quorate_api::grpc::{framed, status};
+use quorate_backup::BackupError;
 use quorate_node::Unavailable;
 use quorate_proto::inspect::{
-    ChangesRequest, ChangesResponse, DeletionsRequest, DeletionsResponse, RecoverRequest,
-    RecoverResponse,
+    BackupSearch, ChangesRequest, ChangesResponse, DeletionsRequest, DeletionsResponse,
+    RecoverRequest, RecoverResponse,
 };
 use quorate_recipes::below;
-use quorate_recorder::{Changes, Deletions, Moment, Recovery, Source};
+use quorate_recorder::{Changes, Deletions, Moment, Recovery, Scan, Source};
 use quorate_store::{ReadError, Refusal, Requester, Revision, Store, Values};
+use tokio::runtime::Handle;
 use tonic::Status;
 
-use crate::backup_search::{BackupAccess, BackupFeed};
+use crate::backup_search::BackupAccess;
 use crate::handlers::InspectApi;
 
 /// Longer than an election, and shorter than the default timeout of `quoratectl`.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// A search that has been given the compacted writes.
+struct Searched<S> {
+    search: S,
+    /// `None` if the backup was not needed, or not available.
+    report: Option<BackupSearch>,
+    /// Whether the backup could not be read at all.
+    is_unreachable: bool,
+}
+
 impl InspectApi<'_> {
+    /// Begins a search, and passes it the states of the backup until the store has the rest.
+    /// `command` is the subcommand of `quoratectl` that does the same.
+    async fn search_backup<S: Send + 'static>(
+        &self,
+        (command, with_backup): (&'static str, bool),
+        begin: impl Fn() -> S,
+        scan: fn(&S) -> Scan,
+        add_all: fn(&mut S, Source<'_>) -> Result<ControlFlow<()>, BackupError>,
+    ) -> Result<Searched<S>, Status> {
+        let (mut search, reader) = (begin(), self.api.node.reader().clone());
+        let scan = scan(&search);
+        let since =
+            reader.read(|store, values| Ok(scan.compacted_start(Source::of(store, values))));
+        let since = since.await.map_err(status::read)?;
+        let Some((access, since)) = self.backup.clone().filter(|_| with_backup).zip(since) else {
+            return Ok(Searched { search, report: None, is_unreachable: false });
+        };
+        let runtime = Handle::current();
+        let searched = access.run(command, move |mut backup| {
+            let mut is_reached = false;
+            let replayed = backup.replay_since(since, &mut |source| {
+                is_reached = true;
+                let flow = add_all(&mut search, source)?;
+                // Read each time, because the store may compact during a long search.
+                let oldest = runtime.block_on(reader.view(Store::oldest));
+                let has_rest = oldest.is_ok_and(|oldest| oldest <= source.store.revision());
+                Ok(if has_rest { ControlFlow::Break(()) } else { flow })
+            });
+            let is_unreachable =
+                !is_reached && !matches!(replayed, Ok(()) | Err(BackupError::Member(_)));
+            replayed.unwrap_or_else(|error| backup.note(error));
+            let report = Some(BackupSearch { problems: backup.problems });
+            Ok(Searched { search, report, is_unreachable })
+        });
+        Ok(searched.await.unwrap_or_else(|error| Searched {
+            search: begin(),
+            report: Some(BackupSearch { problems: vec![error.to_string()] }),
+            is_unreachable: true,
+        }))
+    }
+
     /// Returns whether this member has caught up with a quorum in time.
     async fn try_linearize(&self) -> Result<bool, Status> {
         let read_index = tokio::time::timeout(QUORUM_TIMEOUT, self.api.node.reader().read_index());
@@ -53,17 +106,14 @@ impl InspectApi<'_> {
         let is_stale = !self.try_linearize().await?;
         self.api.permit_read(requester, &below(&request.prefix)).await?;
         let permit = self.api.decoder().admit()?;
-        let access = self.backup.clone().filter(|_| request.with_backup);
-        let mut feed = BackupFeed::of_writes(self.api, access, Changes::new(&request)).await?;
-        let mut changes = Changes::new(&request);
-        // The next page would begin at the full copy again, so this one does not end early.
-        while !changes.is_full()
-            && let Some(batch) = feed.next(self.api).await
-        {
-            // The search moves to the decoder's thread and back for each batch.
-            (_, changes) = permit.run(move || (changes.add(batch), changes)).await?;
-        }
-        let mut has_more = !changes.is_full() && !feed.has_ended;
+        let searched = self.search_backup(
+            ("changes", request.with_backup),
+            || Changes::new(&request),
+            Changes::scan,
+            |changes, source| changes.add_all(source).map_err(BackupError::member),
+        );
+        let Searched { search: mut changes, report, .. } = searched.await?;
+        let mut has_more = !changes.is_full() && !changes.is_done();
         while has_more {
             let read =
                 |store: &Store, values: &dyn Values| Ok(changes.read(Source::of(store, values))?);
@@ -72,12 +122,7 @@ impl InspectApi<'_> {
             (has_more, changes) = permit.run(move || (changes.add(batch), changes)).await?;
         }
         let header = self.api.latest_header();
-        Ok(framed(&ChangesResponse {
-            header,
-            is_stale,
-            backup: feed.report,
-            ..changes.take_page()
-        }))
+        Ok(framed(&ChangesResponse { header, is_stale, backup: report, ..changes.take_page() }))
     }
 
     /// Answers `Deletions`.
@@ -86,37 +131,42 @@ impl InspectApi<'_> {
         requester: &Requester,
         request: DeletionsRequest,
     ) -> Result<Bytes, Status> {
-        let (is_stale, mut deletions) = (!self.try_linearize().await?, Deletions::new(&request));
-        self.api.permit_read(requester, &deletions.range()).await?;
+        let is_stale = !self.try_linearize().await?;
+        self.api.permit_read(requester, &Deletions::new(&request).range()).await?;
         let permit = self.api.decoder().admit_recovery().await;
         let revision = self.api.revision();
-        // Fix the end now, so that the search finishes even while writes continue.
-        deletions.end_at(revision);
-        let access = self.backup.clone().filter(|_| request.with_backup);
-        let mut feed = BackupFeed::of_writes(self.api, access, Deletions::new(&request)).await?;
-        let mut has_more = Ok(true);
-        while has_more.map_err(too_large)? {
+        let begin = || {
+            let mut deletions = Deletions::new(&request);
+            // Fix the end now, so that the search finishes even while writes continue.
+            deletions.end_at(revision);
+            deletions
+        };
+        let searched = self.search_backup(
+            ("deletions", request.with_backup),
+            begin,
+            Deletions::scan,
+            |deletions, source| deletions.add_all(source).map_err(BackupError::member),
+        );
+        let Searched { search: mut deletions, report, is_unreachable } = searched.await?;
+        let mut has_more = !deletions.is_done();
+        while has_more {
             let read =
                 |store: &Store, values: &dyn Values| Ok(deletions.read(Source::of(store, values))?);
-            // Oldest first: the compacted history from the backup, then the store's.
-            let batch = match feed.next(self.api).await {
-                Some(batch) => batch,
-                None => (self.api.node.reader().read_in_turn(read).await).map_err(status::read)?,
-            };
+            let batch = self.api.node.reader().read_in_turn(read).await.map_err(status::read)?;
             (has_more, deletions) = permit.run(move || (deletions.add(batch), deletions)).await?;
         }
         let is_failing = self.backup.as_ref().is_some_and(|backup| backup.is_failing);
-        if is_failing || (feed.report.as_ref()).is_some_and(|report| !report.problems.is_empty()) {
+        if is_failing || report.as_ref().is_some_and(|report| !report.problems.is_empty()) {
             deletions.avoid_backup_after(self.api.view(Store::oldest).await?);
         }
         // The commands name the backup, because the history may be compacted before they run. But
         // one that is unreachable would not help.
-        let flags = self.backup.as_ref().filter(|_| !feed.is_unreachable).map(BackupAccess::flags);
+        let flags = self.backup.as_ref().filter(|_| !is_unreachable).map(BackupAccess::flags);
         let response = permit.run(move || deletions.finish(&flags.unwrap_or_default())).await?;
         Ok(framed(&DeletionsResponse {
             header: Some(self.api.header(revision)),
             is_stale,
-            backup: feed.report,
+            backup: report,
             ..response
         }))
     }
@@ -127,44 +177,41 @@ impl InspectApi<'_> {
         requester: &Requester,
         request: RecoverRequest,
     ) -> Result<Bytes, Status> {
-        let begin =
-            || Recovery::new(&request).map_err(|error| Status::invalid_argument(error.to_string()));
-        let (mut recovery, at) = (begin()?, Moment::from_wire(request.at));
+        let recovery = Recovery::new(&request);
+        let mut recovery = recovery.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let is_stale = !self.try_linearize().await?;
         self.api.permit_read(requester, &recovery.range()).await?;
         let permit = self.api.decoder().admit_recovery().await;
-        let mut feed = match (self.backup.clone().filter(|_| request.with_backup), at) {
-            (access, None) => BackupFeed::of_writes(self.api, access, begin()?).await?,
-            (Some(access), Some(at)) if self.is_compacted(at).await? => {
-                // The feed selects the versions, so this revision is never read.
-                recovery.read_at(Revision::ZERO);
-                BackupFeed::of_keys(access, begin()?, at).await
+        let (at, access) = (Moment::from_wire(request.at), self.backup.clone());
+        let ((recovery, revision), report) = match (at, access.filter(|_| request.with_backup)) {
+            // The store cannot supply the rest, so the backup must be read completely.
+            (Some(at), Some(access)) if self.is_compacted(at).await? => {
+                let read = access.run("recover", move |backup| {
+                    backup.at(at, |source, revision| {
+                        recovery.read_at(revision);
+                        add_all(&mut recovery, source).map(|_| recovery)
+                    })
+                });
+                let recovery = read.await.map_err(|error| {
+                    Status::out_of_range(format!(
+                        "that point in time has been compacted and could not be read from the \
+                         backup: {error}"
+                    ))
+                })?;
+                ((recovery, self.api.revision()), Some(BackupSearch::default()))
             }
-            (_, Some(_)) => BackupFeed::default(),
-        };
-        while let Some(batch) = feed.next(self.api).await {
-            let added;
-            (added, recovery) = permit.run(move || (recovery.add(batch), recovery)).await?;
-            added.map_err(too_large)?;
-        }
-        // A point in time that was read from the backup must be read completely: the store has
-        // compacted it, and cannot supply the rest.
-        let (recovery, revision) = match at.and(feed.report.as_ref()) {
-            None => self.recover_from_store(recovery, at, &permit).await?,
-            Some(_) if feed.has_ended => (recovery, self.api.revision()),
-            Some(report) => {
-                let problems = report.problems.join("; ");
-                return Err(Status::out_of_range(format!(
-                    "that point in time has been compacted and could not be read from the \
-                     backup: {problems}"
-                )));
+            _ => {
+                let begin = || Recovery::new(&request).expect("it was accepted above");
+                let call = ("recover", request.with_backup && at.is_none());
+                let searched = self.search_backup(call, begin, Recovery::scan, add_all).await?;
+                (self.recover_from_store(searched.search, at, &permit).await?, searched.report)
             }
         };
         let response = permit.run(move || recovery.finish()).await?;
         Ok(framed(&RecoverResponse {
             header: Some(self.api.header(revision)),
             is_stale,
-            backup: feed.report,
+            backup: report,
             ..response.map_err(too_large)?
         }))
     }
@@ -206,6 +253,16 @@ impl InspectApi<'_> {
             if !has_more.map_err(too_large)? {
                 return Ok((recovery, pinned.revision()));
             }
+        }
+    }
+}
+
+/// Adds the writes or keys in one state of a backup.
+fn add_all(recovery: &mut Recovery, source: Source<'_>) -> Result<ControlFlow<()>, BackupError> {
+    loop {
+        let batch = recovery.read(source).map_err(BackupError::member)?;
+        if !recovery.add(batch).map_err(BackupError::member)? {
+            return Ok(ControlFlow::Continue(()));
         }
     }
 }

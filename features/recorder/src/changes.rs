@@ -1,5 +1,7 @@
 //! Lists the writes of a period, each with a summary.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 use quorate_kubernetes::{Error, Object, Summary, decode};
 use quorate_proto::inspect::{Change, ChangesRequest, ChangesResponse, Version};
@@ -8,7 +10,7 @@ use quorate_proto::size::size;
 use quorate_store::{Position, Revision, ValueError};
 
 use crate::filter::Filter;
-use crate::scan::{Batch, Scan, Search, Write};
+use crate::scan::{Batch, Scan, Write};
 use crate::source::{Moment, Source};
 
 /// The default number of changes in a page.
@@ -68,7 +70,30 @@ impl Changes {
     /// # Errors
     /// [`ValueError`].
     pub fn read(&self, source: Source<'_>) -> Result<Batch, ValueError> {
-        self.scan.read(source, |key| self.wants(key, true))
+        let wants = |key: &[u8]| key.starts_with(&self.prefix) && self.filter.matches(key);
+        self.scan.read(source, wants, |_| !self.only_deletions)
+    }
+
+    /// The period, and how far it was read.
+    pub fn scan(&self) -> Scan {
+        self.scan
+    }
+
+    /// Adds the writes in one state of a backup. Breaks once the page is full or the period ends.
+    ///
+    /// # Errors
+    /// [`ValueError`].
+    pub fn add_all(&mut self, source: Source<'_>) -> Result<ControlFlow<()>, ValueError> {
+        loop {
+            self.add(self.read(source)?);
+            if self.is_done || self.is_full() {
+                // Later states may have further writes.
+                self.page.more = !self.is_done;
+                return Ok(ControlFlow::Break(()));
+            } else if !self.page.more {
+                return Ok(ControlFlow::Continue(()));
+            }
+        }
     }
 
     /// Adds the batch from [`Self::read`]. Returns whether the page needs another step.
@@ -114,18 +139,6 @@ impl Changes {
     /// Whether the end of the period was reached, so that a later store has nothing to add.
     pub fn is_done(&self) -> bool {
         self.is_done
-    }
-}
-
-impl Search for Changes {
-    fn scan(&self) -> Scan {
-        self.scan
-    }
-
-    fn wants(&self, key: &[u8], is_deletion: bool) -> bool {
-        (is_deletion || !self.only_deletions)
-            && key.starts_with(&self.prefix)
-            && self.filter.matches(key)
     }
 }
 

@@ -5,20 +5,23 @@
 //!
 //! DELETIONS-1: each deleted object is in exactly one incident, unless Kubernetes or a controller
 //!     creates it, or it is an old revision that Helm has pruned.
+//! DELETIONS-2: if the records do not fit into their memory, the newest stay, and the response says
+//!     up to which moment deletions are missing.
 
 mod describe;
 mod group;
 mod record;
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 use quorate_kubernetes::{Error, Object, decode};
-use quorate_proto::inspect::{DeletionsRequest, DeletionsResponse, Gap, Incident};
+use quorate_proto::inspect::{self, DeletionsRequest, DeletionsResponse, Gap, Incident};
 use quorate_proto::list::limit;
 use quorate_store::{Key, KeyRange, Revision, ValueError};
 
 use crate::filter::Filter;
-use crate::scan::{Batch, Scan, Search, Write};
+use crate::scan::{Batch, Scan, Write};
 use crate::selection::{is_definition, is_namespace, is_transient};
 use crate::source::{Moment, Source};
 pub use describe::backup_flags;
@@ -35,13 +38,6 @@ const TERMINATION_PAUSE_MS: u64 = 60_000;
 /// Encrypted objects of these resources count as created by a controller.
 const GENERATED_RESOURCES: [&str; 6] =
     ["controllerrevisions", "endpoints", "endpointslices", "ipaddresses", "pods", "replicasets"];
-
-/// The records of a period exceed 16 MiB.
-#[derive(Debug, Eq, PartialEq, thiserror::Error)]
-#[error(
-    "too many objects were deleted in this time range: narrow the range, or select a namespace"
-)]
-pub struct TooManyDeletions;
 
 /// One search for deletions.
 #[derive(Debug)]
@@ -62,7 +58,10 @@ pub struct Deletions {
     /// The commands for incidents after this revision do not name the backup.
     backup_until: Option<Revision>,
     gaps: Vec<Gap>,
+    /// Records up to this write were dropped.
+    forgotten: Option<Stamp>,
     bytes: usize,
+    is_done: bool,
 }
 
 impl Deletions {
@@ -80,8 +79,15 @@ impl Deletions {
             updates: BTreeMap::new(),
             backup_until: None,
             gaps: Vec::new(),
+            forgotten: None,
             bytes: 0,
+            is_done: false,
         }
+    }
+
+    /// The period, and how far it was read.
+    pub fn scan(&self) -> Scan {
+        self.scan
     }
 
     /// All keys that may be read.
@@ -106,19 +112,35 @@ impl Deletions {
     /// # Errors
     /// [`ValueError`].
     pub fn read(&self, source: Source<'_>) -> Result<Batch, ValueError> {
-        self.scan.read(source, |key| self.wants(key, true))
+        let wants = |key: &[u8]| self.filter.parse(key).is_some_and(|key| !is_transient(key));
+        self.scan.read(source, wants, |key| self.is_parent(key))
     }
 
     /// Adds the batch from [`Self::read`]. Returns whether its source has more.
+    pub fn add(&mut self, batch: Batch) -> bool {
+        (self.scan.next, self.is_done) = (batch.next, batch.is_last);
+        self.gaps.extend(batch.gap);
+        for write in &batch.writes {
+            self.follow(write);
+            while self.bytes > MAX_BYTES {
+                self.make_room(Stamp::of(write));
+            }
+        }
+        batch.has_more
+    }
+
+    /// Adds the writes in one state of a backup. Breaks once the period ends.
     ///
     /// # Errors
-    /// [`TooManyDeletions`].
-    pub fn add(&mut self, batch: Batch) -> Result<bool, TooManyDeletions> {
-        self.scan.next = batch.next;
-        self.gaps.extend(batch.gap);
-        batch.writes.iter().for_each(|write| self.follow(write));
-        let fits = self.bytes <= MAX_BYTES;
-        fits.then_some(batch.has_more).ok_or(TooManyDeletions)
+    /// [`ValueError`].
+    pub fn add_all(&mut self, source: Source<'_>) -> Result<ControlFlow<()>, ValueError> {
+        while self.add(self.read(source)?) {}
+        Ok(if self.is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    }
+
+    /// Whether the end of the period was reached, so that a later store has nothing to add.
+    pub fn is_done(&self) -> bool {
+        self.is_done
     }
 
     /// Returns the incidents, without a header. Their commands get these `flags`.
@@ -134,7 +156,11 @@ impl Deletions {
         let newest = groups.iter().rev().take(self.limit);
         DeletionsResponse {
             incidents: newest.map(|group| self.describe(group, flags)).collect(),
-            more: groups.len() > self.limit,
+            more: groups.len() > self.limit || self.forgotten.is_some(),
+            incomplete_until: (self.forgotten).map(|Stamp { revision, time }| inspect::Moment {
+                revision: revision.to_wire(),
+                time: time.0,
+            }),
             gaps: self.gaps.clone(),
             ..DeletionsResponse::default()
         }
@@ -178,9 +204,7 @@ impl Deletions {
         if self.filter.is_elsewhere(key) && !may_matter {
             return;
         }
-        let release =
-            (record.release.as_ref()).map(|(namespace, name)| namespace.len() + name.len());
-        self.bytes += RECORD_BYTES + write.key.len() + release.unwrap_or(0);
+        self.bytes += record_bytes(&record);
         if let Some(earlier) = self.latest.insert(write.key.clone(), self.records.len()) {
             self.records[earlier].is_deleted_again = true;
         }
@@ -188,10 +212,10 @@ impl Deletions {
     }
 
     fn note_update(&mut self, write: &Write) {
-        let (key, stamp) = (self.filter.parse(&write.key), Stamp::of(write));
+        let stamp = Stamp::of(write);
         if write.before.is_none() {
             self.updates.remove(&write.key);
-        } else if key.is_some_and(|key| is_namespace(key) || is_definition(key)) {
+        } else if self.is_parent(&write.key) {
             let (first, last) = self.updates.entry(write.key.clone()).or_insert_with(|| {
                 self.bytes += RECORD_BYTES + write.key.len();
                 (stamp, stamp)
@@ -244,7 +268,7 @@ impl Deletions {
             key: write.key.clone(),
             began: updates.map_or(stamp, |(first, _)| *first),
             ended: write.after.is_none().then_some(stamp),
-            began_earlier: self.needs_previous(&write.key, write.after.is_none())
+            began_earlier: (write.after.is_none() || self.is_parent(&write.key))
                 && previous.is_some_and(|previous| previous.is_terminating()),
             release: (secret.map(|(release, _)| release)).or_else(|| record::release_of(object?)),
             uninstall,
@@ -253,19 +277,101 @@ impl Deletions {
             is_deleted_again: false,
         })
     }
+
+    /// Whether a key is that of a namespace or a CRD.
+    fn is_parent(&self, key: &[u8]) -> bool {
+        self.filter.parse(key).is_some_and(|key| is_namespace(key) || is_definition(key))
+    }
+
+    /// DELETIONS-2. First forgets the objects in other namespaces that only count towards the
+    /// incident of a CRD, and then the older half of everything.
+    fn make_room(&mut self, now: Stamp) {
+        let mut records = std::mem::take(&mut self.records);
+        records.retain(|record| {
+            record.release.is_some() || !self.filter.is_elsewhere(record.name(&self.filter))
+        });
+        // A namespace or CRD stays for as long as its objects are being deleted.
+        let is_parent: Vec<_> = records.iter().map(|record| self.is_parent(&record.key)).collect();
+        let last_write = |(record, is_parent): (&Record, bool)| {
+            record.ended.unwrap_or(if is_parent { now } else { record.began })
+        };
+        let stamps: Vec<_> = records.iter().zip(is_parent).map(last_write).collect();
+        self.records = records;
+        if self.count_bytes() > MAX_BYTES / 4 * 3 {
+            let updates = self.updates.values().map(|(_, last)| last);
+            let releases = self.releases.values().map(|(_, written)| written);
+            let mut all: Vec<_> = stamps.iter().chain(updates).chain(releases).copied().collect();
+            let middle = all.len() / 2;
+            let (_, &mut cut, _) = all.select_nth_unstable_by_key(middle, |stamp| stamp.revision);
+            let mut stamps = stamps.iter();
+            self.records.retain(|_| stamps.next().is_some_and(|last| last.revision > cut.revision));
+            self.updates.retain(|_, (_, last)| last.revision > cut.revision);
+            self.releases.retain(|_, (_, written)| written.revision > cut.revision);
+            self.forgotten = Some(cut);
+        }
+        self.bytes = self.count_bytes();
+        let keys = self.records.iter().map(|record| record.key.clone());
+        self.latest = keys.zip(0..).collect();
+    }
+
+    fn count_bytes(&self) -> usize {
+        let updates = self.updates.keys().map(|key| RECORD_BYTES + key.len());
+        let releases = self.releases.keys().map(|release| RECORD_BYTES + release_bytes(release));
+        self.records.iter().map(record_bytes).chain(updates).chain(releases).sum()
+    }
 }
 
-impl Search for Deletions {
-    fn scan(&self) -> Scan {
-        self.scan
+fn record_bytes(record: &Record) -> usize {
+    RECORD_BYTES + record.key.len() + record.release.as_ref().map_or(0, release_bytes)
+}
+
+fn release_bytes((namespace, name): &Release) -> usize {
+    namespace.len() + name.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::inspect::ObjectFilter;
+    use quorate_store::{Position, UnixMs};
+
+    use super::*;
+
+    /// Deletes encrypted objects, one in each revision from 2 on.
+    fn search(namespace: &str, paths: impl Iterator<Item = String>) -> DeletionsResponse {
+        let filter = Some(ObjectFilter { namespace: namespace.into(), ..ObjectFilter::default() });
+        let mut deletions = Deletions::new(&DeletionsRequest { filter, ..Default::default() });
+        for (revision, path) in (2..).zip(paths) {
+            let write = Write {
+                key: format!("/registry/{path}").into_bytes().into(),
+                position: Position::start_of(Revision::new(revision)),
+                time: UnixMs(revision),
+                before: Some("k8s:enc:aescbc:v1:key:x".into()),
+                after: None,
+            };
+            deletions.add(Batch { writes: vec![write], ..Batch::default() });
+            assert!(deletions.bytes <= MAX_BYTES);
+        }
+        assert!(deletions.count_bytes() <= MAX_BYTES);
+        deletions.finish(&[])
     }
 
-    fn wants(&self, key: &[u8], _is_deletion: bool) -> bool {
-        self.filter.parse(key).is_some_and(|key| !is_transient(key))
+    #[test]
+    fn deletions_2_the_newest_incidents_remain_far_beyond_the_limit() {
+        let secrets = |count| (0..count).map(|number| format!("secrets/a/{number}"));
+        let response = search("", secrets(10_000));
+        assert!(response.more && response.incidents.len() == 100);
+        assert_eq!(response.incidents[0].title, "secret/9950 and 49 more");
+        assert_eq!(response.incomplete_until, None);
+        let response = search("", secrets(200_000).chain(["secrets/b/last".into()]));
+        assert_eq!(response.incidents[0].title, "secret/last");
+        assert!((100_000..190_000).contains(&response.incomplete_until.unwrap().revision));
     }
 
-    fn needs_previous(&self, key: &[u8], is_deletion: bool) -> bool {
-        let key = self.filter.parse(key);
-        is_deletion || key.is_some_and(|key| is_namespace(key) || is_definition(key))
+    #[test]
+    fn custom_resources_of_other_namespaces_do_not_displace_the_selected_one() {
+        let reports = (0..200_000).map(|number| format!("x.io/reports/ci/{number}"));
+        let response =
+            search("shop", ["x.io/reports/shop/first".into()].into_iter().chain(reports));
+        assert!(response.incidents.len() == 1 && !response.more, "{response:?}");
     }
 }

@@ -1,8 +1,7 @@
 //! Reads from the history of a store what has changed, and what was deleted. No I/O.
 //!
-//! A member runs this on its own store, and `quoratectl --from-backup` on the stores that it
-//! rebuilds from a backup. So both give the same answers. A member also adds the writes that it
-//! streams out of its backup ([`Search`]).
+//! A member runs this on its own store. Both the member and `quoratectl --from-backup` also run it
+//! on the stores that they rebuild from a backup, so all give the same answers.
 //!
 //! Work is done in steps of two halves. `read` copies a bounded [`Batch`] out of a [`Source`]; it
 //! changes nothing, so a member can repeat it once a value is in memory. `add` decodes the batch,
@@ -19,11 +18,13 @@ mod recovery;
 mod scan;
 mod selection;
 mod source;
+mod versions;
 
 pub use changes::{Changes, summarize};
-pub use deletions::{Deletions, TooManyDeletions, backup_flags};
+pub use deletions::{Deletions, backup_flags};
 pub use query::{ObjectPattern, Query};
 pub use recovery::{MAX_VERSIONS, Recovery, TooLarge};
-pub use scan::{Batch, Scan, Search, Write};
+pub use scan::{Batch, Scan};
 pub use selection::InvalidSelection;
-pub use source::{Moment, Source, version, version_of};
+pub use source::{Moment, Source, version};
+pub use versions::Versions;

@@ -21,7 +21,7 @@ use quorate_store::{KeyRange, Position, Revision, UnixMs, ValueError};
 
 use crate::cascade::Cascade;
 use crate::query::Query;
-use crate::scan::{Batch, MIN_KEY_BYTES, STEP_BYTES, Scan, Search, Write};
+use crate::scan::{Batch, MIN_KEY_BYTES, STEP_BYTES, Scan, Write};
 use crate::selection::{InvalidSelection, Selection};
 use crate::source::{Moment, Source};
 
@@ -125,6 +125,11 @@ impl Recovery {
         })
     }
 
+    /// The period, and how far it was read.
+    pub fn scan(&self) -> Scan {
+        self.scan
+    }
+
     /// All keys that may be read.
     pub fn range(&self) -> KeyRange {
         let [start, end] = ['/', '0'].map(|last| format!("{}{last}", self.selection.root));
@@ -171,7 +176,7 @@ impl Recovery {
     pub fn read(&self, source: Source<'_>) -> Result<Batch, ValueError> {
         match &self.at {
             Some((revision, rest)) => self.read_keys(source, *revision, rest),
-            None => self.scan.read(source, |key| self.wants(key)),
+            None => self.scan.read(source, |key| self.wants(key), |_| true),
         }
     }
 
@@ -398,16 +403,6 @@ impl Recovery {
             self.bytes -= object.uid().len();
         }
         Some(candidate)
-    }
-}
-
-impl Search for Recovery {
-    fn scan(&self) -> Scan {
-        self.scan
-    }
-
-    fn wants(&self, key: &[u8], _is_deletion: bool) -> bool {
-        Self::wants(self, key)
     }
 }
 

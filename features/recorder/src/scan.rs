@@ -16,31 +16,15 @@ pub(crate) const MIN_KEY_BYTES: usize = 128;
 
 /// One write of one key.
 #[derive(Debug)]
-pub struct Write {
-    /// The key.
-    pub key: Key,
-    /// Its place in the history.
-    pub position: Position,
+pub(crate) struct Write {
+    pub(crate) key: Key,
+    pub(crate) position: Position,
     /// By the clock of the member that received it.
-    pub time: UnixMs,
+    pub(crate) time: UnixMs,
     /// `None` if the key did not exist.
-    pub before: Option<Bytes>,
+    pub(crate) before: Option<Bytes>,
     /// `None` for a deletion.
-    pub after: Option<Bytes>,
-}
-
-/// Tells a source other than a store which writes to put into its batches.
-pub trait Search {
-    /// The period.
-    fn scan(&self) -> Scan;
-
-    /// Whether a write may matter.
-    fn wants(&self, key: &[u8], is_deletion: bool) -> bool;
-
-    /// Whether the content of [`Write::before`] matters. Otherwise it may be empty.
-    fn needs_previous(&self, _key: &[u8], _is_deletion: bool) -> bool {
-        true
-    }
+    pub(crate) after: Option<Bytes>,
 }
 
 /// What one step has copied out of a store.
@@ -58,57 +42,32 @@ pub struct Batch {
     pub(crate) last_key: Option<Key>,
 }
 
-impl Batch {
-    /// The writes before `next`, from a source that has more.
-    pub fn of(writes: Vec<Write>, gap: Option<Gap>, next: Position) -> Self {
-        Self { writes, next: Some(next), gap, has_more: true, ..Self::default() }
-    }
-
-    /// An empty batch that ends the period.
-    pub fn last(next: Option<Position>) -> Self {
-        Self { next, is_last: true, ..Self::default() }
-    }
-
-    /// Whether the period ends with it.
-    pub fn is_last(&self) -> bool {
-        self.is_last
-    }
-}
-
 /// A period, and how far it was read.
 #[derive(Clone, Copy, Debug)]
 pub struct Scan {
     /// The first write. `None`: the oldest one that there is.
     pub(crate) since: Option<Moment>,
     /// The last write. `None`: the latest.
-    pub until: Option<Moment>,
+    pub(crate) until: Option<Moment>,
     pub(crate) next: Option<Position>,
 }
 
 impl Scan {
-    /// Whether the source has lost the next writes.
-    pub fn is_compacted(&self, source: Source<'_>) -> bool {
-        self.start(source).1.is_some()
+    /// Returns where the scan continues, if the source has lost the writes there.
+    pub fn compacted_start(&self, source: Source<'_>) -> Option<Moment> {
+        let next = self.next.map(|next| Moment::Revision(next.revision));
+        self.start(source)
+            .1
+            .map(|_| next.or(self.since).unwrap_or(Moment::Revision(Revision::ZERO)))
     }
 
-    /// The next write is at or after both of these.
-    pub fn lower_bounds(&self) -> (Position, UnixMs) {
-        let first = Position::start_of(Revision::FIRST.next());
-        match (self.next, self.since) {
-            (Some(next), _) => (next, UnixMs(0)),
-            (None, Some(Moment::Revision(since))) => {
-                (first.max(Position::start_of(since)), UnixMs(0))
-            }
-            (None, Some(Moment::Time(since))) => (first, since),
-            (None, None) => (first, UnixMs(0)),
-        }
-    }
-
-    /// Copies the next writes of the keys that `wants` accepts.
+    /// Copies the next writes of the keys that `wants` accepts. The value before an update is empty
+    /// unless `needs_previous` accepts the key.
     pub(crate) fn read(
         &self,
         source: Source<'_>,
         wants: impl Fn(&[u8]) -> bool,
+        needs_previous: impl Fn(&[u8]) -> bool,
     ) -> Result<Batch, ValueError> {
         let (store, (start, gap)) = (source.store, self.start(source));
         let last = self.until.map(|until| source.revision_at(until));
@@ -128,19 +87,21 @@ impl Scan {
             }
             bytes += key.len().max(MIN_KEY_BYTES);
             if change.kind == KeyKind::Key && wants(key) {
-                for version in [revision.previous(), revision].map(|at| store.version_at(key, at)) {
+                let [before, after] =
+                    [revision.previous(), revision].map(|at| store.version_at(key, at));
+                for version in [before.filter(|_| after.is_none() || needs_previous(key)), after] {
                     bytes += version.map_or(0, |version| version.value.len());
                     versions.push((key, version));
                 }
-                changes.push(change);
+                changes.push((change, before.is_some()));
             }
         }
         let mut values = source.read_all(&versions)?.into_iter();
-        batch.writes.extend(changes.into_iter().map(|change| Write {
+        batch.writes.extend(changes.into_iter().map(|(change, existed)| Write {
             key: change.key.clone(),
             position: Position { revision: change.revision, sub: change.sub },
             time: change.wall,
-            before: values.next().flatten(),
+            before: values.next().flatten().or(existed.then(Bytes::new)),
             after: values.next().flatten(),
         }));
         // The next store of a backup may have further writes before the time `since`.

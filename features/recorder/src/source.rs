@@ -28,15 +28,6 @@ pub enum Moment {
 }
 
 impl Moment {
-    /// The last revision and time of a period that ends with a moment, or never.
-    pub fn upper_bounds(until: Option<Self>) -> (Revision, UnixMs) {
-        match until {
-            Some(Self::Revision(revision)) => (revision, UnixMs(u64::MAX)),
-            Some(Self::Time(time)) => (Revision::MAX_LOADED, time),
-            None => (Revision::MAX_LOADED, UnixMs(u64::MAX)),
-        }
-    }
-
     /// Returns `None` if neither a revision nor a time is set.
     pub fn from_wire(moment: Option<inspect::Moment>) -> Option<Self> {
         let moment = moment?;
@@ -115,19 +106,14 @@ pub fn version(
     let change = store.changes_from(Position { revision, sub }).next();
     let change = change.filter(|change| (change.revision, change.sub) == (revision, sub));
     let value = version.read(key, values)?.into_owned().into();
-    Ok(version_of(version, change.map_or(UnixMs(0), |change| change.wall), value))
-}
-
-/// The same for a time and a value that are known.
-pub fn version_of(version: &KeyVersion, time: UnixMs, value: Bytes) -> Version {
-    Version {
+    Ok(Version {
         revision: version.revision.to_wire(),
         is_deletion: version.count == 0,
         value,
         version: i64::try_from(version.count).unwrap_or(i64::MAX),
         create_revision: version.create.to_wire(),
         lease: version.expiry.lease(),
-        written_at: time.0,
+        written_at: change.map_or(0, |change| change.wall.0),
         summary: String::new(),
-    }
+    })
 }

@@ -81,6 +81,8 @@ impl<D: Disk> NewMember<D> {
         let (ClusterId::Given(mut id) | ClusterId::OfState(mut id)) = self.cluster;
         let mut identity = Identity::create(&disk, config, self.directory, id, self.id)?;
         let (mut journal, _) = Journal::open(disk.clone(), identity.directory, config, None)?;
+        // The checkpoint begins with a sync of all values.
+        journal.defer_syncs();
         let notes = fill(&mut journal)?;
         let values = DiskValues(disk.clone());
         let opened =
@@ -114,10 +116,13 @@ impl FirstState {
     /// Those of the disk, and if the state cannot be served.
     pub fn write<D: Disk>(
         self,
-        Restored { state_machine, head, tenants, notes, .. }: Restored,
+        Restored { state_machine, head, tenants, notes, end, .. }: Restored,
         journal: &mut Journal<D>,
     ) -> Result<Vec<String>, WriteError> {
-        Ok([notes, self.write_heads(&state_machine, (head, tenants), journal)?].concat())
+        let end =
+            end.map(|end| format!("the backup ends with {end}: any later writes are missing"));
+        let warnings = self.write_heads(&state_machine, (head, tenants), journal)?;
+        Ok(end.into_iter().chain(notes).chain(warnings).collect())
     }
 
     /// As [`Self::write`], for a state that the caller keeps. The heads select its revisions.
@@ -138,7 +143,11 @@ impl FirstState {
             return Err(format!("{reason} at that point: choose a later one with --at").into());
         }
         restore_tenants(options, state, &mut tenants, &mut notes)?;
-        let mut versions = Cursor::of_versions(&head).with_tenants(tenants);
+        // A loader would drop the compacted versions, so they are not written.
+        let drops_history = options.mark_compacted && !is_incomplete;
+        let compacted = if drops_history { head.revision.to_wire() } else { head.compacted };
+        let mut versions =
+            Cursor::of_versions(&Head { compacted, ..head.clone() }).with_tenants(tenants);
         let mut head = Head {
             // Membership and alarms describe the old cluster's machines, so they start afresh.
             members,

@@ -30,7 +30,7 @@ struct Level {
 impl Level {
     fn add(&mut self, key_bytes: usize, value_bytes: usize) {
         let bytes = (ELEMENT_BYTES + key_bytes + value_bytes) as u64;
-        // With overflow pages, at most an eighth is padding. An item of 6 kB alone would take 8 KiB.
+        // At most an eighth is padding. An item of 6 kB in a leaf of its own would take 8 KiB.
         let padding = self.open_bytes.next_multiple_of(PAGE_BYTES as u64) - self.open_bytes;
         let is_full = bytes > padding && padding <= self.open_bytes / 8;
         let min_elements = 1 + u32::from(self.is_branch);

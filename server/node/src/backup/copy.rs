@@ -1,6 +1,5 @@
 //! Takes a full copy: reads the member's state frame by frame, and passes it to a [`CopyUpload`].
 
-use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -23,10 +22,6 @@ const FRAME_LIMITS: (usize, usize) = (512, 512 << 10);
 /// Number of frames that wait in memory for their upload.
 const QUEUED_FRAMES: usize = 4;
 
-pub(super) fn member_error(error: impl Into<Box<dyn Error + Send + Sync>>) -> BackupError {
-    BackupError::Member(error.into())
-}
-
 /// Returns the log index of the copy. Blocks.
 pub(super) fn take_full_copy(
     backups: &Arc<Backups>,
@@ -38,7 +33,7 @@ pub(super) fn take_full_copy(
     let began = Instant::now();
     // Even in an idle cluster, each copy gets an index of its own, and the current cluster time.
     let tick = backups.proposer.propose(&Requester::Member, Operation::Tick);
-    runtime.block_on(tick).map_err(member_error)?;
+    runtime.block_on(tick).map_err(BackupError::member)?;
     // Under one lock, so that the position, the digest and the walk describe the same state.
     let mut state_machine = backups.base.state.write(unlocked);
     let point = Point::of(&state_machine, wall_clock());
@@ -55,7 +50,7 @@ pub(super) fn take_full_copy(
         let _runtime = runtime.enter();
         read_state(&source, sending, (sender, timeout), unlocked)
     });
-    let reader = reader.map_err(member_error)?;
+    let reader = reader.map_err(BackupError::member)?;
     let added = std::iter::from_fn(|| frames.blocking_recv()).try_for_each(|frame| {
         job.advance();
         upload.add(&frame)
@@ -84,7 +79,7 @@ fn read_state(
     let mut spool = Spool::new(&backups.reader, sender);
     // An upload that hangs must keep neither the walk nor the spool's file.
     spool.limit_time(timeout, None);
-    let spool_error = |error| member_error(format!("cannot take a full copy: {error}"));
+    let spool_error = |error| BackupError::member(format!("cannot take a full copy: {error}"));
     let throttle = RequestThrottle::new(backups.base.process.metrics());
     spool.send(sending.head().into()).map_err(spool_error)?;
     let mut has_more = true;
@@ -95,7 +90,7 @@ fn read_state(
             frame.clear();
             sending.frame(state_machine, values, FRAME_LIMITS, &mut frame)
         });
-        has_more = read.map_err(member_error)?;
+        has_more = read.map_err(BackupError::member)?;
         // Only the leader writes the backup, and a long copy can outlast its term.
         if backups.role(unlocked) != MemberRole::Leader {
             return Err(BackupError::NotLeader);

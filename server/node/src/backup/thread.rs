@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
 use super::Backups;
-use super::copy::{member_error, take_full_copy};
+use super::copy::take_full_copy;
 use crate::process::wall_clock;
 use crate::state::State;
 use crate::unlocked::{Unlocked, spawn_thread};
@@ -109,7 +109,7 @@ impl BackupDriver {
                 Effect::Store(request) => Input::Response(self.execute(&mut repository, request)),
                 Effect::ReadIndex => {
                     let confirmed = self.runtime.block_on(self.backups.reader.read_index());
-                    respond(confirmed.map_err(member_error))
+                    respond(confirmed.map_err(BackupError::member))
                 }
                 Effect::CheckKey => respond(key_check.run(&self.location)),
                 Effect::TakeFullCopy(job, generation) => {
@@ -197,7 +197,7 @@ impl BackupDriver {
         run: impl FnOnce(Repository) -> Result<T, BackupError>,
     ) -> Result<T, BackupError> {
         let result = catch_unwind(AssertUnwindSafe(|| run(job.attach(self.open()?))));
-        result.unwrap_or_else(|_| Err(member_error("see the panic in the log")))
+        result.unwrap_or_else(|_| Err(BackupError::member("see the panic in the log")))
     }
 }
 

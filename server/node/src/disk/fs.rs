@@ -166,14 +166,6 @@ impl FsDisk {
         Ok(opened?.into())
     }
 
-    /// Repeats a failed read without the page cache. That reads units of up to megabytes (folios),
-    /// so one bad block makes its neighbours fail, too.
-    fn read_uncached(&self, name: &str, offset: u64, into: &mut [u8]) -> Option<usize> {
-        let file = self.open_file(name, OFlags::RDONLY).ok()?;
-        quorate_os::bypass_cache(&file).ok()?;
-        read_aligned(&file, offset, into)
-    }
-
     fn files(&self) -> MutexGuard<'_, Vec<OpenFile>> {
         // A panic leaves the list consistent.
         self.shared.files.lock()
@@ -232,6 +224,14 @@ fn keep(files: &mut Vec<OpenFile>, open: OpenFile) {
     files.push(open);
 }
 
+/// Repeats a failed read without the page cache. That reads units of up to megabytes (folios),
+/// so one bad block makes its neighbours fail, too.
+fn read_uncached(disk: &FsDisk, name: &str, offset: u64, into: &mut [u8]) -> Option<usize> {
+    let file = disk.open_file(name, OFlags::RDONLY).ok()?;
+    quorate_os::bypass_cache(&file).ok()?;
+    read_aligned(&file, offset, into)
+}
+
 /// Reads whole blocks to an aligned buffer, and copies the requested part.
 fn read_aligned(file: &File, offset: u64, into: &mut [u8]) -> Option<usize> {
     let left = file.metadata().ok()?.len().saturating_sub(offset);
@@ -280,7 +280,7 @@ impl Disk for FsDisk {
                 Ok(count) => done += count,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => {
-                    return self.read_uncached(name, offset, into).ok_or_else(|| DiskError {
+                    return read_uncached(self, name, offset, into).ok_or_else(|| DiskError {
                         kind: DiskErrorKind::Unreadable,
                         ..refused("read", name, &error)
                     });

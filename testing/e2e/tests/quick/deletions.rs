@@ -1,6 +1,6 @@
 //! `quoratectl deletions`, and the filters of `changes`.
 
-use quorate_testkit::{Member, base64, wait_until};
+use quorate_testkit::{Member, base64, int, wait_until};
 use serde_json::{Value, json};
 
 const ENCRYPTED: &str = "k8s:enc:aescbc:v1:key:x";
@@ -127,6 +127,71 @@ fn deletions_are_the_same_in_the_store_and_the_backup_which_only_root_reads() {
     assert_eq!(ctl("--user=root:r deletions"), list);
 }
 
+/// A member that has backed up and compacted a v2 write, 300 versions of `k`, and a deletion.
+fn compacted_member() -> Member {
+    let [mut member] = Member::group();
+    member.start(&[&format!("--backup-to={}", member.path("backup").display())]);
+    member.wait_ready();
+    let upload = |member: &Member| {
+        let text = format!("complete up to revision {},", member.revision());
+        wait_until(&text, || member.ctl(&["backup", "status"]).text.contains(&text));
+    };
+    upload(&member);
+    member.v2("PUT", "keys/other", "value=1");
+    (0..300).for_each(|number| _ = member.put("k", &format!("{number:9000}")));
+    create_and_delete(&member, "secrets/shop/web", ENCRYPTED);
+    let revision = member.put("last", "");
+    upload(&member);
+    assert!(member.ctl(&["backup", "status"]).success().contains("a restore would take about"));
+    member.call("kv/compaction", json!({"revision": revision}));
+    member
+}
+
+#[test]
+fn a_member_pages_through_its_backup_after_a_v2_write() {
+    let member = compacted_member();
+    assert_eq!(titles(&member.ctl(&["deletions"]).success()), ["secret/web in shop"]);
+    let revisions = |list: &Value| -> Vec<i64> {
+        list.as_array().into_iter().flatten().map(|item| int(&item["revision"])).collect()
+    };
+    // The limit of a page of versions is that of its bytes.
+    let mut request = json!({"key": base64("k"), "from_backup": true, "limit": 1_000});
+    let (mut versions, mut pages) = (Vec::new(), 0);
+    while pages == 0 || !request["before_revision"].is_null() {
+        let page = member.call("inspect/history", request.clone());
+        versions.extend(revisions(&page["versions"]));
+        (request["before_revision"], pages) = (page["next_before_revision"].clone(), pages + 1);
+    }
+    versions.dedup();
+    assert!(pages > 2 && versions.iter().copied().eq((3..303).rev()), "{versions:?}");
+    let mut request = json!({"prefix": base64("k"), "with_backup": true, "limit": 50});
+    let mut changes = Vec::new();
+    loop {
+        let page = member.call("inspect/changes", request.clone());
+        assert!(page["gaps"].is_null(), "{page}");
+        changes.extend(revisions(&page["changes"]));
+        request["next_revision"] = page["next_revision"].clone();
+        if page["more"].is_null() {
+            break;
+        }
+    }
+    assert!(changes.iter().copied().eq(3..303), "{changes:?}");
+}
+
+/// LOOKBACK-1. An idle member needs more than this limit.
+#[test]
+#[cfg(target_os = "linux")]
+fn a_search_that_does_not_fit_the_memory_names_the_command_of_the_client() {
+    let mut member = compacted_member();
+    member.flags.push("--memory-limit-bytes=2000000".to_owned());
+    member.restart();
+    member.wait_ready();
+    let command =
+        format!("`quoratectl deletions --from-backup {}`", member.path("backup").display());
+    let text = member.ctl(&["deletions"]).failure();
+    assert!(text.contains("not have enough memory") && text.contains(&command), "{text}");
+}
+
 #[test]
 fn a_namespace_is_listed_despite_too_many_deletions_in_others() {
     let [member] = quorate_testkit::cluster(&["--max-txn-ops=1000"]);
@@ -142,7 +207,7 @@ fn a_namespace_is_listed_despite_too_many_deletions_in_others() {
     assert!(titles(&first).len() == 1 && first.contains("older incidents"));
     ('a'..='t').for_each(|letter| create(10, &letter.to_string().repeat(100_000)));
     delete(&member, "secrets/");
-    assert!(member.ctl(&["deletions"]).text.contains("narrow the range"));
+    assert!(member.ctl(&["deletions"]).success().contains("the list is complete only after"));
     create_and_delete(&member, "secrets/shop/web", ENCRYPTED);
     let list = member.ctl(&["deletions", "-n", "shop"]).success();
     assert_eq!(titles(&list), ["secret/web in shop"]);

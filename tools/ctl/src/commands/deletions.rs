@@ -1,4 +1,3 @@
-use std::ops::ControlFlow;
 use std::time::Duration;
 
 use quorate_cli::failure::Failure;
@@ -78,16 +77,7 @@ fn read_backup(
     let mut deletions = quorate_recorder::Deletions::new(request);
     let since = quorate_recorder::Moment::from_wire(request.since);
     let since = since.expect("--since is a revision from 1, or a time after 1970");
-    let end = backup.replay(since, &mut |source| loop {
-        let batch = deletions.read(source).map_err(failed)?;
-        let is_last = batch.is_last();
-        let has_more = deletions.add(batch).map_err(failed)?;
-        if is_last {
-            return Ok(ControlFlow::Break(()));
-        } else if !has_more {
-            return Ok(ControlFlow::Continue(()));
-        }
-    })?;
+    let end = backup.replay(since, &mut |source| deletions.add_all(source).map_err(failed))?;
     let mut response = deletions.finish(flags);
     backup.blame_damage(&mut response.gaps);
     response.gaps.extend(end.gap());
@@ -119,7 +109,13 @@ fn report(response: &DeletionsResponse) -> Result<(), Failure> {
     let is_searched = backup.is_some() && problems.is_empty();
     let reason = if is_searched { NOT_IN_BACKUP } else { COMPACTED };
     response.gaps.iter().for_each(|gap| note_gap(gap, reason));
-    if response.more {
+    if let Some(Moment { revision, time }) = response.incomplete_until {
+        note(format_args!(
+            "there are too many deletions in this time range, so the list is complete only after \
+             {}: for earlier ones, use --until {revision}",
+            rfc3339(time)
+        ));
+    } else if response.more {
         note("older incidents are not shown: use --limit, --until or --namespace");
     } else if response.incidents.is_empty() {
         note("no deletions in this time range: use --since to look further back");

@@ -6,7 +6,7 @@ use quorate_cli::failure::Failure;
 use quorate_kubernetes::{Error, Object, View, decode};
 use quorate_proto::inspect::{Gap, HistoryRequest, HistoryResponse, Version};
 use quorate_proto::time::rfc1123;
-use quorate_recorder::{Moment, Source};
+use quorate_recorder::{Moment, Source, Versions};
 use quorate_store::{Key, Revision};
 use similar::{ChangeTag, TextDiff};
 
@@ -107,8 +107,8 @@ fn read_backup(
     limit: usize,
 ) -> Result<(HistoryResponse, Vec<Gap>), Failure> {
     let before = Revision::from_wire(before).unwrap_or(Revision::new(i64::MAX.unsigned_abs()));
-    let mut search =
-        Search { key, before, limit, versions: BTreeMap::new(), periods: BTreeMap::new() };
+    let versions = Versions::new(key.clone(), before, limit, usize::MAX);
+    let mut search = Search { key, before, versions, periods: BTreeMap::new() };
     let (mut last, mut last_gap) = (before.previous(), None);
     loop {
         let end = backup.replay(Moment::Revision(last), &mut |source| {
@@ -121,21 +121,21 @@ fn read_backup(
         })?;
         last_gap = last_gap.or(end.gap());
         let start = backup.replay_start(Moment::Revision(last));
-        let Some(start) = start.filter(|_| search.versions.len() < limit) else {
+        let Some(start) = start.filter(|_| !search.versions.is_full()) else {
             break;
         };
         // The key was not written between its oldest known version and this period.
-        last = search.versions.keys().next().map_or(start, |oldest| start.min(*oldest));
+        last = search.versions.oldest().map_or(start, |oldest| start.min(oldest));
     }
     // Damage before the first period may hide older versions.
-    let oldest = search.periods.keys().next().filter(|_| search.versions.len() < limit);
+    let oldest = search.periods.keys().next().filter(|_| !search.versions.is_full());
     let first_gap = backup.first_damaged().zip(oldest);
     let first_gap = first_gap.filter(|(first, oldest)| first < oldest).map(|(first, oldest)| Gap {
         first_revision: first.to_wire(),
         last_revision: oldest.previous().to_wire(),
     });
     let gaps = first_gap.into_iter().chain(search.gaps()).chain(last_gap).collect();
-    let versions = search.versions.into_values().rev().collect();
+    let versions = search.versions.finish();
     Ok((HistoryResponse { versions, ..HistoryResponse::default() }, gaps))
 }
 
@@ -143,25 +143,15 @@ fn read_backup(
 struct Search<'a> {
     key: &'a Key,
     before: Revision,
-    limit: usize,
-    versions: BTreeMap<Revision, Version>,
+    versions: Versions,
     /// The first and last revision of the periods for which a state had each write of the key.
     periods: BTreeMap<Revision, Revision>,
 }
 
 impl Search<'_> {
-    fn add(&mut self, Source { store, values, oldest }: Source<'_>) -> Result<(), Failure> {
-        for version in store.unpurged_versions(self.key, self.before).take(self.limit) {
-            // A copy has the value of a compacted write, but not its time.
-            let known = self.versions.get(&version.revision);
-            if known.is_none_or(|known| known.written_at == 0) {
-                let read = quorate_recorder::version(store, self.key, version, values);
-                self.versions.insert(version.revision, read.map_err(failed)?);
-            }
-        }
-        while self.versions.len() > self.limit {
-            self.versions.pop_first();
-        }
+    fn add(&mut self, source: Source<'_>) -> Result<(), Failure> {
+        self.versions.add(source).map_err(failed)?;
+        let Source { store, oldest, .. } = source;
         let compacted = store.version_at(self.key, oldest);
         let first = compacted.map_or(oldest.next(), |version| version.revision);
         let last = self.periods.entry(first).or_insert(store.revision());
@@ -171,12 +161,11 @@ impl Search<'_> {
 
     /// The revisions between the periods, unless they are older than all requested versions.
     fn gaps(&self) -> Vec<Gap> {
-        let is_full = self.versions.len() == self.limit;
-        let oldest = self.versions.keys().next().filter(|_| is_full);
+        let oldest = self.versions.oldest().filter(|_| self.versions.is_full());
         let (mut gaps, mut end) = (Vec::new(), None::<Revision>);
         for (&first, &last) in &self.periods {
             let missing = end.map(Revision::next).filter(|next| *next < first.min(self.before));
-            if let Some(missing) = missing.filter(|_| oldest.is_none_or(|oldest| *oldest < first)) {
+            if let Some(missing) = missing.filter(|_| oldest.is_none_or(|oldest| oldest < first)) {
                 gaps.push(Gap {
                     first_revision: missing.to_wire(),
                     last_revision: first.previous().to_wire(),

@@ -74,6 +74,33 @@ fn a_clone_has_a_new_id_and_its_leases_and_v2_ttls_run() {
 }
 
 #[test]
+fn a_tenant_from_the_backup_is_compared_by_its_checksum() {
+    let member = start(&["a"], &[]);
+    let (a, copy) = (Client(&member, "a"), Client(&member, "copy"));
+    let delete = |key: &str| a.call("kv/deleterange", &json!({"key": base64(key)}));
+    for key in ["compacted", "replaced", "deleted", "kept"] {
+        a.put(key, &key.repeat(50_000));
+    }
+    delete("compacted");
+    a.call("kv/compaction", &json!({"revision": a.revision()}));
+    let old = a.put("replaced", "old");
+    delete("deleted");
+    a.put_leased("leased", 7, 600);
+    let (keys, at) = (a.keys(), a.revision());
+    a.v2("PUT", "/empty", "dir=true&ttl=600");
+    a.v2("PUT", "/dir/short", "value=short&ttl=600");
+    wait_for_backup(&member);
+    let backup = path(&member, "backup");
+    ctl(&member, &format!("tenant clone a copy --from-backup {backup} --at={at}")).success();
+    assert!(copy.keys() == keys && !copy.is_compacted(old));
+    ctl(&member, &format!("tenant clone a latest --from-backup {backup}")).success();
+    for path in ["/empty", "/dir/short"] {
+        assert!(Client(&member, "latest").v2("GET", path, "")["node"]["ttl"].as_u64() > Some(400));
+    }
+    assert_eq!(member.metric("etcd_disk_backend_snapshot_duration_seconds_count"), Some(0.0));
+}
+
+#[test]
 fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
     let member = start(&["a"], &[]);
     let (a, backup) = (Client(&member, "a"), path(&member, "backup"));
