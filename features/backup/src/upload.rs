@@ -24,7 +24,7 @@ use crate::lookup::{Lookup, Placement};
 use crate::object::{Exchange, Response, StoreResult};
 use crate::owner::{Claim, ConditionalWrites, Owner, Probe};
 use crate::resume::{Comparison, TailListing};
-use crate::sizes::Sizes;
+use crate::status::Sizes;
 
 /// The next check is due after this multiple of the time that the last one took.
 const CHECK_FACTOR: u32 = 200;
@@ -52,6 +52,7 @@ pub(crate) struct Uploader {
     damaged_index: u64,
     /// The end of the repository, if the last comparison has found writes that the cluster lacks.
     pub(crate) newer_write: Option<Point>,
+    pub(crate) sizes: Sizes,
 }
 
 /// What the uploader knows about the repository.
@@ -285,6 +286,8 @@ impl Uploader {
         let period = catalog.periods().pop();
         let copy = period.and_then(|(copy, last)| reaches_end(last).then_some(copy));
         self.position = Some(UploadPosition { end, copy });
+        self.sizes.copy_bytes = catalog.copies.last().map_or(0, |copy| copy.bytes);
+        self.sizes.chunks = catalog.log.len() as u64;
         let (min, max) = self.config.check_interval;
         let pause = (member.now - self.check_began) * CHECK_FACTOR;
         self.next_check = member.now + pause.clamp(min, max);
@@ -319,6 +322,7 @@ impl Uploader {
         let end = if is_last { upload.end } else { end };
         let chunk = LogChunk { first, end };
         position.end = end;
+        self.sizes.add_chunk(end.index + 1 - first, content.len() as u64);
         let request = LogEntries::put(&chunk, content, is_last.then_some(upload.digest));
         let request = self.placement.current.add_prefix(request);
         Ok(Exchange::Send(Effect::Store(request)))

@@ -150,6 +150,7 @@ impl BackupWriter {
             Ok(Exchange::Done(upload)) => {
                 // BACKUP-8: a log is worth nothing without a full copy that it continues.
                 self.progress.restorable = self.uploader.base_copy().map(|copy| (copy, upload));
+                self.progress.sizes = self.uploader.sizes;
                 None
             }
             Err(error) => {

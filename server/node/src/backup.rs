@@ -60,13 +60,16 @@ impl Backups {
     pub fn backup_status(&self) -> Option<BackupStatus> {
         let location = &self.base.process.config().backup.as_ref()?.location;
         let (now, wall) = (self.started.elapsed(), wall_clock());
-        let WriterStatus { copy, end, error, newer_write } = self.progress.lock().status(now, wall);
+        let WriterStatus { copy, end, error, newer_write, restore } =
+            self.progress.lock().status(now, wall);
         Some(BackupStatus {
             url: location.url.clone(),
             is_encrypted: location.key_file.is_some(),
             revision: end.revision,
             complete_at: end.time.0,
             copied_at: copy.time.0,
+            restore_bytes: restore.0,
+            restore_ms: restore.1.as_millis() as u64,
             error: redact(&error).into_owned(),
             newer_write: newer_write.map(|end| LastWrite {
                 revision: end.revision,

@@ -1,6 +1,7 @@
 use std::time::Duration;
 
 use quorate_cli::failure::Failure;
+use quorate_cli::progress::duration;
 use quorate_client::{Client, Settings};
 use quorate_proto::etcdserverpb::StatusRequest;
 use quorate_proto::inspect::{BackupCopy, BackupsRequest, BackupsResponse, Member, MembersRequest};
@@ -110,6 +111,15 @@ fn status(
             let (revision, copied_at) = (backup.revision, rfc3339(backup.copied_at));
             out.line(format_args!("complete up to revision {revision}, {age_s} s ago"));
             out.line(format_args!("last full copy: {copied_at}, verified by a trial restore"));
+        }
+        if backup.restore_bytes > 0 {
+            // A new leader does not know the size of the log that an earlier one has uploaded.
+            let bytes = backup.restore_bytes.max(status.db_size_in_use);
+            out.line(format_args!(
+                "a restore would take about {} for {}, with two cores and a disk of 200 MB/s",
+                duration((backup.restore_ms / 1_000).max(bytes / 200_000_000) + 1),
+                size(bytes)
+            ));
         }
     })
 }
