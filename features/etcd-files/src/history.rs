@@ -7,7 +7,9 @@ use bytes::Bytes;
 use quorate_proto::mirrorpb::{Lease, V2Node, V2Write};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::tree::View;
-use quorate_store::{Auth, Deadline, Head, Loader, Revision};
+use quorate_store::{
+    Auth, ClusterTime, Deadline, Head, KeyRange, Loader, Revision, Store, ValueError, Values,
+};
 
 use super::bolt::Database;
 use super::buckets::Owner;
@@ -66,32 +68,13 @@ impl<'a> History<'a> {
         let Some(head) = self.metadata.quorate else {
             return Ok(Vec::new());
         };
-        let node = |path, value: Option<Bytes>, create: Revision, deadline: Option<&Deadline>| {
-            let left_ms = deadline.map(|deadline| deadline.at.0.saturating_sub(head.time.0));
-            V2Write {
-                revision: 0,
-                create_revision: create.to_wire(),
-                node: Some(V2Node {
-                    path,
-                    is_dir: value.is_none(),
-                    value: value.unwrap_or_default(),
-                    ttl: left_ms.map_or(0, |left_ms| left_ms.div_ceil(1_000).max(1)),
-                }),
-            }
-        };
         let (mut loader, mut rows) = (Loader::default(), Vec::new());
         let without_keys = Head { revision: head.revision, compacted: -1, ..Head::default() };
         without_keys.rows(&mut |row| rows.push(Bytes::copy_from_slice(row)));
         rows.into_iter().try_for_each(|row| loader.row(row))?;
         state_rows(self.database, &mut |row| Ok(loader.row(Bytes::copy_from_slice(row))?))?;
         let store = loader.finish()?.into_default_store();
-        let entries = View::new(&store, head.revision).entries_below(b"");
-        let dirs: BTreeMap<_, _> = entries
-            .map(|(path, dir)| {
-                let (path, deadline) = (Bytes::copy_from_slice(path), dir.deadline.as_deref());
-                (path.clone(), node(path, None, dir.created, deadline))
-            })
-            .collect();
+        let dirs: BTreeMap<_, _> = directories(&store, head.revision, head.time).collect();
         let mut nodes = dirs.clone();
         self.metadata.versions(self.database, &mut |row| {
             let (key, version) = (row.key, row.version);
@@ -99,7 +82,7 @@ impl<'a> History<'a> {
             let current = match version.expiry.deadline() {
                 _ if version.count == 0 => dirs.get(&key).cloned(),
                 None => None,
-                ttl => Some(node(key.clone(), Some(row.value), version.create, ttl)),
+                ttl => Some(node(key.clone(), Some(row.value), (version.create, ttl), head.time)),
             };
             match current {
                 Some(node) => nodes.insert(key, node),
@@ -124,6 +107,51 @@ impl<'a> History<'a> {
         let last = i64::try_from(last).expect("higher revisions are refused");
         Ok(last.max(self.metadata.compacted).max(1))
     }
+}
+
+/// As [`History::v2_nodes`], for a revision of a store. TTLs count from `time`.
+///
+/// # Errors
+/// If a value cannot be read.
+pub fn v2_nodes(
+    (store, values): (&Store, &dyn Values),
+    revision: Revision,
+    time: ClusterTime,
+) -> Result<Vec<V2Write>, ValueError> {
+    let mut nodes: BTreeMap<_, _> = directories(store, revision, time).collect();
+    for row in store.scan(&KeyRange::from_parts("\0".into(), "\0".into()), revision) {
+        nodes.remove(&row.key[..]);
+        if let ttl @ Some(_) = row.version.expiry.deadline() {
+            let kv = Store::key_value(row.key, row.version, values)?;
+            let path = Bytes::copy_from_slice(row.key);
+            nodes.insert(path.clone(), node(path, Some(kv.value), (kv.create, ttl), time));
+        }
+    }
+    Ok(nodes.into_values().collect())
+}
+
+fn directories(
+    store: &Store,
+    revision: Revision,
+    time: ClusterTime,
+) -> impl Iterator<Item = (Bytes, V2Write)> {
+    View::new(store, revision).entries_below(b"").map(move |(path, dir)| {
+        let path = Bytes::copy_from_slice(path);
+        (path.clone(), node(path, None, (dir.created, dir.deadline.as_deref()), time))
+    })
+}
+
+/// A key with a value, or a directory.
+fn node(
+    path: Bytes,
+    value: Option<Bytes>,
+    (create, deadline): (Revision, Option<&Deadline>),
+    time: ClusterTime,
+) -> V2Write {
+    let left_ms = deadline.map(|deadline| deadline.at.0.saturating_sub(time.0));
+    let ttl = left_ms.map_or(0, |left_ms| left_ms.div_ceil(1_000).max(1));
+    let node = V2Node { path, is_dir: value.is_none(), value: value.unwrap_or_default(), ttl };
+    V2Write { revision: 0, create_revision: create.to_wire(), node: Some(node) }
 }
 
 fn key_value(row: Row) -> KeyValue {

@@ -117,6 +117,8 @@ pub struct Snapshot {
     pub revision: i64,
     /// The revision of the last compaction; -1 if there was none.
     pub compacted: i64,
+    /// The result of HashKV for its latest revision, if that is known.
+    pub checksum: Option<u32>,
     /// The users and roles.
     pub auth: Auth,
     /// The leases, by id.

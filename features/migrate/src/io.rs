@@ -15,10 +15,12 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
+use quorate_backup::Restored;
 use quorate_cli::flags::with_password;
 use quorate_client::{Client, Settings};
 use quorate_etcd_files::bolt::Database;
 use quorate_proto::inspect::{Tenant, TenantsRequest};
+use quorate_store::Values;
 use tokio::sync::watch;
 
 use crate::command::Migrate;
@@ -75,6 +77,8 @@ pub async fn run_restore(
 pub enum Data {
     /// A snapshot.
     File(Database<File>),
+    /// A store that was restored from a backup, and its values.
+    Backup(Box<Restored>, Box<dyn Values + Send + Sync>),
     /// The current state of this tenant.
     Tenant(Tenant),
     /// The current state of the store that this job fills.
@@ -85,6 +89,7 @@ impl Data {
     async fn open(self, client: &Client) -> Result<Snapshot, Stop> {
         let (tenant, job) = match self {
             Self::File(database) => return snapshot::open(database),
+            Self::Backup(restored, values) => return snapshot::of_backup(*restored, values).await,
             Self::Tenant(tenant) => (Some(tenant), None),
             Self::Job(id) => (None, Some(id)),
         };

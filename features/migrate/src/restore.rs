@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_proto::etcdserverpb::{HashKvRequest, RangeRequest};
 use quorate_proto::inspect::change_job_request::Action;
 use quorate_proto::inspect::job::{Kind, Outcome};
 use quorate_proto::inspect::{ChangeJobRequest, Tenant};
@@ -144,6 +144,13 @@ async fn copy_and_compare(target: &Target, snapshot: &Snapshot) -> Result<i64, S
     let (env, revision) = (&target.env, target.revision());
     target.begin(SOURCE, revision).await?;
     env.set_progress("comparing", 0, 0);
+    // A different checksum proves nothing: see `compare`.
+    if let Some(checksum) = snapshot.checksum {
+        let hash = target.client.request(HashKvRequest { revision: 0 }, true).await?;
+        if (hash.hash_revision, hash.hash) == (revision, checksum) {
+            return Ok(revision);
+        }
+    }
     let copy = target.client.snapshot(&|| env.watchdog.step()).await?;
     if !compare::are_equal(env, snapshot, &copy, revision).await? {
         return Err(Stop::fail("the copy differs from the snapshot"));

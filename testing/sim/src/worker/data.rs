@@ -128,6 +128,8 @@ impl SnapshotFile {
     }
 
     pub(crate) fn open(self, chunk_versions: usize) -> Snapshot {
+        // Both ways of comparing a copy must be simulated.
+        let checksum = self.versions.len().is_multiple_of(2).then(|| hash(&self.versions));
         let (versions, latest, v2_nodes) = (self.versions, self.revision, self.v2_nodes);
         let read = move || {
             let chunks = versions.chunks(chunk_versions);
@@ -139,6 +141,7 @@ impl SnapshotFile {
         Snapshot {
             revision: latest,
             compacted: self.compacted,
+            checksum,
             auth: self.auth,
             leases: self.leases,
             read_v2: Box::new(move || Box::pin(ready(Ok(v2_nodes.clone())))),

@@ -1,14 +1,11 @@
 //! Restores and clones tenants. This selects the data; `quorate_migrate` copies it.
 
-use std::fs::File;
-use std::io::BufWriter;
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
 use quorate_backup::{LastState, REVISION_BUMP};
 use quorate_cli::failure::Failure;
-use quorate_etcd_files::bolt::Database;
-use quorate_etcd_files::{HashCheck, History, SnapshotHeader, SnapshotWriter};
+use quorate_etcd_files::{HashCheck, History};
 use quorate_migrate::{Data, Destination, RestoreError};
 use quorate_proto::inspect::job::{Kind, Outcome};
 use quorate_proto::inspect::tenant::Status;
@@ -295,9 +292,8 @@ impl Origin {
                 rfc3339(at.time)
             )));
         }
-        let read = move |backup: &Backup| write_snapshot(backup, at);
-        let (file, tenant) = from_backup::read_store(Some(name.into()), location, read).await?;
-        Ok((Data::File(Database::open(file).map_err(failed)?), tenant))
+        from_backup::read_store(Some(name.into()), location, move |backup| read_tenant(backup, at))
+            .await
     }
 
     async fn last_state(&self, recorded: &Tenant) -> Result<LastState, Failure> {
@@ -366,24 +362,13 @@ fn close(mut tenant: Tenant) -> Tenant {
     tenant
 }
 
-/// Writes a moment of a tenant to a file in `$TMPDIR` that has no name.
-fn write_snapshot(backup: &Backup, at: Option<Moment>) -> Result<(File, Option<Tenant>), Failure> {
-    let at = quorate_recorder::Moment::from_wire(at);
-    backup.restore_quietly(at, |restored, store, values| {
-        // Only the cluster knows whether writes follow the end, and `catch_up` has asked it.
-        let is_relevant = |text: &&String| !text.starts_with("the backup ends with");
-        restored.notes.iter().filter(is_relevant).for_each(note);
-        let header = SnapshotHeader {
-            applied: restored.state_machine.applied(),
-            time: restored.state_machine.time(),
-            head: restored.head.clone(),
-        };
-        let file = BufWriter::new(tempfile::tempfile()?);
-        let file = SnapshotWriter::new((store, values), header).write(file);
-        let file = file.map_err(failed)?.into_inner().map_err(failed)?;
-        let revision = restored.head.revision;
-        Ok((file, store.tenant().map(|tenant| describe(tenant, revision))))
-    })
+/// Restores a moment of a tenant in this process.
+fn read_tenant(backup: &Backup, at: Option<Moment>) -> Result<(Data, Option<Tenant>), Failure> {
+    let (restored, values) = backup.restore(quorate_recorder::Moment::from_wire(at))?;
+    // The backup's end is not noted: `catch_up` has asked the cluster whether writes follow it.
+    restored.notes.iter().for_each(note);
+    let tenant = restored.store().tenant().map(|tenant| describe(tenant, restored.head.revision));
+    Ok((Data::Backup(Box::new(restored), Box::new(values)), tenant))
 }
 
 fn describe(tenant: &tenant::Tenant, revision: Revision) -> Tenant {
