@@ -1,7 +1,7 @@
 //! Makes a snapshot from the data directory of a stopped member.
 
 use std::fs::File;
-use std::io::BufWriter;
+use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
 use quorate_log::{Config as JournalConfig, Corrupt, DirectoryId, Disk, Files};
@@ -88,7 +88,11 @@ pub fn export(
     let revision = header.head.revision.get();
     let mut writer = SnapshotWriter::new((store, values), header);
     let output = Hashing::new(BufWriter::with_capacity(1 << 20, file));
-    let written = writer.write(output).and_then(|output| Ok(output.finish()?));
+    let written = writer.write(output).and_then(|output| {
+        let (mut file, hash) = output.finish();
+        file.write_all(&hash)?;
+        Ok(file.into_inner().map_err(io::Error::from)?.sync_all()?)
+    });
     written.map_err(|error| ExportError::Write { path: path.to_owned(), error })?;
     let tenants = state.stores(StoreId(1)).filter_map(|(_, store)| store.tenant());
     let tenants = tenants.filter(|other| tenant.is_none() && other.is_listed());

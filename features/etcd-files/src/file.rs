@@ -1,10 +1,11 @@
 //! A snapshot on disk: a bbolt file, followed by its SHA-256. etcd's own database has none.
 
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Read as _, Seek as _, Write};
+use std::io::{self, BufReader, Read as _, Seek as _, Write};
 use std::path::{Path, PathBuf};
 
-use sha2::{Digest, Sha256};
+// Without SHA instructions, its assembly is twice as fast as the `sha2` crate.
+use aws_lc_rs::digest::{Context, Digest, SHA256};
 
 use super::bolt::{Database, ReadError};
 
@@ -60,35 +61,53 @@ pub enum FileError {
     },
 }
 
-/// Opens a snapshot.
+/// Opens a snapshot, and checks its hash.
 ///
 /// # Errors
 /// [`FileError`].
 pub fn open(path: &Path, check: HashCheck) -> Result<Database<File>, FileError> {
+    let database = open_unverified(path, check)?;
+    verify(path, database.source(), check).map(|()| database)
+}
+
+/// As [`open`], but the caller must call [`verify`] before it relies on what it has read.
+///
+/// # Errors
+/// [`FileError`].
+pub fn open_unverified(path: &Path, check: HashCheck) -> Result<Database<File>, FileError> {
     let io = |error| FileError::Io { path: path.to_owned(), error };
-    let mut file = File::open(path).map_err(io)?;
-    let bytes = file.metadata().map_err(io)?.len();
-    match (check, is_hashed(bytes)) {
-        (HashCheck::Required, false) => return Err(FileError::NoHash(path.to_owned())),
-        (HashCheck::Required | HashCheck::IfPresent, true) => {
-            let (found, expected) = hashes(&mut file, bytes - HASH_BYTES).map_err(io)?;
-            if found != expected {
-                return Err(FileError::WrongHash {
-                    path: path.to_owned(),
-                    found: hex(&found),
-                    expected: hex(&expected),
-                });
-            }
-        }
-        (HashCheck::IfPresent, false) | (HashCheck::Skipped, _) => {}
+    let file = File::open(path).map_err(io)?;
+    if check == HashCheck::Required && !is_hashed(file.metadata().map_err(io)?.len()) {
+        return Err(FileError::NoHash(path.to_owned()));
     }
-    Database::open(file).map_err(|error| FileError::Read { path: path.to_owned(), error })
+    Database::open(file.try_clone().map_err(io)?).or_else(|error| {
+        // A wrong hash is the better explanation.
+        verify(path, &file, check).and(Err(FileError::Read { path: path.to_owned(), error }))
+    })
+}
+
+/// Checks the hash of the snapshot at `path`, if it has one. Another thread may read it meanwhile.
+///
+/// # Errors
+/// [`FileError`].
+pub fn verify(path: &Path, file: &File, check: HashCheck) -> Result<(), FileError> {
+    let io = |error| FileError::Io { path: path.to_owned(), error };
+    let bytes = file.metadata().map_err(io)?.len();
+    if check == HashCheck::Skipped || !is_hashed(bytes) {
+        return Ok(());
+    }
+    let (found, expected) = hashes(file, bytes - HASH_BYTES).map_err(io)?;
+    if found.as_ref() == expected {
+        return Ok(());
+    }
+    let (found, expected) = (hex(found.as_ref()), hex(&expected));
+    Err(FileError::WrongHash { path: path.to_owned(), found, expected })
 }
 
 /// A snapshot that is being received. Its SHA-256 is computed meanwhile.
 pub struct Download {
     file: File,
-    hash: Sha256,
+    hash: Context,
     /// The last bytes, which may be the hash.
     end: Vec<u8>,
 }
@@ -96,8 +115,7 @@ pub struct Download {
 impl Download {
     /// Receives into an empty file.
     pub fn new(file: File) -> Self {
-        let (hash, end) = Default::default();
-        Self { file, hash, end }
+        Self { file, hash: Context::new(&SHA256), end: Vec::new() }
     }
 
     /// Appends the next bytes.
@@ -114,7 +132,7 @@ impl Download {
 
     /// Returns the file; `None` if it is incomplete or corrupt.
     pub fn finish(self) -> Option<File> {
-        (self.hash.finalize()[..] == self.end).then_some(self.file)
+        (self.hash.finish().as_ref() == self.end).then_some(self.file)
     }
 }
 
@@ -128,14 +146,14 @@ fn is_hashed(bytes: u64) -> bool {
 }
 
 /// The hash of the first `bytes` bytes, and the one after them.
-fn hashes(file: &mut File, bytes: u64) -> io::Result<(Vec<u8>, Vec<u8>)> {
+fn hashes(mut file: &File, bytes: u64) -> io::Result<(Digest, Vec<u8>)> {
     file.rewind()?;
-    let mut reader = BufReader::with_capacity(1 << 20, file);
+    let mut reader = BufReader::with_capacity(256 << 10, file);
     let mut hashed = Hashing::new(io::sink());
     io::copy(&mut reader.by_ref().take(bytes), &mut hashed)?;
     let mut expected = Vec::new();
     reader.take(HASH_BYTES).read_to_end(&mut expected)?;
-    Ok((hashed.hash.finalize().to_vec(), expected))
+    Ok((hashed.hash.finish(), expected))
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -143,23 +161,20 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// A writer that computes the SHA-256 of what passes through it.
-pub(crate) struct Hashing<W> {
+pub struct Hashing<W> {
     file: W,
-    hash: Sha256,
+    hash: Context,
 }
 
 impl<W> Hashing<W> {
-    pub(crate) fn new(file: W) -> Self {
-        let hash = Sha256::new();
-        Self { file, hash }
+    /// Begins a snapshot.
+    pub fn new(file: W) -> Self {
+        Self { file, hash: Context::new(&SHA256) }
     }
-}
 
-impl Hashing<BufWriter<File>> {
-    /// Writes the hash and syncs the file.
-    pub(crate) fn finish(mut self) -> io::Result<()> {
-        self.file.write_all(&self.hash.finalize())?;
-        self.file.into_inner()?.sync_all()
+    /// Returns the writer, and the hash that completes the snapshot.
+    pub fn finish(self) -> (W, Vec<u8>) {
+        (self.file, self.hash.finish().as_ref().to_vec())
     }
 }
 
@@ -181,7 +196,8 @@ mod tests {
 
     #[test]
     fn a_download_is_incomplete_without_its_full_hash() {
-        let snapshot = [&[7; 100][..], &Sha256::digest([7; 100])].concat();
+        let snapshot =
+            [&[7; 100][..], aws_lc_rs::digest::digest(&SHA256, &[7; 100]).as_ref()].concat();
         for (piece, length) in [(1, 132), (50, 132), (132, 132), (50, 131), (50, 100), (1, 0)] {
             let mut download = Download::new(tempfile::tempfile().expect("a file"));
             for bytes in snapshot[..length].chunks(piece) {

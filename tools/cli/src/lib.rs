@@ -1,5 +1,5 @@
 //! What `quoratectl`, `quorate-fleet` and `quorate migrate` share on top of the client library: the
-//! flags for connecting, password prompts, shell completion, notes, and exit codes.
+//! flags for connecting, password prompts, shell completion, notes, progress, and exit codes.
 //!
 //! Prints no results, and sends no requests.
 
@@ -10,6 +10,7 @@ mod discovery;
 pub mod failure;
 pub mod flags;
 mod notes;
+pub mod progress;
 pub mod retries;
 pub mod setting;
 pub mod suggestions;

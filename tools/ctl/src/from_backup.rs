@@ -3,9 +3,10 @@
 //! The states are rebuilt in this process: their keys in memory, their values in `$TMPDIR`. Only
 //! one store, and the period of one full copy, is there at a time.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;
 use std::path::PathBuf;
+use std::rc::Rc;
 
 use quorate_backup::{
     BackupError, Catalog, Generation, KeyFile, LastState, Point, RecoveryTarget, Repository,
@@ -13,6 +14,7 @@ use quorate_backup::{
 };
 use quorate_backup_io::{Location, ScratchDisk};
 use quorate_cli::failure::Failure;
+use quorate_cli::progress::Progress;
 use quorate_member::DiskValues;
 use quorate_net::tls::certificate_tenant;
 use quorate_proto::inspect::Gap;
@@ -52,6 +54,7 @@ pub(crate) struct BackupLocation {
 /// One store in one generation of a backup.
 pub(crate) struct Backup {
     repository: Repository,
+    progress: Rc<RefCell<Progress>>,
     catalog: Catalog,
     generation: Generation,
     /// The name of the tenant; `None` for the default store.
@@ -171,8 +174,14 @@ impl Backup {
         let all = selected.location.open()?;
         let (generation, repository, catalog) =
             all.select(selected.generation, RecoveryTarget::Latest)?;
+        let progress = Rc::new(RefCell::new(Progress::new("")));
+        let bar = progress.clone();
         Ok(Self {
-            repository,
+            repository: repository.observed(move |download| {
+                bar.borrow_mut().transfer(download.action(), download.bytes, download.total_bytes);
+                Ok(())
+            }),
+            progress,
             catalog,
             generation,
             tenant,
@@ -209,32 +218,19 @@ impl Backup {
         moment: Option<Moment>,
         read: impl FnOnce(Source<'_>, Revision) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        self.restore(moment, |restored, store, values| {
-            read(Source::of(store, values), restored.head.revision)
-        })
+        let (restored, values) = self.restore(moment)?;
+        let end = restored.end.map(|end| self.describe(end));
+        let end =
+            end.map(|end| format!("the backup ends with {end}: any later writes are missing"));
+        end.iter().chain(&restored.notes).for_each(note);
+        read(Source::of(restored.store(), &values), restored.head.revision)
     }
 
-    /// The same, with the head of that moment.
-    pub(crate) fn restore<T>(
+    /// Restores a moment, and returns it with its values. Prints no notes.
+    pub(crate) fn restore(
         &self,
         moment: Option<Moment>,
-        read: impl FnOnce(&Restored, &Store, &DiskValues<ScratchDisk>) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
-        self.restore_quietly(moment, |restored, store, values| {
-            let end = self.end();
-            for text in &restored.notes {
-                note(text.replace(&end.to_string(), &self.describe(end)));
-            }
-            read(restored, store, values)
-        })
-    }
-
-    /// The same, but does not print [`Restored::notes`].
-    pub(crate) fn restore_quietly<T>(
-        &self,
-        moment: Option<Moment>,
-        read: impl FnOnce(&Restored, &Store, &DiskValues<ScratchDisk>) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
+    ) -> Result<(Restored, DiskValues<ScratchDisk>), Failure> {
         let target = moment.map_or(RecoveryTarget::Latest, |moment| match moment {
             Moment::Revision(revision) => RecoveryTarget::Revision(revision.get()),
             Moment::Time(time) => RecoveryTarget::Time(time),
@@ -243,11 +239,13 @@ impl Backup {
         let restored = quorate_backup::restore_store(backup, tenant, target, &ScratchDisk::journal);
         let (restored, mut journal) = restored.map_err(|error| self.explain(error))?;
         journal.sync().map_err(failed)?;
-        let values = DiskValues(journal.disk().clone());
-        let store = restored.state_machine.state().get(restored.store);
-        let store = store.expect("it was restored");
-        self.tenant_id.set(store.tenant().map(|tenant| tenant.id));
-        read(&restored, store, &values)
+        self.tenant_id.set(restored.store().tenant().map(|tenant| tenant.id));
+        Ok((restored, DiskValues(journal.disk().clone())))
+    }
+
+    /// Erases the progress bar, so that other output can follow.
+    pub(crate) fn clear_progress(&self) {
+        self.progress.borrow_mut().clear();
     }
 
     /// The selected store, if it exists at that moment.
@@ -361,6 +359,7 @@ impl Backup {
                     result => ControlFlow::Break(result),
                 }
             });
+            self.clear_progress();
             match flow {
                 Ok(ControlFlow::Continue(())) => {}
                 Ok(ControlFlow::Break(result)) => return result.map(|_| ReplayEnd::Complete),

@@ -19,7 +19,6 @@ mod help;
 mod message;
 mod metrics;
 mod print;
-mod progress;
 
 use std::io::Write as _;
 use std::process::ExitCode;

@@ -4,13 +4,16 @@
 use std::error::Error;
 use std::fs::File;
 use std::path::Path;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
+use quorate_cli::progress::Progress;
 use quorate_daemon::local_request::RESET_ROOT_PASSWORD;
 use quorate_daemon::rescue::Task;
 use quorate_daemon::restore::write;
 use quorate_daemon::{bootstrap, layout};
 use quorate_etcd_files::bolt::Database;
-use quorate_etcd_files::{self as etcd_files, DataDir, HashCheck, ImportError};
+use quorate_etcd_files::{self as etcd_files, DataDir, FileError, HashCheck, ImportError};
 use quorate_log::LogError;
 use quorate_node::data_dir;
 use quorate_node::disk::FsDisk;
@@ -102,7 +105,7 @@ pub(crate) fn restore_snapshot(
     skip_hash_check: bool,
 ) -> Done {
     let check = if skip_hash_check { HashCheck::Skipped } else { HashCheck::Required };
-    restore(file, target, &etcd_files::open(file, check)?, None)
+    restore(file, target, (&etcd_files::open_unverified(file, check)?, check), None)
 }
 
 /// Creates a data directory from etcd's data directory or database.
@@ -117,14 +120,14 @@ fn import(command: &Import) -> Done {
         }
         let prefix = (!command.without_v2).then_some(&*command.v2_prefix);
         let (database, etcd_dir) = DataDir::open(file, wal_dir, prefix)?;
-        return restore(file, target, &database, Some(etcd_dir));
+        return restore(file, target, (&database, HashCheck::Skipped), Some(etcd_dir));
     }
     if wal_dir.is_some() || !command.v2_prefix.is_empty() {
         let error = "--wal-dir and --v2-prefix require an etcd data directory, not a file";
         return Err(named(file, &error).into());
     }
     // Snapshots end with a hash. A file without one is a copy of etcd's member/snap/db.
-    let database = etcd_files::open(file, HashCheck::IfPresent)?;
+    let database = etcd_files::open_unverified(file, HashCheck::IfPresent)?;
     if !etcd_files::has_hash(&database)? {
         note(named(
             file,
@@ -133,13 +136,13 @@ fn import(command: &Import) -> Done {
                 directory (the one that contains member/)",
         ));
     }
-    restore(file, target, &database, None)
+    restore(file, target, (&database, HashCheck::IfPresent), None)
 }
 
 fn restore(
     file: &Path,
     (command, settings): (&Restore, RestoreSettings),
-    database: &Database<File>,
+    (database, check): (&Database<File>, HashCheck),
     etcd_dir: Option<DataDir>,
 ) -> Done {
     let config = command.config()?;
@@ -161,13 +164,15 @@ fn restore(
     let mut restoration = Restoration::new(settings, first_members, location);
     let (mut keys, mut leases, mut compacted) = (0, 0, 0);
     let cluster = layout::create(&owner.dir, |path| -> Result<_, Box<dyn Error>> {
-        let written = write(&plan, path, |journal| {
-            let import =
-                etcd_files::Import::read(database, etcd_dir, journal, command.without_auth);
-            let imported = restoration.write_import(import?)?;
-            (keys, leases, compacted) = (imported.keys, imported.leases, imported.compacted);
-            Ok(imported.notes)
-        });
+        let written = while_verifying((file, database), check, || {
+            write(&plan, path, |journal| {
+                let import =
+                    etcd_files::Import::read(database, etcd_dir, journal, command.without_auth);
+                let imported = restoration.write_import(import?)?;
+                (keys, leases, compacted) = (imported.keys, imported.leases, imported.compacted);
+                Ok(imported.notes)
+            })
+        })?;
         let cluster = written.map_err(|error| explain(&*error, file, directory))?;
         if command.new_generation {
             let generation = restoration.register(&cluster).map_err(|error| error.to_string())?;
@@ -189,6 +194,27 @@ fn restore(
         count(leases, "lease"),
         command.next_step(&config.member.name, plan.first_members().count())
     ))
+}
+
+/// Runs `work`, which reads a database, while other threads check its hash and show the progress.
+fn while_verifying<T>(
+    (file, database): (&Path, &Database<File>),
+    check: HashCheck,
+    work: impl FnOnce() -> T,
+) -> Result<T, FileError> {
+    std::thread::scope(|scope| {
+        let verified = scope.spawn(|| etcd_files::verify(file, database.source(), check));
+        let (running, ended) = mpsc::channel::<()>();
+        scope.spawn(move || {
+            let mut progress = Progress::new("");
+            while ended.recv_timeout(Duration::from_millis(100)) == Err(RecvTimeoutError::Timeout) {
+                progress.transfer("restoring", database.bytes_read(), database.bytes());
+            }
+        });
+        let result = work();
+        drop(running);
+        verified.join().expect("hashing does not panic").map(|()| result)
+    })
 }
 
 /// Formats a number with a noun that has a regular plural.

@@ -1,11 +1,13 @@
 //! `quorate restore`: creates a data directory from a continuous backup, or passes a snapshot file
 //! on to [`crate::commands`].
 
+use std::cell::RefCell;
 use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
 use quorate_backup::{BackupError, Catalog, Generation, RecoveryTarget, Repository};
+use quorate_cli::progress::Progress;
 use quorate_daemon::restore::{RestoreError, is_beyond_end, periods, write};
 use quorate_daemon::{bootstrap, layout};
 use quorate_log::Journal;
@@ -81,7 +83,13 @@ fn restore_backup(command: &RestoreBackup) -> Done {
     let mut restoration =
         Restoration::new(command.member.settings(true), first_members, Some(Ok(location)));
     let restore = |restoration: &mut Restoration, journal: &mut Journal<FsDisk>| {
+        let progress = RefCell::new(Progress::new(""));
+        let repository = repository.clone().observed(move |download| {
+            progress.borrow_mut().transfer(download.action(), download.bytes, download.total_bytes);
+            Ok(())
+        });
         let restored = quorate_backup::restore(&repository, &catalog, command.at, journal);
+        drop(repository);
         let restored = restored.map_err(|error| explain(&error, &catalog))?;
         if matches!(command.at, RecoveryTarget::Revision(_)) && !restored.tenants.heads.is_empty() {
             note(

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
@@ -90,6 +91,7 @@ pub enum ReadError {
 pub struct Database<S> {
     source: S,
     meta: Meta,
+    bytes_read: AtomicU64,
 }
 
 /// A bucket of a file.
@@ -133,12 +135,17 @@ impl<S: ReadAt> Database<S> {
         if needed > bytes {
             return Err(ReadError::Truncated { bytes, needed });
         }
-        Ok(Self { source, meta })
+        Ok(Self { source, meta, bytes_read: AtomicU64::new(0) })
     }
 
     /// The length of all pages in use. The source may be longer.
     pub fn bytes(&self) -> u64 {
         self.meta.pages * u64::from(self.meta.page_bytes)
+    }
+
+    /// The length of the pages that were read so far.
+    pub fn bytes_read(&self) -> u64 {
+        self.bytes_read.load(Ordering::Relaxed)
     }
 
     /// What [`Database::open`] was given.
@@ -224,6 +231,7 @@ impl<S: ReadAt> Database<S> {
         bytes.resize((pages * page_bytes) as usize, 0);
         let overflow = &mut bytes[page_bytes as usize..];
         self.source.read_exact_at(overflow, (id + 1) * page_bytes)?;
+        self.bytes_read.fetch_add(pages * page_bytes, Ordering::Relaxed);
         Page::new(id, bytes, None)
     }
 }

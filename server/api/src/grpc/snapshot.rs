@@ -18,11 +18,10 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
 use http::HeaderValue;
-use quorate_etcd_files::{SnapshotHeader, SnapshotWriter, Source as _, WriteError};
+use quorate_etcd_files::{Hashing, SnapshotHeader, SnapshotWriter, Source as _, WriteError};
 use quorate_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use quorate_scheduler::MemoryCharge;
 use quorate_store::Store;
-use sha2::{Digest, Sha256};
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
@@ -157,7 +156,7 @@ fn make(
     let allowed = MIN_TIME_LIMIT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND);
     let mut spool = Spool::new(node.reader(), sender);
     spool.limit_time(STALL_LIMIT, Some(began + allowed));
-    let written = writer.write(Blobs { spool, hash: Sha256::new(), gathered: BytesMut::new() });
+    let written = writer.write(Hashing::new(Blobs { spool, gathered: BytesMut::new() }));
     // Purging resumes.
     drop(writer);
     // The file may be a mix of two states.
@@ -167,7 +166,10 @@ fn make(
         ));
     }
     // Send the hash only after that check, so that a mixed file never verifies.
-    match written.and_then(|blobs| Ok(blobs.finish()?)) {
+    match written
+        .map(Hashing::finish)
+        .and_then(|(blobs, hash)| Ok(blobs.spool.finish(hash.into())?))
+    {
         Ok(()) => {
             let took = began.elapsed();
             node.metrics().snapshots.record(took);
@@ -184,20 +186,7 @@ fn make(
 /// Splits a file into blobs.
 struct Blobs {
     spool: Spool,
-    hash: Sha256,
     gathered: BytesMut,
-}
-
-impl Blobs {
-    /// Sends the last blob: the SHA-256 of the file.
-    fn finish(self) -> io::Result<()> {
-        self.spool.finish(Bytes::copy_from_slice(&self.hash.finalize()))
-    }
-
-    fn send_file(&mut self, blob: Bytes) -> io::Result<()> {
-        self.hash.update(&blob);
-        self.spool.send(blob)
-    }
 }
 
 impl Write for Blobs {
@@ -218,6 +207,6 @@ impl Write for Blobs {
             return Ok(());
         }
         let blob = std::mem::take(&mut self.gathered);
-        self.send_file(blob.freeze())
+        self.spool.send(blob.freeze())
     }
 }

@@ -142,6 +142,9 @@ fn read_backup(backup: &Backup, request: &ChangesRequest, print: Printer) -> Res
         while changes.add(changes.read(source).map_err(failed)?) {}
         let mut page = changes.take_page();
         backup.blame_damage(&mut page.gaps);
+        if !page.changes.is_empty() {
+            backup.clear_progress();
+        }
         output.page(&page)?;
         gaps.extend(page.gaps);
         if changes.is_done() {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate_cli::failure::Failure;
+use quorate_cli::progress::Progress;
 use quorate_client::{Client, prefix_end};
 use quorate_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest,
@@ -18,7 +19,6 @@ use super::defrag::defragment;
 use super::work::Signals;
 use crate::context::Context;
 use crate::metrics::Metrics;
-use crate::progress::Progress;
 
 const PERF_TIME: Duration = Duration::from_secs(60);
 /// Limits for a healthy cluster.

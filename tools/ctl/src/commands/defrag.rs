@@ -2,12 +2,12 @@ use std::time::Instant;
 
 use quorate_cli::failure::Failure;
 use quorate_cli::note;
+use quorate_cli::progress::Progress;
 use quorate_proto::etcdserverpb::DefragmentRequest;
 
 use super::endpoint::Targets;
 use crate::context::Context;
 use crate::print::duration;
-use crate::progress::Progress;
 
 /// Reclaim unused disk space (Quorate does this automatically).
 #[derive(clap::Args)]

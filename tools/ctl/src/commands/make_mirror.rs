@@ -6,6 +6,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_cli::failure::Failure;
 use quorate_cli::flags::with_password;
+use quorate_cli::progress::Progress;
 use quorate_client::{Client, Error, Reason, Settings, Watcher};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
@@ -18,7 +19,6 @@ use tokio::time::{Instant, interval_at};
 use super::watch::COMPACTED;
 use crate::arguments::{bytes, open_range, required};
 use crate::context::Context;
-use crate::progress::Progress;
 
 /// Maximum keys per read.
 const PAGE_KEYS: i64 = 1000;

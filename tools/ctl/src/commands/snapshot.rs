@@ -1,22 +1,20 @@
 use std::fs::File;
-use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use quorate_cli::failure::Failure;
+use quorate_cli::progress::Progress;
+use quorate_etcd_files::Download;
 use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use sha2::{Digest as _, Sha256};
 
 use crate::arguments::required;
 use crate::context::Context;
-use crate::print::size;
-use crate::progress::Progress;
 
-/// Length of the final SHA-256.
-const CHECKSUM_BYTES: usize = 32;
+/// The disk starts writing after this many bytes, so that the final sync is short.
+const WRITEBACK_BYTES: u64 = 8 << 20;
 
 /// Save and inspect snapshot files.
 ///
@@ -107,7 +105,7 @@ impl Snapshot {
 
 /// Writes the snapshot to `out`, and verifies its checksum. Returns the storage version, which is
 /// empty before etcd 3.6.
-async fn save(context: &Context, default_store: bool, mut out: File) -> Result<String, Failure> {
+async fn save(context: &Context, default_store: bool, out: File) -> Result<String, Failure> {
     let rpc = async |connection| {
         let client = MaintenanceClient::new(connection);
         let mut client =
@@ -120,28 +118,20 @@ async fn save(context: &Context, default_store: bool, mut out: File) -> Result<S
     };
     let mut responses = context.client.call(rpc, true).await?;
     let mut progress = Progress::new("saving");
-    let (mut hasher, mut tail, mut written) = (Sha256::new(), Vec::new(), 0_u64);
+    let (mut download, mut written) = (Download::new(out.try_clone()?), 0_u64);
     let mut version = None;
     while let Some(response) = responses.message().await? {
         version.get_or_insert(response.version);
-        out.write_all(&response.blob)?;
-        written += response.blob.len() as u64;
-        progress.update(|| {
-            let total = written + response.remaining_bytes;
-            format!("saving {} of {}", size(written), size(total))
-        });
-        // Hash everything but the last bytes received: these may be the checksum itself.
-        tail.extend_from_slice(&response.blob);
-        let body = tail.len().saturating_sub(CHECKSUM_BYTES);
-        hasher.update(&tail[..body]);
-        tail.drain(..body);
+        download.append(&response.blob)?;
+        let bytes = response.blob.len() as u64;
+        written += bytes;
+        if written % WRITEBACK_BYTES < bytes {
+            quorate_os::start_writeback(&out);
+        }
+        progress.transfer("saving", written, written + response.remaining_bytes);
     }
-    drop(progress);
-    if tail.len() < CHECKSUM_BYTES || hasher.finalize()[..] != tail[..] {
-        let text = "the snapshot was corrupted in transit (checksum mismatch): try again";
-        return Err(Failure::error(text));
-    }
-    out.sync_all()?;
+    let corrupted = "the snapshot was corrupted in transit (checksum mismatch): try again";
+    download.finish().ok_or_else(|| Failure::error(corrupted))?.sync_all()?;
     Ok(version.unwrap_or_default())
 }
 
