@@ -47,12 +47,11 @@ impl Changes {
     pub fn new(request: &ChangesRequest) -> Self {
         let sub = request.next_sub;
         let next = Revision::from_wire(request.next_revision);
+        let mut scan =
+            Scan::new(Moment::from_wire(request.since), Moment::from_wire(request.until));
+        scan.next = next.map(|revision| Position { revision, sub });
         Self {
-            scan: Scan {
-                since: Moment::from_wire(request.since),
-                until: Moment::from_wire(request.until),
-                next: next.map(|revision| Position { revision, sub }),
-            },
+            scan,
             prefix: request.prefix.clone(),
             filter: Filter::new(request.filter.as_ref()),
             only_deletions: request.only_deletions,
@@ -101,8 +100,8 @@ impl Changes {
         (batch.writes).retain(|write| !self.only_deletions || write.after.is_none());
         self.work += if batch.writes.is_empty() { 1 } else { EMPTY_STEPS };
         self.page.gaps.extend(batch.gap);
-        (self.scan.next, self.page.more, self.is_done) =
-            (batch.next, batch.has_more, batch.is_last);
+        self.scan.advance(&batch);
+        (self.page.more, self.is_done) = (batch.has_more, batch.is_last);
         for write in batch.writes {
             if self.is_full() {
                 (self.scan.next, self.page.more, self.is_done) =

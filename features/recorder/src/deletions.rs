@@ -69,7 +69,7 @@ impl Deletions {
     pub fn new(request: &DeletionsRequest) -> Self {
         let until = Moment::from_wire(request.until);
         Self {
-            scan: Scan { since: Moment::from_wire(request.since), until, next: None },
+            scan: Scan::new(Moment::from_wire(request.since), until),
             filter: Filter::new(request.filter.as_ref()),
             limit: limit(request.limit, LIMIT),
             is_in_past: until.is_some(),
@@ -118,7 +118,8 @@ impl Deletions {
 
     /// Adds the batch from [`Self::read`]. Returns whether its source has more.
     pub fn add(&mut self, batch: Batch) -> bool {
-        (self.scan.next, self.is_done) = (batch.next, batch.is_last);
+        self.scan.advance(&batch);
+        self.is_done = batch.is_last;
         self.gaps.extend(batch.gap);
         for write in &batch.writes {
             self.follow(write);

@@ -113,7 +113,7 @@ impl Recovery {
             selection: Selection::new(request, query)?,
             with_secrets: request.with_secrets,
             deleted_by: Revision::from_wire(request.deleted_by),
-            scan: Scan { since, until: None, next: None },
+            scan: Scan::new(since, None),
             at: None,
             candidates: BTreeMap::new(),
             keys_by_uid: BTreeMap::new(),
@@ -251,7 +251,7 @@ impl Recovery {
             let keys = batch.writes.chunk_by(|a, b| a.key == b.key);
             keys.for_each(|versions| self.add_versions(versions));
         } else {
-            self.scan.next = batch.next;
+            self.scan.advance(&batch);
             self.gaps.extend(batch.gap);
             batch.writes.iter().for_each(|write| self.follow(write));
         }

@@ -33,6 +33,8 @@ pub struct Batch {
     pub(crate) writes: Vec<Write>,
     /// Where a scan of writes continues. `None` while its first write is not found.
     pub(crate) next: Option<Position>,
+    /// The revision of its store.
+    pub(crate) revision: Revision,
     pub(crate) gap: Option<Gap>,
     /// Whether the same store has more.
     pub(crate) has_more: bool,
@@ -50,9 +52,20 @@ pub struct Scan {
     /// The last write. `None`: the latest.
     pub(crate) until: Option<Moment>,
     pub(crate) next: Option<Position>,
+    /// While `next` is unknown: the period is known to begin after this revision.
+    passed: Option<Revision>,
 }
 
 impl Scan {
+    pub(crate) fn new(since: Option<Moment>, until: Option<Moment>) -> Self {
+        Self { since, until, next: None, passed: None }
+    }
+
+    /// Continues after a batch.
+    pub(crate) fn advance(&mut self, batch: &Batch) {
+        (self.next, self.passed) = (batch.next, Some(batch.revision));
+    }
+
     /// Returns where the scan continues, if the source has lost the writes there.
     pub fn compacted_start(&self, source: Source<'_>) -> Option<Moment> {
         let next = self.next.map(|next| Moment::Revision(next.revision));
@@ -72,7 +85,7 @@ impl Scan {
         let (store, (start, gap)) = (source.store, self.start(source));
         let last = self.until.map(|until| source.revision_at(until));
         let last = last.map(|last| last.unwrap_or(Revision::ZERO));
-        let mut batch = Batch { gap, ..Batch::default() };
+        let mut batch = Batch { gap, revision: store.revision(), ..Batch::default() };
         let (mut changes, mut versions, mut bytes) = (Vec::new(), Vec::new(), 0);
         let end = last.map_or(store.revision(), |last| last.min(store.revision()));
         let mut next = start.max(Position::start_of(end.next()));
@@ -134,8 +147,14 @@ impl Scan {
         match requested {
             Some(requested) if requested >= first => (requested, None),
             _ => {
+                // Without a first revision, a gap only means that the history begins later.
+                let lost = requested.map(|requested| requested.revision);
+                let lost = lost.or(self.passed.map(Revision::next));
+                if lost >= Some(first.revision) {
+                    return (first, None);
+                }
                 let gap = Gap {
-                    first_revision: requested.map_or(0, |requested| requested.revision.to_wire()),
+                    first_revision: lost.map_or(0, Revision::to_wire),
                     last_revision: first.revision.previous().to_wire(),
                 };
                 (first, Some(gap))

@@ -599,3 +599,20 @@ fn a_recovery_with_apply_names_its_oldest_deletion() {
     assert_eq!(notes[0].key, keys[0]);
     assert!(notes[0].text.contains("starting with this one"), "{notes:?}");
 }
+
+#[test]
+fn revisions_between_the_end_of_a_backup_and_the_store_are_a_gap_also_for_a_time() {
+    let written = |last: i64, compacted| {
+        let mut cluster = Cluster::default();
+        (2..=last).for_each(|number| _ = cluster.put("k", number));
+        cluster.compact(compacted);
+        cluster
+    };
+    let gap = Gap { first_revision: 4, last_revision: 6 };
+    for (compacted, expected) in [(6, vec![gap]), (3, Vec::new())] {
+        let since = Some(Moment { revision: 0, time: 35 });
+        let mut changes = Changes::new(&ChangesRequest { since, ..ChangesRequest::default() });
+        assert!(written(3, 1).page(&mut changes).changes.is_empty());
+        assert_eq!(written(9, compacted).page(&mut changes).gaps, expected);
+    }
+}

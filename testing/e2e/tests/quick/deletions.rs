@@ -164,7 +164,8 @@ fn a_member_pages_through_its_backup_after_a_v2_write() {
     }
     versions.dedup();
     assert!(pages > 2 && versions.iter().copied().eq((3..303).rev()), "{versions:?}");
-    let mut request = json!({"prefix": base64("k"), "with_backup": true, "limit": 50});
+    let mut request =
+        json!({"prefix": base64("k"), "since": {"revision": 2}, "with_backup": true, "limit": 50});
     let mut changes = Vec::new();
     loop {
         let page = member.call("inspect/changes", request.clone());

@@ -109,6 +109,7 @@ fn report(response: &DeletionsResponse) -> Result<(), Failure> {
     let is_searched = backup.is_some() && problems.is_empty();
     let reason = if is_searched { NOT_IN_BACKUP } else { COMPACTED };
     response.gaps.iter().for_each(|gap| note_gap(gap, reason));
+    let coverage = check_complete(&response.gaps);
     if let Some(Moment { revision, time }) = response.incomplete_until {
         note(format_args!(
             "there are too many deletions in this time range, so the list is complete only after \
@@ -117,7 +118,7 @@ fn report(response: &DeletionsResponse) -> Result<(), Failure> {
         ));
     } else if response.more {
         note("older incidents are not shown: use --limit, --until or --namespace");
-    } else if response.incidents.is_empty() {
+    } else if response.incidents.is_empty() && problems.is_empty() && coverage.is_ok() {
         note("no deletions in this time range: use --since to look further back");
     }
     if !problems.is_empty() {
@@ -125,5 +126,5 @@ fn report(response: &DeletionsResponse) -> Result<(), Failure> {
         return Err(failed(format!("the list may be incomplete: {problems}")));
     }
     check_current(response.header.filter(|_| response.is_stale))?;
-    check_complete(&response.gaps)
+    coverage
 }
