@@ -188,7 +188,7 @@ fn is_unused<D: Disk>(disk: &D, name: &str) -> Result<bool, LogError> {
     let mut window = Window::new(disk.clone(), name, disk.len(name)?);
     let mut offset = u64::from(SEGMENT_HEAD);
     loop {
-        let bytes = window.get(offset, 4096)?;
+        let bytes = window.get(offset, 4096).map_err(|error| LogError::of_read(error, offset))?;
         if bytes.is_empty() {
             return Ok(true);
         }

@@ -373,6 +373,14 @@ fn with_bad_block(disk: &SimDisk, file: &str, offset: usize) -> SimDisk {
 }
 
 /// LOG-6, SALVAGE-1
+/// Found by the seed 6006388 of the scenario `rescue`.
+#[test]
+fn a_missing_identity_beside_an_unreadable_log_is_corruption() {
+    let damaged = with_bad_block(&written_in_blocks(1).0, &segment_name(1), 0);
+    damaged.remove("identity").expect("it is there");
+    assert!(matches!(Identity::load(&damaged), Err(LogError::Corrupt(_))));
+}
+
 #[test]
 fn an_unreadable_block_never_shortens_the_log() {
     let (mut healed, mut salvaged, mut refused) = (0, 0, 0);
