@@ -12,10 +12,6 @@ use crate::upload::Upload;
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The time of the last upload is corrected if the wall clock has since jumped by more than this.
 const CLOCK_TOLERANCE_MS: u64 = 1_000;
-/// The speed of a restore from an object store, with two cores. Source: docs/recovery-speed.md.
-const RESTORE_BYTES_PER_MS: u64 = 200_000;
-const ENTRIES_PER_MS: u64 = 250;
-const CHUNKS_PER_MS: u64 = 3;
 
 /// The part of a writer's state that its status needs. Other threads read a clone of it, so they
 /// never wait for the writer.
@@ -30,32 +26,6 @@ pub struct Progress {
     /// See [`WriterStatus::newer_write`].
     pub(crate) newer_write: Option<Point>,
     pub(crate) sizes: Sizes,
-}
-
-/// What a restore of the latest writes would read.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Sizes {
-    pub(crate) copy_bytes: u64,
-    /// The number of objects in the log after that copy.
-    pub(crate) chunks: u64,
-    /// The entries that this process has uploaded, and their bytes. A listing has no sizes.
-    uploaded: (u64, u64),
-}
-
-impl Sizes {
-    pub(crate) fn add_chunk(&mut self, entries: u64, bytes: u64) {
-        self.chunks += 1;
-        self.uploaded = (self.uploaded.0 + entries, self.uploaded.1 + bytes);
-    }
-
-    /// Estimates the bytes and the duration of a restore with this many entries after the copy.
-    fn estimate(self, entries: u64) -> (u64, Duration) {
-        let log_bytes = entries.saturating_mul(self.uploaded.1 / self.uploaded.0.max(1));
-        let bytes = self.copy_bytes.saturating_add(log_bytes);
-        let ms =
-            bytes / RESTORE_BYTES_PER_MS + entries / ENTRIES_PER_MS + self.chunks / CHUNKS_PER_MS;
-        (bytes, Duration::from_millis(ms))
-    }
 }
 
 /// The state of the backup when this member last wrote it (BACKUP-8). All numbers are 0 if it knows

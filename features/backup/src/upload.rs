@@ -24,7 +24,7 @@ use crate::lookup::{Lookup, Placement};
 use crate::object::{Exchange, Response, StoreResult};
 use crate::owner::{Claim, ConditionalWrites, Owner, Probe};
 use crate::resume::{Comparison, TailListing};
-use crate::status::Sizes;
+use crate::sizes::Sizes;
 
 /// The next check is due after this multiple of the time that the last one took.
 const CHECK_FACTOR: u32 = 200;
