@@ -86,16 +86,16 @@ fn a_tenant_from_the_backup_is_compared_by_its_checksum() {
     let old = a.put("replaced", "old");
     delete("deleted");
     a.put_leased("leased", 7, 600);
+    let (keys, at) = (a.keys(), a.revision());
     a.v2("PUT", "/empty", "dir=true&ttl=600");
     a.v2("PUT", "/dir/short", "value=short&ttl=600");
-    let (keys, at) = (a.keys(), a.revision());
-    a.put("replaced", "later");
     wait_for_backup(&member);
     let backup = path(&member, "backup");
     ctl(&member, &format!("tenant clone a copy --from-backup {backup} --at={at}")).success();
     assert!(copy.keys() == keys && !copy.is_compacted(old));
+    ctl(&member, &format!("tenant clone a latest --from-backup {backup}")).success();
     for path in ["/empty", "/dir/short"] {
-        assert!(copy.v2("GET", path, "")["node"]["ttl"].as_u64() > Some(400));
+        assert!(Client(&member, "latest").v2("GET", path, "")["node"]["ttl"].as_u64() > Some(400));
     }
     assert_eq!(member.metric("etcd_disk_backend_snapshot_duration_seconds_count"), Some(0.0));
 }
