@@ -47,12 +47,12 @@ const EMPTY_SEGMENTS: u64 = 3;
 pub(super) struct ServerSite {
     server: Arc<LocalServer>,
     /// The URLs that have responded.
-    knlocal_urls: Rc<RefCell<BTreeSet<String>>>,
+    known_urls: Rc<RefCell<BTreeSet<String>>>,
 }
 
 impl ServerSite {
     pub(super) fn new(server: Arc<LocalServer>) -> Self {
-        Self { server, knlocal_urls: Rc::default() }
+        Self { server, known_urls: Rc::default() }
     }
 
     pub(super) fn settings(&self, data_dir: String) -> Result<Settings, WriteError> {
@@ -102,18 +102,18 @@ impl Site for ServerSite {
     }
 
     fn remote(&mut self, url: &str) -> Transport {
-        let (server, knlocal_urls, url) =
-            (self.server.clone(), self.knlocal_urls.clone(), url.to_owned());
+        let (server, known_urls, url) =
+            (self.server.clone(), self.known_urls.clone(), url.to_owned());
         Rc::new(move |request| {
             let (client, request) = (Client(server.tls.clone()), Bytes::from(request));
             let limit =
-                if knlocal_urls.borrow().contains(&url) { RESTART_TIMEOUT } else { 3 * PAUSE };
+                if known_urls.borrow().contains(&url) { RESTART_TIMEOUT } else { 3 * PAUSE };
             let began = Instant::now();
             loop {
                 let posting = post(&client, &url, RESCUE, request.clone(), REQUEST_TIMEOUT);
                 match server.runtime.block_on(posting) {
                     Ok(response) => {
-                        knlocal_urls.borrow_mut().insert(url.clone());
+                        known_urls.borrow_mut().insert(url.clone());
                         return Ok(response);
                     }
                     Err(PostError::Request(_)) if began.elapsed() < limit => {
