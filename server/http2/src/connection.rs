@@ -5,8 +5,9 @@
 //!
 //! HTTP2-1: the client's flow-control windows never exceed [`ConnectionLimits`]. Received data
 //! counts for its stream until it is released, but never for the connection: otherwise requests
-//! that wait could keep the others from arriving. HTTP2-2: after a [`Fault`] nothing more is read,
-//! and the last frame sent contains the reason.
+//! that wait could keep the others from arriving.
+//!
+//! HTTP2-2: after a [`Fault`] nothing more is read, and the last frame sent contains the reason.
 
 mod blocks;
 mod sending;

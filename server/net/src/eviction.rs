@@ -177,16 +177,16 @@ pub(crate) fn choose_for_memory(
         let is_new = index + PROTECTED >= connections.len();
         connections[index].bytes >= LARGE_BYTES || is_significant && !is_new
     });
-    let is_stranger = |index: &usize| matches!(connections[*index].owner, Owner::Network(_));
-    let strangers = chosen.iter().filter(|index| is_stranger(index));
-    let pay_first =
-        strangers.map(|index| connections[*index].bytes).sum::<u64>() >= limit_bytes / 64;
-    let spares_users = pay_first && bytes < limit_bytes / 10;
-    chosen.retain(|index| !connections[*index].is_closed && (is_stranger(index) || !spares_users));
+    let is_anonymous = |index: &usize| matches!(connections[*index].owner, Owner::Network(_));
+    let anonymous = chosen.iter().filter(|index| is_anonymous(index));
+    let anonymous_first =
+        anonymous.map(|index| connections[*index].bytes).sum::<u64>() >= limit_bytes / 64;
+    let spares_users = anonymous_first && bytes < limit_bytes / 10;
+    chosen.retain(|index| !connections[*index].is_closed && (is_anonymous(index) || !spares_users));
     chosen.sort_by_cached_key(|index| {
         let open = &connections[*index];
         Reverse((
-            pay_first && is_stranger(index),
+            anonymous_first && is_anonymous(index),
             owner_bytes[&open.owner],
             open.bytes.ilog2(),
             *index,
@@ -315,8 +315,8 @@ mod tests {
     }
 
     #[test]
-    fn eviction_4_strangers_and_large_connections_pay_first_for_memory() {
-        let (user, stranger) = (&Owner::Name("a".into()), &Owner::Network([10, 0, 0, 1].into()));
+    fn eviction_4_anonymous_and_large_connections_pay_first_for_memory() {
+        let (user, anonymous) = (&Owner::Name("a".into()), &Owner::Network([10, 0, 0, 1].into()));
         const CLOSED_KIB: u64 = 20_000;
         // Groups of connections: their number, owner and KiB. 48 KiB of 256 MiB are to be freed.
         let chosen = |groups: &[(usize, &Owner, u64)]| {
@@ -332,13 +332,13 @@ mod tests {
             let all: Vec<_> = groups.iter().flat_map(group).collect();
             choose_for_memory(&all, 48 << 10, 256 << 20)
         };
-        assert_eq!(chosen(&[(300, stranger, 16), (100, user, 1_000)]), [299, 298, 297]);
-        assert_eq!(chosen(&[(1, stranger, CLOSED_KIB), (100, user, 1_000)]), []);
-        assert_eq!(chosen(&[(1, stranger, 16), (100, user, 1_000)]), [100]);
+        assert_eq!(chosen(&[(300, anonymous, 16), (100, user, 1_000)]), [299, 298, 297]);
+        assert_eq!(chosen(&[(1, anonymous, CLOSED_KIB), (100, user, 1_000)]), []);
+        assert_eq!(chosen(&[(1, anonymous, 16), (100, user, 1_000)]), [100]);
         assert_eq!(chosen(&[(1, user, 200), (1_000, user, 16)]), [0]);
         assert_eq!(chosen(&[(1_000 + PROTECTED, user, 16)]), [999, 998, 997]);
-        assert_eq!(chosen(&[(400, stranger, 16), (1, user, 200)]), [400]);
-        assert_eq!(chosen(&[(400, stranger, 16)]), []);
+        assert_eq!(chosen(&[(400, anonymous, 16), (1, user, 200)]), [400]);
+        assert_eq!(chosen(&[(400, anonymous, 16)]), []);
     }
 
     #[test]

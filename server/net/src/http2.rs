@@ -428,7 +428,7 @@ impl<H: Handler> Serving<H> {
         if let Some(request) = &mut request {
             self.stream.open.add_extensions(request.extensions_mut());
         }
-        // A few compressed bytes can stand for a long head, and the call may not be polled yet.
+        // A few compressed bytes can expand to a long head, and the call may not be polled yet.
         let mut charge = MemoryCharge::current();
         let fields = head.fields().map(|(name, value)| FIELD_BYTES + name.len() + value.len());
         charge.set((head.path().len() + fields.sum::<usize>()) as u64);

@@ -187,7 +187,7 @@ impl OpenConnection {
         self.task.get().into_iter().for_each(AbortHandle::abort);
     }
 
-    /// The memory that it probably holds, in bytes. Recent input stands for what nobody charges.
+    /// Its estimated memory use, in bytes. Recent input approximates uncharged allocations.
     pub(crate) fn estimated_bytes(&self) -> u64 {
         let streams_bytes = STREAM_BYTES * self.streams.get().saturating_sub(1);
         BASE_BYTES + streams_bytes + self.account.charged_bytes() + self.recent_input_bytes()

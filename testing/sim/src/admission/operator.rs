@@ -108,7 +108,7 @@ impl Site {
         }
     }
 
-    /// Stands for the last write that a plan shows.
+    /// A proxy for the last write that a plan shows.
     fn key_count(&self, index: usize) -> usize {
         self.keys_on(&self.hosts[index].node.disk, false).len()
     }
