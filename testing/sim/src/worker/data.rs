@@ -1,17 +1,16 @@
 //! Reads a store of a member as a worker does: as a snapshot, a checksum, or the events of a watch.
 
-use std::collections::BTreeMap;
 use std::future::ready;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
+use quorate_etcd_files::v2_nodes;
 use quorate_migrate::{Chunk, Snapshot};
-use quorate_proto::mirrorpb::{Lease, V2Node, V2Write, Write};
+use quorate_proto::mirrorpb::{Lease, V2Write, Write};
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::tree::View;
 use quorate_store::{
-    Auth, ClusterTime, Deadline, Key, KeyKind, KeyVersion, Revision, Store, ValueError, Values,
+    Auth, ClusterTime, Key, KeyKind, KeyVersion, Revision, Store, ValueError, Values,
 };
 
 use crate::compare::everything;
@@ -87,37 +86,8 @@ impl Reader<'_> {
             versions: self.versions(revision)?,
             leases: leases.collect(),
             auth: self.store.auth().clone(),
-            v2_nodes: self.v2_nodes(now)?,
+            v2_nodes: v2_nodes((self.store, self.values), self.store.revision(), now)?,
         })
-    }
-
-    /// The directories, and the keys with a TTL, by path.
-    fn v2_nodes(self, now: ClusterTime) -> Result<Vec<V2Write>, ValueError> {
-        let mut nodes = BTreeMap::new();
-        let mut add =
-            |path: &[u8], value: Option<Bytes>, create: Revision, end: Option<&Deadline>| {
-                let ttl_s = |end: &Deadline| end.at.0.saturating_sub(now.0).div_ceil(1_000).max(1);
-                let node = V2Node {
-                    path: Bytes::copy_from_slice(path),
-                    is_dir: value.is_none(),
-                    value: value.unwrap_or_default(),
-                    ttl: end.map_or(0, ttl_s),
-                };
-                let write =
-                    V2Write { revision: 0, create_revision: create.to_wire(), node: Some(node) };
-                nodes.insert(path.to_vec(), write);
-            };
-        let revision = self.store.revision();
-        for (path, dir) in View::new(self.store, revision).entries_below(b"") {
-            add(path, None, dir.created, dir.deadline.as_deref());
-        }
-        for row in self.store.scan(&everything(), revision) {
-            if let Some(deadline) = row.version.expiry.deadline() {
-                let kv = Store::key_value(row.key, row.version, self.values)?;
-                add(row.key, Some(kv.value), kv.create, Some(deadline));
-            }
-        }
-        Ok(nodes.into_values().collect())
     }
 }
 
