@@ -108,7 +108,7 @@ impl LeaseRow {
 }
 
 /// The key of a version. Keys are in the order of revisions.
-pub fn revision_key(revision: Revision, sub: u32, is_tombstone: bool) -> Vec<u8> {
+pub(crate) fn revision_key(revision: Revision, sub: u32, is_tombstone: bool) -> Vec<u8> {
     let mut key = Vec::with_capacity(REVISION_BYTES + 1);
     key.put_u64(revision.get());
     key.put_u8(b'_');
@@ -136,7 +136,7 @@ pub(crate) fn decode_revision_key(key: &[u8]) -> Option<(u64, u64, bool)> {
 ///
 /// # Errors
 /// See [`KeyVersion::read`].
-pub fn key_value(
+pub(crate) fn key_value(
     key: &[u8],
     version: &KeyVersion,
     values: &dyn Values,

@@ -32,7 +32,7 @@ mod v2_store;
 mod wal;
 mod writer;
 
-pub use buckets::{Owner, key_value, revision_key};
+pub use buckets::Owner;
 pub use cluster::Cluster;
 pub use data_dir::{DataDir, DataDirError};
 #[cfg(fuzzing)]
