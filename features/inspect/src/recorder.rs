@@ -50,11 +50,15 @@ impl InspectApi<'_> {
         add_all: fn(&mut S, Source<'_>) -> Result<ControlFlow<()>, BackupError>,
     ) -> Result<Searched<S>, Status> {
         let (mut search, reader) = (begin(), self.api.node.reader().clone());
-        let scan = scan(&search);
-        let since =
-            reader.read(|store, values| Ok(scan.compacted_start(Source::of(store, values))));
-        let since = since.await.map_err(status::read)?;
-        let Some((access, since)) = self.backup.clone().filter(|_| with_backup).zip(since) else {
+        let (scan, access) = (scan(&search), self.backup.clone().filter(|_| with_backup));
+        let start = |store: &Store, values: &dyn Values| {
+            Ok(scan.compacted_start(Source::of(store, values)))
+        };
+        let since = match access {
+            Some(_) => reader.read(start).await.map_err(status::read)?,
+            None => None,
+        };
+        let Some((access, since)) = access.zip(since) else {
             return Ok(Searched { search, report: None, is_unreachable: false });
         };
         let runtime = Handle::current();
