@@ -390,8 +390,12 @@ impl Backup {
     }
 
     /// A gap without a first revision means that the backup is younger than the requested time.
-    /// After damage, that is not certain, so this gives it one.
+    /// After damage, that is not certain, so this gives it one. After a restore, it notes where the
+    /// earlier history is.
     pub(crate) fn blame_damage(&self, gaps: &mut [Gap]) {
+        if self.generation != Generation::FIRST && gaps.iter().any(|gap| gap.first_revision == 0) {
+            note("history from before the last restore is in an older --backup-generation");
+        }
         if let Some(first) = self.first_damaged.get() {
             for gap in gaps.iter_mut().filter(|gap| gap.first_revision == 0) {
                 gap.first_revision = first.to_wire().min(gap.last_revision);
