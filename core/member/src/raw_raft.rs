@@ -15,6 +15,7 @@
 
 mod codec;
 mod contact;
+mod election;
 mod history;
 mod ready;
 mod succession;
@@ -88,6 +89,8 @@ pub(crate) struct RawRaft {
     skipped_elections: u32,
     /// Ticks for which the order of succession still counts (SUCCESSION-2).
     succession_ticks: usize,
+    /// The members that have voted for this one, while it is a candidate of this term (ELECTION-2).
+    votes: BTreeSet<u64>,
     pub(crate) history: LeaderHistory,
     /// The time of the current step.
     pub(crate) now: Monotonic,
@@ -144,6 +147,7 @@ impl RawRaft {
             non_electable: false,
             skipped_elections: 0,
             succession_ticks: 0,
+            votes: BTreeSet::new(),
             history: LeaderHistory::after(boot.hard.commit),
             now: boot.settings.now.monotonic,
             followed_at: BTreeMap::new(),
@@ -246,6 +250,9 @@ impl RawRaft {
             if self.outstanding.is_empty() {
                 self.campaign()?;
             }
+            return Ok(());
+        }
+        if self.is_timer_stopped() {
             return Ok(());
         }
         self.tick_succession()?;
@@ -379,7 +386,8 @@ impl RawRaft {
         let is_unknown = unknown_sender_times.is_some();
         let is_harmless =
             unknown_sender_times.is_none_or(|times| self.is_harmless(&message, times));
-        if !is_harmless || self.acknowledges_too_much(&message) || self.outranks(&message)? {
+        let is_dropped = self.acknowledges_too_much(&message) || self.is_early_pre_vote(&message);
+        if !is_harmless || is_dropped || self.outranks(&message)? {
             return Ok(None);
         }
         let kind = message.get_msg_type();
@@ -414,6 +422,9 @@ impl RawRaft {
             // Only a member can have seen this one acknowledge entries that it no longer has.
             Err(halt) => return if is_unknown { Ok(None) } else { Err(halt) },
         };
+        if is_vote {
+            self.count_vote(&message);
+        }
         // The caller sets its clock by this stamp. Read it now: `step` consumes the message.
         let mut newest_first = message.entries.iter().rev();
         let newest = newest_first.find_map(|entry| Command::stamp_of(&entry.data));
@@ -683,6 +694,7 @@ impl RawRaft {
         // The library draws a timeout of its own in a new term or role. Replace it, so that a run
         // of the simulator depends only on its seed.
         if role != self.role {
+            self.reset_votes(role.0 != self.role.0);
             if role.0 != self.role.0 {
                 self.history = LeaderHistory::after(self.committed());
                 self.followed_at.clear();

@@ -113,6 +113,10 @@ bugs! {
     SkipsPreVote,
     /// Followers that give up their leader together do not agree on a successor.
     SplitsVotes,
+    /// The election timer runs while a candidate or a voter syncs.
+    TimesOutDuringSync,
+    /// A candidate ignores the votes that arrive after its timeout.
+    DropsLateVotes,
     /// The closed connections of a link that keeps returning count as a dead process.
     TrustsFlappingLink,
     /// A leader answers reads before it has committed an entry of its own term.

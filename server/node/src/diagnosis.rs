@@ -117,13 +117,12 @@ fn obstacle(member: &str, status: &MemberStatus) -> Option<Problem> {
     let (name, cause, action) = if !status.quarantine.is_empty() {
         let cause = format!("{member} is quarantined: {}", status.quarantine);
         ("Damaged member", cause, "Keep its files: they may have the only copy of some writes")
-    // An election waits for two syncs in a row: the candidate's, and a voter's.
     } else if sync_ms > timeout_ms / 2 {
         let cause = format!(
-            "a write to the disk of {member} has taken {sync_ms} ms, and an election times out \
-             after {timeout_ms} ms"
+            "a write to the disk of {member} has taken {sync_ms} ms, and an election waits for two \
+             such writes"
         );
-        ("Slow disk", cause, "Check its volume, or raise --election-timeout on all members")
+        ("Slow disk", cause, "Keep it running, and check its volume")
     } else {
         return None;
     };
