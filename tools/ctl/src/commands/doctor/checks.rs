@@ -34,6 +34,9 @@ pub(crate) const NEEDS_QUORATE: &[&str] = &[
 const MAX_SYNC_S: f64 = 0.016;
 /// With fewer syncs, a few slow ones say nothing.
 const MIN_SYNCS: f64 = 1_000.0;
+/// A disk that takes this long would need many minutes for these, so a few are enough.
+const STALLED_SYNC_S: f64 = 0.512;
+const MIN_STALLED_SYNCS: f64 = 3.0;
 /// As in the server, which logs a warning.
 const MAX_CLOCK_MS: u64 = 1_000;
 /// A member that is further behind is catching up. Less is normal under load, since members are not
@@ -386,11 +389,16 @@ fn unreachable_url(member: &Member, error: &str) -> Option<Finding> {
 
 fn slow_disk(member: &Member) -> Option<Finding> {
     let syncs = member.metrics.buckets("etcd_disk_wal_fsync_duration_seconds", &[]);
-    let (_, count) = syncs.last().filter(|(_, count)| *count >= MIN_SYNCS)?;
+    let (_, count) = syncs.last()?;
+    let slower_than = |limit_s: f64| {
+        let faster = syncs.iter().rfind(|(bound, _)| *bound <= limit_s);
+        count - faster.map_or(0.0, |(_, count)| *count)
+    };
+    if *count < MIN_SYNCS && slower_than(STALLED_SYNC_S) < MIN_STALLED_SYNCS {
+        return None;
+    }
     let p99_s = quantile(&syncs, 0.99).filter(|p99_s| *p99_s > MAX_SYNC_S)?;
-    let fast = syncs.iter().rfind(|(bound, _)| *bound <= MAX_SYNC_S);
-    let slow = count - fast.map_or(0.0, |(_, count)| *count);
-    let (percent, bound_ms) = (100.0 * slow / count, MAX_SYNC_S * 1e3);
+    let (percent, bound_ms) = (100.0 * slower_than(MAX_SYNC_S) / count, MAX_SYNC_S * 1e3);
     let problem = format!(
         "{percent:.0}% of disk writes on {} took longer than {bound_ms} ms (p99: {})",
         member.name(),
