@@ -207,7 +207,7 @@ impl Tls {
     /// Without a secret, this is [`Self::connect`]. The connection ends when its secret is removed.
     ///
     /// # Errors
-    /// As [`Self::connect`]. If the secrets or the clocks differ, the text says what to do, and is
+    /// As [`Self::connect`]. If the secrets differ, the text says what to do, and is
     /// the same for each attempt. Nothing is logged.
     pub async fn connect_with_secret(self: &Arc<Self>, url: &Url) -> io::Result<Stream> {
         let Some(secrets) = self.secrets.clone() else {

@@ -8,12 +8,12 @@
 //! JOINSECRET-1: a handshake succeeds only if the key that signed it has a certificate from the
 //!     authority of one of this member's secrets.
 //! JOINSECRET-2: certificates contain no name, address or id.
+//! JOINSECRET-5: no clock has a say. A key lives for one handshake, so dates would protect nothing.
 //!
 //! Source: docs/decisions/017-join-secret.md; HKDF is RFC 5869.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
 use aws_lc_rs::signature::Ed25519KeyPair;
@@ -33,14 +33,13 @@ use rustls::{
     SignatureScheme,
 };
 
+use super::certificate::Validity;
 use super::verify::verify_signatures;
 
 /// The ALPN protocol by which a client asks for a handshake with the join secret.
 pub(super) const PROTOCOL: &[u8] = b"quorate-join/1";
 /// Maximum number of a member's secrets. A handshake verifies at most its square of signatures.
 pub(super) const MAX_SECRETS: usize = 8;
-/// A certificate is valid for this long before and after it is issued.
-pub(super) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(24 * 3_600);
 
 // The inputs of HKDF and the authority's name are part of the protocol between members.
 const SALT: &[u8] = b"quorate join secret";
@@ -84,14 +83,11 @@ impl Authority {
     pub(super) fn issue(
         &self,
         key: &impl PublicKeyData,
-        now: UnixTime,
     ) -> Result<CertificateDer<'static>, rcgen::Error> {
-        let epoch = rcgen::date_time_ymd(1970, 1, 1);
-        let now = Duration::from_secs(now.as_secs());
         let mut params = named("member");
-        // webpki refuses dates before 1970, where the clock of a machine without a battery starts.
-        params.not_before = epoch + now.saturating_sub(MAX_CLOCK_SKEW);
-        params.not_after = epoch + now + MAX_CLOCK_SKEW;
+        // Version 0.1.0 compares the dates with its clock.
+        params.not_before = rcgen::date_time_ymd(1970, 1, 1);
+        params.not_after = rcgen::date_time_ymd(9999, 1, 1);
         Ok(params.signed_by(key, &self.issuer)?.into())
     }
 }
@@ -106,16 +102,14 @@ fn named(common_name: &str) -> CertificateParams {
 /// This member's side of one handshake: presents its certificates, and verifies the peer's.
 pub(super) struct SecretHandshake {
     authorities: Arc<Vec<Authority>>,
-    now: UnixTime,
     provider: Arc<CryptoProvider>,
     shared: OnceLock<Vec<AuthorityId>>,
 }
 
 impl SecretHandshake {
-    pub(super) fn new(authorities: Arc<Vec<Authority>>, now: UnixTime) -> Arc<Self> {
+    pub(super) fn new(authorities: Arc<Vec<Authority>>) -> Arc<Self> {
         Arc::new(Self {
             authorities,
-            now,
             provider: Arc::new(default_provider()),
             shared: OnceLock::new(),
         })
@@ -155,7 +149,7 @@ impl SecretHandshake {
         let failed = |error: rcgen::Error| Error::General(error.to_string());
         let key = KeyPair::generate_for(&PKCS_ED25519).map_err(failed)?;
         let authorities = self.authorities.iter();
-        let certificates = authorities.map(|authority| authority.issue(&key, self.now));
+        let certificates = authorities.map(|authority| authority.issue(&key));
         let certificates = certificates.collect::<Result<_, _>>().map_err(failed)?;
         let identity = CertifiedKey::from_der(certificates, key.into(), &self.provider)?;
         Ok(Arc::new(identity.into()))
@@ -165,8 +159,10 @@ impl SecretHandshake {
     fn verify(&self, first: &CertificateDer<'_>, rest: &[CertificateDer<'_>]) -> Result<(), Error> {
         let key = ParsedCertificate::try_from(first)?.subject_public_key_info();
         let algorithms = self.provider.signature_verification_algorithms.all;
-        let (mut shared, mut error) = (Vec::new(), CertificateError::UnknownIssuer);
+        let mut shared = Vec::new();
         for certificate in std::iter::once(first).chain(rest).take(MAX_SECRETS) {
+            // JOINSECRET-5: webpki needs a time, so take one at which the certificate is valid.
+            let time = Validity::of(certificate).ok_or(CertificateError::BadEncoding)?.start();
             let certificate = ParsedCertificate::try_from(certificate)?;
             // JOINSECRET-1: anyone can get a member's certificates by connecting to it.
             if certificate.subject_public_key_info() != key {
@@ -177,19 +173,11 @@ impl SecretHandshake {
             for Authority { id, root, .. } in self.authorities.iter() {
                 // The certificates have no key usage, so this check also serves for clients.
                 let verify = verify_server_cert_signed_by_trust_anchor;
-                match verify(&certificate, root, &[], self.now, algorithms) {
-                    Ok(()) => shared.push(*id),
-                    // Certificates are issued for each handshake, so either error means clock skew.
-                    Err(Error::InvalidCertificate(
-                        CertificateError::ExpiredContext { .. }
-                        | CertificateError::NotValidYetContext { .. },
-                    )) => error = CertificateError::Expired,
-                    Err(_) => {}
-                }
+                shared.extend(verify(&certificate, root, &[], time, algorithms).ok().map(|()| *id));
             }
         }
         if shared.is_empty() {
-            return Err(error.into());
+            return Err(CertificateError::UnknownIssuer.into());
         }
         let recorded = self.shared.set(shared);
         recorded.map_err(|_| Error::General("a handshake was verified twice".to_owned()))
@@ -241,5 +229,29 @@ impl ClientCertVerifier for SecretHandshake {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         ServerCertVerifier::supported_verify_schemes(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// JOINSECRET-5. Version 0.1.0 issues certificates for the two days around its own time.
+    #[test]
+    fn a_certificate_is_accepted_whatever_its_dates() {
+        let authorities = Arc::new(vec![Authority::derive("a secret")]);
+        let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
+        for year in [1970, 2001, 2100] {
+            let mut params = named("member");
+            params.not_before = rcgen::date_time_ymd(year, 1, 1);
+            params.not_after = rcgen::date_time_ymd(year, 1, 3);
+            let certificate = params.signed_by(&key, &authorities[0].issuer).unwrap();
+            SecretHandshake::new(authorities.clone()).verify(certificate.der(), &[]).unwrap();
+        }
+        let validity = Validity::of(&authorities[0].issue(&key).unwrap()).unwrap();
+        for time_s in [0, 1 << 37] {
+            let time = UnixTime::since_unix_epoch(std::time::Duration::from_secs(time_s));
+            validity.check(time).unwrap();
+        }
     }
 }

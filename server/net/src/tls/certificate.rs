@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::client::verify_server_name;
 use rustls::pki_types::pem::PemObject as _;
@@ -78,6 +79,10 @@ impl Validity {
             not_before: certificate.validity().not_before.timestamp(),
             not_after: certificate.validity().not_after.timestamp(),
         })
+    }
+
+    pub(super) fn start(self) -> UnixTime {
+        UnixTime::since_unix_epoch(Duration::from_secs(self.not_before.max(0).cast_unsigned()))
     }
 
     pub(super) fn check(self, now: UnixTime) -> Result<(), rustls::CertificateError> {

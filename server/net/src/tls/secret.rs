@@ -17,11 +17,10 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::{fmt, io};
 
-use rustls::pki_types::UnixTime;
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
 use super::TlsError;
-use super::authority::{Authority, AuthorityId, MAX_CLOCK_SKEW, MAX_SECRETS, SecretHandshake};
+use super::authority::{Authority, AuthorityId, MAX_SECRETS, SecretHandshake};
 use super::files::{FlagFile, Reloading};
 
 const MIN_CHARACTERS: usize = 32;
@@ -36,12 +35,6 @@ pub(crate) enum SecretError {
          --join-secret-file from an existing member; no restart is needed"
     )]
     Mismatch,
-    #[error(
-        "the clocks of this member and the peer differ by more than {} hours: check their time \
-         synchronization",
-        MAX_CLOCK_SKEW.as_secs() / 3_600
-    )]
-    ClockSkew,
     #[error(
         "the peer does not accept a join secret: start it with --join-secret-file, and check that \
          this is its peer URL, not its client URL"
@@ -62,8 +55,6 @@ impl SecretError {
         match error.get_ref()?.downcast_ref()? {
             Error::InvalidCertificate(CertificateError::UnknownIssuer)
             | Error::AlertReceived(AlertDescription::UnknownCA) => Some(Self::Mismatch),
-            Error::InvalidCertificate(CertificateError::Expired)
-            | Error::AlertReceived(AlertDescription::CertificateExpired) => Some(Self::ClockSkew),
             // A port with other certificates, or one that responds in cleartext.
             Error::AlertReceived(
                 AlertDescription::NoApplicationProtocol | AlertDescription::ProtocolVersion,
@@ -81,7 +72,6 @@ pub(super) struct JoinSecrets(Mutex<State>);
 struct State {
     authorities: Reloading<Vec<Authority>>,
     connections: Vec<Weak<Proof>>,
-    clock: fn() -> UnixTime,
 }
 
 impl JoinSecrets {
@@ -95,7 +85,6 @@ impl JoinSecrets {
         Ok(Arc::new(Self(Mutex::new(State {
             authorities: Reloading::open(vec![flag_file(path)], read)?,
             connections: Vec::new(),
-            clock: UnixTime::now,
         }))))
     }
 
@@ -120,8 +109,7 @@ impl JoinSecrets {
 
     /// Begins a handshake with the last valid secrets.
     pub(super) fn handshake(&self) -> Arc<SecretHandshake> {
-        let state = self.state();
-        SecretHandshake::new(state.authorities.value().clone(), (state.clock)())
+        SecretHandshake::new(self.state().authorities.value().clone())
     }
 
     /// Registers the connection of a successful handshake, until the result is dropped.

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use http::{Request, Response};
 use hyper_util::rt::TokioIo;
 use rcgen::{KeyPair, PKCS_ED25519};
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
@@ -32,7 +32,6 @@ const NEW: &str = "new-secret-for-tests-0123456789abcdef";
 const OTHER: &str = "other-secret-for-tests-0123456789abcdef";
 const HTTP: &str = "http://127.0.0.1:2380";
 const HTTPS: &str = "https://127.0.0.1:2380";
-const HOUR_S: u64 = 3_600;
 
 /// Responds whether the secret was proved. `/link` upgrades the connection, and echoes its bytes.
 struct Peer;
@@ -260,11 +259,6 @@ fn self_signed() -> Transport {
     Transport { auto: true, ..Transport::default() }
 }
 
-fn hours_ahead<const HOURS: u64>() -> UnixTime {
-    let now_s = UnixTime::now().as_secs();
-    UnixTime::since_unix_epoch(Duration::from_secs(now_s + HOURS * HOUR_S))
-}
-
 #[tokio::test]
 async fn every_peer_listener_accepts_the_secret() {
     let sockets = tempfile::tempdir().unwrap();
@@ -392,19 +386,13 @@ async fn a_mismatch_is_explained_on_both_sides_and_logged_once() {
 async fn the_server_requires_a_certificate_for_the_key_that_signs() {
     let member = Member::new(&[OLD]);
     let [key, other_key] = [(); 2].map(|()| KeyPair::generate_for(&PKCS_ED25519).unwrap());
-    let issue = |secret, key, now| Authority::derive(secret).issue(key, now).unwrap();
-    let now = UnixTime::now();
+    let issue = |secret, key| Authority::derive(secret).issue(key).unwrap();
     for (case, certificates, is_served) in [
-        ("valid", vec![issue(OLD, &key, now)], true),
+        ("valid", vec![issue(OLD, &key)], true),
         ("none", vec![], false),
-        ("other secret", vec![issue(OTHER, &key, now)], false),
-        ("other key", vec![issue(OLD, &other_key, now)], false),
-        (
-            "other key behind the own",
-            vec![issue(OTHER, &key, now), issue(OLD, &other_key, now)],
-            false,
-        ),
-        ("future", vec![issue(OLD, &key, hours_ahead::<25>())], false),
+        ("other secret", vec![issue(OTHER, &key)], false),
+        ("other key", vec![issue(OLD, &other_key)], false),
+        ("other key behind the own", vec![issue(OTHER, &key), issue(OLD, &other_key)], false),
     ] {
         let result = member.present(certificates, &key, &member).await;
         assert_eq!(result.is_ok(), is_served, "{case}: {result:?}");
@@ -417,7 +405,7 @@ async fn the_client_requires_a_signature_by_the_certified_key() {
     let member = Member::new(&[OLD]);
     let [key, other_key] = [(); 2].map(|()| KeyPair::generate_for(&PKCS_ED25519).unwrap());
     for (certified, is_accepted) in [(&key, true), (&other_key, false)] {
-        let certificate = Authority::derive(OLD).issue(certified, UnixTime::now());
+        let certificate = Authority::derive(OLD).issue(certified);
         let config = member.secrets().handshake().server_config().unwrap();
         let mut config = Arc::unwrap_or_clone(config);
         let keys = config.crypto_provider().key_provider;
@@ -465,37 +453,6 @@ fn the_derivation_of_the_authority_never_changes() {
     assert_eq!(id.concat(), expected);
 }
 
-#[tokio::test]
-async fn clocks_may_differ_by_up_to_a_day() {
-    let (right, wrong) = (Member::new(&[OLD]), Member::new(&[OLD]));
-    wrong.secrets().state().clock = hours_ahead::<23>;
-    assert_eq!(right.ask(&wrong).await, Ok(true));
-    assert_eq!(wrong.ask(&right).await, Ok(true));
-
-    wrong.secrets().state().clock = hours_ahead::<25>;
-    let reason = SecretError::ClockSkew.to_string();
-    assert_eq!(right.ask(&wrong).await, Err(reason.clone()));
-    assert_eq!(wrong.ask(&right).await, Err(reason.clone()));
-    wrong.rejections(1).await;
-    let lines = right.rejections(1).await;
-    let explained = lines.iter().filter(|line| line.contains(&reason));
-    assert_eq!(explained.count(), 2, "{lines:?}");
-
-    wrong.secrets().state().clock = || UnixTime::since_unix_epoch(Duration::from_secs(60));
-    assert_eq!(right.ask(&wrong).await, Err(reason));
-    assert_eq!(wrong.ask(&wrong).await, Ok(true));
-}
-
-#[tokio::test]
-async fn members_still_connect_long_after_their_start() {
-    let members = [(); 2].map(|()| Member::new(&[OLD]));
-    assert_eq!(members[0].ask(&members[1]).await, Ok(true));
-    for member in &members {
-        member.secrets().state().clock = hours_ahead::<100_000>;
-    }
-    assert_eq!(members[0].ask(&members[1]).await, Ok(true));
-}
-
 /// JOINSECRET-3
 #[tokio::test]
 async fn rotation_ends_only_the_links_that_proved_nothing_but_the_old_secret() {
@@ -530,7 +487,7 @@ async fn a_secret_that_is_removed_during_the_handshake_proves_nothing() {
     let member = Member::new(&[OLD]);
     let handshake = member.secrets().handshake();
     let (key, now) = (KeyPair::generate().unwrap(), UnixTime::now());
-    let certificate = Authority::derive(OLD).issue(&key, now).unwrap();
+    let certificate = Authority::derive(OLD).issue(&key).unwrap();
     handshake.verify_client_cert(&certificate, &[], now).unwrap();
     let socket = dial(&member.url).await.unwrap().into_std().unwrap();
     member.secrets().register(&handshake, &socket).unwrap();
