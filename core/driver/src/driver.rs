@@ -314,6 +314,7 @@ impl Driver {
             }
             Effect::Diverged { members, index } => report_divergence(host, members, index),
             Effect::DiskStalled { to } => host.report(Event::DiskStalled { to }),
+            Effect::PriorityTransfer { to } => host.report(Event::PriorityTransfer { to }),
             Effect::NotDone { counter, reason } => host.report(Event::NotDone { counter, reason }),
             Effect::Lost(counters) => retry(host, counters, out)?,
             Effect::ReadReady { last } => host.report(Event::ReadReady { last }),

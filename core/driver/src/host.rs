@@ -119,6 +119,8 @@ pub enum Event {
     Diverged { members: Vec<u64>, index: u64 },
     /// See [`Effect::DiskStalled`].
     DiskStalled { to: Option<u64> },
+    /// See [`Effect::PriorityTransfer`].
+    PriorityTransfer { to: u64 },
     /// The member has a command of its own for this store. The host proposes it like a client's.
     Propose(StoreId, Operation),
     /// See [`quorate_member::Upkeep::check_resources`]. The compactions are proposed next.

@@ -16,6 +16,8 @@ pub struct Settings {
     pub incarnation: u64,
     /// Whether changes that could cost the quorum are refused.
     pub strict_reconfig: bool,
+    /// `--leader-priority`: members with a higher one are preferred as the leader.
+    pub priority: u32,
     /// Election timeout, in ticks.
     pub election_ticks: usize,
     /// Milliseconds between ticks.

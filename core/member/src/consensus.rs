@@ -17,6 +17,7 @@ mod lag;
 mod leadership;
 mod membership;
 mod memory;
+mod priority;
 mod reads;
 mod repair;
 mod stall;
@@ -36,6 +37,7 @@ use self::hand_over::HandOver;
 use self::lag::Lag;
 use self::leadership::LeaderState;
 use self::memory::PeerMemory;
+use self::priority::Preferred;
 use self::reads::Reads;
 use self::repair::RepairState;
 use self::stall::Stall;
@@ -49,7 +51,7 @@ use crate::input::Input;
 use crate::log_writer::Persisted;
 use crate::progress::{PeerProgress, quorum};
 use crate::quarantine::Quarantine;
-use crate::raw_raft::{Outgoing, RawRaft};
+use crate::raw_raft::{Outgoing, RawRaft, TransferReason};
 use crate::state_machine::Notice;
 use crate::timers::{JobTimers, Timers};
 
@@ -77,6 +79,9 @@ pub struct Consensus {
     /// Until when the lack of a leader counts as an election: see [`Status::is_electing`].
     election_deadline: u64,
     is_strict: bool,
+    /// See [`crate::Settings::priority`].
+    priority: u32,
+    preferred: Preferred,
     leadership: LeaderState,
     repair: RepairState,
     attempts: Attempts,
@@ -123,6 +128,8 @@ impl Consensus {
             last_tick: now.monotonic.0,
             election_deadline: 0,
             is_strict: boot.settings.strict_reconfig,
+            priority: boot.settings.priority,
+            preferred: Preferred::default(),
             leadership: LeaderState::new(boot.settings.member, time),
             repair: RepairState::new(&boot),
             attempts: Attempts::default(),
@@ -279,16 +286,26 @@ impl Consensus {
         self.leads() && (!self.heard_from(now, member) || self.repair.agreement.was_absent(member))
     }
 
-    /// The voters that may take over leadership, most up-to-date first. Members without a
-    /// connection are excluded: one that has just stopped was still heard from within the election
-    /// timeout.
+    /// The voters that may take over leadership, best first: those that are up to date by their
+    /// priority, then the others by their logs. Members without a connection are excluded: one that
+    /// has just stopped was still heard from within the election timeout.
     pub fn successors(&self, now: Now) -> Vec<u64> {
+        self.successors_with(now, 0)
+    }
+
+    /// Those of [`Self::successors`] that have acknowledged entry `index`.
+    fn successors_with(&self, now: Now, index: u64) -> Vec<u64> {
         let mut candidates = self.progress();
         candidates.retain(|peer| {
             let is_voter = self.voters().any(|voter| voter == peer.member);
-            is_voter && self.heard_from(now, peer.member) && !self.down.contains(&peer.member)
+            let is_up = self.heard_from(now, peer.member) && !self.down.contains(&peer.member);
+            is_voter && is_up && peer.matched >= index
         });
-        candidates.sort_by_key(|peer| Reverse(peer.matched));
+        let current = if index > 0 { index } else { self.leadership.committed_before };
+        candidates.sort_by_key(|peer| {
+            let priority = self.raft.priorities.of(peer.member);
+            Reverse((peer.matched.min(current), priority, peer.matched))
+        });
         candidates.iter().map(|peer| peer.member).collect()
     }
 
@@ -402,7 +419,7 @@ impl Consensus {
                 self.repair.sending.remove(&member);
                 self.raft.state_sent(member, ok);
             }
-            Input::Transfer { member } => self.raft.transfer(member),
+            Input::Transfer { member } => self.raft.transfer(member, TransferReason::Override),
             Input::HandOver => {
                 self.leadership.hand_over = Some(HandOver::default());
                 self.advance_hand_over(now);
@@ -423,6 +440,7 @@ impl Consensus {
         // Any input may unblock any of these, so all run after each step. The role comes first,
         // because it decides whether commands are proposed or forwarded.
         self.note_role(now, out);
+        self.update_priority(now);
         self.propose_pending(now, out)?;
         self.process_ready(now, out)?;
         self.apply_unsynced(now, out);

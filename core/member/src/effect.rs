@@ -47,6 +47,11 @@ pub enum Effect {
         /// The member that takes over; `None` if none can, or the last transfer was too recent.
         to: Option<u64>,
     },
+    /// This leader has begun to hand over to a member with a higher priority.
+    PriorityTransfer {
+        /// That member.
+        to: u64,
+    },
     /// The states of these members differ from the majority's. They are informed, and will be sent
     /// another state. `members` is empty if no majority agrees.
     Diverged {

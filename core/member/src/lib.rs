@@ -90,6 +90,7 @@
 //! #     member: 1,
 //! #     incarnation: 1,
 //! #     strict_reconfig: true,
+//! #     priority: 1,
 //! #     election_ticks: 10,
 //! #     tick_ms: 100,
 //! #     max_unsynced_bytes: 1 << 20,

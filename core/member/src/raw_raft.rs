@@ -17,6 +17,7 @@ mod codec;
 mod contact;
 mod election;
 mod history;
+mod priority;
 mod ready;
 mod succession;
 mod window;
@@ -36,6 +37,8 @@ use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
 use slog::{Discard, Logger, o};
 
 use self::history::LeaderHistory;
+use self::priority::Priorities;
+pub(crate) use self::priority::TransferReason;
 pub(crate) use self::ready::Outgoing;
 use self::ready::Outstanding;
 use self::window::Window;
@@ -91,6 +94,7 @@ pub(crate) struct RawRaft {
     succession_ticks: usize,
     /// The members that have voted for this one, while it is a candidate of this term (ELECTION-2).
     votes: BTreeSet<u64>,
+    pub(crate) priorities: Priorities,
     pub(crate) history: LeaderHistory,
     /// The time of the current step.
     pub(crate) now: Monotonic,
@@ -148,6 +152,7 @@ impl RawRaft {
             skipped_elections: 0,
             succession_ticks: 0,
             votes: BTreeSet::new(),
+            priorities: Priorities::default(),
             history: LeaderHistory::after(boot.hard.commit),
             now: boot.settings.now.monotonic,
             followed_at: BTreeMap::new(),
@@ -347,7 +352,8 @@ impl RawRaft {
     }
 
     /// Transfers leadership to `to`, if it is a voter.
-    pub(crate) fn transfer(&mut self, to: u64) {
+    pub(crate) fn transfer(&mut self, to: u64, reason: TransferReason) {
+        self.priorities.note_transfer(self.now, to, reason);
         self.node.transfer_leader(to);
         self.note_role();
     }
@@ -382,6 +388,9 @@ impl RawRaft {
         // The library would adopt any term, and terms never go back.
         if message.term.saturating_sub(self.term()) > MAX_TERM_STEP {
             return Ok(None);
+        }
+        if self.node.raft.prs().get(from).is_some() {
+            self.priorities.read(self.now, &message);
         }
         let is_unknown = unknown_sender_times.is_some();
         let is_harmless =
@@ -519,6 +528,7 @@ impl RawRaft {
 
     /// Reports that a member is unreachable.
     pub(crate) fn unreachable(&mut self, member: u64) {
+        self.priorities.peers.remove(&member);
         self.node.report_unreachable(member);
     }
 
@@ -657,7 +667,9 @@ impl RawRaft {
         let progress = self.progress().into_iter();
         let candidates = progress.filter(|peer| voters.contains(&peer.member) && peer.is_active);
         // The most up-to-date voter campaigns at once, so that clients need not wait for a timeout.
-        if let Some(next) = candidates.max_by_key(|peer| peer.matched) {
+        let rank = |peer: &PeerProgress| (peer.matched, self.priorities.of(peer.member));
+        if let Some(next) = candidates.max_by_key(rank) {
+            self.priorities.note_transfer(self.now, next.member, TransferReason::Departure);
             self.node.raft.send_timeout_now(next.member);
         }
         self.node.raft.become_follower(self.term(), 0);

@@ -117,6 +117,10 @@ bugs! {
     TimesOutDuringSync,
     /// A candidate ignores the votes that arrive after its timeout.
     DropsLateVotes,
+    /// A higher priority takes the leadership back right after `move-leader` or a slow disk.
+    PriorityUndoesTransfer,
+    /// A preferred member gets the leadership again after each of its crashes.
+    FollowsCrashLoop,
     /// The closed connections of a link that keeps returning count as a dead process.
     TrustsFlappingLink,
     /// A leader answers reads before it has committed an entry of its own term.

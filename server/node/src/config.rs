@@ -43,6 +43,8 @@ pub struct Config {
     pub max_learners: u64,
     /// Become a replica, unless this member votes.
     pub is_replica: bool,
+    /// Members with a higher priority are preferred as the leader.
+    pub leader_priority: u32,
     /// Start the first election soon, instead of after a full election timeout.
     pub initial_election_tick_advance: bool,
     /// Time between heartbeats; not zero.

@@ -1,5 +1,7 @@
 //! Parameters of a run, all derived from one seed.
 
+use std::collections::BTreeMap;
+
 use crate::rng::Rng;
 
 /// Parameters of a run.
@@ -37,6 +39,8 @@ pub struct Plan {
     pub compacts_for_quota: bool,
     /// Whether some requests have extreme values in their integer fields.
     pub has_extremes: bool,
+    /// `--leader-priority` by member id; 1 for the others.
+    pub priorities: BTreeMap<u64, u32>,
     /// Maximum number of entries in the backlog of the backup; `None` without a backup.
     pub backlog_entries: Option<usize>,
 }
@@ -63,6 +67,7 @@ impl Plan {
             quota_bytes: None,
             compacts_for_quota: false,
             has_extremes: seed % 13 == 2,
+            priorities: BTreeMap::new(),
             backlog_entries: None,
         }
     }

@@ -26,6 +26,7 @@ impl Consensus {
             self.check_lag(now);
             self.check_disk_stall(now, out);
             self.advance_hand_over(now);
+            self.follow_priorities(now, out);
         }
         self.repeat_read_request(out);
         self.compare(now, out);

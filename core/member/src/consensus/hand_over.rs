@@ -6,6 +6,7 @@ use quorate_planted::planted;
 
 use super::Consensus;
 use crate::clocks::{Monotonic, Now};
+use crate::raw_raft::TransferReason;
 
 /// An attempt to transfer leadership to any member that can take it.
 #[derive(Debug, Default)]
@@ -32,7 +33,7 @@ impl Consensus {
         if let Some(member) = next.filter(|_| now.monotonic >= attempt.next && !has_tried) {
             attempt.tried.insert(member);
             attempt.next = Monotonic(now.monotonic.0 + share_ms);
-            self.raft.transfer(member);
+            self.raft.transfer(member, TransferReason::Departure);
         }
     }
 }

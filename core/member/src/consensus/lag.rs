@@ -20,6 +20,7 @@ use quorate_store::Role;
 
 use super::Consensus;
 use crate::clocks::Now;
+use crate::raw_raft::TransferReason;
 
 const STALLED_ELECTIONS: u64 = 4;
 /// Clients are better off waiting this long for a sync, also with a shorter election timeout.
@@ -69,7 +70,7 @@ impl Consensus {
             && let Some(member) = self.successors(now).first()
         {
             self.delay_next_transfer(now);
-            self.raft.transfer(*member);
+            self.raft.transfer(*member, TransferReason::Override);
         }
         let (role, delivered) = (self.role(), self.raft.delivered());
         let is_current = match role {

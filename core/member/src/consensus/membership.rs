@@ -11,6 +11,7 @@ use super::leadership::Decision;
 use crate::clocks::{Monotonic, Now};
 use crate::conf::ClusterView;
 use crate::ordinal::split_ordinal;
+use crate::raw_raft::TransferReason;
 
 /// Election timeouts for which a member must be silent before a server of its name replaces it.
 const SILENT_ELECTIONS: u64 = 3;
@@ -127,7 +128,7 @@ impl Consensus {
         lagging.for_each(|peer| successors.retain(|id| *id != peer.member));
         let lowest = voting.iter().find(|member| successors.contains(&member.id));
         if let Some(lowest) = lowest.filter(|_| now.monotonic >= self.leadership.next_shrink) {
-            self.raft.transfer(lowest.id);
+            self.raft.transfer(lowest.id, TransferReason::Departure);
             // If its disk hangs, writes must resume before the next attempt. This entry then shows
             // that it lags.
             self.leadership.next_shrink = Monotonic(now.monotonic.0 + 2 * self.election_ms);

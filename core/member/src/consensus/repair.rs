@@ -26,6 +26,7 @@ use crate::boot::Settings;
 use crate::clocks::Now;
 use crate::frame::Frame;
 use crate::quarantine::{Quarantine, StateUse};
+use crate::raw_raft::TransferReason;
 use crate::state_machine::StateMachine;
 
 /// Whether this member's state can be trusted, and who gets it.
@@ -196,6 +197,7 @@ impl Consensus {
         if planted!(RetriesAfterInstall) {
             restarted.attempts = std::mem::take(&mut self.attempts);
         }
+        restarted.raft.priorities = std::mem::take(&mut self.raft.priorities);
         restarted.raft.is_throttled = self.raft.is_throttled;
         // Messages that are older than the received state may still arrive.
         restarted.raft.history = self.raft.history;
@@ -326,7 +328,7 @@ impl Consensus {
         // REPAIR-4: more voters share another state than this one, so one of them should lead.
         let must_yield = result.is_outnumbered && !is_differing;
         if must_yield && let Some(rival) = result.rival_group.first() {
-            self.raft.transfer(*rival);
+            self.raft.transfer(*rival, TransferReason::Override);
         }
         for member in differing.iter().copied().filter(|id| *id != self.member) {
             out.push(Frame::Differs(index, result.majority.unwrap_or_default()).send_to(member));

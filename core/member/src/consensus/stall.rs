@@ -13,6 +13,7 @@ use quorate_store::command::Operation;
 use super::{Consensus, Effect};
 use crate::clocks::{Monotonic, Now};
 use crate::progress::quorum;
+use crate::raw_raft::TransferReason;
 
 /// Minimum time between two transfers, in election timeouts.
 const HAND_OVERS_APART: u64 = 10;
@@ -20,6 +21,8 @@ const HAND_OVERS_APART: u64 = 10;
 /// A write that takes this long, in milliseconds, shows that the disk is slow. Applying an entry
 /// before the sync costs a second pass, which is not worth a shorter wait.
 const SLOW_WRITE_MS: u64 = 10;
+/// How long a write of half an election timeout suspends a member's priority, in milliseconds.
+const UNFIT_MS: u64 = 60_000;
 /// Election timeouts without a finished write after which the disk counts as hung.
 const HUNG_ELECTIONS: u64 = 3;
 
@@ -29,6 +32,8 @@ pub(super) struct Stall {
     /// Ticks since the disk last finished a write, while one is in flight. Time in which the
     /// process was suspended does not count.
     ticks: u64,
+    /// Until then, this member should not become the leader.
+    unfit_until: Monotonic,
     /// Since when the oldest write in flight has had the disk.
     began: Option<Monotonic>,
     /// The disk counts as slow until this time.
@@ -50,10 +55,16 @@ impl Consensus {
         self.disk_wait_ms() >= HUNG_ELECTIONS * self.election_ms
     }
 
+    /// See [`UNFIT_MS`].
+    pub(super) fn has_slow_disk(&self, now: Now) -> bool {
+        now.monotonic < self.stall.unfit_until
+    }
+
     /// The disk has finished a write.
     pub(super) fn reset_stall(&mut self, now: Now) {
         self.note_slow_write(now);
         self.stall = Stall {
+            unfit_until: self.stall.unfit_until,
             slow_until: self.stall.slow_until,
             not_before: self.stall.not_before,
             ..Stall::default()
@@ -97,6 +108,9 @@ impl Consensus {
     /// Called once per tick.
     pub(super) fn check_disk_stall(&mut self, now: Now, out: &mut Vec<Effect>) {
         self.stall.ticks += u64::from(self.raft.awaits_disk());
+        if self.disk_wait_ms() >= self.max_silence_ms() {
+            self.stall.unfit_until = Monotonic(now.monotonic.0 + UNFIT_MS);
+        }
         if !self.raft.is_leader() {
             if self.is_disk_hung() && !std::mem::replace(&mut self.stall.is_reported, true) {
                 out.push(Effect::DiskStalled { to: None });
@@ -122,7 +136,7 @@ impl Consensus {
         }
         if let Some(member) = to {
             self.delay_next_transfer(now);
-            self.raft.transfer(member);
+            self.raft.transfer(member, TransferReason::Override);
         }
     }
 
@@ -130,16 +144,9 @@ impl Consensus {
     /// STALL-2).
     fn with_better_disk(&self, now: Now) -> Option<u64> {
         assert!(self.stall.first > 0, "STALL-1: an entry was logged during the stall");
-        let voters = self.voters().count();
-        let others = self.raft.progress().into_iter();
-        let candidates = others.filter(|peer| {
-            let votes = self.voters().any(|id| id == peer.member);
-            votes && peer.matched >= self.stall.first && self.heard_from(now, peer.member)
-        });
-        let candidates: Vec<_> = candidates.collect();
-        let best = candidates.iter().max_by_key(|peer| peer.matched)?;
-        // STALL-1: `progress` excludes this member, so this is a quorum without it.
-        let may = candidates.len() >= quorum(voters) && self.may_transfer(now);
-        may.then_some(best.member)
+        let candidates = self.successors_with(now, self.stall.first);
+        // STALL-1: the candidates exclude this member, so this is a quorum without it.
+        let may = candidates.len() >= quorum(self.voters().count()) && self.may_transfer(now);
+        may.then(|| candidates[0])
     }
 }

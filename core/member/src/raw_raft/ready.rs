@@ -183,6 +183,7 @@ impl RawRaft {
             } else {
                 self.describe_log(&mut message);
                 self.add_time(&mut message);
+                self.priorities.add_to(&mut message);
                 match codec::encode(&message, HEAD) {
                     Some(frame) => Outgoing::Frame(to, frame),
                     None => continue,

@@ -2,8 +2,9 @@
 //!
 //! SUCCESSION-1: a follower gives up its leader only on its own evidence, and then asks for
 //!     pre-votes. So a leader that a majority hears is never deposed.
-//! SUCCESSION-2: of the voters that give up together, the one with the longest log and then the
-//!     lowest id wins. After half an election timeout, that order no longer counts.
+//! SUCCESSION-2: of the voters that give up together, the one with the longest log wins, then that
+//!     with the highest priority, then the lowest id. After half an election timeout, that order no
+//!     longer counts.
 //!
 //! Source: docs/decisions/022-failover.md.
 
@@ -60,8 +61,9 @@ impl RawRaft {
         if !is_contest || self.installing || self.is_lone_voter() || planted!(SplitsVotes) {
             return Ok(false);
         }
-        let local_rank = (self.last_term(), self.last_index(), Reverse(self.node.raft.id));
-        if local_rank < (message.log_term, message.index, Reverse(message.from)) {
+        let (id, from, priorities) = (self.node.raft.id, message.from, &self.priorities);
+        let local_rank = (self.last_term(), self.last_index(), priorities.local, Reverse(id));
+        if local_rank < (message.log_term, message.index, priorities.of(from), Reverse(from)) {
             self.node.raft.become_follower(self.term(), 0);
             self.note_role();
             return Ok(false);

@@ -31,6 +31,7 @@ pub(crate) fn settings() -> Settings {
         member: 1,
         incarnation: 1,
         strict_reconfig: true,
+        priority: 1,
         election_ticks: 10,
         tick_ms: 100,
         max_unsynced_bytes: 64 << 20,

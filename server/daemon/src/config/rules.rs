@@ -83,6 +83,7 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
         strict_reconfig_check: settings.get("strict-reconfig-check"),
         max_learners: settings.get("max-learners"),
         is_replica: settings.get("replica"),
+        leader_priority: settings.get("leader-priority"),
         initial_election_tick_advance: settings.get("initial-election-tick-advance"),
         heartbeat_interval,
         election_timeout,

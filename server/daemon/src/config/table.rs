@@ -151,6 +151,9 @@ pub const GROUPS: [(&str, &[Flag]); 9] = [
             "Reject membership changes that would cause quorum loss."),
         flag("max-learners", Uint, "1", "Maximum number of learners.")
             .renamed_from("experimental-max-learners"),
+        flag("leader-priority", Uint32, "1",
+            "Prefer members with a higher number as the leader (preview). A member with 0 leads \
+             only until a higher one has its log."),
         flag("replica", Bool, "false",
             "Run as a read replica, which serves all requests but never votes. The server must \
              use --join or be added as a learner. An existing voter remains a voter."),

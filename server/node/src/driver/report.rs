@@ -46,6 +46,12 @@ impl EventLoop {
             }
             Event::Diverged { members, index } => diverged(&members, index),
             Event::DiskStalled { to } => disk_stalled(&self.base.cluster, to),
+            Event::PriorityTransfer { to } => {
+                tracing::info!(
+                    to = hex(to),
+                    "transferring leadership to a higher --leader-priority"
+                );
+            }
             Event::Resources { memory, kinds, compactions } => {
                 self.base.space.shortages.publish_kinds(kinds);
                 self.base.space.shortages.publish(memory);

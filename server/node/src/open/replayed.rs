@@ -280,6 +280,7 @@ fn settings(config: &Config, identity: &Identity, budget: MemoryBudget) -> Setti
         member: identity.member,
         incarnation: identity.incarnation,
         strict_reconfig: config.strict_reconfig_check,
+        priority: config.leader_priority,
         election_ticks: usize::try_from(ticks).unwrap_or(usize::MAX).max(2),
         tick_ms: tick as u64,
         max_unsynced_bytes: budget.unsynced_bytes(),

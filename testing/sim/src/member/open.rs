@@ -127,6 +127,7 @@ impl SimMember {
             member: identity.member,
             incarnation: identity.incarnation,
             strict_reconfig: true,
+            priority: plan.priorities.get(&identity.member).copied().unwrap_or(1),
             election_ticks: ELECTION_TICKS,
             tick_ms: TICK_MS,
             max_unsynced_bytes: plan.max_unsynced_bytes,
