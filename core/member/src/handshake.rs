@@ -34,6 +34,7 @@
 //! recorded number. Then only its missing entries give it away ([`PeerRefusal::LogTruncated`],
 //! [`crate::Halt::LostEntries`]). Once refused, it stays so ([`mark_outdated`]).
 
+mod addresses;
 mod force;
 mod hello;
 mod ids;
@@ -48,6 +49,7 @@ use quorate_planted::planted;
 use quorate_store::command::FORMAT;
 use quorate_store::{MemberInfo, Membership, Refusal, Role, StorageId};
 
+use self::addresses::{Addresses, with_hints};
 pub use self::force::{FORCE_MARKER, is_force_armed, record_force_flag};
 use self::hello::proof;
 pub use self::hello::{Hello, PROTOCOL, PeerRefusal};
@@ -145,8 +147,9 @@ pub struct Handshake {
     is_outdated: bool,
     /// See [`Hello::is_duplex`].
     is_duplex: bool,
-    /// Where peers were last seen. Without a quorum, the state cannot record new addresses.
-    addresses: BTreeMap<u64, Vec<String>>,
+    /// Where peers with `--join` were last seen. Without a quorum, the state cannot record that.
+    locations: BTreeMap<u64, Vec<String>>,
+    addresses: Addresses,
 }
 
 impl Handshake {
@@ -172,7 +175,8 @@ impl Handshake {
             is_removed: false,
             is_outdated: false,
             is_duplex: false,
-            addresses: BTreeMap::new(),
+            locations: BTreeMap::new(),
+            addresses: Addresses::default(),
         }
     }
 
@@ -180,6 +184,23 @@ impl Handshake {
     #[must_use]
     pub fn duplex(self) -> Self {
         Self { is_duplex: true, ..self }
+    }
+
+    /// The handshake of a member without `--join`, which has these peer URLs in its flags: its
+    /// `advertised` ones, and those of `--initial-cluster` by name.
+    #[must_use]
+    pub fn with_flags(
+        mut self,
+        advertised: Vec<String>,
+        initial_cluster: BTreeMap<String, Vec<String>>,
+    ) -> Self {
+        (self.addresses.advertised, self.addresses.flags) = (advertised, initial_cluster);
+        self
+    }
+
+    /// The peer URLs that a member without `--join` sends in its calls.
+    pub fn local_urls(&self, recorded: &[String]) -> Vec<String> {
+        with_hints(recorded, &self.addresses.advertised)
     }
 
     /// Notes that an admitted peer is still connected. Call it at least once a second, and with
@@ -205,7 +226,7 @@ impl Handshake {
 
     /// Makes [`Self::peers`] list these URLs of a peer before the recorded ones.
     pub(crate) fn locate(&mut self, peer: u64, urls: Vec<String>) {
-        self.addresses.insert(peer, urls);
+        self.locations.insert(peer, urls);
     }
 
     /// The peers to connect to; all other connections must be closed. Call it when the members
@@ -220,7 +241,7 @@ impl Handshake {
             !is_recorded && view.may_be_new(local_id, *id)
         });
         let others = members.values().filter(|member| member.id != local_id);
-        let mut peers: PeerUrls = others.map(|peer| (peer.id, peer.peer_urls.clone())).collect();
+        let mut peers: PeerUrls = others.map(|peer| (peer.id, self.addresses.of(peer))).collect();
         if members.is_empty() {
             peers.clone_from(&self.initial_peers);
         }
@@ -232,9 +253,9 @@ impl Handshake {
         self.last_seen.retain(|id, _| contains(&peers, *id));
         self.duplicates.retain(|id, _| contains(&peers, *id));
         self.alive.retain(|id, _| contains(&peers, *id));
-        self.addresses.retain(|id, _| contains(&peers, *id));
+        self.locations.retain(|id, _| contains(&peers, *id));
         for (id, urls) in &mut peers {
-            if let Some(seen) = self.addresses.get(id) {
+            if let Some(seen) = self.locations.get(id) {
                 urls.retain(|url| !seen.contains(url));
                 urls.splice(..0, seen.iter().cloned());
             }
@@ -268,8 +289,8 @@ impl Handshake {
         (is_recorded || self.is_outdated) && !planted!(ForgetsRefusal)
     }
 
-    /// Begins an attempt to connect to `peer`.
-    pub fn dial(&self, view: MemberView<'_>, peer: u64) -> Dial {
+    /// Begins an attempt to connect to `peer` at `url`.
+    pub fn dial(&self, view: MemberView<'_>, peer: u64, url: &str) -> Dial {
         // To a member that is left from an earlier restore of the same data, a newly restored one
         // looks wiped. That member has no leader, unless the earlier cluster still works.
         let if_outdated = if view.is_newly_restored(self.member) {
@@ -290,8 +311,10 @@ impl Handshake {
         } else {
             Reaction::ProbeLeader
         };
+        let is_hint = recorded.is_some_and(|peer| peer.peer_urls.iter().all(|known| known != url));
+        let hint = (is_hint && !self.is_duplex).then(|| url.to_owned());
         Dial {
-            hello: Hello { recipient: peer, ..self.hello(view, peer) },
+            hello: Hello { recipient: peer, hint, ..self.hello(view, peer) },
             is_trusted: self.trusts(view.membership(), peer),
             if_outdated,
             if_removed,
@@ -314,11 +337,15 @@ impl Handshake {
         }
         let (peer, storage) = (theirs.member, self.check_member(view, theirs)?);
         self.admit_sender(view, theirs, storage)?;
+        let members = view.membership().members();
         if theirs.is_duplex {
             self.locate(peer, peer_urls.clone());
+        } else if members.contains_key(&peer) {
+            let recorded = members.get(&self.member).map_or(&[][..], |local| &local.peer_urls);
+            self.addresses.note_call((theirs, peer_urls.clone()), recorded)?;
         }
         // Frames are sent through a link, so responses need one.
-        if !view.membership().members().contains_key(&peer) {
+        if !members.contains_key(&peer) {
             self.unknown_peers.retain(|(id, _)| *id != peer);
             self.unknown_peers.push((peer, peer_urls));
             if self.unknown_peers.len() > self.max_unknown_peers {
@@ -450,6 +477,7 @@ impl Handshake {
             last_index: view.consensus.last_index(),
             term: view.consensus.status().term,
             recipient: 0,
+            hint: None,
             format: FORMAT,
             lineage: Lineage::of(members.values()),
             is_duplex: self.is_duplex,

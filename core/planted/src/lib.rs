@@ -121,6 +121,8 @@ bugs! {
     PriorityUndoesTransfer,
     /// A preferred member gets the leadership again after each of its crashes.
     FollowsCrashLoop,
+    /// A member replaces its recorded address as soon as a peer reaches it at another one.
+    TrustsHint,
     /// The closed connections of a link that keeps returning count as a dead process.
     TrustsFlappingLink,
     /// A leader answers reads before it has committed an entry of its own term.

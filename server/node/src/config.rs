@@ -1,5 +1,6 @@
 //! The settings of a member.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -21,6 +22,9 @@ pub struct Config {
     pub advertise_client_urls: Vec<Url>,
     /// URLs at which other members reach this one; sorted as text, not empty.
     pub advertise_peer_urls: Vec<Url>,
+    /// Peer URLs by name, from `--initial-cluster`; for this member, its advertised ones. Defaults
+    /// are left out.
+    pub peer_hints: BTreeMap<String, Vec<String>>,
     /// The listeners that other machines can connect to. Used only in the status.
     pub network_listeners: Vec<Listener>,
     /// Flags for `quorate util import` that match these settings, each preceded by a space. Used

@@ -104,10 +104,15 @@ impl Running {
                 continue;
             };
             match node.proposer().propose(&Requester::Member, body).await {
-                Ok(outcome) => {
-                    outcome.result.map_err(refused)?;
-                    startup.applied();
-                }
+                Ok(outcome) => match outcome.result {
+                    Ok(_) => startup.applied(&node.peers().admission.handshake()),
+                    Err(refusal) if startup.refused() => return Err(refused(refusal)),
+                    Err(error) => tracing::warn!(
+                        %error,
+                        "could not record this member's new peer URL, so `member list` shows the \
+                         old one; correct it with `quoratectl member update`"
+                    ),
+                },
                 Err(Unavailable::Stopped) => return Err(Unavailable::Stopped.into()),
                 // Expected until a quorum is up, so keep retrying, and log only when the error
                 // changes.

@@ -60,6 +60,7 @@ pub async fn accept(
     let theirs = theirs.filter(|_| is_upgrade(headers));
     let result = peers.admission.accept(theirs.as_ref(), hello::read_urls(headers)).await;
     if let Some(theirs) = &theirs
+        && theirs.hint.is_none()
         && result.as_ref().is_err_and(PeerRefusal::is_other_cluster)
     {
         let theirs = hello::read_last_write(headers, theirs.member);

@@ -29,6 +29,8 @@ pub struct Hello {
     pub term: u64,
     /// The member that it calls; 0 in a response.
     pub recipient: u64,
+    /// The URL that it has dialled, if that is not one of the recipient's in its state.
+    pub hint: Option<String>,
     /// The newest command format that it reads.
     pub format: u8,
     /// The members that have started, according to its state.
@@ -89,6 +91,12 @@ pub enum PeerRefusal {
     /// The connected process has responded after this one had called.
     #[error("another instance of this member is running, so this data directory is a copy")]
     RunningCopy,
+    /// See ADDRESS-1.
+    #[error(
+        "this member was dialled at an address that is not on record: the recorded one is tried \
+         once more, and is replaced if it fails"
+    )]
+    UnrecordedUrl,
     /// Its log ends before an entry that it has acknowledged.
     #[error(
         "the data directory has lost acknowledged entries: this member acknowledged entry \
@@ -114,6 +122,7 @@ impl PeerRefusal {
             Self::InvalidHello => 400,
             Self::NoUpgrade => 426,
             Self::Cluster { .. } | Self::Lineage { .. } | Self::WrongMember { .. } => 412,
+            Self::UnrecordedUrl => 421,
             Self::Duplicate => 423,
             Self::Unknown { .. } => Self::UNKNOWN,
             Self::Removed { .. } => Self::REMOVED,

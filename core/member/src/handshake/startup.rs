@@ -1,11 +1,12 @@
 //! The commands that a member proposes at each start, before it is ready.
 //!
 //! It publishes its name, its client URLs, and the directory and incarnation by which its peers
-//! will recognize it.
+//! will recognize it. If it has moved, it then records its new peer URLs (ADDRESS-1).
 
 use quorate_log::Identity;
 use quorate_store::{MemberChange, Operation};
 
+use super::Handshake;
 use super::hello::storage_id;
 use crate::state_machine::StateMachine;
 
@@ -43,7 +44,7 @@ impl Startup {
         self.changes.is_empty()
     }
 
-    /// The command to propose until it is applied; if it is refused, the member must stop. `None`
+    /// The command to propose until it is applied; if it is refused, call [`Self::refused`]. `None`
     /// while the member waits for another one's state, because it joins or has lost its log.
     pub fn command(&self, state_machine: &StateMachine, is_quarantined: bool) -> Option<Operation> {
         let (id, change) = (self.member, self.changes.last()?.clone());
@@ -52,7 +53,18 @@ impl Startup {
     }
 
     /// Notes that [`Self::command`] was applied.
-    pub fn applied(&mut self) {
-        self.changes.pop();
+    pub fn applied(&mut self, handshake: &Handshake) {
+        let is_published = matches!(self.changes.pop(), Some(MemberChange::Publish { .. }));
+        // It has heard from the leader, so at least one peer has dialled it by now.
+        if is_published && handshake.addresses.has_moved() {
+            let peer_urls = handshake.addresses.advertised.clone();
+            self.changes.push(MemberChange::Update { peer_urls });
+        }
+    }
+
+    /// Notes that [`Self::command`] was refused. Returns whether the member must stop. It need not
+    /// if another member still has its new URL on record: the hints keep working.
+    pub fn refused(&mut self) -> bool {
+        self.changes.pop_if(|change| matches!(change, MemberChange::Update { .. })).is_none()
     }
 }

@@ -27,7 +27,7 @@ fn newest_unknown_peers_replace_the_oldest() {
     with_new_member(|handshake, view| {
         let end = 100 * MAX_UNKNOWN_PEERS;
         for member in 4..end {
-            let hello = Hello { member, ..handshake.dial(view, 1).hello };
+            let hello = Hello { member, ..handshake.dial(view, 1, "").hello };
             handshake.accept(view, &hello, Vec::new()).expect("there is no leader");
         }
         let peers = handshake.peers(view).into_iter().map(|(id, _)| id);
@@ -39,7 +39,7 @@ fn newest_unknown_peers_replace_the_oldest() {
 #[test]
 fn unknown_peer_neither_learns_the_directory_nor_stops_the_member() {
     with_new_member(|handshake, view| {
-        let (member, unknown) = (handshake.dial(view, 2), handshake.dial(view, 4));
+        let (member, unknown) = (handshake.dial(view, 2, ""), handshake.dial(view, 4, ""));
         assert_ne!(member.hello.storage.directory, 0);
         assert_eq!(unknown.hello.storage.directory, 0);
         let status = PeerRefusal::OtherDirectory.status();
@@ -51,7 +51,7 @@ fn unknown_peer_neither_learns_the_directory_nor_stops_the_member() {
 #[test]
 fn new_member_stops_if_its_peer_runs_etcd() {
     with_new_member(|handshake, view| {
-        let dial = handshake.dial(view, 2);
+        let dial = handshake.dial(view, 2, "");
         let mut react = |probe| handshake.refused(view, &dial, PeerRefusal::UNKNOWN, probe);
         assert_eq!(react(None), Reaction::ProbeEtcd);
         assert_eq!(react(Some(false)), Reaction::Retry);

@@ -1,6 +1,7 @@
 //! Converts the settings to a [`Config`], and checks that they are consistent. Error texts are
 //! etcd's if etcd has one.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_member::join::{JoinSettings, MAX_CLUSTER_SIZE};
@@ -63,6 +64,7 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
     }
     let member = quorate_node::Config {
         data_dir: data_dir.unwrap_or_else(|| format!("{name}.etcd").into()),
+        peer_hints: peer_hints(settings, &name)?,
         name,
         advertise_client_urls: settings.urls("advertise-client-urls"),
         advertise_peer_urls: settings.urls("initial-advertise-peer-urls"),
@@ -261,6 +263,21 @@ fn timing(settings: &Settings) -> Result<(Duration, Duration), SettingError> {
 
 /// The source of the initial members: one of four flags, or only this member. `bootstrap` checks
 /// later whether they can form a cluster, because this setting is ignored if there is data.
+fn peer_hints(
+    settings: &Settings,
+    name: &str,
+) -> Result<BTreeMap<String, Vec<String>>, SettingError> {
+    let mut hints = parse_peer_urls(settings.text("initial-cluster"))?;
+    let mut advertised = settings.urls("initial-advertise-peer-urls");
+    // Operators may drop the flag after the first start, and its default leads to no other host.
+    advertised.retain(|url| url.authority() != "localhost:2380");
+    hints.insert(name.to_owned(), advertised);
+    Ok(hints
+        .into_iter()
+        .map(|(name, urls)| (name, urls.iter().map(Url::to_string).collect()))
+        .collect())
+}
+
 fn initial_cluster(settings: &Settings) -> Result<InitialCluster, SettingError> {
     let srv = settings.optional("discovery-srv");
     let service_suffix = settings.text("discovery-srv-name").to_owned();

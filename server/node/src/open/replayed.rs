@@ -137,7 +137,10 @@ impl ReplayedMember {
         let mut handshake = Handshake::new(identity, process_id, others, MAX_UNKNOWN_PEERS);
         let urls = config.advertise_client_urls.iter().map(ToString::to_string);
         let mut startup = Startup::new(identity, config.name.clone(), urls.collect());
-        if !config.join_urls.is_empty() {
+        if config.join_urls.is_empty() {
+            let mut hints = config.peer_hints.clone();
+            handshake = handshake.with_flags(hints.remove(&config.name).unwrap_or_default(), hints);
+        } else {
             let urls = config.advertise_peer_urls.iter().map(ToString::to_string);
             (handshake, startup) = (handshake.duplex(), startup.announcing(urls.collect()));
         }

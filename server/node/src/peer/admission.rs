@@ -77,11 +77,11 @@ impl Admission {
             }
             None => Err(PeerRefusal::InvalidHello),
         };
-        let may_have_moved = theirs.is_some_and(|theirs| theirs.is_duplex);
-        let needs_link = may_have_moved || self.handshake().has_unknown_peers();
         match &result {
-            Ok(_) if needs_link => self.base.inbox.peer_input(PeerInput::Relink),
-            Ok(_) => {}
+            // The caller may be new, or may have moved.
+            Ok(_) | Err(PeerRefusal::UnrecordedUrl) => {
+                self.base.inbox.peer_input(PeerInput::Relink)
+            }
             Err(refusal) => self.log(theirs.map(|theirs| theirs.member), refusal),
         }
         result
@@ -105,7 +105,9 @@ impl Admission {
         // With --join, addresses can change between starts, so the flags override the recorded
         // URLs.
         match local_member.await {
-            Some(member) if self.base.process.config().join_urls.is_empty() => member.peer_urls,
+            Some(member) if self.base.process.config().join_urls.is_empty() => {
+                self.handshake().local_urls(&member.peer_urls)
+            }
             Some(_) | None => {
                 let urls = self.base.process.config().advertise_peer_urls.iter();
                 urls.map(ToString::to_string).collect()

@@ -225,7 +225,9 @@ async fn exchange_hellos(
     let mut response = sender.send_request(request).await?;
     let last_write = hello::read_last_write(response.headers(), dial.hello.recipient);
     let other_cluster = |error| {
-        peers.inspector.contacts.lock().note_other(Instant::now(), last_write);
+        if dial.hello.hint.is_none() {
+            peers.inspector.contacts.lock().note_other(Instant::now(), last_write);
+        }
         let advice = advise(Advice::Rescue, &admission.base.process.config().data_dir);
         LinkError::OtherCluster(Box::new(error), advice)
     };

@@ -30,7 +30,7 @@ impl Peers {
             Purpose::ReceiveState => PULL_STATE,
         };
         let admission = &self.admission;
-        let dial = admission.decide(|handshake, view| handshake.dial(view, member));
+        let dial = admission.decide(|handshake, view| handshake.dial(view, member, url));
         let dial = dial.await;
         let contacts = &self.inspector.contacts;
         let error = match connect(self, &dial, url, path).await {
@@ -40,7 +40,12 @@ impl Peers {
             }
             Err(error) => error,
         };
-        contacts.lock().note_failure(Instant::now(), member, url, error.failure(url));
+        // A hint may be out of date, so only a sign of this very member counts there.
+        let failure = error.failure(url);
+        let is_member = failure.is_alive && !matches!(error, LinkError::OtherCluster(..));
+        if dial.hello.hint.is_none() || is_member {
+            contacts.lock().note_failure(Instant::now(), member, url, failure);
+        }
         if purpose == Purpose::Link
             && let Some(reason) = self.stop_reason(&dial, url, &error).await
         {

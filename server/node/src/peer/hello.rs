@@ -35,6 +35,7 @@ const LINEAGE: HeaderName = HeaderName::from_static("x-quorate-lineage");
 const PROCESS: HeaderName = HeaderName::from_static("x-quorate-process");
 const DUPLEX: HeaderName = HeaderName::from_static("x-quorate-duplex");
 const KEEPALIVES: HeaderName = HeaderName::from_static("x-quorate-keepalives");
+const HINT: HeaderName = HeaderName::from_static("x-quorate-hint");
 const REVISION: HeaderName = HeaderName::from_static("x-quorate-revision");
 const WRITTEN_AT: HeaderName = HeaderName::from_static("x-quorate-written-at");
 
@@ -57,6 +58,9 @@ pub(super) fn write(hello: &Hello, headers: &mut HeaderMap) {
         let value = HeaderValue::from_str(&format!("{number:x}"));
         headers.insert(name, value.expect("a number is visible text"));
     }
+    if let Some(url) = &hello.hint {
+        headers.insert(HINT, HeaderValue::from_str(url).expect("a URL is visible text"));
+    }
     let lineage = HeaderValue::from_str(&hello.lineage.encode());
     headers.insert(LINEAGE, lineage.expect("numbers are visible text"));
 }
@@ -72,6 +76,7 @@ pub(super) fn read(headers: &HeaderMap) -> Option<Hello> {
         cluster: number_64(CLUSTER)?,
         member: number_64(MEMBER)?,
         recipient: number_64(RECIPIENT)?,
+        hint: headers.get(HINT).and_then(|url| url.to_str().ok()).map(str::to_owned),
         storage: StorageId { directory: number(DIRECTORY)?, incarnation: number_64(INCARNATION)? },
         process: number_64(PROCESS).unwrap_or_default(),
         proof: number(PROOF).unwrap_or_default(),
@@ -135,6 +140,7 @@ mod tests {
             format: 3,
             is_duplex: true,
             has_keepalives: true,
+            hint: Some("http://a:1".to_owned()),
             lineage: Lineage::decode("1=a,2=b").expect("a valid lineage"),
         }
     }
