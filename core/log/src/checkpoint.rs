@@ -144,8 +144,8 @@ impl<D: Disk> CheckpointWriter<D> {
             position.point.last_index <= index,
             "replay from the position would leave out entries after {index}"
         );
-        disk.create(UNFINISHED)?;
         // One spare segment is left: without it, the journal could not continue.
+        with_reserve(&disk, 1, || disk.create(UNFINISHED))?;
         with_reserve(&disk, 1, || disk.write_at(UNFINISHED, 0, &file_head(directory, index)))?;
         let block = alloc::vec![0; BLOCK_HEAD];
         let written = FILE_HEAD as u64;
@@ -192,7 +192,7 @@ impl<D: Disk> CheckpointWriter<D> {
     pub fn finish_received_state(self) -> Result<(), LogError> {
         // The marker is durable before the checkpoint is, so a start never finds this checkpoint
         // without it.
-        self.disk.create(&marker_name(self.index))?;
+        with_reserve(&self.disk, 1, || self.disk.create(&marker_name(self.index)))?;
         self.disk.sync_dir()?;
         self.finish_keeping(1)
     }

@@ -122,16 +122,6 @@ pub fn file_exists<D: Disk>(disk: &D, name: &str) -> Result<bool, DiskError> {
     }
 }
 
-/// Creates an empty file durably.
-///
-/// # Errors
-/// Those of the disk.
-pub fn create_marker<D: Disk>(disk: &D, name: &str) -> Result<(), DiskError> {
-    disk.create(name)?;
-    disk.sync(name)?;
-    disk.sync_dir()
-}
-
 /// The suffix of unfinished files. They are ignored after a restart.
 pub(crate) const TEMPORARY: &str = ".tmp";
 

@@ -148,9 +148,7 @@ mod window;
 
 pub use checkpoint::{CheckpointHead, CheckpointWriter, remove_unfinished_checkpoint};
 pub use directory_id::DirectoryId;
-pub use disk::{
-    Disk, DiskError, DiskErrorKind, create_marker, file_exists, read_file, replace_file,
-};
+pub use disk::{Disk, DiskError, DiskErrorKind, file_exists, read_file, replace_file};
 pub use error::{Corrupt, FORMAT_VERSION, LogError};
 pub use files::{Files, ReadFiles};
 pub use identity::Identity;
@@ -160,7 +158,9 @@ pub use position::{EntryAt, Position};
 pub use read_checkpoint::{CheckpointReader, NewestCheckpoint, newest_checkpoint};
 pub use record::{CopiedValue, Entry, EntryKind, HardState, MAX_NUMBER};
 pub use replay::{CopyLocation, Recovered, Torn};
-pub use reserve::{Batches, RESERVE_SEGMENTS, Reserve, ReserveState, prepare_segment};
+pub use reserve::{
+    Batches, RESERVE_SEGMENTS, Reserve, ReserveState, create_marker, prepare_segment,
+};
 pub use scan::{FoundEntry, Remains, Run, directory_id, scan};
 pub use segment::{segment_name, segment_number};
 pub use verify::{CheckpointReport, Report, SegmentReport, verify};

@@ -246,7 +246,8 @@ fn prepare<D: Disk>(
 }
 
 /// Runs an operation that needs space. While the disk is full, first removes the space reserved for
-/// a checkpoint, then spare segments, except `leave_segments` of them, and tries again.
+/// a checkpoint, then spare segments, except `leave_segments` of them, and tries again. On XFS, even
+/// an empty file needs space.
 pub(crate) fn with_reserve<D: Disk, T>(
     disk: &D,
     leave_segments: usize,
@@ -268,6 +269,16 @@ pub(crate) fn with_reserve<D: Disk, T>(
         }
     }
     done
+}
+
+/// Creates an empty file durably, also on a full disk.
+///
+/// # Errors
+/// Those of the disk.
+pub fn create_marker<D: Disk>(disk: &D, name: &str) -> Result<(), DiskError> {
+    with_reserve(disk, 1, || disk.create(name))?;
+    disk.sync(name)?;
+    disk.sync_dir()
 }
 
 /// Creates a spare and allocates its space.

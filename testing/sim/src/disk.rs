@@ -68,6 +68,7 @@ struct State {
     refused: bool,
     capacity: Option<u64>,
     was_full: bool,
+    needs_space_to_create: bool,
     lies: bool,
     without_power: bool,
 }
@@ -123,15 +124,23 @@ impl SimDisk {
         self.0.borrow_mut().capacity = Some(bytes);
     }
 
+    /// Refuses to create even an empty file while the disk is full, as XFS does.
+    pub fn need_space_to_create(&self) {
+        self.0.borrow_mut().needs_space_to_create = true;
+    }
+
     /// Total size of all files that have a name.
     pub fn used_bytes(&self) -> u64 {
         self.0.borrow().used_bytes()
     }
 
     fn full_unless_fits(&self, name: &str, bytes: u64) -> Result<(), DiskError> {
+        let length = self.0.borrow().file(name).map_or(0, |file| file.content.len());
+        self.require_free(name, bytes.saturating_sub(length as u64))
+    }
+
+    fn require_free(&self, name: &str, more: u64) -> Result<(), DiskError> {
         let state = &mut *self.0.borrow_mut();
-        let length = state.file(name).map_or(0, |file| file.content.len());
-        let more = bytes.saturating_sub(length as u64);
         let fits = |capacity| more == 0 || state.used_bytes() + more <= capacity;
         if state.capacity.is_none_or(fits) {
             return Ok(());
@@ -173,6 +182,7 @@ impl SimDisk {
             durable_names: state.durable_names.clone(),
             capacity: state.capacity,
             was_full: state.was_full,
+            needs_space_to_create: state.needs_space_to_create,
             ..State::default()
         };
         match crash {
@@ -305,6 +315,9 @@ impl Disk for SimDisk {
     }
 
     fn create(&self, name: &str) -> Result<(), DiskError> {
+        if self.0.borrow().needs_space_to_create {
+            self.require_free(name, 1)?;
+        }
         self.effect("create", name, |state, _| {
             state.files.push(File::default());
             state.change(state.files.len() - 1, None, Some(name));
