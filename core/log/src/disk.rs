@@ -56,6 +56,16 @@ pub trait Disk: Clone {
     fn is_linked(&self, _name: &str) -> Result<bool, DiskError> {
         Ok(false)
     }
+
+    /// The free space of the file system, in bytes; `None` if that is not known.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    /// Whether overwriting a part of this file may take free space. May be slow.
+    fn is_copy_on_write(&self, _name: &str) -> bool {
+        false
+    }
 }
 
 /// The kind of a failure, for callers that can act on it.

@@ -29,7 +29,7 @@ use crate::record::{
     encode_hard_state, encode_moved, encode_sealed,
 };
 use crate::replay::{Committed, Recovered, Replayed, Tail, replay};
-use crate::reserve::{Batches, prepare_segment};
+use crate::reserve::{Batches, check_overwrite, prepare_segment, with_reserve};
 use crate::rewind::{self, SHORT_SEGMENT};
 use crate::salvage::salvage;
 use crate::segment::{
@@ -91,6 +91,8 @@ pub struct Journal<D> {
     mean_batch: usize,
     /// Whether the next segment is ready for use.
     next_prepared: bool,
+    /// See [`Self::is_low_on_space`].
+    is_low_on_space: bool,
     poisoned: bool,
     /// See [`Self::defer_syncs`].
     defers_syncs: bool,
@@ -167,7 +169,7 @@ impl<D: Disk> Journal<D> {
             replayed.recovered.hard.commit <= replayed.recovered.last_index,
             "a committed entry is in the log"
         );
-        repair(&disk, &replayed)?;
+        with_reserve(&disk, 0, || repair(&disk, &replayed))?;
         // A previous run may have prepared the next segment. Reusing it saves writing its zeros.
         let next = replayed.link.at.segment + 1;
         let next_prepared = adopt_next(&disk, directory, next, config)?;
@@ -188,6 +190,7 @@ impl<D: Disk> Journal<D> {
             last_empty: replayed.last_empty,
             mean_batch: 0,
             next_prepared,
+            is_low_on_space: false,
             poisoned: false,
             defers_syncs: false,
             points: replayed.points,
@@ -451,6 +454,11 @@ impl<D: Disk> Journal<D> {
         self.next_prepared |= number == next;
     }
 
+    /// Whether the last batch has found less than a segment free on a copy-on-write file system.
+    pub fn is_low_on_space(&self) -> bool {
+        self.is_low_on_space
+    }
+
     /// The disk that it writes to.
     pub fn disk(&self) -> &D {
         &self.disk
@@ -605,6 +613,13 @@ impl<D: Disk> Journal<D> {
             at.offset as usize + self.batch.len() <= self.segment_bytes as usize,
             "JOURNAL-3: a longer segment would be refused at the next start"
         );
+        let segment_bytes = u64::from(self.segment_bytes);
+        self.is_low_on_space = check_overwrite(&self.disk, segment_bytes).is_err();
+        if self.is_low_on_space {
+            // The margin is for the file system's metadata. The write may succeed even without it.
+            let bytes = self.batch.len() as u64 + segment_bytes / 8;
+            let _ = with_reserve(&self.disk, 0, || check_overwrite(&self.disk, bytes));
+        }
         // JOURNAL-2: an early return leaves the flag set. A failed sync is never retried, because
         // the kernel may have dropped the pages and would then report success.
         self.poisoned = true;

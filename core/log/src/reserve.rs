@@ -6,6 +6,10 @@
 //! the reserve, else from free space, else from the reserve. After the latter, the disk is *low on
 //! space* until the reserve is complete again and there is space for one more segment.
 //!
+//! On a copy-on-write file system, allocated blocks guarantee nothing: each write takes free space.
+//! There, the disk is also low on space with less than a segment free, and spare files are deleted
+//! when the next batch needs their space.
+//!
 //! Owns the spare files and their names. Never decides what to do when the disk is low on space.
 //!
 //! RESERVE-1: the file of a freed segment is overwritten only after its rename to a spare is
@@ -17,9 +21,11 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use quorate_planted::planted;
+
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, DiskErrorKind};
-use crate::segment::{fill_segment, segment_name};
+use crate::segment::{fill_segment, list_segments, segment_name};
 
 /// Spare segments that are kept for a full disk.
 pub const RESERVE_SEGMENTS: usize = 1;
@@ -164,10 +170,12 @@ impl<D: Disk> Reserve<D> {
             }
             other => other?,
         }
+        let segment_bytes = u64::from(self.segment_bytes);
         while spare_files.len() < target {
+            check_overwrite(&self.disk, 2 * segment_bytes)?;
             spare_files.push(add_spare(&self.disk, self.segment_bytes)?);
         }
-        Ok(())
+        check_overwrite(&self.disk, segment_bytes)
     }
 
     fn fill_checkpoint(&self) -> Result<(), DiskError> {
@@ -175,6 +183,8 @@ impl<D: Disk> Reserve<D> {
         if reserved_bytes >= self.checkpoint_bytes {
             return Ok(());
         }
+        let missing_bytes = self.checkpoint_bytes - reserved_bytes;
+        check_overwrite(&self.disk, missing_bytes + u64::from(self.segment_bytes))?;
         if reserved_bytes == 0 {
             // `create` replaces an existing file, which would release the space that it has.
             self.disk.create(CHECKPOINT_SPARE)?;
@@ -269,6 +279,20 @@ pub(crate) fn with_reserve<D: Disk, T>(
         }
     }
     done
+}
+
+/// Fails with [`DiskErrorKind::Full`] if less than `bytes` is free, and the journal or the spares
+/// are copy-on-write.
+pub(crate) fn check_overwrite<D: Disk>(disk: &D, bytes: u64) -> Result<(), DiskError> {
+    if disk.free_bytes().is_none_or(|free| free >= bytes) || planted!(TrustsAllocatedBlocks) {
+        return Ok(());
+    }
+    let newest = list_segments(disk)?.into_iter().rev().take(2).map(segment_name);
+    let mut names = newest.chain(disk.list()?.into_iter().filter(|name| is_spare(name)));
+    names.find(|name| disk.is_copy_on_write(name)).map_or(Ok(()), |file| {
+        let reason = "too little space is left on a copy-on-write file system".into();
+        Err(DiskError { kind: DiskErrorKind::Full, operation: "overwrite", file, reason })
+    })
 }
 
 /// Creates an empty file durably, also on a full disk.

@@ -315,6 +315,10 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
     }
 
     fn prepare_ahead(&mut self) {
+        if self.journal.is_low_on_space() {
+            // Only a job makes that known to the admission.
+            self.files.send(FileJob::Reserve(0));
+        }
         if let Some(number) = self.files.ready() {
             self.journal.set_prepared(number);
         }

@@ -123,6 +123,8 @@ bugs! {
     FollowsCrashLoop,
     /// A member replaces its recorded address as soon as a peer reaches it at another one.
     TrustsHint,
+    /// A member does not watch the free space of a copy-on-write file system.
+    TrustsAllocatedBlocks,
     /// The closed connections of a link that keeps returning count as a dead process.
     TrustsFlappingLink,
     /// A leader answers reads before it has committed an entry of its own term.

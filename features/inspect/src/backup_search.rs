@@ -21,7 +21,7 @@ use quorate_backup_io::{Location, ScratchDisk};
 use quorate_member::DiskValues;
 use quorate_net::redact;
 use quorate_node::MemoryBudget;
-use quorate_node::disk::FsDisk;
+use quorate_node::disk::{Disk as _, FsDisk};
 use quorate_proto::shell::quote;
 use quorate_recorder::{Moment, Source, backup_flags};
 use quorate_store::{Requester, Revision, Store};
@@ -139,7 +139,7 @@ impl BackupAccess {
         let flags = self.flags().iter().map(|flag| format!(" {}", quote(flag))).collect::<String>();
         let command = format!("quoratectl {command}{flags}");
         let disk = FsDisk::open(&self.data_dir).map_err(BackupError::member)?;
-        let free_bytes = move || disk.free_bytes().ok().flatten().unwrap_or(u64::MAX);
+        let free_bytes = move || disk.free_bytes().unwrap_or(u64::MAX);
         let min_free_bytes = MIN_FREE_BYTES.max(free_bytes() / 2);
         let (max_bytes, advice) = (self.max_memory_bytes, command.clone());
         let repository = self.location.open()?.of_cluster(self.cluster_id)?;

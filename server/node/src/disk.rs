@@ -22,4 +22,5 @@ pub(crate) use load::spawn_load;
 pub use lock::{DirLock, LockError};
 pub use log_thread::{LogQueue, LogThread};
 pub(crate) use no_fsync::stays_alone;
+pub use quorate_log::Disk;
 pub use segments::{Fetched, Reader, Segments};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use quorate_log::{Config, ReserveState};
+use quorate_log::{Config, Disk as _, ReserveState};
 use quorate_member::StateLimits;
 use quorate_member::admission::QueueLimits;
 use quorate_store::{Store, StoreId};
@@ -70,7 +70,7 @@ impl Space {
 
     /// Free space of the file system with the data directory, in bytes.
     pub(crate) fn free_bytes(&self) -> Option<u64> {
-        self.disk.free_bytes().ok().flatten()
+        self.disk.free_bytes()
     }
 
     /// Whether the disk ran out of space and has not recovered since.

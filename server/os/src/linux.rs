@@ -12,7 +12,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, FallocateFlags, OFlags, StatxFlags, fallocate, fcntl_setfl, statx};
+use rustix::fs::{
+    AtFlags, FallocateFlags, OFlags, StatxFlags, fallocate, fcntl_setfl, fstatfs, statx,
+};
 use rustix::io::Errno;
 use rustix::process::{
     DumpableBehavior, Resource, Signal, getrlimit, set_dumpable_behavior,
@@ -63,6 +65,30 @@ pub fn start_writeback(file: &File) {
     #[allow(unsafe_code)]
     // SAFETY: It accesses no memory of this process.
     let _ = unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
+}
+
+/// Whether overwriting a part of a file may take free space: on btrfs, ZFS and bcachefs, or if it
+/// shares blocks with a copy.
+pub fn is_copy_on_write(file: &File) -> bool {
+    /// `struct fiemap`, and its extents as words, of which the eleventh has the flags.
+    #[repr(C)]
+    struct Map {
+        range: [u64; 2],
+        counts: [u32; 4],
+        extents: [[u32; 14]; 1024],
+    }
+    const FS_IOC_FIEMAP: u32 = 0xc020_660b;
+    const FIEMAP_EXTENT_SHARED: u32 = 0x2000;
+    const FILE_SYSTEMS: [u32; 3] = [0x9123_683e, 0x2fc1_2fc1, 0xca45_1a4e];
+
+    if fstatfs(file).is_ok_and(|stats| FILE_SYSTEMS.contains(&(stats.f_type as u32))) {
+        return true;
+    }
+    let mut map = Map { range: [0, u64::MAX], counts: [0, 0, 1024, 0], extents: [[0; 14]; 1024] };
+    #[allow(unsafe_code)]
+    // SAFETY: The kernel writes only the header, and at most as many extents as that announces.
+    let status = unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FIEMAP as _, &raw mut map) };
+    status == 0 && map.extents.iter().any(|extent| extent[10] & FIEMAP_EXTENT_SHARED != 0)
 }
 
 /// Whether an open file has no name any more.

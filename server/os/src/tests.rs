@@ -32,6 +32,13 @@ macro_rules! test_implementation {
                 assert!(file.as_file().metadata().unwrap().blocks() * 512 >= 200_000);
             }
 
+            /// The tests with root show the other answer, on btrfs and XFS.
+            #[test]
+            fn only_linux_can_tell_that_a_file_is_not_copy_on_write() {
+                let file = File::open("/dev/null").unwrap();
+                assert_eq!(os::is_copy_on_write(&file), stringify!($name) == "portable");
+            }
+
             #[test]
             fn the_uptime_includes_time_in_which_the_process_sleeps() {
                 let before = os::uptime();

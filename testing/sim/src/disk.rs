@@ -69,6 +69,7 @@ struct State {
     capacity: Option<u64>,
     was_full: bool,
     needs_space_to_create: bool,
+    is_copy_on_write: bool,
     lies: bool,
     without_power: bool,
 }
@@ -129,6 +130,11 @@ impl SimDisk {
         self.0.borrow_mut().needs_space_to_create = true;
     }
 
+    /// Makes each write need as much free space as it has bytes, as on btrfs.
+    pub fn copy_on_write(&self) {
+        self.0.borrow_mut().is_copy_on_write = true;
+    }
+
     /// Total size of all files that have a name.
     pub fn used_bytes(&self) -> u64 {
         self.0.borrow().used_bytes()
@@ -182,6 +188,7 @@ impl SimDisk {
             durable_names: state.durable_names.clone(),
             capacity: state.capacity,
             was_full: state.was_full,
+            is_copy_on_write: state.is_copy_on_write,
             needs_space_to_create: state.needs_space_to_create,
             ..State::default()
         };
@@ -327,6 +334,9 @@ impl Disk for SimDisk {
 
     fn write_at(&self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         self.full_unless_fits(name, offset + bytes.len() as u64)?;
+        if self.is_copy_on_write(name) {
+            self.require_free(name, bytes.len() as u64)?;
+        }
         self.effect("write", name, |state, _| {
             let file = &mut state.files[*state.names.get(name)?];
             let offset = usize::try_from(offset).expect("simulated files are small");
@@ -379,6 +389,15 @@ impl Disk for SimDisk {
             state.change(file, Some(name), None);
             Some(())
         })
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        let state = self.0.borrow();
+        state.capacity.map(|capacity| capacity.saturating_sub(state.used_bytes()))
+    }
+
+    fn is_copy_on_write(&self, _: &str) -> bool {
+        self.0.borrow().is_copy_on_write
     }
 
     fn sync_dir(&self) -> Result<(), DiskError> {

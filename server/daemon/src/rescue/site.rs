@@ -13,7 +13,7 @@ use quorate_api::join::RESCUE;
 use quorate_backup::{BackupError, Repository};
 use quorate_backup_io::{Location, ScratchDisk};
 use quorate_etcd_files::{HashCheck, Import};
-use quorate_log::{Files, Journal, LogError};
+use quorate_log::{Disk as _, Files, Journal, LogError};
 use quorate_member::Fence;
 use quorate_member::handshake::record_force_flag;
 use quorate_member::join::JoinSettings;
@@ -58,7 +58,7 @@ impl ServerSite {
     pub(super) fn settings(&self, data_dir: String) -> Result<Settings, WriteError> {
         let (config, disk) = (&self.server.config, self.server.open("")?);
         let segment_bytes = u64::from(journal_config(&disk, &config.member)?.segment_bytes);
-        let free_bytes = disk.free_bytes()?.unwrap_or(u64::MAX);
+        let free_bytes = disk.free_bytes().unwrap_or(u64::MAX);
         let peer_urls: Vec<_> =
             config.member.advertise_peer_urls.iter().map(Url::to_string).collect();
         let mut other_urls = self.listed_urls();

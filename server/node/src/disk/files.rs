@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
-use quorate_log::{DiskError, Journal, Reserve, ReserveState};
+use quorate_log::{Disk as _, DiskError, Journal, Reserve, ReserveState};
 use quorate_member::{DiskSize, FileJob, SegmentFiles};
 use tokio::sync::watch;
 
@@ -177,7 +177,7 @@ fn work(
 }
 
 fn measure(disk: &FsDisk) -> Option<DiskSize> {
-    let free_bytes = disk.free_bytes().ok()??;
+    let free_bytes = disk.free_bytes()?;
     Some(DiskSize { free_bytes, total_bytes: free_bytes + disk.used_bytes().ok()? })
 }
 

@@ -97,21 +97,10 @@ impl FsDisk {
     /// # Errors
     /// If a system call fails.
     pub fn room_bytes(&self) -> Result<u64, DiskError> {
-        match self.free_bytes()? {
+        match self.free_bytes() {
             Some(free) => Ok(free + self.used_bytes()?),
             None => Ok(u64::MAX),
         }
-    }
-
-    /// Free space of the directory's file system, in bytes; `None` if it does not report its size.
-    ///
-    /// # Errors
-    /// If a system call fails.
-    pub fn free_bytes(&self) -> Result<Option<u64>, DiskError> {
-        let stats = rustix::fs::fstatvfs(&self.shared.directory);
-        let stats = stats.map_err(|error| refused("read the metadata of", ".", &error.into()))?;
-        // `f_bavail` excludes the blocks that are reserved for root.
-        Ok((stats.f_blocks > 0).then_some(stats.f_bavail * stats.f_frsize))
     }
 
     /// Total size of the directory's files, in bytes.
@@ -359,6 +348,16 @@ impl Disk for FsDisk {
     fn is_linked(&self, name: &str) -> Result<bool, DiskError> {
         let stat = rustix::fs::statat(&self.shared.directory, name, AtFlags::empty());
         Ok(stat.map_err(|error| refused("inspect", name, &error.into()))?.st_nlink > 1)
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        let stats = rustix::fs::fstatvfs(&self.shared.directory).ok()?;
+        // `f_bavail` excludes the blocks that are reserved for root.
+        (stats.f_blocks > 0).then_some(stats.f_bavail * stats.f_frsize)
+    }
+
+    fn is_copy_on_write(&self, name: &str) -> bool {
+        self.open_file(name, OFlags::RDONLY).is_ok_and(|file| quorate_os::is_copy_on_write(&file))
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
