@@ -13,7 +13,7 @@ const INDEX: u64 = 1;
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let files = MemoryDisk::default();
-    let config = Config { segment_bytes: 8 << 10 };
+    let config = Config::fixed(8 << 10);
     prepare_segment(&files, DIRECTORY, 1, config.segment_bytes, Batches::Small).expect("memory");
     let (mut journal, _) = Journal::open(files.clone(), DIRECTORY, config, None).expect("fresh");
     let position = journal.position_for(INDEX, 0);

@@ -9,7 +9,7 @@ const DIRECTORY: DirectoryId = DirectoryId([7; 16]);
 const SEGMENT_BYTES: u32 = 8 << 10;
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    let config = Config { segment_bytes: SEGMENT_BYTES };
+    let config = Config::fixed(SEGMENT_BYTES);
     let files = MemoryDisk::default();
     for number in [1, 2] {
         prepare_segment(&files, DIRECTORY, number, SEGMENT_BYTES, Batches::Small).expect("memory");

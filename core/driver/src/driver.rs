@@ -492,8 +492,9 @@ impl Driver {
                 host.spawn(BackgroundJob::new(handle, job));
             }
             Task::Reclaim { value_segments, min_bytes } => {
-                let (segments, size) = (value_segments.into_iter(), settings.segment_bytes);
-                match host.read(|state| Reclaim::choose(state.state(), segments, size, min_bytes)) {
+                let with_length = |segment| (segment, host.segment_bytes(segment));
+                let segments: Vec<_> = value_segments.into_iter().map(with_length).collect();
+                match host.read(|state| Reclaim::choose(state.state(), &segments, min_bytes)) {
                     Some(round) => {
                         let handle = self.reclaim.insert(JobHandle::default());
                         let job = Kind::Reclaim(ReclaimJob::new(round, settings.chunks));

@@ -61,6 +61,9 @@ pub trait Host: Shared {
     /// The disk space in reserve.
     fn reserve(&self) -> ReserveState;
 
+    /// The length of a segment's file, in bytes; 0 if there is none.
+    fn segment_bytes(&self, segment: u32) -> u64;
+
     /// The disk and the memory that the machine offers.
     fn resources(&self) -> Resources;
 

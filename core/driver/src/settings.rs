@@ -15,8 +15,6 @@ const KEEPALIVE_MS: u64 = MIN_SILENCE_MS / 4;
 pub struct Settings {
     /// The id of the data directory.
     pub directory: DirectoryId,
-    /// Length of a segment, in bytes.
-    pub segment_bytes: u32,
     /// Time between two ticks, in milliseconds. At least 1.
     pub tick_ms: u64,
     /// The election timeout, in milliseconds.

@@ -14,9 +14,9 @@ use crate::checkpoint::remove_unfinished;
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskErrorKind, file_exists, read_file, replace_file};
 use crate::error::{Corrupt, FORMAT_VERSION, LogError};
-use crate::journal::Config;
 use crate::position::SEGMENT_HEAD;
 use crate::reserve::{Batches, prepare_segment, with_reserve};
+use crate::segment::Config;
 use crate::segment::{list_segments, segment_name};
 use crate::window::Window;
 
@@ -78,7 +78,7 @@ impl Identity {
     ) -> Result<Self, LogError> {
         let identity = Self { directory: DirectoryId(random), cluster, member, incarnation: 1 };
         // IDENTITY-1: after a crash between these steps, `load` accepts the empty segment.
-        prepare_segment(disk, identity.directory, 1, config.segment_bytes, Batches::Small)?;
+        prepare_segment(disk, identity.directory, 1, config.min_segment_bytes, Batches::Small)?;
         replace_file(disk, NAME, &identity.encode())?;
         Ok(identity)
     }

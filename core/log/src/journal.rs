@@ -29,11 +29,11 @@ use crate::record::{
     encode_hard_state, encode_moved, encode_sealed,
 };
 use crate::replay::{Committed, Recovered, Replayed, Tail, replay};
-use crate::reserve::{Batches, check_overwrite, prepare_segment, with_reserve};
+use crate::reserve::{Batches, check_overwrite, next_segment_bytes, prepare_segment, with_reserve};
 use crate::rewind::{self, SHORT_SEGMENT};
 use crate::salvage::salvage;
 use crate::segment::{
-    check_segment, encode_header, list_segments, longest_batch, seal_bytes, segment_name,
+    Config, check_segment, encode_header, list_segments, longest_batch, seal_bytes, segment_name,
 };
 
 /// A batch is written before it exceeds this size, unless a single record is longer. In bytes.
@@ -43,26 +43,6 @@ const LARGE_BATCH: usize = 256 << 10;
 /// Space for a few batches with a hard state, in bytes.
 const VOTE_BYTES: usize = 512;
 const ZEROS_PER_WRITE: u32 = 1 << 20;
-
-/// Layout of a journal.
-#[derive(Clone, Copy, Debug)]
-pub struct Config {
-    /// The length of new segment files, in bytes. At least 1,024.
-    pub segment_bytes: u32,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Self { segment_bytes: 64 << 20 }
-    }
-}
-
-impl Config {
-    /// The longest `data` of an entry that fits into a segment, in bytes.
-    pub fn longest_entry(&self) -> usize {
-        longest_batch(self.segment_bytes).saturating_sub(ENTRY_HEAD)
-    }
-}
 
 /// The write-ahead log of one member.
 #[derive(Debug)]
@@ -128,7 +108,7 @@ impl<D: Disk> Journal<D> {
         checkpoint: Option<&CheckpointHead>,
         committed: Option<&mut Committed<'_>>,
     ) -> Result<(Self, Recovered), LogError> {
-        assert!(config.segment_bytes >= 1024, "a segment holds at least a header and a batch");
+        assert!(config.min_segment_bytes >= 1024, "a segment holds at least a header and a batch");
         // Replay only reads. Nothing on disk changes until the whole journal has been accepted.
         let (from, applied) = start(checkpoint);
         let replayed = replay(&disk, directory, &from, applied, committed)?;
@@ -295,7 +275,7 @@ impl<D: Disk> Journal<D> {
             }
             // Leave space for some votes, in case this is the last segment that the disk has.
             if !self.fits(value.record_bytes() + VOTE_BYTES) {
-                self.prepare_next()?;
+                self.prepare_next(value.record_bytes())?;
             }
             self.make_room(value.record_bytes())?;
             encode_moved(&value, &mut self.batch);
@@ -406,7 +386,7 @@ impl<D: Disk> Journal<D> {
             self.write_batch(true)
         } else {
             // The batch that seals the segment serves as the mark.
-            self.roll()
+            self.roll(0)
         }
     }
 
@@ -446,7 +426,7 @@ impl<D: Disk> Journal<D> {
         self.defers_syncs = true;
     }
 
-    /// Notes that segment `number` was prepared, with the length in [`Journal::config`].
+    /// Notes that segment `number` was prepared.
     pub fn set_prepared(&mut self, number: u32) {
         let next = self.link.at.segment + 1;
         assert!(number <= next, "segment {next} would be missing");
@@ -484,7 +464,8 @@ impl<D: Disk> Journal<D> {
         let point = if recent_bytes == 0 && end.last_index <= applied {
             end
         } else {
-            let distance = |at: EntryAt| self.link.at.bytes_since(at, self.config.segment_bytes);
+            let segment_bytes = self.segment_bytes.max(self.config.min_segment_bytes);
+            let distance = |at: EntryAt| self.link.at.bytes_since(at, segment_bytes);
             self.points.newest_for(applied, |point| distance(point.link.at) >= recent_bytes)
         };
         assert!(
@@ -563,40 +544,55 @@ impl<D: Disk> Journal<D> {
             self.sync()?;
         }
         if !self.fits(bytes) {
-            self.roll()?;
+            self.roll(bytes)?;
         }
         assert!(self.fits(bytes), "JOURNAL-3: an accepted entry fits an empty segment");
         Ok(())
     }
 
-    /// Seals this segment durably, and continues in the next one (LOG-4).
-    fn roll(&mut self) -> Result<(), LogError> {
+    /// Seals this segment durably, and continues in the next one, which has room for a record of
+    /// `record_bytes` bytes (LOG-4).
+    fn roll(&mut self, record_bytes: usize) -> Result<(), LogError> {
         assert!(self.buffered_bytes() == 0, "what is gathered belongs to the old segment");
         assert!(self.segments.last() == Some(&self.link.at.segment), "segments are used in order");
         let next = self.link.at.segment + 1;
         // The seal must not refer to a missing segment.
-        self.prepare_next().inspect_err(|_| self.poisoned = true)?;
+        let segment_bytes =
+            self.prepare_next(record_bytes).inspect_err(|_| self.poisoned = true)?;
         encode_sealed(&mut self.batch);
         self.write_batch(true)?;
         self.link.next_segment();
         self.segments.push(next);
         self.name = segment_name(next);
-        self.segment_bytes = self.config.segment_bytes;
+        self.segment_bytes = segment_bytes;
         self.next_prepared = false;
         Ok(())
     }
 
-    /// Prepares the next segment, unless another thread has done that, as it normally has.
-    fn prepare_next(&mut self) -> Result<(), LogError> {
-        if !self.next_prepared {
-            let (next, bytes) = (self.link.at.segment + 1, self.config.segment_bytes);
-            let prepared = prepare_segment(&self.disk, self.directory, next, bytes, self.batches());
-            let prepared = prepared.map_err(LogError::of_reserve);
-            self.poisoned = matches!(prepared, Err(LogError::Disk(_)));
-            prepared?;
-            self.next_prepared = true;
-        }
-        Ok(())
+    /// Prepares the next segment, unless another thread has done that, as it normally has, and a
+    /// record of `record_bytes` bytes fits. Returns its length.
+    fn prepare_next(&mut self, record_bytes: usize) -> Result<u32, LogError> {
+        let (disk, next) = (&self.disk, self.link.at.segment + 1);
+        let prepare = || {
+            let mut bytes = if self.next_prepared {
+                disk.len(&segment_name(next))? as u32
+            } else {
+                next_segment_bytes(disk, self.config)?
+            };
+            let mut is_prepared = self.next_prepared;
+            // Another member may accept longer requests than this one.
+            while longest_batch(bytes) < record_bytes && bytes < self.config.segment_bytes {
+                (bytes, is_prepared) = (self.config.longer(bytes), false);
+            }
+            if !is_prepared {
+                prepare_segment(disk, self.directory, next, bytes, self.batches())?;
+            }
+            Ok(bytes)
+        };
+        let prepared = prepare().map_err(LogError::of_reserve);
+        self.poisoned = matches!(prepared, Err(LogError::Disk(_)));
+        self.next_prepared |= prepared.is_ok();
+        prepared
     }
 
     /// Writes and syncs the buffered batch; `empty` becomes `last_empty`.
@@ -694,7 +690,7 @@ fn adopt_next<D: Disk>(
     }
     // Replay found no batch in it. An unfinished segment is created again.
     match check_segment(disk, directory, next) {
-        Ok(bytes) if bytes == config.segment_bytes => {
+        Ok(bytes) if (config.min_segment_bytes..=config.segment_bytes).contains(&bytes) => {
             // The previous run may have stopped before the file and its name were durable (LOG-4).
             disk.sync(&segment_name(next))?;
             disk.sync_dir()?;

@@ -10,7 +10,7 @@
 //!
 //! ```text
 //!   identity                          cluster, member, a random id, and the number of starts
-//!   0000000007.segment                the journal: files of equal length, filled in order
+//!   0000000007.segment                the journal: preallocated files, filled in order
 //!   0000000008.segment
 //!   00000000000000052000.checkpoint   the state after entry 52,000; the two newest are kept
 //!   1.spare, checkpoint.spare         space in reserve for a full disk
@@ -69,7 +69,7 @@
 //!     segment_name,
 //! };
 //!
-//! let (disk, config) = (MemoryDisk::default(), Config { segment_bytes: 4096 });
+//! let (disk, config) = (MemoryDisk::default(), Config::fixed(4096));
 //! let (random, cluster, member) = ([7; 16], 1, 1);
 //! let directory = Identity::create(&disk, config, random, cluster, member)?.directory;
 //! let open = || Journal::open(disk.clone(), directory, config, None);
@@ -152,7 +152,7 @@ pub use disk::{Disk, DiskError, DiskErrorKind, file_exists, read_file, replace_f
 pub use error::{Corrupt, FORMAT_VERSION, LogError};
 pub use files::{Files, ReadFiles};
 pub use identity::Identity;
-pub use journal::{Config, Journal};
+pub use journal::Journal;
 pub use memory::MemoryDisk;
 pub use position::{EntryAt, Position};
 pub use read_checkpoint::{CheckpointReader, NewestCheckpoint, newest_checkpoint};
@@ -162,5 +162,5 @@ pub use reserve::{
     Batches, RESERVE_SEGMENTS, Reserve, ReserveState, create_marker, prepare_segment,
 };
 pub use scan::{FoundEntry, Remains, Run, directory_id, scan};
-pub use segment::{segment_name, segment_number};
+pub use segment::{Config, segment_name, segment_number};
 pub use verify::{CheckpointReport, Report, SegmentReport, verify};

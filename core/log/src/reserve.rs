@@ -6,6 +6,10 @@
 //! the reserve, else from free space, else from the reserve. After the latter, the disk is *low on
 //! space* until the reserve is complete again and there is space for one more segment.
 //!
+//! A nearly empty member needs about six segments, so these begin short. Once the journal has as
+//! many bytes as [`GROWTH_SEGMENTS`] of them, the next ones are four times as long, if the reserve
+//! can follow. They never shrink.
+//!
 //! On a copy-on-write file system, allocated blocks guarantee nothing: each write takes free space.
 //! There, the disk is also low on space with less than a segment free, and spare files are deleted
 //! when the next batch needs their space.
@@ -25,10 +29,13 @@ use quorate_planted::planted;
 
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, DiskErrorKind};
-use crate::segment::{fill_segment, list_segments, segment_name};
+use crate::segment::{Config, fill_segment, list_segments, segment_name};
 
 /// Spare segments that are kept for a full disk.
 pub const RESERVE_SEGMENTS: usize = 1;
+
+/// Far more than a member without data has, so that the length does not feed its own growth.
+const GROWTH_SEGMENTS: u64 = 16;
 
 const SPARE: &str = ".spare";
 const CHECKPOINT_SPARE: &str = "checkpoint.spare";
@@ -39,6 +46,8 @@ const CHECKPOINT_SPARE: &str = "checkpoint.spare";
 pub struct Reserve<D> {
     disk: D,
     directory: DirectoryId,
+    config: Config,
+    /// The current length of segments, as of the last [`Self::fill`].
     segment_bytes: u32,
     checkpoint_bytes: u64,
     is_low_on_space: bool,
@@ -49,6 +58,8 @@ pub struct Reserve<D> {
 pub struct ReserveState {
     /// Number of spare files with the length of a segment.
     pub segments: usize,
+    /// That length, in bytes; 0 until it is known.
+    pub segment_bytes: u32,
     /// Space for a checkpoint, in bytes.
     pub checkpoint_bytes: u64,
     /// The disk was full, and has not had enough space since.
@@ -73,11 +84,12 @@ impl<D: Disk> Reserve<D> {
     pub fn new(
         disk: D,
         directory: DirectoryId,
-        segment_bytes: u32,
+        config: Config,
         checkpoint_bytes: u64,
         is_low_on_space: bool,
     ) -> Self {
-        Self { disk, directory, segment_bytes, checkpoint_bytes, is_low_on_space }
+        let segment_bytes = config.min_segment_bytes;
+        Self { disk, directory, config, segment_bytes, checkpoint_bytes, is_low_on_space }
     }
 
     /// The space that is reserved now.
@@ -87,6 +99,7 @@ impl<D: Disk> Reserve<D> {
     pub fn state(&self) -> Result<ReserveState, DiskError> {
         Ok(ReserveState {
             segments: spares(&self.disk, self.segment_bytes)?.len(),
+            segment_bytes: self.segment_bytes,
             checkpoint_bytes: checkpoint_bytes(&self.disk)?,
             is_low_on_space: self.is_low_on_space,
         })
@@ -107,7 +120,8 @@ impl<D: Disk> Reserve<D> {
         // checkpoint.
         let min_spares = if self.is_low_on_space { 0 } else { RESERVE_SEGMENTS };
         let (disk, directory) = (&self.disk, self.directory);
-        let prepared = prepare(disk, directory, number, self.segment_bytes, batches, min_spares);
+        let bytes = next_segment_bytes(disk, self.config)?;
+        let prepared = prepare(disk, directory, number, bytes, batches, min_spares);
         // The flag is only set here. `fill` clears it once there is space again.
         self.is_low_on_space |= match &prepared {
             Ok(had_room) => !had_room,
@@ -145,6 +159,7 @@ impl<D: Disk> Reserve<D> {
     /// # Errors
     /// Those of the disk, except [`DiskErrorKind::Full`].
     pub fn fill(&mut self) -> Result<(), DiskError> {
+        self.segment_bytes = self.config.current_bytes(&self.disk)?;
         match self.try_fill() {
             Ok(()) => self.is_low_on_space = false,
             Err(error) if error.kind == DiskErrorKind::Full => self.is_low_on_space = true,
@@ -205,6 +220,20 @@ impl<D: Disk> Reserve<D> {
     }
 }
 
+/// The length of the next segment, in bytes. If that is a new one, first reserves a spare of it.
+pub(crate) fn next_segment_bytes<D: Disk>(disk: &D, config: Config) -> Result<u32, DiskError> {
+    let bytes = config.current_bytes(disk)?;
+    let longer = config.longer(bytes);
+    if longer == bytes {
+        return Ok(bytes);
+    }
+    let lengths = list_segments(disk)?.into_iter().map(|number| disk.len(&segment_name(number)));
+    let grows = lengths.sum::<Result<u64, _>>()? >= GROWTH_SEGMENTS * u64::from(bytes)
+        && disk.free_bytes().is_none_or(|free| free >= GROWTH_SEGMENTS * u64::from(bytes))
+        && add_spare(disk, longer).is_ok();
+    Ok(if grows { longer } else { bytes })
+}
+
 /// Prepares segment `number` for use: complete, filled with zeros, and durable under its final
 /// name.
 ///
@@ -256,8 +285,8 @@ fn prepare<D: Disk>(
 }
 
 /// Runs an operation that needs space. While the disk is full, first removes the space reserved for
-/// a checkpoint, then spare segments, except `leave_segments` of them, and tries again. On XFS, even
-/// an empty file needs space.
+/// a checkpoint, then spare segments, except `leave_segments` of them, and tries again. On XFS,
+/// even an empty file needs space.
 pub(crate) fn with_reserve<D: Disk, T>(
     disk: &D,
     leave_segments: usize,

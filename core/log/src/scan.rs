@@ -260,7 +260,7 @@ mod tests {
     /// REMAINS-1
     #[test]
     fn a_run_ends_at_damage_and_loses_the_entries_that_were_replaced() {
-        let (disk, config) = (MemoryDisk::default(), Config { segment_bytes: 1 << 14 });
+        let (disk, config) = (MemoryDisk::default(), Config::fixed(1 << 14));
         let directory = Identity::create(&disk, config, [1; 16], 1, 1).unwrap().directory;
         let (mut journal, _) = Journal::open(disk.clone(), directory, config, None).unwrap();
         let mut locations = Vec::new();

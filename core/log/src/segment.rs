@@ -13,7 +13,7 @@ use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError};
 use crate::error::{Corrupt, FORMAT_VERSION, LogError};
 use crate::position::SEGMENT_HEAD;
-use crate::record::SEALED_BYTES;
+use crate::record::{ENTRY_HEAD, SEALED_BYTES};
 
 const MAGIC: [u8; 8] = *b"QRTSEGM\0";
 /// The header's checksum is its last field and covers everything before it.
@@ -25,6 +25,51 @@ const PIECE: u32 = 1 << 20;
 /// Zeros per write. Linux may cache each write as one large page (a folio), and then walks all its
 /// blocks for every append.
 const ZEROS: u32 = 32 << 10;
+
+/// Layout of a journal. Its segments begin short, and grow with the data: see [`crate::Reserve`].
+#[derive(Clone, Copy, Debug)]
+pub struct Config {
+    /// The length of the first segment files, in bytes. At least 1,024.
+    pub min_segment_bytes: u32,
+    /// The length to which they grow, in bytes. At least `min_segment_bytes`.
+    pub segment_bytes: u32,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self { min_segment_bytes: 4 << 20, segment_bytes: 64 << 20 }
+    }
+}
+
+impl Config {
+    /// Segments that all have this length, in bytes.
+    pub const fn fixed(segment_bytes: u32) -> Self {
+        Self { min_segment_bytes: segment_bytes, segment_bytes }
+    }
+
+    /// The longest `data` of an entry, in bytes. A segment is made as long as an entry needs.
+    pub fn longest_entry(&self) -> usize {
+        longest_batch(self.segment_bytes).saturating_sub(ENTRY_HEAD)
+    }
+
+    /// The length that the segments on `disk` have reached, within these limits, in bytes.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub fn current_bytes<D: Disk>(&self, disk: &D) -> Result<u32, DiskError> {
+        let mut bytes = u64::from(self.min_segment_bytes);
+        // The very last one may be a short one, after a rewind.
+        for number in list_segments(disk)?.into_iter().rev().take(2) {
+            bytes = bytes.max(disk.len(&segment_name(number))?);
+        }
+        Ok(bytes.min(self.segment_bytes.into()) as u32)
+    }
+
+    /// The next length after `bytes`.
+    pub(crate) fn longer(&self, bytes: u32) -> u32 {
+        bytes.saturating_mul(4).min(self.segment_bytes)
+    }
+}
 
 /// Space reserved in every segment for the batch that seals it, in bytes.
 pub(crate) fn seal_bytes() -> u32 {

@@ -41,6 +41,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_accounts::max_holding;
+use quorate_log::ReserveState;
 use quorate_planted::planted;
 use quorate_store::command::{Proposal, RequestId};
 use quorate_store::tenant::Limit;
@@ -436,6 +437,17 @@ impl QueueLimits {
         let max_cluster_bytes =
             if planted!(QueueExceedsReserve) { 64 << 20 } else { segment_bytes };
         Self { max_requests, max_cluster_bytes, max_line_bytes }
+    }
+
+    /// The limits while the reserve has a shorter segment.
+    #[inline]
+    #[must_use]
+    pub fn within(self, reserve: ReserveState) -> Self {
+        Self::new(
+            self.max_requests,
+            self.max_cluster_bytes.min(reserve.segment_bytes as usize),
+            self.max_line_bytes,
+        )
     }
 }
 

@@ -80,7 +80,7 @@
 //! use quorate_store::command::{Operation, Proposal, RequestId};
 //!
 //! // Create a data directory, and start from it.
-//! let (disk, config) = (MemoryDisk::default(), Config { segment_bytes: 4096 });
+//! let (disk, config) = (MemoryDisk::default(), Config::fixed(4096));
 //! let directory = Identity::create(&disk, config, [7; 16], 1, 1)?.directory;
 //! let members = [quorate_store::MemberInfo { id: 1, ..Default::default() }];
 //! write_genesis(disk.clone(), directory, members)?;

@@ -44,10 +44,11 @@ const REMOVED_STOPS_AFTER_MS: u64 = 1000;
 const FIRST_RETRY_MS: u64 = 1_000;
 const MAX_RETRY_MS: u64 = 60_000;
 
-/// Sizes that decide how often work is done.
+/// Sizes that decide how often work is done. While segments are shorter than their full length, the
+/// sizes in bytes shrink in proportion.
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
-    /// Length of a segment, in bytes.
+    /// The full length of a segment, in bytes.
     pub segment_bytes: u32,
     /// Disk space reserved for the next checkpoint, in addition to the length of the last one, in
     /// bytes.
@@ -320,7 +321,7 @@ impl Member {
                             (self.consensus).forget_segment(last_freed_segment(&checkpoints));
                             out.push(Effect::Free(checkpoints));
                         }
-                        taken.bytes + self.sizes.checkpoint_growth
+                        self.checkpoint_reserve()
                     }
                     // The log is still complete. A partial checkpoint may have used the space
                     // reserved for it.
@@ -375,6 +376,11 @@ impl Member {
         out: &mut Vec<Effect>,
     ) -> Result<(), Halt> {
         self.advance_install(now, out)?;
+        let divisor = self.sizes.segment_bytes.checked_div(conditions.reserve.segment_bytes);
+        let divisor = u64::from(divisor.unwrap_or(1));
+        if std::mem::replace(&mut self.schedule.divisor, divisor) > divisor {
+            out.push(Effect::Reserve(self.checkpoint_reserve()));
+        }
         // The disk has just filled up. Only checkpoints allow segments to be freed.
         let was_low_on_space = self.is_low_on_space;
         self.is_low_on_space = conditions.reserve.is_low_on_space;
@@ -407,6 +413,11 @@ impl Member {
             out.push(Effect::Apply(Vec::new()));
         }
         Ok(())
+    }
+
+    /// The disk space for the next checkpoint, in bytes.
+    fn checkpoint_reserve(&self) -> u64 {
+        self.schedule.checkpoint_bytes + self.sizes.checkpoint_growth / self.schedule.divisor
     }
 
     /// Two checkpoints are kept, so both must be replaced before the segments that they need are
@@ -461,7 +472,7 @@ impl Member {
         self.is_checkpointing = true;
         // Older entries are useful only to other members, and cost disk space.
         let recent_bytes = if self.consensus.members().len() > 1 && !self.is_low_on_space {
-            self.settings.replay_bytes
+            self.settings.replay_bytes / self.schedule.divisor
         } else {
             0
         };
@@ -478,11 +489,12 @@ impl Member {
         // Segments are freed only after two more checkpoints, so reclaiming must free enough space.
         // If the disk is low on space, the copies (at most `min_bytes` bytes) must fit into a
         // reserved segment, or into the rest of the last one.
-        let segment_bytes = u64::from(self.sizes.segment_bytes);
+        let divisor = self.schedule.divisor;
+        let segment_bytes = u64::from(self.sizes.segment_bytes) / divisor;
         let min_bytes = match (self.is_low_on_space, conditions.reserve.segments) {
             (true, 0) => segment_bytes / 2,
             (true, _) => segment_bytes,
-            (false, _) => self.schedule.threshold().max(self.sizes.reclaim_bytes),
+            (false, _) => self.schedule.threshold().max(self.sizes.reclaim_bytes / divisor),
         };
         let value_segments = self.schedule.value_segments();
         // A segment with an unreadable value cannot be emptied, and would be chosen again and

@@ -64,26 +64,25 @@ impl LiveValue {
 }
 
 impl Reclaim {
-    /// Chooses from the segments that are `value_segments` only for their values, each of
-    /// `segment_bytes` bytes, those with the fewest live bytes, until `min_bytes` bytes are to be
-    /// copied. `None` if that frees less than `min_bytes` bytes.
+    /// Chooses the segments with the fewest live bytes, until `min_bytes` bytes are to be copied.
+    /// `value_segments` are those that are kept only for their values, each with its length in
+    /// bytes. `None` if that frees less than `min_bytes` bytes.
     pub fn choose(
         state: &ReplicatedState,
-        value_segments: impl Iterator<Item = u32>,
-        segment_bytes: u32,
+        value_segments: &[(u32, u64)],
         min_bytes: u64,
     ) -> Option<Self> {
-        let size = u64::from(segment_bytes);
         let bytes = state.bytes_by_segment();
-        let live =
-            value_segments.map(|segment| (bytes.get(&segment).copied().unwrap_or(0), segment));
+        let live = value_segments
+            .iter()
+            .map(|(segment, size)| (bytes.get(segment).copied().unwrap_or(0), *segment, *size));
         // Copying half a segment or more would free less than it writes.
-        let mut sparse: Vec<_> = live.filter(|(live, _)| *live < size / 2).collect();
+        let mut sparse: Vec<_> = live.filter(|(live, _, size)| *live < size / 2).collect();
         // The emptiest segments free the most space per copied byte.
         sparse.sort_unstable();
         let (mut left, mut freed) = (0, 0);
         let mut segments = BTreeSet::new();
-        for (live, segment) in sparse {
+        for (live, segment, size) in sparse {
             if left + live > min_bytes && !segments.is_empty() {
                 break;
             }

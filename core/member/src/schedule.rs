@@ -14,8 +14,11 @@ const RECORD_BYTES: u64 = 32;
 #[derive(Debug)]
 pub struct CheckpointSchedule {
     min_growth: u64,
+    /// How many times shorter than their full length the segments are. It divides `min_growth`.
+    pub(crate) divisor: u64,
     grown: u64,
-    threshold: u64,
+    /// The length of the last checkpoint since the start, in bytes.
+    pub(crate) checkpoint_bytes: u64,
     /// Index of the newest checkpoint, finished or not.
     newest: u64,
     /// Positions of the two newest checkpoints, older first.
@@ -34,7 +37,8 @@ impl CheckpointSchedule {
         Self {
             min_growth,
             grown: replayed,
-            threshold: min_growth,
+            divisor: 1,
+            checkpoint_bytes: 0,
             newest,
             checkpoints: position.into_iter().collect(),
         }
@@ -42,8 +46,8 @@ impl CheckpointSchedule {
 
     /// Restarts with the checkpoint of an installed state.
     pub fn installed(&mut self, index: u64, position: Position, bytes: u64) {
-        *self = Self::new(self.min_growth, index, Some(position), 0);
-        self.threshold = self.min_growth.max(bytes);
+        (self.grown, self.checkpoint_bytes) = (0, bytes);
+        (self.newest, self.checkpoints) = (index, vec![position]);
     }
 
     /// Counts entries that are written to the log.
@@ -58,13 +62,13 @@ impl CheckpointSchedule {
 
     /// Whether a checkpoint is due.
     pub fn is_due(&self) -> bool {
-        self.grown >= self.threshold
+        self.grown >= self.threshold()
     }
 
     /// Whether the log has grown so far beyond the threshold that even a quarantined state needs a
     /// checkpoint: otherwise the log would grow without limit.
     pub fn is_overdue(&self) -> bool {
-        self.grown >= 8 * self.threshold
+        self.grown >= 8 * self.threshold()
     }
 
     /// Begins a checkpoint of the state at `index`. Returns false if there is one already, unless
@@ -90,14 +94,14 @@ impl CheckpointSchedule {
 
     /// Growth of the log after which a checkpoint is due, in bytes.
     pub fn threshold(&self) -> u64 {
-        self.threshold
+        (self.min_growth / self.divisor).max(self.checkpoint_bytes)
     }
 
     /// Notes that the checkpoint is durable and has `bytes` bytes. Returns the positions for
     /// [`quorate_log::Journal::free`].
     pub fn taken(&mut self, position: Position, bytes: u64) -> Vec<Position> {
         // A larger state takes checkpoints less often.
-        self.threshold = self.min_growth.max(bytes);
+        self.checkpoint_bytes = bytes;
         self.checkpoints.push(position);
         if self.checkpoints.len() > 2 {
             self.checkpoints.remove(0);

@@ -30,8 +30,10 @@ impl ScratchDisk {
     pub fn journal_in(directory: &Path) -> Result<Journal<Self>, LogError> {
         let disk = Self(Arc::new((directory.to_owned(), Mutex::default())));
         // The first segment is short, because it is filled with zeros and then read.
-        let identity = Identity::create(&disk, Config { segment_bytes: 4096 }, [1; 16], 0, 0)?;
-        let (mut journal, _) = Journal::open(disk, identity.directory, Config::default(), None)?;
+        let identity = Identity::create(&disk, Config::fixed(4096), [1; 16], 0, 0)?;
+        // Growing would reserve spare files.
+        let config = Config::fixed(Config::default().segment_bytes);
+        let (mut journal, _) = Journal::open(disk, identity.directory, config, None)?;
         journal.defer_syncs();
         Ok(journal)
     }

@@ -155,7 +155,7 @@ fn a_backup_of_format_1_is_restored() {
     let key_file = Some(KeyFile::new(format!("{url}/key").into()));
     let repository = Location { url, key_file }.open().unwrap();
     let segment_bytes = 1 << 16;
-    let (disk, config) = (MemoryDisk::default(), Config { segment_bytes });
+    let (disk, config) = (MemoryDisk::default(), Config::fixed(segment_bytes));
     let identity = Identity::create(&disk, config, [1; 16], 1, 1).unwrap();
     let (mut journal, _) = Journal::open(disk.clone(), identity.directory, config, None).unwrap();
     let catalog = repository.catalog().unwrap();

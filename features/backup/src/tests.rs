@@ -82,7 +82,7 @@ impl ObjectStore for MemoryStore {
 }
 
 fn journal() -> Journal<MemoryDisk> {
-    let (disk, config) = (MemoryDisk::default(), Config { segment_bytes: 1 << 16 });
+    let (disk, config) = (MemoryDisk::default(), Config::fixed(1 << 16));
     let identity = Identity::create(&disk, config, [1; 16], 1, 1).unwrap();
     Journal::open(disk, identity.directory, config, None).unwrap().0
 }

@@ -106,7 +106,8 @@ impl admission::Host for Applicant<'_> {
 
 /// The writes in flight, for one whose turn it is.
 fn queue_of(base: &Base, inbox: &Queue) -> admission::Queue {
-    let mut limits = base.space.queue;
+    let (full, reserve) = (base.space.queue, base.space.reserve());
+    let mut limits = reserve.map_or(full, |reserve| full.within(reserve));
     limits.max_line_bytes += base.process.metrics().network.spare_bytes.get();
     admission::Queue {
         limits,

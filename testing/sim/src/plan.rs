@@ -15,6 +15,8 @@ pub struct Plan {
     pub starts: u64,
     /// Length of a segment, in bytes.
     pub segment_bytes: u32,
+    /// Length of the first segments, if they are shorter, in bytes.
+    pub min_segment_bytes: Option<u32>,
     /// Minimum growth of the log between two checkpoints, in bytes.
     pub checkpoint_growth: u64,
     /// Maximum size of the applied entries kept in memory for other members, in bytes.
@@ -55,6 +57,7 @@ impl Plan {
             steps: 60 + rng.below(300),
             starts: 3 + rng.below(5),
             segment_bytes,
+            min_segment_bytes: None,
             checkpoint_growth: *rng.pick(&[1 << 10, 2 << 10, 8 << 10, 32 << 10]),
             recent_bytes: [16 << 20, 0, 2 << 10, 32 << 10][(seed % 4) as usize],
             max_unsynced_bytes: [64 << 10, 64 << 20, 64 << 20][(seed % 3) as usize],

@@ -12,7 +12,7 @@ use crate::common::{genesis, settings};
 
 fn member() -> Member {
     let (disk, segment_bytes) = (MemoryDisk::default(), 4_096);
-    let config = Config { segment_bytes };
+    let config = Config::fixed(segment_bytes);
     let identity = Identity::create(&disk, config, [7; 16], 1, 1).unwrap();
     let members = genesis(3).membership().members().clone().into_values();
     write_genesis(disk.clone(), identity.directory, members).unwrap();

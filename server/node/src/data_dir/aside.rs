@@ -324,7 +324,9 @@ mod tests {
         let (path, names) = (parent.path(), [1, 2, 3].map(segment_name));
         write(path, &names.each_ref().map(|name| (&name[..], "old")));
         let (copy, disk) = (keep_copy(path).unwrap(), FsDisk::open(path).unwrap());
-        Reserve::new(disk.clone(), DirectoryId([0; 16]), 3, 0, false).recycle(&[1]).unwrap();
+        Reserve::new(disk.clone(), DirectoryId([0; 16]), quorate_log::Config::fixed(3), 0, false)
+            .recycle(&[1])
+            .unwrap();
         disk.list().unwrap().iter().for_each(|name| drop(disk.write_at(name, 0, b"new")));
         assert_eq!(names.map(|name| fs::read_to_string(copy.join(name)).unwrap()), ["old"; 3]);
     }

@@ -57,7 +57,7 @@ impl Files {
             // Not measured, because no request waits for these files.
             journal.disk().untimed(),
             journal.directory(),
-            journal.config().segment_bytes,
+            journal.config(),
             room.checkpoint_bytes,
             room.is_low_on_space,
         );

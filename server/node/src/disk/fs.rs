@@ -92,17 +92,6 @@ impl FsDisk {
         &self.shared.path
     }
 
-    /// Total size of the directory's files plus the free space of its file system, in bytes.
-    ///
-    /// # Errors
-    /// If a system call fails.
-    pub fn room_bytes(&self) -> Result<u64, DiskError> {
-        match self.free_bytes() {
-            Some(free) => Ok(free + self.used_bytes()?),
-            None => Ok(u64::MAX),
-        }
-    }
-
     /// Total size of the directory's files, in bytes.
     ///
     /// # Errors

@@ -160,7 +160,7 @@ mod tests {
     use super::*;
     use crate::unlocked::Unlocked;
 
-    const CONFIG: Config = Config { segment_bytes: 16 << 10 };
+    const CONFIG: Config = Config::fixed(16 << 10);
 
     fn room() -> ReserveOptions {
         ReserveOptions {

@@ -93,6 +93,12 @@ impl Segments {
         &self.disk
     }
 
+    /// The length of a segment, in bytes; 0 if it is not mapped.
+    pub(crate) fn segment_bytes(&self, number: u32) -> u64 {
+        let table = self.table();
+        table.find(number).map_or(0, |at| table.mappings[at].map.len() as u64)
+    }
+
     /// A blocking reader, for bounded work: the log thread waits until it is dropped (SEGMENTS-2).
     pub fn reader<'a>(&'a self, _: &'a mut Unlocked) -> Reader<'a> {
         Reader {

@@ -104,6 +104,10 @@ impl Host for Server<'_> {
         self.parts.base.space.reserve().unwrap_or_default()
     }
 
+    fn segment_bytes(&self, segment: u32) -> u64 {
+        self.parts.base.state.segments.segment_bytes(segment)
+    }
+
     fn resources(&self) -> Resources {
         self.parts.base.space.shortages.resources()
     }

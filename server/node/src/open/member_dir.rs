@@ -2,7 +2,9 @@
 
 use std::os::unix::fs::DirBuilderExt;
 
-use quorate_log::{Config as JournalConfig, DiskErrorKind, Identity, LogError};
+use quorate_log::{
+    Config as JournalConfig, Disk as _, DiskError, DiskErrorKind, Identity, LogError,
+};
 use quorate_member::handshake::PeerUrls;
 use quorate_member::{Advice, has_no_state, write_genesis};
 use quorate_os::random;
@@ -149,7 +151,7 @@ impl MemberDir {
     /// [`OpenError::NoRoom`], and those of the disk.
     pub fn check_room(&self, config: &Config) -> Result<(), OpenError> {
         let needed = u64::from(self.journal.segment_bytes) * SEGMENTS_NEEDED;
-        let free = self.disk.room_bytes().map_err(LogError::from)?;
+        let free = room_bytes(&self.disk).map_err(LogError::from)?;
         if free < needed {
             let (needed, free) = (needed >> 20, free >> 20);
             let reason = format!("{needed} MiB required, {free} MiB available");
@@ -186,7 +188,7 @@ impl MemberDir {
                 let mut journal = self.journal;
                 if config.unsafe_no_fsync && !plan.joining && plan.members.len() == 1 {
                     self.disk.skip_syncs().map_err(LogError::from)?;
-                    journal.segment_bytes = UNSYNCED_SEGMENT_BYTES;
+                    journal = JournalConfig::fixed(UNSYNCED_SEGMENT_BYTES);
                 }
                 Identity::create(&self.disk, journal, random(), cluster, member).map_err(no_room)?
             }
@@ -203,8 +205,8 @@ impl MemberDir {
     }
 }
 
-/// Length in bytes of the segments of a member with a small disk. The longest request must fit into
-/// one.
+/// Length in bytes of the first segments, and of all on a small disk. The longest request must fit
+/// into one.
 fn min_segment_bytes(config: &Config) -> u64 {
     MIN_SEGMENT_BYTES.max((2 * config.max_request_bytes).next_power_of_two())
 }
@@ -213,11 +215,11 @@ fn min_segment_bytes(config: &Config) -> u64 {
 /// disk.
 pub fn common_command_bytes(config: &Config) -> usize {
     let segment_bytes = u32::try_from(min_segment_bytes(config)).unwrap_or(u32::MAX);
-    JournalConfig { segment_bytes }.longest_entry()
+    JournalConfig::fixed(segment_bytes).longest_entry()
 }
 
-/// Length of new segments in bytes: the default, or less if a small disk would have room for only a
-/// few.
+/// The lengths of new segments. They grow to the default, or to less if a small disk would have
+/// room for only a few.
 ///
 /// # Errors
 /// Those of the disk.
@@ -225,8 +227,16 @@ pub fn journal_config(disk: &FsDisk, config: &Config) -> Result<JournalConfig, L
     let usual = JournalConfig::default().segment_bytes;
     let min = min_segment_bytes(config);
     // A power of two, so that it rarely changes between starts.
-    let fitting = disk.room_bytes()? / SEGMENTS_ON_DISK;
+    let fitting = room_bytes(disk)? / SEGMENTS_ON_DISK;
     let fitting = fitting.min(config.max_segment_bytes.into()).max(min);
     let fitting = u32::try_from(1_u64 << fitting.ilog2()).unwrap_or(usual);
-    Ok(JournalConfig { segment_bytes: fitting.min(usual) })
+    let segment_bytes = fitting.min(usual);
+    // A longer log lets a backup continue without a gap after its store was unreachable.
+    let min = if config.backup.is_some() { usual.into() } else { min };
+    Ok(JournalConfig { min_segment_bytes: min.min(segment_bytes.into()) as u32, segment_bytes })
+}
+
+/// Total size of the directory's files plus the free space of its file system, in bytes.
+fn room_bytes(disk: &FsDisk) -> Result<u64, DiskError> {
+    Ok(disk.used_bytes()?.saturating_add(disk.free_bytes().unwrap_or(u64::MAX)))
 }

@@ -180,7 +180,6 @@ impl ReplayedMember {
         let upkeep = Upkeep::new(self.identity.member, self.limits(), settings.now.monotonic);
         let settings = quorate_driver::Settings {
             directory: self.identity.directory,
-            segment_bytes: sizes.segment_bytes,
             tick_ms: settings.tick_ms,
             election_ms: settings.tick_ms * settings.election_ticks as u64,
             chunks: CHUNKS,
@@ -228,8 +227,9 @@ impl ReplayedMember {
         let alarms = self.opened.state_machine.default_store().alarms();
         let (reserve, reserved) = watch::channel(None);
         let (disk_size, measured) = watch::channel(None);
+        let growth_bytes = u64::from(self.journal_config.current_bytes(&self.disk)? / 2);
         let room = ReserveOptions {
-            checkpoint_bytes: longest_checkpoint(&self.disk)? + self.sizes().checkpoint_growth,
+            checkpoint_bytes: longest_checkpoint(&self.disk)? + growth_bytes,
             // Only an alarm that the member raised itself says anything about its disk.
             is_low_on_space: alarms.get(&local_alarm) == Some(&AlarmBy::Member),
             reserve_state: reserve,

@@ -57,7 +57,7 @@ impl Site {
 
     pub(super) fn log_config(&self) -> Config {
         let segment_bytes = self.plan.segment_bytes;
-        Config { segment_bytes }
+        Config::fixed(segment_bytes)
     }
 }
 

@@ -156,7 +156,8 @@ impl Site {
     pub(super) fn create_directory(&mut self, cluster: u64, member: u64) -> SimDisk {
         let (disk, segment_bytes) = (SimDisk::new(), self.plan.segment_bytes);
         let random = u128::from(self.rng.next()).to_be_bytes();
-        let created = Identity::create(&disk, Config { segment_bytes }, random, cluster, member);
+        let created =
+            Identity::create(&disk, Config::fixed(segment_bytes), random, cluster, member);
         created.expect("an empty disk");
         disk
     }

@@ -341,7 +341,7 @@ impl BackupWorld {
 
 pub(super) fn empty_journal() -> Journal<MemoryDisk> {
     let segment_bytes = 32 << 10;
-    let (disk, config) = (MemoryDisk::default(), Config { segment_bytes });
+    let (disk, config) = (MemoryDisk::default(), Config::fixed(segment_bytes));
     let identity = Identity::create(&disk, config, [1; 16], 1, 1).expect("memory does not fail");
     let opened = Journal::open(disk, identity.directory, config, None);
     opened.expect("memory does not fail").0

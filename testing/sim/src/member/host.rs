@@ -10,7 +10,7 @@ use quorate_driver::{
     BackgroundJob, ConnectionId, Event, Host, JobPoll, Purpose, Shared, Traffic, TransferError,
     Work, Worker,
 };
-use quorate_log::ReserveState;
+use quorate_log::{Disk as _, ReserveState, segment_name};
 use quorate_member::{
     Committed, Effect, Halt, Input, LiveValue, LogRequest, Member, Now, Purged, Quarantine,
     Resources, Space, StateMachine,
@@ -146,6 +146,10 @@ impl Host for SimHost<'_> {
         self.out.push(MemberEvent::Installed(state_machine.applied().0));
         self.member.state_machine.replace(state_machine);
         (self.member.snapshot, self.member.has_diverged) = (None, false);
+    }
+
+    fn segment_bytes(&self, segment: u32) -> u64 {
+        self.member.values.0.len(&segment_name(segment)).unwrap_or(0)
     }
 
     fn reserve(&self) -> ReserveState {

@@ -63,7 +63,6 @@ pub(crate) struct RecoveredState {
 fn driver_settings(plan: &Plan, directory: DirectoryId) -> quorate_driver::Settings {
     quorate_driver::Settings {
         directory,
-        segment_bytes: plan.segment_bytes,
         tick_ms: TICK_MS,
         election_ms: TICK_MS * ELECTION_TICKS as u64,
         chunks: Chunks {
@@ -86,7 +85,8 @@ impl SimMember {
         bootstrap: &Bootstrap,
     ) -> Result<(Self, RecoveredState), StopReason> {
         let segment_bytes = plan.segment_bytes;
-        let config = Config { segment_bytes };
+        let min_segment_bytes = plan.min_segment_bytes.unwrap_or(segment_bytes);
+        let config = Config { min_segment_bytes, segment_bytes };
         let identity = match Identity::load(disk)? {
             Some(mut identity) => {
                 identity.increase_incarnation(disk)?;
@@ -155,7 +155,7 @@ impl SimMember {
             compaction: AutoCompaction::Off,
         };
         let growth = plan.checkpoint_growth;
-        let reserve = Reserve::new(disk.clone(), directory, plan.segment_bytes, growth, false);
+        let reserve = Reserve::new(disk.clone(), directory, config, growth, false);
         let upkeep = Upkeep::new(identity.member, limits, now.monotonic);
         let driver = Driver::new(driver_settings(plan, directory), upkeep);
         let cold_rng = (plan.has_cold_values).then(|| Rng::new(plan.seed ^ identity.incarnation));

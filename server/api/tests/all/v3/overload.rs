@@ -45,14 +45,13 @@ async fn flood(node: &Node, operation: &Operation, count: usize) -> (Waiting, us
 fn writes_beyond_those_in_flight_wait_and_only_those_without_memory_are_refused() {
     block_on(async {
         let member = Member::start_with(|config| {
-            config.member.max_segment_bytes = 64 << 20;
             config.member.memory_limit_bytes = Some(256 << 20);
             // So that no write times out on a slow machine.
             config.member.election_timeout = Duration::from_secs(50);
         });
         let member = member.await;
-        // A 16th of the memory is in flight, and an eighth in line.
-        let floods = [(put(1 << 20), 6_400, 16, 31), (Operation::Tick, 200_000, 8_192, 15_000)];
+        // One segment or a 16th of the memory is in flight, and an eighth in line.
+        let floods = [(put(1 << 20), 6_400, 4, 31), (Operation::Tick, 200_000, 8_192, 15_000)];
         for (operation, count, in_flight, min_in_line) in floods {
             let (waiting, applied) = flood(&member.node, &operation, count).await;
             assert_eq!(waiting.requests, in_flight);

@@ -112,7 +112,7 @@ impl Script {
     }
 
     fn config(&self) -> Config {
-        Config { segment_bytes: self.segment_bytes }
+        Config::fixed(self.segment_bytes)
     }
 }
 
@@ -135,7 +135,7 @@ fn recovery_works_at_every_crash_point_when_one_batch_fills_a_segment() {
 /// JOURNAL-1, in segments that were only allocated.
 #[test]
 fn large_batches_get_segments_without_written_zeros_and_survive_every_crash() {
-    let config = Config { segment_bytes: 4 << 20 };
+    let config = Config::fixed(4 << 20);
     let steps: Vec<_> = (1..=9)
         .flat_map(|index| {
             let hard = Some(HardState { term: 1, vote: 1, commit: 0 });
@@ -181,7 +181,7 @@ fn a_disk_that_is_full_for_a_moment_breaks_no_promise() {
 /// Repeats a run with an error at each disk operation. Returns how many runs continued, and in how
 /// many the journal was closed.
 fn refuse_everywhere(kind: DiskErrorKind) -> (u64, u64) {
-    let config = Config { segment_bytes: 2048 };
+    let config = Config::fixed(2048);
     let steps = script(4, 60, 300);
     let uninterrupted = SimDisk::new();
     run(&uninterrupted, config, &steps);

@@ -5,7 +5,7 @@ use quorate_sim::disk::{Crash, SimDisk};
 
 #[test]
 fn deferred_syncs_are_complete_after_the_idle_mark() {
-    let (disk, config) = (SimDisk::new(), Config { segment_bytes: 4096 });
+    let (disk, config) = (SimDisk::new(), Config::fixed(4096));
     let directory = Identity::create(&disk, config, [1; 16], 1, 1).unwrap().directory;
     let (mut journal, _) = Journal::open(disk.clone(), directory, config, None).unwrap();
     journal.defer_syncs();

@@ -14,7 +14,7 @@ use quorate_sim::disk::SimDisk;
 
 use super::member::{Member, Model, Step, entry};
 
-const CONFIG: Config = Config { segment_bytes: 2048 };
+const CONFIG: Config = Config::fixed(2048);
 
 /// Writes every kind of file and record: a full segment, an overwritten entry, both kinds of
 /// entries, hard states, a moved value, a checkpoint, an idle mark, and an incomplete last batch.

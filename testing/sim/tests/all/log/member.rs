@@ -138,8 +138,7 @@ impl Member {
         }
         let (journal, recovered) =
             Journal::open(disk.clone(), identity.directory, config, head.as_ref())?;
-        let bytes = config.segment_bytes;
-        let reserve = Reserve::new(disk.clone(), identity.directory, bytes, 700, false);
+        let reserve = Reserve::new(disk.clone(), identity.directory, config, 700, false);
         let checkpoints = head.into_iter().map(|head| head.position).collect();
         let member = Self { disk: disk.clone(), identity, journal, reserve, checkpoints };
         Ok((member, RecoveredState { recovered, checkpoint, rejected: newest.rejected }))

@@ -6,7 +6,7 @@ use quorate_sim::disk::{Crash, SimDisk};
 
 use super::member::{Member, Model, Step, entry};
 
-const CONFIG: Config = Config { segment_bytes: 2048 };
+const CONFIG: Config = Config::fixed(2048);
 /// The last index of the old log, and that of the received snapshot.
 const LAST: u64 = 20;
 const RECEIVED: u64 = 50;

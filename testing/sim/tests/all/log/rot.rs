@@ -12,7 +12,7 @@ use quorate_sim::disk::{BLOCK_BYTES, Crash, SimDisk};
 
 use super::member::{Member, Model, Step, check, entry};
 
-const CONFIG: Config = Config { segment_bytes: 2048 };
+const CONFIG: Config = Config::fixed(2048);
 const SEGMENT_HEAD: usize = 64;
 
 /// Writes three segments with batches of several sizes. The last batch has entries or an idle mark.
@@ -303,7 +303,7 @@ fn journal_bytes_inside_a_value_are_not_parsed_as_a_batch() {
 /// Replay starts near the first entry that it needs, not at the segment's start.
 #[test]
 fn replay_of_a_large_segment_starts_at_the_checkpoint() {
-    let config = Config { segment_bytes: 16 << 20 };
+    let config = Config::fixed(16 << 20);
     let disk = SimDisk::new();
     let (mut member, _) = Member::open(&disk, config).expect("the disk works");
     let entries: Vec<Entry> = (1..=100).map(|index| entry(index, 1, 100_000)).collect();
@@ -342,7 +342,7 @@ fn replay_of_a_large_segment_starts_at_the_checkpoint() {
     assert!(positions.len() >= 5, "the positions move on: {positions:?}");
 }
 
-const EIGHT_BLOCKS: Config = Config { segment_bytes: 8 * BLOCK_BYTES as u32 };
+const EIGHT_BLOCKS: Config = Config::fixed(8 * BLOCK_BYTES as u32);
 
 /// Writes a batch with a vote and an entry for each index up to `last`, and prepares the next
 /// segment. Also returns the number of the last segment in use.

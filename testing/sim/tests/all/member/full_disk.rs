@@ -26,7 +26,7 @@ fn an_exhausted_reserve_stops_the_member_with_an_error_and_no_data_loss() {
 
 #[test]
 fn startup_regains_the_reserve_from_an_unfinished_checkpoint() {
-    let (disk, config) = (SimDisk::new(), Config { segment_bytes: 1 << 10 });
+    let (disk, config) = (SimDisk::new(), Config::fixed(1 << 10));
     let made = Identity::create(&disk, config, [7; 16], 1, 2);
     let mut identity = made.expect("an empty disk");
     disk.put_file("checkpoint.tmp", vec![1; 4_096]);

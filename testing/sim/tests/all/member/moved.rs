@@ -9,7 +9,7 @@ use quorate_sim::disk::SimDisk;
 use quorate_store::command::{Blob, Operation, Proposal, Put, RequestId};
 use quorate_store::{ClusterTime, Store, UnixMs};
 
-const CONFIG: Config = Config { segment_bytes: 4096 };
+const CONFIG: Config = Config::fixed(4096);
 
 fn entry(index: u64, key: &'static str, value: &Bytes) -> Entry {
     let put = Put {
