@@ -14,8 +14,9 @@ use super::no_fsync::needs_syncs;
 use super::{FsDisk, Segments};
 
 /// Time without requests after which the idle mark is written at the end of the log. An invalid
-/// batch before the mark is corruption, not a torn write.
-const IDLE: Duration = Duration::from_millis(100);
+/// batch before the mark is corruption, not a torn write. Each mark writes a page, which wears
+/// flash as much as a request does.
+const IDLE: Duration = Duration::from_secs(1);
 /// Size in bytes at which a batch is written even if more requests wait.
 const BATCH_BYTES: usize = 1 << 20;
 
