@@ -98,6 +98,8 @@ pub(crate) struct RawRaft {
     pub(crate) history: LeaderHistory,
     /// The time of the current step.
     pub(crate) now: Monotonic,
+    /// The last index when the last tick sent heartbeats; `None` if it has skipped them.
+    heartbeat_index: Option<u64>,
     /// See [`Self::followed_at`].
     followed_at: BTreeMap<u64, Monotonic>,
 }
@@ -155,6 +157,7 @@ impl RawRaft {
             priorities: Priorities::default(),
             history: LeaderHistory::after(boot.hard.commit),
             now: boot.settings.now.monotonic,
+            heartbeat_index: None,
             followed_at: BTreeMap::new(),
         };
         raft.draw_election_timeout();
@@ -264,7 +267,11 @@ impl RawRaft {
         if self.non_electable {
             self.skip_election();
         }
+        let queued = self.node.raft.msgs.len();
         self.node.tick();
+        if self.is_leader() {
+            self.skip_heartbeats(queued);
+        }
         self.note_role();
         self.update_pins();
         Ok(())

@@ -14,11 +14,29 @@ use crate::clocks::Monotonic;
 
 /// The length of a time in a context. The library's own contexts have 0 or 8 bytes.
 const TIME_BYTES: usize = 6;
+/// With fewer ticks in an election timeout, each heartbeat is needed.
+const MIN_TICKS_TO_SKIP: usize = 10;
 
 impl RawRaft {
     /// When the newest heartbeat was sent that `member` has answered.
     pub(crate) fn followed_at(&self, member: u64) -> Option<Monotonic> {
         self.followed_at.get(&member).copied()
+    }
+
+    /// Drops the heartbeats that this tick has queued after the first `queued` messages, if all
+    /// peers have acknowledged an entry that is newer than the last tick. Never does so twice in a
+    /// row, so that the times above stay recent.
+    pub(super) fn skip_heartbeats(&mut self, queued: usize) {
+        let (raft, last) = (&self.node.raft, self.last_index());
+        let skips = self.heartbeat_index.is_some_and(|index| index < last)
+            && raft.election_timeout() >= MIN_TICKS_TO_SKIP
+            && raft.prs().conf().learners().is_empty()
+            && raft.prs().iter().all(|(id, peer)| *id == raft.id || peer.matched == last)
+            && raft.msgs[queued..].iter().all(|heartbeat| heartbeat.context.is_empty());
+        self.heartbeat_index = (!skips).then_some(last);
+        if skips {
+            self.node.raft.msgs.truncate(queued);
+        }
     }
 
     pub(super) fn add_time(&self, message: &mut Message) {

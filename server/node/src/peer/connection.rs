@@ -21,6 +21,8 @@ use crate::wire::{self, Frames, TrafficCounters};
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the round trip is measured.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// A link that has carried a frame this recently needs no keepalive.
+const RECENT_WRITE: Duration = Duration::from_millis(250);
 /// A state is compressed once the sender has waited for the connection this much longer than it
 /// would for one of [`FAST_BYTES_PER_SECOND`].
 const SLOW_AFTER: Duration = Duration::from_millis(500);
@@ -136,9 +138,11 @@ impl Writer {
 
     async fn write_link(&mut self, outbox: &Outbox) -> io::Result<()> {
         let (process, mut ping_at) = (self.peers.base.process.clone(), Instant::now());
+        let mut written_at = ping_at;
         loop {
-            if Instant::now() >= ping_at {
-                ping_at = Instant::now() + PING_INTERVAL;
+            let now = Instant::now();
+            if now >= ping_at {
+                ping_at = now + PING_INTERVAL;
                 // The payload is the time since this member started, in nanoseconds.
                 let nanos = process.started.elapsed().as_nanos() as u64;
                 outbox.push(PING, Bytes::copy_from_slice(&nanos.to_le_bytes()));
@@ -148,11 +152,16 @@ impl Writer {
                 tokio::select! {
                     biased;
                     () = outbox.wake.notified() => {}
-                    Some(Order::Signal(frame)) = self.orders.recv() => self.write_frame(&frame).await?,
+                    Some(Order::Signal(frame)) = self.orders.recv() => {
+                        if !frame.is_empty() || written_at.elapsed() >= RECENT_WRITE {
+                            self.write_frame(&frame).await?;
+                        }
+                    }
                     () = tokio::time::sleep_until(ping_at.into()) => {}
                 }
                 continue;
             }
+            written_at = now;
             let bytes = self.buffer.len() as u64;
             match self.timeout {
                 Some(timeout) => tokio::time::timeout(timeout, self.flush()).await??,
