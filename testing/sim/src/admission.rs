@@ -14,6 +14,7 @@ mod flood;
 mod host;
 mod join;
 mod links;
+mod moves;
 mod operator;
 mod peers;
 mod promise;
@@ -25,6 +26,7 @@ mod writes;
 
 pub use disaster::disaster;
 pub use join::join;
+pub(crate) use moves::moved_hosts;
 pub use peers::peer_admission;
 pub use site::AdmissionStats;
 pub use writes::write_admission;

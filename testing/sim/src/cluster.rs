@@ -20,6 +20,7 @@ mod places;
 mod plan;
 mod repair;
 mod settle;
+mod sites;
 mod stalls;
 mod tenant_space;
 mod tenants;
@@ -54,6 +55,7 @@ pub use plan::ClusterPlan;
 pub use repair::{
     corrupt_disks, corrupt_leader, diverged_leader, missed_put, quarantined_successor,
 };
+pub(crate) use sites::SITE_SCRIPTS;
 pub use stalls::{
     hung_checkpoint, hung_checkpoint_with_little_memory, slow_disk, slow_disks,
     state_during_checkpoint, stopped_leader, unsynced_term,

@@ -269,12 +269,17 @@ impl SimMember {
         self.requests.is_empty()
     }
 
-    /// Runs one iteration of the log thread.
-    pub(crate) fn run_log(&mut self) -> Result<(), StopReason> {
-        match self.requests.pop_front() {
+    /// The number of requests that wait for the log, and whether that ends with an idle mark.
+    pub(crate) fn log_queue(&self) -> (usize, bool) {
+        (self.requests.len(), self.log.is_marked())
+    }
+
+    /// Runs one iteration of the log thread, with at most this many requests.
+    pub(crate) fn run_log(&mut self, max_requests: usize) -> Result<(), StopReason> {
+        let mut requests = std::iter::from_fn(|| self.requests.pop_front()).take(max_requests);
+        match requests.next() {
             Some(first) => {
-                let requests = &mut self.requests;
-                let persisted = self.log.run(first, || requests.pop_front())?;
+                let persisted = self.log.run(first, || requests.next())?;
                 self.turn.persisted.extend(persisted);
             }
             None => self.log.mark_idle()?,
@@ -290,7 +295,7 @@ impl SimMember {
     /// Shuts down as on SIGTERM.
     pub(crate) fn stop(mut self) -> Result<(), StopReason> {
         while !self.requests.is_empty() {
-            self.run_log()?;
+            self.run_log(usize::MAX)?;
         }
         Ok(self.log.mark_idle()?)
     }

@@ -65,6 +65,10 @@ pub(crate) struct SimNode {
     pub(crate) publishes_ms: Option<u64>,
     /// Whether it leads, and its term, as last reported.
     pub(crate) role: (bool, u64),
+    /// How long each write of the log takes, in milliseconds; 0 for the usual, random time.
+    pub(crate) sync_ms: u64,
+    /// When the write in flight ends, and its number of requests: 0 for the idle mark.
+    slow_write: Option<(u64, usize)>,
     clock: Clock,
     next_tick_ms: u64,
     pub(crate) last_turn_ms: u64,
@@ -126,7 +130,7 @@ impl SimNode {
             wall_jump_ms: self.clock.wall_jump_ms,
         };
         self.life += 1;
-        self.paused_ms = 0;
+        (self.paused_ms, self.slow_write) = (0, None);
         self.publishes_ms = Some(now_ms);
         (self.next_tick_ms, self.last_turn_ms, self.last_disk_ms) = (now_ms, now_ms, now_ms);
         // Gives each start different election timeouts.
@@ -231,7 +235,9 @@ impl SimNode {
 
     fn use_disk(&mut self, now_ms: u64, rng: &mut Rng) -> Result<(), StopReason> {
         let pace = self.disk_pace;
-        if rng.one_in(3 * pace) || now_ms - self.last_disk_ms >= THREAD_INTERVAL_MS * pace {
+        if self.sync_ms > 0 {
+            self.run_slow_disk(now_ms, rng)?;
+        } else if rng.one_in(3 * pace) || now_ms - self.last_disk_ms >= THREAD_INTERVAL_MS * pace {
             self.run_disk(now_ms)?;
         }
         let (prepare, walk) = (rng.one_in(4), rng.below(3));
@@ -252,6 +258,21 @@ impl SimNode {
         } else if now_ms - self.last_busy_ms < IDLE_MS {
             return Ok(());
         }
-        self.running_mut().run_log()
+        self.running_mut().run_log(usize::MAX)
+    }
+
+    /// Requests that arrive during a write wait for the next one, also during the idle mark.
+    fn run_slow_disk(&mut self, now_ms: u64, rng: &mut Rng) -> Result<(), StopReason> {
+        if let Some((_, count)) = self.slow_write.take_if(|(end_ms, _)| *end_ms <= now_ms) {
+            self.last_busy_ms = now_ms;
+            self.running_mut().run_log(count)?;
+        }
+        let (count, is_marked) = self.running().log_queue();
+        let is_due = count > 0 || !is_marked && now_ms - self.last_busy_ms >= IDLE_MS;
+        if is_due && self.slow_write.is_none() {
+            let end_ms = now_ms + self.sync_ms - rng.below(self.sync_ms / 10 + 1);
+            self.slow_write = Some((end_ms, count));
+        }
+        Ok(())
     }
 }

@@ -1,6 +1,8 @@
 //! Complete simulation runs: randomized ones, and short scripts with a crash at every disk
 //! operation.
 
+use crate::admission::moved_hosts;
+use crate::cluster::SITE_SCRIPTS;
 use crate::cluster::{
     ClusterPlan, ClusterStats, Script, broken_transfers, cluster, concurrent_changes,
     corrupt_disks, corrupt_leader, diverged_leader, few_at_once, flapping_links,
@@ -61,6 +63,22 @@ pub fn tenants(seed: u64, without: &[Fault], trace: Trace) -> ClusterStats {
     let mut plan = draw(seed);
     (plan.has_tenants, plan.without) = (true, without.to_vec());
     run(plan, trace).1
+}
+
+/// Runs what small sites meet: slow disks, priorities, new addresses, and other file systems.
+pub(crate) fn small_site(seed: u64, trace: Trace) -> Tally {
+    let mut plan = Plan::draw(seed);
+    match (seed % KINDS) as usize {
+        kind @ 0..7 => SITE_SCRIPTS[kind](ClusterPlan::draw(seed), trace).1.tally,
+        7 | 8 => SITE_SCRIPTS[0](ClusterPlan::draw(seed), trace).1.tally,
+        9 => copy_on_write(plan).tally,
+        10 | 11 => {
+            // Some values do not fit into the first segments.
+            plan.min_segment_bytes = Some(1 << 10);
+            swarm(plan, trace).1.tally
+        }
+        _ => moved_hosts(seed, trace).tally,
+    }
 }
 
 /// Scripts with one specific fault and its expected outcome.
@@ -185,11 +203,31 @@ pub fn reserve_used_up(plan: Plan) -> MemberStats {
     world.stats
 }
 
+/// Another program takes all free space of a copy-on-write file system at once.
+///
+/// # Panics
+/// If the member stops instead of raising the alarm.
+fn copy_on_write(plan: Plan) -> MemberStats {
+    let sizes = Plan { segment_bytes: 64 << 10, checkpoint_growth: 32 << 10, ..plan.clone() };
+    let mut world = World::new(sizes, Trace::Silent);
+    world.node.disk.copy_on_write();
+    assert!(world.start() && world.run(plan.steps) && world.settle());
+    world.node.disk.set_capacity(world.node.disk.used_bytes());
+    let is_low = (0..10_000).any(|_| {
+        assert!(world.run(1), "ADMISSION-1: it stops before it is low on space");
+        world.is_low_on_space()
+    });
+    assert!(is_low && world.settle(), "ADMISSION-1");
+    go_on_with_room(&mut world);
+    world.stats
+}
+
 /// Runs for a while, then leaves little free space on the disk.
 fn fill(world: &mut World, rng: &mut Rng) {
     let (steps, segment_bytes) = (world.node.plan.steps, u64::from(world.node.plan.segment_bytes));
     assert!(world.start() && world.run(steps / 4) && world.settle());
     let left = rng.below(4 * segment_bytes);
+    world.node.disk.need_space_to_create();
     world.node.disk.set_capacity(world.node.disk.used_bytes() + left);
 }
 

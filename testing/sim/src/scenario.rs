@@ -40,6 +40,8 @@ pub enum Scenario {
     Backup,
     /// Hostile tenants that use up connections, memory, the log and the threads.
     Accounts,
+    /// Slow disks on all members, priorities, changing addresses, and copy-on-write file systems.
+    Sites,
 }
 
 impl Scenario {
@@ -66,6 +68,7 @@ impl Scenario {
             Self::KeepAlives => keep_alive_streams(seed, trace).tally,
             Self::Migration => migration::run(seed, trace).0,
             Self::Accounts => crate::accounts::run(seed, trace),
+            Self::Sites => runs::small_site(seed, trace),
             Self::Jobs => jobs(seed, trace).tally,
             Self::Backup if seed % 8 == 2 => backup_on_raft(seed, trace).tally,
             Self::Backup => backup(seed, trace).tally,
@@ -161,6 +164,14 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::RescueKeepsRevisions => (Rescue, 247),
         Bug::SkipsFence => (Rescue, 247),
         Bug::ForgetsFence => (Rescue, 247),
+
+        // Small sites.
+        Bug::TimesOutDuringSync => (Sites, 0),
+        Bug::DropsLateVotes => (Sites, 0),
+        Bug::FollowsCrashLoop => (Sites, 3),
+        Bug::PriorityUndoesTransfer => (Sites, 4),
+        Bug::TrustsAllocatedBlocks => (Sites, 9),
+        Bug::TrustsHint => (Sites, 12),
 
         // Backup.
         Bug::GapAfterFirstCopy => (Backup, 15),

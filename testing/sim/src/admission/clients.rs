@@ -127,8 +127,11 @@ impl Site {
         (process.startup_ticket, process.startup_ms) = (None, self.now_ms + 100);
         if let Response::Applied(outcome) = response {
             match outcome.result {
-                Ok(_) => process.startup.applied(),
-                Err(refusal) => self.stop(index, format_args!("{refusal}")),
+                Ok(_) => process.startup.applied(&process.handshake),
+                Err(refusal) if process.startup.refused() => {
+                    self.stop(index, format_args!("{refusal}"))
+                }
+                Err(_) => {}
             }
         }
     }

@@ -44,6 +44,9 @@ pub(super) struct Host {
     pub(super) fate: Fate,
     /// The other members according to its flags.
     pub(super) initial_peers: PeerUrls,
+    /// Its advertised peer URL, if that is not [`url`], and `--initial-cluster` by name.
+    pub(super) advertised: Option<String>,
+    pub(super) initial_cluster: BTreeMap<String, Vec<String>>,
     pub(super) process: Option<Process>,
     /// Set if it runs with `--join`.
     pub(super) server: Option<Server>,

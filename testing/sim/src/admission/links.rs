@@ -88,12 +88,15 @@ impl Site {
 
     pub(super) fn dial(&mut self, index: usize, dial: Dial) {
         let url = Some(&dial.url).filter(|url| !url.is_empty());
-        let Some(to) = url.and_then(|url| self.reach(index, address(url))) else {
+        let route = |url: &String| {
+            if self.routes.is_empty() { Some(address(url)) } else { self.routes.get(url).copied() }
+        };
+        let Some(to) = url.and_then(route).and_then(|to| self.reach(index, to)) else {
             return dial.socket.fail("connection refused");
         };
         let (handshake, view) = self.hosts[index].handshake(self.now_ms);
         let call = Call {
-            hello: handshake.dial(view, dial.member),
+            hello: handshake.dial(view, dial.member, &dial.url),
             dial,
             to,
             stage: CallStage::Dialing,
@@ -145,13 +148,15 @@ impl Site {
     fn accept(&mut self, caller: usize, call: &Call) -> CallStage {
         let (to, theirs) = (call.to.host, &call.hello.hello);
         self.stats.tally.operations += 1;
+        let urls = vec![self.hosts[caller].advertised.clone().unwrap_or(url(caller))];
         let host = &mut self.hosts[to];
         let is_unknown = !host.state().members().contains_key(&theirs.member);
         let has_state = !host.state().members().is_empty();
         let (handshake, view) = host.handshake(self.now_ms);
-        match handshake.accept(view, theirs, vec![url(caller)]) {
+        let result = handshake.accept(view, theirs, urls);
+        host.process_mut().are_links_stale = true;
+        match result {
             Ok(hello) => {
-                host.process_mut().are_links_stale |= theirs.is_duplex;
                 self.update_peers(to);
                 let socket = self.network.connect((caller as u64, to as u64), &call.dial);
                 let member = self.hosts[to].member_mut();
@@ -225,6 +230,7 @@ fn name(refusal: &PeerRefusal) -> &'static str {
         PeerRefusal::Unknown { .. } => "refuses an unknown member",
         PeerRefusal::Removed { .. } => "refuses a removed member",
         PeerRefusal::OtherDirectory => "refuses another directory",
+        PeerRefusal::UnrecordedUrl => "refuses a first call to an unrecorded address",
         PeerRefusal::Duplicate => "refuses a second process",
         PeerRefusal::RunningCopy => "refuses a copy beside its original",
         PeerRefusal::Outdated => "refuses an old copy",

@@ -69,6 +69,8 @@ pub(super) struct Site {
     /// Number of initial members. They run on the first hosts.
     pub(super) size: usize,
     pub(super) hosts: Vec<Host>,
+    /// The host that each URL leads to. If it is empty, hosts never move.
+    pub(super) routes: BTreeMap<String, usize>,
     pub(super) network: Network,
     /// Pairs of hosts, the lower first, that cannot connect.
     pub(super) cuts: BTreeSet<(usize, usize)>,
@@ -100,6 +102,7 @@ impl Site {
             size,
             hosts: (0..size + SPARE_HOSTS).map(|_| Host::default()).collect(),
             network: Network::new(max_delay_ms),
+            routes: BTreeMap::new(),
             cuts: BTreeSet::new(),
             muted: None,
             max_delay_ms,
@@ -364,6 +367,9 @@ impl Site {
             (handshake, startup) = (handshake.duplex(), startup.announcing(vec![url(index)]));
             // These ids are random, so each is a history of its own.
             host.history = identity.cluster;
+        } else {
+            let advertised = vec![host.advertised.clone().unwrap_or(url(index))];
+            handshake = handshake.with_flags(advertised, host.initial_cluster.clone());
         }
         host.process = Some(Process {
             handshake,

@@ -271,6 +271,7 @@ impl Host for SimHost<'_> {
             }
             Event::Failed { .. }
             | Event::Stuck(_)
+            | Event::PriorityTransfer { .. }
             | Event::Sent { .. }
             | Event::Disconnected { .. } => MemberEvent::Logs(event),
             Event::Resources { kinds, .. } => return self.member.kinds = kinds,

@@ -13,7 +13,7 @@ use quorate_sim::cluster::{
     removal_at_hung_leader, returning_voter_with_full_disk, shared_lock, slow_disk, slow_disks,
     stopped_leader,
 };
-use quorate_sim::{Fault, Trace};
+use quorate_sim::{Fault, KINDS, Scenario, Trace};
 
 use crate::IS_FULL;
 
@@ -277,4 +277,13 @@ fn a_leader_with_a_hung_disk_counts_for_no_removal() {
 #[test]
 fn a_minority_confirms_no_read() {
     run_all(read_in_minority, seeds(16));
+}
+
+/// ELECTION-1 to ELECTION-3, PRIORITY-1 to PRIORITY-3, ADDRESS-1. In seeds 23 and 264, several
+/// members stood during one sync. In seed 88, a member with a slow disk kept its priority.
+#[test]
+fn small_sites_elect_the_right_leader_and_keep_it() {
+    for seed in (0..KINDS).chain([23, 88, 264]) {
+        Scenario::Sites.run(seed, &[], Trace::Silent);
+    }
 }
