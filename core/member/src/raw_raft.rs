@@ -36,6 +36,7 @@ use raft::eraftpb::{
 use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
 use slog::{Discard, Logger, o};
 
+use self::election::Candidacy;
 use self::history::LeaderHistory;
 use self::priority::Priorities;
 pub(crate) use self::priority::TransferReason;
@@ -92,8 +93,7 @@ pub(crate) struct RawRaft {
     skipped_elections: u32,
     /// Ticks for which the order of succession still counts (SUCCESSION-2).
     succession_ticks: usize,
-    /// The members that have voted for this one, while it is a candidate of this term (ELECTION-2).
-    votes: BTreeSet<u64>,
+    candidacy: Candidacy,
     pub(crate) priorities: Priorities,
     pub(crate) history: LeaderHistory,
     /// The time of the current step.
@@ -153,7 +153,7 @@ impl RawRaft {
             non_electable: false,
             skipped_elections: 0,
             succession_ticks: 0,
-            votes: BTreeSet::new(),
+            candidacy: Candidacy::default(),
             priorities: Priorities::default(),
             history: LeaderHistory::after(boot.hard.commit),
             now: boot.settings.now.monotonic,
@@ -260,7 +260,7 @@ impl RawRaft {
             }
             return Ok(());
         }
-        if self.is_timer_stopped() {
+        if self.tick_election() {
             return Ok(());
         }
         self.tick_succession()?;
