@@ -23,6 +23,7 @@ mod logins;
 mod migrate;
 mod pair;
 mod plot;
+mod quiet;
 mod recovery;
 mod report;
 mod results;
@@ -122,6 +123,10 @@ struct Bench {
     /// Cases: pods, small, and only if named 2g, 4g and 8g. --against adds a third program.
     #[arg(long, conflicts_with_all = ["save", "backup", "audit", "changes", "migrate", "sizes", "endurance", "growth", "tenants", "faults"])]
     recovery: bool,
+    /// Measure the flash wear, disk space, peer traffic and wake-ups of a quiet cluster, for twenty
+    /// minutes. Needs root. --against adds a third program.
+    #[arg(long, conflicts_with_all = ["save", "only", "recovery"])]
+    quiet: bool,
     /// Run all loads on a server that was built with counters, for profile-guided optimisation.
     #[arg(long, hide = true, requires = "server")]
     train: bool,
@@ -207,13 +212,17 @@ impl Bench {
             return faults::measure(&self.programs()?, |case| self.wants(case), rounds);
         }
         let divisor = if self.quick { 50 } else { 1 };
-        if self.recovery {
+        if self.recovery || self.quiet {
             self.check_names(&recovery::names().collect::<Vec<_>>())?;
             let mut programs = self.programs()?.to_vec();
             if self.against.is_some() && self.with.exists() {
                 programs.insert(0, ("etcd", self.with.clone()));
             }
-            return recovery::measure(&programs, &self.only, divisor);
+            return if self.quiet {
+                quiet::measure(&programs, divisor)
+            } else {
+                recovery::measure(&programs, &self.only, divisor)
+            };
         }
         if self.hostile {
             self.check_names(&tenants::hostile::names().collect::<Vec<_>>())?;
