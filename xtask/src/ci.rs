@@ -16,11 +16,11 @@ use quorate_tools::needs::{self, Need};
 use quorate_tools::{build_release, cargo, output, run, search_path, workspace};
 
 use self::lanes::{CPU_TIME, Lane, Runner};
-use crate::{book, fuzz, setup, tiers};
+use crate::{arm64, book, fuzz, setup, tiers};
 
 type Step = (&'static str, fn(&Ci) -> Result<()>);
 
-const STEPS: [Step; 15] = [
+const STEPS: [Step; 17] = [
     ("setup", |_| setup::install(&NEEDS)),
     ("format", |_| format()),
     ("test", |ci| test(&ci.test_command)),
@@ -34,6 +34,8 @@ const STEPS: [Step; 15] = [
     ("bench", |_| bench()),
     ("e2e", |_| e2e()),
     ("interop", |_| interop()),
+    ("power", |_| tiers::cut_power(&[])),
+    ("arm64", |_| arm64::test()),
     ("seeds", |_| simulate(&[RANDOM_SEEDS])),
     ("fuzz", |_| fuzz::run(0)),
 ];
@@ -54,7 +56,10 @@ const EVERY_CHANGE: Phases = [
 
 const NIGHTLY: Phases = [
     &[Lane::foreground(&["build"])],
-    &[Lane::foreground(&["bench", "e2e", "interop"]), Lane::background(&["seeds", "fuzz"])],
+    &[
+        Lane::foreground(&["bench", "e2e", "interop", "power", "arm64"]),
+        Lane::background(&["seeds", "fuzz"]),
+    ],
 ];
 
 /// A part of the names of the tests that run seeds without a planted bug.

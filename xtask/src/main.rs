@@ -3,6 +3,7 @@
 //! It contains no tests. It installs what they need, builds optimised programs for them, and calls
 //! `cargo test`.
 
+mod arm64;
 mod book;
 mod ci;
 mod dist;
@@ -29,6 +30,13 @@ enum Task {
     Nightly,
     /// Run the long end-to-end tests. Those in `root::` need root.
     E2e(tiers::Tests),
+    /// Cut the power of real servers on ext4, XFS and btrfs. Needs root, FUSE and loop devices.
+    #[command(disable_help_flag = true)]
+    Power {
+        /// `--help` lists them.
+        #[arg(allow_hyphen_values = true)]
+        options: Vec<String>,
+    },
     /// Check the dependencies against the current security advisories. Needs the internet.
     Advisories,
     /// Install the software that the interop tests need.
@@ -71,6 +79,7 @@ fn main() -> Result<()> {
         Task::Ci(ci) => ci.run(),
         Task::Nightly => ci::Ci::nightly(),
         Task::E2e(tests) => tests.run("full"),
+        Task::Power { options } => tiers::cut_power(&options),
         Task::Advisories => ci::advisories(),
         Task::Setup(setup) => setup.run(),
         Task::Interop(tests) => tests.run("interop"),

@@ -5,15 +5,18 @@ use clap::builder::PossibleValuesParser;
 use quorate_tools::needs::{self, ALL, Need};
 
 /// What only tasks need, which install it themselves.
-const OF_TASKS: [Need; 9] = [
+const OF_TASKS: [Need; 12] = [
+    needs::ARM64,
     needs::BOOK,
     needs::CARGO_CYCLONEDX,
     needs::CONTAINERS,
     needs::LINTERS,
     needs::LLVM_COV,
     needs::LLVM_PROFDATA,
+    needs::MKFS,
     needs::PACKERS,
     needs::RELEASE,
+    needs::RUST_SOURCE,
     needs::ZIG,
 ];
 

@@ -45,6 +45,15 @@ pub(crate) fn command(target: &str, programs: &Path) -> Command {
     cargo_test(target, programs, &[])
 }
 
+/// Runs `testing/power` with these options.
+pub(crate) fn cut_power(options: &[String]) -> Result<()> {
+    quorate_tools::needs::MKFS.install()?;
+    let programs = build_release()?;
+    run(cargo(&["run", "--package=quorate-power", "--"])
+        .args(options)
+        .env("QUORATE_PROGRAMS", programs))
+}
+
 /// Like [`command`], but optimises the tests too. Otherwise their clients limit the load.
 pub(crate) fn optimised_command(target: &str, programs: &Path) -> Command {
     let flags = ["--release", "--package=quorate-e2e", "--package=quorate-interop"];

@@ -55,6 +55,11 @@ macro_rules! catalogue {
 catalogue! {
     AETCD "aetcd": Python("testdata/clients/aetcd", Some("aetcd==1.0.0")),
     APSCHEDULER "apscheduler": Python("testdata/systems/apscheduler", None),
+    ARM64 "arm64": Debian(&[
+        ("qemu-aarch64", "qemu-user"),
+        ("aarch64-linux-gnu-gcc", "gcc-aarch64-linux-gnu"),
+        ("/usr/aarch64-linux-gnu/include/stdio.h", "libc6-dev-arm64-cross"),
+    ]),
     BOOK "book": Conda(&["mdbook=0.5.2", "lychee=0.23.0"]),
     CARGO_CYCLONEDX "cargo-cyclonedx": Crate("cargo-cyclonedx@0.5.10"),
     CHROMIUM "chromium": Debian(&[("chromium", "chromium")]),
@@ -91,6 +96,7 @@ catalogue! {
     LSOF "lsof": Debian(&[("lsof", "lsof"), ("ps", "procps")]),
     MILVUS "milvus": Python("testdata/systems/milvus", None),
     MINIO "minio": Conda(&["minio-server=2025.01.20.14.49.07"]),
+    MKFS "mkfs": Debian(&[("mkfs.xfs", "xfsprogs"), ("mkfs.btrfs", "btrfs-progs")]),
     NETFILTER "netfilter": Debian(&[("nft", "nftables"), ("iptables", "iptables")]),
     NODE "node": Npm("testdata/clients/node"),
     OPENSSL "openssl": Debian(&[("openssl", "openssl")]),
@@ -109,6 +115,7 @@ catalogue! {
     PROMETHEUS "prometheus": Debian(&[("prometheus", "prometheus")]),
     PYTHON_ETCD "python-etcd": Python("testdata/clients/python-etcd", Some("python-etcd==0.4.5")),
     RELEASE "release": Release,
+    RUST_SOURCE "rust-source": Conda(&["rust=1.95.0", "rust-src=1.95.0"]),
     SCRIPT "script": Debian(&[("script", "bsdutils")]),
     SEAWEEDFS "seaweedfs": Conda(&["seaweedfs=4.18"]),
     SSECLIENT "sseclient": Python("testdata/clients/events", None),

@@ -1,0 +1,60 @@
+//! Builds the programs for arm64, and runs the quick end-to-end tests against them under QEMU.
+//!
+//! The tests themselves run natively. QEMU reproduces neither the memory ordering nor the kernel of
+//! a real board; it only reports another page size.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::Result;
+use quorate_tools::needs::{ARM64, RUST_SOURCE};
+use quorate_tools::{run, search_path, workspace};
+
+use crate::tiers;
+
+const TARGET: &str = "aarch64-unknown-linux-gnu";
+
+/// Page sizes in bytes, each with the arguments for the tests. A Raspberry Pi 5 has 16 KiB, and
+/// some servers 64 KiB.
+const RUNS: [(u32, &[&str]); 3] = [
+    (4 << 10, &["--skip", "no_fsync::"]),
+    (16 << 10, &["conformance::", "damage::"]),
+    (64 << 10, &["conformance::", "damage::"]),
+];
+
+pub(crate) fn test() -> Result<()> {
+    let (qemu, server) = (ARM64.install()?, build()?);
+    for (page_bytes, arguments) in RUNS {
+        let programs = write_wrappers(&qemu, &server, page_bytes)?;
+        run(tiers::command("quick", &programs).args(arguments))?;
+    }
+    Ok(())
+}
+
+/// Compiles the standard library, too: conda-forge does not have it for each version of Rust.
+fn build() -> Result<PathBuf> {
+    let (bin, target_dir) = (RUST_SOURCE.install()?, workspace::target().join("arm64"));
+    let mut cargo = Command::new(bin.join("cargo"));
+    cargo.args(["build", "-Zbuild-std", "--package=quorate", "--target", TARGET]);
+    cargo.current_dir(workspace::root()).arg("--target-dir").arg(&target_dir);
+    cargo
+        .env("PATH", search_path(&[&bin]))
+        .env("RUSTC", bin.join("rustc"))
+        .env("RUSTC_BOOTSTRAP", "1");
+    cargo.env("CARGO_INCREMENTAL", "0");
+    run(cargo.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", "aarch64-linux-gnu-gcc"))?;
+    Ok(target_dir.join(TARGET).join("debug/quorate"))
+}
+
+/// Returns a directory with a script for each program.
+fn write_wrappers(qemu: &Path, server: &Path, page_bytes: u32) -> Result<PathBuf> {
+    let (dir, qemu, server) = (workspace::empty_dir("arm64")?, qemu.display(), server.display());
+    for name in ["quorate", "quoratectl", "quorate-fleet"] {
+        let flags = format!("-L /usr/aarch64-linux-gnu -p {page_bytes} -0 \"$0\"");
+        fs::write(dir.join(name), format!("#!/bin/sh\nexec {qemu} {flags} '{server}' \"$@\"\n"))?;
+        fs::set_permissions(dir.join(name), fs::Permissions::from_mode(0o755))?;
+    }
+    Ok(dir)
+}
