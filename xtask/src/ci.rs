@@ -66,7 +66,7 @@ const NIGHTLY: Phases = [
 const RANDOM_SEEDS: &str = "break_no_promise";
 
 /// What the test target `full` needs.
-pub(crate) const E2E_NEEDS: [Need; 2] = [needs::IP, needs::SCRIPT];
+pub(crate) const E2E_NEEDS: [Need; 3] = [needs::IP, needs::MKFS, needs::SCRIPT];
 
 /// What the tests of [`CLIENTS`] and [`INTEROP`] need.
 const NEEDS: [Need; 8] = [

@@ -7,6 +7,7 @@ mod backup;
 mod bulk;
 mod cluster;
 mod ctl;
+mod distant_member;
 mod hangs;
 #[cfg(target_os = "linux")]
 mod history;

@@ -1,5 +1,6 @@
 //! Tests that need root on Linux, for mounts and network namespaces.
 
+mod file_systems;
 mod full_disk;
 mod lifetime;
 mod memory;

@@ -22,6 +22,7 @@ mod rest;
 mod root_password;
 mod security;
 mod shutdown;
+mod small_site;
 mod tenant_copies;
 mod tenants;
 mod websocket;

@@ -1,0 +1,67 @@
+//! Another program fills a volume whose file system is not ext4.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::process::Command;
+
+use anyhow::Result;
+use quorate_testkit::os::{Mount, use_own_mounts};
+use quorate_testkit::{Member, base64, run, wait_until};
+use quorate_tools::needs::{MKFS, needs};
+use serde_json::json;
+
+/// Fills the volume under a member, whose directory may share its blocks with a copy. The member
+/// must raise NOSPACE, and resume once its keys are deleted.
+fn fill_and_recover(kind: &str, is_copied: bool) -> Result<()> {
+    needs([MKFS]);
+    use_own_mounts();
+    let [mut member] = Member::group();
+    let (image, volume) = (member.path("image"), member.path("volume"));
+    File::create(&image)?.set_len(400 << 20)?;
+    fs::create_dir(&volume)?;
+    run(Command::new(format!("mkfs.{kind}")).arg("-q").arg(&image)).success();
+    let _mount = Mount::new(&volume, &["-o", "loop", &image.to_string_lossy()])?;
+    member.start(&[&format!("--data-dir={}/data", volume.display())]);
+    member.wait_ready();
+    if is_copied {
+        run(Command::new("cp")
+            .args(["-a", "--reflink=always", "data", "copy"])
+            .current_dir(&volume))
+        .success();
+    }
+    let put = |number: usize| {
+        let value = base64("x".repeat(900_000));
+        member.try_call("kv/put", json!({"key": base64(format!("big/{number}")), "value": value}))
+    };
+    (0..if is_copied { 0 } else { 40 }).for_each(|number| drop(put(number).unwrap()));
+    let mut other = File::create(volume.join("other"))?;
+    for bytes in [1 << 20, 4_096] {
+        while other.write_all(&vec![1; bytes]).is_ok() {}
+    }
+    let error = (40..100).find_map(|number| put(number).err()).expect("a refusal");
+    assert!(error.contains("database space exceeded"), "{error}\n{}", member.log_tail());
+    let range = json!({"key": base64("big/"), "range_end": base64("big0")});
+    let revision = member.call("kv/deleterange", range)["header"]["revision"].clone();
+    member.call("kv/compaction", json!({"revision": revision}));
+    if is_copied {
+        // The member has nothing of its own to free.
+        other.set_len(0)?;
+    }
+    wait_until("a write", || put(0).is_ok());
+    Ok(())
+}
+
+#[test]
+fn deleting_keys_frees_a_full_xfs() -> Result<()> {
+    fill_and_recover("xfs", false)
+}
+
+#[test]
+fn a_full_xfs_with_shared_blocks_raises_the_alarm() -> Result<()> {
+    fill_and_recover("xfs", true)
+}
+
+#[test]
+fn a_full_btrfs_raises_the_alarm() -> Result<()> {
+    fill_and_recover("btrfs", false)
+}
