@@ -7,7 +7,7 @@
 //! RAFT-2: Entries are readable through [`RaftStorage`] before `advance_append_async` drops them.
 //! RAFT-3: The messages of a Ready are sent once it and all before it are durable. Those that need
 //!     not wait (messages of a leader, heartbeat responses) are sent at once, but only if the term
-//!     is durable.
+//!     is durable. The one exception is a request for votes (ELECTION-2).
 //! RAFT-4: The library does not see configuration changes in entries: the leader proposes one at a
 //!     time (`consensus::commands`), and the library is informed when it is applied.
 //! RAFT-5: While [`crate::Settings::max_unsynced_bytes`] wait for the disk, or behind a paused
@@ -36,7 +36,6 @@ use raft::eraftpb::{
 use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
 use slog::{Discard, Logger, o};
 
-use self::election::Candidacy;
 use self::history::LeaderHistory;
 use self::priority::Priorities;
 pub(crate) use self::priority::TransferReason;
@@ -93,7 +92,8 @@ pub(crate) struct RawRaft {
     skipped_elections: u32,
     /// Ticks for which the order of succession still counts (SUCCESSION-2).
     succession_ticks: usize,
-    candidacy: Candidacy,
+    /// The votes of other members, while this one is a candidate of this term (ELECTION-2).
+    votes: Option<Vec<Message>>,
     pub(crate) priorities: Priorities,
     pub(crate) history: LeaderHistory,
     /// The time of the current step.
@@ -153,7 +153,7 @@ impl RawRaft {
             non_electable: false,
             skipped_elections: 0,
             succession_ticks: 0,
-            candidacy: Candidacy::default(),
+            votes: None,
             priorities: Priorities::default(),
             history: LeaderHistory::after(boot.hard.commit),
             now: boot.settings.now.monotonic,
@@ -260,7 +260,7 @@ impl RawRaft {
             }
             return Ok(());
         }
-        if self.tick_election() {
+        if self.is_timer_stopped() {
             return Ok(());
         }
         self.tick_succession()?;
@@ -422,10 +422,10 @@ impl RawRaft {
         if kind == MessageType::MsgAppend && self.is_backlogged() {
             return Ok(None);
         }
-        // The library panics if a candidate wins after it has applied its own removal.
-        let raft = &self.node.raft;
-        let is_vote = kind == MessageType::MsgRequestVoteResponse && !message.reject;
-        if is_vote && raft.prs().get(raft.id).is_none() {
+        if kind == MessageType::MsgRequestVoteResponse && !message.reject {
+            if self.node.raft.prs().get(from).is_some() {
+                self.add_vote(message);
+            }
             return Ok(None);
         }
         if kind == MessageType::MsgTimeoutNow && (self.non_electable || self.is_lone_voter()) {
@@ -438,9 +438,6 @@ impl RawRaft {
             // Only a member can have seen this one acknowledge entries that it no longer has.
             Err(halt) => return if is_unknown { Ok(None) } else { Err(halt) },
         };
-        if is_vote {
-            self.count_vote(&message);
-        }
         // The caller sets its clock by this stamp. Read it now: `step` consumes the message.
         let mut newest_first = message.entries.iter().rev();
         let newest = newest_first.find_map(|entry| Command::stamp_of(&entry.data));

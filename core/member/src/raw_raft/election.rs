@@ -1,19 +1,22 @@
 //! Lets an election take as long as the disks need.
 //!
-//! A vote takes two syncs in a row: the candidate's, and then the voter's. If these last longer
-//! than the election timeout, plain Raft begins a new term before any vote arrives, and never
-//! elects a leader. A longer timeout would slow down every failover, so these rules apply instead.
+//! In plain Raft, a vote takes two syncs in a row: the candidate's, and then the voter's. If these
+//! last longer than the election timeout, a new term begins before any vote arrives, and no leader
+//! is ever elected. A longer timeout would slow down every failover, so these rules apply instead.
 //! No member waits for the sync of a candidate, so one whose disk hangs blocks nobody.
 //!
 //! ELECTION-1: the timer of a member without a leader stops while it waits for its own disk.
-//! ELECTION-2: a candidate counts the votes of its term also after its timeout, while it asks for
-//!     pre-votes. It stops once it leads, follows, or enters another term.
-//! ELECTION-3: a member grants no pre-vote while the election of its term is probably still open:
-//!     while it syncs its term or vote and, as a candidate, while voters with such a disk would.
+//! ELECTION-2: a candidate whose log is durable requests votes while it syncs its own, so that no
+//!     rival stands meanwhile. It counts them only once its own is durable. It keeps counting after
+//!     its timeout, until it leads, follows, or enters another term.
+//! ELECTION-3: a member that is still syncing its term or vote grants no pre-vote, because the
+//!     election of that term is still open.
+//!
+//! A request promises nothing. If the candidate crashes and forgets the term, it has never led in
+//! it, and its log still has every committed entry that the voters have compared with theirs.
+//! etcd's Raft does the same with asynchronous writes.
 //!
 //! Source: docs/decisions/022-failover.md.
-
-use std::collections::BTreeSet;
 
 use quorate_planted::planted;
 use raft::StateRole;
@@ -21,64 +24,63 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::RawRaft;
 
-/// How many times as long as for its own sync a candidate waits for those of the voters. A voter
-/// may have to finish another write first.
-const VOTER_SYNCS: usize = 3;
-/// The limit of that wait, in election timeouts.
-const MAX_WAIT_ELECTIONS: usize = 20;
-
-/// This member's candidacy in the current term.
-#[derive(Debug, Default)]
-pub(super) struct Candidacy {
-    /// The members that have voted for it; empty if it is no candidate (ELECTION-2).
-    votes: BTreeSet<u64>,
-    /// Ticks for which it grants no pre-vote (ELECTION-3).
-    wait_ticks: usize,
-}
-
 impl RawRaft {
-    /// Called once per tick. Returns whether the timer stops (ELECTION-1): nothing that this member
-    /// sent would leave before the sync anyway.
-    pub(super) fn tick_election(&mut self) -> bool {
-        let is_waiting = self.leader().is_none() && self.awaits_disk();
-        let Candidacy { votes, wait_ticks } = &mut self.candidacy;
-        *wait_ticks = if is_waiting && !votes.is_empty() {
-            (*wait_ticks + VOTER_SYNCS).min(MAX_WAIT_ELECTIONS * self.node.raft.election_timeout())
-        } else {
-            wait_ticks.saturating_sub(1)
-        };
-        is_waiting && !planted!(TimesOutDuringSync)
+    /// ELECTION-1. Nothing that this member sent would leave before the sync anyway.
+    pub(super) fn is_timer_stopped(&self) -> bool {
+        self.leader().is_none() && self.awaits_disk() && !planted!(TimesOutDuringSync)
+    }
+
+    /// ELECTION-2. Not in a transfer: there, a hung candidate would depose a working leader.
+    pub(super) fn is_early_vote_request(&self, message: &Message) -> bool {
+        message.get_msg_type() == MessageType::MsgRequestVote
+            && message.context.is_empty()
+            && self.outstanding.len() == 1
+            && self.last_synced() == self.last_index()
     }
 
     /// ELECTION-3.
     pub(super) fn is_early_pre_vote(&self, message: &Message) -> bool {
-        message.get_msg_type() == MessageType::MsgRequestPreVote
-            && (!self.is_term_durable() || self.candidacy.wait_ticks > 0)
+        message.get_msg_type() == MessageType::MsgRequestPreVote && !self.is_term_durable()
     }
 
-    /// Forgets the votes when a candidacy begins or ends (ELECTION-2).
+    /// Forgets the votes when a candidacy begins or ends.
     pub(super) fn reset_votes(&mut self, is_new_term: bool) {
         match self.node.raft.state {
-            StateRole::Candidate if is_new_term => {
-                self.candidacy = Candidacy { votes: [self.node.raft.id].into(), wait_ticks: 0 }
-            }
+            StateRole::Candidate if is_new_term => self.votes = Some(Vec::new()),
             StateRole::Candidate | StateRole::PreCandidate if !is_new_term => {}
-            _ => self.candidacy = Candidacy::default(),
+            _ => self.votes = None,
         }
     }
 
-    /// Notes a granted vote before the library sees it. If the library has timed out and dropped
-    /// the earlier votes, restores them (ELECTION-2).
-    pub(super) fn count_vote(&mut self, vote: &Message) {
-        if self.candidacy.votes.is_empty() || vote.term != self.term() || planted!(DropsLateVotes) {
+    /// Takes a granted vote.
+    pub(super) fn add_vote(&mut self, vote: Message) {
+        let is_late = self.node.raft.state == StateRole::PreCandidate && planted!(DropsLateVotes);
+        if let Some(votes) = self.votes.as_mut().filter(|_| vote.term == self.role.0 && !is_late) {
+            votes.retain(|other| other.from != vote.from);
+            votes.push(vote);
+            self.count_votes();
+        }
+    }
+
+    /// Passes all votes to the library, which forgets them when it times out (ELECTION-2).
+    pub(super) fn count_votes(&mut self) {
+        // A new leader appends an entry (MEMBER-1). And the library panics if a candidate wins
+        // after it has applied its own removal.
+        let raft = &self.node.raft;
+        let may_win = !self.installing && raft.prs().get(raft.id).is_some();
+        let is_due = |votes: &Vec<_>| !votes.is_empty() && may_win && self.is_term_durable();
+        let Some(votes) = self.votes.clone().filter(is_due) else {
             return;
+        };
+        let raft = &mut self.node.raft;
+        let id = raft.id;
+        raft.state = StateRole::Candidate;
+        raft.mut_prs().reset_votes();
+        raft.mut_prs().record_vote(id, true);
+        for vote in votes {
+            // It fails only for a voter that was removed meanwhile.
+            let _ = self.node.step(vote);
         }
-        if self.node.raft.state == StateRole::PreCandidate {
-            self.node.raft.state = StateRole::Candidate;
-            let tracker = self.node.raft.mut_prs();
-            tracker.reset_votes();
-            self.candidacy.votes.iter().for_each(|voter| tracker.record_vote(*voter, true));
-        }
-        self.candidacy.votes.insert(vote.from);
+        self.note_role();
     }
 }

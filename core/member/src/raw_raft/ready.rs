@@ -64,6 +64,7 @@ impl RawRaft {
         let durable = if self.outstanding.is_empty() { self.last_ready } else { ready };
         self.node.on_persist_ready(durable);
         self.note_role();
+        self.count_votes();
         done.out
     }
 
@@ -169,7 +170,8 @@ impl RawRaft {
             // slow disk does not look dead.
             let leaves_at_once =
                 is_term_durable && (leaves_at_once || kind == MessageType::MsgHeartbeatResponse);
-            let leaves_at_once = leaves_at_once || planted!(SendsBeforeSync);
+            let leaves_at_once =
+                leaves_at_once || self.is_early_vote_request(&message) || planted!(SendsBeforeSync);
             let to = message.to;
             if !message.entries.is_empty() {
                 self.windows.entry(to).or_default().add(&message);
