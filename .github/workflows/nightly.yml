@@ -24,6 +24,7 @@ jobs:
             interop --skip pods::compose --skip pods::events --skip pods::features
             --skip pods::kubeadm --skip pods::repairs
           - packages
+          - power --cuts 1000
           - soak sim --minutes 60
           - soak fuzz --minutes 30
           - soak cluster --minutes 30
