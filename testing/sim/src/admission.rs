@@ -24,7 +24,7 @@ mod servers;
 mod site;
 mod writes;
 
-pub use disaster::disaster;
+pub use disaster::{disaster, loss_during_promotion};
 pub use join::join;
 pub(crate) use moves::moved_hosts;
 pub use peers::peer_admission;

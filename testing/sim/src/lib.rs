@@ -36,7 +36,9 @@ mod worker;
 mod workload;
 mod world;
 
-pub use admission::{AdmissionStats, disaster, join, peer_admission, write_admission};
+pub use admission::{
+    AdmissionStats, disaster, join, loss_during_promotion, peer_admission, write_admission,
+};
 pub use backup::{BackupStats, backup, backup_on_raft, backup_with_tenants};
 pub use cluster::{
     ClusterPlan, ClusterStats, JOB_CASES, JOB_STEPS, JobStats, KeepAliveStats, cluster, jobs,

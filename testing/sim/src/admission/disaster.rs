@@ -7,10 +7,10 @@
 
 use quorate_log::{Disk as _, file_exists};
 use quorate_member::handshake::set_moved_aside;
-use quorate_store::Operation;
 use quorate_store::command::Blob;
+use quorate_store::{MemberChange, Operation, Role};
 
-use super::host::{Fate, NEVER, Server};
+use super::host::{Fate, NEVER, Server, url};
 use super::promise::{Keys, Promise};
 use super::site::{AdmissionStats, Site, peers_of};
 use crate::disk::{Crash, SimDisk};
@@ -102,6 +102,31 @@ pub fn disaster(seed: u64, trace: Trace) -> AdmissionStats {
     }
     site.count(if leader.is_some() { "ends with a cluster" } else { "ends without a cluster" });
     site.stats.tally.ms = site.now_ms;
+    site.stats
+}
+
+/// One of two voters is lost while the promotion of a third is in flight, so the logs name three.
+///
+/// # Panics
+/// If the operator ends without a cluster (RESCUE-3).
+pub fn loss_during_promotion(seed: u64, trace: Trace) -> AdmissionStats {
+    let mut site = Site::new(Plan { chunk_keys: 16, ..Plan::draw(seed) }, 3, 20, trace);
+    site.promise = Some(Promise::default());
+    site.settle(0);
+    site.kill(2, NEVER);
+    site.change(0, 3, MemberChange::Remove);
+    let add = MemberChange::Add { peer_urls: vec![url(2)], role: Role::Learner, max_learners: 1 };
+    site.change(0, 4, add);
+    site.install_joining(2, 4, 0, 0);
+    site.wait("the learner", |site| site.hosts[2].is_ready());
+    site.run_for(2_000);
+    let leader = site.leader(0).expect("nothing went wrong");
+    let last_index = site.hosts[2].member().consensus().last_index();
+    site.kill(1 - leader, NEVER);
+    site.submit(leader, Operation::Member { id: 4, change: MemberChange::Promote });
+    site.wait("the promotion", |site| site.hosts[2].member().consensus().last_index() > last_index);
+    site.hosts.iter_mut().for_each(|host| host.fate = Fate::MayStop);
+    assert!(site.operate(vec![leader, 2], false).is_some(), "RESCUE-3");
     site.stats
 }
 

@@ -114,7 +114,7 @@ impl Site {
     }
 
     /// A repeated change is refused, so the result does not matter.
-    fn change(&mut self, history: u64, id: u64, change: MemberChange) {
+    pub(super) fn change(&mut self, history: u64, id: u64, change: MemberChange) {
         self.stats.tally.add(Fault::Membership, 1);
         self.execute(history, &Operation::Member { id, change });
     }
@@ -129,7 +129,13 @@ impl Site {
     }
 
     /// Gives a host an empty directory, and the flags to join the cluster of `history` as `id`.
-    fn install_joining(&mut self, index: usize, id: u64, history: u64, local_history: u64) {
+    pub(super) fn install_joining(
+        &mut self,
+        index: usize,
+        id: u64,
+        history: u64,
+        local_history: u64,
+    ) {
         let mut hosts = self.members(history).into_iter().map(|index| &self.hosts[index]);
         let peer = hosts.find(|host| host.process.is_some()).expect("a member runs");
         let (cluster, members) = (peer.identity().cluster, peer.member().state_machine.members());

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use quorate_sim::{AdmissionStats, Trace, disaster, join, peer_admission, write_admission};
+use quorate_sim::{
+    AdmissionStats, Trace, disaster, join, loss_during_promotion, peer_admission, write_admission,
+};
 
 fn assert_reached(run: fn(u64, Trace) -> AdmissionStats, seeds: u64, decisions: &[&str]) {
     let runs = (0..seeds).map(|seed| run(seed, Trace::Silent));
@@ -75,17 +77,18 @@ fn a_quarantined_member_refuses_an_earlier_state_of_a_later_term() {
     disaster(183, Trace::Silent);
 }
 
-/// RESCUE-3: in this run, one of two voters is lost while the promotion of a third is in flight.
 #[test]
 fn a_voter_whose_promotion_is_not_committed_completes_no_quorum() {
-    assert_eq!(disaster(5_002_876, Trace::Silent).decisions.get("rescues"), Some(&2));
+    assert_eq!(loss_during_promotion(1, Trace::Silent).decisions.get("rescues"), Some(&1));
 }
 
-/// REPAIR-5: in this run, the leader does not have the last entry of a corrupt log.
+/// REPAIR-5: in some runs, the leader does not have the last entry of a corrupt log.
 #[test]
 fn a_member_keeps_its_files_unless_the_leader_has_its_last_entry() {
-    let decisions = disaster(550, Trace::Silent).decisions;
-    assert!(decisions.contains_key("keeps its files before a repair"), "{decisions:?}");
+    // These seeds roll disks back, or damage them at random.
+    let mut seeds = (0..20_000).filter(|seed| [4, 5, 7].contains(&(seed / 5 % 8)));
+    let decision = "keeps its files before a repair";
+    assert!(seeds.any(|seed| disaster(seed, Trace::Silent).decisions.contains_key(decision)));
 }
 
 #[test]
