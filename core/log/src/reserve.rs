@@ -12,7 +12,8 @@
 //!
 //! On a copy-on-write file system, allocated blocks guarantee nothing: each write takes free space.
 //! There, the disk is also low on space with less than a segment free, and spare files are deleted
-//! when the next batch needs their space.
+//! when the next batch needs their space. That frees nothing while a copy of the directory shares
+//! their blocks, so they are never recycled segments, and each start creates them again.
 //!
 //! Owns the spare files and their names. Never decides what to do when the disk is low on space.
 //!
@@ -51,6 +52,8 @@ pub struct Reserve<D> {
     segment_bytes: u32,
     checkpoint_bytes: u64,
     is_low_on_space: bool,
+    /// Whether the files may still be those of an earlier start.
+    has_old_files: bool,
 }
 
 /// The reserved space.
@@ -89,7 +92,15 @@ impl<D: Disk> Reserve<D> {
         is_low_on_space: bool,
     ) -> Self {
         let segment_bytes = config.min_segment_bytes;
-        Self { disk, directory, config, segment_bytes, checkpoint_bytes, is_low_on_space }
+        Self {
+            disk,
+            directory,
+            config,
+            segment_bytes,
+            checkpoint_bytes,
+            is_low_on_space,
+            has_old_files: true,
+        }
     }
 
     /// The space that is reserved now.
@@ -142,7 +153,8 @@ impl<D: Disk> Reserve<D> {
             // reused.
             let segment = segment_name(*number);
             let fits = self.disk.len(&segment)? == u64::from(self.segment_bytes);
-            if fits && spare_count <= RESERVE_SEGMENTS && !self.disk.is_linked(&segment)? {
+            let is_shared = self.disk.is_linked(&segment)? || self.disk.is_copy_on_write(&segment);
+            if fits && spare_count <= RESERVE_SEGMENTS && !is_shared {
                 self.disk.rename(&segment, &free_name(&self.disk)?)?;
                 spare_count += 1;
             } else {
@@ -168,7 +180,7 @@ impl<D: Disk> Reserve<D> {
         Ok(())
     }
 
-    fn try_fill(&self) -> Result<(), DiskError> {
+    fn try_fill(&mut self) -> Result<(), DiskError> {
         self.remove_others()?;
         // Allocating one more segment proves that the disk has space again.
         let target = RESERVE_SEGMENTS + usize::from(self.is_low_on_space);
@@ -209,10 +221,16 @@ impl<D: Disk> Reserve<D> {
         self.disk.sync_dir()
     }
 
-    /// Removes spares of another length, left by a crash or another configuration.
-    fn remove_others(&self) -> Result<(), DiskError> {
-        for name in self.disk.list()? {
-            if is_spare(&name) && self.disk.len(&name)? != u64::from(self.segment_bytes) {
+    /// Removes spares of another length, left by a crash or another configuration. Also those that
+    /// may be shared with a copy, if there is space for new ones.
+    fn remove_others(&mut self) -> Result<(), DiskError> {
+        let needed_bytes = self.checkpoint_bytes + 2 * u64::from(self.segment_bytes);
+        let renews = core::mem::take(&mut self.has_old_files)
+            && check_overwrite(&self.disk, needed_bytes).is_ok();
+        for name in self.disk.list()?.into_iter().filter(|name| name.ends_with(SPARE)) {
+            if renews && self.disk.is_copy_on_write(&name)
+                || is_spare(&name) && self.disk.len(&name)? != u64::from(self.segment_bytes)
+            {
                 self.disk.remove(&name)?;
             }
         }
