@@ -15,7 +15,7 @@ use crate::Config;
 use crate::tenant::OPERATOR_ONLY;
 use crate::version::{API_VERSION, CLUSTER_VERSION};
 use crate::web::response::json_only;
-use crate::web::{method_not_allowed, not_found, text_response};
+use crate::web::{RequestLine, method_not_allowed, not_found, text_response};
 
 /// Serves a request to a client port that belongs to no API. `path` is unescaped and clean.
 pub(crate) async fn respond(
@@ -29,33 +29,18 @@ pub(crate) async fn respond(
         b"/diagnosis" => diagnosis::respond(node, request.method()).await,
         b"/debug/vars" => debug::vars(node, request).await,
         b"/config/local/log" => debug::log_level(node, config.set_log_level, request).await,
-        _ => {
-            monitor(
-                node,
-                config,
-                Role::Client,
-                request.method(),
-                &String::from_utf8_lossy(path),
-                request.uri().query(),
-            )
-            .await
-        }
+        _ => monitor(node, config, Role::Client, RequestLine::of(request, path)).await,
     }
 }
 
 /// The same for the client of a tenant, which gets only the version and the probes.
-pub(crate) async fn respond_in_tenant(
-    node: &StoreHandle,
-    path: &[u8],
-    method: &Method,
-    query: Option<&str>,
-) -> Response<Body> {
-    match path {
+pub(crate) async fn respond_in_tenant(node: &StoreHandle, line: RequestLine<'_>) -> Response<Body> {
+    match line.path {
         b"/metrics" | b"/debug/vars" | b"/config/local/log" => {
             text_response(StatusCode::FORBIDDEN, format!("{OPERATOR_ONLY}\n"))
         }
-        b"/version" => version(method),
-        _ => probe(node, method, &String::from_utf8_lossy(path), query).await,
+        b"/version" => version(line.method),
+        _ => probe(node, line).await,
     }
 }
 
@@ -71,26 +56,19 @@ pub(crate) async fn monitor(
     node: &Node,
     config: &Config,
     port: Role,
-    method: &Method,
-    path: &str,
-    query: Option<&str>,
+    line: RequestLine<'_>,
 ) -> Response<Body> {
-    match path {
-        "/metrics" => metrics::respond(node, config, port).await,
-        _ => probe(node, method, path, query).await,
+    match line.path {
+        b"/metrics" => metrics::respond(node, config, port).await,
+        _ => probe(node, line).await,
     }
 }
 
-async fn probe(
-    node: &StoreHandle,
-    method: &Method,
-    path: &str,
-    query: Option<&str>,
-) -> Response<Body> {
-    match path {
-        "/health" => health::health(node, method, query).await,
-        path if path.starts_with("/livez") || path.starts_with("/readyz") => {
-            health::probe(node, method, path, query).await
+async fn probe(node: &StoreHandle, line: RequestLine<'_>) -> Response<Body> {
+    match line.path {
+        b"/health" => health::health(node, line).await,
+        path if path.starts_with(b"/livez") || path.starts_with(b"/readyz") => {
+            health::probe(node, line).await
         }
         _ => not_found(),
     }

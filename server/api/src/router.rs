@@ -42,7 +42,7 @@ use tokio::sync::watch;
 use crate::audit::Source;
 use crate::grpc::{Effect, Payload, Policy};
 use crate::web::login::{self, Credentials, Untrusted};
-use crate::web::{self, path};
+use crate::web::{self, RequestLine, path};
 use crate::{Config, admin, console, exposure, gateway, grpc, origin, tenant, v2};
 use fast_path::FastRequest;
 use metered::Format;
@@ -110,8 +110,8 @@ impl Router {
             Role::Client => self.respond_client(target, request).await,
             Role::Peer => peers::respond(node, request).await,
             Role::Metrics => {
-                let (method, uri) = (request.method(), request.uri());
-                admin::monitor(node, &self.config, self.role, method, uri.path(), uri.query()).await
+                let line = RequestLine::of(&request, request.uri().path().as_bytes());
+                admin::monitor(node, &self.config, self.role, line).await
             }
         };
         if let Some(allowed_origin) = allowed_origin {
@@ -169,10 +169,7 @@ impl Router {
             }
             Route::Admin => match cluster {
                 Some(node) => admin::respond(node, config, path, request).await,
-                None => {
-                    let (method, query) = (request.method(), request.uri().query());
-                    admin::respond_in_tenant(&api.node, path, method, query).await
-                }
+                None => admin::respond_in_tenant(&api.node, RequestLine::of(request, path)).await,
             },
         }
     }

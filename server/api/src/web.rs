@@ -21,6 +21,21 @@ const MAX_UNNEEDED_BYTES: usize = 256 << 10;
 
 pub(crate) const NOSNIFF: [(HeaderName, &str); 1] = [(header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
 
+/// The parts of a request that probes and metrics depend on. Unlike a request, it is `Sync`.
+#[derive(Clone, Copy)]
+pub(crate) struct RequestLine<'a> {
+    pub(crate) method: &'a Method,
+    pub(crate) path: &'a [u8],
+    pub(crate) query: Option<&'a str>,
+}
+
+impl<'a> RequestLine<'a> {
+    /// `path` replaces the request's own, which may be escaped.
+    pub(crate) fn of(request: &'a Request<Body>, path: &'a [u8]) -> Self {
+        Self { method: request.method(), path, query: request.uri().query() }
+    }
+}
+
 /// Returns a text response. For client errors, `nosniff` stops browsers from guessing another type.
 pub(crate) fn text_response(status: StatusCode, text: impl Into<Body>) -> Response<Body> {
     let kind = [(header::CONTENT_TYPE, "text/plain; charset=utf-8")];

@@ -11,7 +11,7 @@ use http::{Method, Response, StatusCode};
 use quorate_store::{Alarm, AlarmKind, Store};
 
 use crate::web::form::Form;
-use crate::web::{NOSNIFF, json, method_not_allowed, not_found, text_response};
+use crate::web::{NOSNIFF, RequestLine, json, method_not_allowed, not_found, text_response};
 use quorate_node::metrics::CHECKS;
 use quorate_node::{StoreHandle, Unavailable};
 
@@ -20,15 +20,11 @@ const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers `/health`. `?serializable=true` checks only this member; `?exclude=` names an alarm to
 /// ignore, and may be repeated.
-pub(super) async fn health(
-    node: &StoreHandle,
-    method: &Method,
-    query: Option<&str>,
-) -> Response<Body> {
-    if method != Method::GET {
+pub(super) async fn health(node: &StoreHandle, line: RequestLine<'_>) -> Response<Body> {
+    if line.method != Method::GET {
         return method_not_allowed("GET");
     }
-    let form = form(query);
+    let form = form(line.query);
     let alarm = alarm(&node.alarms().await, &form);
     let health_error = match (node.quarantine(), alarm) {
         (Some(cause), _) => Err(format!("QUARANTINE {cause}")),
@@ -99,12 +95,8 @@ async fn linearizable_read(node: &StoreHandle) -> Result<(), String> {
 /// Answers `/livez`, `/readyz` and the paths below: `path` names a probe, and optionally one check.
 ///
 /// `?exclude=` names a check to skip, and may be repeated; `?verbose` shows each check.
-pub(super) async fn probe(
-    node: &StoreHandle,
-    method: &Method,
-    path: &str,
-    query: Option<&str>,
-) -> Response<Body> {
+pub(super) async fn probe(node: &StoreHandle, line: RequestLine<'_>) -> Response<Body> {
+    let path = String::from_utf8_lossy(line.path);
     let path = path.trim_start_matches('/');
     let (probe, only) =
         path.split_once('/').map_or((path, None), |(probe, check)| (probe, Some(check)));
@@ -113,10 +105,10 @@ pub(super) async fn probe(
     if !CHECKS.iter().any(is_known) {
         return not_found();
     }
-    if method != Method::GET {
+    if line.method != Method::GET {
         return method_not_allowed("GET");
     }
-    let form = form(query);
+    let form = form(line.query);
     // A check that the path selects cannot be excluded.
     let excludes = |check: &str| only.is_none() && form.has("exclude", check);
     let reader = node.reader();
