@@ -81,22 +81,18 @@ fn member(out: &mut Text, node: &Node) {
     out.gauge("etcd_server_has_leader", u8::from(status.leader.is_some()));
     out.gauge("etcd_server_is_leader", u8::from(is_leader));
     out.gauge("quorate_raft_term", status.term);
-    let is_quarantined = node.state().quarantine().is_some();
-    out.gauge("quorate_quarantined", u8::from(is_quarantined));
-    let (changes, promotions) = (metrics.leader_changes.get(), metrics.promotions.get());
-    let (late, repaired) = (metrics.late_heartbeats.get(), metrics.values_repaired.get());
-    out.counter("etcd_server_leader_changes_seen_total", changes);
-    out.counter("etcd_server_learner_promote_successes", promotions);
-    out.counter("etcd_server_heartbeat_send_failures_total", late);
+    out.gauge("quorate_quarantined", u8::from(node.state().quarantine().is_some()));
+    out.counter("etcd_server_leader_changes_seen_total", metrics.leader_changes.get());
+    out.counter("etcd_server_learner_promote_successes", metrics.promotions.get());
+    out.counter("etcd_server_heartbeat_send_failures_total", metrics.late_heartbeats.get());
     out.counter("quorate_disk_stalls_total", metrics.disk_stalls.get());
     out.counter("quorate_states_rebuilt_total", metrics.states_rebuilt.get());
-    out.counter("quorate_values_repaired_total", repaired);
+    out.counter("quorate_values_repaired_total", metrics.values_repaired.get());
     let id = format!("{:x}", node.member_id());
     out.info("etcd_server_id", &[("server_id", &id)]);
     out.info("etcd_server_version", &[("server_version", API_VERSION)]);
     out.info("etcd_cluster_version", &[("cluster_version", minor())]);
-    let commit = GIT_SHA.unwrap_or("");
-    let build = [("version", QUORATE_VERSION), ("commit", commit)];
+    let build = [("version", QUORATE_VERSION), ("commit", GIT_SHA.unwrap_or(""))];
     out.info("quorate_build_info", &build);
 }
 
@@ -199,16 +195,14 @@ fn peers(out: &mut Text, node: &Node) {
     }
     out.family("quorate_clock_drift_seconds", "gauge");
     for (id, peer) in &peers {
-        let ahead_s = peer.clock_ahead_ms as f64 / 1_000.0;
-        out.sample(&[("To", id)], ahead_s);
+        out.sample(&[("To", id)], peer.clock_ahead_ms as f64 / 1_000.0);
     }
     out.family("etcd_network_peer_round_trip_time_seconds", "histogram");
     for (id, peer) in &peers {
         let times = &peer.round_trips;
         for (bound, count) in times.cumulated() {
             let bound = bound.map_or("+Inf".to_owned(), |bound| bound.to_string());
-            let labels = [("To", &id[..]), ("le", &bound)];
-            out.part("_bucket", &labels, count);
+            out.part("_bucket", &[("To", &id[..]), ("le", &bound)], count);
         }
         out.part("_sum", &[("To", id)], times.sum_s);
         out.part("_count", &[("To", id)], times.count);
@@ -223,17 +217,15 @@ fn requests(out: &mut Text, node: &Node) {
     out.gauge("etcd_server_proposals_pending", waiting.requests as u64 + waiting.writes_in_line);
     let refused = metrics.requests_refused.get() + metrics.network.requests_refused.get();
     let reads_failed = metrics.reads_failed.get();
-    let (failed, compared) = (&metrics.proposals_failed, &metrics.passwords_compared);
-    let (received, sent) = (metrics.received_bytes.get(), metrics.sent_bytes.get());
-    out.counter("etcd_server_proposals_failed_total", failed.get());
+    out.counter("etcd_server_proposals_failed_total", metrics.proposals_failed.get());
     out.counter("etcd_server_read_indexes_failed_total", reads_failed);
     // In etcd, this metric counts reads that timed out.
     out.counter("etcd_server_slow_read_indexes_total", reads_failed);
     out.counter("etcd_server_slow_apply_total", metrics.applied.slow.get());
     out.counter("quorate_requests_refused_total", refused);
-    out.counter("quorate_passwords_compared_total", compared.get());
-    out.counter("etcd_network_client_grpc_received_bytes_total", received);
-    out.counter("etcd_network_client_grpc_sent_bytes_total", sent);
+    out.counter("quorate_passwords_compared_total", metrics.passwords_compared.get());
+    out.counter("etcd_network_client_grpc_received_bytes_total", metrics.received_bytes.get());
+    out.counter("etcd_network_client_grpc_sent_bytes_total", metrics.sent_bytes.get());
 }
 
 fn range_times(out: &mut Text, metrics: &Metrics) {
@@ -250,12 +242,10 @@ fn disk(out: &mut Text, node: &Node) {
     out.histogram("etcd_disk_wal_write_duration_seconds", &log.writes);
     out.gauge("etcd_disk_wal_write_bytes_total", log.bytes.load(Relaxed));
     out.histogram("etcd_disk_backend_commit_duration_seconds", checkpoints);
-    let snapshots = &metrics.snapshots;
-    out.histogram("etcd_disk_backend_snapshot_duration_seconds", snapshots);
+    out.histogram("etcd_disk_backend_snapshot_duration_seconds", &metrics.snapshots);
     out.counter("quorate_checkpoints_total", metrics.checkpoints.get());
     out.gauge("quorate_checkpoint_bytes", metrics.checkpoint_bytes.get());
-    let copied = metrics.bytes_moved.get();
-    out.counter("quorate_reclaim_copied_bytes_total", copied);
+    out.counter("quorate_reclaim_copied_bytes_total", metrics.bytes_moved.get());
     if let Some(bytes) = node.inspector().directory_bytes() {
         out.gauge("quorate_data_directory_bytes", bytes);
     }
@@ -314,15 +304,13 @@ fn state(out: &mut Text, node: &Node, state: &ReplicatedState, tenants: &Tenants
     out.counter("etcd_mvcc_delete_total", applied.deletes.get());
     // Reads bypass the log unless they are part of a transaction that writes, so the two are
     // counted in different places.
-    let ranges = applied.ranges.get() + metrics.ranges.get();
-    out.counter("etcd_mvcc_range_total", ranges);
+    out.counter("etcd_mvcc_range_total", applied.ranges.get() + metrics.ranges.get());
     out.counter("etcd_mvcc_txn_total", applied.txns.get());
 }
 
 fn watches_and_leases(out: &mut Text, node: &Node) {
     let (metrics, hubs) = (node.metrics(), node.state().hubs());
-    let streams = metrics.watch_streams.get();
-    out.gauge("etcd_debugging_mvcc_watch_stream_total", streams);
+    out.gauge("etcd_debugging_mvcc_watch_stream_total", metrics.watch_streams.get());
     let watchers: usize = hubs.iter().map(|hubs| hubs.keys.watchers()).sum();
     out.gauge("etcd_debugging_mvcc_watcher_total", watchers);
     let slow: usize = hubs.iter().map(|hubs| hubs.keys.slow_watchers()).sum();
@@ -330,21 +318,17 @@ fn watches_and_leases(out: &mut Text, node: &Node) {
     // A watcher is a position in the history, and has no queue.
     out.gauge("etcd_debugging_mvcc_pending_events_total", 0);
     let (applied, events) = (&metrics.applied, metrics.events_sent.get());
-    let (renewed, expired) = (metrics.leases_renewed.get(), applied.expired.get());
     out.counter("etcd_debugging_mvcc_events_total", events);
     out.counter("etcd_debugging_lease_granted_total", applied.granted.get());
     out.counter("etcd_debugging_lease_revoked_total", applied.revoked.get());
-    out.counter("etcd_debugging_lease_renewed_total", renewed);
-    out.counter("etcd_debugging_server_lease_expired_total", expired);
+    out.counter("etcd_debugging_lease_renewed_total", metrics.leases_renewed.get());
+    out.counter("etcd_debugging_server_lease_expired_total", applied.expired.get());
 }
 
 /// Everything that can accumulate, each with its limit (P8).
 fn limits(out: &mut Text, node: &Node) {
     let (waiting, config) = (node.proposer().waiting(), node.config());
     let network = &node.metrics().network;
-    let streams = config.max_concurrent_streams;
-    let unread = network.buffered_response_bytes.get();
-    let connections_bound = network.connections_bound.get();
     out.gauge("quorate_waiting_requests", waiting.requests);
     out.gauge("quorate_waiting_requests_bound", waiting.max_requests);
     out.gauge("quorate_waiting_bytes", waiting.bytes);
@@ -352,16 +336,15 @@ fn limits(out: &mut Text, node: &Node) {
     out.gauge("quorate_delayed_write_bytes", waiting.bytes_in_line);
     out.gauge("quorate_request_bytes_bound", config.max_request_bytes);
     out.gauge("quorate_txn_operations_bound", config.max_txn_ops);
-    out.gauge("quorate_connection_streams_bound", streams);
+    out.gauge("quorate_connection_streams_bound", config.max_concurrent_streams);
     out.gauge("quorate_watch_stream_bytes_bound", WatchLimits::CHUNK_BYTES);
     out.gauge("quorate_client_connections", network.connections.count());
-    out.gauge("quorate_client_connections_bound", connections_bound);
-    let evicted = network.connections_evicted.get();
-    out.counter("quorate_client_connections_evicted_total", evicted);
+    out.gauge("quorate_client_connections_bound", network.connections_bound.get());
+    out.counter("quorate_client_connections_evicted_total", network.connections_evicted.get());
     out.gauge("quorate_tls_handshakes", network.handshakes.get());
     out.gauge("quorate_arriving_bytes", network.arriving_bytes.get());
     out.gauge("quorate_arriving_bytes_bound", network.max_arriving_bytes());
-    out.gauge("quorate_buffered_answer_bytes", unread);
+    out.gauge("quorate_buffered_answer_bytes", network.buffered_response_bytes.get());
     out.gauge("quorate_buffered_answer_bytes_limit", network.max_unread_bytes());
     out.counter("quorate_request_panics_total", network.panics.get());
 }
@@ -393,8 +376,7 @@ fn probes(out: &mut Text, metrics: &Metrics) {
     out.counter("etcd_server_health_failures", metrics.health.failures.get());
     out.family("etcd_server_healthcheck", "gauge");
     for ((kind, check), probe) in CHECKS.iter().zip(&metrics.probes) {
-        let labels = [("name", *check), ("type", *kind)];
-        out.sample(&labels, probe.is_well.get());
+        out.sample(&[("name", *check), ("type", *kind)], probe.is_well.get());
     }
     out.family("etcd_server_healthchecks_total", "counter");
     for ((kind, check), probe) in CHECKS.iter().zip(&metrics.probes) {
