@@ -157,24 +157,20 @@ impl Policy {
         Self { requires, ..self }
     }
 
-    const fn needs_apply(mut self, needs_apply: bool) -> Self {
-        self.needs_apply = needs_apply;
-        self
+    const fn needs_apply(self, needs_apply: bool) -> Self {
+        Self { needs_apply, ..self }
     }
 
-    const fn on_learner(mut self) -> Self {
-        self.on_learner = true;
-        self
+    const fn on_learner(self) -> Self {
+        Self { on_learner: true, ..self }
     }
 
-    const fn audited(mut self) -> Self {
-        self.is_audited = true;
-        self
+    const fn audited(self) -> Self {
+        Self { is_audited: true, ..self }
     }
 
-    const fn may_wait(mut self) -> Self {
-        self.may_wait = true;
-        self
+    const fn may_wait(self) -> Self {
+        Self { may_wait: true, ..self }
     }
 }
 
@@ -194,15 +190,11 @@ const fn other(permission: Permission, paths: &'static [&'static str]) -> Policy
 }
 
 const fn read(permission: Permission, paths: &'static [&'static str]) -> Policy {
-    let mut policy = other(permission, paths);
-    policy.effect = Effect::Read;
-    policy.needs_apply(false)
+    Policy { effect: Effect::Read, needs_apply: false, ..other(permission, paths) }
 }
 
 const fn write(permission: Permission, paths: &'static [&'static str]) -> Policy {
-    let mut policy = other(permission, paths);
-    policy.effect = Effect::Write;
-    policy
+    Policy { effect: Effect::Write, ..other(permission, paths) }
 }
 
 /// A method that only root may call, and that is logged.
@@ -212,9 +204,7 @@ const fn privileged(paths: &'static [&'static str]) -> Policy {
 
 /// A method of the Lock or Election service.
 const fn recipe(paths: &'static [&'static str]) -> Policy {
-    let mut policy = other(Keys, paths).requires(AllKeys).may_wait();
-    policy.hides_codes = true;
-    policy
+    Policy { hides_codes: true, ..other(Keys, paths).requires(AllKeys).may_wait() }
 }
 
 const fn kv(method: KvMethod) -> Policy {
@@ -337,7 +327,7 @@ const fn inspect(method: InspectMethod) -> Policy {
 
 const fn mirror(method: MirrorMethod) -> Policy {
     use MirrorMethod as M;
-    let mut policy = match method {
+    let policy = match method {
         M::Status => read(Root, &[]),
         M::SetUsers => privileged(&[]),
         M::Begin | M::Write | M::WriteV2 | M::SetLeases | M::End | M::Freeze | M::ResumeExpiry => {
@@ -345,8 +335,7 @@ const fn mirror(method: MirrorMethod) -> Policy {
         }
     };
     // A request must contain all that one revision changes.
-    policy.max_bytes = Some(64 << 20);
-    policy
+    Policy { max_bytes: Some(64 << 20), ..policy }
 }
 
 const fn stream(method: StreamMethod) -> Policy {
