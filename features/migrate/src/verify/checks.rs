@@ -79,7 +79,7 @@ impl Comparison<'_> {
         self.check_retained(self.oldest).await?;
         let status = source.client.request(StatusRequest {}, true).await?;
         let database_bytes = status.db_size.unsigned_abs();
-        self.report.borrow_mut().set_etcd_status(status);
+        self.report.borrow_mut().etcd = Some(status);
         (self.charge)(database_bytes);
         // HashKV refuses the number of the compacted revision, but accepts 0 for the latest one.
         let is_compacted = self.oldest == self.revision;

@@ -127,7 +127,7 @@ pub(super) struct Report {
     pub(super) last_error: Option<String>,
     /// The copy has made no progress since an error stopped it.
     pub(super) is_interrupted: bool,
-    etcd: Option<StatusResponse>,
+    pub(super) etcd: Option<StatusResponse>,
     /// The highest readings of any member.
     memory_bytes: Option<u64>,
     disk_bytes: Option<u64>,
@@ -161,10 +161,6 @@ impl Report {
     pub(super) fn interrupt(&mut self, error: &str) {
         self.is_interrupted = true;
         self.last_error = Some(error.to_owned());
-    }
-
-    pub(super) fn set_etcd_status(&mut self, status: StatusResponse) {
-        self.etcd = Some(status);
     }
 
     /// Records a version that is copied, but that a client could not write to the new cluster.

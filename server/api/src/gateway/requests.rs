@@ -47,7 +47,7 @@ impl Requests {
         body: Body,
     ) -> Self {
         Self {
-            arriving: api.arriving(),
+            arriving: ArrivingBytes::new(&api.node.metrics().network),
             api,
             method,
             caller,

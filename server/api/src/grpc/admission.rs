@@ -74,7 +74,7 @@ impl Api {
             if raft.is_cut_off_replica {
                 return Err(status::unavailable(Unavailable::Stalled));
             }
-            return Err(status::no_leader());
+            return Err(status::unavailable(Unavailable::NoLeader));
         }
         let tracer = node.process().tracer();
         Ok(Admitted {

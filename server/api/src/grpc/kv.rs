@@ -58,7 +58,7 @@ impl StoreApi {
             }
             other => return Err(status::mismatch(&other)),
         };
-        Ok(message.into())
+        Ok(UnaryResponse::Buffered(message))
     }
 
     async fn txn(&self, requester: Requester, message: Bytes) -> Result<UnaryResponse, Status> {
@@ -68,7 +68,7 @@ impl StoreApi {
         let txn = convert::txn(request, limits::commands(self.node.config()));
         let txn = txn.map_err(status::refused)?;
         let (header, reply) = self.transact(&requester, bytes, serializable, txn).await?;
-        Ok(framed(&encode::txn(header, reply)).into())
+        Ok(UnaryResponse::Buffered(framed(&encode::txn(header, reply))))
     }
 
     async fn range(
@@ -92,7 +92,7 @@ impl StoreApi {
         let (encoder, reader) = (rows::Encoder::new(header, &range), self.node.reader());
         let read = reader.range(&requester, &range, self.range_limits, encoder);
         let response = match read.await {
-            Ok(RangeOutput::Buffered(message)) => Ok(message.into()),
+            Ok(RangeOutput::Buffered(message)) => Ok(UnaryResponse::Buffered(message)),
             Ok(RangeOutput::Paged(first, pages)) => Listing::new(header, &first, *pages)
                 .map(|body| UnaryResponse::Pieces(Box::new(body))),
             Err(error) => Err(status::read(error)),

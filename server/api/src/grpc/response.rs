@@ -11,9 +11,3 @@ pub(super) enum UnaryResponse {
     /// A message that is written while it is sent.
     Pieces(Box<Listing>),
 }
-
-impl From<Bytes> for UnaryResponse {
-    fn from(message: Bytes) -> Self {
-        Self::Buffered(message)
-    }
-}

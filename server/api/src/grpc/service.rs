@@ -16,7 +16,6 @@ use axum_core::body::Body;
 use bytes::Bytes;
 use futures_util::{FutureExt as _, TryFutureExt as _};
 use http::{HeaderValue, Request, Response};
-use quorate_net::body::ArrivingBytes;
 use quorate_net::{CallResponse, Continuous};
 use tonic::{Code, Status};
 
@@ -93,11 +92,6 @@ impl Api {
         let mut api = self.clone();
         api.store.source = source;
         api
-    }
-
-    /// Counts the bytes of a request while it is being received.
-    pub(crate) fn arriving(&self) -> ArrivingBytes {
-        ArrivingBytes::new(&self.node.metrics().network)
     }
 
     /// Serves a gRPC request.

@@ -278,11 +278,6 @@ pub fn read(error: ReadError) -> Status {
     }
 }
 
-/// Status of a call that needs a leader when there is none.
-pub(super) fn no_leader() -> Status {
-    unavailable(Unavailable::NoLeader)
-}
-
 /// Status of a call whose path names no known method.
 pub(super) fn unknown_path(path: &str) -> Status {
     let path = path.trim_start_matches('/');

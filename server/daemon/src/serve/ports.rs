@@ -112,27 +112,19 @@ impl<'a> Ports<'a> {
     ) -> Self {
         local.set_member(MemberState::Stopped);
         let mut ports = Self::new(config, tls, Arc::default(), client_threads, local.clone());
-        ports.listen_waiting(listeners, server);
-        ports
-    }
-
-    fn listen_waiting(&mut self, listeners: Listeners, server: &Arc<WaitingServer>) {
         let Listeners { clients, peers, metrics } = listeners;
         for (role, listeners) in
             [(Role::Client, clients), (Role::Peer, peers), (Role::Metrics, metrics)]
         {
-            let (server, survivor) = (server.clone(), self.survivor.clone());
-            let port = self.port(role, WaitingRouter { role, server, survivor });
+            let (server, survivor) = (server.clone(), ports.survivor.clone());
+            let port = ports.port(role, WaitingRouter { role, server, survivor });
             for listener in listeners {
-                let stopping = self.stopping.subscribe();
-                self.listeners.spawn(quorate_net::accept(
-                    listener,
-                    port.clone(),
-                    Arc::default(),
-                    stopping,
-                ));
+                let stopping = ports.stopping.subscribe();
+                let serving = quorate_net::accept(listener, port.clone(), Arc::default(), stopping);
+                ports.listeners.spawn(serving);
             }
         }
+        ports
     }
 
     fn port<H: Handler>(&self, role: Role, handler: H) -> Arc<Port<H>> {
