@@ -14,6 +14,7 @@ use crate::web::form::Form;
 use crate::web::{NOSNIFF, RequestLine, json, method_not_allowed, not_found, text_response};
 use quorate_node::metrics::CHECKS;
 use quorate_node::{StoreHandle, Unavailable};
+use quorate_proto::convert;
 
 /// Timeout of a linearizable read.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -51,10 +52,7 @@ fn form(query: Option<&str>) -> Form {
 
 /// Returns the first raised alarm that is not excluded.
 fn alarm(alarms: &BTreeSet<Alarm>, form: &Form) -> Option<&'static str> {
-    let mut names = alarms.iter().map(|alarm| match alarm.kind {
-        AlarmKind::NoSpace => "NOSPACE",
-        AlarmKind::Corrupt => "CORRUPT",
-    });
+    let mut names = alarms.iter().map(|alarm| convert::alarm(alarm).alarm().as_str_name());
     names.find(|name| !form.has("exclude", name))
 }
 
