@@ -25,56 +25,39 @@ fn reflected<M: Name>(message: &M) -> DynamicMessage {
 
 /// `{"header":{"revision":2},"count":1}`
 pub(crate) fn json(message: &impl Name) -> String {
-    let mut out = String::new();
-    object(&mut out, &reflected(message), false);
-    out
+    object(&reflected(message), false)
 }
 
 /// As [`json`], for `--hex`: the responses of `member` commands have ids as strings in hex.
 pub(crate) fn hex_json<M: Name>(message: &M) -> String {
-    let mut out = String::new();
-    object(&mut out, &reflected(message), M::NAME.starts_with("Member"));
-    out
+    object(&reflected(message), M::NAME.starts_with("Member"))
 }
 
-fn object(out: &mut String, message: &DynamicMessage, hex: bool) {
-    out.push('{');
-    let is_set = |field: &FieldDescriptor| message.has_field(field);
-    for (index, field) in message.descriptor().fields().filter(is_set).enumerate() {
-        if index > 0 {
-            out.push(',');
-        }
+fn object(message: &DynamicMessage, hex: bool) -> String {
+    let descriptor = message.descriptor();
+    let fields = descriptor.fields().filter(|field| message.has_field(field)).map(|field| {
         let value = message.get_field(&field);
+        let id = hex_id(&field, &value).filter(|_| hex);
+        let text = id.map_or_else(|| item(&value, hex), |id| string(&id));
         // Go wraps a variant in an object that has the name of the oneof.
-        let oneof = field.containing_oneof();
-        if let Some(oneof) = &oneof {
-            let _ = write!(out, r#""{}":{{"#, camel(oneof.name()));
+        match field.containing_oneof() {
+            Some(oneof) => format!(r#""{}":{{"{}":{text}}}"#, camel(oneof.name()), field.name()),
+            None => format!(r#""{}":{text}"#, field.name()),
         }
-        let _ = write!(out, r#""{}":"#, field.name());
-        match hex_id(&field, &value).filter(|_| hex) {
-            Some(id) => out.push_str(&string(&id)),
-            None => item(out, &value, hex),
-        }
-        if oneof.is_some() {
-            out.push('}');
-        }
-    }
-    out.push('}');
+    });
+    format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
 }
 
-fn item(out: &mut String, value: &Value, hex: bool) {
+fn item(value: &Value, hex: bool) -> String {
     match value {
-        Value::Message(message) => object(out, message, hex),
+        Value::Message(message) => object(message, hex),
         Value::List(items) => {
-            for (index, value) in items.iter().enumerate() {
-                out.push(if index == 0 { '[' } else { ',' });
-                item(out, value, hex);
-            }
-            out.push(']');
+            let items: Vec<_> = items.iter().map(|value| item(value, hex)).collect();
+            format!("[{}]", items.join(","))
         }
-        Value::Bytes(bytes) => out.push_str(&base64(bytes)),
-        Value::String(text) => out.push_str(&string(text)),
-        other => out.push_str(&number(other)),
+        Value::Bytes(bytes) => base64(bytes),
+        Value::String(text) => string(text),
+        other => number(other),
     }
 }
 
