@@ -68,12 +68,14 @@ pub(crate) fn base64(bytes: &[u8]) -> String {
 
 /// A JSON string as Go writes it: safe for HTML.
 pub(crate) fn string(text: &str) -> String {
-    let mut out = serde_json::Value::from(text).to_string();
-    for unsafe_in_html in ['<', '>', '&', '\u{2028}', '\u{2029}'] {
-        let escaped = format!("\\u{:04x}", u32::from(unsafe_in_html));
-        out = out.replace(unsafe_in_html, &escaped);
-    }
-    out
+    go_json(&text.into())
+}
+
+/// JSON with the escapes of Go's encoder.
+pub(crate) fn go_json(value: &serde_json::Value) -> String {
+    let escape =
+        |json: String, letter: char| json.replace(letter, &format!("\\u{:04x}", letter as u32));
+    ['<', '>', '&', '\u{2028}', '\u{2029}'].into_iter().fold(value.to_string(), escape)
 }
 
 fn number(value: &Value) -> String {

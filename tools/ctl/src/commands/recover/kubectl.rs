@@ -11,6 +11,8 @@ use quorate_cli::failure::Failure;
 use quorate_kubernetes::{ApiError, ApiErrorKind, ApiRequest, ApiServer};
 use serde_json::Value;
 
+use crate::message::go_json;
+
 const REQUEST_TIMEOUT: &str = "--request-timeout=60s";
 /// kubectl's exit code is always 1, and only its message has the API server's reason.
 const REASONS: [(&str, ApiErrorKind); 6] = [
@@ -66,6 +68,7 @@ impl Kubectl {
         let mut input = child.stdin.take().expect("it is piped");
         std::thread::scope(|scope| {
             // If kubectl stops reading, its message says why.
+            // Escape as Go does: controllers compare the JSON in a ControllerRevision byte by byte.
             scope.spawn(move || input.write_all(go_json(body).as_bytes()));
             child.wait_with_output()
         })
@@ -100,11 +103,4 @@ impl ApiServer for Kubectl {
     fn sleep(&mut self, duration: Duration) {
         std::thread::sleep(duration);
     }
-}
-
-/// Escapes as Go does, because controllers compare the JSON in a ControllerRevision byte by byte.
-fn go_json(value: &Value) -> String {
-    let escape =
-        |json: String, letter: char| json.replace(letter, &format!("\\u{:04x}", letter as u32));
-    ['<', '>', '&', '\u{2028}', '\u{2029}'].into_iter().fold(value.to_string(), escape)
 }
