@@ -72,20 +72,10 @@ type Visitor<'a> = dyn FnMut(Source<'_>) -> Result<ControlFlow<()>, Failure> + '
 
 /// How a replay has ended.
 #[must_use]
-pub(crate) enum ReplayEnd {
-    /// The visitor has stopped it, or has seen the last state.
-    Complete,
-    /// The backup is damaged after its last full copy, and lacks these revisions.
-    CutShort(Gap),
-}
-
-impl ReplayEnd {
-    pub(crate) fn gap(self) -> Option<Gap> {
-        match self {
-            Self::Complete => None,
-            Self::CutShort(gap) => Some(gap),
-        }
-    }
+pub(crate) struct ReplayEnd {
+    /// The revisions that the backup lacks, if it is damaged after its last full copy. `None` if
+    /// the visitor has stopped the replay, or has seen the last state.
+    pub(crate) gap: Option<Gap>,
 }
 
 impl FromBackup {
@@ -362,11 +352,11 @@ impl Backup {
             self.clear_progress();
             match flow {
                 Ok(ControlFlow::Continue(())) => {}
-                Ok(ControlFlow::Break(result)) => return result.map(|_| ReplayEnd::Complete),
+                Ok(ControlFlow::Break(result)) => return result.map(|_| ReplayEnd { gap: None }),
                 Err(error @ (BackupError::Corrupt(..) | BackupError::NotCovered(_))) => {
                     if position + 1 == count {
                         note(format_args!("the latest writes are missing because {error}"));
-                        return Ok(ReplayEnd::CutShort(self.gap_after(revision)));
+                        return Ok(ReplayEnd { gap: Some(self.gap_after(revision)) });
                     }
                     ends_with_damage = true;
                     (self.first_damaged)
@@ -377,11 +367,7 @@ impl Backup {
             }
         }
         note(format_args!("the backup ends with {}", self.describe(self.end())));
-        Ok(if ends_with_damage {
-            ReplayEnd::CutShort(self.gap_after(revision))
-        } else {
-            ReplayEnd::Complete
-        })
+        Ok(ReplayEnd { gap: ends_with_damage.then(|| self.gap_after(revision)) })
     }
 
     /// The first revision that a replay has skipped because of damage.

@@ -153,7 +153,7 @@ fn read_backup(backup: &Backup, request: &ChangesRequest, print: Printer) -> Res
             return Ok(ControlFlow::Continue(()));
         }
     })?;
-    gaps.extend(end.gap().inspect(|gap| note_gap(gap, NOT_IN_BACKUP)));
+    gaps.extend(end.gap.inspect(|gap| note_gap(gap, NOT_IN_BACKUP)));
     check_complete(&gaps)?;
     output.finish();
     Ok(())

@@ -80,7 +80,7 @@ fn read_backup(
     let end = backup.replay(since, &mut |source| deletions.add_all(source).map_err(failed))?;
     let mut response = deletions.finish(flags);
     backup.blame_damage(&mut response.gaps);
-    response.gaps.extend(end.gap());
+    response.gaps.extend(end.gap);
     response.backup.get_or_insert_default();
     Ok(response)
 }

@@ -119,7 +119,7 @@ fn read_backup(
                 ControlFlow::Break(())
             })
         })?;
-        last_gap = last_gap.or(end.gap());
+        last_gap = last_gap.or(end.gap);
         let start = backup.replay_start(Moment::Revision(last));
         let Some(start) = start.filter(|_| !search.versions.is_full()) else {
             break;

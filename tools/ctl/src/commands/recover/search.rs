@@ -106,7 +106,7 @@ impl Search {
         if is_default && backup.start().time.0 < time {
             note("only the last 24 hours were searched: for earlier deletions, use --since");
         }
-        response.gaps.extend(end.gap());
+        response.gaps.extend(end.gap);
         Ok((response, blueprints, self.origin))
     }
 
