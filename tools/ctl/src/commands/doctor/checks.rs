@@ -104,10 +104,9 @@ impl Cluster {
 
     /// Describes the directories that servers have moved aside. They are no problem.
     pub(crate) fn moved_directories(&self) -> impl Iterator<Item = String> {
-        self.inspected.members.iter().flat_map(move |member| {
-            let directories = member.status.iter().flat_map(|status| &status.moved_directories);
-            directories.map(move |moved| {
-                let (name, path, size) = (self.name(member.id), &moved.path, size(moved.bytes));
+        self.statuses().flat_map(|(name, status)| {
+            status.moved_directories.iter().map(move |moved| {
+                let (path, size) = (&moved.path, size(moved.bytes));
                 format!(
                     "{name} keeps {path} ({size}): its files from before a rejoin, a repair or a \
                      rescue. They may have writes that the cluster lacks; `quorate rescue` reads \
@@ -136,11 +135,9 @@ impl Cluster {
     }
 
     fn work_problems(&self) -> impl Iterator<Item = Finding> {
-        self.inspected.members.iter().flat_map(move |member| {
-            let problems = member.status.iter().flat_map(|status| &status.work_problems);
-            problems.map(move |problem| {
-                work::explain(&self.name(member.id), &self.name(problem.peer_id), problem)
-            })
+        self.statuses().flat_map(move |(name, status)| {
+            let problems = status.work_problems.iter();
+            problems.map(move |problem| work::explain(&name, &self.name(problem.peer_id), problem))
         })
     }
 
@@ -154,11 +151,6 @@ impl Cluster {
             let problem = format!("{} is catching up or has no leader", member.name());
             finding("members", problem, "wait, or check its log")
         })
-    }
-
-    fn name(&self, id: u64) -> String {
-        let member = self.members.iter().find(|member| member.member.id == id);
-        member.map_or_else(|| format!("{id:x}"), Member::name)
     }
 
     fn different_clusters(&self) -> Option<Finding> {
@@ -312,9 +304,7 @@ impl Cluster {
             Some((member.name(), status))
         });
         let status: BTreeMap<_, _> = status.into_iter().collect();
-        let inspected = self.inspected.members.iter();
-        let inspected = inspected.filter_map(|m| Some((self.name(m.id), m.status.as_ref()?)));
-        let inspected: BTreeMap<_, _> = inspected.collect();
+        let inspected: BTreeMap<_, _> = self.statuses().collect();
         let ms = |ms: u64| format!("{ms} ms");
         let differences = [
             difference("versions", "API version", &status, |status| status.version.clone()),

@@ -2,7 +2,7 @@
 
 use quorate_cli::failure::Failure;
 use quorate_proto::etcdserverpb::{AlarmMember, StatusResponse};
-use quorate_proto::inspect::MembersResponse;
+use quorate_proto::inspect::{MemberStatus, MembersResponse};
 
 use crate::metrics::Metrics;
 
@@ -32,6 +32,17 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
+    pub(super) fn name(&self, id: u64) -> String {
+        let member = self.members.iter().find(|member| member.member.id == id);
+        member.map_or_else(|| format!("{id:x}"), Member::name)
+    }
+
+    /// The name and the status of each member that has reported one.
+    pub(super) fn statuses(&self) -> impl Iterator<Item = (String, &MemberStatus)> {
+        let members = self.inspected.members.iter();
+        members.filter_map(|member| Some((self.name(member.id), member.status.as_ref()?)))
+    }
+
     pub(crate) fn voters(&self) -> usize {
         let members = self.members.iter();
         members.filter(|member| !member.member.is_learner).count()

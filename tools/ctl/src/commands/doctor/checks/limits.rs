@@ -55,7 +55,7 @@ pub(super) fn check(cluster: &Cluster) -> impl Iterator<Item = Finding> {
         );
         finding("capacity", text, action)
     });
-    let evictions = statuses(cluster).filter(|(_, status)| status.evicted_connections > 0);
+    let evictions = cluster.statuses().filter(|(_, status)| status.evicted_connections > 0);
     let evictions = evictions.map(|(member, status)| {
         let count = status.evicted_connections;
         let problem = format!(
@@ -75,15 +75,10 @@ pub(crate) fn notes(cluster: &Cluster) -> Vec<String> {
     harmless.map(|(.., text)| text).collect()
 }
 
-fn statuses(cluster: &Cluster) -> impl Iterator<Item = (String, &MemberStatus)> {
-    let members = cluster.inspected.members.iter();
-    members.filter_map(|member| Some((cluster.name(member.id), member.status.as_ref()?)))
-}
-
 /// One finding for each limit of a tenant, over all members.
 fn refusals(cluster: &Cluster) -> Vec<Finding> {
     let mut by_limit = BTreeMap::<_, Vec<(String, &LimitRefusals)>>::new();
-    for (member, status) in statuses(cluster) {
+    for (member, status) in cluster.statuses() {
         for refusals in &status.refusals {
             let key = (&refusals.tenant, &refusals.limit, refusals.value);
             by_limit.entry(key).or_default().push((member.clone(), refusals));
@@ -120,7 +115,8 @@ fn refusals(cluster: &Cluster) -> Vec<Finding> {
 fn overcommitted(cluster: &Cluster) -> impl Iterator<Item = (Resource, bool, String)> {
     let fullness = |capacity: &Capacity| capacity.used as f64 / capacity.total as f64;
     RESOURCES.into_iter().filter_map(move |resource| {
-        let (member, capacity) = statuses(cluster)
+        let (member, capacity) = cluster
+            .statuses()
             .filter_map(|(member, status)| Some((member, (resource.capacity)(status)?)))
             // A member reports a total of 0 until it has measured it.
             .filter(|(_, capacity)| capacity.total > 0 && capacity.limit_sum > capacity.total)
