@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_cli::failure::Failure;
 use quorate_cli::flags::ConnectionFlags;
-use quorate_client::{Client, Reason};
+use quorate_client::{Client, Error, Reason, Settings};
 use quorate_proto::Unary;
 
 use crate::print::Printer;
@@ -68,6 +68,12 @@ pub(crate) async fn with_min_timeout(
 ) -> Result<Client, Failure> {
     client.connect().await?;
     Ok(client.with_timeout(timeout.max(client.settings().request_timeout)))
+}
+
+/// A client of one member, with a short timeout, so that it does not delay the others' results.
+pub(crate) fn member_client(settings: &Settings, endpoints: &[String]) -> Result<Client, Error> {
+    let (endpoints, request_timeout) = (endpoints.to_vec(), settings.dial_timeout);
+    Client::new(Settings { endpoints, request_timeout, ..settings.clone() })
 }
 
 /// Whether this process was called as `etcdctl`, also with a suffix such as `-3.7`.

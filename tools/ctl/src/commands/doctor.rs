@@ -9,7 +9,7 @@ use std::time::SystemTime;
 
 use futures_util::future::join_all;
 use quorate_cli::failure::Failure;
-use quorate_client::{Client, Error, Reason, Settings};
+use quorate_client::{Client, Reason, Settings};
 use quorate_proto::etcdserverpb::{
     AuthRoleGetRequest, AuthStatusRequest, RangeRequest, ResponseHeader, StatusRequest,
 };
@@ -19,7 +19,7 @@ use serde_json::json;
 
 use super::cluster::diagnosis::{explain_login, split_endpoints, without_login};
 use super::{alarm, member::members};
-use crate::context::Context;
+use crate::context::{Context, member_client};
 use crate::metrics::Metrics;
 use crate::print::{Format, Printer};
 use checks::{Cluster, Finding, Member, NEEDS_QUORATE, finding};
@@ -141,16 +141,10 @@ async fn has_guests(client: &Client) -> bool {
     if client.read(AuthRoleGetRequest { role }).await.is_err() {
         return false;
     }
-    for endpoint in &client.settings().endpoints {
-        // Requests by HTTP have no password, but a certificate could be a login.
-        let anonymous = Client::new(Settings {
-            endpoints: vec![endpoint.clone()],
-            cert: None,
-            key: None,
-            request_timeout: client.settings().dial_timeout,
-            ..client.settings().clone()
-        });
-        if let Ok(anonymous) = anonymous
+    // Requests by HTTP have no password, but a certificate could be a login.
+    let settings = Settings { cert: None, key: None, ..client.settings().clone() };
+    for endpoint in &settings.endpoints {
+        if let Ok(anonymous) = member_client(&settings, std::slice::from_ref(endpoint))
             && let Ok(body) = anonymous.http_get("/v2/keys/_doctor").await
         {
             // "Key not found" is only sent to those who may read the key.
@@ -160,19 +154,10 @@ async fn has_guests(client: &Client) -> bool {
     false
 }
 
-/// A client of one member, with a short timeout, so that it does not delay the others' results.
-fn member_client(client: &Client, endpoints: &[String]) -> Result<Client, Error> {
-    Client::new(Settings {
-        endpoints: endpoints.to_vec(),
-        request_timeout: client.settings().dial_timeout,
-        ..client.settings().clone()
-    })
-}
-
 /// The endpoints that respond, with the ids of their members and clusters.
 async fn identify_endpoints(client: &Client) -> Vec<(String, ResponseHeader)> {
     let headers = client.settings().endpoints.iter().map(async |endpoint| {
-        let client = member_client(client, std::slice::from_ref(endpoint)).ok()?;
+        let client = member_client(client.settings(), std::slice::from_ref(endpoint)).ok()?;
         let status = client.read(StatusRequest {}).await.ok()?;
         Some((endpoint.clone(), status.header?))
     });
@@ -192,7 +177,7 @@ async fn query_member(
         if urls.is_empty() {
             return Err(Failure::error("it has no client URL"));
         }
-        let client = member_client(client, urls)?;
+        let client = member_client(client.settings(), urls)?;
         let status = client.read(StatusRequest {}).await?;
         if !status.header.as_ref().is_some_and(is_expected_member) {
             return Err(Failure::error("a different server is listening at its URL"));

@@ -6,12 +6,12 @@ use std::path::{self, Path, PathBuf};
 use futures_util::future::try_join_all;
 use quorate_cli::failure::Failure;
 use quorate_cli::note;
-use quorate_client::{Client, Settings};
+use quorate_client::Settings;
 use quorate_net::tls::{Authority, Holder};
 use quorate_proto::etcdserverpb::MemberListRequest;
 use quorate_proto::inspect::Tenant;
 
-use crate::context::Context;
+use crate::context::{Context, member_client};
 
 /// Issue a client certificate for a tenant and print kube-apiserver flags.
 ///
@@ -87,11 +87,7 @@ impl Certificate {
 /// Fails if the certificate in `settings` reaches another store. A member that asks for no
 /// certificate serves the default one, which all API servers would then share.
 async fn check(settings: &Settings, url: &str, tenant: &Tenant) -> Result<(), Failure> {
-    let client = Client::new(Settings {
-        endpoints: vec![url.to_owned()],
-        request_timeout: settings.dial_timeout,
-        ..settings.clone()
-    })?;
+    let client = member_client(settings, &[url.to_owned()])?;
     match client.read(MemberListRequest::default()).await {
         Ok(response) if response.header.is_some_and(|header| header.cluster_id == tenant.id) => {}
         Ok(_) => {
