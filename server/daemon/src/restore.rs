@@ -10,6 +10,7 @@ use quorate_backup::{BackupError, Catalog, Generation, RecoveryTarget};
 use quorate_backup_io::Location;
 use quorate_etcd_files::Options;
 use quorate_log::{Config as JournalConfig, Journal};
+use quorate_member::join::{Backup, RestorePoint};
 use quorate_node::disk::FsDisk;
 use quorate_node::{Plan, random};
 use quorate_rescue::{ClusterId, FirstState, NewCluster, NewMember, Restoration, RestoreSettings};
@@ -22,28 +23,21 @@ pub type RestoreError = Box<dyn Error + Send + Sync>;
 /// Time within which a running cluster is expected to have uploaded a write.
 const UPLOAD_DELAY: Duration = Duration::from_secs(60);
 
-/// The newest moment of a location that can be restored.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct BackupEnd {
-    pub generation: u64,
-    pub index: u64,
-    /// Changes at least every [`quorate_backup::HEARTBEAT_INTERVAL`] while any cluster writes to
-    /// the location. [`restore_founder`] does not change it.
-    pub activity: u64,
-}
-
+/// The newest moment of a location that can be restored. Its `activity` changes at least every
+/// [`quorate_backup::HEARTBEAT_INTERVAL`] while any cluster writes to the location.
+/// [`restore_founder`] does not change it.
+///
 /// Returns `None` if the location has no restorable data. A missing directory is an error: its
 /// file system may not be mounted (JOIN-6).
-pub(crate) fn survey(location: &Location) -> Result<Option<BackupEnd>, RestoreError> {
+pub(crate) fn survey(location: &Location) -> Result<Option<Backup>, RestoreError> {
     let repository = location.open().map_err(|error| match error {
         BackupError::File(_, ref cause) if cause.kind() == std::io::ErrorKind::NotFound => {
             format!("{error}. Mount it, or create it if this is the first start").into()
         }
         error => RestoreError::from(error),
     })?;
-    Ok(repository.survey()?.map(|survey| BackupEnd {
-        generation: survey.generation.0,
-        index: survey.index,
+    Ok(repository.survey()?.map(|survey| Backup {
+        end: RestorePoint { generation: survey.generation.0, index: survey.index },
         activity: survey.activity,
     }))
 }
@@ -56,8 +50,7 @@ pub(crate) fn survey(location: &Location) -> Result<Option<BackupEnd>, RestoreEr
 /// be repeated with an empty directory.
 pub(crate) fn restore_founder(
     location: &Location,
-    generation: u64,
-    index: u64,
+    RestorePoint { generation, index }: RestorePoint,
     plan: &Plan,
     path: &Path,
 ) -> Result<String, RestoreError> {

@@ -10,8 +10,8 @@ use quorate_backup::{BackupError, HEARTBEAT_INTERVAL};
 use quorate_log::LogError;
 use quorate_member::Monotonic;
 use quorate_member::join::{
-    Agreement, Application, Backup, BackupPolicy, Directory, JoinSettings, JoinStep, Joiner,
-    RestorePoint, ServerStatus, Verdict, WaitReason,
+    Agreement, Application, BackupPolicy, Directory, JoinSettings, JoinStep, Joiner, RestorePoint,
+    ServerStatus, Verdict, WaitReason,
 };
 use quorate_net::Url;
 use quorate_net::tls::Tls;
@@ -146,14 +146,8 @@ impl WaitingServer {
 
     async fn survey(&self, config: &Config) -> JoinStep {
         let location = config.member.backup.as_ref().expect("the policy has one").location.clone();
-        let end =
+        let backup =
             blocking(move || restore::survey(&location).map_err(|error| error.to_string())).await;
-        let backup = end.map(|end| {
-            end.map(|restore::BackupEnd { generation, index, activity }| Backup {
-                end: RestorePoint { generation, index },
-                activity,
-            })
-        });
         self.joiner().surveyed(self.now(), backup)
     }
 }
@@ -309,7 +303,7 @@ async fn create(
         // The restore locks the directory itself.
         drop(dir);
         let summary = data_dir::create(&config.data_dir, |path| {
-            restore::restore_founder(&backup.location, point.generation, point.index, &plan, path)
+            restore::restore_founder(&backup.location, point, &plan, path)
         });
         // Reopen before checking the result: a failure may have to remove the agreement.
         let dir = MemberDir::open(&config)?;

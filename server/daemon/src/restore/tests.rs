@@ -26,7 +26,7 @@ fn sample_location(directory: &Path) -> Location {
 }
 
 /// Restores one of two founders. Returns its cluster id and revision.
-fn found(location: &Location, end: BackupEnd, cluster_id: u64, member_id: u64) -> (u64, u64) {
+fn found(location: &Location, backup: Backup, cluster_id: u64, member_id: u64) -> (u64, u64) {
     let member = |id| MemberInfo {
         id,
         peer_urls: vec![format!("http://member-{id}:2380")],
@@ -40,7 +40,7 @@ fn found(location: &Location, end: BackupEnd, cluster_id: u64, member_id: u64) -
         has_agreed_names: true,
     };
     let directory = TempDir::new().unwrap();
-    restore_founder(location, end.generation, end.index, &plan, directory.path()).unwrap();
+    restore_founder(location, backup.end, &plan, directory.path()).unwrap();
     let disk = FsDisk::open(directory.path()).unwrap();
     let identity = Identity::load(&disk).unwrap().unwrap();
     let (config, values) = (JournalConfig::default(), DiskValues(disk.clone()));
@@ -59,7 +59,7 @@ fn founders_agree_and_start_above_a_cluster_that_has_uploaded_nothing() {
     let directory = TempDir::new().unwrap();
     let location = sample_location(directory.path());
     let end = survey(&location).unwrap().unwrap();
-    assert_eq!((end.generation, end.index), (1, 36));
+    assert_eq!((end.end.generation, end.end.index), (1, 36));
     let (first_id, first_revision) = std::thread::scope(|scope| {
         let other = scope.spawn(|| found(&location, end, 7, 2));
         let first_cluster = found(&location, end, 7, 1);
