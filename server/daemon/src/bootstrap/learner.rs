@@ -8,7 +8,7 @@ use quorate_net::Url;
 use tokio::time::sleep;
 
 use super::client::Client;
-use super::peers::{ClusterInfo, InfoError, is_started, read};
+use super::peers::{ClusterInfo, InfoError, joining_plan, read};
 use super::{BootError, Plan};
 use crate::config::PeerUrls;
 
@@ -62,20 +62,9 @@ pub(super) async fn join(
 fn plan(info: ClusterInfo, local_plan: &Plan) -> Result<Plan, BootError> {
     // The cluster chose the learner's ID, so only the URLs identify it.
     let peer_urls = &super::local_member(local_plan).peer_urls;
-    let url = info.url;
     let Some(member) = info.members.iter().find(|one| one.peer_urls == *peer_urls) else {
         let reason = "the learner was removed immediately after being added".to_owned();
-        return Err(BootError::NoLearner { url, reason });
+        return Err(BootError::NoLearner { url: info.url, reason });
     };
-    let member_id = member.id;
-    if is_started(member) {
-        return Err(BootError::Bootstrapped { id: member_id, url });
-    }
-    Ok(Plan {
-        cluster_id: info.cluster_id,
-        member_id,
-        members: info.members,
-        joining: true,
-        has_agreed_names: false,
-    })
+    joining_plan(&info, member, info.members.clone())
 }

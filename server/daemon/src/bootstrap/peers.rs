@@ -45,7 +45,7 @@ pub(super) enum InfoError {
 }
 
 /// Whether a member has started. A member publishes its client URLs when it starts.
-pub(super) fn is_started(member: &MemberInfo) -> bool {
+fn is_started(member: &MemberInfo) -> bool {
     !member.client_urls.is_empty()
 }
 
@@ -174,20 +174,22 @@ async fn match_members(
     }
     let local_member =
         local_member.expect("the lists have equal lengths, and each member is in both");
-    let id = local_member.id;
+    joining_plan(info, local_member, members)
+}
+
+/// The plan to join a cluster as `local_member`, unless that member has started before.
+pub(super) fn joining_plan(
+    info: &ClusterInfo,
+    local_member: &MemberInfo,
+    members: Vec<MemberInfo>,
+) -> Result<Plan, BootError> {
+    let (cluster_id, member_id) = (info.cluster_id, local_member.id);
     // The member has run before, but its data is not here. Reusing its ID could let it vote twice
     // in one term.
     if is_started(local_member) {
-        let url = url.clone();
-        return Err(BootError::Bootstrapped { id, url });
+        return Err(BootError::Bootstrapped { id: member_id, url: info.url.clone() });
     }
-    Ok(Plan {
-        cluster_id: info.cluster_id,
-        member_id: id,
-        members,
-        joining: true,
-        has_agreed_names: false,
-    })
+    Ok(Plan { cluster_id, member_id, members, joining: true, has_agreed_names: false })
 }
 
 /// Returns `listed` with one entry per unnamed member. `member add` prints `=URL` for each of them,
