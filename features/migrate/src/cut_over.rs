@@ -203,14 +203,13 @@ async fn report_end(target: &Target, command: &Migrate, end: End) -> Result<(), 
             command.with_flags("--confirm-switch")
         ));
     }
-    target.env.report(match end {
-        End::Revision(revision) => {
-            format!("the v3 keys of both clusters were equal at revision {revision}. {SWITCH}")
-        }
-        End::Index(index) => {
-            format!("the listed v2 keys of both clusters were equal at index {index}. {SWITCH}")
-        }
-    })
+    let (keys, unit, at) = match end {
+        End::Revision(revision) => ("v3", "revision", revision),
+        End::Index(index) => ("listed v2", "index", index),
+    };
+    target
+        .env
+        .report(format!("the {keys} keys of both clusters were equal at {unit} {at}. {SWITCH}"))
 }
 
 /// Copies the last changes, compares all versions, and lets clients write. Returns the compared
