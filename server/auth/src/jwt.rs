@@ -45,10 +45,8 @@ impl Jwt {
         // By default, the library accepts a token for another minute after it expires.
         rules.leeway = 0;
         rules.validate_aud = false;
-        let private = match &keys.private {
-            Some(file) => Some((file, read(file)?)),
-            None => None,
-        };
+        let private = keys.private.as_ref().map(|file| read(file).map(|text| (file, text)));
+        let private = private.transpose()?;
         let public = match (&keys.public, &private) {
             // HMAC has no public key: the same secret signs and verifies.
             (Some(file), _) if !is_secret(keys.method) => {

@@ -91,28 +91,18 @@ pub(crate) fn is_clean(path: &[u8]) -> bool {
 
 /// Escapes a path for a URL.
 pub(crate) fn escape(path: &[u8]) -> String {
-    let mut out = String::with_capacity(path.len());
-    for &byte in path {
-        if byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@".contains(&byte) {
-            out.push(char::from(byte));
-        } else {
-            out.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    out
+    let is_literal = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@".contains(&byte);
+    let escape =
+        |byte| if is_literal(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") };
+    path.iter().copied().map(escape).collect()
 }
 
 /// Escapes the bytes of a URL that are not ASCII, in lower case like Go.
 pub(crate) fn escape_non_ascii(url: &str) -> String {
-    let mut out = String::with_capacity(url.len());
-    for byte in url.bytes() {
-        if byte.is_ascii() {
-            out.push(char::from(byte));
-        } else {
-            out.push_str(&format!("%{byte:02x}"));
-        }
-    }
-    out
+    let escape = |byte: u8| {
+        if byte.is_ascii() { char::from(byte).to_string() } else { format!("%{byte:02x}") }
+    };
+    url.bytes().map(escape).collect()
 }
 
 /// Returns the part of `path` after `prefix`, if it is empty or begins with a slash.

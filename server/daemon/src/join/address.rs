@@ -48,10 +48,8 @@ pub(crate) async fn fill_defaults(config: &mut Config) -> Result<(), JoinError> 
 /// The addresses from which this machine reaches the other servers, the most likely first.
 async fn local_addresses(join_urls: &[Url], host_name: &str) -> Vec<IpAddr> {
     let spawn = |host: &str, limit| tokio::spawn(resolve(host.to_owned(), limit));
-    let mut lookups = Vec::new();
-    for url in join_urls {
-        lookups.push(spawn(url.server_name(), dns::TIMEOUT));
-    }
+    let mut lookups: Vec<_> =
+        join_urls.iter().map(|url| spawn(url.server_name(), dns::TIMEOUT)).collect();
     // The host name is only a fallback, and often not in the DNS.
     lookups.push(spawn(host_name, probe::TIMEOUT));
     let mut targets = Vec::new();

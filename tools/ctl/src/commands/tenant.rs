@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use quorate_cli::failure::Failure;
 use quorate_cli::note;
-use quorate_client::Reason;
+use quorate_client::{ErrorKind, Reason};
 use quorate_proto::inspect::change_tenant_request::{Action, Openness};
 use quorate_proto::inspect::job::Step;
 use quorate_proto::inspect::tenant::Status;
@@ -192,12 +192,8 @@ async fn write_with_retries(
     let (start, timeout) = (Instant::now(), context.client.settings().request_timeout);
     loop {
         match context.client.write(request.clone()).await {
-            Ok(response) => return Ok(response),
-            Err(error) => {
-                if !error.is_temporary() || error.may_be_executed() || start.elapsed() >= timeout {
-                    return Err(error);
-                }
-            }
+            Err(error) if error.kind() == ErrorKind::Unavailable && start.elapsed() < timeout => {}
+            result => return result,
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }

@@ -67,10 +67,7 @@ impl Registry for Tree<'_> {
             _ => return Err(bad_endpoint(&response)),
         };
         let entries = nodes.into_iter().flatten().filter_map(entry);
-        match index {
-            Some(index) => Ok((entries.collect(), index)),
-            None => Err(bad_endpoint(&response)),
-        }
+        Ok((entries.collect(), index.ok_or_else(|| bad_endpoint(&response))?))
     }
 
     async fn register(&self, id: &str, pairs: &str) -> Result<bool, Failure> {
