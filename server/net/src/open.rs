@@ -300,8 +300,8 @@ pub(crate) struct Counted<S> {
 impl Counted<Stream> {
     pub(crate) fn split(self) -> (impl AsyncRead + Unpin, impl AsyncWrite + Unpin) {
         let (read, write) = split(self.stream);
-        let read = Counted::new(read, self.open.clone());
-        (read, Counted::new(write, self.open))
+        let read = Counted { stream: read, open: self.open.clone() };
+        (read, Counted { stream: write, open: self.open })
     }
 }
 
@@ -320,9 +320,6 @@ impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
 }
 
 impl<S> Counted<S> {
-    fn new(stream: S, open: Arc<OpenConnection>) -> Self {
-        Self { stream, open }
-    }
     fn sent(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if let Poll::Ready(Ok(count)) = written {
             self.open.sent_bytes.add_unshared(count as u64);
