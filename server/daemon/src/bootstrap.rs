@@ -30,6 +30,7 @@ use std::sync::Arc;
 
 use client::Client;
 use discovery::{Keys, Tree};
+use domain::resolv::StubResolver;
 use quorate_net::tls::Tls;
 use quorate_node::Plan;
 use quorate_store::MemberInfo;
@@ -69,7 +70,8 @@ async fn make_plan(config: &Config, is_retry: bool, client: &Client) -> Result<P
     let (members, token) = match &config.initial_cluster {
         InitialCluster::Static(members) => (members.clone(), &config.initial_cluster_token),
         InitialCluster::Srv { domain, service_suffix } => {
-            let members = srv::members(config, domain, service_suffix).await?;
+            let members =
+                srv::members(&StubResolver::new(), config, domain, service_suffix).await?;
             (members, &config.initial_cluster_token)
         }
         // So far, only this member is known.

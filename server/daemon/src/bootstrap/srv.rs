@@ -25,16 +25,8 @@ const SERVICES: [(Scheme, &str); 2] =
     [(Scheme::Https, "etcd-server-ssl"), (Scheme::Http, "etcd-server")];
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Reads the members with the system's DNS resolver.
+/// Reads the members from the DNS.
 pub(super) async fn members(
-    config: &Config,
-    domain: &str,
-    suffix: &str,
-) -> Result<PeerUrls, BootError> {
-    search(&StubResolver::new(), config, domain, suffix).await
-}
-
-async fn search(
     resolver: &StubResolver,
     config: &Config,
     domain: &str,
@@ -254,7 +246,7 @@ mod tests {
             let mut config = Config::default();
             config.member.name = "me".to_owned();
             config.member.advertise_peer_urls = urls.remove("me").expect("it is there");
-            let members = search(&resolver, &config, "d.example", suffix).await;
+            let members = super::members(&resolver, &config, "d.example", suffix).await;
             members.map(|members| peer_urls_text(&members)).map_err(|error| error.to_string())
         })
     }
