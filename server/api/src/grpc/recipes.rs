@@ -242,9 +242,14 @@ impl RecipeApi {
         if contender.has_entered() && self.permit_contender(&caller, contender).await.is_err() {
             caller = Caller::member();
         }
-        match new_lease {
-            Some(lease) => self.end(&caller, lease).await,
-            None => self.leave(&caller, contender).await,
+        if let Some(id) = new_lease {
+            // Only this call knows the lease. If revoking it fails, it expires.
+            if let Ok(requester) = self.api.requester(&caller).await {
+                let _ = self.api.revoke(&requester, LeaseRevokeRequest { id }).await;
+            }
+        } else if let Some(txn) = contender.withdraw() {
+            // If leaving the queue fails, the place is released when its lease expires.
+            let _ = self.run_step(&caller, &txn).await;
         }
     }
 
@@ -254,21 +259,6 @@ impl RecipeApi {
         let enter = contender.enter().command().map_err(status::refused)?;
         let may = |store: &Store, _: &Rights| store.permit_read_txn(&requester, &enter).is_ok();
         self.api.permit(&requester, may).await
-    }
-
-    /// Leaves the queue. If this fails, the place is released when its lease expires.
-    async fn leave(&self, caller: &Caller, contender: &Contender) {
-        if let Some(txn) = contender.withdraw() {
-            let _ = self.run_step(caller, &txn).await;
-        }
-    }
-
-    /// Revokes a lease that only this call knows, with the keys attached to it. If this fails, it
-    /// expires.
-    async fn end(&self, caller: &Caller, id: i64) {
-        if let Ok(requester) = self.api.requester(caller).await {
-            let _ = self.api.revoke(&requester, LeaseRevokeRequest { id }).await;
-        }
     }
 
     /// Contends until the outcome is known, or the client has disconnected.
