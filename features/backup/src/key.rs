@@ -27,8 +27,7 @@ pub struct KeyFile {
 impl KeyFile {
     /// Does not read the file yet.
     pub fn new(path: PathBuf) -> Self {
-        let secret = Arc::default();
-        Self { path, secret }
+        Self { path, secret: Arc::default() }
     }
 
     /// Where the file is.

@@ -19,8 +19,7 @@ impl Repository {
     /// [`BackupError::Store`].
     pub fn catalog(&self) -> Result<Catalog, BackupError> {
         let copies = self.copies()?;
-        let log = LogChunk::listed(self.0.execute(Request::list(LOG, 0))?);
-        Ok(Catalog { copies, log })
+        Ok(Catalog { copies, log: LogChunk::listed(self.0.execute(Request::list(LOG, 0))?) })
     }
 
     /// Lists the log from the first of these copies on.

@@ -28,8 +28,7 @@ impl<'a> History<'a> {
     /// # Errors
     /// [`ImportError`].
     pub fn new(database: &'a Database<File>) -> Result<Self, ImportError> {
-        let metadata = Metadata::read(database)?;
-        Ok(Self { database, metadata })
+        Ok(Self { database, metadata: Metadata::read(database)? })
     }
 
     /// The revision of the last compaction; -1 if there was none.

@@ -42,8 +42,7 @@ impl Memory<'_> {
     fn add(&mut self, bytes: Bytes) -> LogPosition {
         let number = u32::try_from(self.segments.len()).expect("fewer entries than 2^31");
         self.segments.push(bytes);
-        let segment = IN_MEMORY + number;
-        LogPosition { segment, offset: 0 }
+        LogPosition { segment: IN_MEMORY + number, offset: 0 }
     }
 }
 
@@ -62,8 +61,7 @@ impl Values for Memory<'_> {
 impl<'a> Replay<'a> {
     /// Begins with a store whose values are in `journal`.
     pub(crate) fn new(store: Store, journal: &'a dyn Values) -> Self {
-        let values = Memory { segments: Vec::new(), journal: Some(journal) };
-        Self { store, values }
+        Self { store, values: Memory { segments: Vec::new(), journal: Some(journal) } }
     }
 
     /// Adds a value for a store that is about to be set.

@@ -267,8 +267,7 @@ impl Action {
                 return member(Operation::Compact { revision });
             }
             Self::LeaseGrant(pb::LeaseGrantRequest { id, ttl }) => {
-                let ttl_s = ttl.max(MIN_TTL_S);
-                return member(Operation::LeaseGrant { id, ttl_s });
+                return member(Operation::LeaseGrant { id, ttl_s: ttl.max(MIN_TTL_S) });
             }
             Self::LeaseCheckpoints(checkpoints) => return member(checkpoints.command(time)),
             Self::Alarm(request) => return member(alarm(&request)?),
@@ -288,8 +287,7 @@ impl Action {
                 } else {
                     Some(hash(&request.password, &request.hashed_password, salt)?)
                 };
-                let name = request.name;
-                Change::AddUser { name, password }
+                Change::AddUser { name: request.name, password }
             }
             Self::UserChangePassword(request) => Change::SetPassword {
                 password: hash(&request.password, &request.hashed_password, salt)?,

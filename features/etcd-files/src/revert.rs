@@ -64,10 +64,9 @@ impl<D: Disk + 'static> StoppedMember<D> {
         // etcd never updates the remaining times, so they would be wrong at the next import.
         head.leases.iter_mut().for_each(|lease| lease.ends = None);
         let (applied, time) = ((INDEX, TERM), opened.state_machine.time());
-        let (member, cluster) = (identity.member, identity.cluster);
         Ok(Self {
             header: SnapshotHeader { applied, time, head },
-            ids: Ids { member, cluster },
+            ids: Ids { member: identity.member, cluster: identity.cluster },
             opened,
             values,
         })
@@ -110,8 +109,7 @@ fn create(
         file.flush()?;
         Ok(file.get_ref().sync_all()?)
     });
-    let path = path.to_owned();
-    written.map_err(|error| ExportError::Write { path, error })
+    written.map_err(|error| ExportError::Write { path: path.to_owned(), error })
 }
 
 fn first_entry(member: &MemberInfo) -> Entry {
@@ -141,8 +139,7 @@ fn snapshot(member: &MemberInfo, conf: &ConfState) -> Vec<u8> {
         metadata: SnapshotMetadata { conf: conf.clone(), index: INDEX, term: TERM },
     };
     let data = snapshot.encode_to_vec();
-    let (crc, data) = (crc_fast::crc32_iscsi(&data), data.into());
-    SnapshotFile { crc, data }.encode_to_vec()
+    SnapshotFile { crc: crc_fast::crc32_iscsi(&data), data: data.into() }.encode_to_vec()
 }
 
 fn node(path: &str, value: &str, children: Json) -> Json {

@@ -218,8 +218,7 @@ impl V2Store {
         op: Op,
         time: (ClusterTime, UnixMs),
     ) -> Result<bool, ImportError> {
-        let path = self::path(path)?;
-        let operation = Operation::Tree(tree::Request { path, op });
+        let operation = Operation::Tree(tree::Request { path: self::path(path)?, op });
         Ok(self.replay.apply(&Requester::Member, &operation, time)?.is_some())
     }
 

@@ -42,8 +42,7 @@ impl ClusterInspectApi<'_> {
             let reason = format!("member {member:x} has no client {id}: refresh the client list");
             return Err(Status::not_found(reason));
         }
-        let header = self.api.latest_header();
-        Ok(framed(&CloseClientResponse { header }))
+        Ok(framed(&CloseClientResponse { header: self.api.latest_header() }))
     }
 
     pub(crate) fn watches(&self, request: &WatchesRequest) -> WatchesResponse {

@@ -85,8 +85,7 @@ impl ClusterInspectApi<'_> {
             return Err(Status::failed_precondition(reason));
         }
         self.change_members(requester, 0, MemberChange::Resize { voters: size }).await?;
-        let header = Some(self.api.header(self.api.revision()));
-        Ok(ResizeResponse { header })
+        Ok(ResizeResponse { header: Some(self.api.header(self.api.revision())) })
     }
 }
 

@@ -71,15 +71,13 @@ impl ClusterInspectApi<'_> {
             self.check_new_tenant(&tenant.name).await?;
         }
         let (header, _) = self.api.propose(requester, 0, Operation::Tenant(change)).await?;
-        let header = Some(header);
-        Ok(ChangeTenantResponse { header, id })
+        Ok(ChangeTenantResponse { header: Some(header), id })
     }
 
     pub(crate) async fn jobs(&self, request: JobsRequest) -> Result<JobsResponse, Status> {
         self.api.linearize().await?;
         let jobs = self.node.view_cluster(|state| convert::job::list(state, &request)).await;
-        let header = self.api.latest_header();
-        Ok(JobsResponse { header, jobs })
+        Ok(JobsResponse { header: self.api.latest_header(), jobs })
     }
 
     async fn has_had_tenants(&self) -> Result<bool, Status> {
@@ -117,8 +115,7 @@ impl ClusterInspectApi<'_> {
         }
         let (header, _) = self.api.propose(requester, 0, Operation::Tenant(change)).await?;
         let job = self.node.view_cluster(|state| state.job(id).map(convert::job::describe)).await;
-        let header = Some(header);
-        Ok(ChangeJobResponse { header, job })
+        Ok(ChangeJobResponse { header: Some(header), job })
     }
 }
 

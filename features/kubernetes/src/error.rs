@@ -42,8 +42,7 @@ pub enum Error {
 
 impl Error {
     pub(crate) fn damaged(format: &'static str, reason: impl ToString) -> Self {
-        let reason = reason.to_string();
-        Self::Damaged { format, reason }
+        Self::Damaged { format, reason: reason.to_string() }
     }
 }
 
@@ -57,8 +56,7 @@ pub(crate) struct Depth<'a> {
 impl Depth<'_> {
     /// Runs `decode` for one value.
     pub(crate) fn top<T>(decode: impl FnOnce(Depth<'_>) -> T) -> T {
-        let left = &Cell::new(MAX_ITEMS);
-        decode(Depth { level: 0, left })
+        decode(Depth { level: 0, left: &Cell::new(MAX_ITEMS) })
     }
 
     /// Counts an object or list, and returns the depth of its children.

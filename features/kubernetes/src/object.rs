@@ -92,8 +92,7 @@ fn json(value: &[u8]) -> Result<Value, Error> {
 fn encrypted(header: &[u8]) -> Error {
     let header = String::from_utf8_lossy(&header[..header.len().min(MAX_HEADER_BYTES)]);
     let part = |at| header.split(':').nth(at).unwrap_or_default().to_owned();
-    let (provider, key) = (part(0), part(2));
-    Error::Encrypted { provider, key }
+    Error::Encrypted { provider: part(0), key: part(2) }
 }
 
 impl Object {

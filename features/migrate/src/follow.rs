@@ -128,8 +128,7 @@ fn take_ready(
                 _ => return Err(Stop::CopyAgain),
             };
             bytes += write_bytes(&kv);
-            let (sub, kv) = (last.1, Some(kv));
-            writes.push(Write { kv, sub });
+            writes.push(Write { kv: Some(kv), sub: last.1 });
         }
         next =
             if bytes < target.env.limits.batch_bytes { watch.next().now_or_never() } else { None };

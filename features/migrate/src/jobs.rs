@@ -81,8 +81,7 @@ impl Jobs {
 
     /// The jobs of this kind for the tenant `name`.
     pub(crate) async fn list(&self, name: &str, kind: Kind) -> Result<Vec<Job>, Stop> {
-        let tenant = name.to_owned();
-        let request = JobsRequest { id: 0, tenant };
+        let request = JobsRequest { id: 0, tenant: name.to_owned() };
         let mut jobs = self.call(request).await?.jobs;
         jobs.retain(|job| job.kind() == kind);
         Ok(jobs)
@@ -118,8 +117,7 @@ impl Jobs {
         match self.call(request(action, id)).await {
             Ok(response) => Ok(response.job),
             Err(error) if has_ended(&error) => {
-                let tenant = String::new();
-                let response = self.call(JobsRequest { id, tenant }).await;
+                let response = self.call(JobsRequest { id, tenant: String::new() }).await;
                 Ok(response?.jobs.pop())
             }
             // Another worker has advanced it since it was read.

@@ -177,8 +177,7 @@ impl Batch {
             1 => None,
             _ => Some(versions.get(1)?.value.clone()),
         };
-        let writes = vec![Write { before, ..Write::of(key, newest) }];
-        Some(Self { writes, ..Self::default() })
+        Some(Self { writes: vec![Write { before, ..Write::of(key, newest) }], ..Self::default() })
     }
 
     /// A key at a moment: its version then, followed by older ones.

@@ -40,8 +40,7 @@ impl Moment {
 impl<'a> Source<'a> {
     /// The history that is not compacted.
     pub fn of(store: &'a Store, values: &'a dyn Values) -> Self {
-        let oldest = store.oldest();
-        Self { store, values, oldest }
+        Self { store, values, oldest: store.oldest() }
     }
 
     /// Returns the last revision up to a moment; `None` if that is a time before `oldest`.

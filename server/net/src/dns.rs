@@ -89,8 +89,7 @@ struct Lookup {
 
 impl Resolver {
     const fn new(query: fn(&str) -> io::Result<Addresses>) -> Self {
-        let names = Mutex::new(BTreeMap::new());
-        Self { query, names }
+        Self { query, names: Mutex::new(BTreeMap::new()) }
     }
 
     async fn lookup(&'static self, host: &str) -> io::Result<Addresses> {

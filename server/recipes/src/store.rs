@@ -14,8 +14,7 @@ impl Txn {
     /// # Errors
     /// [`Refusal::EmptyKey`].
     pub fn command(&self) -> Result<command::Txn, Refusal> {
-        let max_txn_ops = usize::MAX;
-        convert::txn(self.into(), RequestLimits { max_txn_ops })
+        convert::txn(self.into(), RequestLimits { max_txn_ops: usize::MAX })
     }
 }
 

@@ -73,8 +73,7 @@ pub enum Op {
 impl Op {
     /// A put of `value` at `key`, which is attached to `lease` unless that is 0.
     pub fn put(key: &Bytes, value: Bytes, lease: i64) -> Self {
-        let key = key.clone();
-        Self::Put { key, value, lease }
+        Self::Put { key: key.clone(), value, lease }
     }
 }
 

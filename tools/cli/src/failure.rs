@@ -59,8 +59,7 @@ impl Failure {
 
     /// Adds what has failed, as in `bad TTL (cause)`.
     pub fn context(self, what: &str) -> Self {
-        let text = format!("{what} ({})", self.text);
-        Self { text, ..self }
+        Self { text: format!("{what} ({})", self.text), ..self }
     }
 
     /// Whether [`Self::connection`] has created it, as for a refused login.
@@ -77,8 +76,7 @@ impl Failure {
     }
 
     fn new(code: u8, text: impl Into<String>) -> Self {
-        let text = text.into();
-        Self { code, text, reason: None }
+        Self { code, text: text.into(), reason: None }
     }
 }
 

@@ -68,8 +68,7 @@ impl Client {
     /// Returns a clone with another request timeout.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
-        let links = self.links.clone();
-        Self { links, timeout }
+        Self { links: self.links.clone(), timeout }
     }
 
     /// Connects and logs in now, unless it has already.

@@ -20,8 +20,7 @@ pub(crate) struct Countdown {
 impl Countdown {
     /// Starts when the request for the lease was sent.
     pub(crate) fn new(ttl: Duration, sent_at: Duration) -> Self {
-        let renewed_at = Some(sent_at);
-        Self { ttl, renewed_at }
+        Self { ttl, renewed_at: Some(sent_at) }
     }
 
     /// Time for which the client may rely on the lease.

@@ -73,8 +73,7 @@ pub(crate) async fn log_in(
     // An etcd or an older member would ignore the headers, and serve its only store.
     let mut inspect = InspectClient::new(Connection::new(channel.clone(), credentials.clone()));
     if let Some(id) = settings.job {
-        let tenant = String::new();
-        inspect.jobs(JobsRequest { id, tenant }).await?;
+        inspect.jobs(JobsRequest { id, tenant: String::new() }).await?;
         credentials.job = Some(format!("{id:x}").parse().expect("digits are ASCII"));
     }
     let Some(name) = &settings.tenant else {

@@ -343,8 +343,7 @@ impl Backup {
                     Err(failure) => return ControlFlow::Break(Err(failure)),
                 };
                 (revision, ends_with_damage) = (revision.max(store.revision()), false);
-                let oldest = store.oldest_unpurged();
-                match visit(Source { store, values, oldest }) {
+                match visit(Source { store, values, oldest: store.oldest_unpurged() }) {
                     Ok(ControlFlow::Continue(())) => ControlFlow::Continue(()),
                     result => ControlFlow::Break(result),
                 }

@@ -106,8 +106,7 @@ pub(crate) fn lease_hex(id: i64) -> String {
 /// `"Revision" : 2`, a line per field, including zeros. Fields of a previous key start with `Prev`.
 /// `hex` selects the format of ids.
 pub(crate) fn fields(message: &impl Name, hex: bool) -> String {
-    let out = String::new();
-    let mut lines = FieldLines { out, hex };
+    let mut lines = FieldLines { out: String::new(), hex };
     lines.message(&reflected(message), "");
     lines.out
 }

@@ -80,8 +80,7 @@ async fn assign(client: &Client, leadership: &LockGuard) -> Result<(), Failure> 
     for changes in changes.chunks(MAX_OPS) {
         let (mut when, then): (Vec<_>, Vec<_>) = changes.iter().cloned().unzip();
         when.push(leadership.fence());
-        let otherwise = vec![Op::Get(leadership.grant().key.clone())];
-        let txn = Txn { when, then, otherwise };
+        let txn = Txn { when, then, otherwise: vec![Op::Get(leadership.grant().key.clone())] };
         let response = client.idempotent_txn(&txn).await?;
         match (response.succeeded, &response.rows[..]) {
             (true, _) => {}

@@ -35,10 +35,7 @@ pub(crate) type Plan = BTreeMap<Instance, Work>;
 
 /// Returns the new plan. It omits instances that are not wanted or that no machine can run.
 pub(crate) fn schedule(units: &Units, machines: &BTreeMap<String, Labels>, now: &Plan) -> Plan {
-    let machine = |(id, labels)| {
-        let units = Vec::new();
-        (id, Machine { labels, units })
-    };
+    let machine = |(id, labels)| (id, Machine { labels, units: Vec::new() });
     let mut machines: BTreeMap<&String, Machine<'_>> = machines.iter().map(machine).collect();
     let mut plan = Plan::new();
     let mut unassigned = Vec::new();

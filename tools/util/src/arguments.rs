@@ -205,8 +205,7 @@ impl FromStr for Subject {
         if !hosts.iter().enumerate().all(is_host) {
             return Err("a host must be an IP address or a host name, without a port");
         }
-        let name = name.to_owned();
-        Ok(Self { name, hosts })
+        Ok(Self { name: name.to_owned(), hosts })
     }
 }
 

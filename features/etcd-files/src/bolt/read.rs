@@ -325,8 +325,7 @@ impl Page {
     }
 
     fn misplaced_element(&self) -> ReadError {
-        let what = "an element is outside the page";
-        ReadError::Page { page: self.id, what }
+        ReadError::Page { page: self.id, what: "an element is outside the page" }
     }
 
     fn child(&self, number: usize) -> Result<u64, ReadError> {

@@ -65,8 +65,7 @@ impl Scope {
         // Compare with the state that the user previewed, not with the latest one (UNDO-1).
         let now = Revision::from_wire(request.shown_revision).unwrap_or(latest);
         if let Some(requested) = undone.into_iter().chain([now]).find(|at| *at > latest) {
-            let requested = requested.to_wire();
-            return Err(refused(Refusal::Future { requested, latest }));
+            return Err(refused(Refusal::Future { requested: requested.to_wire(), latest }));
         }
         if now < before {
             let reason = "`shown_revision` is older than the target revision";

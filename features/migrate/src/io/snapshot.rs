@@ -171,8 +171,7 @@ fn reader(
                 bytes += write_bytes(&kv);
                 writes.push(Write { kv: Some(kv), sub });
                 if bytes >= CHUNK_BYTES {
-                    let writes = std::mem::take(&mut writes);
-                    send(Ok(Chunk { writes, latest: 0 }));
+                    send(Ok(Chunk { writes: std::mem::take(&mut writes), latest: 0 }));
                     bytes = 0;
                 }
             });

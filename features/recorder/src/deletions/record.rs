@@ -22,8 +22,7 @@ pub(super) struct Stamp {
 
 impl Stamp {
     pub(super) fn of(write: &Write) -> Self {
-        let (revision, time) = (write.position.revision, write.time);
-        Self { revision, time }
+        Self { revision: write.position.revision, time: write.time }
     }
 
     pub(super) fn is_near(self, other: Self, max_ms: u64) -> bool {

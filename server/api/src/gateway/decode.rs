@@ -68,8 +68,7 @@ impl<'a> Decoder<'a> {
             Some(_) => rest.find(|c| parts(c) || matches!(c, '}' | ']')).unwrap_or(rest.len()),
         };
         self.at = at + len;
-        let raw = &rest[..len];
-        Token { at, raw }
+        Token { at, raw: &rest[..len] }
     }
 
     fn peek(&mut self) -> Token<'a> {

@@ -58,8 +58,7 @@ impl Api {
             ClusterMethod::MemberUpdate => {
                 let MemberUpdateRequest { id, peer_ur_ls } = decode(message)?;
                 let urls = parse_urls(&peer_ur_ls)?;
-                let peer_urls = urls.iter().map(Url::to_string).collect();
-                (id, MemberChange::Update { peer_urls })
+                (id, MemberChange::Update { peer_urls: urls.iter().map(Url::to_string).collect() })
             }
             ClusterMethod::MemberPromote => {
                 let MemberPromoteRequest { id } = decode(message)?;
@@ -83,8 +82,7 @@ impl StoreApi {
     async fn members(&self) -> MemberListResponse {
         let header = Some(self.header(Revision::ZERO));
         let members = self.selection.members(&self.node).await;
-        let members = members.iter().map(member).collect();
-        MemberListResponse { header, members }
+        MemberListResponse { header, members: members.iter().map(member).collect() }
     }
 }
 

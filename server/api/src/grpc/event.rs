@@ -139,6 +139,5 @@ fn encode(
         put_len(&mut to, PREV_KV, len);
         rows::put_row(&mut to, prev, false, values)?;
     }
-    let bytes = to.freeze();
-    Ok(Event { bytes })
+    Ok(Event { bytes: to.freeze() })
 }

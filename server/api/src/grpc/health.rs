@@ -27,8 +27,7 @@ impl StoreApi {
         let health = response(serving_status(&self.node));
         match method {
             HealthMethod::List => {
-                let statuses = [(String::new(), health)].into();
-                Ok(framed(&HealthListResponse { statuses }))
+                Ok(framed(&HealthListResponse { statuses: [(String::new(), health)].into() }))
             }
             HealthMethod::Check => {
                 // The empty service name stands for the whole server.

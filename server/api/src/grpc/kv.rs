@@ -53,8 +53,7 @@ impl StoreApi {
                 if awaits_purge {
                     self.node.reader().purged().await.map_err(status::closed)?;
                 }
-                let header = Some(header);
-                framed(&CompactionResponse { header })
+                framed(&CompactionResponse { header: Some(header) })
             }
             other => return Err(status::mismatch(&other)),
         };

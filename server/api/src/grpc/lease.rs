@@ -85,8 +85,7 @@ impl StoreApi {
         let (id, bytes) = (request.id, request.encoded_len());
         let operation = Operation::LeaseRevoke { id };
         let (header, _) = self.propose(requester, bytes, operation).await?;
-        let header = Some(header);
-        Ok(LeaseRevokeResponse { header })
+        Ok(LeaseRevokeResponse { header: Some(header) })
     }
 
     async fn time_to_live(

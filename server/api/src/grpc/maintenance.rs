@@ -44,8 +44,7 @@ impl Api {
             MaintenanceMethod::Defragment => framed(&DefragmentResponse::default()),
             MaintenanceMethod::Hash => {
                 let hash = hash::state(&self.node).await?;
-                let header = self.latest_header();
-                framed(&HashResponse { header, hash })
+                framed(&HashResponse { header: self.latest_header(), hash })
             }
             MaintenanceMethod::HashKV => {
                 let HashKvRequest { revision } = decode(message)?;
@@ -152,8 +151,7 @@ impl MaintenanceApi<'_> {
                 Vec::new()
             }
         };
-        let header = self.api.latest_header();
-        Ok(framed(&AlarmResponse { header, alarms }))
+        Ok(framed(&AlarmResponse { header: self.api.latest_header(), alarms }))
     }
 
     /// Sends a snapshot of the store. `store` is the header that names it.

@@ -87,8 +87,7 @@ impl RecipeApi {
             LockMethod::Unlock => {
                 let UnlockRequest { key } = decode(message)?;
                 let (header, _) = self.run_step(caller, &Txn::always(Op::Delete(key))).await?;
-                let header = Some(header);
-                framed(&UnlockResponse { header })
+                framed(&UnlockResponse { header: Some(header) })
             }
         })
     }
@@ -118,8 +117,7 @@ impl RecipeApi {
                 if !response.succeeded {
                     return Err(not_leader());
                 }
-                let header = Some(header);
-                framed(&ProclaimResponse { header })
+                framed(&ProclaimResponse { header: Some(header) })
             }
             ElectionMethod::Resign => {
                 let ResignRequest { leader } = decode(message)?;
@@ -127,8 +125,7 @@ impl RecipeApi {
                 // The comparison's result is ignored: resigning succeeds even if leadership is
                 // already lost.
                 let (header, _) = self.run_step(caller, &grant.release()).await?;
-                let header = Some(header);
-                framed(&ResignResponse { header })
+                framed(&ResignResponse { header: Some(header) })
             }
             ElectionMethod::Leader => {
                 let LeaderRequest { name } = decode(message)?;
@@ -188,9 +185,8 @@ impl RecipeApi {
         if lease != 0 {
             return Ok(lease);
         }
-        let (ttl, id) = (LEASE_S, 0);
         let requester = self.api.requester(caller).await.map_err(without_code)?;
-        let granted = self.api.grant(&requester, LeaseGrantRequest { ttl, id }).await;
+        let granted = self.api.grant(&requester, LeaseGrantRequest { ttl: LEASE_S, id: 0 }).await;
         Ok(granted.map_err(without_code)?.id)
     }
 

@@ -82,8 +82,7 @@ pub(super) struct Encoder {
 
 impl Encoder {
     pub(super) fn new(header: ResponseHeader, range: &Range) -> Self {
-        let keys_only = range.keys_only;
-        Self { header, keys_only }
+        Self { header, keys_only: range.keys_only }
     }
 }
 

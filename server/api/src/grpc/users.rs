@@ -72,8 +72,7 @@ impl Api {
             AuthMethod::RoleRevokePermission => {
                 let request: AuthRoleRevokePermissionRequest = decode(message)?;
                 let range = KeyRange::from_parts(request.key, request.range_end);
-                let role = request.role;
-                Change::RevokePermission { role, range }
+                Change::RevokePermission { role: request.role, range }
             }
         };
         // Identify the caller again: the token may have been revoked while a password was hashed.
@@ -81,8 +80,7 @@ impl Api {
         let operation = Operation::Auth(change);
         let (header, _) = self.propose(&requester, bytes, operation).await?;
         // The responses to all changes have only a header.
-        let header = Some(header);
-        Ok(framed(&AuthEnableResponse { header }))
+        Ok(framed(&AuthEnableResponse { header: Some(header) }))
     }
 }
 
@@ -117,8 +115,7 @@ impl AuthApi<'_> {
         } else {
             Some(self.hash_password(&request.name, &request.password).await?)
         };
-        let name = request.name;
-        Ok(Change::AddUser { name, password })
+        Ok(Change::AddUser { name: request.name, password })
     }
 
     async fn set_password(&self, request: AuthUserChangePasswordRequest) -> Result<Change, Status> {
@@ -137,8 +134,7 @@ impl AuthApi<'_> {
                 "the password hash has a higher cost than --bcrypt-cost: send the password instead",
             ));
         }
-        let name = request.name;
-        Ok(Change::SetPassword { name, password })
+        Ok(Change::SetPassword { name: request.name, password })
     }
 
     /// Catches up with the leader, and returns the user of a call. The admission may have checked
@@ -168,8 +164,7 @@ impl AuthApi<'_> {
             AuthMethod::UserList => store.auth().users().keys().cloned().collect(),
             _ => store.auth().roles().keys().cloned().collect(),
         });
-        let users = names.await?;
-        Ok(framed(&AuthUserListResponse { header, users }))
+        Ok(framed(&AuthUserListResponse { header, users: names.await? }))
     }
 
     async fn user(&self, caller: &Caller, request: AuthUserGetRequest) -> Result<Bytes, Status> {

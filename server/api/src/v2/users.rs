@@ -202,8 +202,7 @@ async fn put_user(
 }
 
 async fn delete_user(node: &StoreHandle, requester: &Requester, name: &str) -> UsersResult {
-    let name = name.to_owned();
-    match write(node, requester, Write::DeleteUser { name }).await {
+    match write(node, requester, Write::DeleteUser { name: name.to_owned() }).await {
         // This text has no full stop in etcd.
         Err(V2Error(404, text)) => Err(V2Error(404, text.trim_end_matches('.').to_owned())),
         other => other,

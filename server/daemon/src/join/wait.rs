@@ -335,8 +335,7 @@ async fn report_if_slow<T>(
         if let Ok(result) = tokio::time::timeout(interval, &mut step).await {
             return result;
         }
-        let seconds = began.elapsed().as_secs();
-        let slow = WaitReason::SlowStep { activity, seconds };
+        let slow = WaitReason::SlowStep { activity, seconds: began.elapsed().as_secs() };
         tracing::warn!("not a member yet: {slow}");
         *reason.lock().unwrap_or_else(PoisonError::into_inner) = slow;
     }

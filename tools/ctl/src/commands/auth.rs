@@ -48,8 +48,7 @@ async fn enable(Context { client, .. }: &Context) -> Result<(), Failure> {
         done => return Ok(done.map(drop)?),
     }
     let (user, role) = ("root".to_owned(), "root".to_owned());
-    let name = role.clone();
-    match client.write(AuthRoleAddRequest { name }).await {
+    match client.write(AuthRoleAddRequest { name: role.clone() }).await {
         Err(error) if error.reason() != Some(Reason::RoleExists) => return Err(error.into()),
         _ => {}
     }

@@ -20,8 +20,7 @@ impl Compaction {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let revision = required(self.revision, "compaction command needs 1 argument")?;
         let revision = number(&revision, 10).map_err(|failure| Failure::error(failure.text))?;
-        let physical = self.physical;
-        let request = CompactionRequest { revision, physical };
+        let request = CompactionRequest { revision, physical: self.physical };
         context.client.write(request).await?;
         let print = context.print;
         print.line(format_args!("compacted revision {revision}"))

@@ -55,8 +55,7 @@ impl Deletions {
             from_backup::read(context, location, read).await?
         } else {
             let client = with_min_timeout(&context.client, MIN_TIMEOUT).await?;
-            let print = context.print;
-            Context { client, print }.inspect(request).await?
+            Context { client, print: context.print }.inspect(request).await?
         };
         if let Some(tenant) = &context.client.settings().tenant {
             let flag = format!(" --tenant {}", quorate_proto::shell::quote(tenant));

@@ -137,8 +137,7 @@ async fn has_users(client: &Client) -> Option<bool> {
 /// Whether v2 clients without a login may read arbitrary keys, as after `PUT /v2/auth/enable`.
 async fn has_guests(client: &Client) -> bool {
     // Without this role, the request below would only be logged as a refusal.
-    let role = "guest".to_owned();
-    if client.read(AuthRoleGetRequest { role }).await.is_err() {
+    if client.read(AuthRoleGetRequest { role: "guest".to_owned() }).await.is_err() {
         return false;
     }
     // Requests by HTTP have no password, but a certificate could be a login.

@@ -33,8 +33,7 @@ impl Downgrade {
         if version.is_empty() && action != DowngradeAction::Cancel {
             return Err(Failure::arguments("target version not provided"));
         }
-        let action = action.into();
-        let response = client.write(DowngradeRequest { action, version }).await?;
+        let response = client.write(DowngradeRequest { action: action.into(), version }).await?;
         print.response(&response, |out| {
             let version = &response.version;
             out.line(format_args!("Downgrade {name} success, cluster version {version}"));

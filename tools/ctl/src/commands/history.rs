@@ -135,8 +135,7 @@ fn read_backup(
         last_revision: oldest.previous().to_wire(),
     });
     let gaps = first_gap.into_iter().chain(search.gaps()).chain(last_gap).collect();
-    let versions = search.versions.finish();
-    Ok((HistoryResponse { versions, ..HistoryResponse::default() }, gaps))
+    Ok((HistoryResponse { versions: search.versions.finish(), ..HistoryResponse::default() }, gaps))
 }
 
 /// Collects the newest versions of a key from the states of a backup.

@@ -137,8 +137,7 @@ fn request(action: Action, id: u64) -> ChangeJobRequest {
 }
 
 fn by_id(id: u64) -> JobsRequest {
-    let tenant = String::new();
-    JobsRequest { id, tenant }
+    JobsRequest { id, tenant: String::new() }
 }
 
 async fn find(context: &Context, id: u64) -> Result<inspect::Job, Failure> {

@@ -229,8 +229,7 @@ impl Mirror {
         } else {
             Request::RequestDeleteRange(DeleteRangeRequest::of(key))
         };
-        let request = Some(request);
-        self.ops.push(RequestOp { request });
+        self.ops.push(RequestOp { request: Some(request) });
         Ok(())
     }
 

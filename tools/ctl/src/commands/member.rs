@@ -60,8 +60,7 @@ impl Member {
         match self {
             Self::Add { name, peer_urls, learner: is_learner } => {
                 let name = required(name, "member name not provided")?;
-                let peer_ur_ls = check_urls(&peer_urls)?;
-                let request = MemberAddRequest { peer_ur_ls, is_learner };
+                let request = MemberAddRequest { peer_ur_ls: check_urls(&peer_urls)?, is_learner };
                 add(context, &name, request).await
             }
             Self::List { consistency } => list(context, is_serializable(&consistency)?).await,
@@ -207,8 +206,7 @@ pub(super) async fn members(
     client: &Client,
     is_serializable: bool,
 ) -> Result<MemberListResponse, Failure> {
-    let linearizable = !is_serializable;
-    Ok(client.read(MemberListRequest { linearizable }).await?)
+    Ok(client.read(MemberListRequest { linearizable: !is_serializable }).await?)
 }
 
 #[cfg(test)]

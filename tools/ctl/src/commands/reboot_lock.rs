@@ -59,8 +59,7 @@ enum Action {
 
 impl RebootLock {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let client = &context.client;
-        let group = Group { client, key: Semaphore::key(self.group.as_deref()) };
+        let group = Group { client: &context.client, key: Semaphore::key(self.group.as_deref()) };
         let machine = || self.machine.clone().map_or_else(machine_id, Ok);
         match self.action {
             Action::Status => status(context, &group).await,

@@ -207,8 +207,7 @@ async fn delete(context: &Context, name: String, force: bool) -> Result<(), Fail
         )));
     }
     if !force && status == Status::Moved as i32 {
-        let tenant = String::new();
-        let jobs = context.inspect(JobsRequest { id: job, tenant }).await?.jobs;
+        let jobs = context.inspect(JobsRequest { id: job, tenant: String::new() }).await?.jobs;
         if jobs.iter().any(|job| job.step() == Step::Delivering) {
             return Err(Failure::error(format!(
                 "the new cluster has not confirmed the move of tenant {name}, so this may be its \

@@ -129,8 +129,7 @@ fn operation(line: &[u8]) -> Result<RequestOp, Failure> {
         let line = String::from_utf8_lossy(line);
         Failure::input(format!("invalid txn request: {line} ({text})"))
     })?;
-    let request = Some(request);
-    Ok(RequestOp { request })
+    Ok(RequestOp { request: Some(request) })
 }
 
 fn simple(out: &mut Text, txn: &TxnResponse) {

@@ -253,8 +253,7 @@ impl CloneTenant {
 
 /// The copy of a tenant that is moving into this cluster. Its source may be lost.
 async fn unfinished_copy(context: &Context, name: &str) -> Result<Data, Failure> {
-    let tenant = name.to_owned();
-    let mut jobs = context.inspect(JobsRequest { id: 0, tenant }).await?.jobs;
+    let mut jobs = context.inspect(JobsRequest { id: 0, tenant: name.to_owned() }).await?.jobs;
     jobs.retain(|job| (job.kind(), job.outcome()) == (Kind::MoveIn, Outcome::Running));
     let job = jobs.iter().find(|job| job.tenant == name);
     let job = job.ok_or_else(|| not_found(name))?;
