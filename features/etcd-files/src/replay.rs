@@ -83,8 +83,7 @@ impl<'a> Replay<'a> {
         let requests = requests.filter_map(|entry| Request::read(entry.data.clone()).ok());
         let auth_revisions = requests.map(|request| request.auth_revision());
         let max_auth_revision = auth_revisions.fold(self.store.auth().revision(), u64::max);
-        let mut entries = entries.iter();
-        entries.try_for_each(|entry| self.apply_entry(entry, time, max_auth_revision))
+        entries.iter().try_for_each(|entry| self.apply_entry(entry, time, max_auth_revision))
     }
 
     /// `max_auth_revision` is the highest that etcd's files contain.

@@ -143,7 +143,6 @@ pub struct Chunk {
 impl Chunk {
     /// The versions, each with its number within its revision.
     pub(crate) fn versions(self) -> impl Iterator<Item = (KeyValue, u32)> {
-        let writes = self.writes.into_iter();
-        writes.filter_map(|write| Some((write.kv?, write.sub)))
+        self.writes.into_iter().filter_map(|write| Some((write.kv?, write.sub)))
     }
 }

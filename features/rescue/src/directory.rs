@@ -245,8 +245,7 @@ fn restore_tenants(
         }
         tenants.replaced.insert(*id, head);
     }
-    let heads = tenants.heads.iter();
-    let count = heads.filter(|(_, tenant, _)| tenant.is_listed()).count();
+    let count = tenants.heads.iter().filter(|(_, tenant, _)| tenant.is_listed()).count();
     if count > 0 {
         notes.push(format!(
             "restored {count} tenant{}. Delete any that have moved to another cluster since the \

@@ -416,8 +416,7 @@ impl Planner<'_> {
         let leads = self.survey.sources.iter().flat_map(|source| {
             // Each entry that a source could not apply may have had a revision.
             let unapplied = source.tip().1.saturating_sub(source.summary.applied);
-            let revisions = source.summary.revisions.iter();
-            revisions.filter_map(move |(id, theirs)| {
+            source.summary.revisions.iter().filter_map(move |(id, theirs)| {
                 theirs.saturating_add(unapplied).checked_sub(state.get(*id)?.revision().get())
             })
         });

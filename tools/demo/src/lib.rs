@@ -194,8 +194,7 @@ impl Cluster {
         })?;
         let names = (1..).map(|number| format!("m{number}"));
         let named: Vec<_> = names.zip(ports).collect();
-        let urls = named.iter();
-        let urls = urls.map(|(_, (_, peer))| format!("127.0.0.1:{peer}"));
+        let urls = named.iter().map(|(_, (_, peer))| format!("127.0.0.1:{peer}"));
         let all = urls.collect::<Vec<_>>().join(",");
         let secret = u128::from_le_bytes(quorate_node::random());
         fs::write(cluster.dir.join(SECRET), format!("{secret:032x}\n"))?;

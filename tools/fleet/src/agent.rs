@@ -154,8 +154,7 @@ impl Agent {
                 Some(instance) = running.next() => drop(jobs.remove(&instance)),
                 () = end(), if !is_ending => is_ending = true,
             }
-            let mine = fleet.plan.iter();
-            let mine = mine.filter(|(_, work)| work.machine == self.id && !is_ending);
+            let mine = fleet.plan.iter().filter(|(_, work)| work.machine == self.id && !is_ending);
             let mine: BTreeMap<_, _> = mine.collect();
             for (instance, (token, stop)) in &mut jobs {
                 if !mine.contains_key(instance) || fleet.tokens[instance] != *token {

@@ -147,8 +147,7 @@ impl Fleet {
     /// Whether enough instances run or have ended, all with their current assignments, or none if
     /// none is wanted.
     fn is_settled(&self, name: &str) -> bool {
-        let runs = self.runs.iter();
-        let runs: Vec<_> = runs.filter(|(instance, _)| instance.unit == name).collect();
+        let runs: Vec<_> = self.runs.iter().filter(|(instance, _)| instance.unit == name).collect();
         match self.desired(name) {
             0 => runs.is_empty(),
             desired => {

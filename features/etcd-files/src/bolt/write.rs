@@ -18,8 +18,7 @@ const TRANSACTION: u64 = 2;
 /// # Errors
 /// Those of `out`.
 pub fn write<W: Write>(buckets: &[(&[u8], KeyValues)], out: W) -> io::Result<W> {
-    let sizes = buckets.iter();
-    let sizes = sizes.map(|(name, items)| (name.to_vec(), BucketSizes::of(items)));
+    let sizes = buckets.iter().map(|(name, items)| (name.to_vec(), BucketSizes::of(items)));
     let layout = Layout::new(sizes.collect());
     let mut writer = Writer::begin(&layout, out)?;
     for (number, (_, items)) in buckets.iter().enumerate() {

@@ -160,8 +160,7 @@ impl Tree {
         indexes: RangeInclusive<i64>,
         delay_s: u64,
     ) -> Option<&Bytes> {
-        let mut nodes = self.nodes.iter();
-        let extra = nodes.find(|(path, listed)| {
+        let extra = self.nodes.iter().find(|(path, listed)| {
             indexes.contains(&listed.created)
                 && !source.nodes.contains_key(*path)
                 && self.ttl_s(path).is_none_or(|ttl_s| ttl_s > delay_s)

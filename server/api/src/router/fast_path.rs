@@ -104,8 +104,7 @@ pub(super) fn parse(
         return Parsed::Other;
     }
     let header = |name: &str| {
-        let mut headers = request.headers.iter();
-        let header = headers.find(|header| header.name.eq_ignore_ascii_case(name));
+        let header = request.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name));
         header.map(|header| header.value)
     };
     let span = node.and_then(|node| trace::begin(node, &head.method, head.path, header));

@@ -118,8 +118,7 @@ pub(super) fn flags_of(plan: &Plan) -> String {
         return String::new();
     }
     let pairs = |one: &MemberInfo| {
-        let urls = one.peer_urls.iter();
-        urls.map(|url| format!("{}={url}", one.name)).collect::<Vec<_>>()
+        one.peer_urls.iter().map(|url| format!("{}={url}", one.name)).collect::<Vec<_>>()
     };
     let mut all: Vec<String> = plan.members.iter().flat_map(pairs).collect();
     all.sort();

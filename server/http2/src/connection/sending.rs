@@ -186,8 +186,7 @@ impl Connection {
 
     /// The oldest stream that counts in [`Self::buffered`], and its buffered bytes.
     pub fn oldest_counted(&self) -> Option<(u32, usize)> {
-        let mut streams = self.streams.iter();
-        let (id, stream) = streams.find(|(_, stream)| stream.counts)?;
+        let (id, stream) = self.streams.iter().find(|(_, stream)| stream.counts)?;
         Some((*id, stream.body.len()))
     }
 

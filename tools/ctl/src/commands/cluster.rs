@@ -213,8 +213,7 @@ fn problems(status: &MembersResponse) -> Vec<String> {
 }
 
 fn responding_voters(status: &MembersResponse) -> usize {
-    let members = status.members.iter();
-    members.filter(|member| !member.is_learner && member.is_reachable).count()
+    status.members.iter().filter(|member| !member.is_learner && member.is_reachable).count()
 }
 
 fn line(member: &Member) -> String {

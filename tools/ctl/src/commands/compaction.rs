@@ -22,7 +22,6 @@ impl Compaction {
         let revision = number(&revision, 10).map_err(|failure| Failure::error(failure.text))?;
         let request = CompactionRequest { revision, physical: self.physical };
         context.client.write(request).await?;
-        let print = context.print;
-        print.line(format_args!("compacted revision {revision}"))
+        context.print.line(format_args!("compacted revision {revision}"))
     }
 }

@@ -28,8 +28,7 @@ pub(crate) struct Del {
 impl Del {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let response = context.client.write(self.request()?).await?;
-        let print = context.print;
-        print.response(&response, |out| simple(out, &response))
+        context.print.response(&response, |out| simple(out, &response))
     }
 
     /// Warns and blocks for [`RANGE_DELAY`] if the range lacks `--range`.

@@ -88,8 +88,7 @@ pub(super) async fn collect(client: &Client) -> Result<(Cluster, Option<String>)
         // `inspected` has them, with their causes.
         None => Ok(Vec::new()),
     };
-    let endpoints = endpoints.into_iter();
-    let endpoints = endpoints.map(|(endpoint, header)| (endpoint, header.cluster_id));
+    let endpoints = endpoints.into_iter().map(|(endpoint, header)| (endpoint, header.cluster_id));
     let has_users = has_users(client).await;
     let has_guests = skipped.is_none() && has_users == Some(true) && has_guests(client).await;
     let cluster = Cluster {

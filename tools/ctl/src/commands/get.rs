@@ -201,6 +201,5 @@ pub(super) async fn read(context: &Context, key: &Bytes) -> Result<RangeResponse
 
 /// Prints a response with the keys and values that it has.
 pub(super) fn show(context: &Context, response: &RangeResponse) -> Result<(), Failure> {
-    let print = context.print;
-    print.response(response, |out| simple(out, response))
+    context.print.response(response, |out| simple(out, response))
 }

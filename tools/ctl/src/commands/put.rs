@@ -40,8 +40,7 @@ impl Put {
             Ok(value.into())
         })?;
         let response = context.client.write(request).await?;
-        let print = context.print;
-        print.response(&response, |out| simple(out, &response))
+        context.print.response(&response, |out| simple(out, &response))
     }
 
     /// `read` returns the value if it is not on the command line.

@@ -41,8 +41,7 @@ impl Txn {
             failure: self.part("failure requests (get, put, del):", operation)?,
         };
         let response = context.client.write(request).await?;
-        let print = context.print;
-        print.response(&response, |out| simple(out, &response))
+        context.print.response(&response, |out| simple(out, &response))
     }
 
     /// Reads lines until an empty one.

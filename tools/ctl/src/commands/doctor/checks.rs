@@ -167,8 +167,7 @@ impl Cluster {
 
     /// Whether a member responds to this program or to another member.
     fn is_running(&self, member: &Member) -> bool {
-        let mut inspected = self.inspected.members.iter();
-        inspected.any(|one| one.id == member.member.id && one.is_reachable)
+        self.inspected.members.iter().any(|one| one.id == member.member.id && one.is_reachable)
             || member.url_error.is_some()
     }
 

@@ -44,8 +44,7 @@ impl Cluster {
     }
 
     pub(crate) fn voters(&self) -> usize {
-        let members = self.members.iter();
-        members.filter(|member| !member.member.is_learner).count()
+        self.members.iter().filter(|member| !member.member.is_learner).count()
     }
 
     /// The client URLs without TLS that other machines can reach.
