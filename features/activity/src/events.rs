@@ -171,8 +171,7 @@ fn membership(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
             Some(_) => {}
         }
         if before.is_some_and(|before| before.peer_urls != member.peer_urls) {
-            let text = format!("moved to {}", member.peer_urls.join(", "));
-            found.push(event("member", *id, &text));
+            found.push(event("member", *id, &format!("moved to {}", member.peer_urls.join(", "))));
         }
         // Other members remember a start when this one has restarted again.
         if member.storage != before.map(|before| before.storage).unwrap_or_default() {
@@ -197,8 +196,7 @@ fn alarms(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
         if now.alarms.contains(alarm) {
             problem("alarm", alarm.member, &format!("has a {name} alarm"))
         } else {
-            let text = format!("no longer has a {name} alarm");
-            event("alarm", alarm.member, &text)
+            event("alarm", alarm.member, &format!("no longer has a {name} alarm"))
         }
     });
     events.collect()
@@ -207,12 +205,10 @@ fn alarms(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
 fn leadership(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
     let mut found = Vec::new();
     if now.disk_stalls > last.disk_stalls {
-        let text = "had a disk stall while it was the leader";
-        found.push(problem("election", now.member, text));
+        found.push(problem("election", now.member, "had a disk stall while it was the leader"));
     }
     if let Some((leader, term)) = now.leader.filter(|_| now.leader != last.leader) {
-        let text = format!("became the leader in term {term}");
-        found.push(unique("election", leader, &text));
+        found.push(unique("election", leader, &format!("became the leader in term {term}")));
     }
     match (last.is_leader_lost, now.is_leader_lost) {
         (false, true) => found.push(problem("election", now.member, "has no leader")),
@@ -225,8 +221,7 @@ fn leadership(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
 fn repairs(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
     let (local_id, mut found) = (now.member, Vec::new());
     if let (None, Some(reason)) = (&last.quarantine, &now.quarantine) {
-        let text = format!("stopped serving clients: {reason}");
-        found.push(problem("repair", local_id, &text));
+        found.push(problem("repair", local_id, &format!("stopped serving clients: {reason}")));
     }
     if now.states_received > last.states_received {
         found.push(event("repair", local_id, "received a state snapshot from another member"));

@@ -122,10 +122,8 @@ impl Metadata {
                 .ok_or_else(|| {
                     invalid("key", format!("a key is not a revision: {:?}", item.key))
                 })?;
-            let wrong = |problem: &str| {
-                let problem = format!("revision {revision}.{sub}: {problem}");
-                invalid("key", problem)
-            };
+            let wrong =
+                |problem: &str| invalid("key", format!("revision {revision}.{sub}: {problem}"));
             if (revision, sub) <= last {
                 return Err(wrong("duplicate revision"));
             }

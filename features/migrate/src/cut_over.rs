@@ -178,8 +178,7 @@ pub(crate) async fn confirm(pair: Pair<'_>, status: &StatusResponse) -> Result<(
     if command.with_v2 {
         v2::compare_ended(pair, v2::USUAL_COPY_DELAY_S).await?;
     } else if has_v2_copy(status) {
-        let reason = "v2 keys were migrated: add --with-v2";
-        return Err(Stop::fail(reason));
+        return Err(Stop::fail("v2 keys were migrated: add --with-v2"));
     }
     let end = if status.is_v2 { End::Index(ended_at) } else { End::Revision(ended_at) };
     report_end(target, command, end).await

@@ -253,6 +253,5 @@ fn unreachable(text: &str, failures: &[DialFailure]) -> Error {
     let reasons = failures.iter().filter_map(|failure| failure.reason);
     // The more specific one.
     let reason = reasons.max_by_key(|reason| *reason == Reason::MemberRemoved);
-    let text = format!("context deadline exceeded: {text}{action}");
-    Error::new(ErrorKind::Unavailable, reason, text)
+    Error::new(ErrorKind::Unavailable, reason, format!("context deadline exceeded: {text}{action}"))
 }

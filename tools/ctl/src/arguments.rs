@@ -94,8 +94,7 @@ pub(crate) fn required<T>(argument: Option<T>, error: &str) -> Result<T, Failure
 
 /// Returns the name of a `kind`, a user or a role, that its command requires.
 pub(crate) fn named(kind: &str, name: Option<String>, command: &str) -> Result<String, Failure> {
-    let error = format!("{kind} {command} command requires {kind} name as its argument");
-    required(name, &error)
+    required(name, &format!("{kind} {command} command requires {kind} name as its argument"))
 }
 
 /// Parses `--consistency`.

@@ -267,8 +267,7 @@ pub(crate) async fn journal(client: &Client, instance: &Instance) -> Result<(), 
     let output = timeout(SETTLE_TIMEOUT, output(client, instance, session.lease())).await;
     session.close().await?;
     let output = output.unwrap_or_else(|_| {
-        let text = format!("the agent running {instance} is not responding");
-        Err(Failure::error(text))
+        Err(Failure::error(format!("the agent running {instance} is not responding")))
     });
     Ok(stdout().write_all(&output?)?)
 }

@@ -118,10 +118,7 @@ impl Flags {
     }
 
     fn allowed_user(&self, name: &String) -> io::Result<User> {
-        let refuse = |reason| {
-            let text = format!("cannot run as {name:?}: {reason}");
-            Err(io::Error::other(text))
-        };
+        let refuse = |reason| Err(io::Error::other(format!("cannot run as {name:?}: {reason}")));
         if !self.allowed_users.contains(name) {
             return refuse("not permitted by the agent's --allow-user");
         }

@@ -153,8 +153,7 @@ impl<'a> Decoder<'a> {
             return Ok(());
         }
         let (raw, full) = (name.raw, oneof.full_name());
-        let what = format!("error parsing {raw}, oneof {full} is already set");
-        Err(self.wrong(name, &what))
+        Err(self.wrong(name, &format!("error parsing {raw}, oneof {full} is already set")))
     }
 
     fn field(
@@ -214,8 +213,7 @@ impl<'a> Decoder<'a> {
                     scalar => format!("{scalar:?}"),
                 };
                 let (name, raw) = (field.json_name(), token.raw);
-                let what = format!("invalid value for {kind} field {name}: {raw}");
-                Err(self.wrong(token, &what))
+                Err(self.wrong(token, &format!("invalid value for {kind} field {name}: {raw}")))
             }
         }
     }

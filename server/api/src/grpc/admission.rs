@@ -53,8 +53,7 @@ impl Api {
         };
         state.map_err(status::unavailable)?;
         if header("client-api-version").is_some_and(|text| std::str::from_utf8(text).is_err()) {
-            let reason = "etcdserver: invalid client api version";
-            return Err(Status::invalid_argument(reason));
+            return Err(Status::invalid_argument("etcdserver: invalid client api version"));
         }
         // etcd's Go client sends this header for a context made by `WithRequireLeader`.
         let needs_leader = header("hasleader") == Some(b"true");

@@ -185,8 +185,7 @@ impl ClusterApi<'_> {
         }
         let is_voter = |state: &ReplicatedState| state.membership().voters().any(|id| id == target);
         if !node.view_cluster(is_voter).await {
-            let reason = "etcdserver: bad leader transferee";
-            return Err(Status::failed_precondition(reason));
+            return Err(Status::failed_precondition("etcdserver: bad leader transferee"));
         }
         let within = node.config().election_timeout;
         if !node.handover().transfer(target, within).await {

@@ -178,8 +178,7 @@ async fn peer_urls(node: &Node, request: &mut Request<Body>) -> Result<Vec<Url>,
         None => kind.into_owned(),
     };
     if kind != "application/json" {
-        let text = format!("Bad Content-Type {kind}, accept application/json");
-        return Err(V2Error(415, text));
+        return Err(V2Error(415, format!("Bad Content-Type {kind}, accept application/json")));
     }
     let body = read_body(node, request).await?;
     let texts = json_urls(&body).map_err(V2Error::bad_request)?;

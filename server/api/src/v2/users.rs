@@ -50,8 +50,7 @@ pub(super) async fn handle(
     // This needs no credentials, so that a client can find out whether it must log in.
     if (kind, &method) == ("enable", &Method::GET) {
         let enabled = node.logins().identities().is_enabled();
-        let text = format!("{{\"enabled\":{enabled}}}\n");
-        return Some(json_response(node, StatusCode::OK, text));
+        return Some(json_response(node, StatusCode::OK, format!("{{\"enabled\":{enabled}}}\n")));
     }
     let credentials = Credentials::of(request);
     if method == Method::GET {
@@ -164,8 +163,7 @@ async fn put_user(
 ) -> UsersResult {
     let fields: UserRequest = body(node, request).await?;
     if fields.user.unwrap_or_default() != name {
-        let text = "User JSON name does not match the name in the URL";
-        return Err(V2Error::bad_request(text));
+        return Err(V2Error::bad_request("User JSON name does not match the name in the URL"));
     }
     crate::check_user_name(name).map_err(V2Error::bad_request)?;
     let are_roles_given = fields.roles.is_some();
@@ -177,8 +175,7 @@ async fn put_user(
     }
     let gives_roles = !roles.is_empty();
     if gives_roles && !(grant.is_empty() && revoke.is_empty()) {
-        let text = "User JSON contains both roles and grant/revoke";
-        return Err(V2Error::bad_request(text));
+        return Err(V2Error::bad_request("User JSON contains both roles and grant/revoke"));
     }
     let password = match fields.password.filter(|password| !password.is_empty()) {
         None => None,
@@ -239,8 +236,7 @@ async fn put_role(
 ) -> UsersResult {
     let fields: RoleRequest = body(node, request).await?;
     if fields.role.unwrap_or_default() != name {
-        let text = "Role JSON name does not match the name in the URL";
-        return Err(V2Error::bad_request(text));
+        return Err(V2Error::bad_request("Role JSON name does not match the name in the URL"));
     }
     let paths = |fields: Option<Permissions>| fields.unwrap_or_default().kv.unwrap_or_default();
     let patterns = |paths: Paths| Patterns {
@@ -265,8 +261,7 @@ async fn put_role(
         return Ok(json_response(node, StatusCode::CREATED, body));
     }
     if permissions != none {
-        let text = "Role JSON contains both permissions and grant/revoke";
-        return Err(V2Error::bad_request(text));
+        return Err(V2Error::bad_request("Role JSON contains both permissions and grant/revoke"));
     }
     let write = Write::UpdateRole { name: name.clone(), grant, revoke };
     let auth::Reply::Role(updated) = change(node, requester, write).await? else {
@@ -325,8 +320,7 @@ fn refused(refusal: Refusal) -> V2Error {
         R::RootNeeded => error(403, "Cannot delete root user while auth is enabled."),
         R::RootRole => error(403, "Cannot modify role root: is root role."),
         R::NoPassword(name) => {
-            let text = format!("Cannot create user {name} with an empty password");
-            error(400, &text)
+            error(400, &format!("Cannot create user {name} with an empty password"))
         }
         R::UserExists(name) => error(409, &format!("User {name} already exists.")),
         R::UserNotFound(name) => no_user(&name),
@@ -338,8 +332,7 @@ fn refused(refusal: Refusal) -> V2Error {
         R::RoleNotGranted { user, role } => conflict("Revoking ungranted", role, user),
         R::PermissionGranted { pattern, write } => {
             let kind = if write { "write" } else { "read" };
-            let text = format!("Granting duplicate {kind} permission {pattern}");
-            error(409, &text)
+            error(409, &format!("Granting duplicate {kind} permission {pattern}"))
         }
     }
 }

@@ -173,8 +173,7 @@ pub(super) fn check_period(
 ) -> Result<(), Failure> {
     let until = until.unwrap_or_default();
     if (1..since.revision).contains(&until.revision) || (1..since.time).contains(&until.time) {
-        let reason = format!("--until is before --since (default: {default})");
-        return Err(Failure::arguments(reason));
+        return Err(Failure::arguments(format!("--until is before --since (default: {default})")));
     }
     Ok(())
 }

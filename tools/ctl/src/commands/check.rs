@@ -123,8 +123,7 @@ impl Check {
                 if outcome.latencies.len() < writes {
                     return Err(Failure::interrupted("interrupted; the test keys were deleted"));
                 }
-                let text = format!("PASS: Approximate system memory used : {used:.2} MB.");
-                context.print.line(text)
+                context.print.line(format!("PASS: Approximate system memory used : {used:.2} MB."))
             }
         }
     }
@@ -200,8 +199,7 @@ impl Load {
             return Ok(());
         }
         let command = format!("{quote}etcdctl del --prefix {prefix}{quote}");
-        let text = format!("prefix {prefix:?} has keys. Delete with {command} first");
-        Err(Failure::input(text))
+        Err(Failure::input(format!("prefix {prefix:?} has keys. Delete with {command} first")))
     }
 
     async fn clean_up(&self, context: &Context, options: &Options) -> Result<(), Failure> {

@@ -46,8 +46,7 @@ impl Targets {
             return Ok(client.settings().endpoints.clone());
         }
         let response = members(client, false).await.map_err(|mut failure| {
-            let action = "failed to fetch endpoints from etcd cluster member list: ";
-            failure.text.insert_str(0, action);
+            failure.text.insert_str(0, "failed to fetch endpoints from etcd cluster member list: ");
             failure
         });
         let members = response?.members.into_iter();
@@ -197,8 +196,7 @@ async fn check(client: &Client, endpoint: &str) -> Result<u64, Failure> {
         return Ok(cluster);
     }
     let names = alarms.iter().map(|alarm| format!("{} ", alarm.alarm().as_str_name()));
-    let text = format!("Active Alarm(s): {}", names.collect::<String>());
-    Err(Failure::error(text))
+    Err(Failure::error(format!("Active Alarm(s): {}", names.collect::<String>())))
 }
 
 /// Sends a request to each endpoint, and prints the responses with `show`. Reports endpoints

@@ -69,8 +69,7 @@ impl Get {
         let Context { client, print } = context;
         let request = self.request()?;
         if self.print_value_only && print.format != Format::Simple {
-            let text = "print-value-only is only for `--write-out=simple`";
-            return Err(Failure::arguments(text));
+            return Err(Failure::arguments("print-value-only is only for `--write-out=simple`"));
         }
         let show = |response: &RangeResponse| {
             print.response(response, |out| match (self.count_only, self.print_value_only) {
@@ -182,8 +181,7 @@ fn read_backup(backup: &Backup, request: RangeRequest) -> Result<RangeResponse, 
 /// Checks the bounds of a revision filter. A negative one is no bound, like 0.
 fn bounds(name: &str, min: i64, max: i64) -> Result<(i64, i64), Failure> {
     if max > 0 && min > max {
-        let text = format!("getMin{name}Rev(={min}) > getMax{name}Rev(={max})");
-        return Err(Failure::feature(text));
+        return Err(Failure::feature(format!("getMin{name}Rev(={min}) > getMax{name}Rev(={max})")));
     }
     Ok((min.max(0), max.max(0)))
 }

@@ -126,8 +126,7 @@ impl MakeMirror {
     }
 
     fn mirror(self, source: &Settings) -> Result<Mirror, Failure> {
-        let error = "make-mirror takes one destination argument";
-        let destination = required(self.destination, error)?;
+        let destination = required(self.destination, "make-mirror takes one destination argument")?;
         let dest_prefix = self.dest_prefix.filter(|text| !text.is_empty());
         let new_prefix = match (dest_prefix, self.no_dest_prefix) {
             (Some(_), true) => {

@@ -29,7 +29,6 @@ impl MoveLeader {
             }
         }
         let endpoints = endpoints.join(" ");
-        let text = format!("no leader endpoint given at [{endpoints}]");
-        Err(Failure::arguments(text))
+        Err(Failure::arguments(format!("no leader endpoint given at [{endpoints}]")))
     }
 }

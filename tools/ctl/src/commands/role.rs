@@ -109,8 +109,7 @@ fn permission(kind: &str, keys: &Keys) -> Result<Permission, Failure> {
         "write" => Type::Write,
         "readwrite" => Type::Readwrite,
         _ => {
-            let text = format!("invalid permission type: {kind}");
-            return Err(Failure::arguments(text));
+            return Err(Failure::arguments(format!("invalid permission type: {kind}")));
         }
     };
     let (key, range_end) = range(keys)?;

@@ -69,8 +69,7 @@ impl Snapshot {
             command.arg0("etcd");
         }
         let error = command.args(["util", "snapshot", name]).args(words).exec();
-        let text = format!("cannot run {}: {error}", program.display());
-        Some(Err(Failure::error(text)))
+        Some(Err(Failure::error(format!("cannot run {}: {error}", program.display()))))
     }
 
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {

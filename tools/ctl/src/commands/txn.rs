@@ -70,10 +70,7 @@ impl Txn {
 
 fn compare(bytes: &[u8]) -> Result<Compare, Failure> {
     let line = String::from_utf8_lossy(bytes);
-    let malformed = |reason: &str| {
-        let text = format!("malformed comparison: {line}{reason}");
-        Failure::input(text)
-    };
+    let malformed = |reason: &str| Failure::input(format!("malformed comparison: {line}{reason}"));
     let split = || {
         let (target, rest) = words::split_once(bytes, b'(')?;
         let (key, rest) = words::quoted(rest.trim_ascii_start())?;

@@ -70,8 +70,7 @@ impl Undo {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (is_text, print) = (context.print.format == Format::Simple, context.print);
         if !is_text && !self.dry_run && !self.yes {
-            let text = "this output format requires --yes or --dry-run";
-            return Err(Failure::arguments(text));
+            return Err(Failure::arguments("this output format requires --yes or --dry-run"));
         }
         let mut request = self.request()?;
         let found = context.inspect(request.clone()).await?;

@@ -251,8 +251,7 @@ impl Cluster {
             let (tolerated, less) = ((count - 1) / 2, count - 1);
             let problem =
                 format!("{count} voters tolerate no more failures than {less} would ({tolerated})");
-            let action = "add or remove a voter to get an odd number";
-            finding("members", problem, action)
+            finding("members", problem, "add or remove a voter to get an odd number")
         })
     }
 
@@ -260,8 +259,7 @@ impl Cluster {
         let url = self.cleartext_urls().next();
         let url = url.filter(|_| self.has_users == Some(true))?;
         let problem = format!("clients send passwords and tokens in cleartext to {url}");
-        let action = "use https URLs with --cert-file and --key-file";
-        Some(finding("configuration", problem, action))
+        Some(finding("configuration", problem, "use https URLs with --cert-file and --key-file"))
     }
 
     /// Quorate reports the causes of its alarms.

@@ -201,8 +201,7 @@ impl CloneTenant {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let Self { name, new, origin } = self;
         if find(context, &new).await?.is_some() {
-            let problem = format!("tenant {new} already exists: choose another name");
-            return Err(failed(problem));
+            return Err(failed(format!("tenant {new} already exists: choose another name")));
         }
         let current = find(context, &name).await?;
         if let Some(reason) = origin.catch_up(context, current.as_ref()).await? {
