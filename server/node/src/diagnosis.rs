@@ -122,7 +122,12 @@ fn obstacle(member: &str, status: &MemberStatus) -> Option<Problem> {
             "a write to the disk of {member} has taken {sync_ms} ms, and an election waits for two \
              such writes"
         );
-        ("Slow disk", cause, "Keep it running, and check its volume")
+        (
+            "Slow disk",
+            cause,
+            "Keep it running, and check its volume. Requests time out if a write takes over \
+             3 s, unless you raise --election-timeout",
+        )
     } else {
         return None;
     };

@@ -122,6 +122,10 @@ impl Running {
                         URLs yet; retrying");
                     }
                     tokio::time::sleep(config.heartbeat_interval).await;
+                    let is_applied = state.view(|state_machine| startup.is_applied(state_machine));
+                    if matches!(error, Unavailable::TimedOut(_)) && is_applied.await {
+                        startup.applied(&node.peers().admission.handshake());
+                    }
                 }
             }
         }

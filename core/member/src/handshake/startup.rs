@@ -52,6 +52,20 @@ impl Startup {
             .then_some(Operation::Member { id, change })
     }
 
+    /// Whether a [`Self::command`] that has timed out was applied after all. On slow disks, each
+    /// repetition would delay the next one beyond its timeout, too.
+    pub fn is_applied(&self, state_machine: &StateMachine) -> bool {
+        let membership = state_machine.membership();
+        membership.members().get(&self.member).is_some_and(|member| match self.changes.last() {
+            Some(MemberChange::Publish { storage, .. }) => member.storage == *storage,
+            Some(MemberChange::Update { peer_urls }) => member.peer_urls == *peer_urls,
+            Some(MemberChange::Announce { peer_urls }) => {
+                member.peer_urls == *peer_urls && membership.cluster_size().is_some()
+            }
+            _ => false,
+        })
+    }
+
     /// Notes that [`Self::command`] was applied.
     pub fn applied(&mut self, handshake: &Handshake) {
         let is_published = matches!(self.changes.pop(), Some(MemberChange::Publish { .. }));
