@@ -311,7 +311,7 @@ impl Handshake {
         } else {
             Reaction::ProbeLeader
         };
-        let is_hint = recorded.is_some_and(|peer| peer.peer_urls.iter().all(|known| known != url));
+        let is_hint = recorded.is_some_and(|peer| self.addresses.is_hint(peer, url));
         let hint = (is_hint && !self.is_duplex).then(|| url.to_owned());
         Dial {
             hello: Hello { recipient: peer, hint, ..self.hello(view, peer) },

@@ -1,9 +1,12 @@
 //! Finds the members of a cluster without `--join` after their addresses have changed.
 //!
 //! The state records each member's peer URLs, but changing them takes a quorum. So a member dials
-//! the recorded URLs first, and then *hints*: those that the peer has advertised when it last
-//! called, and those that `--initial-cluster` has for its name. The usual checks decide who has
-//! responded there, so a wrong hint only costs a dial.
+//! the recorded URLs first, and then *hints*: those that `--initial-cluster` has for the peer's
+//! name. The usual checks decide who has responded there, so a wrong hint only costs a dial.
+//!
+//! kubeadm lists only the earlier members in that flag. So a member that has moved itself also
+//! takes the URLs in a peer's call as hints. Others do not, or a copy of a directory that is
+//! started elsewhere would take the place of a member that is down.
 //!
 //! A recorded URL may be a proxy that an operator has chosen. So a member refuses each peer's first
 //! call to an advertised URL that is not recorded. The peer then tries the recorded ones again,
@@ -40,13 +43,19 @@ impl Addresses {
         with_hints(&peer.peer_urls, hints.flatten())
     }
 
+    /// Whether a peer may well not be at `url`: it is not recorded, or from before a move.
+    pub(super) fn is_hint(&self, peer: &MemberInfo, url: &str) -> bool {
+        let lacks = |urls: &Vec<String>| urls.iter().all(|known| known != url);
+        lacks(&peer.peer_urls)
+            || self.is_reached_as_advertised && self.flags.get(&peer.name).is_some_and(lacks)
+    }
+
     /// Notes the call of a member that has passed all other checks.
     pub(super) fn note_call(
         &mut self,
         (theirs, peer_urls): (&Hello, Vec<String>),
         recorded: &[String],
     ) -> Result<(), PeerRefusal> {
-        self.announced.insert(theirs.member, peer_urls);
         // The caller's state may be older than this member's.
         match theirs.hint.as_ref().filter(|url| !recorded.contains(url)) {
             None => self.is_reached_as_recorded = true,
@@ -57,6 +66,9 @@ impl Addresses {
                 self.is_reached_as_advertised = true;
             }
             Some(_) => {}
+        }
+        if self.is_reached_as_advertised {
+            self.announced.insert(theirs.member, peer_urls);
         }
         Ok(())
     }

@@ -29,7 +29,7 @@ pub struct Hello {
     pub term: u64,
     /// The member that it calls; 0 in a response.
     pub recipient: u64,
-    /// The URL that it has dialled, if that is not one of the recipient's in its state.
+    /// The URL that it has dialled, if that is only a hint, or may be out of date.
     pub hint: Option<String>,
     /// The newest command format that it reads.
     pub format: u8,

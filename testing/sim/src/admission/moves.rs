@@ -34,7 +34,7 @@ pub(crate) fn moved_hosts(seed: u64, trace: Trace) -> AdmissionStats {
             }
         }
         let keeps_old = kind == 2;
-        site.move_hosts(&urls, keeps_old, round == 0 && !keeps_old);
+        site.move_hosts(&urls, keeps_old, round == 0 && kind == 1 && moves_all);
         if !keeps_old {
             site.run_with_faults();
         }
@@ -87,7 +87,7 @@ impl Site {
         host.state().members()[&host.member().id].peer_urls.join(",")
     }
 
-    /// Restarts the hosts whose URL changes, with corrected flags. As with kubeadm, these may list
+    /// Restarts all hosts with these URLs and corrected flags. As with kubeadm, these may list
     /// only the earlier members.
     fn move_hosts(&mut self, urls: &[String; 6], keeps_old: bool, lists_earlier: bool) {
         for (position, (index, new)) in HOSTS.into_iter().zip(urls).enumerate() {
@@ -95,13 +95,11 @@ impl Site {
             let listed = first..if lists_earlier { position } else { first + 3 };
             let flag = |other: usize| (format!("m{}", HOSTS[other]), vec![urls[other].clone()]);
             self.hosts[index].initial_cluster = listed.map(flag).collect();
-            let old = self.hosts[index].advertised.replace(new.clone()).unwrap_or(url(index));
-            if old != *new {
-                let starts_ms = self.now_ms + self.rng.below(3_000);
-                self.kill(index, starts_ms);
-                self.routes.retain(|_, host| keeps_old || *host != index);
-            }
+            self.hosts[index].advertised = Some(new.clone());
+            let starts_ms = self.now_ms + self.rng.below(3_000);
+            self.kill(index, starts_ms);
         }
+        self.routes.retain(|_, _| keeps_old);
         self.routes.extend(urls.iter().cloned().zip(HOSTS));
     }
 }
