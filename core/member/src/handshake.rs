@@ -88,6 +88,8 @@ pub struct Dial {
     pub hello: Hello,
     // These follow from the same state as the hello, which may change before the response arrives.
     is_trusted: bool,
+    /// The state records this very directory.
+    is_recorded: bool,
     if_outdated: Reaction,
     if_removed: Reaction,
 }
@@ -283,10 +285,12 @@ impl Handshake {
         }
         // A directory that neither side records may be a restored one, which a cluster has refused
         // that the operator is about to stop.
+        (self.is_recorded(membership) || self.is_outdated) && !planted!(ForgetsRefusal)
+    }
+
+    fn is_recorded(&self, membership: &Membership) -> bool {
         let local_member = membership.members().get(&self.member);
-        let is_recorded =
-            local_member.is_some_and(|member| member.storage.directory == self.storage.directory);
-        (is_recorded || self.is_outdated) && !planted!(ForgetsRefusal)
+        local_member.is_some_and(|member| member.storage.directory == self.storage.directory)
     }
 
     /// Begins an attempt to connect to `peer` at `url`.
@@ -316,6 +320,7 @@ impl Handshake {
         Dial {
             hello: Hello { recipient: peer, hint, ..self.hello(view, peer) },
             is_trusted: self.trusts(view.membership(), peer),
+            is_recorded: self.is_recorded(view.membership()) && !planted!(IgnoresLineage),
             if_outdated,
             if_removed,
         }
@@ -439,6 +444,8 @@ impl Handshake {
     ) -> Reaction {
         let reaction = match status {
             _ if !dial.is_trusted => Reaction::Retry,
+            // Its own cluster knows its directory. This is a new one with the same ids.
+            PeerRefusal::OTHER_DIRECTORY if dial.is_recorded => Reaction::Retry,
             PeerRefusal::OTHER_DIRECTORY | PeerRefusal::OUTDATED => dial.if_outdated,
             PeerRefusal::REMOVED => dial.if_removed,
             // etcd responds so, too. A new member would wait for it, and serve an empty store.
