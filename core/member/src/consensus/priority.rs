@@ -54,7 +54,8 @@ impl Consensus {
         let wait_ms = if self.priority == 0 { 0 } else { STABLE_ELECTIONS * self.election_ms };
         members.retain(|id| {
             let since = preferred.since.entry(*id).or_insert(now.monotonic);
-            now.monotonic.0 >= since.0 + wait_ms && priorities.may_transfer(now.monotonic, *id)
+            now.monotonic.0 >= since.0 + wait_ms
+                && priorities.may_transfer(now.monotonic, self.member, *id)
         });
         self.preferred = preferred;
         if let Some(&to) = members.first() {

@@ -7,7 +7,7 @@
 //! of them leads later.
 //!
 //! PRIORITY-1: after an [`Override`](TransferReason::Override), priorities cause no transfer for
-//!     [`OVERRIDE_MS`].
+//!     [`OVERRIDE_MS`], except from a member with priority 0 that it has not chosen.
 //! PRIORITY-2: they cause at most one transfer to each member in [`REPEAT_MS`].
 
 use std::collections::BTreeMap;
@@ -24,12 +24,12 @@ const REPEAT_MS: u64 = 60_000;
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) enum TransferReason {
     /// An operator has asked for it, or the leader is too slow.
-    #[default]
-    Override = 0,
+    Override = 2,
     /// The other member has a higher priority.
     Priority = 1,
-    /// The leader stops, or loses its vote.
-    Departure = 2,
+    /// The leader stops, or loses its vote. Also any transfer of version 0.1.0.
+    #[default]
+    Departure = 0,
 }
 
 /// A priority of `None` ranks below 0: that member stops, lags, or has a slow disk.
@@ -38,8 +38,8 @@ pub(crate) struct Priorities {
     pub(crate) local: Option<u32>,
     pub(super) peers: BTreeMap<u64, Option<u32>>,
     last_reason: TransferReason,
-    /// PRIORITY-1.
-    paused_until: Monotonic,
+    /// PRIORITY-1: the end of the pause, and the member that was chosen.
+    pause: (Monotonic, u64),
     /// PRIORITY-2: the earliest time of the next transfer to each member.
     not_before: BTreeMap<u64, Monotonic>,
 }
@@ -50,8 +50,9 @@ impl Priorities {
         self.peers.get(&peer).copied().flatten()
     }
 
-    pub(crate) fn may_transfer(&self, now: Monotonic, to: u64) -> bool {
-        (now >= self.paused_until || planted!(PriorityUndoesTransfer))
+    pub(crate) fn may_transfer(&self, now: Monotonic, from: u64, to: u64) -> bool {
+        let (end, chosen) = self.pause;
+        (now >= end || self.local == Some(0) && from != chosen || planted!(PriorityUndoesTransfer))
             && (self.not_before.get(&to).is_none_or(|time| now >= *time)
                 || planted!(FollowsCrashLoop))
     }
@@ -60,7 +61,7 @@ impl Priorities {
         self.last_reason = reason;
         self.not_before.retain(|_, time| now < *time);
         match reason {
-            TransferReason::Override => self.paused_until = Monotonic(now.0 + OVERRIDE_MS),
+            TransferReason::Override => self.pause = (Monotonic(now.0 + OVERRIDE_MS), to),
             TransferReason::Priority => {
                 _ = self.not_before.insert(to, Monotonic(now.0 + REPEAT_MS))
             }
@@ -87,8 +88,8 @@ impl Priorities {
         } else if let Some(to) = new_leader(message) {
             let reason = match message.reject_hint {
                 1 => TransferReason::Priority,
-                2 => TransferReason::Departure,
-                _ => TransferReason::Override,
+                2 => TransferReason::Override,
+                _ => TransferReason::Departure,
             };
             self.note_transfer(now, to, reason);
         }
