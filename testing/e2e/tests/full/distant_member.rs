@@ -13,8 +13,8 @@ const DELAY: Duration = Duration::from_millis(80);
 
 /// Forwards connections to a port, and delays what the callers send. Returns its URL.
 fn delay_to(port: u16) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     let forward = move |mut caller: TcpStream| -> std::io::Result<()> {
         let mut member = TcpStream::connect(("127.0.0.1", port))?;
         member.set_nodelay(true)?;

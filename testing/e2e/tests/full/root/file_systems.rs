@@ -33,7 +33,7 @@ fn fill_and_recover(kind: &str, is_copied: bool) -> Result<()> {
         let value = base64("x".repeat(900_000));
         member.try_call("kv/put", json!({"key": base64(format!("big/{number}")), "value": value}))
     };
-    (0..if is_copied { 0 } else { 40 }).for_each(|number| drop(put(number).unwrap()));
+    (0..if is_copied { 0 } else { 40 }).for_each(|number| drop(put(number).expect("it has space")));
     let mut other = File::create(volume.join("other"))?;
     for bytes in [1 << 20, 4_096] {
         while other.write_all(&vec![1; bytes]).is_ok() {}
