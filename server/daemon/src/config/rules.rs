@@ -261,8 +261,7 @@ fn timing(settings: &Settings) -> Result<(Duration, Duration), SettingError> {
     Ok((Duration::from_millis(heartbeat), Duration::from_millis(election)))
 }
 
-/// The source of the initial members: one of four flags, or only this member. `bootstrap` checks
-/// later whether they can form a cluster, because this setting is ignored if there is data.
+/// The peer URLs that the flags have for each name, including the advertised ones of this member.
 fn peer_hints(
     settings: &Settings,
     name: &str,
@@ -278,6 +277,8 @@ fn peer_hints(
         .collect())
 }
 
+/// The source of the initial members: one of four flags, or only this member. `bootstrap` checks
+/// later whether they can form a cluster, because this setting is ignored if there is data.
 fn initial_cluster(settings: &Settings) -> Result<InitialCluster, SettingError> {
     let srv = settings.optional("discovery-srv");
     let service_suffix = settings.text("discovery-srv-name").to_owned();
