@@ -92,17 +92,23 @@ pub(crate) fn is_clean(path: &[u8]) -> bool {
 /// Escapes a path for a URL.
 pub(crate) fn escape(path: &[u8]) -> String {
     let is_literal = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@".contains(&byte);
-    let escape =
-        |byte| if is_literal(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") };
-    path.iter().copied().map(escape).collect()
+    escape_bytes(path, |byte| (!is_literal(byte)).then(|| format!("%{byte:02X}")))
 }
 
 /// Escapes the bytes of a URL that are not ASCII, in lower case like Go.
 pub(crate) fn escape_non_ascii(url: &str) -> String {
-    let escape = |byte: u8| {
-        if byte.is_ascii() { char::from(byte).to_string() } else { format!("%{byte:02x}") }
-    };
-    url.bytes().map(escape).collect()
+    escape_bytes(url.as_bytes(), |byte| (!byte.is_ascii()).then(|| format!("%{byte:02x}")))
+}
+
+fn escape_bytes(text: &[u8], escape: impl Fn(u8) -> Option<String>) -> String {
+    let mut out = String::with_capacity(text.len());
+    for &byte in text {
+        match escape(byte) {
+            Some(escaped) => out.push_str(&escaped),
+            None => out.push(char::from(byte)),
+        }
+    }
+    out
 }
 
 /// Returns the part of `path` after `prefix`, if it is empty or begins with a slash.
