@@ -124,8 +124,7 @@ fn disk_stalled(cluster: &Cluster, to: Option<u64>) {
             "disk sync stalled for {waited_ms} ms; transferring leadership"
         ),
         None if leader != Some(process.member_id()) => tracing::warn!(
-            "disk sync stalled for {waited_ms} ms; this member is not ready and does not count \
-             toward the quorum"
+            "disk sync stalled for {waited_ms} ms; writes that need this member wait for it"
         ),
         None => tracing::warn!(
             "disk sync stalled for {waited_ms} ms and no other member can take over; writes are \
