@@ -1,9 +1,10 @@
-//! The decisions of the handshake for peers that the simulator lacks: etcd, or an unknown peer.
+//! The decisions of the handshake for peers that the simulator lacks: etcd, an unknown peer, a copy
+//! at another address, or a new cluster at the old addresses.
 
 use quorate_log::{DirectoryId, Identity};
 use quorate_member::handshake::{Handshake, Hello, MemberView, PeerRefusal, Reaction};
 use quorate_member::{Now, StateMachine};
-use quorate_store::MemberInfo;
+use quorate_store::{MemberInfo, StorageId};
 
 use crate::common::consensus;
 
@@ -20,6 +21,61 @@ fn with_new_member(test: impl FnOnce(&mut Handshake, MemberView<'_>)) {
         now: Now::default(),
     };
     test(&mut Handshake::new(&identity, 1, Vec::new(), MAX_UNKNOWN_PEERS as usize), view);
+}
+
+/// Runs `test` on member 1 of a cluster of three whose members have all started, at `old1` and so
+/// on. Its flags have the URLs `{prefix}1` and so on. `test` also gets a call of member 2.
+fn with_started_member(prefix: &str, test: impl FnOnce(&mut Handshake, MemberView<'_>, Hello)) {
+    let member = |id: u64| MemberInfo {
+        id,
+        name: format!("m{id}"),
+        peer_urls: vec![format!("old{id}")],
+        storage: StorageId { directory: u128::from_be_bytes([id as u8; 16]), incarnation: 1 },
+        ..MemberInfo::default()
+    };
+    let view = MemberView {
+        state_machine: &StateMachine::genesis([1, 2, 3].map(member)),
+        consensus: &consensus(3),
+        now: Now::default(),
+    };
+    let urls = |id| vec![format!("{prefix}{id}")];
+    let start = |member: u64| {
+        let directory = DirectoryId([member as u8; 16]);
+        let identity = Identity { directory, cluster: 9, member, incarnation: 2 };
+        let flags = [1, 2, 3].map(|id| (format!("m{id}"), urls(id)));
+        Handshake::new(&identity, member, Vec::new(), 1).with_flags(urls(member), flags.into())
+    };
+    test(&mut start(1), view, start(2).dial(view, 1, &urls(1)[0]).hello);
+}
+
+/// ADDRESS-1
+#[test]
+fn member_that_has_not_moved_does_not_dial_a_copy_of_its_peer() {
+    with_started_member("old", |handshake, view, call| {
+        handshake.accept(view, &call, vec!["elsewhere".to_owned()]).expect("the original is down");
+        assert_eq!(handshake.peers(view)[0], (2, vec!["old2".to_owned()]));
+    });
+}
+
+/// A failure at a URL that is marked as a hint is not reported, also not as a split brain.
+#[test]
+fn old_address_of_a_peer_is_only_a_hint_after_a_move() {
+    with_started_member("new", |handshake, view, call| {
+        assert_eq!(handshake.dial(view, 3, "old3").hello.hint, None);
+        assert_eq!(handshake.accept(view, &call, Vec::new()), Err(PeerRefusal::UnrecordedUrl));
+        handshake.accept(view, &call, Vec::new()).expect("it has tried the old address again");
+        assert_eq!(handshake.dial(view, 3, "old3").hello.hint.as_deref(), Some("old3"));
+    });
+}
+
+/// HANDSHAKE-2
+#[test]
+fn new_cluster_with_the_same_ids_does_not_stop_a_recorded_member() {
+    with_started_member("new", |handshake, view, _| {
+        let (dial, status) =
+            (handshake.dial(view, 2, "old2"), PeerRefusal::OtherDirectory.status());
+        assert_eq!(handshake.refused(view, &dial, status, None), Reaction::Retry);
+    });
 }
 
 #[test]

@@ -178,6 +178,12 @@ fn only_log_at_priority_zero(plan: ClusterPlan, trace: Trace) -> (Trace, Cluster
     let mut cluster = site(plan, &[0, 1, 1], trace);
     // The first leader may have been chosen for its priority.
     cluster.rest_for(MINUTE_MS);
+    if cluster.rng.one_in(2) {
+        // The pause of the priorities is not for a member that the operator has not chosen.
+        let leader = cluster.await_leader();
+        cluster.input(leader, Input::Transfer { member: 5 - leader });
+        cluster.write_for(2 * ELECTION_MS);
+    }
     let leader = cluster.await_leader();
     cluster.stats.tally.add(Fault::Partition, 1);
     cluster.isolate(5 - leader);
