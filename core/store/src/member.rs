@@ -123,6 +123,16 @@ pub enum MemberChange {
     },
 }
 
+impl MemberChange {
+    /// Whether a member may propose this at its start. Such a change leaves the voters as they are,
+    /// so it need not wait for an earlier one. If it did, its repetitions on slow disks would each
+    /// block all writes for one commit.
+    pub fn is_self_report(&self) -> bool {
+        use MemberChange::{Announce, BecomeReplica, Publish, Update};
+        matches!(self, Publish { .. } | Update { .. } | Announce { .. } | BecomeReplica)
+    }
+}
+
 impl Role {
     /// Whether it votes, or will once it has caught up. Only these count for the cluster's size.
     pub fn is_voting(self) -> bool {

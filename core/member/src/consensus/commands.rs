@@ -108,8 +108,9 @@ impl Consensus {
                     break;
                 }
                 let (changes, is_internal) = (proposal.member_change(), proposal.id().counter == 0);
-                let waits = !planted!(ConcurrentChanges);
-                if changes.is_some() && self.leadership.is_change_in_flight(self.applied) && waits {
+                let waits = changes.as_ref().is_some_and(|(_, change)| !change.is_self_report())
+                    && !planted!(ConcurrentChanges);
+                if waits && self.leadership.is_change_in_flight(self.applied) {
                     // One change of the configuration at a time.
                     break;
                 }
