@@ -88,9 +88,9 @@ impl Running {
     /// The cluster refuses this member, or the member has stopped.
     pub async fn publish(&self) -> Result<(), OpenError> {
         let node = &self.node;
-        let config = node.config();
+        let (config, admission) = (node.config(), &node.peers().admission);
         let refused = |refusal| {
-            node.peers().admission.is_expelled.store(true, Relaxed);
+            admission.is_expelled.store(true, Relaxed);
             OpenError::Refused(refusal, advise(Advice::Rejoin, &config.data_dir))
         };
         let (state, mut startup) = (&node.state(), self.startup.clone());
@@ -105,7 +105,7 @@ impl Running {
             };
             match node.proposer().propose(&Requester::Member, body).await {
                 Ok(outcome) => match outcome.result {
-                    Ok(_) => startup.applied(&node.peers().admission.handshake()),
+                    Ok(_) => startup.applied(&admission.handshake()),
                     Err(refusal) if startup.refused() => return Err(refused(refusal)),
                     Err(error) => tracing::warn!(
                         %error,
@@ -122,10 +122,7 @@ impl Running {
                         URLs yet; retrying");
                     }
                     tokio::time::sleep(config.heartbeat_interval).await;
-                    let is_applied = state.view(|state_machine| startup.is_applied(state_machine));
-                    if matches!(error, Unavailable::TimedOut(_)) && is_applied.await {
-                        startup.applied(&node.peers().admission.handshake());
-                    }
+                    state.view(|machine| startup.timed_out(machine, &admission.handshake())).await;
                 }
             }
         }

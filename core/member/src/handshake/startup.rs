@@ -4,7 +4,7 @@
 //! will recognize it. If it has moved, it then records its new peer URLs (ADDRESS-1).
 
 use quorate_log::Identity;
-use quorate_store::{MemberChange, Operation};
+use quorate_store::{MemberChange, MemberInfo, Operation, Role};
 
 use super::Handshake;
 use super::hello::storage_id;
@@ -52,18 +52,25 @@ impl Startup {
             .then_some(Operation::Member { id, change })
     }
 
-    /// Whether a [`Self::command`] that has timed out was applied after all. On slow disks, each
-    /// repetition would delay the next one beyond its timeout, too.
-    pub fn is_applied(&self, state_machine: &StateMachine) -> bool {
+    /// Notes that [`Self::command`] has no result. It is not repeated if the state shows the
+    /// result: on slow disks, each repetition would time out, too.
+    pub fn timed_out(&mut self, state_machine: &StateMachine, handshake: &Handshake) {
         let membership = state_machine.membership();
-        membership.members().get(&self.member).is_some_and(|member| match self.changes.last() {
+        let shows_result = |member: &MemberInfo| match self.changes.last() {
+            // If another member has the URL, the update is refused.
+            Some(MemberChange::Update { peer_urls }) => {
+                peer_urls.iter().any(|url| member.peer_urls.contains(url))
+            }
+            _ if member.id != self.member => false,
             Some(MemberChange::Publish { storage, .. }) => member.storage == *storage,
-            Some(MemberChange::Update { peer_urls }) => member.peer_urls == *peer_urls,
             Some(MemberChange::Announce { peer_urls }) => {
                 member.peer_urls == *peer_urls && membership.cluster_size().is_some()
             }
-            _ => false,
-        })
+            _ => member.role == Role::Replica,
+        };
+        if membership.members().values().any(shows_result) {
+            self.applied(handshake);
+        }
     }
 
     /// Notes that [`Self::command`] was applied.

@@ -10,7 +10,7 @@ use crate::space::{Progress, WaitingWrite};
 use crate::workload;
 
 /// How long a request waits for its result, in milliseconds.
-const REQUEST_TIMEOUT_MS: u64 = 3_000;
+pub(super) const REQUEST_TIMEOUT_MS: u64 = 3_000;
 
 pub(super) fn put(key: u64, value_bytes: u64) -> Operation {
     let value = Blob::new(vec![b'v'; value_bytes as usize].into());
@@ -133,6 +133,8 @@ impl Site {
                 }
                 Err(_) => {}
             }
+        } else {
+            process.startup.timed_out(&host.node.running().state_machine, &process.handshake);
         }
     }
 

@@ -1,5 +1,6 @@
 //! Two clusters without `--join`, whose hosts come back at other addresses.
 
+use super::clients::REQUEST_TIMEOUT_MS;
 use super::host::{Host, url};
 use super::site::{AdmissionStats, Site, peers_of};
 use crate::plan::Plan;
@@ -37,6 +38,8 @@ pub(crate) fn moved_hosts(seed: u64, trace: Trace) -> AdmissionStats {
         site.move_hosts(&urls, keeps_old, round == 0 && kind == 1 && moves_all);
         if !keeps_old {
             site.run_with_faults();
+        } else if site.rng.one_in(2) {
+            site.start_on_slow_disks();
         }
         site.settle_both();
         for ((index, old), new) in HOSTS.into_iter().zip(before).zip(urls) {
@@ -75,6 +78,16 @@ impl Site {
             self.hosts[index].initial_peers = peers_of(member.id, &members);
             self.hosts[index].node.bootstrap.members.clone_from(&members);
         }
+    }
+
+    /// Each sync takes longer than a request waits, until all members are ready.
+    fn start_on_slow_disks(&mut self) {
+        self.hosts.iter_mut().for_each(|host| host.node.sync_ms = REQUEST_TIMEOUT_MS + 500);
+        // The start and the election alone take about ten syncs.
+        self.run_for(10 * REQUEST_TIMEOUT_MS);
+        let is_ready = |site: &Self| HOSTS.iter().all(|index| site.hosts[*index].is_ready());
+        self.wait("a start on slow disks", is_ready);
+        self.hosts.iter_mut().for_each(|host| host.node.sync_ms = 0);
     }
 
     fn settle_both(&mut self) {
