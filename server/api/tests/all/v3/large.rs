@@ -1,4 +1,5 @@
-//! Responses and watches a hundred times beyond the constants that split them (docs/limits.md).
+//! Responses and watches a hundred times beyond the constants that split them. The constants are
+//! in docs/internals/limits.md.
 //!
 //! That is the size in the test target `full`. The short forms still cross these constants.
 
