@@ -9,7 +9,7 @@ by nature (dates, raft indexes, the cluster's id), shown times beyond a toleranc
 lists that were not asked to be sorted. A difference is printed with the requests that led to it,
 with --minimise cut down to those it needs. Exit status 1 if there was one.
 
-What docs/compat.md names is not asked for, or is evened out where marked `compat.md`.
+What docs/spec/differences.md names is not asked for, or is evened out where a comment cites it.
 CMD is a server's command line with {dir}, {client} and {peer} for its directory and URLs.
 Listens on loopback only, ends only the servers it started.
 """
@@ -254,7 +254,7 @@ class Pair:
                     if exchange.status != 200: exchange.finish()
             else:
                 pair = [server.ask(*request) for server in self.both()]
-            # compat.md: etcd ignores such a body. From here on their states differ.
+            # differences.md: etcd ignores such a body. From here on their states differ.
             if b"was not understood" in pair[0].body: break
             told = [exchange.body for exchange in pair]
             if step.get("watch"): pair[0].body = pair[1].body = b""
@@ -283,7 +283,7 @@ class Pair:
 
 
 def once(body):
-    """compat.md: etcd tells a stream on exactly the removed path twice."""
+    """differences.md: etcd tells a stream on exactly the removed path twice."""
     lines = body.splitlines(True)
     return b"".join(line for at, line in enumerate(lines) if at == 0 or line != lines[at - 1])
 
@@ -303,7 +303,7 @@ def minimised(pair, steps, text):
 
 
 # ---------------------------------------------------------------- making sequences
-# No name is the beginning of another: etcd takes a removed /d for the parent of /dx (compat.md).
+# No name is the beginning of another: etcd takes a removed /d for the parent of /dx (differences.md).
 NAMES = ("a", "b", "c", "_h", utf8("ü"), "x y")
 HIDDEN_TOPS = ("_h",)
 FORM = ("Content-Type", "application/x-www-form-urlencoded")
@@ -366,7 +366,7 @@ class Maker:
             self.maybe(ttl, pairs, "ttl", r.choice(ttls))
             self.maybe(0.1, pairs, "noValueOnSuccess", r.choice(BOOLEANS))
             self.maybe(0.12, pairs, "refresh", r.choice(BOOLEANS))
-        # compat.md: conditions that a POST would not read are refused, and so is a body without a
+        # differences.md: conditions that a POST would not read are refused, and so is a body without a
         # known parameter.
         if method != "POST":
             self.maybe(0.1, pairs, "prevValue", r.choice(VALUES[1:6]))
@@ -402,7 +402,7 @@ class Maker:
         if r.random() < past:
             pairs.append(("waitIndex", r.choice(("{now}", "{now-1}", "{now-3}", "{now-6}", "{now+1}", "{now+3}", "0"))))
         if r.random() < 0.05: pairs += [("quorum", "true"), ("sorted", "true")]
-        # compat.md: a stream from the past falls silent in etcd.
+        # differences.md: a stream from the past falls silent in etcd.
         if not any("{now-" in value or value == "{now}" for _, value in pairs): self.maybe(0.4, pairs, "stream", "true")
         return dict(self.request("GET", r.choice(("", self.path(), self.path())), pairs, []), watch=True)
 
@@ -481,7 +481,7 @@ class Maker:
         r = self.r
         steps = [{"method": r.choice(METHODS + ("GET",) * 6), "target": r.choice(OTHER_PATHS)} for _ in range(8)]
         steps += [{"method": r.choice(METHODS[2:]), "target": r.choice(VARYING_PATHS)} for _ in range(3)]
-        # compat.md: members cannot be changed yet.
+        # differences.md: members cannot be changed yet.
         changes = lambda step: re.match("/v2/members(/.|/?$)", step["target"]) and step["method"] in ("POST", "PUT", "DELETE")
         return [step for step in steps if not changes(step) or step["method"] != "POST" and step["target"].strip("/").endswith("members")]
 

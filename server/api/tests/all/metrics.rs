@@ -29,7 +29,7 @@ use tokio_stream::StreamExt as _;
 use crate::metrics::client::HttpClient as _;
 use quorate_embedded::{Member, block_on};
 
-/// Metrics of etcd 3.4 that this server omits, for the reasons in docs/compat.md.
+/// Metrics of etcd 3.4 that this server omits, for the reasons in docs/spec/differences.md.
 const LEFT_OUT: &[&str] = &[
     "etcd_debugging_disk_backend_",
     "etcd_debugging_lease_ttl_total",

@@ -1,4 +1,4 @@
-//! Replays recorded responses of real etcd servers. docs/compat.md explains each deviation.
+//! Replays recorded responses of real etcd servers. docs/spec/differences.md explains deviations.
 
 use quorate_testkit::recording::{Api, replay};
 
