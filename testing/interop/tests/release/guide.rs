@@ -12,20 +12,41 @@ use quorate_interop::Installation;
 use quorate_testkit::golden::pages::{PageRunner, console_blocks};
 use quorate_tools::workspace::root;
 
-/// The pages, and what happens before each without the user.
-const PAGES: [(&str, &str); 11] = [
-    ("migrate", ETCD),
-    ("continuous-backup", ""),
-    ("static-cluster", ""),
-    ("users", CLIENT_IS_NO_MEMBER),
-    ("monitoring", ""),
-    ("tls", ""),
-    ("backup", NO_CLIENT_CERTIFICATES),
-    ("tuning", ""),
-    ("upgrade", NEXT),
-    ("members", ""),
-    ("troubleshooting", LOST),
+/// The pages, which of their commands run, and what happens before each without the user.
+const PAGES: [(&str, Part, &str); 13] = [
+    ("migrate", Part::All, ETCD),
+    ("backup", Part::SingleServer, ""),
+    ("restore", Part::SingleServer, ""),
+    ("static-cluster", Part::All, ""),
+    ("users", Part::All, CLIENT_IS_NO_MEMBER),
+    ("monitoring", Part::All, ""),
+    ("tls", Part::All, ""),
+    ("backup", Part::Cluster, NO_CLIENT_CERTIFICATES),
+    ("restore", Part::Cluster, ""),
+    ("tuning", Part::All, ""),
+    ("upgrade", Part::All, NEXT),
+    ("members", Part::All, ""),
+    ("troubleshooting", Part::All, LOST),
 ];
+
+/// Selects commands by their prompt, for a page whose parts run at different times.
+#[derive(Clone, Copy)]
+enum Part {
+    All,
+    SingleServer,
+    Cluster,
+}
+
+impl Part {
+    /// `names` is the word before the command's `$`.
+    fn includes(self, names: &str) -> bool {
+        match self {
+            Self::All => true,
+            Self::SingleServer => names.is_empty(),
+            Self::Cluster => !names.is_empty(),
+        }
+    }
+}
 
 /// etcd stores a key.
 const ETCD: &str = "\
@@ -58,7 +79,7 @@ m1$ sleep 5";
 
 /// Returns the number of commands, and how many outputs differ from the documented ones.
 pub(crate) fn run(installation: &Installation) -> Result<(usize, usize)> {
-    let joined = run_pages(installation, 3, &[("cluster", "")])?;
+    let joined = run_pages(installation, 3, &[("cluster", Part::All, "")])?;
     let others = run_pages(installation, 5, &PAGES)?;
     Ok((joined.0 + others.0, joined.1 + others.1))
 }
@@ -67,17 +88,18 @@ pub(crate) fn run(installation: &Installation) -> Result<(usize, usize)> {
 fn run_pages(
     installation: &Installation,
     count: u8,
-    pages: &[(&str, &str)],
+    pages: &[(&str, Part, &str)],
 ) -> Result<(usize, usize)> {
     let systems = quorate_interop::cluster(installation, count)?;
     let (mut commands, mut differences) = (0, 0);
-    for &(page, before) in pages {
+    for &(page, part, before) in pages {
         let page = format!("docs/guide/{page}.md");
         let text = fs::read_to_string(root().join(&page)).context(page.clone())?;
         let (mut runner, began) = (PageRunner::new(&page), Instant::now());
         let mut blocks = console_blocks(&page, &text)?;
         blocks.insert(0, before.to_owned());
-        for (names, script) in blocks.iter().flat_map(|block| scripts(block)) {
+        let page_scripts = blocks.iter().flat_map(|block| scripts(block));
+        for (names, script) in page_scripts.filter(|(names, _)| part.includes(names)) {
             let named = systems.iter().filter(|system| match names {
                 "all" => ["m1", "m2", "m3"].contains(&&*system.name),
                 "" => system.name == "m5",
