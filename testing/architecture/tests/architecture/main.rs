@@ -6,6 +6,7 @@
 //! `| crate | why | licence |` in `docs/decisions/dependencies.md`.
 
 mod advice;
+mod book;
 mod citations;
 mod invariants;
 mod modules;
