@@ -133,7 +133,7 @@ struct Bench {
     /// Number of turns of each server with --against, --audit, --backup or --faults.
     #[arg(long, default_value_t = 20)]
     pairs: u32,
-    /// Write the figures to docs/performance.md and .svg, or with --growth to docs/growth.svg.
+    /// Write the figures to docs/internals/benchmarks.md and .svg, or with --growth to growth.svg.
     #[arg(long, conflicts_with = "only")]
     save: bool,
 }
@@ -241,7 +241,8 @@ impl Bench {
         if self.growth {
             let series = growth::measure(&self.dist_server()?, divisor)?;
             if self.save {
-                std::fs::write(root().join("docs/growth.svg"), plot::growth_svg(&series))?;
+                let path = root().join("docs/internals/growth.svg");
+                std::fs::write(path, plot::growth_svg(&series))?;
             }
             return Ok(());
         }
@@ -264,7 +265,7 @@ impl Bench {
         println!("\n{}", page.text());
         println!("{:.0} s", started.elapsed().as_secs_f64());
         if self.save {
-            page.save(&root().join("docs"))?;
+            page.save(&root().join("docs/internals"))?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Draws the charts of docs/performance.md.
+//! Draws the charts in docs/internals.
 
 use super::cases::CASES;
 use super::results::Results;

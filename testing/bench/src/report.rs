@@ -1,4 +1,4 @@
-//! Formats the figures, for the terminal and for docs/performance.md.
+//! Formats the figures, for the terminal and for docs/internals/benchmarks.md.
 
 use std::fs;
 use std::path::Path;
@@ -87,6 +87,9 @@ parentheses.\n\n\
 To repeat this, run `cargo xtask bench --with ETCD --server QUORATE`. `--against BINARY` compares \
 with an earlier build of Quorate instead.\n";
 
+const TARGETS: &str =
+    "The targets are our own goals for speed and size. They are not promises to users.\n\n";
+
 impl<'a> Page<'a> {
     pub(super) fn new(results: &'a Results, subject: String, etcd: &Path) -> Result<Self> {
         let beside = format!("{}; {}", version(etcd)?, machine()?);
@@ -101,7 +104,7 @@ impl<'a> Page<'a> {
         text.push_str(&self.one("logins", logins, BESIDE));
         text.push_str(&self.one("busy", "2 KiB puts at 5,000/s", BUSY));
         text.push_str(&self.one("fill", "Many keys", FILL));
-        text.extend(self.cores());
+        text.push_str(TARGETS);
         text.push_str("| target | at most | measured | | |\n|---|---:|---:|---|---|\n");
         text + &targets::rows(self.results)
     }
@@ -145,25 +148,6 @@ impl<'a> Page<'a> {
         ))
     }
 
-    /// What more cores would give.
-    fn cores(&self) -> Option<String> {
-        let mut text = String::from(
-            "Calculated, not measured: at most N / CPU time of a request can be served on N cores, and at most \
-             1 / its time on the Raft thread, of which there is one.\n\n\
-             | cores | thousand puts/s | thousand ranges of one key/s |\n|---:|---:|---:|\n",
-        );
-        for cores in [1, 2, 4, 8, 16] {
-            let max_rate = |case| {
-                let cpu_us = |figure| self.results.get(case, "quorate", figure);
-                let (all, raft) = (cpu_us("cpu_us")?, cpu_us("main_cpu_us")?);
-                Some(1e3 * (f64::from(cores) / all).min(1.0 / raft))
-            };
-            let (puts, ranges) = (max_rate("raft-put")?, max_rate("raft-range")?);
-            text += &format!("| {cores} | {puts:.0} | {ranges:.0} |\n");
-        }
-        Some(text + "\n")
-    }
-
     /// The table of one case; empty if it was not measured.
     fn one(&self, case: &str, about: &str, rows: &[(&str, &str, usize)]) -> String {
         let mut lines = String::new();
@@ -187,18 +171,19 @@ impl<'a> Page<'a> {
     pub(super) fn save(&self, docs: &Path) -> Result<()> {
         let date = output(Command::new("date").arg("+%F"))?;
         let text = format!(
-            "# Performance\n\nThe last run of `cargo xtask bench --save`: Quorate, {}, against {}; {}.\n\n\
-             ![CPU time and latency relative to etcd](performance.svg)\n\n{EXPLAINED}\n{}",
+            "# Benchmarks\n\n[Performance](../performance.md) has the summary. \
+             This is the last run of `cargo xtask bench --save`: Quorate, {}, against {}; {}.\n\n\
+             ![CPU time and latency relative to etcd](benchmarks.svg)\n\n{EXPLAINED}\n{}",
             self.subject,
             self.beside,
             date.trim(),
             self.text()
         );
         // Sections have figures of other runs, and are written by hand.
-        let previous = fs::read_to_string(docs.join("performance.md")).unwrap_or_default();
+        let previous = fs::read_to_string(docs.join("benchmarks.md")).unwrap_or_default();
         let sections = previous.find("\n## ").map_or("", |start| &previous[start..]);
-        fs::write(docs.join("performance.md"), wrap(&text) + sections)?;
-        Ok(fs::write(docs.join("performance.svg"), plot::svg(self.results))?)
+        fs::write(docs.join("benchmarks.md"), wrap(&text) + sections)?;
+        Ok(fs::write(docs.join("benchmarks.svg"), plot::svg(self.results))?)
     }
 }
 

@@ -1,7 +1,8 @@
 //! Runs Kubernetes, Patroni and other systems that use etcd, with the scripts in
 //! `testdata/systems`.
 //!
-//! A soak runs each on etcd, too, and prints the figures of both. docs/systems.md describes them.
+//! A soak runs each on etcd, too, and prints the figures of both. See
+//! docs/internals/system-tests.md.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
