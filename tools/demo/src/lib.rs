@@ -2,6 +2,9 @@
 //!
 //! The members are separate processes, so that killing one is a real crash. They end with this
 //! process, and their data is deleted.
+//!
+//! DEMO-1: `k` never kills the first member, whose port the console's URL and all clients use by
+//!     default. The pause of a failover is measured at that member.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
@@ -9,7 +12,7 @@ mod objects;
 mod samples;
 
 use std::fs::{self, File};
-use std::io::{self, IsTerminal as _, Read as _, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt as _, symlink};
@@ -20,6 +23,7 @@ use std::time::{Duration, Instant, SystemTime};
 use quorate_proto::Reason;
 use quorate_util::{Done, print};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
+use serde_json::Value;
 use tokio::sync::mpsc;
 
 use samples::{Call, Samples};
@@ -37,6 +41,8 @@ const PORTS: [[u16; 2]; 3] = [[2379, 2380], [22379, 22380], [32379, 32380]];
 const PORTS_LOCK: &str = "quorate-demo-ports";
 const UNOPTIMISED: &str =
     "This build is unoptimised. To measure speed, use `cargo run --release -- demo`.\n";
+const KEYS: &str = "k: kill the leader   r: restart dead members   w: wipe a member\n\
+    u: delete a key and undo that   q: quit";
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Time between two requests.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
@@ -61,12 +67,16 @@ pub async fn run(flags: &[String], stop: impl Future<Output = ()>) -> Done {
     let mut stop = std::pin::pin!(stop);
     let mut ticks = tokio::time::interval(REQUEST_INTERVAL);
     let (mut samples, mut last_status) = (Samples::new(unix_seconds()), String::new());
+    let mut is_kill_pending = false;
     loop {
         let key = tokio::select! {
             () = &mut stop => return Ok(true),
             Some(key) = keys.recv() => key,
             _ = ticks.tick() => {
                 cluster.check_started()?;
+                if is_kill_pending {
+                    is_kill_pending = !cluster.kill_leader()?;
+                }
                 // Pause the sample traffic during a failover, so that it does not delay the probe.
                 if cluster.failover.is_some() {
                     cluster.probe_failover().map(print).transpose()?;
@@ -82,13 +92,14 @@ pub async fn run(flags: &[String], stop: impl Future<Output = ()>) -> Done {
             }
         };
         match key {
-            b'k' => {
-                cluster.kill_leader()?;
-                // The wait for the next tick would count as a part of the pause.
-                ticks.reset_immediately();
-            }
+            b'k' => is_kill_pending = true,
+            b'u' => cluster.show_undo()?,
             b'w' if !cluster.wipe()? => _ = print("cannot wipe until two members are ready")?,
-            b'r' => cluster.restart()?,
+            b'r' => {
+                // A `k` that found no leader must not hit the next one.
+                is_kill_pending = false;
+                cluster.restart()?;
+            }
             b'q' => return Ok(true),
             _ => {}
         }
@@ -138,7 +149,7 @@ struct Cluster {
     members: Vec<Member>,
     /// The number of calls so far, which selects the member for the next one.
     calls: usize,
-    /// Whether a member has served a call.
+    /// Whether all servers have become members.
     has_formed: bool,
     failover: Option<Failover>,
     ports_lock: Option<OwnedFd>,
@@ -147,8 +158,6 @@ struct Cluster {
 /// The time from the kill of a leader to the next acknowledged write.
 struct Failover {
     killed_at: Instant,
-    /// The index of the member that gets the writes.
-    survivor: usize,
     failed_writes: u32,
 }
 
@@ -225,20 +234,14 @@ impl Cluster {
     fn introduction(&self) -> String {
         let urls = self.members.iter().map(Member::url);
         let (first, urls) = (self.members[0].url(), urls.collect::<Vec<_>>().join(","));
-        let keys = if io::stdin().is_terminal() {
-            "k: kill the leader   r: restart dead members   w: wipe a member   q: quit"
-        } else {
-            "Commands on stdin: k (kill leader), r (restart members), w (wipe one), q (quit)"
-        };
         let client = &self.client;
         let speed = if cfg!(debug_assertions) { UNOPTIMISED } else { "" };
         format!(
             "Running a local three-member cluster. Its data is deleted on exit.\n{speed}\n  \
              Console:  {first}/ui/\n  \
              Clients:  {urls}\n  \
-             Try:      curl '{first}/v2/keys/services?recursive=true'\n            \
-             etcdctl --endpoints {urls} get --prefix /config\n            \
-             {client} --endpoints {first} history /registry/deployments/shop/web\n\n{keys}\n"
+             Try:      {client} --endpoints {first} get --prefix /config\n            \
+             {client} --endpoints {first} history /registry/deployments/shop/web\n\n{KEYS}\n"
         )
     }
 
@@ -248,40 +251,61 @@ impl Cluster {
         self.calls += 1;
         let member = &self.members[self.calls % self.members.len()];
         let response = member.call(call);
-        self.has_formed |= response.starts_with("HTTP/1.1 2");
         // A 4xx is final: retrying would block all later calls.
         response.starts_with("HTTP/1.1 2") || response.starts_with("HTTP/1.1 4")
     }
 
-    fn status(&self) -> String {
-        let described = self.members.iter().map(|member| {
-            let role = member.role();
-            format!("{}: {role}", member.name)
-        });
+    fn status(&mut self) -> String {
+        let roles: Vec<_> = self.members.iter().map(Member::role).collect();
+        self.has_formed |= roles.iter().all(|role| ["leader", "follower"].contains(role));
+        if !self.has_formed {
+            return "starting".to_owned();
+        }
+        let members = self.members.iter().zip(roles);
+        let described = members.map(|(member, role)| format!("{}: {role}", member.name));
         described.collect::<Vec<_>>().join("   ")
     }
 
-    fn kill_leader(&mut self) -> io::Result<()> {
-        let roles: Vec<_> = self.members.iter().map(Member::role).collect();
-        let find = |role| roles.iter().position(|other| *other == role);
-        let Some(leader) = find("leader") else {
-            return Ok(());
+    /// Returns false if there is no leader that DEMO-1 allows to kill yet.
+    fn kill_leader(&mut self) -> io::Result<bool> {
+        let find = |role| self.members.iter().rposition(|member| member.role() == role);
+        let Some(leader) = find("leader").filter(|_| self.has_formed) else {
+            return Ok(false);
         };
-        self.failover = find("follower").map(|survivor| Failover {
-            killed_at: Instant::now(),
-            survivor,
-            failed_writes: 0,
-        });
+        if leader == 0 {
+            // Its priority may take a minute to move the leadership, if it has just done so.
+            let id =
+                |index: usize| self.members[index].header_field(&samples::status(), "member_id");
+            if let Some(target) = find("follower").and_then(id) {
+                self.members[0].call(&samples::transfer(&target));
+            }
+            return Ok(false);
+        }
+        self.failover = Some(Failover { killed_at: Instant::now(), failed_writes: 0 });
         let process = &mut self.members[leader].process;
         process.kill()?;
         // Otherwise, the old leader could still commit the next write.
-        process.wait().map(drop)
+        process.wait().map(|_| true)
+    }
+
+    /// Deletes a key, and runs the command with which a user would get it back.
+    fn show_undo(&self) -> Result<(), Box<dyn std::error::Error>> {
+        let (member, key) = (&self.members[0], samples::UNDO_KEY);
+        let Some(revision) = member.header_field(&samples::delete(key), "revision") else {
+            return print(format!("m1 has not confirmed the deletion of {key}")).map(drop);
+        };
+        let arguments =
+            format!("--endpoints {} undo {key} --revision {revision} --yes", member.url());
+        print(format!("deleted {key} in revision {revision}\n$ {} {arguments}", self.client))?;
+        // The client prints its own errors.
+        Command::new(&self.client).args(arguments.split(' ')).status()?;
+        Ok(())
     }
 
     /// Tries a write during a failover. If it succeeds, ends the failover and describes it.
     fn probe_failover(&mut self) -> Option<String> {
         let failover = self.failover.as_mut()?;
-        let response = self.members[failover.survivor].call(&samples::failover_probe());
+        let response = self.members[0].call(&samples::failover_probe());
         // A retry would not help, for example if the user has enabled authentication.
         if response.starts_with("HTTP/1.1 4") {
             self.failover = None;
@@ -293,7 +317,7 @@ impl Cluster {
         }
         let (pause_ms, failed) = (failover.killed_at.elapsed().as_millis(), failover.failed_writes);
         self.failover = None;
-        Some(format!("writes paused for {pause_ms} ms, {failed} failed"))
+        Some(format!("writes paused for {pause_ms} ms, {failed} failed (a client of m1)"))
     }
 
     /// Deletes the data of a dead member, or else of a follower, and starts it again. Returns false
@@ -301,7 +325,7 @@ impl Cluster {
     fn wipe(&mut self) -> io::Result<bool> {
         let voters: Vec<_> = self.members.iter().map(Member::is_ready).collect();
         let missing = voters.iter().position(|is_ready| !is_ready);
-        let follower = || self.members.iter().position(|member| member.role() == "follower");
+        let follower = || self.members.iter().rposition(|member| member.role() == "follower");
         let index = missing.or_else(follower);
         let Some(index) =
             index.filter(|_| voters.iter().filter(|is_ready| **is_ready).count() >= 2)
@@ -360,6 +384,10 @@ impl Member {
         if !flags.iter().any(|flag| flag.starts_with("--backup-to=")) {
             command.arg(format!("--backup-to={}", dir.join(BACKUP).display()));
         }
+        if name == "m1" {
+            // DEMO-1. Later flags replace it.
+            command.arg("--leader-priority=0");
+        }
         command
             .args(flags)
             .arg(format!("--name={name}"))
@@ -381,9 +409,10 @@ impl Member {
     }
 
     fn role(&self) -> &'static str {
+        let not_a_member = [Reason::NotMember, Reason::MemberRemoved].map(Reason::name);
         match self.request("GET", "/v2/stats/self", "") {
             Ok(stats) if stats.contains("StateLeader") => "leader",
-            Ok(response) if is_waiting(&response) => "empty",
+            Ok(response) if not_a_member.iter().any(|name| response.contains(name)) => "empty",
             Ok(_) => "follower",
             Err(_) => "down",
         }
@@ -400,6 +429,12 @@ impl Member {
         self.request("POST", &path, &body).unwrap_or_default()
     }
 
+    /// Returns a field in the header of the response; `None` if the call has failed.
+    fn header_field(&self, call: &Call, field: &str) -> Option<String> {
+        let response: Value = self.call(call).split_once("\r\n\r\n")?.1.parse().ok()?;
+        response["header"][field].as_str().map(str::to_owned)
+    }
+
     fn request(&self, method: &str, path: &str, body: &str) -> io::Result<String> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
         stream.set_read_timeout(Some(TIMEOUT))?;
@@ -413,14 +448,6 @@ impl Member {
         stream.read_to_string(&mut response)?;
         Ok(response)
     }
-}
-
-/// Whether an HTTP response is that of a server that is not a member.
-fn is_waiting(response: &str) -> bool {
-    let head = response.lines().take_while(|line| !line.is_empty());
-    let reasons = [Reason::NotMember, Reason::MemberRemoved].map(Reason::name);
-    head.filter_map(|line| line.split_once(": "))
-        .any(|(name, value)| name.eq_ignore_ascii_case(Reason::HEADER) && reasons.contains(&value))
 }
 
 /// Returns the ports, with others for those that are taken or 0.

@@ -16,6 +16,8 @@ const RENEWAL_ROUNDS: u64 = 3;
 const CHANGE_ROUNDS: u64 = 10;
 const LEASE_SECONDS: u64 = 60;
 
+/// The key that `u` deletes and restores.
+pub(super) const UNDO_KEY: &str = "/config/motd";
 /// Keys without a lease.
 const KEYS: [(&str, &str); 6] = [
     ("/config/checkout", r#"{"workers": 16, "log_level": "info"}"#),
@@ -24,7 +26,7 @@ const KEYS: [(&str, &str); 6] = [
     // A real engine and agent can run these.
     ("/fleet/units/worker", r#"{"command": ["sleep", "86400"], "count": 2, "started": true}"#),
     ("/fleet/units/report", r#"{"command": ["date"]}"#),
-    ("/config/motd", "Welcome to the shop."),
+    (UNDO_KEY, "Welcome to the shop."),
 ];
 /// The id of each lease, and the address and value of the service that holds it.
 const SERVICES: [(u64, &str, &str); 3] = [
@@ -57,7 +59,7 @@ impl Samples {
         pending.extend(users());
         pending.push_back(reboot_lock(now));
         let deleted = objects::config_map(now);
-        let deletion = call("kv/deleterange", json!({"key": base64(&deleted.key)}));
+        let deletion = delete(&deleted.key);
         let objects = [objects::namespace, objects::secret, objects::service].map(|new| new(now));
         pending.extend(objects.map(put_object));
         pending.extend([deleted, deployment.object()].map(put_object));
@@ -99,6 +101,18 @@ impl Samples {
 /// The write that shows when the cluster has a leader again.
 pub(super) fn failover_probe() -> Call {
     put("/demo/failover", "The leader was killed.", 0)
+}
+
+pub(super) fn status() -> Call {
+    call("maintenance/status", json!({}))
+}
+
+pub(super) fn transfer(member_id: &str) -> Call {
+    call("maintenance/transfer-leadership", json!({"targetID": member_id}))
+}
+
+pub(super) fn delete(key: &str) -> Call {
+    call("kv/deleterange", json!({"key": base64(key)}))
 }
 
 /// Registers the services. The first one holds a lock, and the second one waits for it.

@@ -229,6 +229,42 @@ fn the_demo_has_sample_data_for_every_page_of_the_console() {
     demo.wait().success();
 }
 
+/// DEMO-1
+#[test]
+fn the_demo_keeps_its_first_port_through_a_kill_and_an_undo() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut command = program("quorate");
+    let mut demo = Process::spawn(command.arg("demo").env("TMPDIR", directory.path()));
+    demo.wait_for_log(": leader");
+    let log = demo.log();
+    let first_status = log.split_once("q: quit").unwrap().1.trim_start();
+    assert!(first_status.starts_with("starting\nm1: "), "{log}");
+    let all = log.split_once("Clients:").unwrap().1.split_whitespace().next().unwrap();
+    let first = all.split(',').next().unwrap();
+    let ctl = |endpoints, line: &str| {
+        run(program("quoratectl").args(["--endpoints", endpoints]).args(line.split(' '))).text
+    };
+    let has_motd = || ctl(first, "get /config/motd").contains("Welcome");
+    wait_until("the sample data", has_motd);
+
+    // Its priority keeps m1 from leading by chance.
+    wait_until("m1 as the leader", || {
+        let members = ctl(all, "member list");
+        let id = members.lines().find_map(|line| line.split_once(", started, m1,"));
+        id.is_some_and(|(id, _)| ctl(all, &format!("move-leader {id}")).contains("transferred"))
+    });
+    demo.write("k");
+    demo.wait_for_log("writes paused for ");
+    wait_until("a read at the first port", has_motd);
+
+    demo.write("u");
+    demo.wait_for_log("1 key to restore");
+    demo.wait_for_log("done at revision ");
+    assert!(has_motd() && ctl(first, "history /config/motd").contains(", deleted"));
+    demo.write("q");
+    demo.wait().success();
+}
+
 #[test]
 fn doctor_works_without_a_quorum() {
     let [first, mut others @ ..] = cluster::<3>(&[]);
