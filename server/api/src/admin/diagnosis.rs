@@ -31,6 +31,11 @@ pub(super) async fn respond(node: &Node, method: &Method) -> Response<Body> {
 
     let advice = diagnosis::quorum_advice(&members);
     let mut text = String::new();
+    let voters = || members.iter().filter(|member| !member.is_learner);
+    let (count, up) = (voters().count(), voters().filter(|voter| voter.is_reachable).count());
+    if advice.is_some() && up <= count / 2 {
+        text += &format!("no quorum: this member reaches {up} of {count} voters\n");
+    }
     for Member { id, failure, .. } in members.iter().filter(|_| advice.is_some()) {
         text.extend(
             failure

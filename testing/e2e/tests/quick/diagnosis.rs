@@ -106,6 +106,7 @@ fn the_cause_of_a_lost_quorum_is_shown_without_a_login() {
     for args in [&["status"][..], &["doctor"], &["--user=root:r", "--command-timeout=1s", "status"]]
     {
         let text = wait_for_failure(&member, args, "is not responding: nothing listens");
+        assert!(text.contains("no quorum: this member reaches 1 of 2 voters"), "{text}");
         assert!(text.contains("quorate rescue"), "{text}");
     }
     let text = member.http("GET", "/diagnosis", &[], "").text();
