@@ -34,7 +34,7 @@ pub(crate) struct FromBackup {
     /// while the cluster is down.
     #[arg(long, value_name = "URL")]
     from_backup: Option<String>,
-    /// Key file for an encrypted backup.
+    /// Key file for an encrypted backup [env: ETCD_BACKUP_KEY_FILE].
     #[arg(long, value_name = "FILE")]
     backup_key_file: Option<PathBuf>,
     /// Backup generation to read [default: latest].
@@ -81,10 +81,13 @@ pub(crate) struct ReplayEnd {
 impl FromBackup {
     /// Returns `None` without `--from-backup`.
     pub(crate) fn location(&self) -> Option<BackupLocation> {
+        // With clap's `env`, an empty variable would fail commands that read no backup.
+        let variable = std::env::var_os("ETCD_BACKUP_KEY_FILE").filter(|file| !file.is_empty());
+        let key_file = self.backup_key_file.clone().or(variable.map(PathBuf::from));
         Some(BackupLocation {
             location: Location {
                 url: self.from_backup.clone()?,
-                key_file: self.backup_key_file.clone().map(KeyFile::new),
+                key_file: key_file.map(KeyFile::new),
             },
             generation: self.backup_generation.map(Generation),
         })
@@ -221,10 +224,17 @@ impl Backup {
         &self,
         moment: Option<Moment>,
     ) -> Result<(Restored, DiskValues<ScratchDisk>), Failure> {
-        let target = moment.map_or(RecoveryTarget::Latest, |moment| match moment {
-            Moment::Revision(revision) => RecoveryTarget::Revision(revision.get()),
-            Moment::Time(time) => RecoveryTarget::Time(time),
-        });
+        let (generation, start) = (self.generation, self.start().time);
+        let target = match moment {
+            None => RecoveryTarget::Latest,
+            Some(Moment::Revision(revision)) => RecoveryTarget::Revision(revision.get()),
+            // Its first state is the result of a restore, not the state at that time.
+            Some(Moment::Time(time)) if time < start && generation != Generation::FIRST => {
+                let error = format!("{generation} began later: use an earlier --backup-generation");
+                return Err(failed(error));
+            }
+            Some(Moment::Time(time)) => RecoveryTarget::Time(time),
+        };
         let (backup, tenant) = ((&self.repository, &self.catalog), self.tenant.as_deref());
         let restored = quorate_backup::restore_store(backup, tenant, target, &ScratchDisk::journal);
         let (restored, mut journal) = restored.map_err(|error| self.explain(error))?;
