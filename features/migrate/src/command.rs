@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use clap::builder::NonEmptyStringValueParser;
-use quorate_proto::shell;
+use quorate_proto::{duration, shell};
 
 /// The flags of `--verify` repeat these, because clap waives `requires` for a flag in conflict.
 const NOT_WITH_VERIFY: [&str; 8] =
@@ -103,9 +103,8 @@ pub struct Migrate {
     #[arg(long, conflicts_with_all = ["cut_over", "back", "abort"])]
     pub confirm_switch: bool,
     /// Cancel --cut-over if it stalls for this long.
-    #[arg(long, value_name = "SECONDS", default_value_t = 20)]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) stall_timeout: u32,
+    #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = timeout)]
+    pub(crate) stall_timeout: Duration,
     /// For tests: divide the sizes of batches and pages by this number.
     #[arg(long, hide = true, default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
@@ -154,12 +153,13 @@ pub struct Migrate {
     pub(crate) to_key: Option<PathBuf>,
 }
 
-impl Migrate {
-    /// Time without progress after which a cut-over is cancelled.
-    pub fn stall_timeout(&self) -> Duration {
-        Duration::from_secs(self.stall_timeout.into())
-    }
+/// A bare number means seconds.
+fn timeout(text: &str) -> Result<Duration, &'static str> {
+    let timeout = duration::parse(text).or_else(|_| duration::parse(&format!("{text}s"))).ok();
+    timeout.filter(|timeout| timeout.as_secs() > 0).ok_or("expected at least 1s, such as 5m")
+}
 
+impl Migrate {
     /// A command for the same clusters and keys with another action, for messages. It has no
     /// passwords, so it prompts for them.
     pub fn with_flags(&self, flags: &str) -> String {

@@ -121,7 +121,7 @@ impl Env {
             return work.await;
         }
         let interrupted = shutdown.map(|()| "the cut-over was interrupted".to_owned());
-        let stalled = self.watchdog.stalled("the cut-over", command.stall_timeout());
+        let stalled = self.watchdog.stalled("the cut-over", command.stall_timeout);
         race(work, race(interrupted, stalled).map(Err)).await
     }
 }

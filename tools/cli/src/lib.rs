@@ -1,5 +1,6 @@
 //! What `quoratectl`, `quorate-fleet` and `quorate migrate` share on top of the client library: the
-//! flags for connecting, password prompts, shell completion, notes, progress, and exit codes.
+//! flags for connecting, the time syntax, password prompts, shell completion, notes, progress, and
+//! exit codes.
 //!
 //! Prints no results, and sends no requests.
 
@@ -15,6 +16,7 @@ pub mod retries;
 pub mod setting;
 pub mod suggestions;
 pub mod terminal;
+pub mod time;
 
 use tokio::runtime::{Builder, Runtime};
 

@@ -2,13 +2,10 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
-use std::time::SystemTime;
 
 use bytes::Bytes;
 use quorate_cli::failure::Failure;
 use quorate_client::prefix_end;
-use quorate_proto::inspect::Moment;
-use quorate_proto::{duration, time};
 
 /// A key, a range of keys, or all keys with a prefix.
 #[derive(clap::Args)]
@@ -68,23 +65,6 @@ pub(crate) fn open_range(key: Bytes, is_prefix: bool) -> (Bytes, Bytes) {
 
 pub(crate) fn bytes(word: &OsString) -> Bytes {
     Bytes::copy_from_slice(word.as_bytes())
-}
-
-/// The name of a value of [`moment`] in the help.
-pub(crate) const MOMENT: &str = "DURATION|TIME|REVISION";
-
-/// Parses a revision, a duration before now, or a time. Exactly one field of the result is set.
-pub(crate) fn moment(text: &str) -> Result<Moment, &'static str> {
-    let ago = |ago| SystemTime::now().checked_sub(ago).map_or(0, time::unix_ms);
-    let time = time::parse_rfc3339(text).or(duration::parse(text).ok().map(ago));
-    match (text.parse(), time) {
-        (Ok(revision @ 1..), _) => Ok(Moment { revision, time: 0 }),
-        (Err(_), Some(time)) => Ok(Moment { revision: 0, time: time.max(1) }),
-        _ => Err(
-            "expected a duration such as 10m or 2d, a timestamp such as 2026-12-24T18:30:00Z, or a \
-             positive revision",
-        ),
-    }
 }
 
 /// Returns an argument that etcdctl requires, or its error.

@@ -21,6 +21,7 @@ use futures_util::stream::{self, FuturesUnordered};
 use nix::unistd::geteuid;
 use quorate_cli::failure::Failure;
 use quorate_cli::retries::note_retry;
+use quorate_cli::time::seconds;
 use quorate_cli::{machine_id, note};
 use quorate_client::{Client, LockGuard, Loss, Session};
 use quorate_recipes::{Compare, Contender, Op, Txn};
@@ -54,9 +55,13 @@ pub(crate) struct Flags {
     labels: Vec<(String, String)>,
     #[command(flatten)]
     launch: launch::Flags,
-    /// Seconds until a failed machine's work is rescheduled.
-    #[arg(long = "ttl", default_value_t = 10, value_name = "TTL", value_parser = clap::value_parser!(i64).range(2..))]
+    /// Time until a failed machine's work is rescheduled, in seconds or such as 5m.
+    #[arg(long = "ttl", default_value_t = 10, value_name = "TTL", value_parser = ttl)]
     ttl_s: i64,
+}
+
+fn ttl(text: &str) -> Result<i64, &'static str> {
+    Some(seconds(text)?).filter(|ttl_s| *ttl_s >= 2).ok_or("the minimum is 2s")
 }
 
 fn label(text: &str) -> Result<(String, String), &'static str> {

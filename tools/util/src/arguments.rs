@@ -8,9 +8,10 @@ use std::str::FromStr;
 use clap::builder::Resettable;
 use clap::{Args, Id, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use quorate_backup::{KeyFile, RecoveryTarget};
+use quorate_backup::KeyFile;
 use quorate_backup_io::Location;
-use quorate_daemon::config::{Config, parse_recovery_target};
+use quorate_cli::time::MOMENT;
+use quorate_daemon::config::Config;
 use quorate_etcd_files::{Options, SnapshotStatus};
 use quorate_rescue::RestoreSettings;
 
@@ -251,14 +252,10 @@ pub struct RestoreBackup {
     from: String,
     /// Restore a continuous backup to this revision or time.
     ///
-    /// A time must include the time zone: 2026-12-24T18:30:00Z or 2026-12-24T19:30:00+01:00.
-    #[arg(
-        long,
-        value_name = "TIME|REVISION",
-        default_value = "latest",
-        value_parser = parse_recovery_target
-    )]
-    pub at: RecoveryTarget,
+    /// Use 5m for five minutes ago, or a timestamp with its time zone: 2026-12-24T18:30:00Z. With
+    /// several members in --initial-cluster, a duration only prints the timestamp to use for all.
+    #[arg(long, value_name = MOMENT, default_value = "latest")]
+    pub at: String,
     /// The backup generation to restore (default: the newest that covers the time in --at).
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
     pub generation: Option<u64>,
@@ -283,7 +280,7 @@ impl RestoreBackup {
     /// The first flag that is set and applies only to a continuous backup.
     pub(crate) fn backup_only_flag(&self) -> Option<&'static str> {
         let flags = [
-            ("--at", self.at != RecoveryTarget::Latest),
+            ("--at", self.at != "latest"),
             ("--generation", self.generation.is_some()),
             ("--list", self.list),
         ];

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quorate_backup::{BackupError, Catalog, Generation, RecoveryTarget, Repository};
 use quorate_cli::progress::Progress;
+use quorate_daemon::config::parse_recovery_target;
 use quorate_daemon::restore::{RestoreError, is_beyond_end, periods, write};
 use quorate_daemon::{bootstrap, layout};
 use quorate_log::Journal;
@@ -68,16 +69,17 @@ fn restore_backup(command: &RestoreBackup) -> Done {
     }
     let config = command.member.config()?;
     let owner = act_as_owner(&config.member.data_dir)?;
+    let plan = bootstrap::plan_offline(&config)?;
+    let at = parse_recovery_target(&command.at, plan.first_members().count() > 1)?;
     let location = owner.open(&command.location())?;
     let (generation, repository, catalog) =
-        location.select(command.generation.map(Generation), command.at)?;
+        location.select(command.generation.map(Generation), at)?;
     if let count @ 2.. = location.generations()?.len() {
         note(format!("restoring {generation} of {count}; use --list to see them all"));
     }
-    if is_beyond_end(command.at, &catalog, Duration::ZERO) {
-        return Err(format!("{} is in the future: check the time zone", command.at).into());
+    if is_beyond_end(at, &catalog, Duration::ZERO) {
+        return Err(format!("{at} is in the future: check the time zone").into());
     }
-    let plan = bootstrap::plan_offline(&config)?;
     let (name, directory) = (&config.member.name, &config.member.data_dir);
     let first_members = (plan.cluster_id, plan.first_members().collect());
     let mut restoration =
@@ -88,10 +90,10 @@ fn restore_backup(command: &RestoreBackup) -> Done {
             progress.borrow_mut().transfer(download.action(), download.bytes, download.total_bytes);
             Ok(())
         });
-        let restored = quorate_backup::restore(&repository, &catalog, command.at, journal);
+        let restored = quorate_backup::restore(&repository, &catalog, at, journal);
         drop(repository);
         let restored = restored.map_err(|error| explain(&error, &catalog))?;
-        if matches!(command.at, RecoveryTarget::Revision(_)) && !restored.tenants.heads.is_empty() {
+        if matches!(at, RecoveryTarget::Revision(_)) && !restored.tenants.heads.is_empty() {
             note(
                 "--at refers to a revision of the default store; tenants are restored to the time \
                  of that write",

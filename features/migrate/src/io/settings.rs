@@ -41,7 +41,7 @@ impl Migrate {
         Settings {
             endpoints: urls.split(',').map(str::to_owned).collect(),
             // Checksums of large databases take a while.
-            request_timeout: Duration::from_secs(self.stall_timeout.max(30).into()),
+            request_timeout: self.stall_timeout.max(Duration::from_secs(30)),
             user: user.cloned().unwrap_or_default(),
             cacert,
             cert,

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use quorate_backup::{KeyFile, RecoveryTarget};
 use quorate_backup_io::Location;
+use quorate_cli::time::moment;
 use quorate_node::config::BackupConfig;
 use quorate_proto::duration;
-use quorate_proto::time::parse_rfc3339;
+use quorate_proto::inspect::Moment;
+use quorate_proto::time::rfc3339;
 use quorate_store::UnixMs;
 
 use super::error::{SettingError, invalid};
@@ -23,19 +25,21 @@ pub struct RestoreSource {
     pub generation: Option<u64>,
 }
 
-/// Parses `latest`, a revision, or a time in RFC 3339.
+/// Parses `latest`, or a point in time. `is_shared` means that several members parse this text, and
+/// must restore the same point: a duration is then refused.
 ///
 /// # Errors
 /// What was expected, as a text for the operator.
-pub fn parse_recovery_target(text: &str) -> Result<RecoveryTarget, &'static str> {
-    match (text.parse::<i64>(), parse_rfc3339(text)) {
+pub fn parse_recovery_target(text: &str, is_shared: bool) -> Result<RecoveryTarget, String> {
+    match moment(text) {
         _ if text == "latest" => Ok(RecoveryTarget::Latest),
-        (Ok(revision @ 1..), _) => Ok(RecoveryTarget::Revision(revision.unsigned_abs())),
-        (_, Some(time)) => Ok(RecoveryTarget::Time(UnixMs(time))),
-        _ => {
-            Err("expected a positive revision or an RFC 3339 time, such as 2026-12-24T18:30:00Z. \
-             Relative times are not accepted because all members must restore the same point")
-        }
+        Ok(Moment { revision, time: 0 }) => Ok(RecoveryTarget::Revision(revision.unsigned_abs())),
+        Ok(Moment { time, .. }) if is_shared && duration::parse(text).is_ok() => Err(format!(
+            "{text} ago is a different time for each member: use {} for all of them",
+            rfc3339(time)
+        )),
+        Ok(Moment { time, .. }) => Ok(RecoveryTarget::Time(UnixMs(time))),
+        Err(expected) => Err(format!("cannot restore to {text:?}: {expected}")),
     }
 }
 
@@ -79,14 +83,13 @@ pub(super) fn read_source(settings: &mut Settings) -> Result<Option<RestoreSourc
             "--restore-from creates a separate cluster, which needs its own --backup-to",
         );
     }
-    let at = parse_recovery_target(settings.text("restore-at")).ok();
-    // Each founder reads the backup at a different time, so "latest" could differ between them.
-    let Some(at) = at.filter(|at| *at != RecoveryTarget::Latest) else {
-        return invalid(
-            "--restore-from requires --restore-at: a revision, or a time such as \
-             2026-12-24T18:30:00Z",
-        );
+    let at = match settings.text("restore-at") {
+        // Each founder reads the backup at a different time, so "latest" could differ between them.
+        "" | "latest" => Err("a revision, or a time such as 2026-12-24T18:30:00Z".to_owned()),
+        text => parse_recovery_target(text, true),
     };
+    let at =
+        at.or_else(|error| invalid(format!("--restore-from requires --restore-at: {error}")))?;
     let key_file = settings.optional("backup-key-file").map(KeyFile::new);
     let generation: u64 = settings.get("restore-generation");
     Ok(Some(RestoreSource {
@@ -101,13 +104,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_target_is_a_revision_or_a_time_with_a_zone() {
-        assert_eq!(parse_recovery_target("7"), Ok(RecoveryTarget::Revision(7)));
-        for text in ["1970-01-01T00:00:01.5Z", "1970-01-01 01:00:01.500+01:00"] {
-            assert_eq!(parse_recovery_target(text), Ok(RecoveryTarget::Time(UnixMs(1_500))));
-        }
-        for text in ["0", "-1", "2026-12-24T18:30:00", "1969-01-01T00:00:00Z", ""] {
-            assert!(parse_recovery_target(text).is_err(), "{text}");
-        }
+    fn members_that_must_agree_get_a_timestamp_instead_of_a_duration() {
+        assert_eq!(parse_recovery_target("7", true), Ok(RecoveryTarget::Revision(7)));
+        assert!(matches!(parse_recovery_target("5m", false), Ok(RecoveryTarget::Time(_))));
+        let error = parse_recovery_target("5m", true).unwrap_err();
+        let timestamp = error.split(' ').find(|word| word.ends_with('Z')).unwrap();
+        assert!(matches!(parse_recovery_target(timestamp, true), Ok(RecoveryTarget::Time(_))));
     }
 }

@@ -50,6 +50,9 @@ pub enum Kind {
     /// A duration in Go's syntax (`1h30m`, `100ms`); in YAML also a number of nanoseconds, as in
     /// etcd.
     Duration,
+    /// A duration, or as in etcd a number of units with this many nanoseconds. The canonical value
+    /// is that number, rounded up.
+    Units(u128),
     /// One of these words.
     Choice(&'static [&'static str]),
     /// A flag of etcd 0.4, whose value is ignored. It has the syntax of a boolean.
@@ -86,7 +89,7 @@ impl Kind {
             Self::Urls => "URLS",
             Self::Bool | Self::Legacy => "BOOL",
             Self::Uint | Self::Uint32 | Self::Int => "NUMBER",
-            Self::Duration => "DURATION",
+            Self::Duration | Self::Units(_) => "DURATION",
             Self::Choice(_) => "WORD",
         }
     }
@@ -111,6 +114,10 @@ impl Kind {
             },
             Self::Int => integer::<i64>(value)?.to_string(),
             Self::Duration => format!("{}ns", duration::parse_ns(value)?),
+            Self::Units(unit_ns) => match duration::parse(value) {
+                Ok(duration) => duration.as_nanos().div_ceil(unit_ns).to_string(),
+                Err(_) => Self::Uint.canonical(value)?,
+            },
             Self::Choice(words) if words.contains(&value) => value.to_owned(),
             Self::Choice(_) => return invalid("invalid value"),
         })

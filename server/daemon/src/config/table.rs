@@ -8,6 +8,9 @@ use super::flags::{Flag, Kind};
 use super::syntax::{client_threads, discovery_url, log_level, tls_version, tokens};
 use Kind::{Bool, Choice, Duration, File, Format, Int, Legacy, List, Text, Uint, Uint32, Urls};
 
+const MILLISECONDS: Kind = Kind::Units(1_000_000);
+const SECONDS: Kind = Kind::Units(1_000_000_000);
+
 /// A flag that has an effect.
 pub(super) const fn flag(
     name: &'static str,
@@ -90,10 +93,11 @@ pub const GROUPS: [(&str, &[Flag]); 9] = [
             "URLs to listen on for peer traffic."),
         flag("socket-reuse-port", Bool, "false",
             "Allow other processes to listen on the same ports."),
-        flag("heartbeat-interval", Uint, "100", "Time between heartbeats, in milliseconds."),
-        flag("election-timeout", Uint, "1000",
-            "How long to wait for the leader before starting an election, in milliseconds. At \
-             least 5 heartbeat intervals, at most 50000."),
+        flag("heartbeat-interval", MILLISECONDS, "100",
+            "Time between heartbeats. A bare number means milliseconds."),
+        flag("election-timeout", MILLISECONDS, "1000",
+            "How long to wait for the leader before starting an election: at least 5 heartbeat \
+             intervals, at most 50s. A bare number means milliseconds."),
         flag("initial-election-tick-advance", Bool, "true",
             "Hold the first election shortly after startup instead of waiting a full election \
              timeout."),
@@ -248,8 +252,8 @@ pub const GROUPS: [(&str, &[Flag]); 9] = [
              NAME."),
         flag("auth-token", AUTH_TOKEN, "simple",
             "Auth token type: simple, or jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m."),
-        flag("auth-token-ttl", Uint, "300",
-            "How long a simple token stays valid after its last use, in seconds."),
+        flag("auth-token-ttl", SECONDS, "300",
+            "How long a simple token stays valid after its last use. A bare number means seconds."),
         flag("root-password-file", File, "",
             "If the cluster has no users, create the root user with the password in this file and \
              enable authentication before serving clients. To reset root's password to the one in \

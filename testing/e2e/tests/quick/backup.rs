@@ -111,6 +111,48 @@ fn a_restored_cluster_writes_a_new_generation_only_if_asked() -> Result<()> {
 }
 
 #[test]
+fn a_second_restore_by_time_reads_the_generation_of_that_time() {
+    let (mut original, backup) = start();
+    wait_for_output(&original, "status", "verified by a trial restore");
+    let [early, later] = ["early", "later"].map(|value| {
+        original.put("key", value);
+        let changes = original.ctl(&["changes"]).success();
+        changes.lines().last().and_then(|line| line.split(' ').next()).unwrap().to_owned()
+    });
+    original.put("key", "mistake");
+    wait_for_backup(&original);
+    original.kill();
+    let restore = |member: &Member, flags: &[&str]| {
+        let mut command = program("quorate");
+        command.args(["restore", "--from"]).arg(&backup);
+        run(command.args(member.identity_flags()).args(flags))
+    };
+    let restored = |flags: &[&str]| {
+        let [mut member] = Member::group();
+        restore(&member, flags).success();
+        member.start(&[&format!("--backup-to={}", backup.display())]);
+        member.wait_ready();
+        member
+    };
+
+    // Only a single member may use a duration.
+    assert_eq!(restored(&["--at=0s"]).get("key").as_deref(), Some("mistake"));
+    let [one, _] = Member::group();
+    let refusal = restore(&one, &["--at=0s"]).failure();
+    assert!(refusal.contains("a different time for each member: use 2"), "{refusal}");
+
+    let first = restored(&["--at", &early, "--new-generation"]);
+    assert_eq!(first.get("key").as_deref(), Some("early"));
+    wait_for_backup(&first);
+    assert_eq!(restored(&["--at", &later]).get("key").as_deref(), Some("later"));
+    let from = format!("--from-backup={}", backup.display());
+    let refusal = first.ctl(&["recover", "--namespace=a", "--at", &later, &from]).failure();
+    assert!(refusal.contains("use an earlier --backup-generation"), "{refusal}");
+    let get = first.ctl(&["get", "key", "--rev", &later, &from, "--backup-generation=1"]);
+    assert!(get.success().contains("key\nlater\n"));
+}
+
+#[test]
 fn a_backup_directory_that_is_created_again_is_private() -> Result<()> {
     let (member, backup) = start();
     wait_for_output(&member, "status", "verified by a trial restore");

@@ -25,7 +25,7 @@ impl Fleet {
         let processes = Vec::new();
         let mut fleet = Self { processes, member };
         let engine = Process::spawn(&mut fleet.command(&["engine", "--debug"]));
-        let mut agent = fleet.command(&["agent", "--debug", "--machine=a", "--ttl=60", "--dir"]);
+        let mut agent = fleet.command(&["agent", "--debug", "--machine=a", "--ttl=1m", "--dir"]);
         agent.arg(fleet.member.path("fleet")).args(agent_flags);
         fleet.processes = vec![engine, Process::spawn(agent.env("AGENT_ONLY", "1"))];
         fleet

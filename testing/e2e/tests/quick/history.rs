@@ -4,7 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use quorate_testkit::{Member, Output, Port, Signal, base64, cluster, program, run, wait_until};
+use quorate_testkit::{
+    Member, Output, Port, Process, Signal, base64, cluster, program, run, wait_until,
+};
 use quorate_tools::workspace::walk;
 use serde_json::json;
 
@@ -51,6 +53,43 @@ fn a_cluster_lists_changes_and_recovers_until_it_compacts() {
 }
 
 #[test]
+fn commands_take_a_time_instead_of_a_revision() {
+    let (member, backup) = member_with_backup();
+    member.put("a", "old");
+    let changes = member.ctl(&["changes"]).success();
+    let time = changes.split(' ').next().unwrap();
+    // Times have whole milliseconds, and the start of a process takes longer.
+    member.ctl(&["put", "b", "created"]).success();
+    let revision = member.put("a", "new");
+
+    let get = |at| member.ctl(&["get", "a", "--print-value-only", "--rev", at]).success();
+    assert_eq!(["1h", time, "0s", "0"].map(get), ["", "old\n", "new\n", "new\n"]);
+    let history = ["history", "a", "--before", time];
+    assert!(member.ctl(&history).success().starts_with("revision 2,"));
+    let complete = format!("complete up to revision {revision},");
+    wait_until(&complete, || member.ctl(&["backup", "status"]).text.contains(&complete));
+    assert!(read_backup(&backup, &history).success().contains("old"));
+    assert!(!read_backup(&backup, &history).success().contains("new"));
+    assert!(read_backup(&backup, &["get", "a", "--rev", time]).success().contains("a\nold\n"));
+    let mut watch = program("quoratectl");
+    watch.args(["--endpoints", &member.url(), "watch", "a", "--rev", time]);
+    let watch = Process::spawn(&mut watch);
+    watch.wait_for_log("new");
+    assert!(!watch.log().contains("old"), "{}", watch.log());
+
+    let preview = member.ctl(&["undo", "a", "--to=1h", "--dry-run"]).success();
+    assert!(preview.contains("1 key to delete"), "{preview}");
+    member.ctl(&["undo", "a", "c", "--to", time, "--yes"]).success();
+    assert_eq!([member.get("a"), member.get("b")], [Some("old".to_owned()), None]);
+    member.ctl(&["compaction", &member.revision().to_string()]).success();
+    assert!(member.ctl(&["undo", "a", "--to=1h"]).failure().contains("is compacted"));
+    assert!(member.ctl(&["lease", "grant", "5m"]).success().contains("TTL(300s)"));
+    for command in [&["lock", "l"][..], &["elect", "e", "v"]] {
+        member.ctl(&[command, &["--ttl=5m", "true"]].concat()).success();
+    }
+}
+
+#[test]
 fn a_backup_has_the_compacted_history_of_several_full_copies() -> anyhow::Result<()> {
     let [mut member] = Member::group();
     let (backup, key_file) = (member.path("backup"), member.path("key"));
@@ -89,6 +128,9 @@ fn a_backup_has_the_compacted_history_of_several_full_copies() -> anyhow::Result
     assert!(history.starts_with("revision 4,") && history.ends_with("1 → 2\n"), "{history}");
     assert!(read(&["get", KEY, "--rev=4"]).success().contains(&deployment(2)));
     assert!(!read(&["get", KEY]).success().contains(KEY));
+    let mut command = program("quoratectl");
+    command.env("ETCD_BACKUP_KEY_FILE", &key_file).args(["history", KEY, "--from-backup"]);
+    assert_eq!(run(command.arg(&backup)).success().matches(" GMT").count(), 4);
     assert!(read(&["get", KEY, "--rev=99"]).text.contains("does not contain revision 99"));
     assert!(read(&["recover", KEY]).success().contains("replicas: 3"));
     assert!(read(&["recover", KEY, "--at=3"]).success().contains("replicas: 1"));

@@ -517,6 +517,7 @@ fn founders_restore_a_revision_of_another_cluster_only_once() {
     let from = format!("--restore-from={path}");
     for (flag, error) in [
         ("--restore-at=latest", "requires --restore-at"),
+        ("--restore-at=5m", "a different time for each member"),
         (&format!("--backup-to={path}"), "its own --backup-to"),
         ("--restore-at=2999-01-01T00:00:00Z", "an earlier time"),
     ] {

@@ -1,14 +1,17 @@
 use std::ffi::OsString;
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
 use quorate_cli::failure::Failure;
+use quorate_cli::time::{MOMENT, moment};
+use quorate_client::prefix_end;
 use quorate_kubernetes::DEFAULT_ROOT;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::inspect::{Change, ChangesRequest, ChangesResponse, Gap, Moment, ObjectFilter};
 use quorate_proto::time::rfc3339;
 use quorate_recorder::Source;
 
-use crate::arguments::{MOMENT, bytes, moment};
+use crate::arguments::bytes;
 use crate::context::Context;
 use crate::from_backup::{self, Backup, FromBackup, failed};
 use crate::print::{Format, Printer, key, note, size};
@@ -159,6 +162,51 @@ fn read_backup(backup: &Backup, request: &ChangesRequest, print: Printer) -> Res
     Ok(())
 }
 
+/// Returns the number in `at`, or the revision of a range of keys at the time in `at`.
+pub(super) async fn resolve(
+    context: &Context,
+    (key, range_end): (&Bytes, &[u8]),
+    at: Moment,
+) -> Result<i64, Failure> {
+    if at.time == 0 {
+        return Ok(at.revision);
+    }
+    // The user may lack the permission to read other keys.
+    let is_prefix = range_end.is_empty() || prefix_end(key) == range_end;
+    revision_at(context, if is_prefix { key.clone() } else { Bytes::new() }, at).await
+}
+
+/// Returns a revision at which the keys with a prefix are as they were at a moment.
+pub(super) async fn revision_at(
+    context: &Context,
+    prefix: Bytes,
+    at: Moment,
+) -> Result<i64, Failure> {
+    let since = Some(match at.revision {
+        0 => Moment { time: at.time + 1, ..at },
+        revision => Moment { revision: revision.saturating_add(1), ..at },
+    });
+    let mut request =
+        ChangesRequest { prefix, since, with_renewals: true, limit: 1, ..Default::default() };
+    let mut previous_header = None;
+    loop {
+        let page = context.inspect(request.clone()).await?;
+        match (page.changes.first(), previous_header) {
+            _ if !page.gaps.is_empty() => return Err(failed(HISTORY_COMPACTED)),
+            _ if at.revision > 0 => return Ok(at.revision),
+            (Some(change), _) => return Ok(change.revision - 1),
+            // The header of this page may include a write that its search has not seen.
+            (None, Some(ResponseHeader { revision, .. })) if !page.more => return Ok(revision),
+            (None, _) => check_current(page.header.filter(|_| page.is_stale))?,
+        }
+        (request.next_revision, request.next_sub) = (page.next_revision, page.next_sub);
+        previous_header = page.header;
+    }
+}
+
+/// The error if the cluster lacks the history that a command needs.
+pub(super) const HISTORY_COMPACTED: &str = "this part of the history is compacted: read it from a \
+    backup with `get`, `history` or `recover` and --from-backup";
 /// Why a cluster, and a backup, lack revisions.
 pub(super) const COMPACTED: &str = "compacted: use --from-backup to read them from a backup";
 pub(super) const NOT_IN_BACKUP: &str = "not in the backup";

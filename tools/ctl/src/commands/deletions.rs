@@ -1,13 +1,13 @@
 use std::time::Duration;
 
 use quorate_cli::failure::Failure;
+use quorate_cli::time::{MOMENT, moment};
 use quorate_proto::inspect::{DeletionsRequest, DeletionsResponse, Incident, Moment};
 use quorate_proto::time::rfc3339;
 
 use super::changes::{
     COMPACTED, Filter, NOT_IN_BACKUP, check_complete, check_current, check_period, note_gap,
 };
-use crate::arguments::{MOMENT, moment};
 use crate::context::{Context, with_min_timeout};
 use crate::from_backup::{self, Backup, FromBackup, failed};
 use crate::print::{Text, note};

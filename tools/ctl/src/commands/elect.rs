@@ -1,6 +1,7 @@
 use std::ffi::OsString;
 
 use quorate_cli::failure::Failure;
+use quorate_cli::time::seconds;
 use quorate_client::{Watcher, prefix_end};
 use quorate_proto::etcdserverpb::{RangeResponse, ResponseHeader, WatchCreateRequest};
 use quorate_proto::mvccpb::KeyValue;
@@ -28,8 +29,8 @@ pub(crate) struct Elect {
     /// Watch for leader changes without campaigning.
     #[arg(short, long)]
     listen: bool,
-    /// Seconds until a failed leader is replaced.
-    #[arg(long, default_value_t = 60)]
+    /// Time until a failed leader is replaced, in seconds or such as 5m.
+    #[arg(long, default_value_t = 60, value_parser = seconds)]
     ttl: i64,
 }
 

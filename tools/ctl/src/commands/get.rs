@@ -1,12 +1,14 @@
 use bytes::Bytes;
 use quorate_cli::failure::Failure;
-use quorate_proto::convert;
+use quorate_cli::time::{MOMENT, optional_moment};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
+use quorate_proto::{convert, inspect};
 use quorate_recorder::{Moment, Source};
-use quorate_store::{Revision, Store};
+use quorate_store::Store;
 
+use super::changes::resolve;
 use crate::arguments::{Keys, is_serializable};
 use crate::context::Context;
 use crate::from_backup::{self, Backup, FromBackup, failed};
@@ -31,9 +33,9 @@ pub(crate) struct Get {
     /// Maximum number of keys (0 = all).
     #[arg(long, default_value_t = 0)]
     limit: i64,
-    /// Read at this revision (0 = latest).
-    #[arg(long, default_value_t = 0)]
-    rev: i64,
+    /// Read at this revision or time, such as 5m (0 = latest).
+    #[arg(long, default_value = "0", value_name = MOMENT, value_parser = optional_moment)]
+    pub(super) rev: inspect::Moment,
     /// Print only keys.
     #[arg(long)]
     keys_only: bool,
@@ -67,7 +69,7 @@ pub(crate) struct Get {
 impl Get {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let Context { client, print } = context;
-        let request = self.request()?;
+        let mut request = self.request()?;
         if self.print_value_only && print.format != Format::Simple {
             return Err(Failure::arguments("print-value-only is only for `--write-out=simple`"));
         }
@@ -79,10 +81,10 @@ impl Get {
             })
         };
         if let Some(location) = self.backup.location() {
-            let response =
-                from_backup::read(context, location, |backup| read_backup(backup, request));
-            return show(&response.await?);
+            let read = move |backup: &Backup| read_backup(backup, request, self.rev);
+            return show(&from_backup::read(context, location, read).await?);
         }
+        request.revision = resolve(context, (&request.key, &request.range_end), self.rev).await?;
         if !self.stream {
             return show(&client.read(request).await?);
         }
@@ -141,7 +143,7 @@ impl Get {
             key,
             range_end,
             limit: self.limit,
-            revision: self.rev.max(0),
+            revision: self.rev.revision.max(0),
             sort_order: sort_order.into(),
             sort_target: sort_target.into(),
             serializable,
@@ -155,10 +157,13 @@ impl Get {
     }
 }
 
-fn read_backup(backup: &Backup, request: RangeRequest) -> Result<RangeResponse, Failure> {
-    let moment = Revision::from_wire(request.revision).map(Moment::Revision);
+fn read_backup(
+    backup: &Backup,
+    request: RangeRequest,
+    at: inspect::Moment,
+) -> Result<RangeResponse, Failure> {
     let mut range = convert::range(request).map_err(failed)?;
-    backup.at(moment, |Source { store, values, .. }, revision| {
+    backup.at(Moment::from_wire(Some(at)), |Source { store, values, .. }, revision| {
         range.revision = revision.to_wire();
         let found = store.range(&range, values).map_err(failed)?;
         let pairs = found.rows.iter().map(|row| {

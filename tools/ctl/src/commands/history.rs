@@ -3,14 +3,15 @@ use std::ffi::OsString;
 use std::ops::ControlFlow;
 
 use quorate_cli::failure::Failure;
+use quorate_cli::time::{MOMENT, optional_moment};
 use quorate_kubernetes::{Error, Object, View, decode};
-use quorate_proto::inspect::{Gap, HistoryRequest, HistoryResponse, Version};
+use quorate_proto::inspect::{self, Gap, HistoryRequest, HistoryResponse, Version};
 use quorate_proto::time::rfc1123;
 use quorate_recorder::{Moment, Source, Versions};
 use quorate_store::{Key, Revision};
 use similar::{ChangeTag, TextDiff};
 
-use super::changes::{NOT_IN_BACKUP, check_complete, note_gap};
+use super::changes::{NOT_IN_BACKUP, check_complete, note_gap, resolve};
 use crate::arguments::bytes;
 use crate::context::Context;
 use crate::from_backup::{self, Backup, FromBackup, failed};
@@ -35,9 +36,9 @@ pub(crate) struct History {
     /// Maximum versions to show.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
-    /// Only versions before this revision (0 = all).
-    #[arg(long, default_value_t = 0, value_name = "REVISION")]
-    before: i64,
+    /// Only versions before this revision or time, such as 5m (0 = all).
+    #[arg(long, default_value = "0", value_name = MOMENT, value_parser = optional_moment)]
+    before: inspect::Moment,
     #[command(flatten)]
     backup: FromBackup,
 }
@@ -76,7 +77,9 @@ impl History {
     /// Reads up to `limit` versions. A response ends earlier if the values are long.
     async fn read(&self, context: &Context, limit: usize) -> Result<HistoryResponse, Failure> {
         let mut all = HistoryResponse::default();
-        let mut before_revision = self.before;
+        let revision = resolve(context, (&bytes(&self.name), b""), self.before).await?;
+        // The revision of a time was written before that time.
+        let mut before_revision = revision + i64::from(self.before.time > 0);
         loop {
             let request = HistoryRequest {
                 key: bytes(&self.name),
@@ -103,10 +106,14 @@ impl History {
 fn read_backup(
     backup: &Backup,
     key: &Key,
-    before: i64,
+    before: inspect::Moment,
     limit: usize,
 ) -> Result<(HistoryResponse, Vec<Gap>), Failure> {
-    let before = Revision::from_wire(before).unwrap_or(Revision::new(i64::MAX.unsigned_abs()));
+    let before = match Moment::from_wire(Some(before)) {
+        None => Revision::new(i64::MAX.unsigned_abs()),
+        Some(Moment::Revision(revision)) => revision,
+        time @ Some(Moment::Time(_)) => backup.restore(time)?.0.head.revision.next(),
+    };
     let versions = Versions::new(key.clone(), before, limit, usize::MAX);
     let mut search = Search { key, before, versions, periods: BTreeMap::new() };
     let (mut last, mut last_gap) = (before.previous(), None);

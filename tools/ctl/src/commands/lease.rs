@@ -1,6 +1,7 @@
 use std::time::Duration;
 
 use quorate_cli::failure::Failure;
+use quorate_cli::time::seconds;
 use quorate_client::Error;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
@@ -19,7 +20,7 @@ use crate::print::Format;
 pub(crate) enum Lease {
     /// Create a lease.
     Grant {
-        /// Time to live in seconds.
+        /// Time to live, in seconds or such as 5m.
         ttl: Option<String>,
     },
     /// Revoke a lease and delete its keys.
@@ -53,8 +54,9 @@ impl Lease {
         match self {
             Self::Grant { ttl } => {
                 let ttl = required(ttl, "lease grant command needs TTL argument")?;
-                let ttl = number(&ttl, 10).map_err(|failure| failure.context("bad TTL"))?;
-                grant(context, ttl).await
+                // Scripts may expect etcdctl's error.
+                let ttl = seconds(&ttl).or_else(|_| number(&ttl, 10));
+                grant(context, ttl.map_err(|failure| failure.context("bad TTL"))?).await
             }
             Self::Revoke { id } => {
                 let id = parse(id, "lease revoke command needs 1 argument")?;

@@ -1,6 +1,7 @@
 use std::ffi::OsString;
 
 use quorate_cli::failure::Failure;
+use quorate_cli::time::seconds;
 use quorate_recipes::Contender;
 
 use super::work;
@@ -19,8 +20,8 @@ pub(crate) struct Lock {
     /// Command to run while holding the lock.
     #[arg(trailing_var_arg = true)]
     command: Vec<OsString>,
-    /// Seconds until the lock is released if its holder dies.
-    #[arg(long, default_value_t = 10)]
+    /// Time until the lock is released if its holder dies, in seconds or such as 5m.
+    #[arg(long, default_value_t = 10, value_parser = seconds)]
     ttl: i64,
 }
 

@@ -6,6 +6,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use quorate_cli::failure::Failure;
+use quorate_cli::time::{MOMENT, moment};
 use quorate_kubernetes::{
     Blueprint, DEFAULT_ROOT, LabelSelector, ObjectKey, Plan, is_other_cluster,
 };
@@ -17,7 +18,7 @@ use self::kubectl::Kubectl;
 use self::search::{Findings, Search};
 use super::changes::{COMPACTED, NOT_IN_BACKUP, check_complete, check_current, note_gap};
 use super::undo::confirm;
-use crate::arguments::{MOMENT, bytes, moment};
+use crate::arguments::bytes;
 use crate::context::{Context, with_min_timeout};
 use crate::from_backup::{self, FromBackup, failed};
 use crate::print::{Format, Printer, key, note};

@@ -114,8 +114,8 @@ fn compare(bytes: &[u8]) -> Result<Compare, Failure> {
 
 fn operation(line: &[u8]) -> Result<RequestOp, Failure> {
     let request = words::command(line).and_then(|op| match op {
-        Op::Get(get) if get.backup.location().is_some() => {
-            Err(Failure::arguments("a transaction cannot read a backup"))
+        Op::Get(get) if get.backup.location().is_some() || get.rev.time > 0 => {
+            Err(Failure::arguments("a transaction cannot read a backup, or at a time"))
         }
         Op::Get(get) => get.request().map(Request::RequestRange),
         Op::Put(put) => put.request(|| Ok(Bytes::new())).map(Request::RequestPut),

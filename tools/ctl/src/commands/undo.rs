@@ -1,8 +1,10 @@
 use std::io::{BufRead as _, IsTerminal as _, Write as _, stderr, stdin};
 
 use quorate_cli::failure::Failure;
-use quorate_proto::inspect::{KeyDifference, UndoRequest, UndoResponse};
+use quorate_cli::time::{MOMENT, moment};
+use quorate_proto::inspect::{KeyDifference, Moment, UndoRequest, UndoResponse};
 
+use super::changes::resolve;
 use super::history::{check_secrets, show_changes};
 use crate::arguments::Keys;
 use crate::context::Context;
@@ -25,7 +27,8 @@ Writing them here bypasses the API server:
 ///
 /// `undo --revision 7` undoes revision 7. Add KEY, --prefix or --from-key to undo only part of it.
 ///
-/// `undo --prefix app/ --to 6` rolls all keys under app/ back to revision 6.
+/// `undo --prefix app/ --to 6` rolls all keys under app/ back to revision 6, and `--to 5m` to
+/// their state five minutes ago.
 ///
 /// Use `history` to find a key's revisions.
 #[derive(clap::Args)]
@@ -36,10 +39,9 @@ pub(crate) struct Undo {
     /// Revision to undo.
     #[arg(long, group = "state", value_parser = clap::value_parser!(i64).range(1..))]
     revision: Option<i64>,
-    /// Roll back to this revision, deleting keys created since.
-    #[arg(long, group = "state", value_name = "REVISION")]
-    #[arg(value_parser = clap::value_parser!(i64).range(1..))]
-    to: Option<i64>,
+    /// Roll back to this point, deleting keys created since.
+    #[arg(long, group = "state", value_name = MOMENT, value_parser = moment)]
+    to: Option<Moment>,
     /// With --revision, also undo later changes to the same keys.
     #[arg(long, conflicts_with = "to")]
     overwrite: bool,
@@ -72,7 +74,7 @@ impl Undo {
         if !is_text && !self.dry_run && !self.yes {
             return Err(Failure::arguments("this output format requires --yes or --dry-run"));
         }
-        let mut request = self.request()?;
+        let mut request = self.request(context).await?;
         let found = context.inspect(request.clone()).await?;
         let versions = found.keys.iter().flat_map(|key| [&key.before, &key.now]);
         check_secrets(print, versions.flatten())?;
@@ -128,7 +130,7 @@ impl Undo {
         Ok(())
     }
 
-    fn request(&self) -> Result<UndoRequest, Failure> {
+    async fn request(&self, context: &Context) -> Result<UndoRequest, Failure> {
         // An undone revision says which keys it has changed.
         let is_unlimited = self.to.is_none() && self.keys.keys.is_empty();
         let (key, range_end) = if is_unlimited && !self.keys.prefix && !self.keys.from_key {
@@ -138,7 +140,7 @@ impl Undo {
         };
         Ok(UndoRequest {
             revision: self.revision.unwrap_or(0),
-            to_revision: self.to.unwrap_or(0),
+            to_revision: resolve(context, (&key, &range_end), self.to.unwrap_or_default()).await?,
             key,
             range_end,
             overwrite: self.overwrite,

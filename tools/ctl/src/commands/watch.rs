@@ -4,11 +4,14 @@ use std::io::BufRead as _;
 
 use quorate_cli::failure::Failure;
 use quorate_cli::note;
+use quorate_cli::time::{MOMENT, optional_moment};
 use quorate_client::Watcher;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use quorate_proto::inspect::Moment;
 use quorate_proto::mvccpb::Event;
 use quorate_proto::mvccpb::event::EventType;
 
+use super::changes::resolve;
 use super::words;
 use crate::arguments::{bytes, open_range};
 use crate::context::Context;
@@ -32,9 +35,9 @@ pub(crate) struct Watch {
     /// Match all keys that start with KEY.
     #[arg(long)]
     prefix: bool,
-    /// Revision to start from (0 = now).
-    #[arg(long, default_value_t = 0)]
-    rev: i64,
+    /// Revision or time to start from, such as 5m (0 = now).
+    #[arg(long, default_value = "0", value_name = MOMENT, value_parser = optional_moment)]
+    rev: Moment,
     /// Also print previous values.
     #[arg(long)]
     prev_kv: bool,
@@ -57,12 +60,12 @@ enum Line {
 }
 
 impl Watch {
-    pub(super) async fn run(self, Context { client, print }: &Context) -> Result<(), Failure> {
-        let mut watcher = Watcher::new(client);
+    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let mut watcher = Watcher::new(&context.client);
         if self.interactive {
-            return interact(*print, watcher).await;
+            return interact(context, watcher).await;
         }
-        watcher.add(self.request()?);
+        watcher.add(self.request(context).await?);
         loop {
             let response = match watcher.next().await.map_err(Failure::from) {
                 Ok(response) => response,
@@ -72,7 +75,7 @@ impl Watch {
                     return Err(Failure::interrupted(CANCELED));
                 }
             };
-            show(*print, &response)?;
+            show(context.print, &response)?;
             if response.canceled {
                 return Err(Failure::interrupted(CANCELED));
             }
@@ -80,7 +83,7 @@ impl Watch {
         }
     }
 
-    fn request(&self) -> Result<WatchCreateRequest, Failure> {
+    async fn request(&self, context: &Context) -> Result<WatchCreateRequest, Failure> {
         let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
         let key = variable("ETCDCTL_WATCH_KEY");
         let end = variable("ETCDCTL_WATCH_RANGE_END");
@@ -104,10 +107,12 @@ impl Watch {
             [key] => (bytes(key), bytes::Bytes::new()),
             [key, end, ..] => (bytes(key), bytes(end)),
         };
+        let revision = resolve(context, (&key, &range_end), self.rev).await?;
         Ok(WatchCreateRequest {
             key,
             range_end,
-            start_revision: self.rev,
+            // The revision of a time was written before that time.
+            start_revision: revision + i64::from(self.rev.time > 0),
             prev_kv: self.prev_kv,
             progress_notify: self.progress_notify,
             ..WatchCreateRequest::default()
@@ -115,7 +120,7 @@ impl Watch {
     }
 }
 
-async fn interact(print: Printer, mut watcher: Watcher) -> Result<(), Failure> {
+async fn interact(context: &Context, mut watcher: Watcher) -> Result<(), Failure> {
     let (sender, mut lines) = tokio::sync::mpsc::unbounded_channel();
     std::thread::spawn(move || {
         let mut lines = std::io::stdin().lock().split(b'\n').map_while(Result::ok);
@@ -128,7 +133,7 @@ async fn interact(print: Printer, mut watcher: Watcher) -> Result<(), Failure> {
                 let Some(line) = line else {
                     return Err(Failure::input("error reading watch request line: EOF"));
                 };
-                match parse(&line) {
+                match parse(context, &line).await {
                     Ok(Some((request, command))) => {
                         commands.insert(watcher.add(request), command);
                     }
@@ -138,7 +143,7 @@ async fn interact(print: Printer, mut watcher: Watcher) -> Result<(), Failure> {
             }
             response = watcher.next(), if !commands.is_empty() => {
                 let response = response?;
-                show(print, &response)?;
+                show(context.print, &response)?;
                 if response.canceled {
                     commands.remove(&response.watch_id);
                 }
@@ -150,7 +155,10 @@ async fn interact(print: Printer, mut watcher: Watcher) -> Result<(), Failure> {
 }
 
 /// Parses a line of `watch -i` to a request and the command for its events; `None` for `progress`.
-fn parse(bytes: &[u8]) -> Result<Option<(WatchCreateRequest, Vec<OsString>)>, Failure> {
+async fn parse(
+    context: &Context,
+    bytes: &[u8],
+) -> Result<Option<(WatchCreateRequest, Vec<OsString>)>, Failure> {
     let line = String::from_utf8_lossy(bytes);
     let invalid = |reason: &str| Failure::input(format!("Invalid command {line} ({reason})"));
     match line.split_whitespace().next() {
@@ -163,7 +171,7 @@ fn parse(bytes: &[u8]) -> Result<Option<(WatchCreateRequest, Vec<OsString>)>, Fa
     }
     match words::command(bytes).map_err(|failure| invalid(&failure.text))? {
         Line::Progress => Ok(None),
-        Line::Watch(watch) => match watch.request() {
+        Line::Watch(watch) => match watch.request(context).await {
             Ok(request) => Ok(Some((request, watch.command))),
             Err(_) if line.trim() == "watch" => Err(invalid("command type or key is not provided")),
             Err(failure) => Err(invalid(&failure.text)),

@@ -314,7 +314,7 @@ fn errors_name_the_key() {
             "both --discovery-token and --discovery-endpoints must be set",
         ),
         ("heartbeat-interval: abc", "invalid value \"abc\" for heartbeat-interval: parse error"),
-        ("heartbeat-interval: 5s", "invalid value \"5s\" for heartbeat-interval: parse error"),
+        ("heartbeat-interval: 5x", "invalid value \"5x\" for heartbeat-interval: parse error"),
         ("enable-v2: maybe", "invalid value \"maybe\" for enable-v2: parse error"),
         ("name: {a: b}", "name must be a string, a number, a boolean or a list of these"),
         ("- name", "the file must be a mapping"),

@@ -63,7 +63,7 @@ fn sample(flag: &Flag) -> &'static str {
                 "true" => "false",
                 _ => "true",
             },
-            Kind::Uint | Kind::Uint32 | Kind::Int | Kind::Legacy => "7",
+            Kind::Uint | Kind::Uint32 | Kind::Units(_) | Kind::Int | Kind::Legacy => "7",
             Kind::Duration => "1m30s",
             Kind::Choice(words) => words[words.len() - 1],
         },
@@ -329,9 +329,10 @@ fn util_does_not_suggest_hidden_aliases() {
 }
 
 #[test]
-fn restore_explains_why_it_rejects_a_relative_time() {
-    let (text, _) = refusal(&["restore", "--from=backup", "--at=10m"], &[]);
-    assert!(text.contains("must restore the same point"), "{text}");
+fn the_stall_timeout_is_a_duration_or_seconds() {
+    let migrate = |timeout| parse(&["migrate", "--from=a:1", "--to=b:1", timeout], &[]);
+    assert_eq!(migrate("--stall-timeout=5m").unwrap(), migrate("--stall-timeout=300").unwrap());
+    assert!(migrate("--stall-timeout=0").is_err());
 }
 
 #[test]

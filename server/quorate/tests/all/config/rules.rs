@@ -163,6 +163,14 @@ fn listening_for_clients_needs_an_advertised_url() {
 }
 
 #[test]
+fn flags_that_have_a_unit_in_etcd_also_take_a_duration() {
+    assert_eq!(
+        served("--heartbeat-interval 0.2s --election-timeout 2s --auth-token-ttl 10m"),
+        served("--heartbeat-interval 200 --election-timeout 2000 --auth-token-ttl 600")
+    );
+}
+
+#[test]
 fn the_election_timeout_is_between_five_heartbeats_and_fifty_seconds() {
     let config = served("--heartbeat-interval 200 --election-timeout 1000");
     assert_eq!(config.member.heartbeat_interval, Duration::from_millis(200));

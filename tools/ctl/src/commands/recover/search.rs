@@ -15,6 +15,7 @@ use quorate_store::{Revision, UnixMs};
 
 use super::encryption::Keyring;
 use crate::arguments::open_range;
+use crate::commands::changes::{HISTORY_COMPACTED, revision_at};
 use crate::context::Context;
 use crate::from_backup::{Backup, failed};
 use crate::print::note;
@@ -24,7 +25,6 @@ const BACKUP_PERIOD_MS: u64 = 24 * 60 * 60 * 1_000;
 /// The number of keys in a page, and of requests for their versions that are in flight.
 const PAGE_KEYS: i64 = 1_000;
 const CONCURRENT_READS: usize = 8;
-const COMPACTED: &str = "this part of the history is compacted: use --from-backup";
 
 /// The manifests and notes, and with `--apply` the objects and [`Search::origin`].
 pub(super) type Findings = (RecoverResponse, Vec<Blueprint>, Option<String>);
@@ -117,7 +117,7 @@ impl Search {
         let mut recovery = self.begin()?;
         let mut request = ChangesRequest { limit: PAGE_KEYS, ..recovery.changes_request() };
         if let Some(at) = self.request.at {
-            let revision = revision_at(context, &request.prefix, at).await?;
+            let revision = revision_at(context, request.prefix.clone(), at).await?;
             self.read_keys(context, &mut recovery, request.prefix, revision).await?;
             return self.finish(recovery);
         }
@@ -133,7 +133,7 @@ impl Search {
             page.changes.retain(|change| recovery.wants(&change.key));
             let reads = stream::iter(page.changes).map(|change| async move {
                 let versions = versions(context, &change.key, change.revision, 2).await?;
-                Batch::of_write(&change.key, &versions).ok_or_else(|| failed(COMPACTED))
+                Batch::of_write(&change.key, &versions).ok_or_else(|| failed(HISTORY_COMPACTED))
             });
             let mut batches = reads.buffered(CONCURRENT_READS);
             while let Some(batch) = batches.try_next().await? {
@@ -187,35 +187,6 @@ impl Search {
     }
 }
 
-/// Returns a revision at which the keys with a prefix are as they were at a moment.
-async fn revision_at(
-    context: &Context,
-    prefix: &Bytes,
-    at: inspect::Moment,
-) -> Result<i64, Failure> {
-    let since = match at.revision {
-        0 => inspect::Moment { time: at.time + 1, ..at },
-        revision => inspect::Moment { revision: revision.saturating_add(1), ..at },
-    };
-    let mut request = ChangesRequest {
-        prefix: prefix.clone(),
-        since: Some(since),
-        with_renewals: true,
-        limit: 1,
-        ..ChangesRequest::default()
-    };
-    loop {
-        let page = context.inspect(request.clone()).await?;
-        match page.changes.first() {
-            _ if !page.gaps.is_empty() => return Err(failed(COMPACTED)),
-            _ if at.revision > 0 => return Ok(at.revision),
-            Some(change) => return Ok(change.revision - 1),
-            None if !page.more => return Ok(page.header.unwrap_or_default().revision),
-            None => (request.next_revision, request.next_sub) = (page.next_revision, page.next_sub),
-        }
-    }
-}
-
 /// Returns the version that a revision has written, followed by older ones.
 async fn versions(
     context: &Context,
@@ -233,7 +204,7 @@ async fn versions(
     };
     let mut page = read(revision + 1).await?;
     if page.versions.first().is_none_or(|newest| newest.revision != revision) {
-        return Err(failed(COMPACTED));
+        return Err(failed(HISTORY_COMPACTED));
     }
     // One large value can fill a response.
     if page.more && page.versions.len() == 1 {

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use quorate_backup::{LastState, REVISION_BUMP};
 use quorate_cli::failure::Failure;
+use quorate_cli::time::{MOMENT, moment};
 use quorate_etcd_files::{HashCheck, History};
 use quorate_migrate::{Data, Destination, RestoreError};
 use quorate_proto::inspect::job::{Kind, Outcome};
@@ -16,7 +17,6 @@ use quorate_proto::time::{rfc3339, unix_ms};
 use quorate_store::Revision;
 use quorate_store::tenant::{self, Limit, Phase};
 
-use crate::arguments::{MOMENT, moment};
 use crate::commands::work::Signals;
 use crate::context::Context;
 use crate::from_backup::{self, Backup, FromBackup, failed};
