@@ -26,6 +26,7 @@ mod operator;
 mod policy;
 mod range_stream;
 mod recipes;
+mod reflection;
 mod resources;
 mod response;
 mod rows;

@@ -110,13 +110,14 @@ impl<Q: Message + Default> Messages<Q> {
         body: Body,
         limit: usize,
         call: &Call<Arc<Metrics>>,
+        network: &Arc<quorate_net::Counters>,
         admit_long: AdmitLong,
     ) -> Self {
         Self {
             body,
             received: BytesMut::new(),
             limit,
-            arriving: ArrivingBytes::new(&call.metrics.network),
+            arriving: ArrivingBytes::new(network),
             pause: None,
             admit_long,
             metrics: call.metrics.clone(),
@@ -224,7 +225,7 @@ mod tests {
     fn messages(body: Body) -> Messages<WatchRequest> {
         let method = Method::find("/etcdserverpb.Watch/Watch").expect("a method");
         let call = Call::begin(Arc::default(), method, None);
-        Messages::new(body, 100, &call, Box::new(|_| Ok(())))
+        Messages::new(body, 100, &call, &call.metrics.network, Box::new(|_| Ok(())))
     }
 
     /// Reads all messages up to the first error.

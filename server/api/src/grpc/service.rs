@@ -28,7 +28,7 @@ use super::recipes::RecipeApi;
 use super::resources::Resources;
 use super::response::UnaryResponse;
 use super::unary::{self, PREFIX_BYTES, decode};
-use super::{Api, ClusterHandle, InspectHandler, StoreApi, health, limits, status};
+use super::{Api, ClusterHandle, InspectHandler, StoreApi, health, limits, reflection, status};
 use crate::audit::Source;
 use crate::tenant::{self, Selection};
 use quorate_auth::Caller;
@@ -98,6 +98,9 @@ impl Api {
     pub async fn respond(&self, request: Request<Body>) -> Response<Body> {
         match Method::find(request.uri().path()) {
             Some(method) => self.serve(method, request).await,
+            None if reflection::PATHS.contains(&request.uri().path()) => {
+                self.reflect(request).unwrap_or_else(Status::into_http)
+            }
             None => status::unknown_path(request.uri().path()).into_http(),
         }
     }
@@ -317,7 +320,8 @@ impl Api {
         let (api, caller) = (self.store.clone(), caller.clone());
         let admit_long =
             Box::new(move |context: &mut Context<'_>| api.check_login(context, &caller));
-        Messages::new(body, self.max_request_bytes(call.method), call, admit_long)
+        let limit = self.max_request_bytes(call.method);
+        Messages::new(body, limit, call, &call.metrics.network, admit_long)
     }
 
     /// Returns the request of a streaming call that has only one, and checks the permission.
