@@ -18,7 +18,7 @@ share=$root/usr/share
 completion=(bash=bash-completion/completions/@ zsh=zsh/site-functions/_@ fish=fish/vendor_completions.d/@.fish)
 mkdir -p "$root/usr/bin" "$share"/{man/man1,doc/quorate}
 cp -r root/. "$root"
-cp ../monitoring/* "$share/quorate"
+cp ../monitoring/* ../docs/openapi.json "$share/quorate"
 cp ../LICENSE "$share/doc/quorate/copyright"
 gzip -9nc ../CHANGELOG.md > "$share/doc/quorate/changelog.gz"
 strip -o "$root/usr/bin/quorate" "$programs/quorate"

@@ -3,6 +3,7 @@
 mod fast_path;
 mod metrics;
 mod panic_check;
+mod reference;
 mod reflection;
 mod tenants;
 mod v2_golden;
