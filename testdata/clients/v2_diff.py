@@ -303,7 +303,8 @@ def minimised(pair, steps, text):
 
 
 # ---------------------------------------------------------------- making sequences
-# No name is the beginning of another: etcd takes a removed /d for the parent of /dx (differences.md).
+# No name is the beginning of another: etcd takes a removed /d for the parent of /dx
+# (differences.md).
 NAMES = ("a", "b", "c", "_h", utf8("ü"), "x y")
 HIDDEN_TOPS = ("_h",)
 FORM = ("Content-Type", "application/x-www-form-urlencoded")
@@ -366,8 +367,8 @@ class Maker:
             self.maybe(ttl, pairs, "ttl", r.choice(ttls))
             self.maybe(0.1, pairs, "noValueOnSuccess", r.choice(BOOLEANS))
             self.maybe(0.12, pairs, "refresh", r.choice(BOOLEANS))
-        # differences.md: conditions that a POST would not read are refused, and so is a body without a
-        # known parameter.
+        # differences.md: conditions that a POST would not read are refused, and so is a body
+        # without a known parameter.
         if method != "POST":
             self.maybe(0.1, pairs, "prevValue", r.choice(VALUES[1:6]))
             self.maybe(0.15, pairs, "prevIndex", r.choice(("{mod %s}" % quoted(path), "{mod %s}" % quoted(path), "{now}", "0", "1", "{now+5}")))
