@@ -1,29 +1,27 @@
-//! Runs the programs in docs/guide/clients.md, which print all changes of some keys, on a cluster
-//! of three.
+//! Runs the programs in `examples/tls`, which print all changes of some keys, on a cluster of
+//! three with TLS and a login.
 //!
 //! First the members are killed one after the other. Each program must print each value once. Then
 //! the programs are paused while all members restart, and changes are compacted that they have not
 //! seen. They must read the keys again.
 
 use std::fs;
-use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use quorate_testkit::certificates::Authority;
-use quorate_testkit::golden::pages::blocks;
 use quorate_testkit::os::use_own_network;
 use quorate_testkit::{
     Member, Process, ProcessGroup, Signal, http, program, run, scratch, server, tail, try_wait_for,
 };
-use quorate_tools::needs::{CURL, ETCD_CLIENT, ETCD3GW, GO, NODE, needs};
-use quorate_tools::workspace::root;
-use quorate_tools::{cargo, output};
+use quorate_tools::needs::{CURL, ETCD3GW, needs};
+use quorate_tools::output;
 
-const PAGE: &str = "docs/guide/clients.md";
-/// The members' addresses on the page.
+use crate::languages;
+
+/// The members' addresses in the programs.
 const HOSTS: [&str; 3] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
 const ENDPOINTS: &str = "https://10.0.0.1:2379,https://10.0.0.2:2379,https://10.0.0.3:2379";
 /// The key that this test writes. The programs watch `/app/`.
@@ -33,9 +31,9 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn the_programs_of_the_guide_miss_no_change_while_members_are_killed() -> Result<()> {
-    let (page, scratch) = (fs::read_to_string(root().join(PAGE))?, scratch());
+    let scratch = scratch();
     let dir = scratch.path();
-    let commands = prepare(&page, dir)?;
+    let commands = prepare(dir)?;
     use_own_network();
     for host in HOSTS {
         run(Command::new("ip").args(["address", "add", host, "dev", "lo"])).success();
@@ -79,71 +77,15 @@ fn compact_while_paused(
     programs.await_values(&seen)
 }
 
-/// Builds the programs of the page. Returns them with their names.
-fn prepare(page: &str, dir: &Path) -> Result<Vec<(&'static str, Command)>> {
-    let [go, rust, python, node_modules, _] = needs([GO, ETCD_CLIENT, ETCD3GW, NODE, CURL]);
-    let write = |mark, file: &str| {
-        let [program] = &blocks(page, mark)[..] else {
-            anyhow::bail!("{PAGE} must have one {mark} program");
-        };
-        let path = dir.join(file);
-        fs::write(&path, program)?;
-        Ok(path)
-    };
-    let go = build_go(&go, &write("go", "main.go")?)?;
-    let rust = build_rust(&rust, &write("rust", "main.rs")?)?;
-    let mut python = Command::new(python.join("python"));
-    // The package requests prefers these variables to the authority that a program names.
-    python.env_remove("REQUESTS_CA_BUNDLE").env_remove("CURL_CA_BUNDLE");
-    // Print each line at once, also to a file.
-    python.arg("-u").arg(write("python", "main.py")?);
-    symlink(node_modules, dir.join("node_modules"))?;
-    let mut node = Command::new("node");
-    node.arg(write("js", "main.mjs")?);
-    let [v2, v3] = &blocks(page, "bash")[..] else {
-        anyhow::bail!("{PAGE} must have two bash programs");
-    };
-    let bash = |program: &str| {
-        let mut command = Command::new("bash");
-        command.args(["-c", program]);
-        command
-    };
-    Ok(vec![
-        ("go", Command::new(go)),
-        ("rust", Command::new(rust)),
-        ("python", python),
-        ("node", node),
-        ("curl-v2", bash(v2)),
-        ("curl-v3", bash(v3)),
-    ])
-}
-
-/// Builds a Go program with Debian's compiler and packages.
-fn build_go(installed: &Path, source: &Path) -> Result<PathBuf> {
-    let packages = installed.join("usr/share/gocode");
-    // Debian has etcd 3.4, whose client had another path.
-    let dir = source.with_file_name("go");
-    let path = dir.join("src/go.etcd.io/etcd/client");
-    fs::create_dir_all(&path)?;
-    let client = packages.join("src/go.etcd.io/etcd/clientv3");
-    symlink(client, path.join("v3"))?;
-    let root = installed.join("usr/lib/go-1.19");
-    let program = dir.join("watch");
-    let mut build = Command::new(root.join("bin/go"));
-    build.args(["build", "-o"]).arg(&program).arg(source);
-    build.env("GO111MODULE", "off").env("GOROOT", root);
-    build.env("GOCACHE", installed.join("cache"));
-    output(build.env("GOPATH", std::env::join_paths([dir, packages])?))?;
-    Ok(program)
-}
-
-/// Builds a program that uses the crate etcd-client, in the package that has the crate's tests.
-fn build_rust(package: &Path, source: &Path) -> Result<PathBuf> {
-    fs::create_dir_all(package.join("examples"))?;
-    fs::copy(source, package.join("examples/guide.rs"))?;
-    let mut build = cargo(&["build", "--locked", "--example=guide", "--target-dir=target"]);
-    output(build.current_dir(package))?;
-    Ok(package.join("target/debug/examples/guide"))
+/// Builds the programs. Returns them with their names.
+fn prepare(dir: &Path) -> Result<Vec<(&'static str, Command)>> {
+    let [python, _] = needs([ETCD3GW, CURL]);
+    let files = ["watch.go", "watch.rs", "watch.py", "watch.mjs", "watch-v2.sh", "watch-v3.sh"];
+    let commands = files.into_iter().map(|file| {
+        let words = languages::prepare(&format!("tls/{file}"), &python, dir)?;
+        Ok((file, languages::command(&words)))
+    });
+    commands.collect()
 }
 
 struct Cluster<'a> {
@@ -225,7 +167,7 @@ impl Programs {
     }
 }
 
-/// A program of the page.
+/// A running example.
 struct Program {
     name: &'static str,
     process: Process,

@@ -1,0 +1,88 @@
+// Leader election: one process writes the plan, and the others stand by.
+//
+// Copy this file to an empty directory. While `quorate demo` runs, in two terminals:
+//
+//	go mod init example && go mod tidy    # once; tested with etcd's client 3.4.23
+//	go run election.go
+//
+// Press k in the demo: the same process keeps leading, with the same token. Stop it or suspend it
+// (Ctrl-Z), and another takes over after about ten seconds.
+package main
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"os"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
+)
+
+var name = fmt.Sprint(os.Getpid())
+
+// guardedPut writes only if the guard holds. A failed request may have been executed, so it must
+// be safe to repeat. It gives up when the session ends.
+func guardedPut(session *concurrency.Session, guard clientv3.Cmp, key, value string) bool {
+	for {
+		ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
+		response, err := session.Client().Txn(ctx).If(guard).Then(clientv3.OpPut(key, value)).Commit()
+		cancel()
+		if err == nil {
+			return response.Succeeded
+		}
+		log.Print(err)
+		select {
+		case <-session.Done():
+			return false
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
+}
+
+func campaign(client *clientv3.Client) error {
+	// The session renews a lease of 10 s. Closing it deletes our key.
+	session, err := concurrency.NewSession(client, concurrency.WithTTL(10))
+	if err != nil {
+		return err
+	}
+	defer session.Close()
+	// Campaign would keep waiting after the lease has expired.
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	go func() { <-session.Done(); cancel() }()
+
+	fmt.Println(name, "stands by")
+	election := concurrency.NewElection(session, "/examples/election")
+	if err := election.Campaign(ctx, name); err != nil {
+		return err
+	}
+	token := election.Rev()
+	guard := clientv3.Compare(clientv3.CreateRevision(election.Key()), "=", token)
+	for {
+		time.Sleep(time.Second) // Your work.
+		// We may have been paused and replaced meanwhile. Only the guard can tell.
+		if !guardedPut(session, guard, "/examples/plan", fmt.Sprint(name, " ", token)) {
+			return fmt.Errorf("%s lost the leadership", name)
+		}
+		fmt.Printf("%s leads with token %d: wrote the plan\n", name, token)
+	}
+}
+
+func main() {
+	client, err := clientv3.New(clientv3.Config{
+		Endpoints:            []string{"127.0.0.1:2379", "127.0.0.1:22379", "127.0.0.1:32379"},
+		DialKeepAliveTime:    10 * time.Second, // Detect dead machines.
+		DialKeepAliveTimeout: 3 * time.Second,
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	for {
+		if err := campaign(client); err != nil {
+			log.Print(err)
+			time.Sleep(time.Second)
+		}
+	}
+}

@@ -1,0 +1,149 @@
+"""A work queue: a job may run more than once, but gets exactly one result.
+
+    pip install etcd3gw                     # tested with 2.8.0
+    python work_queue.py                    # a worker: in two terminals, while `quorate demo` runs
+    python work_queue.py red green blue     # adds three jobs
+    etcdctl get --prefix /examples/queue/results/
+
+Press k in the demo: the work continues. Kill or suspend (Ctrl-Z) a busy worker: after about ten
+seconds, its claim expires and another worker takes the job. Delete the results that you have read.
+"""
+
+import base64
+import contextlib
+import itertools
+import json
+import os
+import sys
+import threading
+import time
+import uuid
+
+import etcd3gw
+import requests
+from etcd3gw import exceptions
+
+JOBS = "/examples/queue/jobs/"
+CLAIMS = "/examples/queue/claims/"
+RESULTS = "/examples/queue/results/"
+NAME = str(os.getpid())
+TTL = 10  # seconds
+MEMBERS = itertools.cycle([("127.0.0.1", 2379), ("127.0.0.1", 22379), ("127.0.0.1", 32379)])
+
+etcd = etcd3gw.client(*next(MEMBERS), timeout=3)
+
+
+def retry(call, *args, **kwargs):
+    """Adds failover to etcd3gw. A failed call may have run, so it must be safe to repeat."""
+    while True:
+        try:
+            return call(*args, **kwargs)
+        except (exceptions.ConnectionFailedError, exceptions.ConnectionTimeoutError,
+                exceptions.InternalServerError, requests.RequestException):
+            print(f"{etcd.host}:{etcd.port} failed: trying the next member")
+            etcd.host, etcd.port = next(MEMBERS)
+            time.sleep(0.2)
+
+
+def encode(text):
+    return base64.b64encode(text.encode()).decode()
+
+
+def created_at(key, revision):
+    """A condition of a transaction. Revision 0 means that the key does not exist."""
+    return {"key": encode(key), "target": "CREATE", "create_revision": revision}
+
+
+def put(key, value, lease_id=0):
+    return {"request_put": {"key": encode(key), "value": encode(value), "lease": lease_id}}
+
+
+@contextlib.contextmanager
+def session():
+    """Yields a lease that a thread renews. Revoking it afterwards deletes its keys."""
+    lease, done = retry(etcd.lease, TTL), threading.Event()
+
+    def renew():
+        while not done.wait(TTL / 3) and retry(lease.refresh) > 0:
+            pass
+
+    threading.Thread(target=renew, daemon=True).start()
+    try:
+        yield lease
+    finally:
+        done.set()
+        with contextlib.suppress(exceptions.Etcd3Exception):  # It may have expired already.
+            retry(lease.revoke)
+
+
+def add(task):
+    # The ID is chosen once, so a retry cannot add the job again, even if it is already done.
+    job = uuid.uuid4().hex
+    retry(etcd.transaction, {
+        "compare": [created_at(JOBS + job, 0), created_at(RESULTS + job, 0)],
+        "success": [put(JOBS + job, task)],
+    })
+    print(f"added {task}")
+
+
+def next_job():
+    """Waits for an unclaimed job. Returns the oldest one's ID, creation revision and task."""
+    while True:
+        claims = {kv["key"].decode() for _, kv in retry(etcd.get_prefix, CLAIMS)}
+        for task, kv in retry(etcd.get_prefix, JOBS, sort_order="ascend", sort_target="create"):
+            job = kv["key"].decode().removeprefix(JOBS)
+            if CLAIMS + job not in claims:
+                return job, kv["create_revision"], task.decode()
+        time.sleep(0.5)
+
+
+def claim(job, revision, lease):
+    """Returns the claim's fencing token, or None if another worker was faster."""
+    retry(etcd.transaction, {
+        "compare": [created_at(JOBS + job, revision), created_at(CLAIMS + job, 0)],
+        "success": [put(CLAIMS + job, NAME, lease.id)],
+    })
+    # A retry fails if the first attempt succeeded, so ask whose claim it is.
+    for _, kv in retry(etcd.get, CLAIMS + job, metadata=True):
+        if int(kv["lease"]) == lease.id:
+            return int(kv["create_revision"])
+    return None
+
+
+def finish(job, token, output):
+    """Replaces the job with its result, if the claim is still ours. Returns whether it did."""
+    result = json.dumps({"worker": NAME, "token": token, "output": output})
+    retry(etcd.transaction, {
+        "compare": [created_at(CLAIMS + job, token)],
+        "success": [
+            put(RESULTS + job, result),
+            {"request_delete_range": {"key": encode(JOBS + job)}},
+            {"request_delete_range": {"key": encode(CLAIMS + job)}},
+        ],
+    })
+    # Again, only the keys can tell whether an earlier attempt succeeded.
+    return retry(etcd.get, RESULTS + job) == [result.encode()]
+
+
+def work():
+    job, revision, task = next_job()
+    with session() as lease:
+        if token := claim(job, revision, lease):
+            print(f"{NAME} started {task}")
+            time.sleep(2)  # Your work. It must be safe to run twice.
+            is_done = finish(job, token, task.upper())
+            print(f"{NAME} finished {task}" if is_done else f"{NAME} lost its claim on {task}")
+
+
+if tasks := sys.argv[1:]:
+    for task in tasks:
+        add(task)
+    sys.exit()
+
+with contextlib.suppress(KeyboardInterrupt):
+    while True:
+        try:
+            work()
+        except exceptions.Etcd3Exception as error:  # Refused, for example with an expired lease.
+            print(error.detail_text)
+            time.sleep(1)
