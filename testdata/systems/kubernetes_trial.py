@@ -1,10 +1,11 @@
-"""Tries Quorate beside the etcd of an API server."""
+"""Tries Quorate beside a plain etcd, and beside the etcd of an API server."""
 
 import itertools
 import os
 import pathlib
 import re
 import shutil
+import signal
 import time
 
 import requests
@@ -81,11 +82,26 @@ def verification(etcd, quorate):
     return {"compactions": len(compactions), "all processes, % of a core": cpu_s / minutes / 0.6}
 
 
+def plain(etcd, quorate):
+    """Runs the first three commands of the guide in one shell, beside an etcd without TLS."""
+    old = Database(etcd, size=1, first_port=2379)
+    old.etcdctl("put", "greeting", "hello")
+    commands = re.search(r"```sh\n(.*?)```", PAGE.read_text(), re.S)[1]
+    shell = Process("shell", "bash", "-ec", f"PATH={os.path.dirname(quorate)}:$PATH\n{commands}")
+    for check in ["checksum", "range", "watch"]:
+        await_log(shell, f"the first {check} matches")
+    [verifier] = [child for child in shell.child.children() if "--verify" in child.cmdline()]
+    verifier.send_signal(signal.SIGINT)
+    assert shell.child.wait(60) == 0 and "no differences" in log_of(shell), log_of(shell)
+    assert not os.path.exists("copy")
+    return {}
+
+
 class Page:
     """Runs the commands of the guide in their order, with kubeadm's files in the current directory."""
 
     def __init__(self, quorate):
-        text = PAGE.read_text().replace("/etc/kubernetes/pki/etcd", ".").replace("/var/lib/", "")
+        text = PAGE.read_text().split("## With Kubernetes")[1].replace("/etc/kubernetes/pki/etcd", ".").replace("/var/lib/", "")
         functions, *blocks = re.findall(r"```sh\n(.*?)```", text, re.S)
         self.prelude = f"PATH={os.path.dirname(quorate)}:$PATH\n{functions}"
         self.commands = "".join(blocks).splitlines()

@@ -17,10 +17,15 @@ TTL_S = 20
 
 
 def start(node, mode, database):
-    api, address = f"127.0.0.1:{8008 + node}", f"127.0.0.1:{5432 + node}"
-    settings = write_json(f"pg{node}.yaml", {
-        "scope": "test", "name": f"pg{node}",
+    return start_with(node, {
         mode: {"hosts": database.hosts, "protocol": "https", "cacert": CA, "cert": database.cert, "key": database.key},
+    })
+
+
+def start_with(node, sections, path=None):
+    api, address = f"127.0.0.1:{8008 + node}", f"127.0.0.1:{5432 + node}"
+    settings = write_json(path or f"pg{node}.yaml", {
+        "scope": "test", "name": f"pg{node}",
         "restapi": {"listen": api, "connect_address": api}, "watchdog": {"mode": "off"},
         "bootstrap": {
             "dcs": {"ttl": TTL_S, "loop_wait": 2, "retry_timeout": 9, "postgresql": {"use_pg_rewind": True}},
@@ -31,6 +36,7 @@ def start(node, mode, database):
             "pgpass": os.path.abspath(f"pgpass{node}"), "parameters": {"unix_socket_directories": ""},
             "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "replicator"}},
         },
+        **sections,
     })
     # PostgreSQL refuses to run as root.
     return Process(f"pg{node}", "unshare", "--map-user=nobody", "--map-group=nogroup", "patroni", settings)

@@ -15,6 +15,7 @@ import kubernetes_redeployment
 import kubernetes_scale
 import kubernetes_trial
 import others
+import patroni_guide
 import postgres
 import tenants
 from harness import Process, run
@@ -34,6 +35,8 @@ scenario = {
     "kubernetes-trial": lambda _: kubernetes_trial.guide(*etcd, quorate),
     "kubernetes-verification": lambda _: kubernetes_trial.verification(*etcd, quorate),
     "tenants": tenants.check,
+    "trial": lambda _: kubernetes_trial.plain(*etcd, quorate),
+    "patroni-guide": lambda _: patroni_guide.check(*etcd, quorate),
     "patroni-v2": lambda program: postgres.check(program, "etcd"),
     "patroni-v3": lambda program: postgres.check(program, "etcd3"),
     "patroni-restore-v2": lambda program: postgres.check_restore(program, "etcd"),
@@ -41,7 +44,7 @@ scenario = {
 }.get(system) or (lambda program: others.check(program, getattr(others, system)))
 only_quorate = ["kubernetes-migration", "kubernetes-recovery", "kubernetes-redeployment", "kubernetes-replicas",
                 "kubernetes-rescue", "kubernetes-trial", "kubernetes-verification", "patroni-restore-v2",
-                "patroni-restore-v3", "tenants"]
+                "patroni-restore-v3", "patroni-guide", "tenants", "trial"]
 programs = [quorate] if system in only_quorate else [quorate, *etcd]
 
 # etcd 3.6 refuses the flag, but ignores the variable.

@@ -10,7 +10,7 @@ use std::process::Command;
 use quorate_testkit::os::use_own_network;
 use quorate_testkit::{program_path, server, soak_time};
 use quorate_tools::needs::{
-    APSCHEDULER, CHROMIUM, COREDNS, ETCD, HELM, KUBERNETES, MILVUS, Need, OPENSSL, POSTGRES,
+    APSCHEDULER, CHROMIUM, COREDNS, ETCD, HELM, IP, KUBERNETES, MILVUS, Need, OPENSSL, POSTGRES,
     SEAWEEDFS, SYSTEMS, TRAEFIK, VAULT, needs,
 };
 use quorate_tools::search_path;
@@ -28,7 +28,13 @@ fn run(scenario: &str, programs: &[&Path]) {
     script.arg("-uB").arg(root().join("testdata/systems/run.py"));
     script.arg(scenario).arg(server()).current_dir(&dir);
     script.env("QUORATECTL", program_path("quoratectl"));
-    let from_etcd = ["kubernetes-migration", "kubernetes-trial", "kubernetes-verification"];
+    let from_etcd = [
+        "kubernetes-migration",
+        "kubernetes-trial",
+        "kubernetes-verification",
+        "patroni-guide",
+        "trial",
+    ];
     if soak_time().is_some() || from_etcd.contains(&scenario) {
         script.arg(std::env::var_os("QUORATE_ETCD").map_or(etcd, PathBuf::from));
     } else {
@@ -108,6 +114,12 @@ fn kubernetes_trial() {
     run_kubernetes("kubernetes-trial");
 }
 
+/// Runs the first commands of docs/guide/try.md, which are for a plain etcd.
+#[test]
+fn trial_beside_a_plain_etcd() {
+    run("trial", &[]);
+}
+
 /// Runs for two minutes, or for those of `QUORATE_SOAK`.
 #[test]
 fn kubernetes_verification() {
@@ -133,6 +145,13 @@ fn patroni_v2() {
 #[test]
 fn patroni_v3() {
     run_patroni("patroni-v3");
+}
+
+/// Follows docs/guide/patroni.md from etcd to Quorate and back.
+#[test]
+fn patroni_guide() {
+    needs([IP]);
+    run_patroni("patroni-guide");
 }
 
 #[test]
