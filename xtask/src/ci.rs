@@ -80,20 +80,27 @@ const NEEDS: [Need; 8] = [
     needs::SYSTEMS,
 ];
 
-/// etcdctl, and one short test each with the browser and Kubernetes.
-const CLIENTS: [&str; 3] =
-    ["etcdctl::", "console::an_operator_finds_compacted_deletions", "systems::kubernetes_short"];
+/// etcdctl, and one short test each with the browser, an example and Kubernetes.
+const CLIENTS: [&str; 4] = [
+    "etcdctl::",
+    "console::an_operator_finds_compacted_deletions",
+    "recipes::python::the_leader_survives_k",
+    "systems::kubernetes_short",
+];
 
 /// The tests that need no more software than [`CLIENTS`], but optimised programs or more time.
-const INTEROP: [&str; 9] = [
+const INTEROP: [&str; 12] = [
     "commands::",
     "console::",
     "examples::",
     "migrate::",
+    "recipes::python",
+    "recipes::shell",
     "snapshot::",
     "swap::short",
     "systems::kubernetes_recovery",
     "systems::kubernetes_rescue",
+    "systems::trial",
     "tls::",
 ];
 
