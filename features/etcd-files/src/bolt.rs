@@ -19,11 +19,11 @@ mod read;
 mod write;
 
 pub use layout::{BucketSizes, Layout};
-pub use read::{Bucket, Database, Item, Items, ReadAt, ReadError};
-pub use write::{BucketWriter, Writer, write};
+pub use read::{Bucket, Database, Item, Items, ReadError};
+pub use write::{BucketWriter, Writer};
 
 /// Keys with their values, in order.
 pub type KeyValues = Vec<(Vec<u8>, Vec<u8>)>;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

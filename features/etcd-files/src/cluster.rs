@@ -4,7 +4,6 @@
 //! etcd 3.4 it has the members of the old cluster.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 
 use prost::Message;
 use serde_json::Value as Json;
@@ -35,7 +34,7 @@ pub struct Cluster {
 /// The members after `entries`, which follow a snapshot with `conf`. `database` has applied the
 /// entries up to `applied`, and those up to `commit` are committed.
 pub(crate) fn members(
-    database: &Database<File>,
+    database: &Database,
     conf: &ConfState,
     entries: &[Entry],
     (applied, commit): (u64, u64),

@@ -5,7 +5,6 @@
 //!
 //! Format: docs/formats/etcd.md.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -103,7 +102,7 @@ impl DataDir {
         path: &Path,
         wal_dir: Option<&Path>,
         v2_prefix: Option<&str>,
-    ) -> Result<(Database<File>, Self), DataDirError> {
+    ) -> Result<(Database, Self), DataDirError> {
         let snap = path.join("member/snap");
         let db = snap.join("db");
         if !db.is_file() {
@@ -145,7 +144,7 @@ impl DataDir {
     /// [`ImportError`].
     /// # Panics
     /// If the directory was opened without the v2 store, whose snapshot has the members.
-    pub fn cluster(&self, database: &Database<File>) -> Result<Option<Cluster>, ImportError> {
+    pub fn cluster(&self, database: &Database) -> Result<Option<Cluster>, ImportError> {
         assert!(self.v2.is_some(), "the last snapshot was read");
         let (log, entries) = (&self.log, self.entries_after(self.snapshot.index));
         if entries.last().map_or(log.commit, |entry| entry.index) < self.applied {
@@ -214,7 +213,7 @@ impl DataDir {
 
 /// Opens the database, or a later one that the leader sent and that has not replaced it yet. Also
 /// returns the index of the last entry in it.
-fn newest_database(snap: &Path, db: PathBuf) -> Result<(Database<File>, u64), DataDirError> {
+fn newest_database(snap: &Path, db: PathBuf) -> Result<(Database, u64), DataDirError> {
     let open = |path: PathBuf| {
         let database = file::open(&path, HashCheck::Skipped)?;
         let lock = flock(database.source(), FlockOperation::NonBlockingLockShared);

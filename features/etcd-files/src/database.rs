@@ -1,7 +1,6 @@
 //! Reads and checks a database of etcd. Its bytes are untrusted.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 
 use bytes::Bytes;
 use prost::Message;
@@ -47,7 +46,7 @@ pub(crate) struct Row {
 }
 
 impl Metadata {
-    pub(crate) fn read(database: &Database<File>) -> Result<Self, ImportError> {
+    pub(crate) fn read(database: &Database) -> Result<Self, ImportError> {
         let mut metadata = Self { compacted: -1, auth: auth(database)?, ..Self::default() };
         for_each(database, buckets::META, |key, value| metadata.meta_item(key, value))?;
         for_each(database, buckets::MEMBERS, |_, _| {
@@ -108,7 +107,7 @@ impl Metadata {
     /// revision.
     pub(crate) fn versions(
         &mut self,
-        database: &Database<File>,
+        database: &Database,
         out: &mut dyn FnMut(Row) -> Result<(), ImportError>,
     ) -> Result<u64, ImportError> {
         let mut last = (0, 0);
@@ -183,7 +182,7 @@ impl Metadata {
 
 /// Passes the rows of clock times and directories to `out`, as a checkpoint has them.
 pub(crate) fn state_rows(
-    database: &Database<File>,
+    database: &Database,
     out: &mut dyn FnMut(&[u8]) -> Result<(), ImportError>,
 ) -> Result<(), ImportError> {
     let row = |key: &[u8], row: &[u8]| {
@@ -200,7 +199,7 @@ pub(crate) fn state_rows(
 }
 
 /// The names of buckets that are not imported.
-pub(crate) fn unknown_buckets(database: &Database<File>) -> Result<BTreeSet<String>, ImportError> {
+pub(crate) fn unknown_buckets(database: &Database) -> Result<BTreeSet<String>, ImportError> {
     let mut unknown = BTreeSet::new();
     let mut roots = database.items(&database.root())?;
     while let Some(root) = roots.next()? {
@@ -211,7 +210,7 @@ pub(crate) fn unknown_buckets(database: &Database<File>) -> Result<BTreeSet<Stri
     Ok(unknown)
 }
 
-fn auth(database: &Database<File>) -> Result<Auth, ImportError> {
+fn auth(database: &Database) -> Result<Auth, ImportError> {
     let (mut is_enabled, mut revision, mut guests_revision) = (false, 0, None);
     for_each(database, buckets::AUTH, |key, value| {
         if key == buckets::AUTH_ENABLED {
@@ -253,7 +252,7 @@ fn number(bucket: &'static str, key: &[u8], value: &[u8]) -> Result<u64, ImportE
 
 /// Passes the items of a bucket to `out`. A missing bucket has none.
 pub(crate) fn for_each(
-    database: &Database<File>,
+    database: &Database,
     name: &[u8],
     mut out: impl FnMut(&[u8], &[u8]) -> Result<(), ImportError>,
 ) -> Result<(), ImportError> {
@@ -269,7 +268,7 @@ pub(crate) fn for_each(
 
 /// Reads all of a file without importing it.
 #[cfg(fuzzing)]
-pub fn fuzz(file: File) {
+pub fn fuzz(file: std::fs::File) {
     let Ok(database) = Database::open(file) else {
         return;
     };

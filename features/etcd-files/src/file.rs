@@ -27,15 +27,7 @@ pub enum HashCheck {
 /// Why a snapshot cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// A system call failed.
-    #[error("{}: {error}", path.display())]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        error: io::Error,
-    },
-    /// It is not a valid bbolt file.
+    /// A system call failed, or it is not a valid bbolt file.
     #[error("{}: {error}", path.display())]
     Read {
         /// The file.
@@ -65,7 +57,7 @@ pub enum FileError {
 ///
 /// # Errors
 /// [`FileError`].
-pub fn open(path: &Path, check: HashCheck) -> Result<Database<File>, FileError> {
+pub fn open(path: &Path, check: HashCheck) -> Result<Database, FileError> {
     let database = open_unverified(path, check)?;
     verify(path, database.source(), check).map(|()| database)
 }
@@ -74,8 +66,8 @@ pub fn open(path: &Path, check: HashCheck) -> Result<Database<File>, FileError> 
 ///
 /// # Errors
 /// [`FileError`].
-pub fn open_unverified(path: &Path, check: HashCheck) -> Result<Database<File>, FileError> {
-    let io = |error| FileError::Io { path: path.to_owned(), error };
+pub fn open_unverified(path: &Path, check: HashCheck) -> Result<Database, FileError> {
+    let io = |error| FileError::Read { path: path.to_owned(), error: ReadError::Io(error) };
     let file = File::open(path).map_err(io)?;
     if check == HashCheck::Required && !is_hashed(file.metadata().map_err(io)?.len()) {
         return Err(FileError::NoHash(path.to_owned()));
@@ -91,7 +83,7 @@ pub fn open_unverified(path: &Path, check: HashCheck) -> Result<Database<File>, 
 /// # Errors
 /// [`FileError`].
 pub fn verify(path: &Path, file: &File, check: HashCheck) -> Result<(), FileError> {
-    let io = |error| FileError::Io { path: path.to_owned(), error };
+    let io = |error| FileError::Read { path: path.to_owned(), error: ReadError::Io(error) };
     let bytes = file.metadata().map_err(io)?.len();
     if check == HashCheck::Skipped || !is_hashed(bytes) {
         return Ok(());
@@ -137,7 +129,7 @@ impl Download {
 }
 
 /// Whether a file has a SHA-256: a snapshot has one, the database of a member has not.
-pub fn has_hash(database: &Database<File>) -> io::Result<bool> {
+pub fn has_hash(database: &Database) -> io::Result<bool> {
     Ok(is_hashed(database.source().metadata()?.len()))
 }
 

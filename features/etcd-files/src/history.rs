@@ -1,7 +1,6 @@
 //! Reads the history in a snapshot, to repeat it in another cluster.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 
 use bytes::Bytes;
 use quorate_proto::mirrorpb::{Lease, V2Node, V2Write};
@@ -18,7 +17,7 @@ use super::error::ImportError;
 
 /// A snapshot's versions of all keys.
 pub struct History<'a> {
-    database: &'a Database<File>,
+    database: &'a Database,
     metadata: Metadata,
 }
 
@@ -27,7 +26,7 @@ impl<'a> History<'a> {
     ///
     /// # Errors
     /// [`ImportError`].
-    pub fn new(database: &'a Database<File>) -> Result<Self, ImportError> {
+    pub fn new(database: &'a Database) -> Result<Self, ImportError> {
         Ok(Self { database, metadata: Metadata::read(database)? })
     }
 

@@ -5,7 +5,6 @@
 mod keys;
 
 use std::collections::BTreeSet;
-use std::fs::File;
 
 use bytes::Bytes;
 use quorate_log::{Disk, HardState, Journal};
@@ -83,7 +82,7 @@ pub struct Imported {
 pub struct Import<'a, D> {
     /// The revision, the leases and the users. It has no members.
     pub head: Head,
-    database: &'a Database<File>,
+    database: &'a Database,
     metadata: Metadata,
     keys: Keys<'a, D>,
     /// From the v2 store, in the order of their paths.
@@ -100,7 +99,7 @@ impl<'a, D: Disk> Import<'a, D> {
     /// # Errors
     /// [`ImportError`]; the journal is unusable then.
     pub fn read(
-        database: &'a Database<File>,
+        database: &'a Database,
         data_dir: Option<DataDir>,
         journal: &'a mut Journal<D>,
         without_auth: bool,
@@ -163,10 +162,7 @@ impl<'a, D: Disk> Import<'a, D> {
     }
 
     /// Reads the database.
-    fn begin(
-        database: &'a Database<File>,
-        journal: &'a mut Journal<D>,
-    ) -> Result<Self, ImportError> {
+    fn begin(database: &'a Database, journal: &'a mut Journal<D>) -> Result<Self, ImportError> {
         let mut metadata = Metadata::read(database)?;
         let unknown = unknown_buckets(database)?.into_iter();
         let mut notes: Vec<_> =
@@ -308,11 +304,8 @@ fn head(metadata: &mut Metadata, last: u64) -> Head {
         compacted: metadata.compacted,
         written: Some(0),
         leases: leases.map(|row| row.lease(metadata.time())).collect(),
-        members: Vec::new(),
-        removed: Vec::new(),
-        size: None,
         alarms: alarms.map(|alarm| (*alarm, AlarmBy::Client)).collect(),
         auth: std::mem::take(&mut metadata.auth),
-        mirror: None,
+        ..Head::default()
     }
 }

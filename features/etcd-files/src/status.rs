@@ -1,7 +1,6 @@
 //! Summary of a snapshot, as etcdctl and etcdutl print it.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 
 use crc_fast::{CrcAlgorithm, Digest};
 use prost::Message as _;
@@ -31,7 +30,7 @@ pub struct SnapshotStatus {
 ///
 /// # Errors
 /// [`ReadError`] for a corrupt page.
-pub fn status(database: &Database<File>) -> Result<SnapshotStatus, ReadError> {
+pub fn status(database: &Database) -> Result<SnapshotStatus, ReadError> {
     let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
     let (mut revision, mut total_keys) = (0, 0);
     let mut roots = database.items(&database.root())?;
@@ -62,7 +61,7 @@ pub fn status(database: &Database<File>) -> Result<SnapshotStatus, ReadError> {
 ///
 /// # Errors
 /// [`ImportError`] for a corrupt page or key.
-pub fn etcdutl_status(database: &Database<File>) -> Result<SnapshotStatus, ImportError> {
+pub fn etcdutl_status(database: &Database) -> Result<SnapshotStatus, ImportError> {
     let (mut live_keys, mut version) = (BTreeSet::<Vec<u8>>::new(), String::new());
     let mut roots = database.items(&database.root())?;
     while let Some(root) = roots.next()? {

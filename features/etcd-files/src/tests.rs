@@ -37,13 +37,13 @@ impl Case {
     }
 
     /// A file with these buckets, in the order of their names.
-    fn file(&self, buckets: &[(&[u8], KeyValues)]) -> Database<File> {
+    fn file(&self, buckets: &[(&[u8], KeyValues)]) -> Database {
         let path = self.parent.path().join("file");
-        bolt::write(buckets, File::create(&path).unwrap()).unwrap();
+        std::fs::write(&path, bolt::tests::written(buckets)).unwrap();
         open(&path, HashCheck::IfPresent).unwrap()
     }
 
-    fn import(&self, database: &Database<File>, options: Options) -> Result<Imported, ImportError> {
+    fn import(&self, database: &Database, options: Options) -> Result<Imported, ImportError> {
         Import::read(database, None, &mut self.journal(), false)?.write(Vec::new(), options)
     }
 

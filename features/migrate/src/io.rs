@@ -7,7 +7,6 @@ mod settings;
 mod snapshot;
 
 use std::cell::RefCell;
-use std::fs::File;
 use std::io::{self, Write as _};
 use std::pin::pin;
 use std::rc::Rc;
@@ -76,7 +75,7 @@ pub async fn run_restore(
 /// What [`run_restore`] copies.
 pub enum Data {
     /// A snapshot.
-    File(Database<File>),
+    File(Database),
     /// A store that was restored from a backup, and its values.
     Backup(Box<Restored>, Box<dyn Values + Send + Sync>),
     /// The current state of this tenant.

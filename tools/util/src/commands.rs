@@ -2,7 +2,6 @@
 //! certificates for new ones.
 
 use std::error::Error;
-use std::fs::File;
 use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
@@ -142,7 +141,7 @@ fn import(command: &Import) -> Done {
 fn restore(
     file: &Path,
     (command, settings): (&Restore, RestoreSettings),
-    (database, check): (&Database<File>, HashCheck),
+    (database, check): (&Database, HashCheck),
     etcd_dir: Option<DataDir>,
 ) -> Done {
     let config = command.config()?;
@@ -198,7 +197,7 @@ fn restore(
 
 /// Runs `work`, which reads a database, while other threads check its hash and show the progress.
 fn while_verifying<T>(
-    (file, database): (&Path, &Database<File>),
+    (file, database): (&Path, &Database),
     check: HashCheck,
     work: impl FnOnce() -> T,
 ) -> Result<T, FileError> {

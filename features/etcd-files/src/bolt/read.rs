@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::FileExt as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
@@ -20,44 +20,6 @@ const MAX_LEAF_BYTES: u64 = 512 << 20;
 const MAX_BRANCH_BYTES: u64 = 16 << 20;
 /// Levels of a tree. With only two children for each branch, it would have 2^32 pages.
 const MAX_DEPTH: usize = 32;
-
-/// A file or bytes in memory.
-pub trait ReadAt {
-    /// Returns the length in bytes.
-    ///
-    /// # Errors
-    /// Those of the system.
-    fn length(&self) -> io::Result<u64>;
-
-    /// Fills `into` from `offset` on.
-    ///
-    /// # Errors
-    /// Those of the system, and [`io::ErrorKind::UnexpectedEof`].
-    fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()>;
-}
-
-impl ReadAt for File {
-    fn length(&self) -> io::Result<u64> {
-        Ok(self.metadata()?.len())
-    }
-
-    fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
-        FileExt::read_exact_at(self, into, offset)
-    }
-}
-
-impl ReadAt for Vec<u8> {
-    fn length(&self) -> io::Result<u64> {
-        Ok(self.len() as u64)
-    }
-
-    fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
-        let found =
-            usize::try_from(offset).ok().and_then(|start| self.get(start..)?.get(..into.len()));
-        into.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);
-        Ok(())
-    }
-}
 
 /// Why a file could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -88,8 +50,8 @@ pub enum ReadError {
 
 /// An open file as of its last transaction.
 #[derive(Debug)]
-pub struct Database<S> {
-    source: S,
+pub struct Database {
+    source: File,
     meta: Meta,
     bytes_read: AtomicU64,
 }
@@ -123,13 +85,13 @@ impl Item<'_> {
     }
 }
 
-impl<S: ReadAt> Database<S> {
+impl Database {
     /// Reads the meta pages.
     ///
     /// # Errors
     /// [`ReadError::NoMeta`], [`ReadError::Truncated`].
-    pub fn open(source: S) -> Result<Self, ReadError> {
-        let bytes = source.length()?;
+    pub fn open(source: File) -> Result<Self, ReadError> {
+        let bytes = source.metadata()?.len();
         let meta = newest_meta(&source, bytes)?;
         let needed = meta.pages.saturating_mul(meta.page_bytes.into());
         if needed > bytes {
@@ -149,7 +111,7 @@ impl<S: ReadAt> Database<S> {
     }
 
     /// What [`Database::open`] was given.
-    pub fn source(&self) -> &S {
+    pub fn source(&self) -> &File {
         &self.source
     }
 
@@ -191,7 +153,7 @@ impl<S: ReadAt> Database<S> {
     ///
     /// # Errors
     /// [`ReadError`] for a corrupt root page.
-    pub fn items(&self, bucket: &Bucket) -> Result<Items<'_, S>, ReadError> {
+    pub fn items(&self, bucket: &Bucket) -> Result<Items<'_>, ReadError> {
         let first = match bucket {
             Bucket::Root(id) => self.page(*id)?,
             Bucket::Inline(page, bytes) => Page::new(*page, bytes.clone(), Some(LEAF))?,
@@ -238,8 +200,8 @@ impl<S: ReadAt> Database<S> {
 
 /// An iterator over the items of a bucket.
 #[derive(Debug)]
-pub struct Items<'a, S> {
-    database: &'a Database<S>,
+pub struct Items<'a> {
+    database: &'a Database,
     /// The current pages from the root to a leaf.
     levels: Vec<Page>,
     last: Option<Vec<u8>>,
@@ -249,7 +211,7 @@ pub struct Items<'a, S> {
     item_budget: u64,
 }
 
-impl<S: ReadAt> Items<'_, S> {
+impl Items<'_> {
     /// Returns the next item.
     ///
     /// # Errors
@@ -353,7 +315,7 @@ impl Page {
 
 /// The meta page of the last transaction. Transactions write the first two pages in turn, so one of
 /// them is always intact.
-fn newest_meta<S: ReadAt>(source: &S, bytes: u64) -> Result<Meta, ReadError> {
+fn newest_meta(source: &File, bytes: u64) -> Result<Meta, ReadError> {
     let read = |at: u64, page_bytes: Option<u32>| -> Result<Option<Meta>, ReadError> {
         let mut page = [0; HEADER_BYTES + META_BYTES];
         if at + page.len() as u64 > bytes {

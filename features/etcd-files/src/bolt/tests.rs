@@ -1,6 +1,8 @@
 //! Round trips, and corrupt files.
 
-use super::{Database, KeyValues, ReadAt, ReadError, write};
+use std::io::Write as _;
+
+use super::{BucketSizes, Database, KeyValues, Layout, ReadError, Writer};
 
 /// Generates the same pseudorandom numbers in every run.
 struct Rng(u64);
@@ -18,12 +20,29 @@ impl Rng {
     }
 }
 
-fn written(buckets: &[(&[u8], KeyValues)]) -> Vec<u8> {
-    write(buckets, Vec::new()).unwrap()
+/// A file with these buckets, which must be in the order of their names and keys.
+pub(crate) fn written(buckets: &[(&[u8], KeyValues)]) -> Vec<u8> {
+    let sizes = buckets.iter().map(|(name, items)| (name.to_vec(), BucketSizes::of(items)));
+    let layout = Layout::new(sizes.collect());
+    let mut writer = Writer::begin(&layout, Vec::new()).unwrap();
+    for (number, (_, items)) in buckets.iter().enumerate() {
+        let mut bucket = writer.bucket(number);
+        for (key, value) in items {
+            bucket.item(key, value).unwrap();
+        }
+        bucket.finish().unwrap();
+    }
+    writer.finish().unwrap()
+}
+
+fn open(bytes: Vec<u8>) -> Result<Database, ReadError> {
+    let mut file = tempfile::tempfile().unwrap();
+    file.write_all(&bytes).unwrap();
+    Database::open(file)
 }
 
 /// Everything in a file: its buckets, and what is in them.
-fn read<S: ReadAt>(database: &Database<S>) -> Result<Vec<(Vec<u8>, KeyValues)>, ReadError> {
+fn read(database: &Database) -> Result<Vec<(Vec<u8>, KeyValues)>, ReadError> {
     let mut names = Vec::new();
     let mut roots = database.items(&database.root())?;
     while let Some(item) = roots.next()? {
@@ -63,7 +82,7 @@ fn written_items_are_read_back() {
             (b"many", random_items(&mut rng, count, longest)),
             (b"one", vec![(b"k".to_vec(), Vec::new())]),
         ];
-        let database = Database::open(written(&buckets)).unwrap();
+        let database = open(written(&buckets)).unwrap();
         let found = read(&database).unwrap();
         let expected = buckets.map(|(name, items)| (name.to_vec(), items));
         assert_eq!(found, expected, "round {round}");
@@ -77,7 +96,7 @@ fn a_tree_has_as_many_levels_as_it_needs() {
     let key = |n: u32| [&n.to_be_bytes()[..], &[7; 396]].concat();
     let items: KeyValues = (0..3_000).map(|n| (key(n), vec![1; 100])).collect();
     let bytes = written(&[(b"deep", items.clone())]);
-    let database = Database::open(bytes).unwrap();
+    let database = open(bytes).unwrap();
     assert_eq!(read(&database).unwrap(), [(b"deep".to_vec(), items)]);
 }
 
@@ -86,7 +105,7 @@ fn a_tree_has_as_many_levels_as_it_needs() {
 fn keys_may_be_longer_than_a_page() {
     for key_bytes in [2_100, 5_000, 400_000] {
         let items: KeyValues = (0..9).map(|n| (vec![n; key_bytes], vec![1])).collect();
-        let database = Database::open(written(&[(b"long", items.clone())])).unwrap();
+        let database = open(written(&[(b"long", items.clone())])).unwrap();
         assert!(read(&database).unwrap() == [(b"long".to_vec(), items)]);
     }
 }
@@ -94,7 +113,7 @@ fn keys_may_be_longer_than_a_page() {
 #[test]
 fn a_database_written_by_etcd_is_read() {
     let bytes = include_bytes!("../../testdata/etcd-3.4.23.snapshot");
-    let database = Database::open(bytes.to_vec()).unwrap();
+    let database = open(bytes.to_vec()).unwrap();
     assert_eq!(database.bytes() + 32, bytes.len() as u64);
     let found = read(&database).unwrap();
     let names: Vec<_> = found
@@ -136,7 +155,7 @@ fn corrupt_bytes_are_refused_or_harmless() {
             if rng.below(4) == 0 {
                 bytes.truncate(rng.below(intact.len() as u64) as usize);
             }
-            refused += usize::from(Database::open(bytes).and_then(|d| read(&d)).is_err());
+            refused += usize::from(open(bytes).and_then(|d| read(&d)).is_err());
         }
     }
     assert!(refused > 1_000, "{refused}");
@@ -151,7 +170,7 @@ fn errors_name_the_page_and_the_kind_of_corruption() {
     let read_changed = |change: &dyn Fn(&mut Vec<u8>)| {
         let mut bytes = intact.clone();
         change(&mut bytes);
-        let read = Database::open(bytes).and_then(|database| read(&database));
+        let read = open(bytes).and_then(|database| read(&database));
         read.map(drop).map_err(|error| error.to_string())
     };
     let page = |id: usize, at: usize| id * 4096 + at;
@@ -213,7 +232,7 @@ fn overlapping_pages_or_items_cannot_return_more_than_the_file_has() {
         for (id, leaf) in all.filter(|(_, page)| page[8] == 2) {
             change(id, leaf);
         }
-        let database = Database::open(bytes).unwrap();
+        let database = open(bytes).unwrap();
         read(&database).map(drop).unwrap_err().to_string()
     };
     let error = error_after(&|id, leaf| {

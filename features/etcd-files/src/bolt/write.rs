@@ -2,8 +2,7 @@
 
 use std::io::{self, Write};
 
-use super::KeyValues;
-use super::layout::{BucketSizes, FIRST_PAGES, Layout, PageLayout, Tree};
+use super::layout::{FIRST_PAGES, Layout, PageLayout, Tree};
 use super::page::{
     BRANCH, BUCKET_BYTES, ELEMENT_BYTES, FREE_LIST, HEADER_BYTES, Header, IS_BUCKET, LEAF, META,
     Meta, PAGE_BYTES,
@@ -12,24 +11,6 @@ use super::page::{
 const FREE_LIST_PAGE: u64 = 2;
 /// The file's last transaction. The other meta page is of the one before.
 const TRANSACTION: u64 = 2;
-
-/// Writes a file whose buckets are in memory, in the order of their names and keys.
-///
-/// # Errors
-/// Those of `out`.
-pub fn write<W: Write>(buckets: &[(&[u8], KeyValues)], out: W) -> io::Result<W> {
-    let sizes = buckets.iter().map(|(name, items)| (name.to_vec(), BucketSizes::of(items)));
-    let layout = Layout::new(sizes.collect());
-    let mut writer = Writer::begin(&layout, out)?;
-    for (number, (_, items)) in buckets.iter().enumerate() {
-        let mut bucket = writer.bucket(number);
-        for (key, value) in items {
-            bucket.item(key, value)?;
-        }
-        bucket.finish()?;
-    }
-    writer.finish()
-}
 
 /// Writes a file whose [`Layout`] is known. The buckets must be written in its order.
 #[derive(Debug)]

@@ -1,7 +1,6 @@
 //! Reads a downloaded snapshot, or a store from a backup, on another thread.
 
 use std::fmt::Display;
-use std::fs::File;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
@@ -10,11 +9,12 @@ use quorate_backup::Restored;
 use quorate_client::{Client, Error};
 use quorate_etcd_files::bolt::Database;
 use quorate_etcd_files::{Download, HashedVersions, History, KeysDigest, v2_nodes};
+use quorate_proto::convert;
 use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::mirrorpb::{Lease, Write};
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::{Head, Key, KeyVersion, Revision, ValueError, Values};
+use quorate_store::{Head, Key, KeyVersion, Revision, Store, ValueError, Values};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
@@ -53,7 +53,7 @@ pub(super) async fn download(
     open(database.map_err(unreadable)?)
 }
 
-pub(super) fn open(database: Database<File>) -> Result<Snapshot, Stop> {
+pub(super) fn open(database: Database) -> Result<Snapshot, Stop> {
     let database = Arc::new(database);
     let history = History::new(&database).map_err(unreadable)?;
     let (compacted, auth) = (history.compacted(), history.auth().clone());
@@ -133,17 +133,12 @@ impl RestoredStore {
         });
         versions.sort_unstable();
         for (revision, sub, key) in versions {
-            let version = self.version(&key, revision);
-            let kv = KeyValue {
-                key: key.to_vec().into(),
+            let stored = Store::key_value(&key, self.version(&key, revision), &*self.values)?;
+            let mut kv = convert::key_value(stored);
+            if kv.version == 0 {
                 // etcd's tombstones have no such revision, but a snapshot is read with this one.
-                create_revision: if version.count == 0 { revision } else { version.create }
-                    .to_wire(),
-                mod_revision: revision.to_wire(),
-                version: version.count.cast_signed(),
-                value: version.read(&key, &*self.values)?.into_owned().into(),
-                lease: version.expiry.lease(),
-            };
+                kv.create_revision = kv.mod_revision;
+            }
             out(kv, sub);
         }
         Ok(())

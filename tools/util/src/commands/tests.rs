@@ -63,7 +63,7 @@ fn an_export_changes_nothing_in_the_data_directory() {
     };
     let before = files();
     for file in &before {
-        let file = File::options().write(true).open(file).unwrap();
+        let file = std::fs::File::options().write(true).open(file).unwrap();
         file.set_modified(UNIX_EPOCH).unwrap();
     }
     export(&act_as_owner(&data_dir).unwrap(), None, &parent.path().join("exported")).unwrap();
