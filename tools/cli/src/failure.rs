@@ -8,7 +8,7 @@ use quorate_client::{Error, ErrorKind, Reason};
 use tonic::Status;
 
 use crate::note;
-use crate::setting::{Setting, with_flags};
+use crate::setting::with_flags;
 
 /// A command's error. The text is printed to standard error after `Error: `.
 #[derive(Debug)]
@@ -82,7 +82,7 @@ impl Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        let (text, reason) = (with_flags(&error.to_string(), Setting::flag), error.reason());
+        let (text, reason) = (with_flags(&error.to_string(), &[]), error.reason());
         let failure = if matches!(reason, Some(Reason::LoginFailed | Reason::NoEndpoints)) {
             Self::connection(text)
         } else if error.kind() == ErrorKind::InvalidSettings {

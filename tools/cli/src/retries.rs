@@ -8,7 +8,7 @@ use quorate_net::RecentErrors;
 
 use crate::failure::Failure;
 use crate::note;
-use crate::setting::{Setting, with_flags};
+use crate::setting::with_flags;
 
 /// How long the same error of a retried request is not written again.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
@@ -26,7 +26,7 @@ pub fn note_retry(error: &Failure) {
 /// Writes a client's notices to standard error. `debug` is the flag of that name.
 pub fn note_notices(debug: bool) -> NoticeHandler {
     Arc::new(move |notice| match notice {
-        Notice::Debug(text) if debug => note!("debug: {}", with_flags(text, Setting::flag)),
+        Notice::Debug(text) if debug => note!("debug: {}", with_flags(text, &[])),
         Notice::Debug(_) => {}
         Notice::WatchRetry(error) => note_retry(&error.clone().into()),
     })

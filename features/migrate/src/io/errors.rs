@@ -1,7 +1,7 @@
 //! Converts the errors of the client library. Their messages name the running program's flags.
 
 use quorate_cli::failure::Failure;
-use quorate_cli::setting::{Setting, with_flags};
+use quorate_cli::setting::{Flag, with_flags};
 use quorate_client::{Error, Reason};
 
 use crate::stop::RequestError;
@@ -26,7 +26,7 @@ impl Program {
 
     /// The message of a failed request.
     pub(super) fn error_text(self, error: &Error) -> String {
-        with_flags(&error.to_string(), |setting| self.flag(setting)) + self.advice(error)
+        with_flags(&error.to_string(), self.own_flags()) + self.advice(error)
     }
 
     /// What follows the server's text. Empty for most errors.
@@ -37,14 +37,14 @@ impl Program {
         }
     }
 
-    fn flag(self, setting: Setting) -> &'static str {
-        match (self, setting) {
-            (Self::Migrate, Setting::Endpoints) => "the URL",
-            (Self::Migrate, Setting::Cacert) => "--from-cacert or --to-cacert",
-            (Self::Migrate, Setting::Identity) => {
-                "--from-cert and --from-key, or --to-cert and --to-key"
-            }
-            _ => setting.flag(),
+    fn own_flags(self) -> &'static [Flag] {
+        match self {
+            Self::Migrate => &[
+                ("`endpoints`", "the URL"),
+                ("`cacert`", "--from-cacert or --to-cacert"),
+                ("`cert` and `key`", "--from-cert and --from-key, or --to-cert and --to-key"),
+            ],
+            Self::Ctl => &[],
         }
     }
 }
