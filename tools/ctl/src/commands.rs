@@ -74,7 +74,8 @@ pub(crate) enum Command {
     MoveLeader(move_leader::MoveLeader),
     #[command(subcommand)]
     Alarm(alarm::Alarm),
-    Defrag(defrag::Defrag),
+    /// Reclaim unused disk space (Quorate does this automatically).
+    Defrag(endpoint::Targets),
     // The abbreviation is unique in etcdctl.
     #[command(subcommand, alias = "s")]
     Snapshot(snapshot::Snapshot),
@@ -157,7 +158,7 @@ impl Command {
             Self::Endpoint(endpoint) => endpoint.run(context).await,
             Self::MoveLeader(move_leader) => move_leader.run(context).await,
             Self::Alarm(alarm) => alarm.run(context).await,
-            Self::Defrag(defrag) => defrag.run(context).await,
+            Self::Defrag(targets) => defrag::run(context, targets).await,
             Self::Snapshot(snapshot) => snapshot.run(context).await,
             Self::Backup(backup) => backup.run(context).await,
             Self::MakeMirror(mirror) => mirror.run(context).await,

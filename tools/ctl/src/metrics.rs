@@ -39,32 +39,16 @@ impl Metrics {
         Some(samples.iter().map(|sample| sample.value).sum())
     }
 
-    /// The samples with this name, added up by the value of a label.
-    pub(crate) fn by(&self, name: &str, label: &str) -> BTreeMap<&str, f64> {
-        let mut sums = BTreeMap::new();
-        for sample in self.0.get(name).into_iter().flatten() {
-            if let Some(value) = sample.label(label) {
-                *sums.entry(value).or_default() += sample.value;
-            }
-        }
-        sums
+    /// The lowest value of a label among the samples with this name.
+    pub(crate) fn label(&self, name: &str, label: &str) -> Option<&str> {
+        self.0.get(name)?.iter().filter_map(|sample| sample.label(label)).min()
     }
 
-    /// The cumulative buckets of a histogram, by their upper bounds. Only samples with these labels
-    /// are counted.
-    pub(crate) fn buckets(&self, name: &str, labels: &[(&str, &str)]) -> Vec<(f64, f64)> {
-        let mut buckets: Vec<(f64, f64)> = Vec::new();
-        for sample in self.0.get(&format!("{name}_bucket")).into_iter().flatten() {
-            let has_label = |(name, value): &(&str, &str)| sample.label(name) == Some(value);
-            let bound = sample.label("le").and_then(|bound| bound.parse().ok());
-            let Some(bound) = bound.filter(|_| labels.iter().all(has_label)) else {
-                continue;
-            };
-            match buckets.iter_mut().find(|(known, _)| *known == bound) {
-                Some((_, count)) => *count += sample.value,
-                None => buckets.push((bound, sample.value)),
-            }
-        }
+    /// The cumulative buckets of a histogram without other labels, by their upper bounds.
+    pub(crate) fn buckets(&self, name: &str) -> Vec<(f64, f64)> {
+        let samples = self.0.get(&format!("{name}_bucket")).into_iter().flatten();
+        let bucket = |sample: &Sample| Some((sample.label("le")?.parse().ok()?, sample.value));
+        let mut buckets: Vec<(f64, f64)> = samples.filter_map(bucket).collect();
         buckets.sort_by(|(a, _), (b, _)| a.total_cmp(b));
         buckets
     }
@@ -91,12 +75,9 @@ mod tests {
     const TEXT: &str = "HTTP/1.0 200 OK\r
 \r
 # TYPE h histogram
-h_bucket{method=\"Put\",le=\"0.001\"} 90
-h_bucket{method=\"Put\",le=\"0.002\"} 98
-h_bucket{method=\"Put\",le=\"+Inf\"} 100
-h_bucket{method=\"Range\",le=\"0.001\"} 1
-h_bucket{method=\"Range\",le=\"0.002\"} 1
-h_bucket{method=\"Range\",le=\"+Inf\"} 1
+h_bucket{le=\"0.001\"} 90
+h_bucket{le=\"0.002\"} 98
+h_bucket{le=\"+Inf\"} 100
 requests{code=\"OK\",method=\"Put\"} 7
 requests{code=\"Aborted\",method=\"Put\"} 1
 requests{code=\"OK\",method=\"Range\"} 2e3
@@ -104,18 +85,18 @@ up 1
 ";
 
     #[test]
-    fn samples_are_summed_by_label_and_bucket() {
+    fn totals_labels_and_buckets_are_read() {
         let metrics = Metrics::parse(TEXT);
         assert_eq!(metrics.total("up"), Some(1.0));
         assert_eq!(metrics.total("down"), None);
-        let by_method = metrics.by("requests", "method");
-        assert_eq!(by_method, BTreeMap::from([("Put", 8.0), ("Range", 2_000.0)]));
-        let put = metrics.buckets("h", &[("method", "Put")]);
-        assert_eq!(put, [(0.001, 90.0), (0.002, 98.0), (f64::INFINITY, 100.0)]);
-        assert_eq!(quantile(&put, 0.9), Some(0.001));
-        assert_eq!(quantile(&put, 0.98), Some(0.002));
-        assert_eq!(quantile(&put, 0.99), Some(f64::INFINITY));
-        assert_eq!(metrics.buckets("h", &[])[0], (0.001, 91.0));
+        assert_eq!(metrics.total("requests"), Some(2_008.0));
+        assert_eq!(metrics.label("requests", "code"), Some("Aborted"));
+        assert_eq!(metrics.label("up", "code"), None);
+        let buckets = metrics.buckets("h");
+        assert_eq!(buckets, [(0.001, 90.0), (0.002, 98.0), (f64::INFINITY, 100.0)]);
+        assert_eq!(quantile(&buckets, 0.9), Some(0.001));
+        assert_eq!(quantile(&buckets, 0.98), Some(0.002));
+        assert_eq!(quantile(&buckets, 0.99), Some(f64::INFINITY));
         assert_eq!(quantile(&[], 0.5), None);
     }
 }

@@ -189,12 +189,8 @@ impl Load {
     /// `quote` surrounds the command in the error, which differs between etcdctl's two checks.
     async fn check_empty(&self, client: &Client, quote: &str) -> Result<(), Failure> {
         let prefix = &self.prefix;
-        let request = RangeRequest {
-            key: prefix.clone().into(),
-            range_end: prefix_end(prefix.as_bytes()),
-            limit: 1,
-            ..RangeRequest::default()
-        };
+        let range_end = prefix_end(prefix.as_bytes());
+        let request = RangeRequest { range_end, limit: 1, ..RangeRequest::of(prefix.clone()) };
         if client.read(request).await?.kvs.is_empty() {
             return Ok(());
         }

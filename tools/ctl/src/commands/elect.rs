@@ -3,7 +3,9 @@ use std::ffi::OsString;
 use quorate_cli::failure::Failure;
 use quorate_cli::time::seconds;
 use quorate_client::{Watcher, prefix_end};
-use quorate_proto::etcdserverpb::{RangeResponse, ResponseHeader, WatchCreateRequest};
+use quorate_proto::etcdserverpb::{
+    RangeRequest, RangeResponse, ResponseHeader, WatchCreateRequest,
+};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::mvccpb::event::EventType;
 use quorate_recipes::{Contender, LeaderStatus, leader};
@@ -29,7 +31,9 @@ pub(crate) struct Elect {
     /// Watch for leader changes without campaigning.
     #[arg(short, long)]
     listen: bool,
-    /// Time until a failed leader is replaced, in seconds or such as 5m.
+    /// Time until a failed leader is replaced.
+    ///
+    /// A number of seconds, or a duration such as 5m.
     #[arg(long, default_value_t = 60, value_parser = seconds)]
     ttl: i64,
 }
@@ -65,7 +69,7 @@ async fn observe(context: &Context, name: &[u8]) -> Result<(), Failure> {
         let has_leader = matches!(leader, LeaderStatus::Leader { .. });
         match leader {
             LeaderStatus::Leader { row, from } => {
-                let current = get::read(context, &row.key).await?;
+                let current = context.client.read(RangeRequest::of(row.key.clone())).await?;
                 show(context, current.header, current.kvs.into_iter().next())?;
                 (request.key, request.start_revision) = (row.key, from);
             }

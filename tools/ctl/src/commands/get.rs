@@ -1,4 +1,3 @@
-use bytes::Bytes;
 use quorate_cli::failure::Failure;
 use quorate_cli::time::{MOMENT, optional_moment};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
@@ -33,7 +32,9 @@ pub(crate) struct Get {
     /// Maximum number of keys (0 = all).
     #[arg(long, default_value_t = 0)]
     limit: i64,
-    /// Read at this revision or time, such as 5m (0 = latest).
+    /// Read at this revision or time (0 = latest).
+    ///
+    /// 5m means five minutes ago.
     #[arg(long, default_value = "0", value_name = MOMENT, value_parser = optional_moment)]
     pub(super) rev: inspect::Moment,
     /// Print only keys.
@@ -194,12 +195,6 @@ fn bounds(name: &str, min: i64, max: i64) -> Result<(i64, i64), Failure> {
 /// Prints keys and values on separate lines.
 pub(super) fn simple(out: &mut Text, response: &RangeResponse) {
     response.kvs.iter().for_each(|pair| out.pair(pair));
-}
-
-/// Reads one key.
-pub(super) async fn read(context: &Context, key: &Bytes) -> Result<RangeResponse, Failure> {
-    let request = RangeRequest::of(key.clone());
-    Ok(context.client.read(request).await?)
 }
 
 /// Prints a response with the keys and values that it has.

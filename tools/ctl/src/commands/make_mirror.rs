@@ -87,11 +87,12 @@ struct Mirror {
 impl MakeMirror {
     pub(super) async fn run(self, Context { client, print }: &Context) -> Result<(), Failure> {
         let (key, range_end) = open_range(bytes(&self.prefix), true);
+        let range = RangeRequest { range_end: range_end.clone(), ..RangeRequest::of(key.clone()) };
         let rev = self.rev;
         client.bind_tenant(0);
         let mut mirror = self.mirror(client.settings())?;
         let start_revision = match rev {
-            ..=1 => mirror.copy(client, &key, &range_end).await? + 1,
+            ..=1 => mirror.copy(client, range).await? + 1,
             revision => revision,
         };
         let mut watcher = Watcher::new(client);
@@ -173,19 +174,9 @@ fn may_be_too_large(error: &Error) -> bool {
 }
 
 impl Mirror {
-    /// Copies all keys at one revision, and returns it.
-    async fn copy(
-        &mut self,
-        source: &Client,
-        key: &Bytes,
-        range_end: &Bytes,
-    ) -> Result<i64, Failure> {
-        let mut request = RangeRequest {
-            key: key.clone(),
-            range_end: range_end.clone(),
-            limit: PAGE_KEYS,
-            ..RangeRequest::default()
-        };
+    /// Copies all keys of a range at one revision, and returns it.
+    async fn copy(&mut self, source: &Client, range: RangeRequest) -> Result<i64, Failure> {
+        let mut request = RangeRequest { limit: PAGE_KEYS, ..range };
         loop {
             let page = match source.read(request.clone()).await {
                 Ok(page) => page,

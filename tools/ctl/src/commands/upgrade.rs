@@ -94,7 +94,7 @@ impl Upgrade {
 
 /// The release that a member runs; `None` for etcd and for later versions.
 fn running(releases: &[Release], member: &Member) -> Option<Release> {
-    let (version, _) = member.metrics.by("quorate_build_info", "version").pop_first()?;
+    let version = member.metrics.label("quorate_build_info", "version")?;
     find(releases, version)
 }
 

@@ -17,6 +17,7 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getpgrp, tcgetpgrp, tcsetpgrp};
 use quorate_cli::failure::Failure;
 use quorate_client::{Contender, LockGuard, Loss};
+use quorate_proto::etcdserverpb::RangeRequest;
 use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
 
 use crate::context::Context;
@@ -73,7 +74,7 @@ async fn wait_for_signal(
     lock: &LockGuard,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
-    let response = super::get::read(context, &lock.grant().key).await?;
+    let response = context.client.read(RangeRequest::of(lock.grant().key.clone())).await?;
     super::get::show(context, &response)?;
     signals.next().await;
     Ok(())

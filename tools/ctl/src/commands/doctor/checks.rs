@@ -375,7 +375,7 @@ fn unreachable_url(member: &Member, error: &str) -> Option<Finding> {
 }
 
 fn slow_disk(member: &Member) -> Option<Finding> {
-    let syncs = member.metrics.buckets("etcd_disk_wal_fsync_duration_seconds", &[]);
+    let syncs = member.metrics.buckets("etcd_disk_wal_fsync_duration_seconds");
     let (_, count) = syncs.last()?;
     let slower_than = |limit_s: f64| {
         let faster = syncs.iter().rfind(|(bound, _)| *bound <= limit_s);
@@ -395,7 +395,7 @@ fn slow_disk(member: &Member) -> Option<Finding> {
             "several seconds".to_owned()
         }
     );
-    let action = "every write waits for the disk: use an SSD that no other process writes to";
+    let action = "writes may wait for this disk: use an SSD that no other process writes to";
     Some(finding("disk latency", problem, action))
 }
 

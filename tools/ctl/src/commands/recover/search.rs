@@ -61,11 +61,7 @@ impl Search {
     }
 
     async fn read_origin(&self, context: &Context) -> Result<Option<String>, Failure> {
-        let request = RangeRequest {
-            key: self.origin_key().into(),
-            serializable: true,
-            ..RangeRequest::default()
-        };
+        let request = RangeRequest { serializable: true, ..RangeRequest::of(self.origin_key()) };
         let response = context.client.read(request).await?;
         Ok(response.kvs.first().and_then(|entry| self.decode_origin(&entry.value)))
     }
