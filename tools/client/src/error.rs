@@ -5,8 +5,6 @@
 //!
 //! Source: docs/spec/v3-api.md §2.14.
 
-use std::fmt;
-
 use quorate_proto::Reason;
 use tonic::{Code, Status};
 
@@ -79,7 +77,8 @@ pub enum ErrorKind {
 }
 
 /// Why a request has failed. Its text is for people, and may change.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
 pub struct Error {
     pub(crate) kind: ErrorKind,
     pub(crate) reason: Option<Reason>,
@@ -189,14 +188,6 @@ fn describe(status: &Status) -> String {
         format!("{text} ({:?})", status.code())
     }
 }
-
-impl fmt::Display for Error {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for Error {}
 
 #[cfg(test)]
 mod tests {

@@ -22,19 +22,13 @@ pub type Connection = InterceptedService<Channel, Credentials>;
 /// The token that the server returned for the password, and the tenant or job of an operator.
 #[derive(Clone)]
 pub struct Credentials {
-    token: Option<MetadataValue<Ascii>>,
-    tenant: Option<MetadataValue<Ascii>>,
-    job: Option<MetadataValue<Ascii>>,
+    headers: Vec<(&'static str, MetadataValue<Ascii>)>,
 }
 
 impl Interceptor for Credentials {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        for (name, value) in
-            [("token", &self.token), ("quorate-tenant", &self.tenant), (JOB_HEADER, &self.job)]
-        {
-            if let Some(value) = value {
-                request.metadata_mut().insert(name, value.clone());
-            }
+        for (name, value) in &self.headers {
+            request.metadata_mut().insert(*name, value.clone());
         }
         Ok(request)
     }
@@ -68,13 +62,14 @@ pub(crate) async fn log_in(
     settings: &Settings,
     binding: &TenantBinding,
 ) -> Result<Credentials, Status> {
-    let mut credentials =
-        Credentials { token: token(channel.clone(), settings).await?, tenant: None, job: None };
+    let token = token(channel.clone(), settings).await?.map(|token| ("token", token));
+    let mut credentials = Credentials { headers: token.into_iter().collect() };
     // An etcd or an older member would ignore the headers, and serve its only store.
     let mut inspect = InspectClient::new(Connection::new(channel.clone(), credentials.clone()));
     if let Some(id) = settings.job {
         inspect.jobs(JobsRequest { id, tenant: String::new() }).await?;
-        credentials.job = Some(format!("{id:x}").parse().expect("digits are ASCII"));
+        let header = format!("{id:x}").parse().expect("digits are ASCII");
+        credentials.headers.push((JOB_HEADER, header));
     }
     let Some(name) = &settings.tenant else {
         return Ok(credentials);
@@ -84,7 +79,7 @@ pub(crate) async fn log_in(
     let instance = binding.resolve(current.map_or(0, |tenant| tenant.instance));
     let header = format!("{name}/{instance:x}").parse();
     let invalid = |_| Status::invalid_argument("`tenant` is not ASCII");
-    credentials.tenant = Some(header.map_err(invalid)?);
+    credentials.headers.push(("quorate-tenant", header.map_err(invalid)?));
     Ok(credentials)
 }
 
