@@ -17,9 +17,7 @@ pub(crate) struct Work {
     pub(crate) machine: String,
     pub(crate) command: Vec<String>,
     pub(crate) restart: Restart,
-    #[serde(default)]
     pub(crate) user: Option<String>,
-    #[serde(default)]
     pub(crate) directory: Option<PathBuf>,
     #[serde(default)]
     pub(crate) environment: Environment,

@@ -27,10 +27,8 @@ pub(crate) struct Unit {
     #[serde(default)]
     pub(crate) restart: Restart,
     /// The user that runs the command, instead of the unit's own.
-    #[serde(default)]
     pub(crate) user: Option<String>,
     /// The working directory, instead of the unit's own.
-    #[serde(default)]
     pub(crate) directory: Option<PathBuf>,
     #[serde(default)]
     pub(crate) environment: Environment,
