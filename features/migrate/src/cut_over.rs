@@ -5,34 +5,30 @@
 //!     versions at the same revision, and while the source refuses writes. For a source with only
 //!     v2 keys, all nodes are compared instead. The writes to a prefix are stopped by the operator.
 
-use std::cell::Cell;
-
 use quorate_planted::planted;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::mirrorpb::{EndRequest, StatusResponse};
 
 use crate::command::Migrate;
 use crate::pair::Pair;
-use crate::release::{self, StoppedBy};
-use crate::source::Source;
+use crate::source::{Source, StoppedBy};
 use crate::stop::Stop;
 use crate::target::{Target, has_v2_copy};
-use crate::{alarm, compare, follow, users, v2};
+use crate::{alarm, compare, follow, release, users, v2};
 
 const SWITCH: &str = "Switch now: change the URLs of all clients. The new cluster accepts writes. \
     etcd still serves reads from its stale data, so a client that only reads or watches will not \
     see an error";
 
-/// One attempt at the cut-over. `stopped_by` is set before the first request that stops the writes
-/// of the source. After a failure, the caller calls [`release::after_failure`].
-pub(crate) async fn run(pair: Pair<'_>, stopped_by: &Cell<Option<StoppedBy>>) -> Result<(), Stop> {
+/// One attempt at the cut-over. After a failure, the caller calls [`release::after_failure`].
+pub(crate) async fn run(pair: Pair<'_>) -> Result<(), Stop> {
     let (source, target, command) = pair.parts();
     // A retry does not keep clients waiting for another snapshot.
-    if !command.without_auth && stopped_by.get().is_none() {
+    if !command.without_auth && source.stopped_by.get().is_none() {
         users::copy_again(source, target).await?;
     }
     follow::approach(source, target).await?;
-    stop_writes(pair, stopped_by).await?;
+    stop_writes(pair).await?;
     let equal_at = finish(pair).await?;
     if command.with_v2 {
         v2::compare_ended(pair, v2::COPY_DELAY_S).await?;
@@ -43,7 +39,7 @@ pub(crate) async fn run(pair: Pair<'_>, stopped_by: &Cell<Option<StoppedBy>>) ->
 /// For a prefix. Other clients use the source, so nothing stops its writes: the operator has
 /// stopped the clients of the prefix, and this checks that they have written no more keys.
 pub(crate) async fn run_prefix(pair: Pair<'_>) -> Result<(), Stop> {
-    let (source, target, command) = pair.parts();
+    let (source, target, _) = pair.parts();
     let began = source.latest().await?.revision;
     follow::run(source, target, Some(began)).await?;
     follow::synchronize(source, target, source.latest().await?.revision, true).await?;
@@ -58,15 +54,11 @@ pub(crate) async fn run_prefix(pair: Pair<'_>) -> Result<(), Stop> {
     let advice = "stop the clients that use the prefix and rerun this command";
     check_unwritten(source, began, advice).await?;
     target.end(EndRequest::default()).await?;
-    confirm_prefix(source, target, command, revision).await
+    confirm_prefix(pair, revision).await
 }
 
-async fn confirm_prefix(
-    source: &Source,
-    target: &Target,
-    command: &Migrate,
-    ended_at: i64,
-) -> Result<(), Stop> {
+async fn confirm_prefix(pair: Pair<'_>, ended_at: i64) -> Result<(), Stop> {
+    let (source, target, command) = pair.parts();
     let advice = "the new cluster is missing that write and already accepts writes. Stop the \
         clients that use the prefix; if none have switched yet, migrate again to an empty tenant \
         or cluster";
@@ -106,19 +98,16 @@ async fn check_unwritten(source: &Source, revision: i64, advice: &str) -> Result
 }
 
 /// For a source that has only v2 keys.
-pub(crate) async fn run_v2(
-    pair: Pair<'_>,
-    stopped_by: &Cell<Option<StoppedBy>>,
-) -> Result<(), Stop> {
+pub(crate) async fn run_v2(pair: Pair<'_>) -> Result<(), Stop> {
     let (_, target, command) = pair.parts();
-    stop_writes(pair, stopped_by).await?;
+    stop_writes(pair).await?;
     v2::synchronize(pair).await?;
     v2::compare_and_end(pair).await?;
     report_end(target, command, End::Index(target.revision())).await
 }
 
 /// Begins a new attempt, and makes the source refuse writes.
-async fn stop_writes(pair: Pair<'_>, stopped_by: &Cell<Option<StoppedBy>>) -> Result<(), Stop> {
+async fn stop_writes(pair: Pair<'_>) -> Result<(), Stop> {
     let (source, target, command) = pair.parts();
     let status = target.status().await?;
     if !status.is_mirror {
@@ -126,7 +115,7 @@ async fn stop_writes(pair: Pair<'_>, stopped_by: &Cell<Option<StoppedBy>>) -> Re
     }
     // From here on, no `End` of an earlier attempt or process can take effect.
     target.begin_attempt(&status, status.complete_at).await?;
-    if stopped_by.get().is_none() {
+    if source.stopped_by.get().is_none() {
         let is_stopped = release::is_stopped(source, command).await?;
         if is_stopped && status.attempt == 0 {
             source.env.note(
@@ -134,7 +123,7 @@ async fn stop_writes(pair: Pair<'_>, stopped_by: &Cell<Option<StoppedBy>>) -> Re
                  have switched there, this copy is missing their writes",
             );
         }
-        stopped_by.set(Some(if is_stopped {
+        source.stopped_by.set(Some(if is_stopped {
             StoppedBy::EarlierProcess
         } else {
             StoppedBy::ThisProcess
@@ -164,7 +153,7 @@ pub(crate) async fn confirm(pair: Pair<'_>, status: &StatusResponse) -> Result<(
         ));
     }
     if source.prefix.is_some() {
-        return confirm_prefix(source, target, command, ended_at).await;
+        return confirm_prefix(pair, ended_at).await;
     }
     let v3_end = if status.is_v2 { 1 } else { ended_at };
     let has_v3_stopped = source.is_etcd_2

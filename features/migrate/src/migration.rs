@@ -18,7 +18,6 @@ use crate::host::{Host, Side};
 use crate::jobs::Jobs;
 use crate::limits::CopyLimits;
 use crate::pair::Pair;
-use crate::release::StoppedBy;
 use crate::source::Source;
 use crate::stop::Stop;
 use crate::target::Target;
@@ -86,16 +85,16 @@ async fn execute(
 /// Copies the source, and then follows it or cuts over.
 async fn forward(pair: Pair<'_>, shutdown: impl Future<Output = ()>) -> Result<(), String> {
     let (source, _, command) = pair.parts();
-    let (env, stopped_by) = (&source.env, &Cell::new(None));
+    let env = &source.env;
     let copy_again = Cell::new(false);
     let backoff = &Backoff::default();
     let verifier = command.verify.then(|| Verifier::new(pair, backoff));
     let step = async || {
         let verifier = verifier.as_ref();
         let result = if v2::is_only_api(source, command).await? {
-            advance_v2(pair, stopped_by, backoff).await
+            advance_v2(pair, backoff).await
         } else {
-            let result = advance(pair, stopped_by, copy_again.get(), backoff, verifier).await;
+            let result = advance(pair, copy_again.get(), backoff, verifier).await;
             copy_again.set(matches!(result, Err(Stop::CopyAgain)));
             result
         };
@@ -115,7 +114,7 @@ async fn forward(pair: Pair<'_>, shutdown: impl Future<Output = ()>) -> Result<(
     }
     match env.supervise(command, shutdown, work).await {
         Err(reason) if command.cut_over && command.prefix.is_none() => {
-            Err(release::after_failure(pair, stopped_by.get(), reason).await)
+            Err(release::after_failure(pair, reason).await)
         }
         result => result,
     }
@@ -162,7 +161,6 @@ async fn confirm_switch(target: &Target) -> Result<(), Stop> {
 /// Copies what is missing, and follows the source until the cut-over.
 async fn advance(
     pair: Pair<'_>,
-    stopped_by: &Cell<Option<StoppedBy>>,
     copy_again: bool,
     backoff: &Backoff,
     verifier: Option<&Verifier<'_>>,
@@ -209,18 +207,14 @@ async fn advance(
     }
     backoff.begin_following(source.env.host.now());
     match (command.cut_over, &command.prefix) {
-        (true, None) => cut_over::run(pair, stopped_by).await,
+        (true, None) => cut_over::run(pair).await,
         (true, Some(_)) => cut_over::run_prefix(pair).await,
         (false, _) => follow::run(source, target, None).await,
     }
 }
 
 /// As [`advance`], for a source that has only v2 keys.
-async fn advance_v2(
-    pair: Pair<'_>,
-    stopped_by: &Cell<Option<StoppedBy>>,
-    backoff: &Backoff,
-) -> Result<(), Stop> {
+async fn advance_v2(pair: Pair<'_>, backoff: &Backoff) -> Result<(), Stop> {
     let (source, target, command) = pair.parts();
     let status = target.status().await?;
     v2::check(pair).await?;
@@ -246,7 +240,7 @@ async fn advance_v2(
     backoff.begin_attempt();
     v2::synchronize(pair).await?;
     if command.cut_over {
-        cut_over::run_v2(pair, stopped_by).await
+        cut_over::run_v2(pair).await
     } else {
         backoff.begin_following(source.env.host.now());
         v2::follow(pair).await

@@ -11,7 +11,7 @@ use quorate_proto::mirrorpb::FreezeRequest;
 
 use crate::command::Migrate;
 use crate::pair::Pair;
-use crate::source::Source;
+use crate::source::{Source, StoppedBy};
 use crate::stop::Stop;
 use crate::target::Target;
 use crate::{alarm, v2};
@@ -20,14 +20,6 @@ use crate::{alarm, v2};
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time to let a cluster accept writes again.
 pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// The process that has made etcd refuse writes.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum StoppedBy {
-    ThisProcess,
-    /// It may have ended the mirror, or that of another cluster or tenant.
-    EarlierProcess,
-}
 
 /// The result of an attempt to fence the target.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -60,11 +52,7 @@ pub(crate) async fn is_stopped(source: &Source, command: &Migrate) -> Result<boo
 }
 
 /// Releases etcd if that is safe. Returns `reason` with the state of both clusters and the remedy.
-pub(crate) async fn after_failure(
-    pair: Pair<'_>,
-    stopped_by: Option<StoppedBy>,
-    reason: String,
-) -> String {
+pub(crate) async fn after_failure(pair: Pair<'_>, reason: String) -> String {
     let (source, target, command) = pair.parts();
     if target.has_moved() || planted!(FailedCutOverKeepsEtcdStopped) {
         return reason;
@@ -75,7 +63,7 @@ pub(crate) async fn after_failure(
     let [repeat, abort, force] =
         ["--cut-over", "--abort", "--abort --force"].map(|flags| command.with_flags(flags));
     let (env, is_stopped) = (&source.env, async || is_stopped(source, command).await);
-    let stopped_by = match stopped_by {
+    let stopped_by = match source.stopped_by.get() {
         Some(stopped_by) => stopped_by,
         None => match env.retry_for(FENCE_TIMEOUT, is_stopped).await {
             Some(true) => StoppedBy::EarlierProcess,

@@ -32,6 +32,14 @@ pub(crate) trait LeaseTtls {
     async fn leases_of_keys(&self, ids: Vec<i64>) -> Result<Vec<Lease>, Stop>;
 }
 
+/// The process that has made etcd refuse writes.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum StoppedBy {
+    ThisProcess,
+    /// It may have ended the mirror, or that of another cluster or tenant.
+    EarlierProcess,
+}
+
 /// The running etcd, a prefix of it, or a tenant.
 pub(crate) struct Source {
     pub(crate) client: Client,
@@ -40,6 +48,8 @@ pub(crate) struct Source {
     pub(crate) is_etcd_2: bool,
     /// Only keys that begin with this are copied.
     pub(crate) prefix: Option<Bytes>,
+    /// A cut-over sets this before the first request that stops the writes.
+    pub(crate) stopped_by: Cell<Option<StoppedBy>>,
     is_tenant: bool,
     /// Revisions below this one are compacted.
     oldest: Cell<i64>,
@@ -54,6 +64,7 @@ impl Source {
             env: env.clone(),
             is_etcd_2: false,
             prefix: command.prefix.clone().map(Bytes::from),
+            stopped_by: Cell::new(None),
             is_tenant: command.from_tenant.is_some(),
             oldest: Cell::new(1),
             ttls: RefCell::default(),
