@@ -41,14 +41,6 @@ pub enum RootPasswordError {
     Invalid(PathBuf),
 }
 
-/// A command that is still missing.
-enum MissingCommand {
-    AddRole,
-    AddUser,
-    GrantRole,
-    Enable,
-}
-
 impl RootPassword {
     /// Reads the only line of a file.
     pub(crate) fn read(path: &Path) -> Result<Self, RootPasswordError> {
@@ -113,21 +105,11 @@ impl RootPassword {
     async fn advance(&self, node: &Node) -> Result<Result<(), Refusal>, Unavailable> {
         // A new member of an old cluster has no users only because it is behind.
         node.reader().read_index().await?;
-        let change = match next_step(node).await {
-            None => return Ok(Ok(())),
-            Some(MissingCommand::AddRole) => Change::AddRole { name: ROOT.into() },
-            Some(MissingCommand::AddUser) => {
-                let hash = node.logins().identities().passwords.hash(ROOT, &self.0);
-                Change::AddUser {
-                    name: ROOT.into(),
-                    password: Some(hash.await.expect("its length was checked")),
-                }
-            }
-            Some(MissingCommand::GrantRole) => {
-                Change::GrantRole { user: ROOT.into(), role: ROOT.into() }
-            }
-            Some(MissingCommand::Enable) => Change::Enable,
-        };
+        let Some(mut change) = next_step(node).await else { return Ok(Ok(())) };
+        if let Change::AddUser { password, .. } = &mut change {
+            let hash = node.logins().identities().passwords.hash(ROOT, &self.0);
+            *password = Some(hash.await.expect("its length was checked"));
+        }
         let is_last = change == Change::Enable;
         let operation = Operation::Auth(change);
         // Propose as the member, since there is no client whose permissions could be checked.
@@ -181,19 +163,20 @@ async fn stored_hash(node: &Node) -> Option<String> {
         .await
 }
 
-async fn next_step(node: &Node) -> Option<MissingCommand> {
+/// The first command that is still missing. The caller must add the password to `AddUser`.
+async fn next_step(node: &Node) -> Option<Change> {
     node.view_cluster(|state| step_after(state.default_store().auth())).await
 }
 
-fn step_after(auth: &Auth) -> Option<MissingCommand> {
+fn step_after(auth: &Auth) -> Option<Change> {
     if auth.is_enabled() {
         return None;
     }
     if auth.users().is_empty() {
         return Some(if auth.roles().contains_key(ROOT) {
-            MissingCommand::AddUser
+            Change::AddUser { name: ROOT.into(), password: None }
         } else {
-            MissingCommand::AddRole
+            Change::AddRole { name: ROOT.into() }
         });
     }
     // ROOT-2. The work is half done only if root is the only user, and nothing but its role has
@@ -204,9 +187,9 @@ fn step_after(auth: &Auth) -> Option<MissingCommand> {
     let is_half_done =
         auth.revision() == created + u64::from(has_role) && auth.is_logged_in(ROOT, created);
     is_half_done.then_some(if has_role {
-        MissingCommand::Enable
+        Change::Enable
     } else {
-        MissingCommand::GrantRole
+        Change::GrantRole { user: ROOT.into(), role: ROOT.into() }
     })
 }
 
