@@ -21,7 +21,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, TrySendError, channel, sync_channel};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime};
 
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
@@ -32,7 +32,7 @@ use tracing_subscriber::reload;
 
 use crate::config::{Config, LogFormat, LogOutput};
 use quorate_node::metrics::LOST_LOG_LINES;
-use quorate_proto::time::rfc3339;
+use quorate_proto::time::{rfc3339, unix_ms};
 
 /// Maximum number of lines that wait for each output.
 const MAX_WAITING: usize = 4_096;
@@ -264,7 +264,7 @@ fn written(
     caller: &str,
     Fields { message, json }: &Fields,
 ) -> String {
-    let ts = timestamp(now);
+    let ts = rfc3339(unix_ms(now));
     match format {
         LogFormat::Json => {
             let [caller, message] = [caller, message].map(serde_json::Value::from);
@@ -345,12 +345,6 @@ fn caller(metadata: &Metadata<'_>) -> String {
     let file = metadata.file().unwrap_or("unknown");
     let file = file.rsplit_once("/src/").map_or(file, |(_, below)| below);
     format!("{krate}/{file}:{}", metadata.line().unwrap_or(0))
-}
-
-/// A time in UTC with milliseconds, as in RFC 3339. Times before 1970 are shown as 1970.
-fn timestamp(time: SystemTime) -> String {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    rfc3339(since.as_millis() as u64)
 }
 
 #[cfg(test)]
@@ -552,7 +546,8 @@ mod tests {
             (1_795_345_200, 7, "2026-11-22T11:00:00.007Z"),
             (4_107_542_400, 0, "2100-03-01T00:00:00.000Z"),
         ] {
-            assert_eq!(timestamp(UNIX_EPOCH + Duration::from_millis(secs * 1_000 + millis)), text);
+            let time = SystemTime::UNIX_EPOCH + Duration::from_millis(secs * 1_000 + millis);
+            assert_eq!(rfc3339(unix_ms(time)), text);
         }
     }
 

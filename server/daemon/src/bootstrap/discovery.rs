@@ -99,8 +99,8 @@ pub(super) trait Registry: Sync {
     /// The URL or prefix of the token, for log messages.
     fn name(&self) -> &str;
 
-    /// The size of the cluster.
-    fn size(&self) -> impl Future<Output = Result<usize, Failure>> + Send;
+    /// The size of the cluster, as the text that is stored.
+    fn size(&self) -> impl Future<Output = Result<String, Failure>> + Send;
 
     /// The registered members in any order, and the index at which they were read.
     fn list(&self) -> impl Future<Output = Result<(Vec<Entry>, u64), Failure>> + Send;
@@ -140,7 +140,9 @@ pub(super) async fn join(
 
 impl<R: Registry> Session<R> {
     async fn join(&self, is_retry: bool) -> Result<PeerUrls, DiscoveryError> {
-        let size = self.retry("size", || self.registry.size()).await?;
+        let text = self.retry("size", || self.registry.size()).await?;
+        let size =
+            text.parse().ok().filter(|size| *size > 0).ok_or(DiscoveryError::BadSize(text))?;
         let (entries, _) = self.list().await?;
         if !entries.iter().any(|entry| entry.id == self.local_id) {
             // Check before registering, so that a latecomer leaves no entry under the token.

@@ -403,10 +403,11 @@ fn positive(settings: &Settings, name: &str) -> Result<Duration, SettingError> {
 
 fn progress_interval(settings: &Settings) -> Result<Duration, SettingError> {
     // As in etcd, 0 and negative values select the default.
-    let ns = duration::parse_ns(settings.text("watch-progress-notify-interval"))?;
-    Ok(match u64::try_from(ns) {
-        Ok(0) | Err(_) => DEFAULT_PROGRESS_INTERVAL,
-        Ok(ns) => Duration::from_nanos(ns).max(MIN_PROGRESS_INTERVAL),
+    let interval = positive(settings, "watch-progress-notify-interval")?;
+    Ok(if interval.is_zero() {
+        DEFAULT_PROGRESS_INTERVAL
+    } else {
+        interval.max(MIN_PROGRESS_INTERVAL)
     })
 }
 

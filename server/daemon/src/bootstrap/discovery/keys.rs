@@ -125,16 +125,13 @@ impl Registry for Keys<'_> {
         &self.prefix
     }
 
-    async fn size(&self) -> Result<usize, Failure> {
+    async fn size(&self) -> Result<String, Failure> {
         let key = format!("{}/_config/size", self.prefix);
         let Some(size) = self.range(&key, "").await?.into_iter().next() else {
             let prefix = self.prefix.clone();
             return Err(Failure::Final(DiscoveryError::SizeNotFound(prefix)));
         };
-        match size.pairs.parse() {
-            Ok(size) if size > 0 => Ok(size),
-            _ => Err(Failure::Final(DiscoveryError::BadSize(size.pairs))),
-        }
+        Ok(size.pairs)
     }
 
     async fn list(&self) -> Result<(Vec<Entry>, u64), Failure> {

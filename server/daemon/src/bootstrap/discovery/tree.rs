@@ -9,7 +9,7 @@ use quorate_net::tls::Tls;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::super::client::{Client, RequestError, Response};
+use super::super::client::{Client, Response};
 use super::{DiscoveryError, Entry, Failure, REQUEST_TIMEOUT, RETRY_DELAY, Registry};
 
 /// How long to watch for more members before the list is read again.
@@ -27,9 +27,9 @@ impl<'a> Tree<'a> {
         Self { client: Client(Tls::anonymous()), url: url.trim_end_matches('/') }
     }
 
-    /// Decodes the response to a GET of a key below the token. The key must exist.
-    fn read(&self, response: Result<Response, RequestError>) -> Result<(Response, Value), Failure> {
-        let (response, event) = decode(response?)?;
+    /// Reads a key below the token. The key must exist.
+    async fn get(&self, path: &str) -> Result<(Response, Value), Failure> {
+        let (response, event) = decode(self.client.get(self.url, path, REQUEST_TIMEOUT).await?)?;
         // 100 is the v2 error "Key not found".
         if response.status == 404 && event["errorCode"] == 100 {
             let url = self.url.to_owned();
@@ -44,21 +44,14 @@ impl Registry for Tree<'_> {
         self.url
     }
 
-    async fn size(&self) -> Result<usize, Failure> {
-        let path = format!("/_config/size{QUERY}");
-        let response = self.client.get(self.url, &path, REQUEST_TIMEOUT).await;
-        let (response, event) = self.read(response)?;
+    async fn size(&self) -> Result<String, Failure> {
+        let (response, event) = self.get(&format!("/_config/size{QUERY}")).await?;
         let value = event["node"]["value"].as_str();
-        let value = value.ok_or_else(|| bad_endpoint(&response))?;
-        match value.parse() {
-            Ok(size) if size > 0 => Ok(size),
-            _ => Err(Failure::Final(DiscoveryError::BadSize(value.to_owned()))),
-        }
+        value.map(str::to_owned).ok_or_else(|| bad_endpoint(&response))
     }
 
     async fn list(&self) -> Result<(Vec<Entry>, u64), Failure> {
-        let response = self.client.get(self.url, QUERY, REQUEST_TIMEOUT).await;
-        let (response, event) = self.read(response)?;
+        let (response, event) = self.get(QUERY).await?;
         let index = response.headers.get("X-Etcd-Index");
         let index = index.and_then(|index| index.to_str().ok()?.parse().ok());
         // An empty directory has no `nodes`.
