@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_proto::convert;
 use quorate_store::command::{self, RequestLimits};
-use quorate_store::{KeyRange, KeyValue, Refusal, Reply, TxnReply};
+use quorate_store::{KeyRange, Refusal, Reply, TxnReply};
 
 use crate::prefix_end;
 use crate::txn::{Row, Txn, TxnResponse};
@@ -28,27 +28,14 @@ pub fn below(prefix: &Bytes) -> KeyRange {
 impl TxnResponse {
     /// Converts the store's reply at `revision`.
     pub fn new(revision: i64, reply: TxnReply) -> Self {
-        let row = |reply| match reply {
-            Reply::Range(range) => range.kvs.into_iter().next().map(Row::from),
+        let first = |reply| match reply {
+            Reply::Range(range) => range.kvs.into_iter().next().map(convert::key_value),
             _ => None,
         };
         Self {
             revision,
             succeeded: reply.succeeded,
-            rows: reply.responses.into_iter().map(|(_, r)| row(r)).collect(),
-        }
-    }
-}
-
-impl From<KeyValue> for Row {
-    fn from(kv: KeyValue) -> Self {
-        Self {
-            key: Bytes::copy_from_slice(&kv.key),
-            value: kv.value,
-            created: kv.create.to_wire(),
-            modified: kv.modified.to_wire(),
-            version: i64::try_from(kv.version).unwrap_or(i64::MAX),
-            lease: kv.lease,
+            rows: reply.responses.into_iter().map(|(_, r)| first(r).map(Row::from)).collect(),
         }
     }
 }

@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream;
 use quorate_net::spawn_for_client;
+use quorate_proto::convert;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, ResponseHeader};
 use quorate_proto::method::{ElectionMethod, LockMethod};
 use quorate_proto::mvccpb::KeyValue;
@@ -352,7 +353,7 @@ impl RecipeApi {
             store.range_reply(&range, values)
         });
         match read.await {
-            Ok(mut found) => Ok(found.kvs.pop().map(Row::from)),
+            Ok(mut found) => Ok(found.kvs.pop().map(convert::key_value).map(Row::from)),
             Err(ReadError::Refused(Refusal::Compacted { .. })) => Ok(None),
             // With its code, as when the store is closed while an observer waits.
             Err(error) if error == StoreClosed.into() => Err(status::read(error)),
