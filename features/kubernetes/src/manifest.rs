@@ -9,7 +9,7 @@
 use serde_json::{Value, json};
 
 use crate::error::Error;
-use crate::object::Object;
+use crate::object::{Object, items, managed_fields};
 use crate::{definition, yaml};
 
 /// `kubectl apply` copies the object into an annotation, and those may have 256 KiB in all.
@@ -186,32 +186,29 @@ impl Object {
 
     /// Returns the field managers, except for those of subresources.
     pub fn field_managers(&self) -> Vec<&str> {
-        let entries = self.fields["metadata"]["managedFields"].as_array();
-        let entries = entries.into_iter().flatten().filter(|entry| entry["subresource"].is_null());
+        let entries = managed_fields(&self.fields).iter();
+        let entries = entries.filter(|entry| entry["subresource"].is_null());
         entries.filter_map(|entry| entry["manager"].as_str()).collect()
     }
 
     /// Whether this is a custom resource without the subresource `status`, so that clients write
     /// its status like any other field.
     fn has_ordinary_status(&self) -> bool {
-        let entries = self.fields["metadata"]["managedFields"].as_array();
         let writes_it = |entry: &Value| {
             entry["subresource"].is_null() && entry["fieldsV1"]["f:status"].is_object()
         };
-        self.built_in_kind().is_empty() && entries.into_iter().flatten().any(writes_it)
+        self.built_in_kind().is_empty() && managed_fields(&self.fields).iter().any(writes_it)
     }
 
     /// Whether a client has set this field of `spec`. Kubernetes records no manager for a value
     /// that it allocates.
     pub(crate) fn has_chosen(&self, name: &str) -> bool {
-        let entries = self.fields["metadata"]["managedFields"].as_array();
         let sets_it = |entry: &Value| entry["fieldsV1"]["f:spec"][format!("f:{name}")].is_object();
-        entries.into_iter().flatten().any(sets_it)
+        managed_fields(&self.fields).iter().any(sets_it)
     }
 
     pub(crate) fn owners(&self) -> impl Iterator<Item = &Value> {
-        let owners = self.fields["metadata"]["ownerReferences"].as_array();
-        owners.into_iter().flatten()
+        items(&self.fields["metadata"]["ownerReferences"]).iter()
     }
 
     /// Returns the kind, or an empty text for a custom resource, whose kind may have any name.

@@ -161,6 +161,16 @@ impl Object {
     }
 }
 
+/// The items of a list, which may be missing.
+pub(crate) fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// The entries that say which client has written which fields.
+pub(crate) fn managed_fields(object: &Value) -> &[Value] {
+    items(&object["metadata"]["managedFields"])
+}
+
 /// Replaces a value, or each value of a map.
 fn hide(value: &mut Value, before: Option<&Value>) {
     match value {

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::difference::Change;
-use crate::object::{Object, View};
+use crate::object::{Object, View, items, managed_fields};
 
 /// The number of fields that a summary names.
 const MAX_FIELDS: usize = 3;
@@ -97,7 +97,8 @@ fn shorten(text: &str) -> String {
 /// The API server gives the writer's entry the current time, but only in seconds. So the entries
 /// with the latest time are distinguished by the fields that they own.
 fn manager<'a>(before: Option<&Object>, after: &'a Object) -> Option<&'a str> {
-    let (old, new) = (before.map_or(&[][..], entries), entries(after));
+    let old = before.map_or(&[][..], |before| managed_fields(&before.fields));
+    let new = managed_fields(&after.fields);
     let latest = new.iter().map(|entry| entry["time"].as_str()).max()?;
     let versions = [before.map_or(&Value::Null, |before| &before.fields), &after.fields];
     let candidates = new.iter().filter(|entry| entry["time"].as_str() == latest);
@@ -108,11 +109,6 @@ fn manager<'a>(before: Option<&Object>, after: &'a Object) -> Option<&'a str> {
     let name = candidates.first()?["manager"].as_str()?;
     let is_unique = candidates.iter().all(|entry| entry["manager"] == name);
     is_unique.then_some(name)
-}
-
-fn entries(object: &Object) -> &[Value] {
-    let entries = object.fields["metadata"]["managedFields"].as_array();
-    entries.map_or(&[], Vec::as_slice)
 }
 
 /// Whether a set of fields, in the format `FieldsV1`, has one that was added or changed.
@@ -139,7 +135,6 @@ fn owns_change(fields: &Value, [before, after]: [&Value; 2]) -> bool {
 }
 
 fn item<'a>(list: &'a Value, key: &serde_json::Map<String, Value>) -> &'a Value {
-    let mut items = list.as_array().into_iter().flatten();
-    let item = items.find(|item| key.iter().all(|(name, value)| item[name] == *value));
+    let item = items(list).iter().find(|item| key.iter().all(|(name, value)| item[name] == *value));
     item.unwrap_or(&Value::Null)
 }

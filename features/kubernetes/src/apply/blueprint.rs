@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::server::{collection_path, escape, items, text};
+use super::server::{collection_path, escape, text};
 use crate::error::Error;
 use crate::key::ObjectKey;
 use crate::manifest::{JOB_LABELS, Omission, remove_at};
-use crate::object::Object;
+use crate::object::{Object, items, managed_fields};
 
 /// The next deployment reads these. A printed manifest lacks them.
 const DEPLOYMENT_ANNOTATIONS: [&str; 3] = [
@@ -195,10 +195,6 @@ impl Blueprint {
         }
         (!paths.is_empty()).then(|| paths.join(", "))
     }
-}
-
-fn managed_fields(object: &Value) -> &[Value] {
-    items(&object["metadata"]["managedFields"])
 }
 
 fn has_finished(job: &Value) -> bool {

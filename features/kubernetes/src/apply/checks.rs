@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::blueprint::Blueprint;
-use super::server::{ApiError, ApiServer, escape, get, is_terminating, items, text, version_path};
+use super::server::{ApiError, ApiServer, escape, get, is_terminating, text, version_path};
+use crate::object::items;
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 

@@ -9,9 +9,10 @@ use super::blueprint::{Blueprint, OwnerUids};
 use super::checks::Target;
 use super::server::{
     ApiError, ApiErrorKind, ApiRequest, ApiServer, collection_path, escape, get, is_terminating,
-    items, text, version_path,
+    text, version_path,
 };
 use crate::manifest::WORKLOADS;
+use crate::object::items;
 
 /// The pauses after rounds without progress, in seconds. A new CRD can take 5 s to be served.
 const RETRY_PAUSES_S: [u64; 3] = [2, 4, 8];

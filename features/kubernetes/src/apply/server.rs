@@ -93,11 +93,6 @@ pub(super) fn escape(segment: &str) -> String {
     bytes.collect()
 }
 
-/// The items of a list, which may be missing.
-pub(super) fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
-}
-
 /// A string, which may be missing.
 pub(super) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
