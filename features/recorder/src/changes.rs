@@ -27,7 +27,7 @@ const QUOTED_CHARS: usize = 40;
 const CONTEXT_CHARS: usize = 15;
 
 /// Collects pages of changes.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Changes {
     scan: Scan,
     prefix: Bytes,
@@ -57,10 +57,7 @@ impl Changes {
             only_deletions: request.only_deletions,
             limit: limit(request.limit, LIMIT),
             with_renewals: request.with_renewals,
-            page: ChangesResponse::default(),
-            key_bytes: 0,
-            work: 0,
-            is_done: false,
+            ..Self::default()
         }
     }
 

@@ -38,9 +38,12 @@ const TERMINATION_PAUSE_MS: u64 = 60_000;
 /// Encrypted objects of these resources count as created by a controller.
 const GENERATED_RESOURCES: [&str; 6] =
     ["controllerrevisions", "endpoints", "endpointslices", "ipaddresses", "pods", "replicasets"];
+/// An encrypted release counts as uninstalled if its Secret was rewritten at most this long before
+/// its deletion, in milliseconds. That is three times Helm's default timeout.
+const UNINSTALL_MS: u64 = 15 * 60_000;
 
 /// One search for deletions.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Deletions {
     scan: Scan,
     filter: Filter,
@@ -73,15 +76,7 @@ impl Deletions {
             filter: Filter::new(request.filter.as_ref()),
             limit: limit(request.limit, LIMIT),
             is_in_past: until.is_some(),
-            records: Vec::new(),
-            latest: BTreeMap::new(),
-            releases: BTreeMap::new(),
-            updates: BTreeMap::new(),
-            backup_until: None,
-            gaps: Vec::new(),
-            forgotten: None,
-            bytes: 0,
-            is_done: false,
+            ..Self::default()
         }
     }
 
@@ -260,7 +255,7 @@ impl Deletions {
         let uninstall = secret.as_ref().and_then(|(release, number)| {
             let (highest, written) = self.releases.get(release)?;
             let is_marked =
-                object.map_or(written.is_within_uninstall_of(stamp), Object::is_uninstalled);
+                object.map_or(written.is_near(stamp, UNINSTALL_MS), Object::is_uninstalled);
             (highest == number && is_marked).then_some(*written)
         });
         let previous = decode(before).and_then(Result::ok);

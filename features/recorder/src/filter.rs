@@ -5,7 +5,7 @@ use quorate_proto::inspect::ObjectFilter;
 
 use crate::selection::is_namespace;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Filter {
     /// Without a final slash.
     pub(crate) root: String,

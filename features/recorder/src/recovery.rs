@@ -66,7 +66,7 @@ impl Candidate {
 }
 
 /// One recovery.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Recovery {
     selection: Selection,
     with_secrets: bool,
@@ -114,14 +114,7 @@ impl Recovery {
             with_secrets: request.with_secrets,
             deleted_by: Revision::from_wire(request.deleted_by),
             scan: Scan::new(since, None),
-            at: None,
-            candidates: BTreeMap::new(),
-            keys_by_uid: BTreeMap::new(),
-            release_changed: None,
-            cascade: Cascade::default(),
-            terminating: BTreeMap::new(),
-            gaps: Vec::new(),
-            bytes: 0,
+            ..Self::default()
         })
     }
 

@@ -45,7 +45,7 @@ pub struct Batch {
 }
 
 /// A period, and how far it was read.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Scan {
     /// The first write. `None`: the oldest one that there is.
     pub(crate) since: Option<Moment>,

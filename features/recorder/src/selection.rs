@@ -27,7 +27,7 @@ pub enum InvalidSelection {
     NotAnObject(Bytes, String),
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Selection {
     /// Without a final slash.
     pub(crate) root: String,

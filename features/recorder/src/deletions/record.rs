@@ -6,10 +6,6 @@ use quorate_store::{Key, Revision, UnixMs};
 use crate::filter::Filter;
 use crate::scan::Write;
 
-/// An encrypted release counts as uninstalled if its Secret was rewritten at most this long before
-/// its deletion, in milliseconds. That is three times Helm's default timeout.
-const UNINSTALL_MS: u64 = 15 * 60_000;
-
 /// The namespace and the name of a Helm release.
 pub(super) type Release = (String, String);
 
@@ -27,10 +23,6 @@ impl Stamp {
 
     pub(super) fn is_near(self, other: Self, max_ms: u64) -> bool {
         self.time.0.abs_diff(other.time.0) <= max_ms
-    }
-
-    pub(super) fn is_within_uninstall_of(self, deletion: Self) -> bool {
-        self.is_near(deletion, UNINSTALL_MS)
     }
 }
 
