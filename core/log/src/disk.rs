@@ -36,6 +36,12 @@ pub trait Disk: Clone {
     /// system.
     fn allocate(&self, name: &str, bytes: u64) -> Result<(), DiskError>;
 
+    /// Frees the space of a file beyond `bytes`, which is less than its length. A disk that cannot
+    /// become full may do nothing.
+    fn truncate(&self, _name: &str, _bytes: u64) -> Result<(), DiskError> {
+        Ok(())
+    }
+
     /// Makes the file's contents and length durable (fdatasync).
     fn sync(&self, name: &str) -> Result<(), DiskError>;
 

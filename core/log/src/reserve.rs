@@ -38,6 +38,10 @@ pub const RESERVE_SEGMENTS: usize = 1;
 /// Far more than a member without data has, so that the length does not feed its own growth.
 const GROWTH_SEGMENTS: u64 = 16;
 
+/// The space for a checkpoint is released in this many steps. Another program that keeps filling
+/// the disk takes whatever is released but not used.
+const RELEASE_STEPS: u64 = 16;
+
 const SPARE: &str = ".spare";
 const CHECKPOINT_SPARE: &str = "checkpoint.spare";
 
@@ -302,8 +306,8 @@ fn prepare<D: Disk>(
     Ok(had_room)
 }
 
-/// Runs an operation that needs space. While the disk is full, first removes the space reserved for
-/// a checkpoint, then spare segments, except `leave_segments` of them, and tries again. On XFS,
+/// Runs an operation that needs space. While the disk is full, first releases the space reserved
+/// for a checkpoint, then spare segments, except `leave_segments` of them, and tries again. On XFS,
 /// even an empty file needs space.
 pub(crate) fn with_reserve<D: Disk, T>(
     disk: &D,
@@ -314,6 +318,12 @@ pub(crate) fn with_reserve<D: Disk, T>(
     let mut done = act();
     if !is_full(&done) {
         return done;
+    }
+    let step_bytes = checkpoint_bytes(disk)? / RELEASE_STEPS;
+    for steps in (1..RELEASE_STEPS).rev() {
+        if is_full(&done) && disk.truncate(CHECKPOINT_SPARE, steps * step_bytes).is_ok() {
+            done = act();
+        }
     }
     let mut releasable = disk.list()?;
     releasable.retain(|name| is_spare(name));

@@ -362,6 +362,16 @@ impl Disk for SimDisk {
         })
     }
 
+    /// Durable at once, which a real disk may be, too.
+    fn truncate(&self, name: &str, bytes: u64) -> Result<(), DiskError> {
+        self.effect("truncate", name, |state, _| {
+            let file = &mut state.files[*state.names.get(name)?];
+            file.content.truncate(usize::try_from(bytes).expect("simulated files are small"));
+            *file = File::new(std::mem::take(&mut file.content));
+            Some(())
+        })
+    }
+
     fn sync(&self, name: &str) -> Result<(), DiskError> {
         self.effect("sync", name, |state, power_fails| {
             let lies = state.lies;

@@ -306,6 +306,11 @@ impl Disk for FsDisk {
         self.extend(name, bytes).map_err(|error| refused("allocate", name, &error))
     }
 
+    fn truncate(&self, name: &str, bytes: u64) -> Result<(), DiskError> {
+        let truncate = || self.file(name, Use::Writing)?.set_len(bytes);
+        truncate().map_err(|error| refused("truncate", name, &error))
+    }
+
     fn sync(&self, name: &str) -> Result<(), DiskError> {
         let start = Instant::now();
         let sync = || {

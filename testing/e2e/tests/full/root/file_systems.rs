@@ -3,6 +3,8 @@
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::process::Command;
+use std::thread::sleep;
+use std::time::Duration;
 
 use anyhow::Result;
 use quorate_testkit::os::{Mount, use_own_mounts};
@@ -35,10 +37,20 @@ fn fill_and_recover(kind: &str, is_copied: bool) -> Result<()> {
     };
     (0..if is_copied { 0 } else { 40 }).for_each(|number| drop(put(number).expect("it has space")));
     let mut other = File::create(volume.join("other"))?;
-    for bytes in [1 << 20, 4_096] {
-        while other.write_all(&vec![1; bytes]).is_ok() {}
-    }
+    let mut fill = || {
+        for bytes in [1 << 20, 4_096] {
+            while other.write_all(&vec![1; bytes]).is_ok() {}
+        }
+    };
+    fill();
     let error = (40..100).find_map(|number| put(number).err()).expect("a refusal");
+    if kind == "xfs" && !is_copied {
+        // The other program also takes what the member releases for its next checkpoints.
+        for _ in 0..400 {
+            fill();
+            sleep(Duration::from_millis(10));
+        }
+    }
     assert!(error.contains("database space exceeded"), "{error}\n{}", member.log_tail());
     let range = json!({"key": base64("big/"), "range_end": base64("big0")});
     let revision = member.call("kv/deleterange", range)["header"]["revision"].clone();

@@ -60,6 +60,22 @@ fn a_checkpoint_and_a_marker_are_created_on_a_disk_without_a_free_byte() {
     create_marker(&disk, "marker").unwrap();
 }
 
+/// As with a log that another program keeps appending to.
+#[test]
+fn the_reserve_lasts_for_many_checkpoints_if_all_released_space_is_taken() {
+    let (disk, config) = (SimDisk::new(), Config::fixed(1 << 10));
+    let directory = Identity::create(&disk, config, [7; 16], 1, 1).unwrap().directory;
+    let (mut journal, _) = Journal::open(disk.clone(), directory, config, None).unwrap();
+    Reserve::new(disk.clone(), directory, config, 16 << 10, false).fill().unwrap();
+    disk.need_space_to_create();
+    let position = journal.position_for(0, 0);
+    for index in 1..=8 {
+        disk.set_capacity(disk.used_bytes());
+        let writer = CheckpointWriter::begin(disk.clone(), directory, index, 1, &position, b"");
+        writer.unwrap().finish().unwrap();
+    }
+}
+
 #[test]
 fn segments_grow_with_the_log_and_for_a_long_entry() {
     let (disk, config) =
