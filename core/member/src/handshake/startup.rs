@@ -66,7 +66,7 @@ impl Startup {
             Some(MemberChange::Announce { peer_urls }) => {
                 member.peer_urls == *peer_urls && membership.cluster_size().is_some()
             }
-            _ => member.role == Role::Replica,
+            _ => matches!(member.role, Role::Replica | Role::Voter),
         };
         if membership.members().values().any(shows_result) {
             self.applied(handshake);
