@@ -345,6 +345,10 @@ impl Handshake {
         let members = view.membership().members();
         if theirs.is_duplex {
             self.locate(peer, peer_urls.clone());
+        } else if theirs.lineage.excludes(self.member, self.storage.directory) {
+            // HANDSHAKE-2: this caller will refuse the response. Its cluster may have moved away
+            // from this address, so it must not be taken for the real peer.
+            self.last_seen.remove(&peer);
         } else if members.contains_key(&peer) {
             let recorded = members.get(&self.member).map_or(&[][..], |local| &local.peer_urls);
             self.addresses.note_call((theirs, peer_urls.clone()), recorded)?;

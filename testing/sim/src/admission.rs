@@ -26,7 +26,7 @@ mod writes;
 
 pub use disaster::{disaster, loss_during_promotion};
 pub use join::join;
-pub(crate) use moves::moved_hosts;
+pub(crate) use moves::{moved_hosts, reused_addresses};
 pub use peers::peer_admission;
 pub use site::AdmissionStats;
 pub use writes::write_admission;

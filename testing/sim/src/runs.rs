@@ -1,7 +1,7 @@
 //! Complete simulation runs: randomized ones, and short scripts with a crash at every disk
 //! operation.
 
-use crate::admission::moved_hosts;
+use crate::admission::{moved_hosts, reused_addresses};
 use crate::cluster::SITE_SCRIPTS;
 use crate::cluster::{
     ClusterPlan, ClusterStats, Script, broken_transfers, cluster, concurrent_changes,
@@ -77,6 +77,7 @@ pub(crate) fn small_site(seed: u64, trace: Trace) -> Tally {
             plan.min_segment_bytes = Some(1 << 10);
             swarm(plan, trace).1.tally
         }
+        15 if seed / KINDS % 2 == 1 => reused_addresses(seed, trace).tally,
         _ => moved_hosts(seed, trace).tally,
     }
 }

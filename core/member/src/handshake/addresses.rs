@@ -4,9 +4,9 @@
 //! the recorded URLs first, and then *hints*: those that `--initial-cluster` has for the peer's
 //! name. The usual checks decide who has responded there, so a wrong hint only costs a dial.
 //!
-//! kubeadm lists only the earlier members in that flag. So a member that has moved itself also
-//! takes the URLs in a peer's call as hints. Others do not, or a copy of a directory that is
-//! started elsewhere would take the place of a member that is down.
+//! kubeadm lists only the earlier members in that flag. For a peer that it lacks, the hints are the
+//! URLs in that peer's first call. If later calls counted, a copy of a directory that is started
+//! elsewhere would take the place of a member that is down.
 //!
 //! A recorded URL may be a proxy that an operator has chosen. So a member refuses each peer's first
 //! call to an advertised URL that is not recorded. The peer then tries the recorded ones again,
@@ -28,7 +28,7 @@ pub(super) struct Addresses {
     pub(super) advertised: Vec<String>,
     /// `--initial-cluster`, by name.
     pub(super) flags: BTreeMap<String, Vec<String>>,
-    /// The URLs that each member had in its last call.
+    /// The URLs that each member had in its first call.
     announced: BTreeMap<u64, Vec<String>>,
     /// The peers that were refused once, each with the URL that it had dialled.
     first_calls: BTreeSet<(u64, String)>,
@@ -39,8 +39,8 @@ pub(super) struct Addresses {
 impl Addresses {
     /// The recorded URLs of a peer, followed by the hints.
     pub(super) fn of(&self, peer: &MemberInfo) -> Vec<String> {
-        let hints = self.announced.get(&peer.id).into_iter().chain(self.flags.get(&peer.name));
-        with_hints(&peer.peer_urls, hints.flatten())
+        let hints = self.flags.get(&peer.name).or(self.announced.get(&peer.id));
+        with_hints(&peer.peer_urls, hints.into_iter().flatten())
     }
 
     /// Whether a peer may well not be at `url`: it is not recorded, or from before a move.
@@ -67,9 +67,7 @@ impl Addresses {
             }
             Some(_) => {}
         }
-        if self.is_reached_as_advertised {
-            self.announced.insert(theirs.member, peer_urls);
-        }
+        self.announced.entry(theirs.member).or_insert(peer_urls);
         Ok(())
     }
 

@@ -30,10 +30,13 @@ impl Lineage {
         lineage
     }
 
+    /// Whether this records another directory for `member`.
+    pub(super) fn excludes(&self, member: u64, directory: u128) -> bool {
+        self.0.get(&member).is_some_and(|recorded| *recorded != hash(directory))
+    }
+
     pub(super) fn insert(&mut self, member: u64, directory: u128) {
-        let digest = Sha256::digest(directory.to_be_bytes());
-        let (head, _) = digest.split_first_chunk().expect("a SHA-256 has 32 bytes");
-        self.0.insert(member, u64::from_be_bytes(*head));
+        self.0.insert(member, hash(directory));
     }
 
     /// Returns a member that the two know with different directories.
@@ -57,6 +60,12 @@ impl Lineage {
         });
         pairs.collect::<Option<_>>().map(Self)
     }
+}
+
+fn hash(directory: u128) -> u64 {
+    let digest = Sha256::digest(directory.to_be_bytes());
+    let (head, _) = digest.split_first_chunk().expect("a SHA-256 has 32 bytes");
+    u64::from_be_bytes(*head)
 }
 
 #[cfg(test)]

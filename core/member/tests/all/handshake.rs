@@ -24,8 +24,13 @@ fn with_new_member(test: impl FnOnce(&mut Handshake, MemberView<'_>)) {
 }
 
 /// Runs `test` on member 1 of a cluster of three whose members have all started, at `old1` and so
-/// on. Its flags have the URLs `{prefix}1` and so on. `test` also gets a call of member 2.
-fn with_started_member(prefix: &str, test: impl FnOnce(&mut Handshake, MemberView<'_>, Hello)) {
+/// on. The flags have the URLs `{prefix}1` to `{prefix}{listed}`. `test` also gets a call of
+/// member 2.
+fn with_started_member(
+    prefix: &str,
+    listed: u64,
+    test: impl FnOnce(&mut Handshake, MemberView<'_>, Hello),
+) {
     let member = |id: u64| MemberInfo {
         id,
         name: format!("m{id}"),
@@ -42,25 +47,36 @@ fn with_started_member(prefix: &str, test: impl FnOnce(&mut Handshake, MemberVie
     let start = |member: u64| {
         let directory = DirectoryId([member as u8; 16]);
         let identity = Identity { directory, cluster: 9, member, incarnation: 2 };
-        let flags = [1, 2, 3].map(|id| (format!("m{id}"), urls(id)));
-        Handshake::new(&identity, member, Vec::new(), 1).with_flags(urls(member), flags.into())
+        let flags = (1..=listed).map(|id| (format!("m{id}"), urls(id)));
+        Handshake::new(&identity, member, Vec::new(), 1).with_flags(urls(member), flags.collect())
     };
     test(&mut start(1), view, start(2).dial(view, 1, &urls(1)[0]).hello);
 }
 
 /// ADDRESS-1
 #[test]
-fn member_that_has_not_moved_does_not_dial_a_copy_of_its_peer() {
-    with_started_member("old", |handshake, view, call| {
+fn member_does_not_dial_a_copy_of_a_peer_that_its_flags_list() {
+    with_started_member("old", 3, |handshake, view, call| {
         handshake.accept(view, &call, vec!["elsewhere".to_owned()]).expect("the original is down");
         assert_eq!(handshake.peers(view)[0], (2, vec!["old2".to_owned()]));
+    });
+}
+
+/// ADDRESS-1
+#[test]
+fn member_follows_only_the_first_call_of_a_peer_that_its_flags_lack() {
+    with_started_member("old", 1, |handshake, view, call| {
+        for url in ["first", "elsewhere"] {
+            handshake.accept(view, &call, vec![url.to_owned()]).expect("no other one is connected");
+        }
+        assert_eq!(handshake.peers(view)[0].1, ["old2", "first"]);
     });
 }
 
 /// A failure at a URL that is marked as a hint is not reported, also not as a split brain.
 #[test]
 fn old_address_of_a_peer_is_only_a_hint_after_a_move() {
-    with_started_member("new", |handshake, view, call| {
+    with_started_member("new", 3, |handshake, view, call| {
         assert_eq!(handshake.dial(view, 3, "old3").hello.hint, None);
         assert_eq!(handshake.accept(view, &call, Vec::new()), Err(PeerRefusal::UnrecordedUrl));
         handshake.accept(view, &call, Vec::new()).expect("it has tried the old address again");
@@ -71,7 +87,7 @@ fn old_address_of_a_peer_is_only_a_hint_after_a_move() {
 /// HANDSHAKE-2
 #[test]
 fn new_cluster_with_the_same_ids_does_not_stop_a_recorded_member() {
-    with_started_member("new", |handshake, view, _| {
+    with_started_member("new", 3, |handshake, view, _| {
         let (dial, status) =
             (handshake.dial(view, 2, "old2"), PeerRefusal::OtherDirectory.status());
         assert_eq!(handshake.refused(view, &dial, status, None), Reaction::Retry);

@@ -17,7 +17,8 @@ const HOSTS: [usize; 6] = [0, 1, 2, 4, 5, 6];
 pub(crate) fn moved_hosts(seed: u64, trace: Trace) -> AdmissionStats {
     let plan = Plan { chunk_keys: 16, ..Plan::draw(seed) };
     let mut site = Site::new(plan, 3, [2, 20, 100][(seed % 3) as usize], trace);
-    site.add_second_cluster();
+    let cluster = site.initial_cluster_id() + site.rng.below(2);
+    site.add_second_cluster(cluster, &HOSTS[3..]);
     site.routes = HOSTS.map(|index| (url(index), index)).into();
     site.settle_both();
     for round in 0..1 + site.rng.below(3) {
@@ -63,12 +64,26 @@ pub(crate) fn moved_hosts(seed: u64, trace: Trace) -> AdmissionStats {
     site.end()
 }
 
+/// A cluster moves, while one with the same ids is founded on its old addresses.
+///
+/// # Panics
+/// If one of them stops a member of the other one (HANDSHAKE-2), or they mix.
+pub(crate) fn reused_addresses(seed: u64, trace: Trace) -> AdmissionStats {
+    let plan = Plan { chunk_keys: 16, ..Plan::draw(seed) };
+    let mut site = Site::new(plan, 3, [2, 20, 100][(seed % 3) as usize], trace);
+    site.settle(0);
+    site.add_second_cluster(site.initial_cluster_id(), &HOSTS[..3]);
+    let new_url = |index| format!("http://new{index}:2380");
+    site.move_hosts(&[new_url(0), new_url(1), new_url(2), url(0), url(1), url(2)], false, false);
+    site.settle_both();
+    site.end()
+}
+
 impl Site {
-    /// It has the same member ids as the first one, and often the same cluster id.
-    fn add_second_cluster(&mut self) {
-        let (cluster, mut members) =
-            (self.initial_cluster_id() + self.rng.below(2), self.initial_members());
-        for (member, index) in members.iter_mut().zip(&HOSTS[3..]) {
+    /// It has the same member ids as the first one, and the first URLs of these hosts.
+    fn add_second_cluster(&mut self, cluster: u64, addresses: &[usize]) {
+        let mut members = self.initial_members();
+        for (member, index) in members.iter_mut().zip(addresses) {
             member.peer_urls = vec![url(*index)];
         }
         for member in &members {
