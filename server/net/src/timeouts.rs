@@ -1,7 +1,7 @@
 //! Limits the time in which the head of a request must arrive, and closes connections that exceed
 //! it.
 //!
-//! Idle connections of clients have no time limit. docs/limits.md lists all states of a connection.
+//! Idle connections of clients have no time limit. docs/internals/limits.md lists all states.
 
 use std::io;
 use std::pin::Pin;

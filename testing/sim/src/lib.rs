@@ -7,7 +7,7 @@
 //! and repeat no event (P4), leases and TTLs expire on time in virtual time (P5), and a checkpoint
 //! plus the rest of the log gives the same state as the whole log.
 //!
-//! See docs/simulation.md.
+//! See docs/internals/simulation.md.
 
 mod accounts;
 mod admission;

@@ -1,4 +1,5 @@
-//! Backups that are a hundred times larger than the constants that split them (docs/limits.md).
+//! Backups that are a hundred times larger than the constants that split them
+//! (docs/internals/limits.md).
 
 use super::*;
 use crate::search::SEARCH_CHUNKS;

@@ -1,4 +1,4 @@
-//! The states of a connection (docs/limits.md), on real sockets.
+//! The states of a connection (docs/internals/limits.md), on real sockets.
 
 use std::io;
 
