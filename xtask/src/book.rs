@@ -1,5 +1,6 @@
 //! `cargo xtask book`: the documentation as a book for browsers.
 
+use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -19,6 +20,13 @@ pub(crate) fn build() -> Result<PathBuf> {
     let is_clean = built.status.success() && !messages.contains("WARN");
     ensure!(is_clean, "mdbook: {messages}");
     let book = workspace::root().join("target/book");
+    // Pages link to these folders, which are beside `docs`. So they must be beside the book, too.
+    for folder in ["examples", "findings"] {
+        let link = book.with_file_name(folder);
+        if !link.is_symlink() {
+            symlink(workspace::root().join(folder), link)?;
+        }
+    }
     let mut check = Command::new(bin.join("lychee"));
     check.args(["--offline", "--include-fragments", "--no-progress", "--root-dir"]);
     tools::run(check.arg(&book).arg(&book))?;
