@@ -136,7 +136,7 @@ ETCD_LISTEN_CLIENT_URLS={all_clients}
 ETCD_ADVERTISE_CLIENT_URLS={clients}
 ETCD_LISTEN_PEER_URLS={all_peers}
 ETCD_INITIAL_ADVERTISE_PEER_URLS={peers}
-# Only used when the member starts for the first time.
+# If the addresses of the members change, correct them here.
 ETCD_INITIAL_CLUSTER={cluster}
 
 # These files must be readable by the quorate user.

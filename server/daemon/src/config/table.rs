@@ -136,8 +136,8 @@ pub const GROUPS: [(&str, &[Flag]); 9] = [
             "URLs that peers use to reach this member."),
         flag("initial-cluster", INITIAL_CLUSTER, "",
             "Comma-separated list of all members, as name=peer-URL. Default: only this member, \
-             with its advertised peer URLs. All --initial-cluster* flags are ignored once the \
-             member has data."),
+             with its advertised peer URLs. Once the member has data, it only dials these URLs if \
+             the recorded ones fail, and ignores the other --initial-cluster* flags."),
         flag("initial-cluster-state", Choice(&["new", "existing"]), "new",
             "Create a cluster (new), or join one that this member was added to (existing)."),
         flag("initial-cluster-token", Text, "etcd-cluster",
@@ -156,8 +156,8 @@ pub const GROUPS: [(&str, &[Flag]); 9] = [
         flag("max-learners", Uint, "1", "Maximum number of learners.")
             .renamed_from("experimental-max-learners"),
         flag("leader-priority", Uint32, "1",
-            "Prefer members with a higher number as the leader (preview). A member with 0 leads \
-             only until a higher one has its log."),
+            "Prefer members with a higher number as the leader (preview). A member with 0 hands \
+             over as soon as a higher one has its log, but at most once a minute to each."),
         flag("replica", Bool, "false",
             "Run as a read replica, which serves all requests but never votes. The server must \
              use --join or be added as a learner. An existing voter remains a voter."),
