@@ -64,10 +64,7 @@ Defaults are shown in quotes.
 
 /// The output of `quorate demo --help`.
 pub(crate) const DEMO: &str = "\
-Run a local three-member cluster with sample data.
-
-Press k to kill the leader, r to restart dead members, w to wipe a member, u to delete a key and
-undo that, and q to quit. The member with the default port hands over first, so k never kills it.
+Run a local three-member cluster with sample data. Press q to quit.
 
 Usage: quorate demo [flags]
 

@@ -34,7 +34,9 @@ pub(crate) struct FromBackup {
     /// while the cluster is down.
     #[arg(long, value_name = "URL")]
     from_backup: Option<String>,
-    /// Key file for an encrypted backup [env: ETCD_BACKUP_KEY_FILE].
+    /// Key file for an encrypted backup.
+    ///
+    /// Defaults to ETCD_BACKUP_KEY_FILE.
     #[arg(long, value_name = "FILE")]
     backup_key_file: Option<PathBuf>,
     /// Backup generation to read [default: latest].

@@ -55,7 +55,9 @@ pub(crate) struct Flags {
     labels: Vec<(String, String)>,
     #[command(flatten)]
     launch: launch::Flags,
-    /// Time until a failed machine's work is rescheduled, in seconds or such as 5m.
+    /// Time until a failed machine's work is rescheduled.
+    ///
+    /// A number of seconds, or a duration such as 5m.
     #[arg(long = "ttl", default_value_t = 10, value_name = "TTL", value_parser = ttl)]
     ttl_s: i64,
 }

@@ -36,7 +36,9 @@ pub(crate) struct History {
     /// Maximum versions to show.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
-    /// Only versions before this revision or time, such as 5m (0 = all).
+    /// Only versions before this point (0 = all).
+    ///
+    /// 5m means five minutes ago.
     #[arg(long, default_value = "0", value_name = MOMENT, value_parser = optional_moment)]
     before: inspect::Moment,
     #[command(flatten)]

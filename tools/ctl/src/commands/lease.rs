@@ -20,7 +20,7 @@ use crate::print::Format;
 pub(crate) enum Lease {
     /// Create a lease.
     Grant {
-        /// Time to live, in seconds or such as 5m.
+        /// Time to live: seconds, or a duration such as 5m.
         ttl: Option<String>,
     },
     /// Revoke a lease and delete its keys.

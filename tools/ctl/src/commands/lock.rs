@@ -20,7 +20,9 @@ pub(crate) struct Lock {
     /// Command to run while holding the lock.
     #[arg(trailing_var_arg = true)]
     command: Vec<OsString>,
-    /// Time until the lock is released if its holder dies, in seconds or such as 5m.
+    /// Time until the lock is released if its holder dies.
+    ///
+    /// A number of seconds, or a duration such as 5m.
     #[arg(long, default_value_t = 10, value_parser = seconds)]
     ttl: i64,
 }

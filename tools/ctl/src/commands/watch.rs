@@ -35,7 +35,9 @@ pub(crate) struct Watch {
     /// Match all keys that start with KEY.
     #[arg(long)]
     prefix: bool,
-    /// Revision or time to start from, such as 5m (0 = now).
+    /// Revision or time to start from (0 = now).
+    ///
+    /// 5m means five minutes ago.
     #[arg(long, default_value = "0", value_name = MOMENT, value_parser = optional_moment)]
     rev: Moment,
     /// Also print previous values.
