@@ -42,7 +42,7 @@ impl FsDisk {
         names.sort_by_key(is_spare);
         for name in &names {
             if (is_spare(name) || name.ends_with(".segment"))
-                && !self.fill_holes(name)?
+                && !fill_holes(self, name)?
                 && is_spare(name)
             {
                 // The reserve must not count on space that it does not have.
@@ -60,21 +60,6 @@ impl FsDisk {
         }
         tracing::info!("synced all data written with --unsafe-no-fsync");
         Ok(())
-    }
-
-    /// Returns false if the disk is full.
-    fn fill_holes(&self, name: &str) -> Result<bool, DiskError> {
-        let allocate = || -> io::Result<()> {
-            let file = self.open_file(name, OFlags::RDWR)?;
-            match file.metadata()?.len() {
-                0 => Ok(()),
-                bytes => quorate_os::allocate(&file, bytes),
-            }
-        };
-        match allocate().map_err(|error| refused("allocate", name, &error)) {
-            Err(error) if error.kind == DiskErrorKind::Full => Ok(false),
-            other => other.map(|()| true),
-        }
     }
 
     /// Ignores entries that this type cannot have written, such as `lost+found`.
@@ -119,5 +104,20 @@ impl FsDisk {
         self.skips_syncs()
             && (self.files().iter()).any(|open| open.name == name && end <= open.hole_bytes)
             && (bytes.chunks(ZEROS.len())).all(|chunk| ZEROS.starts_with(chunk))
+    }
+}
+
+/// Returns false if the disk is full.
+fn fill_holes(disk: &FsDisk, name: &str) -> Result<bool, DiskError> {
+    let allocate = || -> io::Result<()> {
+        let file = disk.open_file(name, OFlags::RDWR)?;
+        match file.metadata()?.len() {
+            0 => Ok(()),
+            bytes => quorate_os::allocate(&file, bytes),
+        }
+    };
+    match allocate().map_err(|error| refused("allocate", name, &error)) {
+        Err(error) if error.kind == DiskErrorKind::Full => Ok(false),
+        other => other.map(|()| true),
     }
 }
