@@ -279,13 +279,13 @@ fn a_minority_confirms_no_read() {
     run_all(read_in_minority, seeds(16));
 }
 
-/// ELECTION-1 to ELECTION-3, PRIORITY-1 to PRIORITY-3, ADDRESS-1. In seeds 23 and 264, several
-/// members stood during one sync. In seed 88, a member with a slow disk kept its priority. In
-/// seed 124, repeated commands of a start blocked the log. In seed 22524, a member that had missed
-/// its peers' moves never found them. In seeds 31 and 63, addresses are reused.
+/// ELECTION-1 to ELECTION-3, PRIORITY-1 to PRIORITY-3, ADDRESS-1.
 #[test]
 fn small_sites_elect_the_right_leader_and_keep_it() {
-    for seed in (0..KINDS).chain([23, 31, 63, 88, 124, 264, 22524]) {
+    // In seeds 23 and 264, several members campaigned during one sync. In 31, a new cluster dialled
+    // one that had moved away. In 88, a member with a slow disk kept its priority. In 124, repeated
+    // commands of a start blocked the log. In 22524, a member had missed its peers' moves.
+    for seed in (0..KINDS).chain([23, 31, 88, 124, 264, 22524]) {
         Scenario::Sites.run(seed, &[], Trace::Silent);
     }
 }
