@@ -43,7 +43,8 @@ fn build() -> Result<PathBuf> {
         .env("PATH", search_path(&[&bin]))
         .env("RUSTC", bin.join("rustc"))
         .env("RUSTC_BOOTSTRAP", "1");
-    cargo.env("CARGO_INCREMENTAL", "0");
+    // `cargo run` has added rustup's libraries, with which this rustc would use rustup's sysroot.
+    cargo.env_remove("LD_LIBRARY_PATH").env("CARGO_INCREMENTAL", "0");
     run(cargo.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", "aarch64-linux-gnu-gcc"))?;
     Ok(target_dir.join(TARGET).join("debug/quorate"))
 }
