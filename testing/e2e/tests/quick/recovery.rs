@@ -213,6 +213,8 @@ fn force_is_refused_while_the_others_have_a_leader_and_never_stops_them() {
     let mut members = cluster::<3>(&[]);
     let [healthy @ .., stale] = &mut members;
     let old_id = header_id(stale, "cluster_id");
+    // Its log now shows that its peers' starts are committed, so it can prove itself to them.
+    put(stale, "key", "old");
     stale.kill();
     put(&healthy[0], "key", "new");
     for _ in 0..2 {
