@@ -192,14 +192,17 @@ pub fn reserve_used_up(plan: Plan) -> MemberStats {
     let mut rng = Rng::new(!plan.seed);
     let mut world = World::new(plan, Trace::Silent);
     fill(&mut world, &mut rng);
-    let lasts = (0..100_000).all(|_| {
-        world.node.disk.set_capacity(world.node.disk.used_bytes());
-        world.run(1)
+    // A start may use what is left of the space for a checkpoint.
+    let stays_down = (0..1_000).any(|_| {
+        let lasts = (0..100_000).all(|_| {
+            world.node.disk.set_capacity(world.node.disk.used_bytes());
+            world.run(1)
+        });
+        assert!(!lasts, "what is logged takes no room");
+        world.kill(Crash::Clean);
+        !world.start()
     });
-    assert!(!lasts, "what is logged takes no room");
-    world.kill(Crash::Clean);
-    let started = world.start();
-    assert!(!started, "it starts without a byte of room");
+    assert!(stays_down, "it starts without a byte of room");
     go_on_with_room(&mut world);
     world.stats
 }
