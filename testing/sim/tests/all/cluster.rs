@@ -41,10 +41,12 @@ fn run_all(scenario: Script, seeds: Range<u64>) {
     }
 }
 
-/// Runs seeds of [`ClusterPlan::ailing`], and adds up a count.
+/// Runs seeds of [`ClusterPlan::ailing`], and adds up a count. If the short form's seeds have no
+/// such event, it continues with those of the full form until one has.
 fn count(scenario: Script, count: fn(ClusterStats) -> u64) -> u64 {
     let run = |seed| count(scenario(ClusterPlan::ailing(seed), Trace::Silent).1);
-    seeds(20).map(run).sum()
+    let sum = seeds(20).map(run).sum();
+    (seeds(20).end..20).fold(sum, |sum, seed| if sum > 0 { sum } else { run(seed) })
 }
 
 #[test]

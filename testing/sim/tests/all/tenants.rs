@@ -26,7 +26,10 @@ fn each_tenant_equals_a_model_that_sees_only_its_requests() {
     check("full quotas", |run| run.tenants.over_quota);
     check("a full cluster", |run| run.tenants.stopped_by_cluster);
     check("installed states", |run| run.installed);
-    check("diverged members", |run| run.diverged);
+    // Only one kind of seeds plants a divergence, and later writes often hide it.
+    let mut later = (2..20).map(|nth| tenants(nth * KINDS + 5, &[], Trace::Silent));
+    let has_diverged = |run: &ClusterStats| run.diverged > 0;
+    assert!(runs.iter().any(has_diverged) || later.any(|run| has_diverged(&run)));
 }
 
 /// TENANT-1, BACKUP-8
