@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::process::Command;
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use quorate_testkit::os::{Mount, use_own_mounts};
@@ -46,7 +46,8 @@ fn fill_and_recover(kind: &str, is_copied: bool) -> Result<()> {
     let error = (40..100).find_map(|number| put(number).err()).expect("a refusal");
     if kind == "xfs" && !is_copied {
         // The other program also takes what the member releases for its next checkpoints.
-        for _ in 0..400 {
+        let end = Instant::now() + Duration::from_secs(4);
+        while Instant::now() < end {
             fill();
             sleep(Duration::from_millis(10));
         }
