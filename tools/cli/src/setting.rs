@@ -17,9 +17,9 @@ const FLAGS: [Flag; 10] = [
     ("`max_response_bytes`", "--max-recv-bytes"),
 ];
 
-/// Names flags instead of settings in a message of the client library. `own` has those that differ
-/// from the flags of `quoratectl`.
-pub fn with_flags(message: &str, own: &[Flag]) -> String {
+/// Names flags instead of settings in a message of the client library. `overrides` has those that
+/// differ from the flags of `quoratectl`.
+pub fn with_flags(message: &str, overrides: &[Flag]) -> String {
     let replace = |text: String, (setting, flag): &Flag| text.replace(setting, flag);
-    own.iter().chain(&FLAGS).fold(message.to_owned(), replace)
+    overrides.iter().chain(&FLAGS).fold(message.to_owned(), replace)
 }
