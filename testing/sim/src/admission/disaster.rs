@@ -231,7 +231,11 @@ impl Site {
         let promise = self.promise();
         (promise.required, promise.kept, promise.unsurveyed) = Default::default();
         promise.rescuer = None;
-        let kinds = *self.rng.pick(&DISASTERS);
+        let mut kinds = *self.rng.pick(&DISASTERS);
+        if self.plan.seed / 160 % 8 == 7 {
+            // Directories of two clusters, some of which no longer say to which they belong.
+            kinds = &[Damage::None, Damage::Identity, Damage::Identity];
+        }
         let servers = self.strike(kinds, copies, is_one_history);
         self.operate(servers, false)
     }
