@@ -35,8 +35,9 @@ pub(crate) fn prepare(file: &str, python: &Path, dir: &Path) -> Result<Vec<OsStr
 
 /// Turns the result of [`prepare`] into a command.
 pub(crate) fn command(words: &[OsString]) -> Command {
-    let mut command = Command::new(&words[0]);
-    command.args(&words[1..]);
+    // A shell starts its background jobs with SIGINT ignored, and the program would inherit that.
+    let mut command = Command::new("env");
+    command.arg("--default-signal=INT").args(words);
     // The Python package requests prefers these variables to the CA that a program names.
     command.env_remove("REQUESTS_CA_BUNDLE").env_remove("CURL_CA_BUNDLE");
     command
