@@ -48,7 +48,7 @@ fn the_examples_return_what_the_page_shows() {
     });
 }
 
-/// Stands in for curl, which `cargo test` must not need.
+/// Replaces curl, which `cargo test` must not need.
 struct Curl {
     member: Member,
     /// What the page calls `TOKEN`.
