@@ -27,7 +27,7 @@ pub(crate) struct Release {
 const RELEASES: &[Release] = &[
     Release { version: "0.1.0", format: 3, features: "any feature", backup_format: 1 },
     Release {
-        version: "0.2.0-dev",
+        version: "0.2.0",
         format: 5,
         features: "--join, replicas or tenants",
         backup_format: 2,
