@@ -35,11 +35,16 @@ impl Site {
         let Some(mut opened) = self.intact_state(&values.0) else {
             return Keys::new();
         };
-        for entry in opened.recovered.entries.drain(..).filter(|_| has_tail) {
+        let promise = self.promise.as_ref().expect("the scenario has disasters");
+        // A later leader may have replaced the tail. If a write in it was retried and committed
+        // there, it followed other writes, which this directory lacks.
+        let last = opened.recovered.entries.iter().rposition(|(entry, _)| {
+            has_tail && promise.committed_entries.contains(&(entry.term, entry.index))
+        });
+        for entry in opened.recovered.entries.drain(..last.map_or(0, |last| last + 1)) {
             opened.state_machine.apply(&[Committed::from(entry)], &values).expect("only puts");
         }
-        let committed = &self.promise.as_ref().expect("the scenario has disasters").committed;
-        &keys_of(&opened.state_machine) & committed
+        &keys_of(&opened.state_machine) & &promise.committed
     }
 
     /// Checks a rescue that has just ended on this host.

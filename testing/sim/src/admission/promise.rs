@@ -21,7 +21,9 @@ pub(super) struct Promise {
     pub(super) backed_up: (Keys, u64),
     /// The keys whose puts were committed, in any history.
     pub(super) committed: Keys,
-    /// For each of these, the key of the put before it.
+    /// The term and index of each entry that was committed, in any history.
+    pub(super) committed_entries: BTreeSet<(u64, u64)>,
+    /// For each committed key, the key of the put before it.
     predecessors: BTreeMap<String, String>,
     /// The highest revision that any member has had, by cluster id.
     pub(super) revisions: BTreeMap<u64, u64>,
@@ -50,6 +52,7 @@ impl Promise {
         for event in events {
             let MemberEvent::Applied { entries, .. } = event else { continue };
             for (entry, _) in entries {
+                self.committed_entries.insert((entry.term, entry.index));
                 if let Ok(Command { operation: Operation::Put(put), .. }) =
                     Command::decode(&entry.data)
                 {

@@ -77,6 +77,12 @@ fn a_quarantined_member_refuses_an_earlier_state_of_a_later_term() {
     disaster(183, Trace::Silent);
 }
 
+/// P11: in this run, the only survivor led while it was cut off, and the backup has the next term.
+#[test]
+fn a_replaced_entry_is_no_copy_of_the_write_that_was_retried() {
+    disaster(3882, Trace::Silent);
+}
+
 #[test]
 fn a_voter_whose_promotion_is_not_committed_completes_no_quorum() {
     assert_eq!(loss_during_promotion(1, Trace::Silent).decisions.get("rescues"), Some(&1));
