@@ -25,6 +25,7 @@ impl Cluster {
         self.resume_tenants();
         self.wait("rest", Self::is_at_rest);
         let (mut quiet_from, deadline_ms) = (self.now_ms, self.now_ms + REST_MS);
+        let mut leader = self.leader();
         while self.now_ms < quiet_from + LIMITS_MS {
             let acknowledged = self.requests.acknowledged;
             self.go_on_quietly();
@@ -33,6 +34,10 @@ impl Cluster {
             if self.requests.acknowledged != acknowledged || self.find_hold().is_some() {
                 quiet_from = self.now_ms;
                 assert!(quiet_from < deadline_ms, "P10: the requests do not end");
+            }
+            // P5 lets a new leader extend leases. Only a priority is a reason for one here.
+            if self.leader().map(|id| self.priority(id)) > leader.map(|id| self.priority(id)) {
+                (leader, quiet_from) = (self.leader(), self.now_ms);
             }
         }
         self.compare_members();

@@ -212,7 +212,7 @@ fn priorities_with_faults(mut plan: ClusterPlan, trace: Trace) -> (Trace, Cluste
     for _ in 0..40 {
         cluster.write_for(ELECTION_MS);
         cluster.rest_for(SETTLED_MS);
-        let priority = |id| cluster.plan.sizes.priorities.get(&id).copied().unwrap_or(1);
+        let priority = |id| cluster.priority(id);
         let highest = cluster.ledger.state().membership().voters().map(priority).max();
         if cluster.leader().map(priority) == highest {
             let winner = cluster.await_election("a leader", ELECTION_MS);
@@ -224,6 +224,10 @@ fn priorities_with_faults(mut plan: ClusterPlan, trace: Trace) -> (Trace, Cluste
 }
 
 impl Cluster {
+    pub(super) fn priority(&self, id: u64) -> u32 {
+        self.plan.sizes.priorities.get(&id).copied().unwrap_or(1)
+    }
+
     /// Lets time pass with a put now and then, which even a slow disk keeps up with.
     fn write_for(&mut self, ms: u64) {
         let end_ms = self.now_ms + ms;

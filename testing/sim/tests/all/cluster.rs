@@ -286,8 +286,9 @@ fn a_minority_confirms_no_read() {
 fn small_sites_elect_the_right_leader_and_keep_it() {
     // In seeds 23 and 264, several members campaigned during one sync. In 31, a new cluster dialled
     // one that had moved away. In 88, a member with a slow disk kept its priority. In 124, repeated
-    // commands of a start blocked the log. In 22524, a member had missed its peers' moves.
-    for seed in (0..KINDS).chain([23, 31, 88, 124, 264, 22524]) {
+    // commands of a start blocked the log. In 22524, a member had missed its peers' moves. In
+    // 44966, a transfer to the preferred member extends a lease during the final check.
+    for seed in (0..KINDS).chain([23, 31, 88, 124, 264, 22524, 44966]) {
         Scenario::Sites.run(seed, &[], Trace::Silent);
     }
 }
