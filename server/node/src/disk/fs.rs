@@ -43,6 +43,7 @@ struct Shared {
     directory: File,
     /// The most recently used file is the last.
     files: Mutex<Vec<OpenFile>>,
+    truncation: Mutex<()>,
     has_logged_move: AtomicBool,
     skips_syncs: AtomicBool,
 }
@@ -69,6 +70,7 @@ impl FsDisk {
             path: path.to_owned(),
             directory,
             files: Mutex::default(),
+            truncation: Mutex::default(),
             has_logged_move: AtomicBool::new(false),
             skips_syncs: AtomicBool::new(false),
         };
@@ -307,6 +309,10 @@ impl Disk for FsDisk {
     }
 
     fn truncate(&self, name: &str, bytes: u64) -> Result<(), DiskError> {
+        // Two threads may release the reserve at once. Lengthening its file would add a hole, which
+        // counts as reserved space.
+        let _guard = self.shared.truncation.lock();
+        let bytes = bytes.min(self.len(name)?);
         let truncate = || self.file(name, Use::Writing)?.set_len(bytes);
         truncate().map_err(|error| refused("truncate", name, &error))
     }
@@ -413,6 +419,17 @@ mod tests {
         assert_eq!(disk.len("b").unwrap(), 0);
         disk.remove("b").unwrap();
         assert_eq!(disk.sync("b").unwrap_err().kind, DiskErrorKind::NotFound);
+    }
+
+    #[test]
+    fn truncate_never_lengthens_a_file() {
+        let parent = tempfile::tempdir().unwrap();
+        let disk = FsDisk::open(parent.path()).unwrap();
+        disk.create("spare").unwrap();
+        disk.allocate("spare", 16_000).unwrap();
+        disk.truncate("spare", 4_000).unwrap();
+        disk.truncate("spare", 15_000).unwrap();
+        assert_eq!(disk.len("spare").unwrap(), 4_000);
     }
 
     #[test]
