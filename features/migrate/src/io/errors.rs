@@ -26,7 +26,7 @@ impl Program {
 
     /// The message of a failed request.
     pub(super) fn error_text(self, error: &Error) -> String {
-        with_flags(&error.to_string(), self.own_flags()) + self.advice(error)
+        with_flags(&error.to_string(), self.flag_overrides()) + self.advice(error)
     }
 
     /// What follows the server's text. Empty for most errors.
@@ -37,7 +37,7 @@ impl Program {
         }
     }
 
-    fn own_flags(self) -> &'static [Flag] {
+    fn flag_overrides(self) -> &'static [Flag] {
         match self {
             Self::Migrate => &[
                 ("`endpoints`", "the URL"),
