@@ -195,12 +195,8 @@ impl Cluster {
             failover: None,
             ports_lock: quorate_os::try_machine_lock(PORTS_LOCK).ok().flatten(),
         };
-        let ports = free_ports(match cluster.ports_lock {
-            Some(_) => PORTS,
-            // Without the lock, another demo may have the usual ports. Port 0 lets the system
-            // choose.
-            None => Default::default(),
-        })?;
+        // Without the lock, another demo may have the usual ports. Port 0 lets the system choose.
+        let ports = free_ports(if cluster.ports_lock.is_some() { PORTS } else { [[0; 2]; 3] })?;
         let names = (1..).map(|number| format!("m{number}"));
         let named: Vec<_> = names.zip(ports).collect();
         let urls = named.iter().map(|(_, (_, peer))| format!("127.0.0.1:{peer}"));
@@ -261,9 +257,11 @@ impl Cluster {
         if !self.has_formed {
             return "starting".to_owned();
         }
+        let has_quorum = roles.iter().filter(|role| **role == "down").count() < 2;
+        let hint = if has_quorum { "" } else { "   (no quorum: press r)" };
         let members = self.members.iter().zip(roles);
         let described = members.map(|(member, role)| format!("{}: {role}", member.name));
-        described.collect::<Vec<_>>().join("   ")
+        described.collect::<Vec<_>>().join("   ") + hint
     }
 
     /// Returns false if there is no leader that DEMO-1 allows to kill yet.

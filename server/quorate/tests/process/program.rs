@@ -214,7 +214,8 @@ fn the_demo_survives_a_killed_leader_and_cleans_up() {
     let mut demo = Process::spawn(quorate().arg("demo").env("TMPDIR", directory.path()));
     let mut lines_read = 0;
     // The numbers of leaders, followers and dead members to wait for, and the key to press then.
-    for (expected, key) in [([1, 2, 0], "k"), ([1, 1, 1], "r"), ([1, 2, 0], "q")] {
+    let steps = [([1, 2, 0], "k"), ([1, 1, 1], "k"), ([0, 1, 2], "r"), ([1, 2, 0], "q")];
+    for (expected, key) in steps {
         let roles = [": leader", ": follower", ": down"];
         let has_status = |line: &str| roles.map(|role| line.matches(role).count()) == expected;
         wait_until(&format!("the status {expected:?}"), || {
@@ -228,6 +229,7 @@ fn the_demo_survives_a_killed_leader_and_cleans_up() {
             wait_until("the length of the pause", || demo.log().contains("writes paused for "));
         }
     }
+    assert!(demo.log().contains("m3: down   (no quorum: press r)"));
     demo.wait().success();
     let mut left = directory.path().read_dir().expect("a directory");
     assert!(left.next().is_none(), "the data is deleted");
