@@ -93,7 +93,9 @@ fn restore_backup(command: &RestoreBackup) -> Done {
         let restored = quorate_backup::restore(&repository, &catalog, at, journal);
         drop(repository);
         let restored = restored.map_err(|error| explain(&error, &catalog))?;
-        if matches!(at, RecoveryTarget::Revision(_)) && !restored.tenants.heads.is_empty() {
+        if matches!(at, RecoveryTarget::Time(_)) {
+            note(format!("{at} is revision {} in the backup", restored.head.revision));
+        } else if matches!(at, RecoveryTarget::Revision(_)) && !restored.tenants.heads.is_empty() {
             note(
                 "--at refers to a revision of the default store; tenants are restored to the time \
                  of that write",

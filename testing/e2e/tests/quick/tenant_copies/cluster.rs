@@ -52,6 +52,7 @@ fn a_restored_cluster_has_its_tenants_of_that_moment() {
     assert_eq!(Client(&earlier, "b").put("k", "b"), 2);
 
     let (mut bumped, output) = try_restore(&member, &format!("--at={time} --without-leased-keys"));
+    assert!(output.text.contains(&format!("is revision {} in the backup", default_revision - 1)));
     assert!(output.success().contains("\n  leased (tenant a)"));
     bumped.start(&[DOMAIN]);
     bumped.wait_ready();
