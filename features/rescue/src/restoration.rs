@@ -137,10 +137,9 @@ impl Restoration {
             options.mark_compacted = true;
             let first = revision.saturating_add(options.bump_revision);
             self.notes.push(format!(
-                "warning: this restore knows of earlier ones only if it can read the backup \
-                 location, and they used --new-generation. If clients may have seen revision \
-                 {first} or higher, use `quorate restore` with a --bump-revision above that, such \
-                 as {}",
+                "warning: if you have restored this cluster before, check that its clients have not \
+                 seen revision {first} or higher. If they may have, repeat `quorate restore` with a \
+                 larger --bump-revision, such as {}",
                 first.saturating_add(2 * REVISION_BUMP)
             ));
         }

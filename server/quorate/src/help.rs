@@ -32,7 +32,7 @@ Migrate to or from etcd:
 Restore and repair:
   quorate rescue                     Bring back a cluster after quorum loss or damage
   quorate restore --from FILE|URL    Create a data directory from a snapshot or continuous backup
-  quorate util move-aside            Keep a member's files, and let the server join anew
+  quorate util move-aside            Keep a member's files, and let the server rejoin
   quorate util reset-root-password   Reset the root password from --root-password-file
   quorate util verify DIR            Check a data directory for corruption
   quorate util snapshot status FILE  Print a snapshot's hash, revision, key count and size
