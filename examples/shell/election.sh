@@ -14,9 +14,13 @@ export ETCDCTL_ENDPOINTS=127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379
 # A failed command may have been executed, so it must be safe to repeat.
 retry() { until "$@"; do sleep 0.2; done; }
 
+# `etcdctl txn` parses its input as Go strings, so escape every byte as \xNN.
+escape() { printf %s "$1" | od -An -v -tx1 | tr -d ' \n' | sed 's/../\\x&/g'; }
+
 # Writes $2 to the key $1, but only if our key still exists. Prints SUCCESS or FAILURE first.
 guarded_put() {
-  printf 'create("%s") = "%s"\n\nput %s "%s"\n\n\n' "$key" "$token" "$1" "$2" | etcdctl txn
+  printf 'create("%s") = "%s"\n\nput -- "%s" "%s"\n\n\n' \
+    "$(escape "$key")" "$token" "$(escape "$1")" "$(escape "$2")" | etcdctl txn
 }
 
 # Renews the lease. It runs in the foreground: a background job could outlive this script, and keep
