@@ -1,4 +1,4 @@
-"""A work queue: a job may run more than once, but gets exactly one result.
+"""A work queue: a job may run more than once, but gets exactly one result (an output or an error).
 
     pip install etcd3gw                     # tested with 2.8.0
     python work_queue.py                    # a worker: in two terminals, while `quorate demo` runs
@@ -45,8 +45,12 @@ def retry(call, *args, **kwargs):
             time.sleep(0.2)
 
 
+def raw(text):
+    return text.encode(errors="surrogateescape")  # Keys and values need not be UTF-8.
+
+
 def encode(text):
-    return base64.b64encode(text.encode()).decode()
+    return base64.b64encode(raw(text)).decode()
 
 
 def created_at(key, revision):
@@ -89,11 +93,11 @@ def add(task):
 def next_job():
     """Waits for an unclaimed job. Returns the oldest one's ID, creation revision and task."""
     while True:
-        claims = {kv["key"].decode() for _, kv in retry(etcd.get_prefix, CLAIMS)}
+        claims = {kv["key"] for _, kv in retry(etcd.get_prefix, CLAIMS)}
         for task, kv in retry(etcd.get_prefix, JOBS, sort_order="ascend", sort_target="create"):
-            job = kv["key"].decode().removeprefix(JOBS)
-            if CLAIMS + job not in claims:
-                return job, kv["create_revision"], task.decode()
+            job = kv["key"].decode(errors="surrogateescape").removeprefix(JOBS)
+            if raw(CLAIMS + job) not in claims:
+                return job, kv["create_revision"], task
         time.sleep(0.5)
 
 
@@ -104,15 +108,15 @@ def claim(job, revision, lease):
         "success": [put(CLAIMS + job, NAME, lease.id)],
     })
     # A retry fails if the first attempt succeeded, so ask whose claim it is.
-    for _, kv in retry(etcd.get, CLAIMS + job, metadata=True):
+    for _, kv in retry(etcd.get, raw(CLAIMS + job), metadata=True):
         if int(kv["lease"]) == lease.id:
             return int(kv["create_revision"])
     return None
 
 
-def finish(job, token, output):
+def finish(job, token, outcome):
     """Replaces the job with its result, if the claim is still ours. Returns whether it did."""
-    result = json.dumps({"worker": NAME, "token": token, "output": output})
+    result = json.dumps({"worker": NAME, "token": token, **outcome})
     retry(etcd.transaction, {
         "compare": [created_at(CLAIMS + job, token)],
         "success": [
@@ -122,17 +126,25 @@ def finish(job, token, output):
         ],
     })
     # Again, only the keys can tell whether an earlier attempt succeeded.
-    return retry(etcd.get, RESULTS + job) == [result.encode()]
+    return retry(etcd.get, raw(RESULTS + job)) == [result.encode()]
+
+
+def execute(task):
+    try:
+        time.sleep(2)  # Your work. It must be safe to run twice.
+        return {"output": task.decode().upper()}
+    except Exception as error:  # Otherwise, one bad job would crash every worker in turn.
+        return {"error": f"{type(error).__name__}: {error}"}
 
 
 def work():
     job, revision, task = next_job()
     with session() as lease:
         if token := claim(job, revision, lease):
-            print(f"{NAME} started {task}")
-            time.sleep(2)  # Your work. It must be safe to run twice.
-            is_done = finish(job, token, task.upper())
-            print(f"{NAME} finished {task}" if is_done else f"{NAME} lost its claim on {task}")
+            label = task.decode(errors="replace")
+            print(f"{NAME} started {label}")
+            is_done = finish(job, token, execute(task))
+            print(f"{NAME} finished {label}" if is_done else f"{NAME} lost its claim on {label}")
 
 
 if tasks := sys.argv[1:]:

@@ -256,3 +256,16 @@ fn await_settings(harness: &mut Harness, gap: std::ops::Range<i64>) -> Result<()
         })
     })
 }
+
+#[test]
+fn work_queue_stores_the_error_of_a_failed_job() -> Result<()> {
+    let mut harness = Harness::start("python/work_queue.py", 1, Box::new(check_queue))?;
+    let job = json!({"key": base64(b"/examples/queue/jobs/\xff"), "value": base64(b"\xff")});
+    harness.call("kv/put", &job);
+    run(harness.command().arg("good")).success();
+    harness.wait_until("an error and an output", |harness| {
+        let results = harness.latest().below("queue/results/");
+        let has_result = |text: &str| results.values().any(|entry| entry.value.contains(text));
+        has_result("UnicodeDecodeError") && has_result("GOOD")
+    })
+}
