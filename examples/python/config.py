@@ -30,7 +30,7 @@ def encode(text):
 
 
 def decode(field):
-    return base64.b64decode(field).decode()
+    return base64.b64decode(field).decode(errors="surrogateescape")  # It need not be UTF-8.
 
 
 # All keys with the prefix: "0" is the character after "/".

@@ -42,7 +42,8 @@ def stay_registered(lease):
     previous = None
     # Check your service's health in this loop: if the loop hangs, the registration expires.
     while retry(lease.refresh) > 0:
-        addresses = [address.decode() for address, _ in retry(etcd.get_prefix, SERVICE)]
+        instances = retry(etcd.get_prefix, SERVICE)
+        addresses = [address.decode(errors="backslashreplace") for address, _ in instances]
         if ADDRESS not in addresses:
             break
         if addresses != previous:

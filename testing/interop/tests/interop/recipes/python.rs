@@ -269,3 +269,20 @@ fn work_queue_stores_the_error_of_a_failed_job() -> Result<()> {
         has_result("UnicodeDecodeError") && has_result("GOOD")
     })
 }
+
+#[test]
+fn config_tolerates_binary_values() -> Result<()> {
+    check_binary_value("python/config.py", "/examples/config/binary", r"\udcff")
+}
+
+#[test]
+fn registry_tolerates_binary_values() -> Result<()> {
+    check_binary_value("python/registry.py", "/examples/services/web/binary", r"\xff")
+}
+
+fn check_binary_value(file: &str, key: &str, expected: &str) -> Result<()> {
+    let mut harness = Harness::start(file, 1, Box::new(|_, _| Ok(())))?;
+    let name = harness.names().remove(0);
+    harness.call("kv/put", &json!({"key": base64(key), "value": base64(b"\xff")}));
+    harness.wait_until("the escaped value", |harness| harness.log(&name).contains(expected))
+}
