@@ -23,6 +23,7 @@ import etcd3gw
 import requests
 from etcd3gw import exceptions
 
+RECEIPTS = "/examples/queue/receipts/"
 JOBS = "/examples/queue/jobs/"
 CLAIMS = "/examples/queue/claims/"
 RESULTS = "/examples/queue/results/"
@@ -81,12 +82,15 @@ def session():
 
 
 def add(task):
-    # The ID is chosen once, so a retry cannot add the job again, even if it is already done.
+    """Adds a job at most once. If the lease expires, this raises, and the outcome is unknown."""
     job = uuid.uuid4().hex
-    retry(etcd.transaction, {
-        "compare": [created_at(JOBS + job, 0), created_at(RESULTS + job, 0)],
-        "success": [put(JOBS + job, task)],
-    })
+    # The receipt stops a retry, even if the job and its result are gone. Once the lease has ended,
+    # the server refuses a delayed request, because it cannot write the receipt.
+    with session() as lease:
+        retry(etcd.transaction, {
+            "compare": [created_at(RECEIPTS + job, 0)],
+            "success": [put(RECEIPTS + job, NAME, lease.id), put(JOBS + job, task)],
+        })
     print(f"added {task}")
 
 
@@ -114,18 +118,23 @@ def claim(job, revision, lease):
     return None
 
 
-def finish(job, token, outcome):
+def finish(job, token, lease, outcome):
     """Replaces the job with its result, if the claim is still ours. Returns whether it did."""
     result = json.dumps({"worker": NAME, "token": token, **outcome})
-    retry(etcd.transaction, {
+    receipt = f"{RECEIPTS}{token}"
+    response = retry(etcd.transaction, {
         "compare": [created_at(CLAIMS + job, token)],
         "success": [
+            put(receipt, NAME, lease.id),
             put(RESULTS + job, result),
             {"request_delete_range": {"key": encode(JOBS + job)}},
             {"request_delete_range": {"key": encode(CLAIMS + job)}},
         ],
     })
-    # Again, only the keys can tell whether an earlier attempt succeeded.
+    # An earlier attempt may have succeeded. Its receipt or its result shows that, unless the lease
+    # has expired and a reader has also deleted the result.
+    if response.get("succeeded") or retry(etcd.get, receipt):
+        return True
     return retry(etcd.get, raw(RESULTS + job)) == [result.encode()]
 
 
@@ -143,7 +152,7 @@ def work():
         if token := claim(job, revision, lease):
             label = task.decode(errors="replace")
             print(f"{NAME} started {label}")
-            is_done = finish(job, token, execute(task))
+            is_done = finish(job, token, lease, execute(task))
             print(f"{NAME} finished {label}" if is_done else f"{NAME} lost its claim on {label}")
 
 

@@ -286,3 +286,42 @@ fn check_binary_value(file: &str, key: &str, expected: &str) -> Result<()> {
     harness.call("kv/put", &json!({"key": base64(key), "value": base64(b"\xff")}));
     harness.wait_until("the escaped value", |harness| harness.log(&name).contains(expected))
 }
+
+/// Loses the first response to each transaction. Before the retry, a reader deletes the results.
+/// The producer's retry also waits until the job is done.
+const DELETE_RESULTS_BEFORE_RETRY: &str = r#"
+import runpy, sys, time, etcd3gw, requests
+transaction, seen = etcd3gw.Etcd3Client.transaction, []
+def lossy_transaction(etcd, request):
+    response = transaction(etcd, request)
+    if request in seen:
+        return response
+    seen.append(request)
+    while sys.argv[1:] and etcd.get_prefix("/examples/queue/jobs/"):
+        time.sleep(0.1)
+    etcd.delete_prefix("/examples/queue/results/")
+    raise requests.ConnectionError()
+etcd3gw.Etcd3Client.transaction = lossy_transaction
+del sys.argv[0]
+runpy.run_path(sys.argv[0])
+"#;
+
+#[test]
+fn work_queue_retries_are_safe_after_a_result_is_deleted() -> Result<()> {
+    let mut harness = Harness::start("python/work_queue.py", 0, Box::new(check_queue))?;
+    let [python] = needs([SYSTEMS]);
+    let lossy_command = || {
+        let mut command = Command::new(python.join("python"));
+        command.args(["-uBc", DELETE_RESULTS_BEFORE_RETRY]);
+        command.arg(root().join("examples/python/work_queue.py"));
+        command
+    };
+    let worker = harness.spawn(lossy_command());
+    run(lossy_command().arg("a")).success();
+    harness.wait_until("the report", |harness| harness.log(&worker).contains("finished a"))?;
+    let additions = harness.history.iter().filter(|snapshot| {
+        snapshot.below("queue/jobs/").values().any(|job| job.mod_revision == snapshot.revision)
+    });
+    assert_eq!(additions.count(), 1);
+    Ok(())
+}
