@@ -25,9 +25,10 @@ MEMBERS = itertools.cycle([("127.0.0.1", 2379), ("127.0.0.1", 22379), ("127.0.0.
 etcd = etcd3gw.client(*next(MEMBERS), timeout=3)
 
 
-def retry(call, *args, **kwargs):
+def retry(call, *args, attempts=float("inf"), **kwargs):
     """Adds failover to etcd3gw. A failed call may have run, so it must be safe to repeat."""
-    while True:
+    while attempts > 0:
+        attempts -= 1
         try:
             return call(*args, **kwargs)
         except (exceptions.ConnectionFailedError, exceptions.ConnectionTimeoutError,
@@ -83,8 +84,9 @@ def run():
         if leadership := campaign(lease):
             lead(lease, *leadership)
     finally:
+        # Limit the attempts, or Ctrl-C would hang without a quorum. The lease expires anyway.
         with contextlib.suppress(exceptions.Etcd3Exception):  # It may have expired already.
-            retry(lease.revoke)  # Deletes our key, so the next candidate need not wait.
+            retry(lease.revoke, attempts=2)  # Deletes our key, so a successor need not wait.
 
 
 with contextlib.suppress(KeyboardInterrupt):

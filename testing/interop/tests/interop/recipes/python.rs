@@ -325,3 +325,14 @@ fn work_queue_retries_are_safe_after_a_result_is_deleted() -> Result<()> {
     assert_eq!(additions.count(), 1);
     Ok(())
 }
+
+#[test]
+fn ctrl_c_stops_the_leader_without_a_quorum() -> Result<()> {
+    let mut harness = Harness::start("python/election.py", 0, Box::new(|_, _| Ok(())))?;
+    let mut leader = Process::spawn(&mut harness.command());
+    leader.wait_for_log(" leads ");
+    harness.members[1..].iter_mut().for_each(Member::kill);
+    leader.signal(Signal::INT);
+    leader.wait().success();
+    Ok(())
+}
