@@ -5,6 +5,8 @@
     etcdctl put /examples/config/color red
 
 Press k in the demo: if the watch was on that member, it resumes on another and misses nothing.
+A frozen member looks like a quiet prefix, so the watch also moves on after five seconds of silence.
+The settings can be stale for about that long, or for as long as the cluster is unreachable.
 
 Avoid `etcd.watch()`, which waits forever if its member dies or its revision is compacted.
 """
@@ -18,6 +20,7 @@ import time
 import etcd3gw
 import requests
 from etcd3gw import exceptions
+from urllib3.exceptions import ReadTimeoutError
 
 PREFIX = "/examples/config/"
 MEMBERS = itertools.cycle([("127.0.0.1", 2379), ("127.0.0.1", 22379), ("127.0.0.1", 32379)])
@@ -47,8 +50,8 @@ def load():
 def watch(revision):
     """Yields the server's responses for all changes after a revision."""
     request = {"create_request": {**KEYS, "start_revision": revision + 1}}
-    # Give up on a member that has no leader, or that is silent for a minute: it may be cut off.
-    with etcd.session.post(etcd.get_url("/watch"), json=request, stream=True, timeout=(3, 60),
+    # Give up on a member that has no leader, or that is silent: it may be frozen or cut off.
+    with etcd.session.post(etcd.get_url("/watch"), json=request, stream=True, timeout=(3, 5),
                            headers={"Grpc-Metadata-Hasleader": "true"}) as response:
         for line in filter(None, response.iter_lines()):
             message = json.loads(line)
@@ -85,7 +88,10 @@ def follow():
                             settings[key] = decode(event["kv"].get("value", ""))
                     apply(settings, revision)
         except (exceptions.Etcd3Exception, requests.RequestException) as error:
-            print("trying the next member:", getattr(error, "detail_text", error))
+            is_idle = (isinstance(error, requests.ConnectionError)
+                       and isinstance(error.__context__, ReadTimeoutError))
+            if not is_idle:
+                print("trying the next member:", getattr(error, "detail_text", error))
         etcd.host, etcd.port = next(MEMBERS)
         time.sleep(0.5)
 
