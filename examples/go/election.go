@@ -2,11 +2,13 @@
 //
 // Copy this file to an empty directory. While `quorate demo` runs, in two terminals:
 //
-//	go mod init example && go mod tidy    # once; tested with etcd's client 3.4.23
+//	go mod init example && go get go.etcd.io/etcd/client/v3@v3.7.1 && go mod tidy    # once
 //	go run election.go
 //
 // Press k in the demo: the same process keeps leading, with the same token. Stop it or suspend it
 // (Ctrl-Z), and another takes over after about ten seconds.
+//
+// Tested by hand with client 3.7.1 on Go 1.26, and automatically with Debian's client 3.4.23.
 package main
 
 import (
