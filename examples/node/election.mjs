@@ -1,7 +1,7 @@
 // Leader election: one process writes the plan, and the others stand by.
 //
-//     npm install etcd3      # tested with 1.1.2 on Node.js 20
-//     node election.mjs      # in two terminals, while `quorate demo` runs
+//     npm install etcd3@1.1.2    # tested on Node.js 20
+//     node election.mjs          # in two terminals, while `quorate demo` runs
 //
 // Press k in the demo: the same process keeps leading, with the same token. Stop it or suspend it
 // (Ctrl-Z), and another takes over after about ten seconds.

@@ -1,7 +1,7 @@
 // A lock with a fencing token: processes take turns to write a report in three steps.
 //
-//     npm install etcd3      # tested with 1.1.2 on Node.js 20
-//     node lock.mjs          # in two terminals, while `quorate demo` runs
+//     npm install etcd3@1.1.2    # tested on Node.js 20
+//     node lock.mjs              # in two terminals, while `quorate demo` runs
 //
 // Press k in the demo: the turns continue. Suspend the holder (Ctrl-Z) until another process has
 // the lock, and resume it (fg): its next write is refused.

@@ -1,6 +1,6 @@
 """Configuration with a watch: prints all settings after every change.
 
-    pip install etcd3gw    # tested with 2.8.0
+    pip install etcd3gw==2.8.0
     python config.py       # while `quorate demo` runs
     etcdctl put /examples/config/color red
 

@@ -1,6 +1,6 @@
 """Leader election: one process writes the plan, and the others stand by.
 
-    pip install etcd3gw    # tested with 2.8.0
+    pip install etcd3gw==2.8.0
     python election.py     # in two terminals, while `quorate demo` runs
 
 Press k in the demo: the same process keeps leading, with the same token. Stop it with Ctrl-C, and

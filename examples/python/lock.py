@@ -1,6 +1,6 @@
 """A lock with a fencing token: processes take turns to write a report in three steps.
 
-    pip install etcd3gw    # tested with 2.8.0
+    pip install etcd3gw==2.8.0
     python lock.py         # in two terminals, while `quorate demo` runs
 
 Press k in the demo: the turns continue. Suspend the holder (Ctrl-Z) until another process has the

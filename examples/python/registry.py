@@ -1,6 +1,6 @@
 """Service registration: each process registers an address, and prints those of all instances.
 
-    pip install etcd3gw    # tested with 2.8.0
+    pip install etcd3gw==2.8.0
     python registry.py     # in two terminals, while `quorate demo` runs
 
 Press k in the demo: nothing changes. Stop a process with Ctrl-C, and it leaves the list. If you

@@ -1,6 +1,6 @@
 """A work queue: a job may run more than once, but gets exactly one result (an output or an error).
 
-    pip install etcd3gw                     # tested with 2.8.0
+    pip install etcd3gw==2.8.0
     python work_queue.py                    # a worker: in two terminals, while `quorate demo` runs
     python work_queue.py red green blue     # adds three jobs
     etcdctl get --prefix /examples/queue/results/
