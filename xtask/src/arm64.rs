@@ -1,4 +1,4 @@
-//! Builds the programs for arm64, and runs the quick end-to-end tests against them under QEMU.
+//! Builds the programs for arm64, and runs some quick end-to-end tests against them under QEMU.
 //!
 //! The tests themselves run natively. QEMU reproduces neither the memory ordering nor the kernel of
 //! a real board; it only reports another page size.
@@ -16,19 +16,31 @@ use crate::tiers;
 
 const TARGET: &str = "aarch64-unknown-linux-gnu";
 
-/// Page sizes in bytes, each with the arguments for the tests. A Raspberry Pi 5 has 16 KiB, and
-/// some servers 64 KiB.
-const RUNS: [(u32, &[&str]); 3] = [
-    (4 << 10, &["--skip", "no_fsync::"]),
-    (16 << 10, &["conformance::", "damage::"]),
-    (64 << 10, &["conformance::", "damage::"]),
+/// Tests of both APIs, the log, replication and restores.
+///
+/// Under QEMU, a put takes 25 ms: all quick tests would take hours, and heavy loads time out.
+const TESTS: [&str; 7] = [
+    "backup::a_backup_restores_the_state",
+    "conformance::",
+    "damage::",
+    "etcdutl::restores_with_the_arguments_of_kops",
+    "faults::three_members",
+    "join::a_wiped_server",
+    "small_site::",
 ];
+
+/// Tests that allocate memory, and write and replay the log.
+const PAGE_TESTS: [&str; 2] = ["conformance::v3", "damage::a_damaged_last_batch"];
+
+/// Page sizes in bytes, with their tests. A Raspberry Pi 5 has 16 KiB, and some servers 64 KiB.
+const RUNS: [(u32, &[&str]); 3] =
+    [(64 << 10, &PAGE_TESTS), (16 << 10, &PAGE_TESTS), (4 << 10, &TESTS)];
 
 pub(crate) fn test() -> Result<()> {
     let (qemu, server) = (ARM64.install()?, build()?);
-    for (page_bytes, arguments) in RUNS {
+    for (page_bytes, tests) in RUNS {
         let programs = write_wrappers(&qemu, &server, page_bytes)?;
-        run(tiers::command("quick", &programs).args(arguments))?;
+        run(tiers::command("quick", &programs).arg("--test-threads=2").args(tests))?;
     }
     Ok(())
 }
