@@ -138,8 +138,8 @@ impl Restoration {
             let first = revision.saturating_add(options.bump_revision);
             self.notes.push(format!(
                 "warning: if you have restored this cluster before, check that its clients have not \
-                 seen revision {first} or higher. If they may have, repeat `quorate restore` with a \
-                 larger --bump-revision, such as {}",
+                 seen revision {first} or higher. If they may have, restore again with \
+                 `quorate restore` and a larger --bump-revision, such as {}",
                 first.saturating_add(2 * REVISION_BUMP)
             ));
         }
