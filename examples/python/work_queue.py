@@ -142,7 +142,7 @@ def finish(job, token, lease, outcome):
 
 def execute(task):
     try:
-        time.sleep(2)  # Your work. It must be safe to run twice.
+        time.sleep(2)  # Your work. It must be safe to run twice, and retry its own transient errors.
         return {"output": task.decode().upper()}
     except Exception as error:  # Otherwise, one bad job would crash every worker in turn.
         return {"error": f"{type(error).__name__}: {error}"}
