@@ -214,7 +214,8 @@ fn the_demo_survives_a_killed_leader_and_cleans_up() {
     let mut demo = Process::spawn(quorate().arg("demo").env("TMPDIR", directory.path()));
     let mut lines_read = 0;
     // The numbers of leaders, followers and dead members to wait for, and the key to press then.
-    let steps = [([1, 2, 0], "k"), ([1, 1, 1], "k"), ([0, 1, 2], "r"), ([1, 2, 0], "q")];
+    let (all, two, one) = ([1, 2, 0], [1, 1, 1], [0, 1, 2]);
+    let steps = [(all, "k"), (two, "r"), (all, "k"), (two, "k"), (one, "r"), (all, "q")];
     for (expected, key) in steps {
         let roles = [": leader", ": follower", ": down"];
         let has_status = |line: &str| roles.map(|role| line.matches(role).count()) == expected;
@@ -224,9 +225,11 @@ fn the_demo_survives_a_killed_leader_and_cleans_up() {
             lines_read += position.map_or(0, |position| position + 1);
             position.is_some()
         });
+        let pauses = |demo: &Process| demo.log().matches("writes paused for ").count();
+        let pauses_before = pauses(&demo);
         demo.write(key);
-        if key == "k" {
-            wait_until("the length of the pause", || demo.log().contains("writes paused for "));
+        if (expected, key) == (all, "k") {
+            wait_until("the length of the pause", || pauses(&demo) > pauses_before);
         }
     }
     assert!(demo.log().contains("m3: down   (no quorum: press r)"));
