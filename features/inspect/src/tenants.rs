@@ -68,7 +68,7 @@ impl ClusterInspectApi<'_> {
             self.node.view_cluster(|state| convert::tenant::change(state, request, random));
         let (id, change) = change.await.map_err(status::refused)?;
         if let Change::Create(tenant) = &change {
-            self.check_new_tenant(&tenant.name).await?;
+            self.check_new_tenant(tenant).await?;
         }
         let (header, _) = self.api.propose(requester, 0, Operation::Tenant(change)).await?;
         Ok(ChangeTenantResponse { header: Some(header), id })
@@ -105,7 +105,7 @@ impl ClusterInspectApi<'_> {
             }
         };
         if let Some(plan) = plan.filter(|plan| plan.creates_tenant()) {
-            self.check_new_tenant(&plan.tenant.name).await?;
+            self.check_new_tenant(&plan.tenant).await?;
         } else if !self.has_had_tenants().await? {
             // TENANT-4: also a refused command would raise the format of the log.
             let refusal = plan.map_or(job::Refusal::NotFound(id).into(), |plan| {

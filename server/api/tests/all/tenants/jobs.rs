@@ -123,7 +123,7 @@ fn operator_repairs_a_suspended_tenant_except_for_its_leases() {
 
 /// TENANT-4
 #[test]
-fn refused_job_does_not_raise_the_format_of_a_cluster_without_tenants() {
+fn refused_requests_do_not_raise_the_format_of_a_cluster_without_tenants() {
     block_on(async {
         let member = start_with(|_| ()).await;
         let operator = Client::connect(&member, "localhost").await;
@@ -131,6 +131,12 @@ fn refused_job_does_not_raise_the_format_of_a_cluster_without_tenants() {
         assert_reason(act(&operator, restore).await, Reason::TenantNotFound);
         let cancel = json!({"id": 1, "action": "CANCEL"});
         assert_reason(act(&operator, cancel).await, Reason::JobNotFound);
+        let clone = json!({"id": 1, "kind": "CLONE", "tenant": {"id": 10, "name": "Team_A"}});
+        let create = json!({"action": "CREATE", "name": "Team_A"});
+        for (method, request) in [("Inspect/ChangeJob", clone), ("Inspect/ChangeTenant", create)] {
+            let status = operator.call(method, request).await.expect_err("a refusal");
+            assert!(status.message().contains("a tenant name must be"), "{status}");
+        }
         assert!(member.node.reader().format().await < TENANT_FORMAT);
         member.stop().await;
     });
