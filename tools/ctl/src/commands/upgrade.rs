@@ -7,7 +7,7 @@
 use quorate_cli::failure::Failure;
 use serde_json::json;
 
-use super::doctor::checks::{Cluster, Member};
+use super::doctor::checks::{Cluster, Member, full_quota};
 use crate::context::Context;
 use crate::print::Format;
 
@@ -110,15 +110,13 @@ fn obstacles(releases: &[Release], cluster: &Cluster, target: Release) -> Vec<St
                  migrate` if it is etcd"
             ));
         };
-        let format = member
-            .metrics
-            .total("quorate_data_format")
-            .map_or(running.format, |format| format as u32);
-        (format > target.format).then(|| format!(
-            "{} cannot read the data on {name}: the cluster was created by a newer version or has \
-             used newer features",
-            target.version
-        ))
+        let (format, old) = (member.metrics.total("quorate_data_format"), target.version);
+        if format.map_or(running.format, |format| format as u32) > target.format {
+            return Some(format!("{old} cannot read the data on {name}: it uses newer features"));
+        }
+        // Since 0.2, a store may exceed its quota. One member of 0.1.0 would raise NOSPACE for all.
+        let full = full_quota(member, None).filter(|_| target.format < running.format)?;
+        Some(format!("{}, so {old} may stop all writes: {}", full.problem, full.action))
     });
     findings.chain(unfit).collect()
 }
@@ -272,6 +270,19 @@ mod tests {
         assert_eq!(order(TWO, &mixed, TWO[0]), ["m2"]);
         assert!(notes(TWO, &mixed, TWO[1])[1].contains("uses users"));
         assert!(notes(TWO, &cluster(&[OLD]), TWO[1])[0].contains("unavailable"));
+    }
+
+    #[test]
+    fn a_nearly_full_quota_blocks_only_a_downgrade() {
+        for (used, is_blocked) in [(79, false), (81, true), (125, true)] {
+            let mut mixed = cluster(&[OLD, &new(1)]);
+            for status in mixed.members.iter_mut().flat_map(|member| &mut member.status) {
+                (status.db_size, status.db_size_quota) = (used, 100);
+            }
+            let found = obstacles(TWO, &mixed, TWO[0]).join("\n");
+            assert_eq!(found.contains("1.0.0 may stop all writes"), is_blocked, "{found}");
+            assert!(obstacles(TWO, &mixed, TWO[1]).is_empty());
+        }
     }
 
     #[test]

@@ -400,7 +400,7 @@ fn slow_disk(member: &Member) -> Option<Finding> {
 }
 
 /// etcd's status has the quota since 3.6, its metrics in all versions. Ours include the tenants.
-fn full_quota(member: &Member, largest_kind: Option<&str>) -> Option<Finding> {
+pub(crate) fn full_quota(member: &Member, largest_kind: Option<&str>) -> Option<Finding> {
     let status = member.status.as_ref().ok()?;
     let quota = member.metrics.total("etcd_server_quota_backend_bytes");
     let reported = (status.db_size_quota > 0).then_some(status.db_size_quota as f64);
