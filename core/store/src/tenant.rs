@@ -157,11 +157,8 @@ impl Tenant {
         (is_label && self.id != 0).then_some(()).ok_or(Refusal::Invalid)
     }
 
-    /// Validates a tenant that a command would create.
-    ///
-    /// # Errors
-    /// If its name or ID is invalid, or if it is not serving: only a job gives it another phase.
-    pub fn check_new(&self) -> Result<(), Refusal> {
+    /// The same for a tenant that a command brings. Only a job gives it another phase.
+    pub(crate) fn check_new(&self) -> Result<(), Refusal> {
         if self.phase != Phase::Serving {
             return Err(Refusal::Malformed("phase"));
         }

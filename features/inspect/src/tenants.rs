@@ -7,7 +7,7 @@ use quorate_proto::inspect::{
     self, ChangeJobRequest, ChangeJobResponse, ChangeTenantRequest, ChangeTenantResponse,
     JobsRequest, JobsResponse, TenantsRequest, TenantsResponse,
 };
-use quorate_store::job::{self, Action, JobId};
+use quorate_store::job::{Action, JobId};
 use quorate_store::tenant::{self, Change};
 use quorate_store::{Operation, ReplicatedState, Requester, Store, StoreId};
 use tonic::Status;
@@ -67,9 +67,7 @@ impl ClusterInspectApi<'_> {
         let change =
             self.node.view_cluster(|state| convert::tenant::change(state, request, random));
         let (id, change) = change.await.map_err(status::refused)?;
-        if let Change::Create(tenant) = &change {
-            self.check_new_tenant(tenant).await?;
-        }
+        self.check_change(&change).await?;
         let (header, _) = self.api.propose(requester, 0, Operation::Tenant(change)).await?;
         Ok(ChangeTenantResponse { header: Some(header), id })
     }
@@ -91,6 +89,21 @@ impl ClusterInspectApi<'_> {
         Ok(check().await)
     }
 
+    /// Checks a change before it is proposed.
+    async fn check_change(&self, change: &Change) -> Result<(), Status> {
+        // TENANT-4: even a refused command would raise the format of the log.
+        if !self.has_had_tenants().await? {
+            change.check_as_first().map_err(status::refused)?;
+        }
+        match change {
+            Change::Create(tenant) => self.check_new_tenant(&tenant.name).await,
+            Change::Job { action: Action::Start(plan), .. } if plan.creates_tenant() => {
+                self.check_new_tenant(&plan.tenant.name).await
+            }
+            Change::Job { .. } | Change::Set { .. } | Change::Delete { .. } => Ok(()),
+        }
+    }
+
     pub(crate) async fn change_job(
         &self,
         requester: &Requester,
@@ -98,21 +111,7 @@ impl ClusterInspectApi<'_> {
     ) -> Result<ChangeJobResponse, Status> {
         let id = JobId(request.id);
         let change = convert::job::change(request).map_err(status::refused)?;
-        let plan = match &change {
-            Change::Job { action: Action::Start(plan), .. } => Some(plan),
-            Change::Job { .. } | Change::Create(_) | Change::Set { .. } | Change::Delete { .. } => {
-                None
-            }
-        };
-        if let Some(plan) = plan.filter(|plan| plan.creates_tenant()) {
-            self.check_new_tenant(&plan.tenant).await?;
-        } else if !self.has_had_tenants().await? {
-            // TENANT-4: also a refused command would raise the format of the log.
-            let refusal = plan.map_or(job::Refusal::NotFound(id).into(), |plan| {
-                tenant::Refusal::NotFound(plan.tenant.id).into()
-            });
-            return Err(status::refused(refusal));
-        }
+        self.check_change(&change).await?;
         let (header, _) = self.api.propose(requester, 0, Operation::Tenant(change)).await?;
         let job = self.node.view_cluster(|state| state.job(id).map(convert::job::describe)).await;
         Ok(ChangeJobResponse { header: Some(header), job })

@@ -202,6 +202,16 @@ impl Tenants {
     }
 }
 
+impl Change {
+    /// Tries the change on a cluster that has never had a tenant (TENANT-4).
+    ///
+    /// # Errors
+    /// The refusal that such a cluster would return.
+    pub fn check_as_first(&self) -> Result<(), crate::Refusal> {
+        Tenants::default().change(self.clone(), Default::default())
+    }
+}
+
 /// The digest of a tenant's identity and settings.
 fn settings(store: &Store) -> u64 {
     let mut row = Vec::with_capacity(192);

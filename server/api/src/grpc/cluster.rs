@@ -8,7 +8,6 @@ use quorate_proto::etcdserverpb::{
     MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
 };
 use quorate_proto::method::ClusterMethod;
-use quorate_store::tenant::Tenant;
 use quorate_store::{MemberChange, ReplicatedState, Requester, Revision, Role};
 use tonic::Status;
 
@@ -120,16 +119,14 @@ impl ClusterApi<'_> {
         })
     }
 
-    /// Checks a new tenant before its command is proposed.
-    pub async fn check_new_tenant(&self, tenant: &Tenant) -> Result<(), Status> {
-        // TENANT-4: the store would refuse it too, but only after the log's format has been raised.
-        tenant.check_new().map_err(|refusal| status::tenant(&refusal))?;
+    /// Checks what the store cannot know about a new tenant.
+    pub async fn check_new_tenant(&self, name: &str) -> Result<(), Status> {
         self.check_operator_is_protected().await?;
         // A host that a member advertises selects the default store, so no tenant may depend on it.
         let Some(domain) = &self.cluster.tenant_domain else {
             return Ok(());
         };
-        let host = format!("{}.{domain}", tenant.name);
+        let host = format!("{name}.{domain}");
         let is_member = self.node.view_cluster(|state| {
             let mut urls = state.members().values().flat_map(|member| &member.client_urls);
             urls.any(|url| host_name(url) == host)

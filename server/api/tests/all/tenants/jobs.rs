@@ -137,6 +137,12 @@ fn refused_requests_do_not_raise_the_format_of_a_cluster_without_tenants() {
             let status = operator.call(method, request).await.expect_err("a refusal");
             assert!(status.message().contains("a tenant name must be"), "{status}");
         }
+        for (id, command) in [(0, String::new()), (1, "x".repeat(100_000))] {
+            let tenant = json!({"id": 10, "name": "a"});
+            let clone = json!({"id": id, "kind": "CLONE", "tenant": tenant, "command": command});
+            let status = operator.call("Inspect/ChangeJob", clone).await.expect_err("a refusal");
+            assert!(status.message().contains("is invalid"), "{status}");
+        }
         assert!(member.node.reader().format().await < TENANT_FORMAT);
         member.stop().await;
     });
