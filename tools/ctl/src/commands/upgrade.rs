@@ -21,16 +21,25 @@ pub(crate) struct Release {
     features: &'static str,
     /// The newest backup format that it reads and writes.
     backup_format: u32,
+    /// Whether a store may exceed its quota. If not, one such member raises NOSPACE for all.
+    soft_quota: bool,
 }
 
 /// All releases, oldest first. The last one is this program's, which may be unreleased.
 const RELEASES: &[Release] = &[
-    Release { version: "0.1.0", format: 3, features: "any feature", backup_format: 1 },
+    Release {
+        version: "0.1.0",
+        format: 3,
+        features: "any feature",
+        backup_format: 1,
+        soft_quota: false,
+    },
     Release {
         version: "0.2.0",
         format: 5,
         features: "--join, replicas or tenants",
         backup_format: 2,
+        soft_quota: true,
     },
 ];
 
@@ -114,9 +123,9 @@ fn obstacles(releases: &[Release], cluster: &Cluster, target: Release) -> Vec<St
         if format.map_or(running.format, |format| format as u32) > target.format {
             return Some(format!("{old} cannot read the data on {name}: it uses newer features"));
         }
-        // Since 0.2, a store may exceed its quota. One member of 0.1.0 would raise NOSPACE for all.
-        let full = full_quota(member, None).filter(|_| target.format < running.format)?;
-        Some(format!("{}, so {old} may stop all writes: {}", full.problem, full.action))
+        let full = full_quota(member, None).filter(|_| running.soft_quota && !target.soft_quota)?;
+        let action = "first restart the members with a larger --quota-backend-bytes";
+        Some(format!("{}, so {old} may stop all writes: {action}", full.problem))
     });
     findings.chain(unfit).collect()
 }
@@ -133,13 +142,8 @@ fn order(releases: &[Release], cluster: &Cluster, target: Release) -> Vec<String
 }
 
 fn notes(releases: &[Release], cluster: &Cluster, target: Release) -> Vec<String> {
-    let oldest = cluster
-        .members
-        .iter()
-        .filter_map(|member| running(releases, member))
-        .map(|release| release.format)
-        .min()
-        .unwrap_or(target.format);
+    let in_use = cluster.members.iter().filter_map(|member| running(releases, member));
+    let oldest = in_use.map(|release| release.format).min().unwrap_or(target.format);
     let newer =
         releases.iter().filter(|release| (oldest + 1..=target.format).contains(&release.format));
     let back = match newer.map(|release| release.features).collect::<Vec<_>>().join(", ") {
@@ -197,8 +201,20 @@ mod tests {
 
     /// Two releases with different formats.
     const TWO: &[Release] = &[
-        Release { version: "1.0.0", format: 1, features: "keys", backup_format: 1 },
-        Release { version: "2.0.0", format: 3, features: "users", backup_format: 2 },
+        Release {
+            version: "1.0.0",
+            format: 1,
+            features: "keys",
+            backup_format: 1,
+            soft_quota: false,
+        },
+        Release {
+            version: "2.0.0",
+            format: 3,
+            features: "users",
+            backup_format: 2,
+            soft_quota: true,
+        },
     ];
     const OLD: &str = "quorate_build_info{version=\"1.0.0+local\"} 1";
 
@@ -281,6 +297,7 @@ mod tests {
             }
             let found = obstacles(TWO, &mixed, TWO[0]).join("\n");
             assert_eq!(found.contains("1.0.0 may stop all writes"), is_blocked, "{found}");
+            assert!(!found.contains("delete") && !found.contains("compact"), "{found}");
             assert!(obstacles(TWO, &mixed, TWO[1]).is_empty());
         }
     }
