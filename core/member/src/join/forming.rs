@@ -131,11 +131,8 @@ impl Agreement {
 
     fn decode(read: &mut Read) -> Result<Self, DecodeError> {
         let (token, forming) = (read.u64()?, Forming::decode(read)?);
-        if read.u64()? == forming.member_id(token) {
-            Ok(Self { token, forming })
-        } else {
-            Err(DecodeError::Bad("checksum"))
-        }
+        let is_intact = read.u64()? == forming.member_id(token);
+        is_intact.then_some(Self { token, forming }).ok_or(DecodeError::Bad("checksum"))
     }
 }
 

@@ -131,6 +131,8 @@ pub struct Joiner {
     met: BTreeMap<String, Monotonic>,
     /// Peer URLs that the servers of the last round have met.
     hearsay: BTreeSet<String>,
+    /// Names of the servers that had data when they last responded. Silence does not remove one.
+    with_data: BTreeSet<String>,
     /// Since when the founders have differed from those of the agreement.
     outdated_since: Option<Monotonic>,
     /// The founders for which the backup location is being surveyed, and when that began.
@@ -192,6 +194,7 @@ impl Joiner {
             seed,
             met: BTreeMap::new(),
             hearsay: BTreeSet::new(),
+            with_data: BTreeSet::new(),
             outdated_since: None,
             survey: None,
             backup: None,
@@ -241,6 +244,7 @@ impl Joiner {
         probes.iter().for_each(|probe| self.note_caller(now, &probe.status));
         let hearsay = probes.iter().flat_map(|probe| &probe.status.known_urls);
         self.hearsay = hearsay.take(MAX_ADDRESSES).cloned().collect();
+        self.note_data(probes);
         let outdated_since = self.outdated_since.take();
         let is_listening = now.0 < self.first_round.get_or_insert(now).0 + self.settings.listen_ms;
         // JOIN-1: even one member without a quorum has data that a new cluster would hide.
@@ -261,7 +265,7 @@ impl Joiner {
         }
         let agreement = match &self.directory {
             Directory::Retired { .. } => return JoinStep::Wait(WaitReason::NoMember),
-            Directory::Agreed(agreement) => Some(agreement),
+            Directory::Agreed(agreement) => self.with_data.is_empty().then_some(agreement),
             Directory::Empty => None,
         };
         if let Some(agreement) = agreement.filter(|one| self.have_all_agreed(one, probes)) {
@@ -331,6 +335,14 @@ impl Joiner {
                 JoinStep::Wait(WaitReason::Starting)
             }
         }
+    }
+
+    /// Of two servers of one name, the one with data counts.
+    fn note_data(&mut self, probes: &[Probe]) {
+        let statuses = || probes.iter().map(|probe| &probe.status);
+        self.with_data.retain(|name| statuses().all(|status| status.name != *name));
+        let names = statuses().filter(|one| token(one).is_none()).map(|one| one.name.clone());
+        self.with_data.extend(names.take(MAX_ADDRESSES - self.with_data.len()));
     }
 
     fn renew_token(&mut self) {
@@ -413,31 +425,27 @@ impl Joiner {
             }
         }
         for (position, ServerStatus { name, standing, .. }) in founders.iter().enumerate() {
-            match *standing {
-                _ if founders[..position].iter().any(|other| other.name == *name) => {
-                    return Err(WaitReason::DuplicateName(name.clone()));
+            let name = name.clone();
+            return Err(match *standing {
+                _ if founders[..position].iter().any(|other| other.name == name) => {
+                    WaitReason::DuplicateName(name)
                 }
-                Standing::Empty { size: theirs, .. } if theirs == size => {}
-                Standing::Empty { size, .. } => {
-                    let name = name.clone();
-                    return Err(WaitReason::OtherSize { name, size });
-                }
-                Standing::Retired | Standing::Member { .. } => {
-                    return Err(WaitReason::FounderHasData(name.clone()));
-                }
-            }
+                Standing::Empty { size: theirs, .. } if theirs == size => continue,
+                Standing::Empty { size, .. } => WaitReason::OtherSize { name, size },
+                Standing::Retired | Standing::Member { .. } => WaitReason::ServerHasData(name),
+            });
         }
         // JOIN-1: a silent founder may have the only copy of the data.
         let is_excused = planted!(TakesSilenceForEmptiness) && missing.len() < founders.len();
         if !missing.is_empty() && !is_excused {
-            let missing = missing.join(", ");
-            return Err(WaitReason::SilentFounders { size, missing });
+            return Err(WaitReason::SilentFounders { size, missing: missing.join(", ") });
         }
-        if founders.iter().any(|founder| token(founder) == Some(self.token)) {
-            Ok(founders)
-        } else {
-            Err(WaitReason::NotFounder { size })
+        // JOIN-1: so may a replica or a later voter, which is silent while it restarts.
+        if let Some(name) = self.with_data.first() {
+            return Err(WaitReason::ServerHasData(name.clone()));
         }
+        let is_founder = founders.iter().any(|founder| token(founder) == Some(self.token));
+        is_founder.then_some(founders).ok_or(WaitReason::NotFounder { size })
     }
 
     /// The status of one founder, or else its name or address.

@@ -34,10 +34,10 @@ pub enum WaitReason {
     DuplicateName(String),
     #[error(
         "no member is responding, but {0} has data from an earlier cluster. Start the members of \
-         that cluster. {advice}",
+         that cluster. {advice}. If {0} is lost for good, restart the empty servers",
         advice = Advice::Rescue
     )]
-    FounderHasData(String),
+    ServerHasData(String),
     #[error(
         "no member is responding, and a replica cannot form a cluster. Start the servers listed in \
          --join, and do not list a replica among the founding servers"

@@ -115,6 +115,47 @@ fn a_founder_listens_for_members_before_it_agrees() {
     assert!(matches!(round(&mut founder, 3_500, &[]), JoinStep::Record(Some(_))));
 }
 
+/// JOIN-1: a rescue on the last replica stops its member, and restarts it as a new one.
+#[test]
+fn founders_wait_for_a_server_with_data_until_it_is_empty() {
+    let empty = server("replica-0", 7).status();
+    let member = Standing::Member {
+        cluster: 1,
+        member: 1,
+        members: vec![1],
+        has_leader: false,
+        has_removed_caller: false,
+    };
+    let wait = JoinStep::Wait(WaitReason::ServerHasData(empty.name.clone()));
+    for (standing, has_agreed) in
+        [(member.clone(), false), (member, true), (Standing::Retired, false)]
+    {
+        let mut founder = server_with("q-0", 1, 1, 0);
+        if has_agreed {
+            assert!(matches!(round(&mut founder, 0, &[]), JoinStep::Record(Some(_))));
+        }
+        let survivor = ServerStatus { standing, ..empty.clone() };
+        assert!(matches!(round(&mut founder, 0, &[&survivor, &empty]), JoinStep::Wait(_)));
+        for now_ms in [1, 86_400_000] {
+            assert_eq!(round(&mut founder, now_ms, &[]), wait);
+        }
+        let step = round(&mut founder, 86_400_001, &[&empty]);
+        assert!(matches!(step, JoinStep::Record(Some(_)) | JoinStep::Found(_)), "{step:?}");
+    }
+}
+
+#[test]
+fn a_founder_remembers_a_bounded_number_of_servers_with_data() {
+    let empty: Vec<_> = (10..1_000).map(|id| server(&format!("r-{id}"), id).status()).collect();
+    let mut founder = server_with("q-0", 1, 1, 0);
+    for status in &empty {
+        let retired = ServerStatus { standing: Standing::Retired, ..status.clone() };
+        assert!(matches!(round(&mut founder, 0, &[&retired]), JoinStep::Wait(_)));
+    }
+    let first: Vec<_> = empty.iter().take(64).collect();
+    assert!(matches!(round(&mut founder, 1, &first), JoinStep::Record(Some(_))));
+}
+
 #[test]
 fn one_of_several_servers_without_ordinals_does_not_form_a_cluster_of_one() {
     let [mut alpha, beta] =

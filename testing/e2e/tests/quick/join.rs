@@ -533,3 +533,29 @@ fn founders_restore_a_revision_of_another_cluster_only_once() {
     assert!(servers[0].revision() > 10_000_000_003);
     assert_eq!(servers[0].get("key").as_deref(), Some("value"));
 }
+
+/// JOIN-1: the founders used to form an empty cluster as soon as the replica missed one probe.
+#[test]
+fn wiped_founders_wait_while_the_last_replica_is_down_for_a_rescue() {
+    let mut servers = form::<4>(&[]);
+    let [founders @ .., replica] = &mut servers;
+    replica.flags.push("--replica".to_owned());
+    replica.restart();
+    replica.wait_ready();
+    wait_until("the key", || replica.ctl(&["get", "key"]).text.contains("value"));
+    founders.iter_mut().for_each(wipe);
+    founders.iter_mut().for_each(Member::restart);
+    founders.iter().for_each(|founder| wait_for_reason(founder, "has no quorum"));
+
+    replica.stop();
+    founders.iter().for_each(|founder| wait_for_reason(founder, "q-3 has data"));
+    replica.restart();
+    founders.iter().for_each(|founder| wait_for_reason(founder, "has no quorum"));
+    recover(replica).success();
+    wait_until("the rescued key on a founder", || {
+        founders.iter().any(|founder| {
+            http::is_ready(founder.client.number)
+                && founder.ctl(&["get", "key"]).text.contains("value")
+        })
+    });
+}
