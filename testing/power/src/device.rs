@@ -161,7 +161,9 @@ impl Device {
     }
 
     fn mount(&self, path: &str) -> Result<()> {
-        let flags = ["-t", self.kind, "-onodiscard", path];
+        // XFS refuses a UUID that is in use, as it is while a namespace keeps an earlier boot.
+        let options = if self.kind == "xfs" { "-onodiscard,nouuid" } else { "-onodiscard" };
+        let flags = ["-t", self.kind, options, path];
         output(Command::new("mount").args(flags).arg(self.dir.join("disk"))).map(drop)
     }
 
