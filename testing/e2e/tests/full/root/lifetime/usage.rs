@@ -12,6 +12,7 @@ const RESOURCES: [(&str, f64); 4] = [
     ("file descriptors", 0.0),
     ("threads", 0.0),
 ];
+const MEMORY: usize = 0;
 const COLOURS: [&str; 3] = ["#1f6f8b", "#c0392b", "#999"];
 /// The size of a plot without its labels, in pixels.
 const PLOT_PX: (f64, f64) = (170.0, 110.0);
@@ -30,9 +31,12 @@ pub(super) fn check(samples: &[Sample], tolerance: f64) -> Result<()> {
     let mut excesses = Vec::new();
     for seat in 0..COLOURS.len() {
         for (resource, (name, allowance)) in RESOURCES.iter().enumerate() {
-            let [level, peak] = [first, later].map(|samples| {
-                let values = samples.iter().map(|(_, usage)| usage[seat].0[resource]);
-                values.fold(0.0, f64::max)
+            // Memory at rest varies by 10 MiB between cycles, but a leak is never given back.
+            let cycles = if resource == MEMORY { later.len().min(3) } else { 1 };
+            let [level, peak] = [first.windows(1), later.windows(cycles)].map(|windows| {
+                let value = |(_, usage): &Sample| usage[seat].0[resource];
+                let lowest = |window: &[Sample]| window.iter().map(value).fold(f64::MAX, f64::min);
+                windows.map(lowest).fold(0.0, f64::max)
             });
             if peak > level + allowance.max(level * tolerance) {
                 excesses.push(format!("q-{seat}, {name}: from {level:.0} to {peak:.0}"));
@@ -106,11 +110,21 @@ impl fmt::Display for Usage {
 #[test]
 fn growth_after_the_first_quarter_is_refused() {
     let run = |last: [f64; 4]| {
-        let samples = [[40.0, 200.0, 30.0, 20.0], [9.0; 4], [9.0; 4], last];
+        let samples = [[40.0, 200.0, 30.0, 20.0], last, last, last];
         let samples = samples.map(|usage| (0.0, COLOURS.map(|_| Usage(usage)).into()));
         check(&samples, 0.1).is_ok()
     };
     assert!(run([48.0, 220.0, 33.0, 22.0]));
     assert!(!run([49.0, 0.0, 0.0, 0.0]) && !run([0.0, 221.0, 0.0, 0.0]));
     assert!(!run([0.0, 0.0, 34.0, 0.0]) && !run([0.0, 0.0, 0.0, 23.0]));
+}
+
+#[test]
+fn memory_that_is_given_back_is_no_leak() {
+    let run = |mib: [f64; 5]| {
+        let sample = |mib| (0.0, COLOURS.map(|_| Usage([mib, 0.0, 0.0, 0.0])).into());
+        check(&mib.map(sample), 0.1).is_ok()
+    };
+    assert!(run([29.0, 29.0, 38.0, 38.0, 28.0]));
+    assert!(!run([29.0, 29.0, 38.0, 38.0, 38.0]));
 }
