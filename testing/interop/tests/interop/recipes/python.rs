@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate_testkit::os::use_own_network;
@@ -165,7 +166,15 @@ fn registry() -> Result<()> {
         let start = harness.history.len();
         let newcomer = harness.spawn(harness.command());
         await_instances(harness, &[&names[..], std::slice::from_ref(&newcomer)].concat())?;
-        harness.signal(&newcomer, Signal::INT);
+        // Python 3.11 drops a KeyboardInterrupt that is raised while it finalizes a response.
+        let mut next_signal = Instant::now();
+        harness.wait_until("the departure", |harness| {
+            if Instant::now() >= next_signal {
+                harness.signal(&newcomer, Signal::INT);
+                next_signal += Duration::from_secs(5);
+            }
+            harness.history.len() >= start + 2
+        })?;
         await_instances(harness, &names)?;
         harness.kill(&newcomer);
         ensure!(harness.history.len() == start + 2, "a healthy instance has registered again");
