@@ -131,7 +131,7 @@ pub struct Joiner {
     met: BTreeMap<String, Monotonic>,
     /// Peer URLs that the servers of the last round have met.
     hearsay: BTreeSet<String>,
-    /// Names of the servers that had data when they last responded. Silence does not remove one.
+    /// Names of the servers that had data at the last contact. Silence does not remove one.
     with_data: BTreeSet<String>,
     /// Since when the founders have differed from those of the agreement.
     outdated_since: Option<Monotonic>,
@@ -221,8 +221,11 @@ impl Joiner {
         }
     }
 
-    /// Learns the address of a server that has called.
+    /// Learns the address of a server that has called, and whether it has data.
     pub fn note_caller(&mut self, now: Monotonic, caller: &ServerStatus) {
+        if token(caller).is_none() && self.with_data.len() < MAX_ADDRESSES {
+            self.with_data.insert(caller.name.clone());
+        }
         for url in &caller.peer_urls {
             if self.met.len() < MAX_ADDRESSES || self.met.contains_key(url) {
                 self.met.insert(url.clone(), now);
@@ -241,10 +244,10 @@ impl Joiner {
     /// not end at the first response: a slower one may come from another cluster.
     pub fn decide(&mut self, now: Monotonic, probes: &[Probe]) -> JoinStep {
         self.met.retain(|_, at| now.0 < at.0 + MEMORY_MS);
+        self.with_data.retain(|name| probes.iter().all(|probe| probe.status.name != *name));
         probes.iter().for_each(|probe| self.note_caller(now, &probe.status));
         let hearsay = probes.iter().flat_map(|probe| &probe.status.known_urls);
         self.hearsay = hearsay.take(MAX_ADDRESSES).cloned().collect();
-        self.note_data(probes);
         let outdated_since = self.outdated_since.take();
         let is_listening = now.0 < self.first_round.get_or_insert(now).0 + self.settings.listen_ms;
         // JOIN-1: even one member without a quorum has data that a new cluster would hide.
@@ -335,14 +338,6 @@ impl Joiner {
                 JoinStep::Wait(WaitReason::Starting)
             }
         }
-    }
-
-    /// Of two servers of one name, the one with data counts.
-    fn note_data(&mut self, probes: &[Probe]) {
-        let statuses = || probes.iter().map(|probe| &probe.status);
-        self.with_data.retain(|name| statuses().all(|status| status.name != *name));
-        let names = statuses().filter(|one| token(one).is_none()).map(|one| one.name.clone());
-        self.with_data.extend(names.take(MAX_ADDRESSES - self.with_data.len()));
     }
 
     fn renew_token(&mut self) {
@@ -441,8 +436,9 @@ impl Joiner {
             return Err(WaitReason::SilentFounders { size, missing: missing.join(", ") });
         }
         // JOIN-1: so may a replica or a later voter, which is silent while it restarts.
-        if let Some(name) = self.with_data.first() {
-            return Err(WaitReason::ServerHasData(name.clone()));
+        if !self.with_data.is_empty() {
+            let names: Vec<_> = self.with_data.iter().map(String::as_str).collect();
+            return Err(WaitReason::ServerHasData(names.join(", ")));
         }
         let is_founder = founders.iter().any(|founder| token(founder) == Some(self.token));
         is_founder.then_some(founders).ok_or(WaitReason::NotFounder { size })

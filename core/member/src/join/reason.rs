@@ -34,7 +34,8 @@ pub enum WaitReason {
     DuplicateName(String),
     #[error(
         "no member is responding, but {0} has data from an earlier cluster. Start the members of \
-         that cluster. {advice}. If {0} is lost for good, restart the empty servers",
+         that cluster. {advice}. Do not restart the empty servers while that data is offline: \
+         they may then form a cluster without it",
         advice = Advice::Rescue
     )]
     ServerHasData(String),

@@ -150,7 +150,9 @@ fn a_founder_remembers_a_bounded_number_of_servers_with_data() {
     let mut founder = server_with("q-0", 1, 1, 0);
     for status in &empty {
         let retired = ServerStatus { standing: Standing::Retired, ..status.clone() };
-        assert!(matches!(round(&mut founder, 0, &[&retired]), JoinStep::Wait(_)));
+        // A call is enough, even if no probe reaches the caller.
+        founder.note_caller(Monotonic(0), &retired);
+        assert!(matches!(round(&mut founder, 0, &[]), JoinStep::Wait(_)));
     }
     let first: Vec<_> = empty.iter().take(64).collect();
     assert!(matches!(round(&mut founder, 1, &first), JoinStep::Record(Some(_))));
