@@ -29,7 +29,7 @@
 //! second server for each member of a quorum, which looks like the loss of all disks.
 //!
 //! JOIN-1: a cluster forms only if all founders are empty, and so is each server that they have
-//!     met with data since they started. Servers are told apart by name.
+//!     met with data since they started. Servers are identified by name.
 //! JOIN-2: a directory is moved aside only when its own cluster, or the one that a rescue has made
 //!     of it, has admitted the server.
 //! JOIN-3: a server replaces only a member of its name that has long been silent.
