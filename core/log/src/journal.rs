@@ -9,7 +9,8 @@
 //!
 //! JOURNAL-1: everything before `link` is durable; after it there are only zeros while no sync is
 //! running.
-//! JOURNAL-2: after a failed write or sync, nothing more is written.
+//! JOURNAL-2: after a failed write or sync, nothing more is written. Only a write that finds the
+//!     disk full is retried first, with space from the reserve.
 //! JOURNAL-3: a segment always has space for the batch that seals it.
 
 use alloc::string::String;
@@ -17,6 +18,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_planted::planted;
 
 use crate::batch::{BATCH_HEAD, BatchChecksum, batch_bytes};
 use crate::checkpoint::CheckpointHead;
@@ -619,7 +621,9 @@ impl<D: Disk> Journal<D> {
         // JOURNAL-2: an early return leaves the flag set. A failed sync is never retried, because
         // the kernel may have dropped the pages and would then report success.
         self.poisoned = true;
-        self.disk.write_at(&self.name, u64::from(at.offset), &self.batch)?;
+        // The free space that btrfs reports may not include recent allocations.
+        let write = || self.disk.write_at(&self.name, u64::from(at.offset), &self.batch);
+        if planted!(TrustsAllocatedBlocks) { write() } else { with_reserve(&self.disk, 0, write) }?;
         // A seal is always synced, so only one segment is in flight.
         if empty || !self.defers_syncs {
             self.disk.sync(&self.name)?;

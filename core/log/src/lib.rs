@@ -45,8 +45,9 @@
 //! A block that the disk cannot read is corruption, too, even in the last batch. Only among the
 //! zeros after the last batch is it harmless. It is then overwritten, so that the disk replaces it.
 //!
-//! A failed write or sync is never retried, because the contents of the file are then unknown. The
-//! journal refuses all further calls, and the member stops.
+//! A failed write or sync is not retried, because the contents of the file are then unknown. The
+//! journal refuses all further calls, and the member stops. The exception is a write that finds the
+//! disk full: it is repeated in full, before any sync, as long as the reserve can release space.
 //!
 //! # Checkpoints and free space
 //!

@@ -70,6 +70,7 @@ struct State {
     was_full: bool,
     needs_space_to_create: bool,
     is_copy_on_write: bool,
+    overstated_bytes: u64,
     lies: bool,
     without_power: bool,
 }
@@ -133,6 +134,11 @@ impl SimDisk {
     /// Makes each write need as much free space as it has bytes, as on btrfs.
     pub fn copy_on_write(&self) {
         self.0.borrow_mut().is_copy_on_write = true;
+    }
+
+    /// Reports `bytes` more free space than writes can use, as btrfs does. Lasts until a crash.
+    pub fn overstate_free_space(&self, bytes: u64) {
+        self.0.borrow_mut().overstated_bytes = bytes;
     }
 
     /// Total size of all files that have a name.
@@ -403,7 +409,7 @@ impl Disk for SimDisk {
 
     fn free_bytes(&self) -> Option<u64> {
         let state = self.0.borrow();
-        state.capacity.map(|capacity| capacity.saturating_sub(state.used_bytes()))
+        Some(state.capacity?.saturating_sub(state.used_bytes()) + state.overstated_bytes)
     }
 
     fn is_copy_on_write(&self, _: &str) -> bool {

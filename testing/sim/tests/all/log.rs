@@ -2,6 +2,7 @@
 
 mod crash_points;
 mod deferred;
+mod full;
 mod golden;
 mod member;
 mod received;
