@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use quorate_testkit::os::{Mount, use_own_mounts};
-use quorate_testkit::{Member, base64, run, wait_until};
+use quorate_testkit::{Member, Signal, base64, run, wait_until};
 use quorate_tools::needs::{MKFS, needs};
 use serde_json::json;
 
@@ -42,7 +42,11 @@ fn fill_and_recover(kind: &str, is_copied: bool) -> Result<()> {
             while other.write_all(&vec![1; bytes]).is_ok() {}
         }
     };
+    // A running member could release its reserve now, and lose it to the other program. With
+    // copy-on-write, it would then have to stop.
+    member.signal(Signal::STOP);
     fill();
+    member.signal(Signal::CONT);
     let error = (40..100).find_map(|number| put(number).err()).expect("a refusal");
     if kind == "xfs" && !is_copied {
         // The other program also takes what the member releases for its next checkpoints.
