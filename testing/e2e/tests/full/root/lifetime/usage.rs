@@ -4,15 +4,16 @@ use std::fmt::{self, Write as _};
 
 use anyhow::{Result, ensure};
 
-/// The name of each resource, and the growth that is always allowed.
-const RESOURCES: [(&str, f64); 4] = [
-    ("anonymous memory, MiB", 8.0),
+/// The name of each resource, the growth that is always allowed, and for how many cycles in a row
+/// more growth must last to count as a leak.
+const RESOURCES: [(&str, f64, usize); 4] = [
+    // Memory at rest varies by 10 MiB between cycles, but a leak is never given back.
+    ("anonymous memory, MiB", 8.0, 3),
     // The log grows and shrinks by segments of 16 MiB, and a checkpoint has less than 1 MiB.
-    ("disk, MiB", 17.0),
-    ("file descriptors", 0.0),
-    ("threads", 0.0),
+    ("disk, MiB", 17.0, 1),
+    ("file descriptors", 0.0, 1),
+    ("threads", 0.0, 1),
 ];
-const MEMORY: usize = 0;
 const COLOURS: [&str; 3] = ["#1f6f8b", "#c0392b", "#999"];
 /// The size of a plot without its labels, in pixels.
 const PLOT_PX: (f64, f64) = (170.0, 110.0);
@@ -30,9 +31,8 @@ pub(super) fn check(samples: &[Sample], tolerance: f64) -> Result<()> {
     let (first, later) = samples.split_at(samples.len().div_ceil(4));
     let mut excesses = Vec::new();
     for seat in 0..COLOURS.len() {
-        for (resource, (name, allowance)) in RESOURCES.iter().enumerate() {
-            // Memory at rest varies by 10 MiB between cycles, but a leak is never given back.
-            let cycles = if resource == MEMORY { later.len().min(3) } else { 1 };
+        for (resource, (name, allowance, cycles)) in RESOURCES.iter().enumerate() {
+            let cycles = later.len().min(*cycles);
             let [level, peak] = [first.windows(1), later.windows(cycles)].map(|windows| {
                 let value = |(_, usage): &Sample| usage[seat].0[resource];
                 let lowest = |window: &[Sample]| window.iter().map(value).fold(f64::MAX, f64::min);
@@ -66,7 +66,7 @@ pub(super) fn svg(samples: &[Sample]) -> String {
 }
 
 fn plot(samples: &[Sample], resource: usize) -> String {
-    let ((width, height), (title, _)) = (PLOT_PX, RESOURCES[resource]);
+    let ((width, height), (title, ..)) = (PLOT_PX, RESOURCES[resource]);
     let values = samples.iter().flat_map(|(_, usage)| usage);
     let top = values.map(|usage| usage.0[resource]).fold(1.0, f64::max);
     let top = (top / 9.0).ceil() * 10.0;
@@ -110,7 +110,8 @@ impl fmt::Display for Usage {
 #[test]
 fn growth_after_the_first_quarter_is_refused() {
     let run = |last: [f64; 4]| {
-        let samples = [[40.0, 200.0, 30.0, 20.0], last, last, last];
+        let (first, lasting) = ([40.0, 200.0, 30.0, 20.0], [last[0], 0.0, 0.0, 0.0]);
+        let samples = [first, lasting, lasting, last];
         let samples = samples.map(|usage| (0.0, COLOURS.map(|_| Usage(usage)).into()));
         check(&samples, 0.1).is_ok()
     };
