@@ -11,7 +11,7 @@ use quorate_testkit::base64;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::client::{Client, HANG_TIMEOUT, assert_refused, change, create, start};
+use super::client::{Client, HANG_TIMEOUT, assert_refused, change, create, start, start_with};
 
 /// Sets a limit of the tenant `a`.
 pub(super) async fn set(member: &Member, limit: Limit, value: u64) {
@@ -175,9 +175,11 @@ fn meter_1_clients_without_a_login_do_not_use_up_the_limits_of_a_tenant() {
 #[test]
 fn a_flood_of_writes_waits_in_its_lane_and_another_tenant_overtakes_it() {
     block_on(async {
-        let member = start().await;
+        // The request timeout grows with it, and must outlast the flood on a busy machine.
+        let member = start_with(|config| config.member.election_timeout = HANG_TIMEOUT).await;
         let mut nodes = Vec::new();
-        for id in [0xa, 0xb] {
+        for (id, name) in [(0xa, "a"), (0xb, "b")] {
+            create(&member.node, id, name, true).await;
             let store = member.node.view_cluster(|state| state.find_by_id(id)).await;
             nodes.extend(member.node.for_tenant(store.unwrap(), Access::Client));
         }
