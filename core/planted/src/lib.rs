@@ -123,7 +123,7 @@ bugs! {
     FollowsCrashLoop,
     /// A member replaces its recorded address as soon as a peer reaches it at another one.
     TrustsHint,
-    /// A member does not watch the free space of a copy-on-write file system.
+    /// A member assumes that overwriting needs no free space, even with copy-on-write.
     TrustsAllocatedBlocks,
     /// The closed connections of a link that keeps returning count as a dead process.
     TrustsFlappingLink,
@@ -324,6 +324,8 @@ bugs! {
     MovesForeignData,
     /// Founders do not wait for the calls of members that `--join` does not list.
     FormsWithoutListening,
+    /// Founders forget a server with data as soon as it stops responding.
+    ForgetsServerWithData,
     /// A resize removes live members while those that stay are down.
     ShrinksBelowQuorum,
     /// Two stopping members each count on the other to stay.

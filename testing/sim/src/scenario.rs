@@ -146,6 +146,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::DisplacesLiveMember => (Join, 104_000_015),
         Bug::ReadmitsRemovedName => (Join, 793),
         Bug::FormsWithoutListening => (Join, 133_006_439),
+        Bug::ForgetsServerWithData => (Join, 247),
         Bug::MovesForeignData => (Join, 265),
         Bug::ShrinksBelowQuorum => (Join, 156_921),
         Bug::StopsWithAnother => (Join, 32),

@@ -207,15 +207,14 @@ impl Joiner {
 
     /// This server's status, for requests and responses.
     pub fn status(&self) -> ServerStatus {
-        let empty =
-            |forming| Standing::Empty { token: self.token, size: self.settings.size, forming };
+        let (token, size) = (self.token, self.settings.size);
+        let forming = self.agreement().map(|agreement| agreement.forming.id());
         ServerStatus {
             name: self.settings.name.clone(),
             peer_urls: self.settings.peer_urls.clone(),
             known_urls: self.met.keys().cloned().collect(),
             standing: match &self.directory {
-                Directory::Empty => empty(None),
-                Directory::Agreed(agreement) => empty(Some(agreement.forming.id())),
+                Directory::Empty | Directory::Agreed(_) => Standing::Empty { token, size, forming },
                 Directory::Retired { .. } => Standing::Retired,
             },
         }
@@ -244,7 +243,8 @@ impl Joiner {
     /// not end at the first response: a slower one may come from another cluster.
     pub fn decide(&mut self, now: Monotonic, probes: &[Probe]) -> JoinStep {
         self.met.retain(|_, at| now.0 < at.0 + MEMORY_MS);
-        self.with_data.retain(|name| probes.iter().all(|probe| probe.status.name != *name));
+        let is_silent = |name: &str| probes.iter().all(|probe| probe.status.name != name);
+        self.with_data.retain(|name| is_silent(name) && !planted!(ForgetsServerWithData));
         probes.iter().for_each(|probe| self.note_caller(now, &probe.status));
         let hearsay = probes.iter().flat_map(|probe| &probe.status.known_urls);
         self.hearsay = hearsay.take(MAX_ADDRESSES).cloned().collect();
@@ -266,12 +266,10 @@ impl Joiner {
             None if self.settings.is_replica => return JoinStep::Wait(WaitReason::NoCluster),
             None => {}
         }
-        let agreement = match &self.directory {
-            Directory::Retired { .. } => return JoinStep::Wait(WaitReason::NoMember),
-            Directory::Agreed(agreement) => self.with_data.is_empty().then_some(agreement),
-            Directory::Empty => None,
-        };
-        if let Some(agreement) = agreement.filter(|one| self.have_all_agreed(one, probes)) {
+        if matches!(self.directory, Directory::Retired { .. }) {
+            return JoinStep::Wait(WaitReason::NoMember);
+        }
+        if let Some(agreement) = self.agreement().filter(|one| self.have_all_agreed(one, probes)) {
             return JoinStep::Found(agreement.clone());
         }
         let founders = match self.founders(probes) {
@@ -340,19 +338,15 @@ impl Joiner {
         }
     }
 
+    /// JOIN-1: while a server has data, no founder may act on this server's agreement.
+    fn agreement(&self) -> Option<&Agreement> {
+        let Directory::Agreed(agreement) = &self.directory else { return None };
+        self.with_data.is_empty().then_some(agreement)
+    }
+
     fn renew_token(&mut self) {
         self.seed = self.seed.wrapping_add(1);
         self.token = hash(&self.seed.to_le_bytes());
-    }
-
-    /// JOIN-2.
-    fn may_join(&self, cluster: u64) -> bool {
-        match &self.directory {
-            Directory::Retired { cluster: retired_from, .. } => {
-                retired_from.is_none_or(|id| id == cluster) || planted!(MovesForeignData)
-            }
-            Directory::Empty | Directory::Agreed(_) => true,
-        }
     }
 
     /// The next step, if any member has responded.
@@ -367,7 +361,10 @@ impl Joiner {
                 Directory::Agreed(agreement) if members.contains(&agreement.member_id()) => {
                     return Some(JoinStep::Found(agreement.clone()));
                 }
-                Directory::Retired { cluster: Some(ours), .. } if !self.may_join(*cluster) => {
+                // JOIN-2.
+                Directory::Retired { cluster: Some(ours), .. }
+                    if ours != cluster && !planted!(MovesForeignData) =>
+                {
                     let (ours, theirs) = (*ours, *cluster);
                     reason.get_or_insert(WaitReason::OtherCluster { ours, theirs });
                 }
@@ -421,14 +418,14 @@ impl Joiner {
         }
         for (position, ServerStatus { name, standing, .. }) in founders.iter().enumerate() {
             let name = name.clone();
-            return Err(match *standing {
-                _ if founders[..position].iter().any(|other| other.name == name) => {
-                    WaitReason::DuplicateName(name)
-                }
-                Standing::Empty { size: theirs, .. } if theirs == size => continue,
-                Standing::Empty { size, .. } => WaitReason::OtherSize { name, size },
-                Standing::Retired | Standing::Member { .. } => WaitReason::ServerHasData(name),
-            });
+            if founders[..position].iter().any(|other| other.name == name) {
+                return Err(WaitReason::DuplicateName(name));
+            }
+            match *standing {
+                Standing::Empty { size: theirs, .. } if theirs == size => {}
+                Standing::Empty { size, .. } => return Err(WaitReason::OtherSize { name, size }),
+                _ => return Err(WaitReason::ServerHasData(name)),
+            }
         }
         // JOIN-1: a silent founder may have the only copy of the data.
         let is_excused = planted!(TakesSilenceForEmptiness) && missing.len() < founders.len();

@@ -33,9 +33,9 @@ pub enum WaitReason {
     )]
     DuplicateName(String),
     #[error(
-        "no member is responding, but {0} has data from an earlier cluster. Start the members of \
-         that cluster. {advice}. Do not restart the empty servers while that data is offline: \
-         they may then form a cluster without it",
+        "no member is responding, but there is data from an earlier cluster on {0}. Start the \
+         members of that cluster. {advice}. Restart the empty servers only if that data is lost \
+         for good: while it is offline, they may then form a cluster without it",
         advice = Advice::Rescue
     )]
     ServerHasData(String),

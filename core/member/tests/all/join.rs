@@ -144,6 +144,20 @@ fn founders_wait_for_a_server_with_data_until_it_is_empty() {
     }
 }
 
+/// JOIN-1.
+#[test]
+fn one_founder_that_has_met_a_server_with_data_holds_back_the_other() {
+    let [mut a, mut b] = [("q-0", 1), ("q-1", 2)].map(|(name, seed)| server_with(name, seed, 2, 0));
+    round(&mut a, 0, &[&b.status()]);
+    round(&mut b, 0, &[&a.status()]);
+    let empty = server("replica-0", 7).status();
+    a.note_caller(Monotonic(1), &ServerStatus { standing: Standing::Retired, ..empty.clone() });
+    assert_eq!(round(&mut b, 1, &[&a.status()]), JoinStep::Wait(WaitReason::Agreeing));
+
+    round(&mut a, 2, &[&empty]);
+    assert!(matches!(round(&mut b, 2, &[&a.status()]), JoinStep::Found(_)));
+}
+
 #[test]
 fn a_founder_remembers_a_bounded_number_of_servers_with_data() {
     let empty: Vec<_> = (10..1_000).map(|id| server(&format!("r-{id}"), id).status()).collect();

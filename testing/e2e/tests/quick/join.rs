@@ -544,11 +544,13 @@ fn wiped_founders_wait_while_the_last_replica_is_down_for_a_rescue() {
     replica.wait_ready();
     wait_until("the key", || replica.ctl(&["get", "key"]).text.contains("value"));
     founders.iter_mut().for_each(wipe);
-    founders.iter_mut().for_each(Member::restart);
-    founders.iter().for_each(|founder| wait_for_reason(founder, "has no quorum"));
+    for founder in founders.iter_mut() {
+        founder.restart();
+        wait_for_reason(founder, "has no quorum");
+    }
 
     replica.stop();
-    founders.iter().for_each(|founder| wait_for_reason(founder, "q-3 has data"));
+    founders.iter().for_each(|founder| wait_for_reason(founder, "earlier cluster on q-3"));
     replica.restart();
     founders.iter().for_each(|founder| wait_for_reason(founder, "has no quorum"));
     recover(replica).success();

@@ -363,6 +363,9 @@ impl Site {
         self.hosts[lagging].node.starts_ms = self.now_ms + 1_200;
         hosts[3..].iter().for_each(|index| self.hosts[*index].node.paused_ms = self.now_ms + 1_200);
         self.run_for(2 * JOINING_MS);
+        // They must also remember them, as when a rescue restarts a member.
+        hosts[3..].iter().for_each(|index| self.kill(*index, self.now_ms + 2 * JOINING_MS));
+        self.run_for(3 * JOINING_MS);
         let running = self.hosts.iter().filter(|host| host.process.is_some());
         assert!(running.count() == 2, "JOIN-1: founders have formed a cluster beside its members");
         let deployment = &mut self.deployment;
