@@ -45,8 +45,9 @@ pub enum WaitReason {
     )]
     NoCluster,
     #[error(
-        "waiting for all founding servers to agree on the same cluster. If this persists, check \
-         that --backup-to points to the same data on all of them"
+        "waiting for all founding servers to agree on the same cluster. If this persists, read \
+         their logs before you restart any: one may be waiting for a server that has data. If you \
+         use --backup-to, check that it points to the same data on all of them"
     )]
     Agreeing,
     #[error("waiting for the members to elect a leader")]
