@@ -97,13 +97,14 @@ def follow(old, members, nodes):
     # Patroni must work without etcd and one member. Its changes must survive the way back.
     with old.without(*old.members):
         members[0].kill()
-        primary = (primary + 1) % 3
+        former, primary = primary, (primary + 1) % 3
         patronictl(primary, f"switchover --candidate=pg{primary} --force")
         assert settled("switchover without etcd and m1") == primary
         patronictl(primary, "edit-config --force --set maximum_lag_on_failover=12345")
 
     started = start_times()
-    shell(primary, leave, input="main\nYes I am aware\n")
+    # `remove` asks for the leader's name only if that key has not yet expired in etcd.
+    shell(primary, leave, input=f"main\nYes I am aware\npg{former}\n")
     switch(nodes, primary, to_etcd)
     shell(primary, resume_again)
     for member in members:
