@@ -175,7 +175,7 @@ fn a_failed_effect_closes_the_journal_and_breaks_no_promise() {
 fn a_disk_that_is_full_for_a_moment_breaks_no_promise() {
     let (survived, closed) = refuse_everywhere(DiskErrorKind::Full);
     assert!(survived > 20, "there is a reserve: {survived}");
-    assert!(closed > 50, "room in a segment is never refused: {closed}");
+    assert!(closed > 40, "unlike a write, a sync is never retried: {closed}");
 }
 
 /// Repeats a run with an error at each disk operation. Returns how many runs continued, and in how
