@@ -4,6 +4,7 @@ import json
 import os
 import pathlib
 import re
+import shutil
 
 import yaml
 
@@ -49,7 +50,8 @@ def switch(nodes, primary, commands):
     """Runs the commands on each node, the primary first. systemd would stop Patroni with SIGTERM."""
     assert commands.endswith(RESTART)
     for node in sorted(NODES, key=lambda node: node != primary):
-        shell(node, commands.removesuffix(RESTART))
+        # Repeating the step must be harmless.
+        shell(node, commands.removesuffix(RESTART) * 2)
         nodes[node].child.terminate()
         nodes[node].child.wait()
         nodes[node].start()
@@ -80,11 +82,12 @@ def check(etcd, quorate):
 
 def follow(old, members, nodes):
     text = PAGE.read_text().replace("/etc/quorate/ca.crt", os.path.abspath("cluster/ca.crt"))
-    login, trial, pause, to_quorate, resume, leave, to_etcd, resume_again = re.findall(r"```sh\n(.*?)```", text, re.S)
+    login, trial, pause, to_quorate, resume, list_old, leave, to_etcd, resume_again = re.findall(r"```sh\n(.*?)```", text, re.S)
     section = yaml.safe_load(re.search(r"```yaml\n(.*?)```", text, re.S)[1])
     primary = settled("on etcd")
     shell(primary, login)
     for node in NODES:
+        shutil.copy(f"etc{node}/config.yml", f"etc{node}/etcd.yml")
         write_json(f"etc{node}/quorate.yml", json.loads(pathlib.Path(f"etc{node}/config.yml").read_text()) | section)
         assert "uninitialized" in shell(node, trial)
 
@@ -97,14 +100,14 @@ def follow(old, members, nodes):
     # Patroni must work without etcd and one member. Its changes must survive the way back.
     with old.without(*old.members):
         members[0].kill()
-        former, primary = primary, (primary + 1) % 3
+        primary = (primary + 1) % 3
         patronictl(primary, f"switchover --candidate=pg{primary} --force")
         assert settled("switchover without etcd and m1") == primary
         patronictl(primary, "edit-config --force --set maximum_lag_on_failover=12345")
 
     started = start_times()
-    # `remove` asks for the leader's name only if that key has not yet expired in etcd.
-    shell(primary, leave, input=f"main\nYes I am aware\npg{former}\n")
+    wait_for("empty list in etcd", lambda: not re.search(r"pg\d", shell(primary, list_old)))
+    shell(primary, leave, input="main\nYes I am aware\n")
     switch(nodes, primary, to_etcd)
     shell(primary, resume_again)
     for member in members:
