@@ -4,7 +4,6 @@ import json
 import os
 import pathlib
 import re
-import shutil
 
 import yaml
 
@@ -14,6 +13,7 @@ from postgres import NODES, at_most_one_primary, crash, query, settled, start_wi
 PAGE = pathlib.Path(__file__).parents[2] / "docs/guide/patroni.md"
 HOSTS = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
 RESTART = "systemctl restart patroni\n"
+CONFIRMATION = "main\nYes I am aware\n"
 
 
 def start_cluster(quorate):
@@ -46,20 +46,38 @@ def patronictl(node, arguments):
     return shell(node, f"patronictl -c /etc/patroni/config.yml {arguments}")
 
 
-def switch(nodes, primary, commands):
-    """Runs the commands on each node, the primary first. systemd would stop Patroni with SIGTERM."""
+def primary_first(primary):
+    return sorted(NODES, key=lambda node: node != primary)
+
+
+def stop(process):
+    """systemd would stop Patroni with SIGTERM."""
+    if process.child.is_running():
+        process.child.terminate()
+        process.child.wait(120)
+
+
+def switch(nodes, order, commands):
+    """Runs the commands on the nodes in `order`, which begins with the primary."""
     assert commands.endswith(RESTART)
-    for node in sorted(NODES, key=lambda node: node != primary):
+    for node in order:
         # Repeating the step must be harmless.
         shell(node, commands.removesuffix(RESTART) * 2)
-        nodes[node].child.terminate()
-        nodes[node].child.wait()
+        stop(nodes[node])
         nodes[node].start()
 
         def roles():
             return {row["Member"]: row["Role"] for row in json.loads(patronictl(node, "list -f json"))}
 
-        wait_for(f"pg{node} in the list", lambda: roles()[f"pg{node}"] == ("Leader" if node == primary else "Replica"))
+        wait_for(f"pg{node} in the list", lambda: roles()[f"pg{node}"] == ("Leader" if node == order[0] else "Replica"))
+
+
+def wait_for_lists(lists, in_quorate, in_etcd):
+    """Waits until the page's two `list` commands show these numbers of nodes."""
+    def counts():
+        return [len(re.findall(r"\| pg\d", shell(0, command))) for command in lists.splitlines()]
+
+    wait_for(f"{in_quorate} nodes in Quorate and {in_etcd} in etcd", lambda: counts() == [in_quorate, in_etcd])
 
 
 def start_times():
@@ -82,21 +100,41 @@ def check(etcd, quorate):
 
 def follow(old, members, nodes):
     text = PAGE.read_text().replace("/etc/quorate/ca.crt", os.path.abspath("cluster/ca.crt"))
-    login, trial, pause, to_quorate, resume, list_old, leave, to_etcd, resume_again = re.findall(r"```sh\n(.*?)```", text, re.S)
+    login, copy, trial, pause, to_quorate, lists, resume, leave, to_etcd, resume_again = re.findall(r"```sh\n(.*?)```", text, re.S)
     section = yaml.safe_load(re.search(r"```yaml\n(.*?)```", text, re.S)[1])
+    remove = leave.splitlines()[1]
     primary = settled("on etcd")
     shell(primary, login)
     for node in NODES:
-        shutil.copy(f"etc{node}/config.yml", f"etc{node}/etcd.yml")
-        write_json(f"etc{node}/quorate.yml", json.loads(pathlib.Path(f"etc{node}/config.yml").read_text()) | section)
+        shell(node, copy)
+        write_json(f"etc{node}/quorate.yml", json.loads(pathlib.Path(f"etc{node}/quorate.yml").read_text()) | section)
         assert "uninitialized" in shell(node, trial)
 
-    started = start_times()
-    shell(primary, pause)
-    switch(nodes, primary, to_quorate)
-    shell(primary, resume)
-    assert settled("on Quorate") == primary and start_times() == started
+    def move_to_quorate():
+        started = start_times()
+        shell(primary, remove.replace("etcd.yml", "quorate.yml"), input=CONFIRMATION)
+        assert "Success" in shell(primary, pause)
+        switch(nodes, primary_first(primary), to_quorate)
+        wait_for_lists(lists, 3, 0)
+        shell(primary, resume)
+        assert settled(f"on Quorate with pg{primary}") == primary and start_times() == started
 
+    def check_settings():
+        settings = yaml.safe_load(patronictl(primary, "show-config"))
+        assert settings["maximum_lag_on_failover"] == 12345 and not settings.get("pause"), settings
+
+    # The operator gives up halfway, after repeating step 2.
+    started = start_times()
+    assert "Success" in shell(primary, pause)
+    switch(nodes, [primary], to_quorate)
+    wait_for_lists(lists, 1, 2)
+    shell(primary, copy)
+    switch(nodes, [primary], to_etcd)
+    wait_for_lists(lists, 0, 3)
+    shell(primary, resume_again)
+    assert settled("switch abandoned") == primary and start_times() == started
+
+    move_to_quorate()
     # Patroni must work without etcd and one member. Its changes must survive the way back.
     with old.without(*old.members):
         members[0].kill()
@@ -106,12 +144,20 @@ def follow(old, members, nodes):
         patronictl(primary, "edit-config --force --set maximum_lag_on_failover=12345")
 
     started = start_times()
-    wait_for("empty list in etcd", lambda: not re.search(r"pg\d", shell(primary, list_old)))
-    shell(primary, leave, input="main\nYes I am aware\n")
-    switch(nodes, primary, to_etcd)
+    assert "Success" in shell(primary, leave, input=CONFIRMATION)
+    switch(nodes, primary_first(primary), to_etcd)
+    wait_for_lists(lists, 0, 3)
     shell(primary, resume_again)
+    assert settled("back on etcd") == primary and start_times() == started
+    check_settings()
+
+    move_to_quorate()
     for member in members:
         member.kill()
-    assert settled("back on etcd") == primary and start_times() == started
-    settings = yaml.safe_load(patronictl(primary, "show-config"))
-    assert settings["maximum_lag_on_failover"] == 12345 and not settings.get("pause"), settings
+    wait_for("read-only primary", lambda: query(primary, "select pg_is_in_recovery()"))
+    for node in reversed(primary_first(primary)):
+        stop(nodes[node])
+    shell(primary, remove, input=CONFIRMATION)
+    switch(nodes, primary_first(primary), to_etcd)
+    assert settled("back on etcd while Quorate is down") == primary
+    check_settings()
