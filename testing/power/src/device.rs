@@ -180,7 +180,10 @@ impl Device {
 impl Drop for Device {
     fn drop(&mut self) {
         self.file.power.drain();
-        if let Err(error) = self.detach() {
+        let detached = self.detach();
+        // The session cannot unmount the image while the loop device of any boot has it open.
+        let unmounted = output(Command::new("umount").arg("--lazy").arg(self.dir.join("fuse")));
+        if let Err(error) = detached.and(unmounted) {
             eprintln!("{error:#}");
         }
     }
