@@ -35,7 +35,7 @@ const RELEASES: &[Release] = &[
         soft_quota: false,
     },
     Release {
-        version: "0.2.0",
+        version: "0.2.0-dev",
         format: 5,
         features: "--join, replicas or tenants",
         backup_format: 2,
