@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Result;
-use quorate_tools::needs::{ARM64, RUST_SOURCE};
-use quorate_tools::{run, search_path, workspace};
+use quorate_programs::needs::{ARM64, RUST_SOURCE};
+use quorate_programs::{run, search_path, workspace};
 
 use crate::tiers;
 

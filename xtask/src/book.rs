@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use quorate_tools::needs::BOOK;
-use quorate_tools::{self as tools, workspace};
+use quorate_programs::needs::BOOK;
+use quorate_programs::{self as tools, workspace};
 
 /// Builds the book, and returns its first page.
 ///

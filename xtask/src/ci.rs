@@ -12,8 +12,8 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use clap::builder::PossibleValuesParser;
-use quorate_tools::needs::{self, Need};
-use quorate_tools::{build_release, cargo, output, run, search_path, workspace};
+use quorate_programs::needs::{self, Need};
+use quorate_programs::{build_release, cargo, output, run, search_path, workspace};
 
 use self::lanes::{CPU_TIME, Lane, Runner};
 use crate::{arm64, book, fuzz, setup, tiers};
@@ -216,7 +216,7 @@ fn lint() -> Result<()> {
     run(deny.env("PATH", search_path(&[&programs])))?;
     let mut actionlint = std::process::Command::new(programs.join("actionlint"));
     actionlint.env("PATH", search_path(&[&programs]));
-    run(actionlint.current_dir(quorate_tools::workspace::root()))
+    run(actionlint.current_dir(quorate_programs::workspace::root()))
 }
 
 /// Checks the dependencies against the current security advisories.

@@ -8,8 +8,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use quorate_tools::needs::{CARGO_CYCLONEDX, PACKERS, ZIG};
-use quorate_tools::{self as tools, cargo, git, search_path, workspace};
+use quorate_programs::needs::{CARGO_CYCLONEDX, PACKERS, ZIG};
+use quorate_programs::{self as tools, cargo, git, search_path, workspace};
 
 /// The version of the workspace.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -176,6 +176,6 @@ fn list_components(dir: &Path) -> Result<()> {
     let mut list = cargo(&["cyclonedx", "--quiet", "--format=json", "--spec-version=1.6"]);
     list.arg("--no-build-deps").current_dir(&copy);
     tools::run(list.env("PATH", search_path(&[&bin])))?;
-    fs::copy(copy.join("server/quorate/quorate.cdx.json"), dir.join("quorate.cdx.json"))?;
+    fs::copy(copy.join("tools/quorate/quorate.cdx.json"), dir.join("quorate.cdx.json"))?;
     Ok(fs::remove_dir_all(copy)?)
 }

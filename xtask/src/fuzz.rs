@@ -9,7 +9,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use quorate_tools::{self as tools, cargo, workspace};
+use quorate_programs::{self as tools, cargo, workspace};
 
 /// Coverage for libFuzzer, overflow checks, and `cfg(fuzzing)`.
 const FLAGS: &str = "--cfg fuzzing -Cpasses=sancov-module -Cdebug-assertions -Ccodegen-units=1 \

@@ -18,7 +18,7 @@ mod tiers;
 
 use anyhow::Result;
 use clap::Parser;
-use quorate_tools::{cargo, run};
+use quorate_programs::{cargo, run};
 
 /// Check, measure and package Quorate.
 #[derive(Parser)]
@@ -95,7 +95,7 @@ fn main() -> Result<()> {
         Task::Book => book::build().map(|page| println!("{}", page.display())),
         Task::KubernetesSchema => kubernetes_schema::run(),
         Task::Systems { count } => {
-            quorate_tools::needs::CONTAINERS.install()?;
+            quorate_programs::needs::CONTAINERS.install()?;
             let mut systems = cargo(&["run", "--package=quorate-interop", &count.to_string()]);
             // It reads the terminal.
             anyhow::ensure!(systems.status()?.success(), "the systems did not start");

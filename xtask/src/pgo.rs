@@ -10,8 +10,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use quorate_tools::needs::LLVM_PROFDATA;
-use quorate_tools::{self as tools, cargo, workspace};
+use quorate_programs::needs::LLVM_PROFDATA;
+use quorate_programs::{self as tools, cargo, workspace};
 
 use crate::dist;
 

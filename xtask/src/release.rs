@@ -2,8 +2,8 @@
 
 use anyhow::{Result, ensure};
 use clap::{Parser as _, ValueEnum};
-use quorate_tools::needs::{CONTAINERS, IP, Need, PACKERS, RELEASE};
-use quorate_tools::{self as tools, workspace};
+use quorate_programs::needs::{CONTAINERS, IP, Need, PACKERS, RELEASE};
+use quorate_programs::{self as tools, workspace};
 
 use crate::ci::{self, Ci};
 use crate::dist::{self, Dist, VERSION};

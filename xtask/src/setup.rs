@@ -1,8 +1,8 @@
-//! `cargo xtask setup`: installs software from the catalogue in `quorate_tools::needs`.
+//! `cargo xtask setup`: installs software from the catalogue in `quorate_programs::needs`.
 
 use anyhow::{Result, ensure};
 use clap::builder::PossibleValuesParser;
-use quorate_tools::needs::{self, ALL, Need};
+use quorate_programs::needs::{self, ALL, Need};
 
 /// What only tasks need, which install it themselves.
 const OF_TASKS: [Need; 12] = [

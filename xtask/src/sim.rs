@@ -5,7 +5,7 @@ mod coverage;
 use std::process::Command;
 
 use anyhow::Result;
-use quorate_tools::{cargo, run};
+use quorate_programs::{cargo, run};
 
 #[derive(clap::Args)]
 pub(crate) struct Sim {

@@ -4,7 +4,7 @@ use std::time::UNIX_EPOCH;
 
 use anyhow::Result;
 use clap::ValueEnum;
-use quorate_tools::run;
+use quorate_programs::run;
 
 use crate::tiers::{self, Programs};
 use crate::{fuzz, sim};

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Result;
-use quorate_tools::{build_release, cargo, run};
+use quorate_programs::{build_release, cargo, run};
 
 /// The programs under test.
 #[derive(clap::Args)]
@@ -47,7 +47,7 @@ pub(crate) fn command(target: &str, programs: &Path) -> Command {
 
 /// Runs `testing/power` with these options.
 pub(crate) fn cut_power(options: &[String]) -> Result<()> {
-    quorate_tools::needs::MKFS.install()?;
+    quorate_programs::needs::MKFS.install()?;
     let programs = build_release()?;
     run(cargo(&["run", "--package=quorate-power", "--"])
         .args(options)

@@ -12,9 +12,9 @@ use super::against::{self, BEFORE, NOW};
 use super::cases::{HUNDRED, KEYS, VALUE_BYTES, put_random};
 use super::pair::{self, Side};
 use super::rounds::{self, Length};
+use quorate_programs::needs::MINIO;
 use quorate_testkit::minio::Minio;
 use quorate_testkit::scratch;
-use quorate_tools::needs::MINIO;
 
 const URL: &str = "s3://backups/bench";
 const PUTS_PER_SECOND: u32 = 10_000;
@@ -51,7 +51,7 @@ pub(super) fn measure(server: &Path, pairs: u32) -> Result<()> {
     println!("  start, full copy and trial restore: {:.1?} of CPU time", side.cpu()?);
     let (began, mut restore) = (Instant::now(), Command::new(server));
     restore.args(["restore", "--from", URL, "--backup-key-file"]).arg(&key);
-    quorate_tools::run(restore.envs(minio.variables()).current_dir(&dir))?;
+    quorate_programs::run(restore.envs(minio.variables()).current_dir(&dir))?;
     println!("  restore: {:.1?}", began.elapsed());
     Ok(())
 }

@@ -47,7 +47,7 @@ pub(super) fn measure(side: &Side, time: Duration) -> Result<Figures> {
     let template = put_random(VALUE_BYTES);
     fill_all(side, template.clone())?;
     // Otherwise the quiet puts would wait for earlier writes.
-    quorate_tools::run(&mut Command::new("sync"))?;
+    quorate_programs::run(&mut Command::new("sync"))?;
     let mut generator = side.connect(HUNDRED, &template)?;
     let mut puts = |time| run(side, &mut generator, &work(&template, time));
     // Start after a checkpoint, so that none is due in the quiet time.

@@ -99,7 +99,7 @@ fn endure(server: &Path, case: &Case, divisor: u32) -> Result<()> {
     // The restore needs their disk space.
     drop(side);
     let (began, mut restore) = (Instant::now(), Command::new(server));
-    quorate_tools::run(restore.args(["restore", "--from"]).arg(&backup).current_dir(&dir))?;
+    quorate_programs::run(restore.args(["restore", "--from"]).arg(&backup).current_dir(&dir))?;
     println!("  restore: {:.1?}", began.elapsed());
     Ok(())
 }

@@ -42,9 +42,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 
-use quorate_tools::needs::ETCD;
-use quorate_tools::workspace::{self, root};
-use quorate_tools::{build_release, cargo, git, output};
+use quorate_programs::needs::ETCD;
+use quorate_programs::workspace::{self, root};
+use quorate_programs::{build_release, cargo, git, output};
 
 use cases::{CASES, Case, Set};
 use pair::{Side, TRAINED};
@@ -179,7 +179,7 @@ impl Bench {
         if self.server.is_some() {
             return self.release_server();
         }
-        quorate_tools::run(&mut cargo(&["build", "--package=quorate", "--profile=dist"]))?;
+        quorate_programs::run(&mut cargo(&["build", "--package=quorate", "--profile=dist"]))?;
         Ok(workspace::target().join("dist/quorate"))
     }
 

@@ -11,8 +11,8 @@ use anyhow::{Context, Result, bail, ensure};
 use quorate_load::{Generator, Keys, Report, Spread, Template, Until, Work, cpu};
 
 use super::cases::{HUNDRED, KEYS};
+use quorate_programs::workspace;
 use quorate_testkit::{Member, grpc, http, start_all, try_wait_for};
-use quorate_tools::workspace;
 use serde_json::json;
 
 /// The quota is larger than any case needs. With the default `--bcrypt-cost` of 10, two cores

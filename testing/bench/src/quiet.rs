@@ -10,9 +10,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use quorate_programs::{output, workspace};
 use quorate_testkit::os::{Mount, use_own_mounts};
 use quorate_testkit::{Member, start_all};
-use quorate_tools::{output, workspace};
 
 /// The time between two puts.
 const INTERVALS: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(2)];

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use quorate_load::cpu;
+use quorate_programs::workspace;
 use quorate_testkit::{Member, scratch};
-use quorate_tools::workspace;
 use serde_json::json;
 
 use super::cases::{VALUE_BYTES, put_object};

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use quorate_tools::output;
+use quorate_programs::output;
 
 use super::cases::CASES;
 use super::results::{Figures, Results};

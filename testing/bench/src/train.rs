@@ -23,9 +23,9 @@ use tonic::transport::{Channel, Endpoint};
 use super::cases::{VALUE_BYTES, put_random};
 use super::logins::add_tls_port;
 use super::pair::{Side, TRAINED, fill_all, migration};
+use quorate_programs::needs::ETCD;
 use quorate_testkit::certificates::Authority;
 use quorate_testkit::{grpc, scratch};
-use quorate_tools::needs::ETCD;
 
 /// Keys that each client creates.
 const KEYS: u32 = 3_000;
@@ -35,7 +35,7 @@ pub(super) fn run(server: &Path) -> Result<()> {
     let etcd = Side::start("etcd", &ETCD.install()?, 1)?;
     fill_all(&etcd, put_random(VALUE_BYTES))?;
     let quorate = Side::start(TRAINED, server, 1)?;
-    quorate_tools::run(migration(&etcd, &quorate).arg("--cut-over"))
+    quorate_programs::run(migration(&etcd, &quorate).arg("--cut-over"))
 }
 
 /// Each of three members has a watcher and two clients, over TLS.

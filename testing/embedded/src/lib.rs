@@ -1,7 +1,7 @@
 //! A member in this process, with a new directory and reserved ports on loopback.
 //!
 //! Tests are threads of one process, so they must not measure or change the process as a whole.
-//! The tests in `server/quorate/tests/process` can.
+//! The tests in `tools/quorate/tests/process` can.
 
 mod panic_check;
 

@@ -12,11 +12,11 @@ use std::time::Duration;
 use anyhow::Result;
 use rustix::process::{Pid, kill_process};
 
+use quorate_programs::needs::{CONTAINERS, needs};
+use quorate_programs::output;
 use quorate_testkit::golden::Shell;
 use quorate_testkit::os::{needs_root, use_own_network};
 use quorate_testkit::{Process, ProcessGroup, Signal, scratch, try_wait_for};
-use quorate_tools::needs::{CONTAINERS, needs};
-use quorate_tools::output;
 use tempfile::TempDir;
 
 const BOOT_LIMIT: Duration = Duration::from_secs(60);

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use quorate_interop::{Installation, System, cluster, create_network};
-use quorate_tools::workspace;
+use quorate_programs::workspace;
 
 fn main() -> Result<()> {
     let count = std::env::args().nth(1).context("how many systems?")?.parse()?;

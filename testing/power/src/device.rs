@@ -18,7 +18,7 @@ use fuser::{
     BackgroundSession, FileAttr, FileType, Filesystem, ReplyAttr, ReplyData, ReplyEmpty,
     ReplyEntry, ReplyOpen, ReplyWrite, Request,
 };
-use quorate_tools::output;
+use quorate_programs::output;
 
 const BLOCK_BYTES: usize = 4096;
 const SECTOR_BYTES: usize = 512;

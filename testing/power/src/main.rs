@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
+use quorate_programs::needs::{MKFS, needs};
 use quorate_testkit::{Member, Signal, base64, program, run, server, tail};
-use quorate_tools::needs::{MKFS, needs};
 use serde_json::json;
 
 use self::clients::Client;

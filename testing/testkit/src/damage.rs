@@ -59,7 +59,7 @@ pub fn flip(segment: &File, at: u64, bit: u8) -> Result<()> {
 /// Copies the files of a data directory, without writing the zeros of preallocated segments.
 pub fn copy_data(from: &Path, to: &Path) -> Result<()> {
     static ZEROS: [u8; 1 << 16] = [0; _];
-    for path in quorate_tools::workspace::walk(from)? {
+    for path in quorate_programs::workspace::walk(from)? {
         let (bytes, path) = (fs::read(&path)?, to.join(path.strip_prefix(from)?));
         fs::create_dir_all(path.parent().unwrap_or(to))?;
         let copy = File::create(path)?;

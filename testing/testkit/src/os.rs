@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use quorate_tools::output;
+use quorate_programs::output;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::net::TcpSocket;
 
@@ -138,7 +138,7 @@ pub fn needs_root() {
 /// Unless this is root on Linux.
 #[track_caller]
 pub fn use_own_network() {
-    quorate_tools::needs::needs([quorate_tools::needs::IP]);
+    quorate_programs::needs::needs([quorate_programs::needs::IP]);
     unshare(Namespace::Network);
     crate::run(Command::new("ip").args(["link", "set", "lo", "up"])).success();
 }

@@ -21,7 +21,7 @@ pub fn program_path(name: &str) -> PathBuf {
         std::env::var_os("CARGO_BIN_EXE_quorate").map_or_else(build, PathBuf::from)
     });
     if let Some(directory) = std::env::var_os("QUORATE_PROGRAMS") {
-        return quorate_tools::workspace::root().join(directory).join(name);
+        return quorate_programs::workspace::root().join(directory).join(name);
     }
     if name == "quorate" {
         return SERVER.clone();
@@ -48,8 +48,8 @@ fn build() -> PathBuf {
     let test = std::env::current_exe().expect("the test's path");
     let target = test.ancestors().nth(3).expect("the target directory");
     // With a test among the targets, cargo selects the features of `cargo test`.
-    let mut cargo = quorate_tools::cargo(&["build", "--bins", "--test=quick", "--target-dir"]);
-    quorate_tools::output(cargo.arg(target)).expect("the programs build");
+    let mut cargo = quorate_programs::cargo(&["build", "--bins", "--test=quick", "--target-dir"]);
+    quorate_programs::output(cargo.arg(target)).expect("the programs build");
     target.join("debug/quorate")
 }
 

@@ -4,8 +4,8 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use quorate_tools::needs::LLVM_COV;
-use quorate_tools::{self as tools, workspace};
+use quorate_programs::needs::LLVM_COV;
+use quorate_programs::{self as tools, workspace};
 
 const CRATES: [&str; 3] = ["log", "member", "store"];
 /// More seeds increase the coverage only slightly.

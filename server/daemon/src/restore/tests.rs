@@ -11,7 +11,7 @@ use super::*;
 /// A copy of a backup from before there were generations. It ends with revision 30, at index 36.
 fn sample_location(directory: &Path) -> Location {
     let sample =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../features/backup-io/testdata/format-1");
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../formats/backup-io/testdata/format-1");
     for folder in quorate_backup::FOLDERS {
         fs::create_dir(directory.join(folder)).unwrap();
         for entry in fs::read_dir(sample.join(folder)).unwrap() {

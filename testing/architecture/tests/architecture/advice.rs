@@ -5,7 +5,7 @@ use std::fs::read_to_string;
 use anyhow::Result;
 use regex::Regex;
 
-use quorate_tools::workspace::{has_ending, root, walk};
+use quorate_programs::workspace::{has_ending, root, walk};
 
 /// The folders whose texts operators see. The demo destroys its own data on request.
 const FOLDERS: [&str; 7] =

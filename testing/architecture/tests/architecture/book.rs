@@ -7,7 +7,7 @@ use std::fs::read_to_string;
 use anyhow::{Context, Result, ensure};
 use regex::Regex;
 
-use quorate_tools::workspace::root;
+use quorate_programs::workspace::root;
 
 /// Counted as by `wc -w`, so code blocks and the bars of tables count, too.
 const MAX_WORDS: usize = 55_000;

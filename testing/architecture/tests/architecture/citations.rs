@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use regex::Regex;
 
-use quorate_tools::workspace::{has_ending, walk};
+use quorate_programs::workspace::{has_ending, walk};
 
 /// A path in the repository, or a document.
 const CITATION: &str = concat!(

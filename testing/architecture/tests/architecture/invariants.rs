@@ -14,7 +14,7 @@ use std::path::Path;
 use anyhow::Result;
 use regex::Regex;
 
-use quorate_tools::workspace::walk;
+use quorate_programs::workspace::walk;
 
 const DECLARED: &str = r"^//! (?P<label>[A-Z]+-\d+): ";
 /// A label that would not be unique, such as `J2.`

@@ -21,8 +21,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 
-use quorate_tools::workspace::{CRATE_FOLDERS, has_ending, root, walk};
-use quorate_tools::{cargo, host, output};
+use quorate_programs::workspace::{CRATE_FOLDERS, has_ending, root, walk};
+use quorate_programs::{cargo, host, output};
 
 use self::syntax::Crate;
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use regex::{Captures, Regex};
 
-use quorate_tools::workspace::{has_ending, walk};
+use quorate_programs::workspace::{has_ending, walk};
 
 /// A comment or a literal. Either may contain brackets, or text that looks like an attribute.
 const TOKEN: &str = concat!(

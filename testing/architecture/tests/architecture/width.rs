@@ -9,7 +9,7 @@ use std::path::Path;
 use anyhow::Result;
 use regex::Regex;
 
-use quorate_tools::workspace::{has_ending, walk};
+use quorate_programs::workspace::{has_ending, walk};
 
 const MAX_COLUMNS: usize = 100;
 

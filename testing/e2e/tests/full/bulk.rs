@@ -45,7 +45,7 @@ fn values_need_no_memory_and_their_disk_space_is_reclaimed() -> Result<()> {
 
 async fn run(keys: u32) -> Result<()> {
     // The usual temporary directory may be in memory.
-    let dir = quorate_tools::workspace::empty_dir("bulk")?;
+    let dir = quorate_programs::workspace::empty_dir("bulk")?;
     let data_dir = format!("--data-dir={}", dir.display());
     let flags = ["--quota-backend-bytes=-1", "--auto-compaction-retention=0", &data_dir];
     let mut member = single(&server(), &flags);

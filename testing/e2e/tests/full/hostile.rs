@@ -10,10 +10,10 @@ use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use quorate_programs::workspace;
 use quorate_testkit::hostile::{Attacker, DOMAIN_FLAG, SILENT_CONNECTIONS, Tenant};
 use quorate_testkit::{Member, Response, TIMEOUT, base64, cluster, int, os};
 use quorate_testkit::{seed_or, soak_time, try_wait_for, wait_for_rest};
-use quorate_tools::workspace;
 use serde_json::json;
 
 const MIB: u64 = 1 << 20;

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
+use quorate_programs::needs::{SCRIPT, needs};
 use quorate_testkit::{Member, Output, Process, base64, cluster, int, program};
-use quorate_tools::needs::{SCRIPT, needs};
 use serde_json::json;
 
 /// Deletes the keys below `k/`, of which `k/leased` has a lease, and undoes that. The lease ends

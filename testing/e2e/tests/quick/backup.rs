@@ -6,10 +6,10 @@ use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use fastrand::Rng;
+use quorate_programs::workspace::walk;
 use quorate_testkit::damage::copy_data;
 use quorate_testkit::states::{self, State};
 use quorate_testkit::{Member, grpc, program, run, seed, wait_until};
-use quorate_tools::workspace::walk;
 
 /// Starts a member, and returns it with the directory of its backup.
 fn start() -> (Member, PathBuf) {

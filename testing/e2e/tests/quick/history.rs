@@ -4,10 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use quorate_programs::workspace::walk;
 use quorate_testkit::{
     Member, Output, Port, Process, Signal, base64, cluster, program, run, wait_until,
 };
-use quorate_tools::workspace::walk;
 use serde_json::json;
 
 const KEY: &str = "/registry/deployments/shop/web";

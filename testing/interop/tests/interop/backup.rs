@@ -8,13 +8,13 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
 use fastrand::Rng;
+use quorate_programs::needs::{MINIO, needs};
 use quorate_testkit::minio::Minio;
 use quorate_testkit::states::{self, State};
 use quorate_testkit::{
     Member, Signal, TIMEOUT, grpc, http, program, run, scratch, seed, server, size, start_all,
     three, try_wait_for, wait_for,
 };
-use quorate_tools::needs::{MINIO, needs};
 use tokio::runtime::Runtime;
 
 const URL: &str = "s3://backups/cluster";

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use quorate_programs::needs::{DISCOVERY, ETCD, needs};
 use quorate_testkit::{Member, Port, Process, http, server, single, wait_for};
-use quorate_tools::needs::{DISCOVERY, ETCD, needs};
 
 /// Three members form a cluster, a fourth joins as learner, and a fifth is refused. Three etcd
 /// members use a second token.

@@ -11,13 +11,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use quorate_programs::needs::{CURL, ETCD3GW, needs};
+use quorate_programs::output;
 use quorate_testkit::certificates::Authority;
 use quorate_testkit::os::use_own_network;
 use quorate_testkit::{
     Member, Process, ProcessGroup, Signal, http, program, run, scratch, server, tail, try_wait_for,
 };
-use quorate_tools::needs::{CURL, ETCD3GW, needs};
-use quorate_tools::output;
 
 use crate::languages;
 

@@ -5,12 +5,12 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, lchown, sy
 use std::path::Path;
 use std::process::Command;
 
+use quorate_programs::needs::{STRACE, needs};
+use quorate_programs::workspace::{root, walk};
 use quorate_testkit::{Output, program, program_path, run};
-use quorate_tools::needs::{STRACE, needs};
-use quorate_tools::workspace::{root, walk};
 
 fn snapshot() -> String {
-    root().join("features/etcd-files/testdata/etcd-3.4.23.snapshot").display().to_string()
+    root().join("formats/etcd-files/testdata/etcd-3.4.23.snapshot").display().to_string()
 }
 
 /// Runs a command in `dir`, and checks that it syncs each of these paths after its last rename.

@@ -10,9 +10,9 @@ use anyhow::{Result, ensure};
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use tokio::task::JoinSet;
 
+use quorate_programs::needs::{CHROMIUM, PLAYWRIGHT, needs};
+use quorate_programs::workspace::{empty_dir, root};
 use quorate_testkit::{Member, grpc, server, three};
-use quorate_tools::needs::{CHROMIUM, PLAYWRIGHT, needs};
-use quorate_tools::workspace::{empty_dir, root};
 
 use crate::run_script;
 

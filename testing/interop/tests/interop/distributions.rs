@@ -3,10 +3,10 @@
 
 use std::process::Command;
 
+use quorate_programs::needs::{CURL, ETCD, IP, OPENSSL, needs};
+use quorate_programs::workspace::root;
 use quorate_testkit::os::needs_root;
 use quorate_testkit::{scratch, server};
-use quorate_tools::needs::{CURL, ETCD, IP, OPENSSL, needs};
-use quorate_tools::workspace::root;
 
 use crate::run_script;
 

@@ -1,8 +1,8 @@
 //! Runs the tests of the crate etcd-client, from a package outside the workspace.
 
+use quorate_programs::cargo;
+use quorate_programs::needs::{ETCD_CLIENT, needs};
 use quorate_testkit::start_all;
-use quorate_tools::cargo;
-use quorate_tools::needs::{ETCD_CLIENT, needs};
 
 use crate::{on_default_port, run_script};
 

@@ -18,11 +18,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use quorate_programs::needs::{CURL, ETCD, needs};
+use quorate_programs::search_path;
+use quorate_programs::workspace::{self, root};
 use quorate_testkit::golden::{Normaliser, Script, Shell, Step, print_difference};
 use quorate_testkit::{Member, ProcessGroup, http, program_path, scratch, server, single, three};
-use quorate_tools::needs::{CURL, ETCD, needs};
-use quorate_tools::search_path;
-use quorate_tools::workspace::{self, root};
 use tempfile::TempDir;
 
 use crate::tenant;
@@ -139,7 +139,7 @@ fn replay(kind: &str, name: &str, release: Release) -> Result<()> {
         (Release::V3_4, true) => [server] = needs([ETCD]),
         (Release::V3_7, false) => programs = quoratectl_as_etcdctl(),
         (Release::V3_7, true) => {
-            let version = quorate_tools::output(Command::new("etcdctl").arg("version"))?;
+            let version = quorate_programs::output(Command::new("etcdctl").arg("version"))?;
             ensure!(
                 version.contains("version: 3.7."),
                 "this records from etcdctl 3.7, not {version}"

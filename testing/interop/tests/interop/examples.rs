@@ -8,13 +8,13 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
+use quorate_programs::needs::{CURL, ETCD, needs};
+use quorate_programs::search_path;
+use quorate_programs::workspace::root;
 use quorate_testkit::golden::Shell;
 use quorate_testkit::golden::pages::run_all;
 use quorate_testkit::os::use_own_network;
 use quorate_testkit::{Process, ProcessGroup, http, program, scratch, server, wait_until};
-use quorate_tools::needs::{CURL, ETCD, needs};
-use quorate_tools::search_path;
-use quorate_tools::workspace::root;
 
 #[test]
 fn readme() -> Result<()> {

@@ -8,9 +8,9 @@ use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result, bail};
-use quorate_tools::needs::{ETCD_CLIENT, GO, NODE, needs};
-use quorate_tools::workspace::{files, root};
-use quorate_tools::{cargo, output};
+use quorate_programs::needs::{ETCD_CLIENT, GO, NODE, needs};
+use quorate_programs::workspace::{files, root};
+use quorate_programs::{cargo, output};
 
 /// Returns the words of the command that runs a file below `examples`. `python` is the directory of
 /// a virtual environment's programs, and `dir` is for temporary files.

@@ -14,11 +14,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use quorate_programs::needs::{ETCD as ETCD_PROGRAMS, needs};
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::mirrorpb::StatusRequest;
 use quorate_proto::mirrorpb::mirror_client::MirrorClient;
 use quorate_testkit::{Member, Process, grpc, program, seed, server, size, three, try_wait_for};
-use quorate_tools::needs::{ETCD as ETCD_PROGRAMS, needs};
 
 use crate::snapshot::client::Client;
 use clients::Clients;

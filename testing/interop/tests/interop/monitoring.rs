@@ -12,10 +12,10 @@ use anyhow::{Context, Result, ensure};
 use regex::Regex;
 use serde_json::Value;
 
+use quorate_programs::needs::{PROMETHEUS, needs};
+use quorate_programs::output;
+use quorate_programs::workspace::root;
 use quorate_testkit::{Member, Port, Process, http, scratch, server, three, try_wait_for, url};
-use quorate_tools::needs::{PROMETHEUS, needs};
-use quorate_tools::output;
-use quorate_tools::workspace::root;
 
 const SCRAPE: Duration = Duration::from_secs(30);
 

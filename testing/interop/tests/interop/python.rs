@@ -7,11 +7,11 @@ use std::fs::File;
 use std::path::Path;
 use std::process::Command;
 
+use quorate_programs::needs::{AETCD, ETCD, ETCD3, ETCD3GW, PGREP, PYTHON_ETCD, SSECLIENT, needs};
+use quorate_programs::search_path;
+use quorate_programs::workspace::root;
 use quorate_testkit::os::use_own_network;
 use quorate_testkit::{Member, cluster, scratch, server, single};
-use quorate_tools::needs::{AETCD, ETCD, ETCD3, ETCD3GW, PGREP, PYTHON_ETCD, SSECLIENT, needs};
-use quorate_tools::search_path;
-use quorate_tools::workspace::root;
 
 use crate::{on_default_port, run_script, tenant};
 

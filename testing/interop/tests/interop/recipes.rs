@@ -12,9 +12,9 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use quorate_programs::needs::{ETCD, needs};
+use quorate_programs::workspace::root;
 use quorate_testkit::{base64, bytes, int, run};
-use quorate_tools::needs::{ETCD, needs};
-use quorate_tools::workspace::root;
 use serde_json::json;
 
 use exclusion::{check_election, check_lock};

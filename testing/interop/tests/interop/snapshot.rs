@@ -11,9 +11,9 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+use quorate_programs::needs::{ETCD, needs};
+use quorate_programs::output;
 use quorate_testkit::{Member, grpc, scratch, server};
-use quorate_tools::needs::{ETCD, needs};
-use quorate_tools::output;
 use tempfile::TempDir;
 
 use client::{Client, State};

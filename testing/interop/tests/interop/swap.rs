@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Result;
+use quorate_programs::needs::{ETCD, STRACE, needs};
 use quorate_testkit::{Member, Output, grpc, http, program, run, server, wait_until};
-use quorate_tools::needs::{ETCD, STRACE, needs};
 use serde_json::{Value, json};
 
 use crate::snapshot::client::Client;

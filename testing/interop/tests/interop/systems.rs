@@ -7,14 +7,14 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate_testkit::os::use_own_network;
-use quorate_testkit::{program_path, server, soak_time};
-use quorate_tools::needs::{
+use quorate_programs::needs::{
     APSCHEDULER, CHROMIUM, COREDNS, ETCD, HELM, IP, KUBERNETES, MILVUS, Need, OPENSSL, POSTGRES,
     SEAWEEDFS, SYSTEMS, TRAEFIK, VAULT, needs,
 };
-use quorate_tools::search_path;
-use quorate_tools::workspace::{empty_dir, root};
+use quorate_programs::search_path;
+use quorate_programs::workspace::{empty_dir, root};
+use quorate_testkit::os::use_own_network;
+use quorate_testkit::{program_path, server, soak_time};
 
 use crate::run_script;
 

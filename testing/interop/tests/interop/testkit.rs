@@ -3,10 +3,10 @@
 use std::net::{TcpListener, TcpStream};
 
 use anyhow::Result;
+use quorate_programs::needs::{ETCD, LSOF, needs};
 use quorate_testkit::chaos::Target::Leader;
 use quorate_testkit::chaos::{Fault, Setup, survive};
 use quorate_testkit::{cluster, os};
-use quorate_tools::needs::{ETCD, LSOF, needs};
 
 /// The checker must not demand more than etcd delivers.
 #[test]

@@ -7,9 +7,9 @@ mod users;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use quorate_programs::needs::{CURL, ETCD, OPENSSL, needs};
 use quorate_testkit::certificates::{Authority, Identity};
 use quorate_testkit::{Member, Port, http, program_path, scratch, server};
-use quorate_tools::needs::{CURL, ETCD, OPENSSL, needs};
 
 /// Defines a module with one test for each scenario, which runs with this client.
 macro_rules! scenarios {

@@ -9,8 +9,8 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 
 use quorate_interop::Installation;
+use quorate_programs::workspace::root;
 use quorate_testkit::golden::pages::{PageRunner, console_blocks};
-use quorate_tools::workspace::root;
 
 /// The pages, which of their commands run, and what happens before each without the user.
 const PAGES: [(&str, Part, &str); 13] = [

@@ -9,12 +9,12 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use quorate_interop::{Installation, System, cluster, create_network};
+use quorate_programs::needs::{PACKERS, RELEASE, needs};
+use quorate_programs::output;
+use quorate_programs::workspace::root;
 use quorate_testkit::golden::Shell;
 use quorate_testkit::golden::pages::run_all;
 use quorate_testkit::{ProcessGroup, scratch, server};
-use quorate_tools::needs::{PACKERS, RELEASE, needs};
-use quorate_tools::output;
-use quorate_tools::workspace::root;
 
 use crate::guide;
 

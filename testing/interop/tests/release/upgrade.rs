@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use fastrand::Rng;
+use quorate_programs::needs::{RELEASE, needs};
+use quorate_programs::released;
 use quorate_testkit::chaos::{self, Busy, Cluster, Load, Setup, with_cluster};
 use quorate_testkit::{server, try_wait_for};
-use quorate_tools::needs::{RELEASE, needs};
-use quorate_tools::released;
 
 /// Number of state comparisons to wait for. Members compare their states about once per election
 /// timeout.

@@ -9,7 +9,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use quorate_model::history::Member;
-use quorate_tools::needs::{IP, needs};
+use quorate_programs::needs::{IP, needs};
 use tokio::net::TcpListener;
 
 /// The namespaces of the members and the router.
@@ -49,7 +49,7 @@ impl Namespaces {
         ip(&format!("netns add {router}"))?;
         let forwarding = "echo 1 > /proc/sys/net/ipv4/ip_forward";
         let args = ["netns", "exec", &router, "sh", "-c", forwarding];
-        quorate_tools::run(Command::new("ip").args(args))?;
+        quorate_programs::run(Command::new("ip").args(args))?;
         for member in 0..self.members {
             let name = self.name(member);
             ip(&format!(

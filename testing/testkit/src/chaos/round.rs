@@ -288,7 +288,7 @@ pub fn check_history(history: &History, cluster: &Cluster) -> Result<Counts> {
     for violation in violations.iter().take(PRINTED) {
         println!("{violation}");
     }
-    let dir = quorate_tools::workspace::empty_dir(&format!("violation-{}", cluster.port(0)))?;
+    let dir = quorate_programs::workspace::empty_dir(&format!("violation-{}", cluster.port(0)))?;
     std::fs::write(dir.join("history.txt"), format!("{history:#?}"))?;
     for server in &cluster.servers {
         std::fs::write(dir.join(format!("{}.log", server.name)), server.all_logs())?;

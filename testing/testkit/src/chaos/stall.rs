@@ -14,7 +14,7 @@ pub(super) fn build_library(dir: &Path) -> Result<()> {
     std::fs::write(dir.join("stall.c"), include_str!("stall.c"))?;
     let mut cc = Command::new("cc");
     cc.args(["-shared", "-fPIC", "-O1", "-o", LIBRARY, "stall.c"]);
-    quorate_tools::run(cc.current_dir(dir))
+    quorate_programs::run(cc.current_dir(dir))
 }
 
 /// Makes a member load the library in `dir` at each start.

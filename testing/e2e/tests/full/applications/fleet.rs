@@ -16,8 +16,8 @@ use fastrand::Rng;
 use serde_json::json;
 
 use super::{Client, Cluster, fault_time};
+use quorate_programs::output;
 use quorate_testkit::{Process, Signal, scratch, seed, try_wait_for, wait_until};
-use quorate_tools::output;
 
 const AGENTS: usize = 10;
 const ENGINES: usize = 3;

@@ -17,8 +17,8 @@ use fastrand::Rng;
 use serde_json::Value;
 
 use super::{Client, Cluster, fault_time};
+use quorate_programs::output;
 use quorate_testkit::{Process, scratch, seed};
-use quorate_tools::output;
 
 const MACHINES: usize = 20;
 const MAX_DOWN: usize = 3;

@@ -14,9 +14,9 @@ use anyhow::{Context, Result, bail, ensure};
 use quorate_model::history::Member;
 use tonic::Code;
 
+use quorate_programs::workspace;
 use quorate_testkit::chaos::{self, Busy, Cluster, Load, Setup, with_cluster};
 use quorate_testkit::{damage, grpc, http, server, single, try_wait_for};
-use quorate_tools::workspace;
 
 /// Time limit for a repair.
 const LIMIT: Duration = Duration::from_secs(60);

@@ -7,9 +7,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use quorate_programs::needs::{MKFS, needs};
 use quorate_testkit::os::{Mount, use_own_mounts};
 use quorate_testkit::{Member, Signal, base64, run, wait_until};
-use quorate_tools::needs::{MKFS, needs};
 use serde_json::json;
 
 /// Fills the volume under a member, whose directory may share its blocks with a copy. The member

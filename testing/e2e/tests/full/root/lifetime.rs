@@ -17,9 +17,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use quorate_programs::workspace;
 use quorate_testkit::os::{use_own_mounts, use_own_network};
 use quorate_testkit::{grpc, int, seed, size, soak_time, wait_for_rest};
-use quorate_tools::workspace;
 use serde_json::json;
 
 use self::events::EVENTS;

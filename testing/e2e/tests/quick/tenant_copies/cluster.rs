@@ -2,10 +2,10 @@
 
 use std::fs;
 
+use quorate_programs::workspace::walk;
 use quorate_proto::mirrorpb::BeginRequest;
 use quorate_proto::mirrorpb::mirror_client::MirrorClient;
 use quorate_testkit::{Member, Output, grpc, program, run, wait_until};
-use quorate_tools::workspace::walk;
 
 use super::{Client, DOMAIN, assert_fails, ctl, now, path, start, wait_for_backup};
 

@@ -4,8 +4,8 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 
+use quorate_programs::needs::{CHROMIUM, needs};
 use quorate_testkit::{Member, base64, cluster, http, run, wait_for};
-use quorate_tools::needs::{CHROMIUM, needs};
 use serde_json::json;
 
 /// Renders a page of the console until it contains `text`.

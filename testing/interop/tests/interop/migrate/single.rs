@@ -7,8 +7,8 @@ mod verify;
 
 use std::process::Command;
 
+use quorate_programs::needs::{ETCD, needs};
 use quorate_testkit::{Member, Output, Process, base64, cluster, etcd_cluster, int, program, run};
-use quorate_tools::needs::{ETCD, needs};
 use serde_json::{Value, json};
 
 /// The member id of the alarm with which a cut-over stops the writes of etcd.

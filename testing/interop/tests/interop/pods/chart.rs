@@ -3,9 +3,9 @@
 use std::fs;
 use std::process::Command;
 
+use quorate_programs::needs::{HELM, needs};
+use quorate_programs::workspace::root;
 use quorate_testkit::{Output, run};
-use quorate_tools::needs::{HELM, needs};
-use quorate_tools::workspace::root;
 use regex::Regex;
 
 use super::release::CHART;

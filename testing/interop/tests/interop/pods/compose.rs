@@ -3,8 +3,8 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
+use quorate_programs::needs::{COMPOSE, CURL, DOCKER, needs};
 use quorate_testkit::{http, wait_for, wait_until};
-use quorate_tools::needs::{COMPOSE, CURL, DOCKER, needs};
 
 use super::sandbox::{IMAGE, Sandbox};
 

@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
+use quorate_programs::needs::{MINIO, needs};
 use quorate_testkit::minio::Minio;
-use quorate_tools::needs::{MINIO, needs};
 use serde_json::{Value, json};
 
 use super::node::{ADDRESS, Dns, Node};

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use quorate_tools::needs::{ETCD, needs};
-use quorate_tools::workspace::root;
+use quorate_programs::needs::{ETCD, needs};
+use quorate_programs::workspace::root;
 
 use super::node::{Dns, Node};
 use super::release::{CHART, Release};

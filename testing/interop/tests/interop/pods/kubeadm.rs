@@ -6,10 +6,10 @@
 use std::fs;
 use std::time::Instant;
 
+use quorate_programs::needs::{ETCD, KUBELET, KUBERNETES, LSOF, OPENSSL, needs};
+use quorate_programs::workspace::root;
 use quorate_testkit::golden::Script;
 use quorate_testkit::golden::pages::console_blocks;
-use quorate_tools::needs::{ETCD, KUBELET, KUBERNETES, LSOF, OPENSSL, needs};
-use quorate_tools::workspace::root;
 
 use super::sandbox::{Sandbox, build_image};
 

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::ops::Deref;
 
-use quorate_tools::needs::{COREDNS, CURL, HELM, KUBELET, KUBERNETES, OPENSSL, needs};
+use quorate_programs::needs::{COREDNS, CURL, HELM, KUBELET, KUBERNETES, OPENSSL, needs};
 use serde_json::{Value, json};
 
 use super::sandbox::Sandbox;

@@ -3,9 +3,9 @@
 use std::fs;
 use std::process::Command;
 
+use quorate_programs::needs::{PROMETHEUS, needs};
+use quorate_programs::workspace::root;
 use quorate_testkit::Process;
-use quorate_tools::needs::{PROMETHEUS, needs};
-use quorate_tools::workspace::root;
 use serde_json::json;
 
 use super::node::{Dns, Node};

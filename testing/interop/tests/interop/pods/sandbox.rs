@@ -7,13 +7,13 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_programs::needs::{CONTAINERD, IMAGE_TOOLS, NETFILTER, needs};
+use quorate_programs::search_path;
+use quorate_programs::workspace::root;
 use quorate_testkit::golden::Shell;
 use quorate_testkit::golden::pages::run_all;
 use quorate_testkit::os::use_own_network;
 use quorate_testkit::{Output, Process, ProcessGroup, scratch, server, tail, try_wait_for};
-use quorate_tools::needs::{CONTAINERD, IMAGE_TOOLS, NETFILTER, needs};
-use quorate_tools::search_path;
-use quorate_tools::workspace::root;
 use tempfile::TempDir;
 
 /// The name that `packaging/image.sh` gives the image.
@@ -143,7 +143,7 @@ impl Sandbox {
 impl Drop for Sandbox {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let logs = quorate_tools::workspace::files(&self.dir().join("log"), "log");
+            let logs = quorate_programs::workspace::files(&self.dir().join("log"), "log");
             for file in logs.unwrap_or_default() {
                 let text = fs::read_to_string(&file).unwrap_or_default();
                 eprintln!("--- {} ---\n{}", file.display(), tail(&text, 5));

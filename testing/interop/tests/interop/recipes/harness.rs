@@ -6,12 +6,12 @@ use std::ffi::OsString;
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use quorate_programs::needs::{SYSTEMS, needs};
 use quorate_testkit::os::use_own_network;
 use quorate_testkit::{
     Member, Port, Process, ProcessGroup, Signal, TIMEOUT, base64, bytes, int, scratch, server,
     start_all, try_wait_for, wait_for,
 };
-use quorate_tools::needs::{SYSTEMS, needs};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -5,12 +5,12 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use quorate_programs::needs::{SYSTEMS, needs};
+use quorate_programs::workspace::root;
 use quorate_testkit::os::use_own_network;
 use quorate_testkit::{
     Member, Process, Signal, base64, program, run, scratch, wait_for, wait_until,
 };
-use quorate_tools::needs::{SYSTEMS, needs};
-use quorate_tools::workspace::root;
 use serde_json::{Value, json};
 
 use super::exclusion::{check_election, check_lock};

@@ -98,7 +98,7 @@ fn import_skips_writes_that_etcd_has_refused_for_an_outdated_login() {
     let key = etcd.path("key");
     std::fs::write(&key, "secret").unwrap();
     let jwt = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display());
-    [etcd.server] = quorate_tools::needs::needs([quorate_tools::needs::ETCD]);
+    [etcd.server] = quorate_programs::needs::needs([quorate_programs::needs::ETCD]);
     etcd.start(&["--backend-batch-interval=1h", "--bcrypt-cost=4", &jwt]);
     etcd.wait_ready();
     etcd.call("auth/user/add", json!({"name": "root", "password": "secret"}));

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 /// The top-level folders whose subdirectories are crates. All but the last are the product.
-pub const CRATE_FOLDERS: [&str; 5] = ["core", "server", "features", "tools", "testing"];
+pub const CRATE_FOLDERS: [&str; 6] = ["core", "protocol", "formats", "server", "tools", "testing"];
 
 /// Returns the repository's root.
 pub fn root() -> &'static Path {
     let mut parents = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
-    parents.nth(2).expect("the manifest is in testing/tools")
+    parents.nth(2).expect("the manifest is in testing/programs")
 }
 
 /// Returns the build directory.
