@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, WatchCreateRequest, WatchResponse,
 };
 use quorate_proto::mvccpb::{self, event::EventType};
-use quorate_recipes::{Row, Txn, TxnResponse, prefix_end};
+use quorate_proto::recipes::{Row, Txn, TxnResponse, prefix_end};
 
 use crate::client::Client;
 use crate::error::{Error, ErrorKind};

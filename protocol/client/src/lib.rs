@@ -105,6 +105,7 @@
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
 mod builder;
+pub mod cli;
 mod client;
 mod countdown;
 mod error;
@@ -124,7 +125,9 @@ pub use keys::{Event, Events};
 pub use lock::{LockGuard, Loss};
 pub use login::{Connection, Credentials};
 pub use quorate_proto::Reason;
-pub use quorate_recipes::{Compare, Contender, LockGrant, Op, Row, Txn, TxnResponse, prefix_end};
+pub use quorate_proto::recipes::{
+    Compare, Contender, LockGrant, Op, Row, Txn, TxnResponse, prefix_end,
+};
 pub use session::Session;
 pub use settings::{Notice, NoticeHandler, Settings};
 pub use watcher::Watcher;

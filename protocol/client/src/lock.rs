@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::WatchCreateRequest;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
-use quorate_recipes::{Compare, Contender, LockGrant, Next};
+use quorate_proto::recipes::{Compare, Contender, LockGrant, Next};
 use tokio::sync::watch;
 use tokio::time::sleep;
 

@@ -18,6 +18,9 @@ pub mod duration;
 mod last_write;
 
 #[warn(missing_docs, clippy::all)]
+pub mod recipes;
+
+#[warn(missing_docs, clippy::all)]
 pub mod list;
 
 pub mod method;

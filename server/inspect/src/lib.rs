@@ -13,6 +13,7 @@
 mod backup_search;
 mod backups;
 mod clients;
+pub mod console;
 mod decode;
 mod handlers;
 mod history;

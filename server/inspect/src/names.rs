@@ -9,7 +9,7 @@ use quorate_node::list::MAX_LIST_BYTES;
 use quorate_node::{Pace, Unavailable};
 use quorate_proto::inspect::{NamesRequest, NamesResponse};
 use quorate_proto::list::limit;
-use quorate_recipes::prefix_end;
+use quorate_proto::recipes::prefix_end;
 use quorate_store::{KeyRange, Requester, Store};
 use tonic::Status;
 

@@ -17,7 +17,7 @@ use quorate_proto::inspect::{
     Grouping, Usage, UsageRequest, UsageResponse, Writes, WritesRequest, WritesResponse,
 };
 use quorate_proto::list::limit;
-use quorate_recipes::below;
+use quorate_proto::recipes::below;
 use quorate_store::{Key, KeyKind, KeyRange, KeyVersion, Position, Requester, Revision, Store};
 use tonic::Status;
 

@@ -18,7 +18,7 @@ use quorate_proto::inspect::{
     BackupSearch, ChangesRequest, ChangesResponse, DeletionsRequest, DeletionsResponse,
     RecoverRequest, RecoverResponse,
 };
-use quorate_recipes::below;
+use quorate_proto::recipes::below;
 use quorate_recorder::{Changes, Deletions, Moment, Recovery, Scan, Source};
 use quorate_store::{ReadError, Refusal, Requester, Revision, Store, Values};
 use tokio::runtime::Handle;

@@ -1,19 +1,21 @@
 //! Records what this member sees and how busy it is, and collects the same from the other members.
 //!
 //! One task looks at the member a few times a second, so requests do no work for this.
-//! [`quorate_activity`] decides what to record. Nothing is written to the disk: after a restart,
+//! [`timeline`] decides what to record. Nothing is written to the disk: after a restart,
 //! only the other members know what happened before.
 //!
 //! The messages between members are those of the API, so different versions can read them.
+
+mod timeline;
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use self::timeline::{EventLog, Observation, Samples, Totals, name_of, take_events};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message as _;
-use quorate_activity::{EventLog, Observation, Samples, Totals, name_of, take_events};
 use quorate_member::StateMachine;
 use quorate_proto::inspect::{ActivityRequest, ActivityResponse, MemberActivity};
 use quorate_proto::list::limit;

@@ -12,7 +12,7 @@
 //!   `quorate_net`, and their wire formats to `quorate_api`.
 //!
 //! Code that needs no running member belongs elsewhere, as in `quorate_auth`, `quorate_audit`,
-//! `quorate_activity` and `quorate_scheduler`.
+//! `activity::timeline` and `quorate_scheduler`.
 //!
 //! [`Running::start`] creates the parts of a member, and [`Node`] hands them out. Requests get only
 //! those of one store, in a [`StoreHandle`]. A part refers only to parts in lower rows, and shares

@@ -174,7 +174,7 @@ pub async fn with_node<T>(config: &Config, test: impl AsyncFnOnce(&Running) -> T
 pub fn router(node: &Node) -> Router {
     let grpc = grpc::Api::new(node.clone(), Duration::MAX).with_inspect(quorate_inspect::handle);
     let config = quorate_api::Config {
-        console_pages: Some(&quorate_console::Pages),
+        console_pages: Some(&quorate_inspect::console::Pages),
         survivor: None,
         ..quorate_api::Config::default()
     };

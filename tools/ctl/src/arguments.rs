@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 
 use bytes::Bytes;
-use quorate_cli::failure::Failure;
+use quorate_client::cli::failure::Failure;
 use quorate_client::prefix_end;
 
 /// A key, a range of keys, or all keys with a prefix.

@@ -6,10 +6,10 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser};
-use quorate_cli::failure::Failure;
-use quorate_cli::flags::{flags_from_variables, with_global_flags};
-use quorate_cli::suggestions::{with_restore_tip, without_hidden};
 use quorate_client::Client;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::flags::{flags_from_variables, with_global_flags};
+use quorate_client::cli::suggestions::{with_restore_tip, without_hidden};
 use quorate_kubernetes::View;
 
 use crate::commands;

@@ -40,8 +40,8 @@ mod watch;
 mod words;
 mod work;
 
-use quorate_cli::completion::Completion;
-use quorate_cli::failure::Failure;
+use quorate_client::cli::completion::Completion;
+use quorate_client::cli::failure::Failure;
 
 use crate::context::Context;
 use crate::print::Printer;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_cli::failure::Failure;
-use quorate_cli::flags::ConnectionFlags;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::flags::ConnectionFlags;
 use quorate_client::{Client, Error, Reason, Settings};
 use quorate_proto::Unary;
 

@@ -4,7 +4,7 @@
 use std::ffi::OsString;
 
 use clap::{Arg, ArgMatches, Command};
-use quorate_cli::failure::Failure;
+use quorate_client::cli::failure::Failure;
 
 const ID: &str = "extra";
 

@@ -13,8 +13,8 @@ use quorate_backup::{
     Restored, replay,
 };
 use quorate_backup_io::{Location, ScratchDisk};
-use quorate_cli::failure::Failure;
-use quorate_cli::progress::Progress;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::progress::Progress;
 use quorate_member::DiskValues;
 use quorate_net::tls::certificate_tenant;
 use quorate_proto::inspect::Gap;

@@ -23,8 +23,8 @@ mod print;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use quorate_cli::failure::Failure;
-use quorate_cli::runtime;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::runtime;
 
 /// Executes the command line of this process.
 pub fn main() -> ExitCode {

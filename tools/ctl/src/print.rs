@@ -10,7 +10,7 @@ use quorate_kubernetes::{Error, View, decode};
 use quorate_proto::mvccpb::KeyValue;
 use unicode_width::UnicodeWidthStr as _;
 
-use quorate_cli::failure::Failure;
+use quorate_client::cli::failure::Failure;
 
 use crate::message;
 

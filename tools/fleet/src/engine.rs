@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
-use quorate_cli::failure::Failure;
-use quorate_cli::note;
-use quorate_cli::retries::note_retry;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::note;
+use quorate_client::cli::retries::note_retry;
 use quorate_client::{Client, LockGuard};
-use quorate_recipes::{Compare, Contender, Op, Txn};
+use quorate_proto::recipes::{Compare, Contender, Op, Txn};
 
 use crate::fleet::{Fleet, key, wait_for_change};
 use crate::schedule::schedule;

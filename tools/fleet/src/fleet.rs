@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_cli::failure::Failure;
+use quorate_client::cli::failure::Failure;
 use quorate_client::{Client, Watcher, prefix_end};
 use quorate_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use quorate_proto::mvccpb::KeyValue;

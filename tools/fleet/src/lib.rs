@@ -26,12 +26,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser};
-use quorate_cli::completion::Completion;
-use quorate_cli::failure::Failure;
-use quorate_cli::flags::{ConnectionFlags, flags_from_variables, with_global_flags};
-use quorate_cli::runtime;
-use quorate_cli::suggestions::without_hidden;
 use quorate_client::Client;
+use quorate_client::cli::completion::Completion;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::flags::{ConnectionFlags, flags_from_variables, with_global_flags};
+use quorate_client::cli::runtime;
+use quorate_client::cli::suggestions::without_hidden;
 
 use agent::Agent;
 use unit::{Instance, name};

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 use quorate_backup::Restored;
-use quorate_cli::flags::with_password;
+use quorate_client::cli::flags::with_password;
 use quorate_client::{Client, Settings};
 use quorate_etcd_files::bolt::Database;
 use quorate_proto::inspect::{Tenant, TenantsRequest};
@@ -37,7 +37,7 @@ use errors::{Program, settings_error};
 /// # Errors
 /// An error that does not pass by itself.
 pub fn run(command: &Migrate, shutdown: impl Future<Output = ()>) -> Result<(), String> {
-    let runtime = quorate_cli::runtime().map_err(|failure| failure.text)?;
+    let runtime = quorate_client::cli::runtime().map_err(|failure| failure.text)?;
     let limits = CopyLimits::divided_by(command.divide_limits);
     let host = Process::new("quorate", [command.source(), command.target()]);
     runtime.block_on(async {

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::io;
 use std::path::Path;
 
-use quorate_cli::suggestions::{with_restore_tip, without_hidden};
+use quorate_client::cli::suggestions::{with_restore_tip, without_hidden};
 use quorate_daemon::config::{self, Config, ParsedFlags, Query, UsageError};
 use quorate_migrate::Migrate;
 use quorate_util::{Rescue, RestoreBackup, Util, UtilCommand};

@@ -1,6 +1,7 @@
 //! The command line of `quorate`: the server's flags and the commands beside them.
 
 mod completion;
+pub mod demo;
 mod help;
 mod invocation;
 

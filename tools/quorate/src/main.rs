@@ -14,10 +14,10 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use quorate::Invocation;
+use quorate::demo;
 use quorate_daemon::config::{Config, LogOutput, version};
 use quorate_daemon::shutdown::{self, Phase};
 use quorate_daemon::{logging, memory, serve};
-use quorate_demo as demo;
 use quorate_migrate::Migrate;
 use quorate_net::Scheme;
 use quorate_net::limits;

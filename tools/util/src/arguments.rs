@@ -10,7 +10,7 @@ use clap::{Args, Id, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use quorate_backup::KeyFile;
 use quorate_backup_io::Location;
-use quorate_cli::time::MOMENT;
+use quorate_client::cli::time::MOMENT;
 use quorate_daemon::config::Config;
 use quorate_etcd_files::{Options, SnapshotStatus};
 use quorate_rescue::RestoreSettings;

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-use quorate_cli::progress::Progress;
+use quorate_client::cli::progress::Progress;
 use quorate_daemon::local_request::RESET_ROOT_PASSWORD;
 use quorate_daemon::rescue::Task;
 use quorate_daemon::restore::write;

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_backup::{BackupError, Catalog, Generation, RecoveryTarget, Repository};
-use quorate_cli::progress::Progress;
+use quorate_client::cli::progress::Progress;
 use quorate_daemon::config::parse_recovery_target;
 use quorate_daemon::restore::{RestoreError, is_beyond_end, periods, write};
 use quorate_daemon::{bootstrap, layout};

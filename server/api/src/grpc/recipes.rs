@@ -1,4 +1,4 @@
-//! The Lock and Election services: run the recipes of `quorate_recipes` on this member.
+//! The Lock and Election services: run the recipes of `quorate_proto::recipes` on this member.
 //!
 //! A call does nothing that its client could not do with KV calls, and each step is checked against
 //! the client's current rights. Each waiting call has its own task, so that it leaves the queue
@@ -20,14 +20,14 @@ use quorate_proto::convert;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, ResponseHeader};
 use quorate_proto::method::{ElectionMethod, LockMethod};
 use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::recipes::{
+    Contender, LeaderStatus, LockGrant, Next, Op, Row, Txn, TxnResponse, below, leader,
+};
 use quorate_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
 use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
-use quorate_recipes::{
-    Contender, LeaderStatus, LockGrant, Next, Op, Row, Txn, TxnResponse, below, leader,
-};
 use quorate_scheduler::share_thread;
 use quorate_store::auth::Rights;
 use quorate_store::command::Range;

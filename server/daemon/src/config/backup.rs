@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_backup::{KeyFile, RecoveryTarget};
 use quorate_backup_io::Location;
-use quorate_cli::time::moment;
+use quorate_client::cli::time::moment;
 use quorate_node::config::BackupConfig;
 use quorate_proto::duration;
 use quorate_proto::inspect::Moment;

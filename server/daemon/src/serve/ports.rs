@@ -83,7 +83,7 @@ impl<'a> Ports<'a> {
             enable_v2: config.enable_v2,
             enable_grpc_gateway: config.enable_grpc_gateway,
             console: config.console,
-            console_pages: Some(&quorate_console::Pages),
+            console_pages: Some(&quorate_inspect::console::Pages),
             survivor: Some(self.survivor.clone()),
             set_log_level: logging::set_level,
         };

@@ -10,7 +10,7 @@
 
 use bytes::Bytes;
 use quorate_planted::planted;
-use quorate_recipes::{Contender, LockGrant, Next, Op, Txn, TxnResponse};
+use quorate_proto::recipes::{Contender, LockGrant, Next, Op, Txn, TxnResponse};
 use quorate_store::command::{Operation, RequestId};
 use quorate_store::{Outcome, Reply, StoreId};
 

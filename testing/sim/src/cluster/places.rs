@@ -3,7 +3,7 @@
 //! PLACES-1: the semaphore's limit on rebooting machines holds, even with paused machines and
 //! repeated requests.
 
-use quorate_recipes::{Semaphore, SemaphoreError, Txn, TxnResponse};
+use quorate_proto::recipes::{Semaphore, SemaphoreError, Txn, TxnResponse};
 use quorate_store::command::RequestId;
 use quorate_store::{Outcome, Reply};
 

@@ -1,5 +1,5 @@
-use quorate_cli::failure::Failure;
 use quorate_client::Client;
+use quorate_client::cli::failure::Failure;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmResponse};
 

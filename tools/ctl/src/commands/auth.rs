@@ -1,5 +1,5 @@
-use quorate_cli::failure::Failure;
 use quorate_client::Reason;
+use quorate_client::cli::failure::Failure;
 use quorate_proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest,
     AuthUserGrantRoleRequest,

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
-use quorate_cli::failure::Failure;
-use quorate_cli::progress::duration;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::progress::duration;
 use quorate_client::{Client, Settings};
 use quorate_proto::etcdserverpb::StatusRequest;
 use quorate_proto::inspect::{BackupCopy, BackupsRequest, BackupsResponse, Member, MembersRequest};

@@ -2,8 +2,8 @@ use std::ffi::OsString;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use quorate_cli::failure::Failure;
-use quorate_cli::time::{MOMENT, moment};
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::time::{MOMENT, moment};
 use quorate_client::prefix_end;
 use quorate_kubernetes::DEFAULT_ROOT;
 use quorate_proto::etcdserverpb::ResponseHeader;

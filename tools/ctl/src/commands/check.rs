@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate_cli::failure::Failure;
-use quorate_cli::progress::Progress;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::progress::Progress;
 use quorate_client::{Client, prefix_end};
 use quorate_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest,

@@ -1,7 +1,7 @@
 use std::cmp::Reverse;
 
-use quorate_cli::failure::Failure;
-use quorate_cli::note;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::note;
 use quorate_proto::inspect::{ActivityRequest, Client, CloseClientRequest, MemberActivity};
 use quorate_proto::time::rfc1123;
 

@@ -8,9 +8,9 @@ mod rollout;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use quorate_cli::failure::Failure;
-use quorate_cli::note;
 use quorate_client::Reason;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::note;
 use quorate_proto::inspect::{Member, MembersRequest, MembersResponse, Problem, ResizeRequest};
 use quorate_proto::{SPLIT_BRAIN_ADVICE, duration};
 

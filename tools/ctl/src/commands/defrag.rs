@@ -1,8 +1,8 @@
 use std::time::Instant;
 
-use quorate_cli::failure::Failure;
-use quorate_cli::note;
-use quorate_cli::progress::Progress;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::note;
+use quorate_client::cli::progress::Progress;
 use quorate_proto::etcdserverpb::DefragmentRequest;
 
 use super::endpoint::Targets;

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
-use quorate_cli::failure::Failure;
-use quorate_cli::note;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::note;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse};
 
 use crate::arguments::Keys;

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
-use quorate_cli::failure::Failure;
-use quorate_cli::time::{MOMENT, moment};
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::time::{MOMENT, moment};
 use quorate_proto::inspect::{DeletionsRequest, DeletionsResponse, Incident, Moment};
 use quorate_proto::time::rfc3339;
 

@@ -8,7 +8,7 @@ mod tenants;
 use std::time::SystemTime;
 
 use futures_util::future::join_all;
-use quorate_cli::failure::Failure;
+use quorate_client::cli::failure::Failure;
 use quorate_client::{Client, Reason, Settings};
 use quorate_proto::etcdserverpb::{
     AuthRoleGetRequest, AuthStatusRequest, RangeRequest, ResponseHeader, StatusRequest,

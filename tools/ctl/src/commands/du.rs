@@ -1,6 +1,6 @@
 use std::ffi::OsString;
 
-use quorate_cli::failure::Failure;
+use quorate_client::cli::failure::Failure;
 use quorate_kubernetes::DEFAULT_ROOT;
 use quorate_proto::inspect::{
     Grouping, Usage, UsageRequest, UsageResponse, Writes, WritesRequest, WritesResponse,

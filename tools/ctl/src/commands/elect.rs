@@ -1,14 +1,14 @@
 use std::ffi::OsString;
 
-use quorate_cli::failure::Failure;
-use quorate_cli::time::seconds;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::time::seconds;
 use quorate_client::{Watcher, prefix_end};
 use quorate_proto::etcdserverpb::{
     RangeRequest, RangeResponse, ResponseHeader, WatchCreateRequest,
 };
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::mvccpb::event::EventType;
-use quorate_recipes::{Contender, LeaderStatus, leader};
+use quorate_proto::recipes::{Contender, LeaderStatus, leader};
 
 use super::{get, work};
 use crate::arguments::bytes;

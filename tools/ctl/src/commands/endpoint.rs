@@ -2,8 +2,8 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use futures_util::future::join_all;
-use quorate_cli::failure::Failure;
-use quorate_cli::note;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::note;
 use quorate_client::{Client, Reason};
 use quorate_proto::Unary;
 use quorate_proto::etcdserverpb::{

@@ -1,5 +1,5 @@
-use quorate_cli::failure::Failure;
-use quorate_cli::time::{MOMENT, optional_moment};
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::time::{MOMENT, optional_moment};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};

@@ -2,8 +2,8 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::ops::ControlFlow;
 
-use quorate_cli::failure::Failure;
-use quorate_cli::time::{MOMENT, optional_moment};
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::time::{MOMENT, optional_moment};
 use quorate_kubernetes::{Error, Object, View, decode};
 use quorate_proto::inspect::{self, Gap, HistoryRequest, HistoryResponse, Version};
 use quorate_proto::time::rfc1123;

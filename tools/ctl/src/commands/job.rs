@@ -3,8 +3,8 @@
 use std::num::ParseIntError;
 use std::time::Duration;
 
-use quorate_cli::failure::Failure;
-use quorate_cli::note;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::note;
 use quorate_proto::inspect::change_job_request::Action;
 use quorate_proto::inspect::job::{Kind, Outcome, Step};
 use quorate_proto::inspect::{self, ChangeJobRequest, JobsRequest};

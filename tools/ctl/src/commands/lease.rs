@@ -1,8 +1,8 @@
 use std::time::Duration;
 
-use quorate_cli::failure::Failure;
-use quorate_cli::time::seconds;
 use quorate_client::Error;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::time::seconds;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
     ResponseHeader,

@@ -1,8 +1,8 @@
 use std::ffi::OsString;
 
-use quorate_cli::failure::Failure;
-use quorate_cli::time::seconds;
-use quorate_recipes::Contender;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::time::seconds;
+use quorate_proto::recipes::Contender;
 
 use super::work;
 use crate::arguments::{bytes, required};

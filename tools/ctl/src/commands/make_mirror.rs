@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_cli::failure::Failure;
-use quorate_cli::flags::with_password;
-use quorate_cli::progress::Progress;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::flags::with_password;
+use quorate_client::cli::progress::Progress;
 use quorate_client::{Client, Error, Reason, Settings, Watcher};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{

@@ -1,5 +1,5 @@
-use quorate_cli::failure::Failure;
 use quorate_client::Client;
+use quorate_client::cli::failure::Failure;
 use quorate_proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberRemoveRequest, MemberUpdateRequest, ResponseHeader,

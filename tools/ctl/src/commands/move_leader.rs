@@ -1,4 +1,4 @@
-use quorate_cli::failure::Failure;
+use quorate_client::cli::failure::Failure;
 use quorate_proto::etcdserverpb::{MoveLeaderRequest, StatusRequest};
 
 use super::member;

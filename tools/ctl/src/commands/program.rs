@@ -1,7 +1,7 @@
 //! Information about the program itself.
 
 use clap::Command;
-use quorate_cli::failure::Failure;
+use quorate_client::cli::failure::Failure;
 
 use crate::context::Globals;
 use crate::print::Printer;

@@ -2,7 +2,7 @@ use std::ffi::OsString;
 use std::io::Read as _;
 
 use bytes::Bytes;
-use quorate_cli::failure::Failure;
+use quorate_client::cli::failure::Failure;
 use quorate_proto::etcdserverpb::{PutRequest, PutResponse};
 
 use crate::arguments::{bytes, number, required};

@@ -4,12 +4,12 @@ use std::process::Command;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use quorate_cli::failure::Failure;
-use quorate_cli::{machine_id, note};
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::{machine_id, note};
 use quorate_client::{Client, Error, Watcher};
 use quorate_proto::etcdserverpb::WatchCreateRequest;
+use quorate_proto::recipes::{Semaphore, SemaphoreError, TxnResponse};
 use quorate_proto::time::{rfc1123, unix_ms};
-use quorate_recipes::{Semaphore, SemaphoreError, TxnResponse};
 
 use super::work::{self, Signals};
 use crate::context::Context;

@@ -5,8 +5,8 @@ mod search;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use quorate_cli::failure::Failure;
-use quorate_cli::time::{MOMENT, moment};
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::time::{MOMENT, moment};
 use quorate_kubernetes::{
     Blueprint, DEFAULT_ROOT, LabelSelector, ObjectKey, Plan, is_other_cluster,
 };

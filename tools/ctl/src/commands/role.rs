@@ -1,7 +1,7 @@
 use std::os::unix::ffi::OsStrExt as _;
 
 use bytes::Bytes;
-use quorate_cli::failure::Failure;
+use quorate_client::cli::failure::Failure;
 use quorate_client::prefix_end;
 use quorate_proto::authpb::Permission;
 use quorate_proto::authpb::permission::Type;

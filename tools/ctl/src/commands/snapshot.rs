@@ -4,8 +4,8 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate_cli::failure::Failure;
-use quorate_cli::progress::Progress;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::progress::Progress;
 use quorate_etcd_files::Download;
 use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;

@@ -9,8 +9,8 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use quorate_cli::failure::Failure;
-use quorate_cli::note;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::note;
 use quorate_client::{ErrorKind, Reason};
 use quorate_proto::inspect::change_tenant_request::{Action, Openness};
 use quorate_proto::inspect::job::Step;

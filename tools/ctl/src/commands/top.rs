@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, stdout};
 use std::time::{Duration, Instant};
 
-use quorate_cli::failure::Failure;
+use quorate_client::cli::failure::Failure;
 use quorate_proto::duration;
 use quorate_proto::inspect::{
     ActivityRequest, Client, MemberActivity, MethodCalls, Writes, WritesRequest,

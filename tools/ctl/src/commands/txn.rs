@@ -1,7 +1,7 @@
 use std::io::{BufRead as _, Write as _, stdin, stdout};
 
 use bytes::Bytes;
-use quorate_cli::failure::Failure;
+use quorate_client::cli::failure::Failure;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;

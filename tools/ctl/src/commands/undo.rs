@@ -1,7 +1,7 @@
 use std::io::{BufRead as _, IsTerminal as _, Write as _, stderr, stdin};
 
-use quorate_cli::failure::Failure;
-use quorate_cli::time::{MOMENT, moment};
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::time::{MOMENT, moment};
 use quorate_proto::inspect::{KeyDifference, Moment, UndoRequest, UndoResponse};
 
 use super::changes::resolve;

@@ -4,7 +4,7 @@
 //! (docs/formats/command.md). The continuous backup has a separate format
 //! (docs/formats/backup.md), which changes as soon as all members are upgraded.
 
-use quorate_cli::failure::Failure;
+use quorate_client::cli::failure::Failure;
 use serde_json::json;
 
 use super::doctor::checks::{Cluster, Member, full_quota};

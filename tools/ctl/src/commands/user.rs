@@ -1,5 +1,5 @@
-use quorate_cli::failure::Failure;
-use quorate_cli::terminal::read_password;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::terminal::read_password;
 use quorate_proto::authpb::UserAddOptions;
 use quorate_proto::etcdserverpb::{
     AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,

@@ -2,10 +2,10 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::BufRead as _;
 
-use quorate_cli::failure::Failure;
-use quorate_cli::note;
-use quorate_cli::time::{MOMENT, optional_moment};
 use quorate_client::Watcher;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::note;
+use quorate_client::cli::time::{MOMENT, optional_moment};
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use quorate_proto::inspect::Moment;
 use quorate_proto::mvccpb::Event;

@@ -7,8 +7,8 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 
 use clap::{Command, Subcommand};
-use quorate_cli::failure::Failure;
-use quorate_cli::flags::with_go_booleans;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::flags::with_go_booleans;
 
 /// Parses a line as one of the subcommands of `T`.
 pub(super) fn command<T: Subcommand>(line: &[u8]) -> Result<T, Failure> {

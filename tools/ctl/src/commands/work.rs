@@ -15,7 +15,7 @@ use std::time::Duration;
 use nix::sys::signal::{SigSet, Signal, kill, killpg};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getpgrp, tcgetpgrp, tcsetpgrp};
-use quorate_cli::failure::Failure;
+use quorate_client::cli::failure::Failure;
 use quorate_client::{Contender, LockGuard, Loss};
 use quorate_proto::etcdserverpb::RangeRequest;
 use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};

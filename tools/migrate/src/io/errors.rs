@@ -1,7 +1,7 @@
 //! Converts the errors of the client library. Their messages name the running program's flags.
 
-use quorate_cli::failure::Failure;
-use quorate_cli::setting::{Flag, with_flags};
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::setting::{Flag, with_flags};
 use quorate_client::{Error, Reason};
 
 use crate::stop::RequestError;

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_cli::retries::note_notices;
 use quorate_client::Settings;
+use quorate_client::cli::retries::note_notices;
 
 use crate::command::Migrate;
 

@@ -2,7 +2,7 @@
 //! have different histories, and what a member reports without a login.
 
 use futures_util::future::join_all;
-use quorate_cli::failure::Failure;
+use quorate_client::cli::failure::Failure;
 use quorate_client::{Client, Reason};
 use quorate_member::handshake::Lineage;
 use quorate_proto::inspect::{LastWrite, MembersRequest, MembersResponse};

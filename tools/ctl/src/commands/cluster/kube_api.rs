@@ -5,7 +5,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use quorate_cli::failure::Failure;
+use quorate_client::cli::failure::Failure;
 use reqwest::{Certificate, Client, Method, StatusCode};
 use serde_json::{Value, json};
 

@@ -4,8 +4,8 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_cli::failure::Failure;
-use quorate_cli::note;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::note;
 use quorate_proto::duration;
 
 use super::kube_api::KubeApi;

@@ -1,6 +1,6 @@
 //! Finds tenants that are stopped, nearly full, or left over.
 
-use quorate_cli::failure::Failure;
+use quorate_client::cli::failure::Failure;
 use quorate_client::{Client, Reason};
 use quorate_proto::inspect::job::{Kind, Outcome};
 use quorate_proto::inspect::tenant::Status;

@@ -11,7 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use poly1305::Poly1305;
 use poly1305::universal_hash::KeyInit as _;
-use quorate_cli::failure::Failure;
+use quorate_client::cli::failure::Failure;
 use quorate_kubernetes::is_object;
 use salsa20::XSalsa20;
 use salsa20::cipher::{KeyIvInit as _, StreamCipher as _};

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use quorate_cli::failure::Failure;
+use quorate_client::cli::failure::Failure;
 use quorate_kubernetes::{ApiError, ApiErrorKind, ApiRequest, ApiServer};
 use serde_json::Value;
 

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use quorate_cli::failure::Failure;
+use quorate_client::cli::failure::Failure;
 use quorate_kubernetes::{Blueprint, decode};
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::inspect::{

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::{self, Path, PathBuf};
 
 use futures_util::future::try_join_all;
-use quorate_cli::failure::Failure;
-use quorate_cli::note;
 use quorate_client::Settings;
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::note;
 use quorate_net::tls::{Authority, Holder};
 use quorate_proto::etcdserverpb::MemberListRequest;
 use quorate_proto::inspect::Tenant;

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
 use quorate_backup::{LastState, REVISION_BUMP};
-use quorate_cli::failure::Failure;
-use quorate_cli::time::{MOMENT, moment};
+use quorate_client::cli::failure::Failure;
+use quorate_client::cli::time::{MOMENT, moment};
 use quorate_etcd_files::{HashCheck, History};
 use quorate_migrate::{Data, Destination, RestoreError};
 use quorate_proto::inspect::job::{Kind, Outcome};

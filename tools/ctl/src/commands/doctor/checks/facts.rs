@@ -1,6 +1,6 @@
 //! The input and the output of the checks.
 
-use quorate_cli::failure::Failure;
+use quorate_client::cli::failure::Failure;
 use quorate_proto::etcdserverpb::{AlarmMember, StatusResponse};
 use quorate_proto::inspect::{MemberStatus, MembersResponse};
 

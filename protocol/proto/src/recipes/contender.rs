@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::txn::{Compare, Op, Txn, TxnResponse};
+use crate::recipes::txn::{Compare, Op, Txn, TxnResponse};
 
 /// A contender and its progress.
 #[derive(Debug)]

@@ -4,16 +4,16 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::Settings;
 use clap::builder::{BoolishValueParser, OsStringValueParser, TypedValueParser};
 use clap::{Arg, ArgAction, Command};
-use quorate_client::Settings;
 use quorate_proto::duration;
 
-use crate::discovery;
-use crate::failure::Failure;
-use crate::note;
-use crate::retries::note_notices;
-use crate::terminal::read_password;
+use crate::cli::discovery;
+use crate::cli::failure::Failure;
+use crate::cli::note;
+use crate::cli::retries::note_notices;
+use crate::cli::terminal::read_password;
 
 /// What a `--keepalive-timeout` of 0 means to etcdctl.
 const FALLBACK_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn zero_timeouts_and_an_empty_domain_count_as_not_set() {
         let flags = ["--dial-timeout=0", "--keepalive-timeout=0", "--discovery-srv="];
-        let resolved = crate::runtime().unwrap().block_on(parse(&flags).resolve());
+        let resolved = crate::cli::runtime().unwrap().block_on(parse(&flags).resolve());
         let resolved = resolved.map_err(|failure| failure.text).unwrap();
         assert_eq!(resolved.dial_timeout, Duration::from_secs(5));
         assert_eq!(resolved.keepalive_timeout, Duration::from_secs(20));

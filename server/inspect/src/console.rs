@@ -1,10 +1,8 @@
 //! The console: web pages below `/ui/` that show and change a cluster.
 //!
-//! The pages are in `server/console/pages`. They are ES modules without a build step, and
+//! The pages are in `server/inspect/console`. They are ES modules without a build step, and
 //! `main.js` is the first. They call the v3 API as JSON, below `/ui/v3/`. `quorate_api` decides who
 //! may load them and what they may call.
-
-#![deny(clippy::print_stderr, clippy::print_stdout)]
 
 mod files;
 

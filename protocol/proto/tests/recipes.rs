@@ -9,13 +9,13 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_recipes::{
+use quorate_proto::recipes::{
     Compare, Contender, LeaderStatus, LockGrant, Next, Op, Row, Semaphore, Txn, TxnResponse, leader,
 };
 
 #[test]
 fn scripts() {
-    let testdata = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/testdata"));
+    let testdata = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/recipes"));
     let mut wrong = Vec::new();
     for entry in testdata.read_dir().unwrap() {
         let path = entry.unwrap().path();

@@ -9,7 +9,7 @@ use domain::rdata::Srv;
 use domain::resolv::StubResolver;
 use tokio::time::timeout;
 
-use crate::failure::Failure;
+use crate::cli::failure::Failure;
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 

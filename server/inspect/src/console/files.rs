@@ -12,7 +12,7 @@ const ACCESS: &str = "{access}";
 
 macro_rules! files {
     ($($name:literal)*) => {
-        &[$(($name, include_bytes!(concat!("../pages/", $name)))),*]
+        &[$(($name, include_bytes!(concat!("../../console/", $name)))),*]
     };
 }
 

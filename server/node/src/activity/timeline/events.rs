@@ -16,7 +16,7 @@ const MAX_TEXT_BYTES: usize = 500;
 
 /// What a member sees at one time.
 #[derive(Clone, Default)]
-pub struct Observation {
+pub(crate) struct Observation {
     /// By its wall clock.
     pub at: UnixMs,
     /// The id of this member.
@@ -55,7 +55,7 @@ impl Observation {
 
 /// The newest events, up to `MAX_EVENTS`.
 #[derive(Default)]
-pub struct EventLog {
+pub(crate) struct EventLog {
     events: VecDeque<ClusterEvent>,
     last: Observation,
     /// Peers whose link was up, and is down now.
@@ -64,7 +64,7 @@ pub struct EventLog {
 
 impl EventLog {
     /// Records what has changed since the last call.
-    pub fn observe(&mut self, mut now: Observation) {
+    pub(crate) fn observe(&mut self, mut now: Observation) {
         let last = std::mem::take(&mut self.last);
         // A member that leads again may find a copy that it has reported already.
         if now.backup.copied_at == 0 {
@@ -100,7 +100,7 @@ impl EventLog {
     }
 
     /// The newest `count` events, the oldest first.
-    pub fn newest(&self, count: usize) -> Vec<ClusterEvent> {
+    pub(crate) fn newest(&self, count: usize) -> Vec<ClusterEvent> {
         let skipped = self.events.len().saturating_sub(count);
         self.events.range(skipped..).cloned().collect()
     }
@@ -122,7 +122,7 @@ impl EventLog {
 }
 
 /// The name of a member, or its id until it has one.
-pub fn name_of(member: &MemberInfo) -> String {
+pub(crate) fn name_of(member: &MemberInfo) -> String {
     match &member.name[..] {
         "" => format!("{:x}", member.id),
         name => name.to_owned(),

@@ -7,7 +7,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 /// Writes a line to standard error as `eprintln!` does, but see [`note()`].
 #[macro_export]
 macro_rules! note {
-    ($($text:tt)*) => { $crate::note(format_args!($($text)*)) };
+    ($($text:tt)*) => { $crate::cli::note(format_args!($($text)*)) };
 }
 
 /// Writes a line to standard error, or drops it if that would block or fail: a program that keeps a

@@ -10,7 +10,7 @@ use quorate_proto::inspect::{ClusterEvent, MemberActivity};
 const SAME_EVENT_MS: u64 = 5_000;
 
 /// Takes the events out of `members`, and returns the newest `limit` of them, the newest first.
-pub fn take_events(members: &mut [MemberActivity], limit: usize) -> Vec<ClusterEvent> {
+pub(crate) fn take_events(members: &mut [MemberActivity], limit: usize) -> Vec<ClusterEvent> {
     let mut sightings = Vec::new();
     for (observer, member) in members.iter_mut().enumerate() {
         sightings.extend(member.events.drain(..).map(|event| (observer, event)));

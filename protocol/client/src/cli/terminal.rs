@@ -4,7 +4,7 @@ use std::io::{BufRead as _, Write as _, stdin, stdout};
 
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
-use crate::failure::Failure;
+use crate::cli::failure::Failure;
 
 /// Prints a prompt, and reads a password from standard input, without echo if that is a terminal.
 ///

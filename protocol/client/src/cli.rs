@@ -4,8 +4,6 @@
 //!
 //! Prints no results, and sends no requests.
 
-#![deny(clippy::print_stderr, clippy::print_stdout)]
-
 pub mod completion;
 mod discovery;
 pub mod failure;
@@ -22,6 +20,8 @@ use tokio::runtime::{Builder, Runtime};
 
 use failure::Failure;
 pub use notes::note;
+
+pub use crate::note;
 
 /// Maximum number of threads that wait for child processes or files.
 const MAX_BLOCKING_THREADS: usize = 1 << 14;

@@ -1,12 +1,12 @@
 //! Converts the requests and responses of recipes to and from the store's types.
 
+use crate::convert;
 use bytes::Bytes;
-use quorate_proto::convert;
 use quorate_store::command::{self, RequestLimits};
 use quorate_store::{KeyRange, Refusal, Reply, TxnReply};
 
-use crate::prefix_end;
-use crate::txn::{Row, Txn, TxnResponse};
+use crate::recipes::prefix_end;
+use crate::recipes::txn::{Row, Txn, TxnResponse};
 
 impl Txn {
     /// Converts the request to a command.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::txn::{Op, Row, Txn, TxnResponse};
+use crate::recipes::txn::{Op, Row, Txn, TxnResponse};
 
 /// The current leader, and what to watch for changes.
 #[derive(Debug, Eq, PartialEq)]

@@ -3,12 +3,12 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate_client::{Notice, NoticeHandler};
+use crate::{Notice, NoticeHandler};
 use quorate_net::RecentErrors;
 
-use crate::failure::Failure;
-use crate::note;
-use crate::setting::with_flags;
+use crate::cli::failure::Failure;
+use crate::cli::note;
+use crate::cli::setting::with_flags;
 
 /// How long the same error of a retried request is not written again.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);

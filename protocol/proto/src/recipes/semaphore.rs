@@ -16,7 +16,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::Error as _;
 use serde::{Deserialize, Serialize};
 
-use crate::txn::{Compare, Op, Txn, TxnResponse};
+use crate::recipes::txn::{Compare, Op, Txn, TxnResponse};
 
 /// What Go's `url.QueryEscape` escapes, without the space, which becomes `+`.
 const ESCAPED: &AsciiSet =

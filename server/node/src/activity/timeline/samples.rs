@@ -12,7 +12,7 @@ const MAX_SAMPLES: usize = 720;
 
 /// The counters of a member since its start.
 #[derive(Default)]
-pub struct Totals {
+pub(crate) struct Totals {
     /// When they were read.
     pub uptime: Duration,
     /// Requests of both APIs.
@@ -27,7 +27,7 @@ pub struct Totals {
 
 impl Totals {
     /// Adds the histogram of one method.
-    pub fn add_request_times(&mut self, times: &[Bucket]) {
+    pub(crate) fn add_request_times(&mut self, times: &[Bucket]) {
         self.request_times.resize(times.len(), Bucket::default());
         for (sum, bucket) in self.request_times.iter_mut().zip(times) {
             sum.bound_us = bucket.bound_us;
@@ -38,20 +38,20 @@ impl Totals {
 
 /// The samples of the last hour.
 #[derive(Default)]
-pub struct Samples {
+pub(crate) struct Samples {
     samples: VecDeque<Sample>,
     last: Totals,
 }
 
 impl Samples {
     /// Whether a new interval has begun. Intervals count from the start, so delays do not add up.
-    pub fn is_due(&self, uptime: Duration) -> bool {
+    pub(crate) fn is_due(&self, uptime: Duration) -> bool {
         let number = |uptime: Duration| uptime.as_secs() / INTERVAL.as_secs();
         number(uptime) > number(self.last.uptime)
     }
 
     /// Adds a sample for the time since the last one.
-    pub fn add(&mut self, at: UnixMs, totals: Totals) {
+    pub(crate) fn add(&mut self, at: UnixMs, totals: Totals) {
         let last = &self.last;
         let duration_ms = (totals.uptime - last.uptime).as_millis();
         if self.samples.len() == MAX_SAMPLES {
@@ -69,7 +69,7 @@ impl Samples {
     }
 
     /// The newest `count` samples, the oldest first.
-    pub fn newest(&self, count: usize) -> Vec<Sample> {
+    pub(crate) fn newest(&self, count: usize) -> Vec<Sample> {
         let skipped = self.samples.len().saturating_sub(count);
         self.samples.range(skipped..).copied().collect()
     }

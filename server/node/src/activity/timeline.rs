@@ -4,12 +4,12 @@
 //! [`Observation`] with the previous one, and its [`Samples`] keep the load of the last hour.
 //! [`take_events`] combines the events of all members into one list.
 //!
-//! No clocks or I/O: `quorate_node::Activity` makes the observations, and asks the other members.
+//! No clocks or I/O: [`super::Activity`] makes the observations, and asks the other members.
 
 mod events;
 mod merge;
 mod samples;
 
-pub use events::{EventLog, Observation, name_of};
-pub use merge::take_events;
-pub use samples::{Samples, Totals};
+pub(crate) use events::{EventLog, Observation, name_of};
+pub(crate) use merge::take_events;
+pub(crate) use samples::{Samples, Totals};

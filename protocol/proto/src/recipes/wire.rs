@@ -1,17 +1,17 @@
 //! Converts the requests and responses of recipes to and from etcd's v3 API.
 
-use bytes::Bytes;
-use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::response_op::Response;
-use quorate_proto::etcdserverpb::{
+use crate::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use crate::etcdserverpb::range_request::{SortOrder, SortTarget};
+use crate::etcdserverpb::request_op::Request;
+use crate::etcdserverpb::response_op::Response;
+use crate::etcdserverpb::{
     self as pb, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-use quorate_proto::mvccpb::KeyValue;
+use crate::mvccpb::KeyValue;
+use bytes::Bytes;
 
-use crate::prefix_end;
-use crate::txn::{Compare, Op, Row, Txn, TxnResponse};
+use crate::recipes::prefix_end;
+use crate::recipes::txn::{Compare, Op, Row, Txn, TxnResponse};
 
 impl From<&Txn> for TxnRequest {
     fn from(txn: &Txn) -> Self {

@@ -4,11 +4,11 @@
 
 use std::process::ExitCode;
 
-use quorate_client::{Error, ErrorKind, Reason};
+use crate::{Error, ErrorKind, Reason};
 use tonic::Status;
 
-use crate::note;
-use crate::setting::with_flags;
+use crate::cli::note;
+use crate::cli::setting::with_flags;
 
 /// A command's error. The text is printed to standard error after `Error: `.
 #[derive(Debug)]
@@ -113,7 +113,7 @@ impl From<std::io::Error> for Failure {
 
 #[cfg(test)]
 mod tests {
-    use quorate_client::Client;
+    use crate::Client;
 
     use super::*;
 
