@@ -59,13 +59,14 @@ systemd-sysusers quorate.conf
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
     # After an upgrade, continue with the new version.
-    systemctl try-restart quorate.service
+    systemctl try-restart quorate.service 'quorate@*.service'
 fi
 
 %preun
 # $1 is the number of versions that remain installed.
 if [ $1 -eq 0 ] && [ -d /run/systemd/system ]; then
     systemctl disable --now quorate.service quorate-fleet-agent.service quorate-fleet-engine.service
+    systemctl stop 'quorate@*.service'
 fi
 
 %postun

@@ -123,13 +123,6 @@ restore:
   # Default: the newest.
   generation: 0
 
-# Tenants (preview) to create or update on each install and upgrade. Removing a tenant from the list
-# does not delete it. Limits are named after the `quoratectl tenant create` flags. For example:
-#   - {name: shop, open: false, limits: {quota-bytes: 1GiB, max-keys: 200000}}
-tenants: []
-# Clients reach tenant NAME at NAME.DOMAIN. You must create the DNS records yourself.
-tenantDomain: ""
-
 # A Job that copies a running etcd with `quorate migrate`.
 migration:
   # Comma-separated etcd client URLs.

@@ -36,9 +36,6 @@ Without a checksum in the context, it is the text of which quorate.checksum is t
 {{- if and $password (not (and .Values.migration.from .Values.migration.copyUsers)) }}
 {{- $_ := set $settings "ETCD_ROOT_PASSWORD_FILE" "/etc/quorate/secrets/root-password" }}
 {{- end }}
-{{- with .Values.tenantDomain }}
-{{- $_ := set $settings "ETCD_TENANT_DOMAIN" . }}
-{{- end }}
 {{- with $tls }}
 {{- $_ := set $settings "ETCD_CERT_FILE" (print "/etc/quorate/tls/" .cert) }}
 {{- $_ := set $settings "ETCD_KEY_FILE" (print "/etc/quorate/tls/" .key) }}

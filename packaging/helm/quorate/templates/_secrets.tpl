@@ -50,12 +50,6 @@ source: {{ empty .Values.auth.tls.certManager.issuerRef | ternary "chart" "cert-
 {{- range until 9 -}}
 {{- $hosts = append $hosts (printf "%s-%d.%s" $name . $domain) -}}
 {{- end -}}
-{{- with $tenants := .Values.tenantDomain -}}
-{{- $hosts = append $hosts (print "*." $tenants) -}}
-{{- range until 9 -}}
-{{- $hosts = append $hosts (printf "*.%s-%d.%s" $name . $tenants) -}}
-{{- end -}}
-{{- end -}}
 {{- concat $hosts .Values.auth.tls.extraHosts | toJson -}}
 {{- end }}
 
