@@ -53,7 +53,7 @@ fn rows(bytes: &[u8]) {
         rest = after;
     }
     if let Ok(mut state) = loader.finish() {
-        state.default_store().changes(Revision::ZERO).for_each(drop);
+        state.store().changes(Revision::ZERO).for_each(drop);
         while state.purge(100) {}
         let mut cursor = state.begin_walk();
         let mut rows = Vec::new();

@@ -40,8 +40,8 @@ pub fn apply(entry: &Bytes) {
         if apply(&mut state, entry).is_none() {
             continue;
         }
-        let (revision, v2) = (state.default_store().revision(), mirror::V2Tree::default());
-        let attempt = state.default_store().mirror().map_or(0, |mirror| mirror.attempt);
+        let (revision, v2) = (state.store().revision(), mirror::V2Tree::default());
+        let attempt = state.store().mirror().map_or(0, |mirror| mirror.attempt);
         let end = encode(Operation::Mirror(mirror::Change::End { revision, v2, attempt }));
         let revision = revision.to_wire();
         let (expire, compact) =

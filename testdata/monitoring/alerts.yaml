@@ -27,7 +27,7 @@ tests:
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="quorate", instance="a"}', values: '700+1x300'}
       - {series: 'etcd_server_quota_backend_bytes{job="quorate", instance="a"}', values: '1000x300'}
       - {series: 'quorate_largest_kind_bytes{job="quorate", instance="d", kind="/registry/pods/"}', values: '700x300'}
-      - {series: 'quorate_default_store_quota_bytes{job="quorate", instance="d"}', values: '1000x300'}
+      - {series: 'etcd_server_quota_backend_bytes{job="quorate", instance="d"}', values: '1000x300'}
       - {series: 'quorate_disk_short{job="quorate", instance="a"}', values: '1x300'}
       - {series: 'quorate_disk_stalls_total{job="quorate", instance="a"}', values: '0x290 1x10'}
       - {series: 'quorate_work_stuck_seconds{job="quorate", instance="a", work="purge"}', values: '0+60x300'}
@@ -96,19 +96,6 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 45m
         exp_samples: [{labels: '{alertname="QuorateNoMembers"}', value: 1}]
-
-  - name: the quota alerts watch the default store, and not the sums with tenants
-    interval: 1m
-    input_series:
-      - {series: 'quorate_default_store_bytes{job="quorate", instance="a"}', values: '99x30'}
-      - {series: 'quorate_default_store_quota_bytes{job="quorate", instance="a"}', values: '100x30'}
-      - {series: 'etcd_mvcc_db_total_size_in_bytes{job="quorate", instance="a"}', values: '200+100x30'}
-      - {series: 'etcd_server_quota_backend_bytes{job="quorate", instance="a"}', values: '9000x30'}
-    promql_expr_test:
-      - expr: count by (alertname) (ALERTS{alertstate="firing", alertname=~".*Database.*"})
-        eval_time: 30m
-        exp_samples:
-          - {labels: '{alertname="etcdDatabaseQuotaLowSpace"}', value: 1}
 
   - name: a healthy cluster with one member down for maintenance raises no alert
     interval: 1m

@@ -9,14 +9,16 @@ import time
 
 from harness import CA, SERVER_CERT, SERVER_KEY, Process, flags, samples, wait_for, write_json
 
+PORT = 6443
+
 TOKEN = "only-for-tests"
 # The API server is down, or has closed the connection.
 BROKEN = (OSError, http.client.HTTPException)
 
 
 class ApiServer:
-    def __init__(self, database, encrypted="secrets", port=6443, **options):
-        self.database, self.port, self.local = database, port, threading.local()
+    def __init__(self, database, encrypted="secrets", **options):
+        self.database, self.local = database, threading.local()
         self.tls = ssl.create_default_context(cafile=CA)
         with open("tokens.csv", "w") as file:
             file.write(f"{TOKEN},admin,1,system:masters\n")
@@ -29,13 +31,13 @@ class ApiServer:
         })
         write_json("kubeconfig", {
             "apiVersion": "v1", "kind": "Config", "current-context": "c",
-            "clusters": [{"name": "c", "cluster": {"server": f"https://127.0.0.1:{port}", "certificate-authority": CA}}],
+            "clusters": [{"name": "c", "cluster": {"server": f"https://127.0.0.1:{PORT}", "certificate-authority": CA}}],
             "users": [{"name": "c", "user": {"token": TOKEN}}],
             "contexts": [{"name": "c", "context": {"cluster": "c", "user": "c"}}],
         })
-        self.process = Process(f"kube-apiserver-{port}", "kube-apiserver", *flags(
+        self.process = Process("kube-apiserver", "kube-apiserver", *flags(
             etcd_servers=",".join(database.urls), etcd_cafile=CA, etcd_certfile=database.cert, etcd_keyfile=database.key,
-            bind_address="127.0.0.1", advertise_address="127.0.0.1", endpoint_reconciler_type="none", secure_port=port,
+            bind_address="127.0.0.1", advertise_address="127.0.0.1", endpoint_reconciler_type="none", secure_port=PORT,
             tls_cert_file=SERVER_CERT, tls_private_key_file=SERVER_KEY, token_auth_file="tokens.csv",
             service_account_key_file=SERVER_CERT, service_account_signing_key_file=SERVER_KEY,
             service_account_issuer="https://localhost", service_cluster_ip_range="10.96.0.0/24",
@@ -47,7 +49,7 @@ class ApiServer:
         wait_for("ready API server", lambda: self.call("GET", "/readyz"))
 
     def connect(self):
-        return http.client.HTTPSConnection("127.0.0.1", self.port, context=self.tls, timeout=90)
+        return http.client.HTTPSConnection("127.0.0.1", PORT, context=self.tls, timeout=90)
 
     @staticmethod
     def send(connection, method, path, body=None):

@@ -1,7 +1,6 @@
 """Processes, and a cluster of three that is Quorate or etcd. Ports are fixed: the test provides a network namespace."""
 
 import contextlib
-import copy
 import json
 import os
 import re
@@ -154,16 +153,6 @@ class Database:
             self.await_health()
             urls.append(url)
         self.urls = urls
-
-    def tenant(self, name):
-        """Creates a tenant, and returns the same cluster with its certificate."""
-        command = [os.environ["QUORATECTL"], "--endpoints", ",".join(self.urls), *self.client_flags, "tenant"]
-        run(*command, "create", name)
-        printed = dict(line.split("=") for line in run(*command, "certificate", name).split())
-        tenant = copy.copy(self)
-        tenant.urls, tenant.cert, tenant.key = printed["--etcd-servers"].split(","), printed["--etcd-certfile"], printed["--etcd-keyfile"]
-        tenant.client_flags = flags(cacert=printed["--etcd-cafile"], cert=tenant.cert, key=tenant.key)
-        return tenant
 
     def await_health(self):
         for probe in self.probes:

@@ -17,7 +17,6 @@ import kubernetes_trial
 import others
 import patroni_guide
 import postgres
-import tenants
 from harness import Process, run
 
 system, quorate, *etcd = sys.argv[1:]
@@ -34,7 +33,6 @@ scenario = {
     "kubernetes-migration": lambda _: kubernetes.migration(*etcd, quorate),
     "kubernetes-trial": lambda _: kubernetes_trial.guide(*etcd, quorate),
     "kubernetes-verification": lambda _: kubernetes_trial.verification(*etcd, quorate),
-    "tenants": tenants.check,
     "trial": lambda _: kubernetes_trial.plain(*etcd, quorate),
     "patroni-guide": lambda _: patroni_guide.check(*etcd, quorate),
     "patroni-v2": lambda program: postgres.check(program, "etcd"),
@@ -44,7 +42,7 @@ scenario = {
 }.get(system) or (lambda program: others.check(program, getattr(others, system)))
 only_quorate = ["kubernetes-migration", "kubernetes-recovery", "kubernetes-redeployment", "kubernetes-replicas",
                 "kubernetes-rescue", "kubernetes-trial", "kubernetes-verification", "patroni-restore-v2",
-                "patroni-restore-v3", "patroni-guide", "tenants", "trial"]
+                "patroni-restore-v3", "patroni-guide", "trial"]
 programs = [quorate] if system in only_quorate else [quorate, *etcd]
 
 # etcd 3.6 refuses the flag, but ignores the variable.

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use quorate_programs::needs::BOOK;
-use quorate_programs::{self as tools, workspace};
+use quorate_programs::workspace;
 
 /// Builds the book, and returns its first page.
 ///
@@ -29,6 +29,6 @@ pub(crate) fn build() -> Result<PathBuf> {
     }
     let mut check = Command::new(bin.join("lychee"));
     check.args(["--offline", "--include-fragments", "--no-progress", "--root-dir"]);
-    tools::run(check.arg(&book).arg(&book))?;
+    quorate_programs::run(check.arg(&book).arg(&book))?;
     Ok(book.join("index.html"))
 }

@@ -9,7 +9,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use quorate_programs::needs::{CARGO_CYCLONEDX, PACKERS, ZIG};
-use quorate_programs::{self as tools, cargo, git, search_path, workspace};
+use quorate_programs::{cargo, git, search_path, workspace};
 
 /// The version of the workspace.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -40,12 +40,12 @@ impl Dist {
         let programs = self.programs.map_or_else(build, Ok)?;
         fs::create_dir_all(&dir)?;
         let mut pack = Command::new(workspace::root().join("packaging/pack.sh"));
-        tools::run(pack.arg(programs).arg(VERSION).arg(&dir))?;
+        quorate_programs::run(pack.arg(programs).arg(VERSION).arg(&dir))?;
         list_components(&dir)?;
         println!("{}:", dir.display());
         let mut sums = Command::new("sh");
         sums.args(["-c", "sha256sum * > SHA256SUMS && ls -sh"]);
-        tools::run(sums.current_dir(dir))
+        quorate_programs::run(sums.current_dir(dir))
     }
 }
 
@@ -56,13 +56,13 @@ pub(crate) fn directory() -> PathBuf {
 
 /// Returns the directory that gets the programs of the packages.
 pub(crate) fn programs() -> Result<PathBuf> {
-    Ok(workspace::target().join(tools::host()?).join("dist"))
+    Ok(workspace::target().join(quorate_programs::host()?).join("dist"))
 }
 
 /// Fails unless [`programs`] were built from the current commit.
 pub(crate) fn check_commit() -> Result<()> {
     let (server, commit) = (programs()?.join("quorate"), commit()?);
-    let version = tools::output(Command::new(&server).arg("--version"));
+    let version = quorate_programs::output(Command::new(&server).arg("--version"));
     ensure!(
         version.is_ok_and(|text| text.contains(&commit)),
         "{} was not built from commit {commit}: run `cargo xtask release dist` first",
@@ -73,7 +73,7 @@ pub(crate) fn check_commit() -> Result<()> {
 
 /// Returns the current commit as `quorate --version` prints it.
 fn commit() -> Result<String> {
-    Ok(tools::output(&mut git(&["rev-parse", "HEAD"]))?[..8].to_owned())
+    Ok(quorate_programs::output(&mut git(&["rev-parse", "HEAD"]))?[..8].to_owned())
 }
 
 /// Builds the programs with zig's linker, which can link with an old glibc. Returns their
@@ -81,7 +81,7 @@ fn commit() -> Result<String> {
 fn build() -> Result<PathBuf> {
     let remap = |mapping| format!("--remap-path-prefix={mapping}");
     let flags = path_mappings()?.into_iter().map(remap).chain(profile_flag()?);
-    tools::run(&mut zigbuild(&flags.collect::<Vec<_>>())?)?;
+    quorate_programs::run(&mut zigbuild(&flags.collect::<Vec<_>>())?)?;
     // As in the packages, so that tests of this directory run what users run.
     let dir = programs()?;
     for link in ["quoratectl", "quorate-fleet"].map(|name| dir.join(name)) {
@@ -95,7 +95,7 @@ fn build() -> Result<PathBuf> {
 /// The profile of `cargo xtask pgo`. It applies to one version and target, because cargo derives
 /// symbol names from both.
 pub(crate) fn profile_archive() -> Result<PathBuf> {
-    let name = format!("packaging/pgo/{VERSION}-{}.profdata.xz", tools::host()?);
+    let name = format!("packaging/pgo/{VERSION}-{}.profdata.xz", quorate_programs::host()?);
     Ok(workspace::root().join(name))
 }
 
@@ -131,10 +131,10 @@ fn path_mappings() -> Result<[String; 3]> {
 /// Builds a clone of this commit in another directory, and compares its programs with [`programs`].
 pub(crate) fn reproduce() -> Result<()> {
     let clone = workspace::empty_dir("reproduce")?;
-    tools::run(git(&["clone", "--quiet", "."]).arg(&clone))?;
+    quorate_programs::run(git(&["clone", "--quiet", "."]).arg(&clone))?;
     let mut build = cargo(&["xtask", "dist", "--no-pack"]);
-    tools::run(build.current_dir(&clone).env_remove("CARGO_TARGET_DIR"))?;
-    let rebuilt = clone.join("target").join(tools::host()?).join("dist");
+    quorate_programs::run(build.current_dir(&clone).env_remove("CARGO_TARGET_DIR"))?;
+    let rebuilt = clone.join("target").join(quorate_programs::host()?).join("dist");
     let (first, second) = (programs()?.join("quorate"), rebuilt.join("quorate"));
     ensure!(
         fs::read(&first)? == fs::read(&second)?,
@@ -149,7 +149,7 @@ pub(crate) fn reproduce() -> Result<()> {
 /// The command that builds the executable with these compiler flags.
 pub(crate) fn zigbuild(flags: &[String]) -> Result<Command> {
     let mut build = cargo(&["zigbuild", "--profile", "dist", "--target"]);
-    build.arg(format!("{}.{GLIBC}", tools::host()?));
+    build.arg(format!("{}.{GLIBC}", quorate_programs::host()?));
     build.args(["--package=quorate", "--bin=quorate"]);
     build.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
     let c_flags = path_mappings()?.map(|mapping| format!("-ffile-prefix-map={mapping}"));
@@ -172,10 +172,10 @@ fn list_components(dir: &Path) -> Result<()> {
     let copy = workspace::empty_dir("components")?;
     let mut copied = Command::new("cp");
     copied.args(["-r", "Cargo.toml", "Cargo.lock", "xtask"]).args(workspace::CRATE_FOLDERS);
-    tools::run(copied.arg(&copy).current_dir(workspace::root()))?;
+    quorate_programs::run(copied.arg(&copy).current_dir(workspace::root()))?;
     let mut list = cargo(&["cyclonedx", "--quiet", "--format=json", "--spec-version=1.6"]);
     list.arg("--no-build-deps").current_dir(&copy);
-    tools::run(list.env("PATH", search_path(&[&bin])))?;
+    quorate_programs::run(list.env("PATH", search_path(&[&bin])))?;
     fs::copy(copy.join("tools/quorate/quorate.cdx.json"), dir.join("quorate.cdx.json"))?;
     Ok(fs::remove_dir_all(copy)?)
 }

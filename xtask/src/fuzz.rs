@@ -9,7 +9,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use quorate_programs::{self as tools, cargo, workspace};
+use quorate_programs::{cargo, workspace};
 
 /// Coverage for libFuzzer, overflow checks, and `cfg(fuzzing)`.
 const FLAGS: &str = "--cfg fuzzing -Cpasses=sancov-module -Cdebug-assertions -Ccodegen-units=1 \
@@ -26,7 +26,7 @@ pub(crate) fn root() -> PathBuf {
 /// Runs clippy on the targets, which nothing else compiles.
 fn clippy() -> Result<()> {
     let check = ["clippy", "--target-dir"];
-    tools::run(
+    quorate_programs::run(
         cargo(&check)
             .arg(workspace::target().join("fuzz"))
             .args(["--", "-D", "warnings"])
@@ -45,9 +45,9 @@ pub(crate) fn run(minutes: u64) -> Result<()> {
     let root = root();
     let target = workspace::target().join("fuzz");
     // Keeps the flags from build scripts.
-    let host = tools::host()?;
+    let host = quorate_programs::host()?;
     let build = ["build", "--release", "--target", &host, "--manifest-path"];
-    tools::run(
+    quorate_programs::run(
         cargo(&build)
             .arg(root.join("Cargo.toml"))
             .arg("--target-dir")
@@ -69,7 +69,7 @@ fn target_run(program: &Path, root: &Path, name: &Path, seconds: u64) -> Result<
     let (corpus, artifacts) = (root.join("corpus").join(name), root.join("artifacts").join(name));
     std::fs::create_dir_all(&corpus)?;
     std::fs::create_dir_all(&artifacts)?;
-    tools::run(
+    quorate_programs::run(
         Command::new(program)
             .arg(format!("-max_total_time={seconds}"))
             .args("-rss_limit_mb=1024 -malloc_limit_mb=512 -timeout=5 -verbosity=0".split(' '))

@@ -11,7 +11,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use quorate_programs::needs::LLVM_PROFDATA;
-use quorate_programs::{self as tools, cargo, workspace};
+use quorate_programs::{cargo, workspace};
 
 use crate::dist;
 
@@ -20,33 +20,33 @@ pub(crate) fn train() -> Result<()> {
     let profdata = profdata()?;
     // zig cannot link the library that writes the counters.
     let flags = ["-Cprofile-generate", "-Clinker=cc"].map(String::from);
-    tools::run(&mut dist::zigbuild(&flags)?)?;
+    quorate_programs::run(&mut dist::zigbuild(&flags)?)?;
     let counts = workspace::empty_dir("pgo")?;
     // Later steps of a release must not mistake it for the packaged server.
     let server = counts.join("quorate");
     fs::rename(dist::programs()?.join("quorate"), &server)?;
     let mut train = bench()?;
     train.args(["--train", "--server"]).arg(server);
-    tools::run(train.env("LLVM_PROFILE_FILE", counts.join("%m.profraw")))?;
+    quorate_programs::run(train.env("LLVM_PROFILE_FILE", counts.join("%m.profraw")))?;
     let profile = dist::profile_archive()?.with_extension("");
     fs::create_dir_all(profile.with_file_name(""))?;
     let mut merge = Command::new(profdata);
     // Functions that never ran are most of the file. Without an entry, they are optimised as usual.
     merge.args(["merge", "--sparse", "-o"]).arg(&profile);
-    tools::run(merge.args(workspace::files(&counts, "profraw")?))?;
-    tools::run(Command::new("xz").args(["-9", "--force"]).arg(profile))
+    quorate_programs::run(merge.args(workspace::files(&counts, "profraw")?))?;
+    quorate_programs::run(Command::new("xz").args(["-9", "--force"]).arg(profile))
 }
 
 /// Builds the benchmark, and returns its command. Unoptimised, its load would use too much CPU
 /// time.
 pub(crate) fn bench() -> Result<Command> {
-    tools::run(&mut cargo(&["build", "--release", "--package=quorate-bench"]))?;
+    quorate_programs::run(&mut cargo(&["build", "--release", "--package=quorate-bench"]))?;
     Ok(Command::new(workspace::target().join("release/quorate-bench")))
 }
 
 /// Finds or installs the `llvm-profdata` of the compiler's version of LLVM.
 fn profdata() -> Result<PathBuf> {
-    let libraries = tools::output(Command::new("rustc").arg("--print=target-libdir"))?;
+    let libraries = quorate_programs::output(Command::new("rustc").arg("--print=target-libdir"))?;
     let component = Path::new(libraries.trim()).with_file_name("bin/llvm-profdata");
     if component.exists() {
         return Ok(component);

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use clap::{Parser as _, ValueEnum};
 use quorate_programs::needs::{CONTAINERS, IP, Need, PACKERS, RELEASE};
-use quorate_programs::{self as tools, workspace};
+use quorate_programs::workspace;
 
 use crate::ci::{self, Ci};
 use crate::dist::{self, Dist, VERSION};
@@ -34,7 +34,7 @@ enum Step {
     E2e,
     /// Run all tests with other software.
     Interop,
-    /// Test the packages, the guide's commands, and an upgrade and a rollback.
+    /// Test the packages, the guide's commands, and an upgrade.
     Packages,
     /// Run the long tests and the fuzzers. Takes hours and 40 GB of disk space.
     Soak,
@@ -67,7 +67,9 @@ impl Step {
         }
         let programs = dist::programs()?;
         let test = |target| {
-            tools::run(tiers::command(target, &programs).env("QUORATE_PACKAGES", dist::directory()))
+            quorate_programs::run(
+                tiers::command(target, &programs).env("QUORATE_PACKAGES", dist::directory()),
+            )
         };
         match self {
             Self::Advisories => ci::advisories(),
@@ -94,7 +96,7 @@ fn check_version() -> Result<()> {
         !VERSION.ends_with("-dev"),
         "{VERSION} is a development version: see \"How to release\" in CONTRIBUTING.md"
     );
-    let git = |args: &[&str]| tools::output(&mut tools::git(args));
+    let git = |args: &[&str]| quorate_programs::output(&mut quorate_programs::git(args));
     let changed = git(&["status", "--porcelain"])?;
     ensure!(changed.is_empty(), "commit or remove these files first:\n{changed}");
     // The release workflow runs on the tag.

@@ -50,7 +50,7 @@ enum Part {
     Bulk,
     /// 100 clusters that are migrated from etcd and back, under load and kills.
     Migrate,
-    /// Hostile tenants beside a well-behaved one.
+    /// Hostile clients, with and without a login.
     Hostile,
 }
 

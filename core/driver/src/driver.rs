@@ -5,11 +5,11 @@ use std::mem::take;
 use std::sync::mpsc::channel;
 
 use quorate_member::{
-    Conditions, Done, Effect, Halt, HoldPurpose, Input, LogRequest, NotDone, Purged, Quarantine,
-    Reclaim, Reclaimed, StateMachine, Task, Upkeep, Walk,
+    Conditions, Done, EarlyCompaction, Effect, Halt, HoldPurpose, Input, LogRequest, NotDone,
+    Purged, Quarantine, Reclaim, Reclaimed, StateMachine, Task, Upkeep, Walk,
 };
 use quorate_planted::planted;
-use quorate_store::{Alarm, AlarmBy, AlarmKind, LastWrites, Operation, StoreId};
+use quorate_store::{Alarm, AlarmBy, AlarmKind, LastWrites, Operation};
 
 use crate::connections::Connections;
 use crate::host::{Event, Host, Turn};
@@ -21,6 +21,7 @@ use crate::settings::Settings;
 use crate::throttle::{MAX_THROTTLE_MS, Throttle};
 use crate::transfers::{Context, Incoming, Outgoing};
 use crate::work::{Failures, JobHandle, Problem, STUCK_MS, Work};
+use crate::worker::TransferError;
 
 /// Time after which a blocked purge or an idle join is a [`Problem`], in milliseconds. Every
 /// checkpoint and snapshot blocks the purge for a while, and a new server needs time to start.
@@ -166,9 +167,8 @@ impl Driver {
     /// DRIVER-5. Returns whether the throttle has begun or ended.
     fn update_throttle(&mut self, host: &mut impl Host, is_tick: bool) -> Result<bool, Halt> {
         let was_throttled = self.is_throttled();
-        // A tenant can block its own purge, and must not delay the others that way.
         if (self.done.iter()).any(|done| matches!(done, Done::Purge(Purged::Blocked))) {
-            host.read(|state| self.throttle.measure(state.state(), is_tick));
+            host.read(|state| self.throttle.measure(state.store(), is_tick));
         } else {
             self.throttle.reset();
         }
@@ -203,7 +203,7 @@ impl Driver {
 
     /// Proposes changes of this member's alarm, and compactions.
     fn propose_upkeep(&mut self, host: &mut impl Host) {
-        let Some((mut space, tenant_refusals)) = host.take_refusals() else {
+        let Some(mut space) = host.take_refusals() else {
             return;
         };
         space.is_stuck = self.problems.iter().any(|problem| match problem.work {
@@ -218,21 +218,17 @@ impl Driver {
         });
         let (upkeep, resources) = (&mut self.upkeep, host.resources());
         self.throttle.state_bytes = resources.state_bytes;
-        let (mut for_stores, compactions, operations) = host.view(|state, member, now| {
+        let (compactions, mut operations) = host.view(|state, member, now| {
             (
-                upkeep.decide_for_tenants(now, state, member, &tenant_refusals),
                 upkeep.check_resources(now, state, member, resources),
                 upkeep.decide(now, state, member, space),
             )
         });
-        for_stores.extend(compactions.iter().map(|early| (early.store, early.operation())));
+        operations.extend(compactions.iter().map(EarlyCompaction::operation));
         let (memory, kinds) = (upkeep.memory_use(), upkeep.kinds());
         host.report(Event::Resources { memory, kinds, compactions });
         for operation in operations {
-            host.report(Event::Propose(StoreId::DEFAULT, operation));
-        }
-        for (store, operation) in for_stores {
-            host.report(Event::Propose(store, operation));
+            host.report(Event::Propose(operation));
         }
     }
 
@@ -242,7 +238,12 @@ impl Driver {
             if let Outcome::Receive(Ok(Some(received)), _) = &outcome {
                 check_history(host, received)?;
             }
+            let is_retired = matches!(outcome, Outcome::Receive(Err(TransferError::Retired), _));
             self.finish_job(host, outcome);
+            // Every further attempt would bring the same data.
+            if is_retired {
+                return Err(Halt::Retired("the leader's state".into()));
+            }
         }
         let (done, mut effects) = (take(&mut self.done), Vec::new());
         self.protect_reserve(host);
@@ -258,7 +259,7 @@ impl Driver {
             member.schedule(now, conditions, &mut effects)
         })?;
         self.perform(host, effects)?;
-        // A blocked purge is tried again in each turn, and garbage is freed at ticks.
+        // A blocked purge is tried again in each turn.
         let has_purged = |done: &Done| matches!(done, Done::Purge(Purged::All | Purged::Part));
         Ok(self.done.iter().any(has_purged) || host.member(|member, _| member.is_paused()))
     }
@@ -333,7 +334,7 @@ impl Driver {
             }
             Effect::Free(live_segments) => host.log(LogRequest::Free(live_segments)),
             Effect::Reserve(bytes) => host.log(LogRequest::Reserve(bytes)),
-            Effect::ProposeTick => host.report(Event::Propose(StoreId::DEFAULT, Operation::Tick)),
+            Effect::ProposeTick => host.report(Event::Propose(Operation::Tick)),
             Effect::ReplaceState => self.replace_state(host)?,
             Effect::DropState => {
                 let incoming = self.incoming.take().expect("a state was received");
@@ -374,7 +375,7 @@ fn report_divergence(host: &mut impl Host, members: Vec<u64>, index: u64) {
         let alarm = Alarm { member: 0, kind: AlarmKind::Corrupt };
         let (raise, by) = (true, AlarmBy::Member);
         let operation = Operation::Alarm { alarm, raise, by };
-        host.report(Event::Propose(StoreId::DEFAULT, operation));
+        host.report(Event::Propose(operation));
     }
 }
 
@@ -478,7 +479,7 @@ impl Driver {
         match task {
             Task::Purge(max_changes) => {
                 let purged = host.purge(max_changes);
-                let is_blocked = matches!(purged, Purged::Blocked | Purged::BlockedInTenants);
+                let is_blocked = purged == Purged::Blocked;
                 self.purge_blocked_ticks =
                     is_blocked.then(|| self.purge_blocked_ticks.unwrap_or(0));
                 self.done.push(Done::Purge(purged));
@@ -669,13 +670,13 @@ impl Driver {
 /// FORK-1 for a member that is so far behind that the leader cannot compare their logs: a later
 /// state must have this one's last writes.
 fn check_history(host: &mut impl Host, received: &StateMachine) -> Result<(), Halt> {
-    let (applied, writes) = host.read(|local| (local.applied(), LastWrites::of(local.state())));
+    let (applied, writes) = host.read(|local| (local.applied(), LastWrites::of(local.store())));
     let (index, term) = received.applied();
     // Within one history, terms never decrease.
     let is_rolled_back = index <= applied.0 && term > applied.1;
     // A state that is known to differ, or that an entry has changed in part, proves nothing else.
     let is_trusted = host.member(|member, _| member.consensus().quarantine().is_none());
-    let lacks_writes = index >= applied.0 && writes.are_missing_from(received.state());
+    let lacks_writes = index >= applied.0 && writes.are_missing_from(received.store());
     if is_rolled_back || is_trusted && lacks_writes {
         return Err(Halt::Contradiction { index, term });
     }

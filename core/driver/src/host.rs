@@ -1,6 +1,5 @@
 //! The interface that the driver runs against.
 
-use std::collections::BTreeMap;
 use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
@@ -11,7 +10,7 @@ use quorate_member::{
     Now, Persisted, Purged, Quarantine, ReadId, Resources, Space, StateMachine,
 };
 use quorate_store::command::Proposal;
-use quorate_store::{Operation, ReplicatedState, StoreId, ValueAt};
+use quorate_store::{Operation, ReplicatedState, ValueAt};
 
 use crate::job::{BackgroundJob, Finished};
 use crate::network::{ConnectionId, NetworkInput, Purpose, Traffic};
@@ -52,7 +51,7 @@ pub trait Host: Shared {
     /// Those of that call.
     fn apply(&mut self, batch: Vec<Committed>, effects: &mut Vec<Effect>) -> Result<(), Halt>;
 
-    /// Calls [`StateMachine::purge_unless`], for the stores that no client is reading.
+    /// Calls [`StateMachine::purge_unless`], so that long reads can finish first.
     fn purge(&mut self, max_changes: usize) -> Purged;
 
     /// Calls [`StateMachine::replace`], and tells clients and watchers.
@@ -70,8 +69,8 @@ pub trait Host: Shared {
     /// Whether a write was refused for space since the last [`Self::take_refusals`].
     fn has_refusals(&self) -> bool;
 
-    /// These refusals, in the default store and by tenant; `None` until the reserve is known.
-    fn take_refusals(&mut self) -> Option<(Space, BTreeMap<StoreId, u64>)>;
+    /// These refusals; `None` until the reserve is known.
+    fn take_refusals(&mut self) -> Option<Space>;
 
     /// Whether a client still waits for this member's command with this counter.
     fn is_awaited(&mut self, counter: u64) -> bool;
@@ -124,8 +123,8 @@ pub enum Event {
     DiskStalled { to: Option<u64> },
     /// See [`Effect::PriorityTransfer`].
     PriorityTransfer { to: u64 },
-    /// The member has a command of its own for this store. The host proposes it like a client's.
-    Propose(StoreId, Operation),
+    /// The member has a command of its own. The host proposes it like a client's.
+    Propose(Operation),
     /// See [`quorate_member::Upkeep::check_resources`]. The compactions are proposed next.
     Resources { memory: MemoryUse, kinds: Arc<Kinds>, compactions: Vec<EarlyCompaction> },
     /// The log takes no new commands for now, because a blocked purge fills the memory (DRIVER-5).

@@ -5,13 +5,11 @@
 //! megabytes a second. So a leader stops appending, and a follower stops accepting entries, until
 //! the walk has ended.
 
-use quorate_store::{ReplicatedState, StoreId};
+use quorate_store::Store;
 
 /// The longest pause, in milliseconds. It is shorter than the timeout of a request, and afterwards
 /// this member risks its own memory rather than the cluster's writes.
 pub(crate) const MAX_THROTTLE_MS: u64 = 5_000;
-/// With more tenants, the memory is added up only at ticks, not in each turn.
-const FEW_TENANTS: usize = 64;
 
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
@@ -23,18 +21,13 @@ pub(crate) struct Throttle {
 
 impl Throttle {
     /// Call this in each turn in which the purge is blocked.
-    pub(crate) fn measure(&mut self, state: &ReplicatedState, is_tick: bool) {
+    pub(crate) fn measure(&mut self, store: &Store, is_tick: bool) {
         if let Some(ticks) = &mut self.ticks {
             *ticks += u64::from(is_tick);
-        } else if let Some(state_bytes) = self.state_bytes
-            && (is_tick || state.tenant_count() <= FEW_TENANTS)
-        {
-            let stores = state.stores(StoreId::DEFAULT).map(|(_, store)| store);
-            let sizes =
-                stores.map(|store| store.live_memory_bytes() + store.history_memory_bytes());
+        } else if let Some(state_bytes) = self.state_bytes {
             // The budget has room for two states.
             let max_bytes = state_bytes.saturating_add(state_bytes / 2);
-            self.ticks = (sizes.sum::<u64>() > max_bytes).then_some(0);
+            self.ticks = (store.memory_bytes() > max_bytes).then_some(0);
         }
     }
 

@@ -6,6 +6,7 @@ use std::sync::mpsc::{Receiver, TryRecvError};
 use bytes::Bytes;
 use quorate_log::{Disk, LogError};
 use quorate_member::{LiveValue, LogRequest, Member, Now, StateMachine};
+use quorate_store::codec::DecodeError;
 use quorate_store::{ValueError, Values};
 
 /// The parts of a member that the driver and its jobs share.
@@ -79,7 +80,7 @@ pub trait Worker: Shared {
     fn report_receiving(&mut self, index: u64);
 }
 
-/// Why a job has not sent or received a state. The leader tries again in each case.
+/// Why a job has not sent or received a state. Unless the receiver halts, the leader tries again.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TransferError {
     /// The connection, or the buffer before it, has failed.
@@ -94,9 +95,21 @@ pub enum TransferError {
     /// The frames are not a valid state.
     #[error("the received data is invalid: {0}")]
     Invalid(String),
+    /// The state has data of a removed feature, so the receiver halts.
+    #[error("{}", DecodeError::Retired)]
+    Retired,
     /// The driver has given the transfer up, or has replaced the state that was being sent.
     #[error("the transfer was cancelled")]
     Cancelled,
+}
+
+impl From<DecodeError> for TransferError {
+    fn from(error: DecodeError) -> Self {
+        match error {
+            DecodeError::Retired => Self::Retired,
+            error => Self::Invalid(error.to_string()),
+        }
+    }
 }
 
 fn describe(error: &LogError) -> String {

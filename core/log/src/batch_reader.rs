@@ -47,6 +47,7 @@ impl Batch {
                 "term {term} is impossibly high: a forged message reached the peer \
                     port"
             ),
+            BadRecord::Retired => return LogError::Retired { file: file.into() },
             // An unknown kind of record also means a later file format.
             BadRecord::Newer(format) => {
                 return LogError::newer(file, u32::from(format).max(FORMAT_VERSION + 1));

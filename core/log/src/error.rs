@@ -2,6 +2,8 @@
 
 use alloc::string::String;
 
+use quorate_store::retired::TENANTS_REMOVED;
+
 use crate::disk::{DiskError, DiskErrorKind};
 
 /// Data that is unreadable, or differs from what was written and is not an incomplete last write.
@@ -53,6 +55,13 @@ pub enum LogError {
         found: u32,
         /// The newest version that this program reads.
         known: u32,
+    },
+    /// Valid data of a removed feature: see [`crate::retired`]. Halt and show the message. It is
+    /// not corruption, so repair nothing.
+    #[error("{file} has data of tenants: {TENANTS_REMOVED}")]
+    Retired {
+        /// The file's name within the data directory.
+        file: String,
     },
     /// An earlier write or sync failed. Halt: the contents of the disk are no longer known.
     #[error("the journal is closed because an earlier write or sync failed")]

@@ -27,8 +27,8 @@ use crate::disk::{Disk, DiskError};
 use crate::error::LogError;
 use crate::position::{EntryAt, Link, Position, ReplayPoint, ReplayPoints};
 use crate::record::{
-    CopiedValue, ENTRY_HEAD, Entry, HARD_STATE_BYTES, HardState, MAX_RECORD_HEAD, encode_entry,
-    encode_hard_state, encode_moved, encode_sealed,
+    CopiedValue, ENTRY_HEAD, Entry, HARD_STATE_BYTES, HardState, encode_entry, encode_hard_state,
+    encode_moved, encode_sealed,
 };
 use crate::replay::{Committed, Recovered, Replayed, Tail, replay};
 use crate::reserve::{Batches, check_overwrite, next_segment_bytes, prepare_segment, with_reserve};
@@ -400,7 +400,7 @@ impl<D: Disk> Journal<D> {
     /// Whether appending and syncing this many entries or values may need the next segment. `bytes`
     /// is the length of their keys and data.
     pub fn may_roll(&self, records: usize, bytes: usize) -> bool {
-        let data = records * MAX_RECORD_HEAD + bytes + VOTE_BYTES;
+        let data = records * ENTRY_HEAD + bytes + VOTE_BYTES;
         // Large appends are split into several batches; a sixteenth is more than enough for their
         // headers.
         !self.fits(HARD_STATE_BYTES + data + data / 16 + 2 * batch_bytes(0))
@@ -702,5 +702,28 @@ fn adopt_next<D: Disk>(
         }
         Ok(_) | Err(LogError::Corrupt(_)) => Ok(false),
         Err(other) => Err(other),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Identity, MemoryDisk};
+
+    #[test]
+    fn a_retired_record_is_neither_corruption_nor_a_newer_format() {
+        let disk = MemoryDisk::default();
+        let config = Config::fixed(1 << 14);
+        let directory = Identity::create(&disk, config, [1; 16], 1, 1).unwrap().directory;
+        let (mut journal, _) = Journal::open(disk.clone(), directory, config, None).unwrap();
+        // Kind 5, as commit 1fee46a0 wrote it: a copy of "v" at key "k", revision 2, in store 1.
+        journal.batch.extend_from_slice(b"\x18\0\0\0\x01\x05\x01\0\0\0\0\0\0\0");
+        journal.batch.extend_from_slice(b"\x02\0\0\0\0\0\0\0\x01\0\0\0kv");
+        journal.sync().unwrap();
+        let refusal = Some(LogError::Retired { file: segment_name(1) });
+        assert_eq!(crate::retired::check_directory(&disk).err(), refusal);
+        assert_eq!(crate::verify(&disk).err(), refusal);
+        assert_eq!(crate::scan(&disk).err(), refusal);
+        assert_eq!(Journal::open(disk, directory, config, None).err(), refusal);
     }
 }

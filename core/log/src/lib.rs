@@ -140,6 +140,7 @@ mod read_checkpoint;
 mod record;
 mod replay;
 mod reserve;
+pub mod retired;
 mod rewind;
 mod salvage;
 mod scan;

@@ -34,8 +34,6 @@ pub struct Entry {
 /// Each member copies values independently. The version then refers to the copy.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct CopiedValue {
-    /// The store that has the key; 0 for the default one.
-    pub store: u64,
     /// The key whose value it is.
     pub key: Bytes,
     /// The revision that wrote the version.
@@ -80,8 +78,8 @@ const KIND_ENTRY: u8 = 1;
 const KIND_HARD_STATE: u8 = 2;
 const KIND_SEALED: u8 = 3;
 const KIND_MOVED: u8 = 4;
-/// The same for another store than the default one. Versions without tenants cannot read it.
-const KIND_MOVED_IN_STORE: u8 = 5;
+/// Retired (020).
+const KIND_RETIRED: u8 = 5;
 
 /// Length prefix, format byte and kind byte.
 const RECORD_HEAD: usize = 6;
@@ -89,8 +87,6 @@ const RECORD_HEAD: usize = 6;
 pub(crate) const ENTRY_HEAD: usize = RECORD_HEAD + 17;
 /// Bytes before a moved value's key and data: head, revision, length of the key.
 const MOVED_HEAD: usize = RECORD_HEAD + 12;
-/// The most bytes that a record has beside its key and data: a copy with the id of its store.
-pub(crate) const MAX_RECORD_HEAD: usize = MOVED_HEAD + 8;
 pub(crate) const HARD_STATE_BYTES: usize = RECORD_HEAD + 24;
 pub(crate) const SEALED_BYTES: usize = RECORD_HEAD;
 
@@ -115,6 +111,8 @@ pub(crate) enum BadRecord {
     Term(u64),
     /// It was written by a later version.
     Newer(u8),
+    /// See [`crate::retired`].
+    Retired,
 }
 
 /// Returns the end of the record in `into`.
@@ -153,7 +151,7 @@ impl CopiedValue {
     /// A value of a state that is being received. It names no version, so replay ignores it: only
     /// the checkpoint of that state can refer to it.
     pub(crate) fn received(data: Bytes) -> Self {
-        Self { store: 0, key: Bytes::new(), revision: 0, data }
+        Self { key: Bytes::new(), revision: 0, data }
     }
 
     pub(crate) fn is_received(&self) -> bool {
@@ -162,8 +160,7 @@ impl CopiedValue {
 
     /// The length of its record, in bytes.
     pub(crate) fn record_bytes(&self) -> usize {
-        let store_bytes = if self.store == 0 { 0 } else { size_of::<u64>() };
-        MOVED_HEAD + store_bytes + self.key.len() + self.data.len()
+        MOVED_HEAD + self.key.len() + self.data.len()
     }
 }
 
@@ -171,14 +168,7 @@ impl CopiedValue {
 pub(crate) fn encode_moved(moved: &CopiedValue, into: &mut Vec<u8>) {
     let length = moved.record_bytes();
     into.reserve(length);
-    let end = match moved.store {
-        0 => head(length, KIND_MOVED, into),
-        store => {
-            let end = head(length, KIND_MOVED_IN_STORE, into);
-            into.extend_from_slice(&store.to_le_bytes());
-            end
-        }
-    };
+    let end = head(length, KIND_MOVED, into);
     into.extend_from_slice(&moved.revision.to_le_bytes());
     let key = u32::try_from(moved.key.len()).expect("a record is shorter than its segment");
     into.extend_from_slice(&key.to_le_bytes());
@@ -215,7 +205,8 @@ impl Records {
             None => return Err(BadRecord::Malformed),
         }
         match body.get(1) {
-            Some(KIND_ENTRY..=KIND_MOVED_IN_STORE) => {}
+            Some(KIND_ENTRY..=KIND_MOVED) => {}
+            Some(&KIND_RETIRED) => return Err(BadRecord::Retired),
             // A later version may add kinds without changing the format byte.
             Some(_) => return Err(BadRecord::Newer(RECORD_FORMAT)),
             None => return Err(BadRecord::Malformed),
@@ -253,12 +244,10 @@ fn decode_body(kind: u8, body: Bytes, end: usize) -> Option<Record> {
             fields.0.is_empty().then_some(Record::HardState(hard))
         }
         KIND_SEALED => fields.0.is_empty().then_some(Record::Sealed),
-        KIND_MOVED | KIND_MOVED_IN_STORE => {
-            let store = if kind == KIND_MOVED { 0 } else { fields.u64()? };
+        KIND_MOVED => {
             let revision = fields.u64()?;
             let length = fields.u32()? as usize;
             let copy = CopiedValue {
-                store,
                 key: body.slice_ref(fields.take(length)?),
                 revision,
                 data: body.slice_ref(fields.0),

@@ -39,8 +39,6 @@ pub struct Recovered {
 /// The new location of a copied value.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct CopyLocation {
-    /// The store that has the key; 0 for the default one.
-    pub store: u64,
     /// The key whose value it is.
     pub key: Bytes,
     /// The revision that wrote the version.
@@ -56,7 +54,6 @@ pub struct CopyLocation {
 impl CopyLocation {
     pub(crate) fn of(copy: &CopiedValue, at: EntryAt) -> Self {
         Self {
-            store: copy.store,
             // A slice would keep the whole batch in memory.
             key: Bytes::copy_from_slice(&copy.key),
             revision: copy.revision,

@@ -15,8 +15,7 @@ use crate::segment::{list_segments, segment_name};
 
 /// Length of the segment that replaces the removed ones, in bytes.
 pub(crate) const SHORT_SEGMENT: u32 = 1024;
-/// It ends like a temporary file, so that version 0.1.0 removes it. Otherwise that version might
-/// continue the journal, and a later one would then cut it.
+/// The suffix of that segment until the rewind is finished.
 const SUFFIX: &str = ".rewind.tmp";
 
 fn pending_name(segment: u32) -> String {

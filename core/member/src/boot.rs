@@ -3,9 +3,9 @@
 use quorate_store::{ClusterTime, MemberInfo};
 
 use crate::clocks::Now;
+use crate::leases::LeaseClocks;
 use crate::quarantine::Quarantine;
 use crate::storage::RaftStorage;
-use crate::timers::{JobTimers, Timers};
 
 /// Settings with which a member is started.
 #[derive(Clone, Copy, Debug)]
@@ -63,9 +63,10 @@ pub struct Boot {
     pub time: ClusterTime,
     /// Newest command format applied.
     pub format: u8,
-    /// The leases and v2 TTLs that exist.
-    pub(crate) timers: Timers,
-    pub(crate) job_timers: JobTimers,
+    /// The leases that exist.
+    pub(crate) leases: LeaseClocks,
+    /// When the next v2 TTL expires.
+    pub(crate) next_deadline: Option<ClusterTime>,
     /// Why another member's state must replace this one, if so.
     pub quarantine: Option<Quarantine>,
 }

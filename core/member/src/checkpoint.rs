@@ -22,7 +22,7 @@ pub struct Walk {
 }
 
 impl Walk {
-    /// Starts with the current state. `purpose` must be one that reads all stores.
+    /// Starts with the current state. `purpose` must be one that blocks the purge.
     pub fn begin(state_machine: &mut StateMachine, purpose: HoldPurpose) -> Self {
         assert!(purpose.blocks_purge(), "a walk reads old versions");
         let (index, term) = state_machine.applied();

@@ -30,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_planted::planted;
 use quorate_store::command::Operation;
-use quorate_store::{ClusterTime, Command, MemberInfo, Role, StoreId};
+use quorate_store::{ClusterTime, Command, MemberInfo, Role};
 
 use self::attempts::Attempts;
 use self::hand_over::HandOver;
@@ -48,12 +48,12 @@ use crate::clocks::{ClusterClock, Monotonic, Now};
 use crate::effect::{Committed, Effect, LeaseRemaining, NotDone, Renewal, Status};
 use crate::frame::{Frame, finish_raft};
 use crate::input::Input;
+use crate::leases::LeaseClocks;
 use crate::log_writer::Persisted;
 use crate::progress::{PeerProgress, quorum};
 use crate::quarantine::Quarantine;
 use crate::raw_raft::{Outgoing, RawRaft, TransferReason};
 use crate::state_machine::Notice;
-use crate::timers::{JobTimers, Timers};
 
 /// How far a peer's cluster time may be ahead of this member's: 35 years. Later times are forged.
 const MAX_TIME_STEP_MS: u64 = 1 << 40;
@@ -86,8 +86,11 @@ pub struct Consensus {
     repair: RepairState,
     attempts: Attempts,
     reads: Reads,
-    timers: Timers,
-    job_timers: JobTimers,
+    leases: LeaseClocks,
+    /// When the next v2 TTL expires.
+    next_deadline: Option<ClusterTime>,
+    /// Number of `Expire` commands in flight.
+    expiring: usize,
     stall: Stall,
     lag: Lag,
     memory: PeerMemory,
@@ -135,8 +138,9 @@ impl Consensus {
             attempts: Attempts::default(),
             // Answers to rounds of an earlier run must not match.
             reads: Reads::after(boot.settings.incarnation << 40),
-            timers: std::mem::take(&mut boot.timers),
-            job_timers: std::mem::take(&mut boot.job_timers),
+            leases: std::mem::take(&mut boot.leases),
+            next_deadline: boot.next_deadline,
+            expiring: 0,
             stall: Stall::default(),
             lag: Lag::default(),
             memory: PeerMemory::default(),
@@ -334,39 +338,32 @@ impl Consensus {
     }
 
     /// Renews a lease, if that needs no log entry. Valid only on the leader.
-    pub fn renew(&mut self, now: Now, mut store: StoreId, lease: i64) -> Renewal {
-        if planted!(RenewsLeaseOfNeighbour) {
-            let has_lease = |id: &StoreId| self.lease_left(now, *id, lease).is_some();
-            store = (self.timers.0.keys().copied().find(has_lease)).unwrap_or(store);
-        }
+    pub fn renew(&mut self, now: Now, lease: i64) -> Renewal {
         // Otherwise another member may have led for longer than its grace period (CONTACT-1).
         let is_followed = self.has_recent_majority(now, |id| self.raft.followed_at(id))
             || planted!(TrustsDelayedFrames)
             || planted!(FormerLeaderRenews);
-        if !is_followed && self.lease_left(now, store, lease).is_some() {
+        if !is_followed && self.lease_left(now, lease).is_some() {
             return Renewal::ByLog;
         }
-        let (time, timers) = (self.time(now), self.timers.0.get_mut(&store));
-        timers.map_or(Renewal::Unknown, |timers| timers.leases.renew(lease, time))
+        self.leases.renew(lease, self.time(now))
     }
 
     /// Remaining time and TTL of a lease. Valid only on the leader.
-    pub fn lease_left(&self, now: Now, store: StoreId, lease: i64) -> Option<LeaseRemaining> {
-        let (left_ms, ttl_s) = self.timers.leases(store)?.left(lease, self.time(now))?;
+    pub fn lease_left(&self, now: Now, lease: i64) -> Option<LeaseRemaining> {
+        let (left_ms, ttl_s) = self.leases.left(lease, self.time(now))?;
         Some(LeaseRemaining { left_ms, ttl_s })
     }
 
     /// Whether a committed entry that ends or renews a lease is not applied yet. Followers may have
     /// acknowledged it to their clients already. Valid only on the leader.
-    pub fn is_lease_outdated(&self, store: StoreId, lease: i64) -> bool {
-        let leases = self.timers.leases(store);
-        leases.is_some_and(|leases| leases.is_changed_up_to(lease, self.raft.committed()))
+    pub fn is_lease_outdated(&self, lease: i64) -> bool {
+        self.leases.is_changed_up_to(lease, self.raft.committed())
     }
 
-    /// All leases of a store, earliest expiration first.
-    pub fn leases_by_end(&self, store: StoreId) -> Vec<i64> {
-        let leases = self.timers.leases(store);
-        leases.map_or(Vec::new(), |leases| leases.by_end())
+    /// All leases, earliest expiration first.
+    pub fn leases_by_end(&self) -> Vec<i64> {
+        self.leases.by_end()
     }
 
     /// Processes an input, and appends what the owner must do to `out`.
@@ -476,7 +473,6 @@ impl Consensus {
         if self.leadership.led_from.is_some_and(|first| first <= notice.index) {
             self.leadership.led_from = None;
             self.take_leases_over(time);
-            self.job_timers.take_over(time);
         }
         // RAFT-4: a membership change takes effect when it is applied, not when it is appended.
         if let Some(members) = &notice.members {
@@ -509,8 +505,11 @@ impl Consensus {
         if leads != self.leadership.is_active {
             // The library has just appended the empty entry with which a term begins.
             self.leadership.change_role(leads.then(|| self.raft.last_index()));
-            self.timers.change_role(leads);
+            // `Expire` commands of an earlier term may never be applied, and must not block new
+            // ones.
+            self.expiring = 0;
             if leads {
+                self.leases.begin_term();
                 assert!(
                     self.raft.term_of(self.raft.last_index()) == self.raft.term(),
                     "a new leader has appended an entry of its term"

@@ -6,8 +6,6 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
-use quorate_store::StoreId;
-
 /// The work that has a [`Hold`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum HoldPurpose {
@@ -17,8 +15,8 @@ pub enum HoldPurpose {
     Transfer,
     /// A full copy for the backup reads the state. Nothing is purged.
     FullCopy,
-    /// A client's snapshot reads one store, which is neither purged nor freed.
-    Snapshot(StoreId),
+    /// A client's snapshot reads the store. Nothing is purged.
+    Snapshot,
     /// Values are being copied within the log. No checkpoint chooses its segments.
     Relocation,
 }
@@ -30,16 +28,16 @@ impl HoldPurpose {
             Self::Checkpoint => "a checkpoint",
             Self::Transfer => "a state transfer",
             Self::FullCopy => "a full copy for the backup",
-            Self::Snapshot(_) => "a snapshot",
+            Self::Snapshot => "a snapshot",
             Self::Relocation => "value relocation",
         }
     }
 
-    /// Whether it reads all stores.
+    /// Whether it reads old versions.
     pub(crate) fn blocks_purge(self) -> bool {
         match self {
-            Self::Checkpoint | Self::Transfer | Self::FullCopy => true,
-            Self::Snapshot(_) | Self::Relocation => false,
+            Self::Checkpoint | Self::Transfer | Self::FullCopy | Self::Snapshot => true,
+            Self::Relocation => false,
         }
     }
 }

@@ -22,7 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_planted::planted;
 use quorate_store::codec::{DecodeError, Read, Write};
-use quorate_store::{Operation, Reply, StoreId};
+use quorate_store::{Operation, Reply};
 
 use crate::clocks::Now;
 use crate::consensus::Consensus;
@@ -53,7 +53,7 @@ pub enum LeaseStep {
     LookUp,
     /// Wait as for a linearizable read, and call [`LeaseCall::look_up`].
     AwaitReadIndex,
-    /// Propose these commands together for the store of the call, and pass their replies to
+    /// Propose these commands together, and pass their replies to
     /// [`LeaseCall::logged`].
     Propose(Vec<Operation>),
     /// Respond with the time of each lease; `None` if it is unknown or expired.
@@ -68,7 +68,6 @@ pub enum LeaseStep {
 #[derive(Debug)]
 pub struct LeaseCall {
     query: LeaseQuery,
-    store: StoreId,
     leases: Vec<i64>,
     results: Vec<Option<LeaseRemaining>>,
     /// Positions of the leases that the leader has not renewed, and whether it knows them.
@@ -85,18 +84,12 @@ pub struct LeaseCall {
 impl LeaseQuery {
     /// The response of this member. It is empty unless the member leads, and has applied every
     /// committed change of a lease whose time it reports.
-    pub fn respond(
-        self,
-        consensus: &mut Consensus,
-        now: Now,
-        store: StoreId,
-        leases: &[i64],
-    ) -> Bytes {
+    pub fn respond(self, consensus: &mut Consensus, now: Now, leases: &[i64]) -> Bytes {
         let mut out = Vec::new();
         let leads = consensus.leads_at(now) || (planted!(FormerLeaderRenews) && consensus.leads());
         for &lease in leases.iter().filter(|_| leads) {
             match self {
-                Self::Renew => match consensus.renew(now, store, lease) {
+                Self::Renew => match consensus.renew(now, lease) {
                     Renewal::Unknown => out.u8(0),
                     Renewal::Done { ttl_s } => {
                         out.u8(1);
@@ -104,8 +97,8 @@ impl LeaseQuery {
                     }
                     Renewal::ByLog => out.u8(2),
                 },
-                Self::TimeLeft if consensus.is_lease_outdated(store, lease) => {}
-                Self::TimeLeft => match consensus.lease_left(now, store, lease) {
+                Self::TimeLeft if consensus.is_lease_outdated(lease) => {}
+                Self::TimeLeft => match consensus.lease_left(now, lease) {
                     None => out.u8(0),
                     Some(LeaseRemaining { left_ms, ttl_s }) => {
                         out.u8(1);
@@ -121,10 +114,9 @@ impl LeaseQuery {
 
 impl LeaseCall {
     /// `leases` must not be empty. The caller has checked permissions.
-    pub fn new(query: LeaseQuery, store: StoreId, leases: &[i64], timeout: Duration) -> Self {
+    pub fn new(query: LeaseQuery, leases: &[i64], timeout: Duration) -> Self {
         Self {
             query,
-            store,
             leases: leases.to_vec(),
             results: vec![None; leases.len()],
             pending: Vec::new(),
@@ -150,9 +142,7 @@ impl LeaseCall {
                 let timeout = Duration::from_millis(left_ms.min(consensus.election_ms));
                 LeaseStep::Forward(leader, timeout)
             }
-            (_, Some(_)) => {
-                self.receive(self.query.respond(consensus, now, self.store, &self.leases))
-            }
+            (_, Some(_)) => self.receive(self.query.respond(consensus, now, &self.leases)),
         }
     }
 
@@ -188,12 +178,9 @@ impl LeaseCall {
     /// Looks for the remaining leases in this member's state. It may have applied a grant before
     /// the leader, whose disk may be slow.
     pub fn look_up(&mut self, state_machine: &StateMachine) -> LeaseStep {
-        // The leases of a suspended tenant have no time, and cannot be renewed.
-        let store = state_machine.state().get(self.store);
-        let store = store.filter(|store| store.tenant().is_none() || store.is_time_running());
+        let leases = state_machine.store().leases();
         let exists = |(position, is_known): &mut (usize, bool)| {
-            *is_known
-                || store.is_some_and(|store| store.leases().contains_key(&self.leases[*position]))
+            *is_known || leases.contains_key(&self.leases[*position])
         };
         let existing = self.pending.extract_if(.., exists);
         self.proposed = existing.map(|(position, _)| position).collect();

@@ -343,11 +343,6 @@ impl LeaseClocks {
     pub(crate) fn is_empty(&self) -> bool {
         self.leases.is_empty()
     }
-
-    /// Whether it has neither leases nor entries in flight.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.is_empty() && self.entries.is_empty()
-    }
 }
 
 /// How long a lease may go without a renewal before its expiration time is logged: half its TTL.

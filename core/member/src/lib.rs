@@ -139,7 +139,7 @@
 //! // The command is durable and applied, so the client gets its response.
 //! let (request, outcome) = &outcomes[0];
 //! assert!(*request == id && outcome.result.is_ok());
-//! assert_eq!(state_machine.default_store().leases()[&7].ttl_s, 60);
+//! assert_eq!(state_machine.store().leases()[&7].ttl_s, 60);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
@@ -187,10 +187,12 @@ mod reclaim;
 mod schedule;
 mod state_machine;
 mod storage;
-mod timers;
 pub mod transfer;
 mod upkeep;
 mod values;
+
+use quorate_store::codec::DecodeError;
+use quorate_store::retired::TENANTS_REMOVED;
 
 pub use advice::Advice;
 pub use apply::{Applier, apply_batch};
@@ -210,10 +212,9 @@ pub use open::{
 };
 pub use progress::PeerProgress;
 pub use quarantine::{Quarantine, StateUse};
-pub use quorate_store::Purged;
 pub use reclaim::{LiveValue, Reclaim};
 pub use schedule::{CheckpointSchedule, last_freed_segment};
-pub use state_machine::{Applied, LeaseEvent, Notice, Recipients, StateMachine, StoreNotice};
+pub use state_machine::{Applied, LeaseEvent, Notice, Purged, Recipients, StateMachine};
 pub use upkeep::{
     AutoCompaction, DiskSize, EarlyCompaction, Kinds, MemoryUse, Resources, Shortage, Space,
     StateLimits, Upkeep,
@@ -231,7 +232,7 @@ pub enum Halt {
         /// Index of the entry.
         index: u64,
         /// What is wrong with it.
-        reason: quorate_store::codec::DecodeError,
+        reason: DecodeError,
     },
     /// A value that a command needs is corrupt.
     #[error("log entry {index} needs a value that cannot be read: {reason}")]
@@ -243,7 +244,11 @@ pub enum Halt {
     },
     /// The state in a checkpoint is invalid.
     #[error("the state in the checkpoint is invalid: {0}")]
-    State(quorate_store::codec::DecodeError),
+    State(DecodeError),
+    /// A checkpoint, an entry or a peer has valid data of a removed feature: see
+    /// [`quorate_store::retired`]. This is not damage, so nothing may repair or replace the files.
+    #[error("{0} has data of tenants: {TENANTS_REMOVED}")]
+    Retired(String),
     /// The leader has committed entries that this member acknowledged, but does not have.
     #[error(
         "the data directory has lost acknowledged entries: the leader has committed entry \
@@ -281,4 +286,22 @@ pub enum Halt {
     /// The Raft library rejected a valid call.
     #[error("raft: {0}")]
     Raft(String),
+}
+
+impl Halt {
+    /// The reason to stop at an entry that cannot be decoded.
+    pub(crate) fn of_entry(index: u64, reason: DecodeError) -> Self {
+        match reason {
+            DecodeError::Retired => Self::Retired(format!("log entry {index}")),
+            reason => Self::Entry { index, reason },
+        }
+    }
+
+    /// The same for a row of the checkpoint at `index`.
+    pub(crate) fn of_row(index: u64, reason: DecodeError) -> Self {
+        match reason {
+            DecodeError::Retired => Self::Retired(format!("the checkpoint at entry {index}")),
+            reason => Self::State(reason),
+        }
+    }
 }

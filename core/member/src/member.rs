@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 
 use quorate_log::{LogError, ReserveState};
 use quorate_planted::planted;
-use quorate_store::{MemberInfo, Purged};
+use quorate_store::MemberInfo;
 
 use self::install::Install;
 use crate::Halt;
@@ -33,7 +33,7 @@ use crate::input::Input;
 use crate::progress::others_are_quorum;
 use crate::quarantine::Quarantine;
 use crate::schedule::{CheckpointSchedule, last_freed_segment};
-use crate::state_machine::StateMachine;
+use crate::state_machine::{Purged, StateMachine};
 
 /// How long a removed member keeps running, so that the others learn of its removal, in
 /// milliseconds.
@@ -128,8 +128,6 @@ pub struct Member {
     /// Segments that hold a value that no member can read.
     unreadable: BTreeSet<u32>,
     is_purged: bool,
-    /// The result of the last purge. A reclaim does not wait for reads of tenants or for garbage.
-    last_purge: Purged,
     /// There is more to purge since the last purge began.
     has_compacted: bool,
     /// Changes made since the last purge.
@@ -169,7 +167,6 @@ impl Member {
             is_reclaiming: false,
             unreadable: BTreeSet::new(),
             is_purged: false,
-            last_purge: Purged::Part,
             has_compacted: false,
             changes: 0,
             install: Install::None,
@@ -349,10 +346,7 @@ impl Member {
             Done::Purge(purged) => {
                 // Another compaction may have been applied since the purge ran.
                 self.is_purged = purged == Purged::All && !self.has_compacted;
-                // Garbage refers to no segment, and lasts for many steps.
-                let before = std::mem::replace(&mut self.last_purge, purged);
-                let is_new_garbage = purged == Purged::Garbage && before != purged;
-                if (self.is_purged || is_new_garbage) && self.is_low_on_space {
+                if self.is_purged && self.is_low_on_space {
                     // The purged versions may have been the last ones in some segments.
                     self.free_early();
                 }
@@ -387,16 +381,11 @@ impl Member {
         if self.is_low_on_space && !was_low_on_space {
             self.free_early();
         }
-        // Free deleted stores only at ticks: a step in each turn uses too much CPU under load.
-        let awaits_tick =
-            self.last_purge == Purged::Garbage && !self.has_compacted && !self.has_ticked;
-        let changes = if awaits_tick { 0 } else { std::mem::take(&mut self.changes) };
-        if !self.is_purged && !awaits_tick {
+        let changes = std::mem::take(&mut self.changes);
+        if !self.is_purged {
             // Purge faster than changes are added, or history would grow under a steady load.
             let max_changes = self.sizes.purge_changes.max(2 * changes);
-            if std::mem::take(&mut self.has_compacted) && self.last_purge == Purged::Garbage {
-                self.last_purge = Purged::Part;
-            }
+            self.has_compacted = false;
             out.push(Effect::Start(Task::Purge(max_changes)));
         }
         let has_ticked = std::mem::take(&mut self.has_ticked);
@@ -482,8 +471,7 @@ impl Member {
     fn maybe_reclaim(&mut self, conditions: Conditions, out: &mut Vec<Effect>) {
         let is_busy = self.is_checkpointing || self.forced_checkpoints > 0 || self.is_reclaiming;
         // Until the purge has finished, compacted values still count as live.
-        let is_resting = matches!(self.last_purge, Purged::BlockedInTenants | Purged::Garbage);
-        if is_busy || !(self.is_purged || is_resting) {
+        if is_busy || !self.is_purged {
             return;
         }
         // Segments are freed only after two more checkpoints, so reclaiming must free enough space.

@@ -10,19 +10,19 @@ use quorate_log::{
     newest_checkpoint, segment_name,
 };
 use quorate_store::{
-    ClusterTime, Cursor, Head, Loader, MemberInfo, Purged, ReplicatedState, ValueError, Values,
+    ClusterTime, Cursor, Head, Loader, MemberInfo, ReplicatedState, ValueError, Values,
 };
 
 use crate::Halt;
 use crate::boot::Boot;
 use crate::boot::Settings;
 use crate::effect::Committed;
+use crate::leases::LeaseClocks;
 use crate::progress::others_are_quorum;
 use crate::quarantine::Quarantine;
 use crate::schedule::{CheckpointSchedule, log_bytes};
-use crate::state_machine::{FIRST_FORMAT, Recipients, StateMachine};
+use crate::state_machine::{FIRST_FORMAT, Purged, Recipients, StateMachine};
 use crate::storage::{RaftStorage, fingerprint_of};
-use crate::timers::{JobTimers, Timers};
 
 /// Why a data directory cannot be opened.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -50,6 +50,13 @@ pub enum OpenError {
         /// What is wrong with the newest checkpoint, if there is one.
         reason: String,
     },
+}
+
+impl OpenError {
+    /// Whether the directory has data of a removed feature: see [`quorate_store::retired`].
+    pub fn is_retired(&self) -> bool {
+        matches!(self, Self::Log(LogError::Retired { .. }) | Self::Halt(Halt::Retired(_)))
+    }
 }
 
 /// A member's durable state, as read at the start.
@@ -101,7 +108,7 @@ pub fn write_genesis<D: Disk>(
     let meta = StateMachine::meta(state_machine.format(), state_machine.time());
     let writer = CheckpointWriter::begin(disk, directory, index, term, &position, &meta)?;
     let state = state_machine.state();
-    let head = state.head_of(state.default_store());
+    let head = state.head();
     let versions = Cursor::of_versions(&head);
     write_rows(writer, &head, state, versions)
 }
@@ -156,6 +163,8 @@ impl<D: Disk> Opened<D> {
     /// If the log is corrupt but other members can send their state, this member's state is used
     /// only to find these members.
     ///
+    /// Call [`quorate_log::retired::check_directory`] first: this also repairs files.
+    ///
     /// Applied entries are kept in memory up to `recent_bytes`, if there are other members.
     /// `values` reads the journal's segments; `seen` is called with all applied entries.
     ///
@@ -175,7 +184,7 @@ impl<D: Disk> Opened<D> {
         let mut state_machine =
             newest.reader.map_or(Ok(StateMachine::default()), load_checkpoint)?;
         let checkpoint = state_machine.applied().0;
-        let last_value_segment = state_machine.state().bytes_by_segment().into_keys().max();
+        let last_value_segment = state_machine.state().bytes_by_segment().keys().max().copied();
         let mut storage = RaftStorage::after(state_machine.applied(), recent_bytes);
         let mut replayed_bytes = 0;
         // The callback cannot fail the replay. It keeps its first error here, and then applies
@@ -215,6 +224,10 @@ impl<D: Disk> Opened<D> {
             take(recovered.entries.drain(..count).collect());
             (journal, recovered)
         });
+        if applied.as_ref().is_err_and(OpenError::is_retired) {
+            // Also if the log is corrupt further on: a repair would replace the data.
+            applied.clone()?;
+        }
         let mut quarantine = None;
         // Corruption need not be fatal: the member can start in quarantine, and get another's
         // state.
@@ -294,6 +307,7 @@ impl Boot {
         // A received state is ahead of the log.
         hard.commit = hard.commit.max(applied);
         let state = state_machine.state();
+        let leases: Vec<_> = state.store().running_leases().collect();
         Self {
             settings,
             voters: state.membership().voters().collect(),
@@ -306,8 +320,8 @@ impl Boot {
             digest: state.digest(),
             time: state_machine.time(),
             format: state_machine.format(),
-            timers: Timers::of(state, state_machine.time()),
-            job_timers: JobTimers::of(state),
+            leases: LeaseClocks::new(&leases, state_machine.time()),
+            next_deadline: state.store().next_deadline(),
             quarantine: None,
         }
     }
@@ -323,7 +337,7 @@ pub fn load_checkpoint<D: Disk>(
     let head = reader.head().clone();
     let mut loader = Loader::default();
     while let Some(row) = reader.row()? {
-        loader.row(row).map_err(Halt::State)?;
+        loader.row(row).map_err(|reason| Halt::of_row(head.index, reason))?;
     }
     let applied = (head.index, head.term);
     Ok(StateMachine::load(applied, &head.meta, loader)?)

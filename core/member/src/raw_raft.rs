@@ -28,7 +28,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use quorate_log::{EntryAt, EntryKind};
 use quorate_planted::planted;
-use quorate_store::{ClusterTime, Command, ValueAt};
+use quorate_store::{ClusterTime, Command, ValueAt, retired};
 use raft::eraftpb::{
     ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Entry, HardState, Message,
     MessageType,
@@ -399,6 +399,7 @@ impl RawRaft {
         if self.node.raft.prs().get(from).is_some() {
             self.priorities.read(self.now, &message);
         }
+        self.refuse_retired(&message)?;
         let is_unknown = unknown_sender_times.is_some();
         let is_harmless =
             unknown_sender_times.is_none_or(|times| self.is_harmless(&message, times));
@@ -458,6 +459,20 @@ impl RawRaft {
         self.note_role();
         self.history.is_confirmed |= confirms_history;
         Ok(newest)
+    }
+
+    /// Stops before a retired command reaches the log. If this member only dropped the message, the
+    /// leader would send it again and again.
+    fn refuse_retired(&self, message: &Message) -> Result<(), Halt> {
+        let Some(entry) = message.entries.iter().find(|entry| retired::is_command(&entry.data))
+        else {
+            return Ok(());
+        };
+        // A stranger must not stop this member, and the library ignores an old leader.
+        if self.node.raft.prs().get(message.from).is_none() || message.term < self.term() {
+            return Ok(());
+        }
+        Err(Halt::Retired(format!("the leader's log entry {}", entry.index)))
     }
 
     /// Whether a member acknowledges entries that this leader does not have: the library would

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_log::{CopiedValue, Disk};
-use quorate_store::{Key, ReplicatedState, Revision, StoreId, Value, ValueAt, Values};
+use quorate_store::{Key, ReplicatedState, Revision, Value, ValueAt, Values};
 
 use crate::values::DiskValues;
 
@@ -22,8 +22,7 @@ use crate::values::DiskValues;
 #[derive(Debug)]
 pub struct Reclaim {
     segments: BTreeSet<u32>,
-    /// The store that is being searched, and the last version that was seen in it.
-    store: StoreId,
+    /// The last version that was seen.
     after: Option<(Key, Revision)>,
     /// Bytes of live values that were not found yet; an upper limit, because some may have been
     /// compacted.
@@ -33,8 +32,6 @@ pub struct Reclaim {
 /// A live value that is to be copied.
 #[derive(Clone, Debug)]
 pub struct LiveValue {
-    /// The store that has the key.
-    pub store: StoreId,
     /// The key.
     pub key: Key,
     /// The revision that wrote the version.
@@ -54,12 +51,7 @@ impl LiveValue {
 
     /// The copy, as it is written to the log.
     pub fn with(&self, data: Bytes) -> CopiedValue {
-        CopiedValue {
-            store: self.store.0,
-            key: Bytes::copy_from_slice(&self.key),
-            revision: self.revision.get(),
-            data,
-        }
+        CopiedValue { key: Bytes::copy_from_slice(&self.key), revision: self.revision.get(), data }
     }
 }
 
@@ -91,12 +83,7 @@ impl Reclaim {
             segments.insert(segment);
         }
         // Segments are freed only after two more checkpoints, which a small gain does not justify.
-        (freed >= min_bytes).then_some(Self {
-            segments,
-            store: StoreId::DEFAULT,
-            after: None,
-            left,
-        })
+        (freed >= min_bytes).then_some(Self { segments, after: None, left })
     }
 
     /// The segments to be emptied.
@@ -113,27 +100,21 @@ impl Reclaim {
         live_values: &mut Vec<LiveValue>,
     ) -> bool {
         let mut bytes = 0;
-        let Some((id, store)) = state.stores(self.store).next().filter(|_| self.left > 0) else {
+        if self.left == 0 {
             return false;
-        };
-        // The previous store is finished, or was deleted.
-        if std::mem::replace(&mut self.store, id) != id {
-            self.after = None;
         }
+        let store = state.store();
         // There is no index from segments to keys, so all versions are scanned.
         let more =
             store.logged_versions(&mut self.after, max_versions, &mut |key, revision, at| {
                 if self.segments.contains(&at.segment) {
                     bytes += at.copy_bytes(key);
-                    live_values.push(LiveValue { store: id, key: key.clone(), revision, at });
+                    live_values.push(LiveValue { key: key.clone(), revision, at });
                 }
                 bytes < max_bytes
             });
         self.left = self.left.saturating_sub(bytes);
-        if !more {
-            (self.store, self.after) = (StoreId(id.0 + 1), None);
-        }
         // Stop early once all live bytes of the segments were found.
-        self.left > 0 && (more || state.stores(self.store).next().is_some())
+        self.left > 0 && more
     }
 }

@@ -17,12 +17,11 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use quorate_log::{CopyLocation, EntryAt};
 use quorate_store::codec::{DecodeError, Read, Write};
-use quorate_store::command::{FORMAT, JOIN_FORMAT, Operation, RequestId, TENANT_FORMAT};
-use quorate_store::job::{Action, JobId};
+use quorate_store::command::{FORMAT, JOIN_FORMAT, Operation, RequestId};
 use quorate_store::mirror::Change;
 use quorate_store::{
     ClusterTime, Command, LeaseTime, Loader, LogPosition, MemberInfo, Membership, Outcome, Paused,
-    Purged, ReplicatedState, Reply, Revision, Sliced, Store, StoreId, ValueAt, Values, tenant,
+    ReplicatedState, Reply, Revision, Sliced, Store, ValueAt, Values,
 };
 
 use crate::Halt;
@@ -31,7 +30,8 @@ use crate::hold::{Hold, HoldPurpose, Holds};
 use crate::reclaim::LiveValue;
 use crate::values::Blocking;
 
-/// The format of a new or restored state. Version 0.1.0 can read it.
+/// The format of a new or restored state. It is that of version 0.1.0, whose members may be
+/// among the founders.
 pub(crate) const FIRST_FORMAT: u8 = 3;
 
 /// The replicated state, and the last entry applied to it.
@@ -61,14 +61,10 @@ pub struct StateMachine {
 struct Started {
     id: RequestId,
     time: ClusterTime,
-    /// The store that it is for, or that of the tenant which it changes.
-    store: StoreId,
     lease_events: Vec<LeaseEvent>,
     was_time_running: bool,
     /// The store's oldest revision before it.
     oldest: Revision,
-    changes_tenants: bool,
-    changes_jobs: bool,
 }
 
 /// The requests whose replies keep their keys and values (APPLY-2).
@@ -115,6 +111,17 @@ fn drop_rows(reply: &mut Reply) {
     }
 }
 
+/// The progress of a purge.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Purged {
+    /// Nothing is left.
+    All,
+    /// More is left.
+    Part,
+    /// What is left is being read, and cannot be purged now.
+    Blocked,
+}
+
 /// The result of applying a batch of entries.
 #[derive(Debug)]
 pub struct Applied {
@@ -151,25 +158,12 @@ pub struct Notice {
     pub members: Option<Vec<MemberInfo>>,
     /// The number of voters that the cluster keeps by itself, if any.
     pub size: Option<u32>,
-    /// The stores that the entries were for, or whose tenants they changed.
-    pub stores: BTreeMap<StoreId, StoreNotice>,
-    /// A tenant was created, changed or deleted.
-    pub has_changed_tenants: bool,
-    /// The deadlines of all jobs, if they may have changed.
-    pub job_deadlines: Option<BTreeMap<JobId, ClusterTime>>,
-    /// Number of changes added to the histories.
+    /// Number of changes added to the history.
     pub changes: usize,
-    /// A store was compacted or deleted, so there is something to purge.
+    /// The store was compacted, so there is something to purge.
     pub has_compacted: bool,
-    /// The default store is a mirror that still lacks keys.
+    /// The store is a mirror that still lacks keys.
     pub is_incomplete: bool,
-}
-
-/// What applied entries have done to one store.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct StoreNotice {
-    /// The store no longer exists.
-    pub is_deleted: bool,
     /// Changes of leases, in order.
     pub leases: Vec<LeaseEvent>,
     /// When the next v2 TTL expires.
@@ -236,7 +230,7 @@ impl LeaseEvent {
         }
     }
 
-    /// The events of all leases of a store whose time has just started or stopped.
+    /// The events of all leases when the store's time has just started or stopped.
     fn of_start_or_stop(store: &Store, events: &mut Vec<Self>) {
         let is_running = store.is_time_running();
         for LeaseTime { id, ttl_s, ends } in store.lease_times() {
@@ -254,7 +248,7 @@ impl LeaseEvent {
 }
 
 impl StateMachine {
-    /// The members, the jobs and all stores.
+    /// The members and the store.
     pub fn state(&self) -> &ReplicatedState {
         &self.state
     }
@@ -264,9 +258,9 @@ impl StateMachine {
         self.state.membership()
     }
 
-    /// See [`ReplicatedState::default_store`].
-    pub fn default_store(&self) -> &Store {
-        self.state.default_store()
+    /// See [`ReplicatedState::store`].
+    pub fn store(&self) -> &Store {
+        self.state.store()
     }
 
     /// Index and term of the last entry applied.
@@ -322,22 +316,6 @@ impl StateMachine {
         max_keys: usize,
         recipients: Recipients,
     ) -> Result<Applied, Halt> {
-        self.apply_observed(batch, values, max_keys, recipients, &mut |_| ())
-    }
-
-    /// As [`Self::apply_slice`], but calls `begin` with the store of each command before it works
-    /// on that command. The caller can then measure the time of each store.
-    ///
-    /// # Errors
-    /// As [`Self::apply`].
-    pub fn apply_observed(
-        &mut self,
-        batch: Vec<Committed>,
-        values: &dyn Values,
-        max_keys: usize,
-        recipients: Recipients,
-        begin: &mut dyn FnMut(StoreId),
-    ) -> Result<Applied, Halt> {
         // A failed entry may have changed the store in part, so every later call fails, too.
         if let Some(halt) = &self.failed {
             return Err(halt.clone());
@@ -358,7 +336,7 @@ impl StateMachine {
         } else {
             self.queue.extend(batch);
         }
-        let applied = self.apply_queue(values, budget, recipients, begin);
+        let applied = self.apply_queue(values, budget, recipients);
         self.failed = applied.as_ref().err().cloned();
         applied
     }
@@ -368,7 +346,6 @@ impl StateMachine {
         values: &dyn Values,
         mut budget: usize,
         recipients: Recipients,
-        begin: &mut dyn FnMut(StoreId),
     ) -> Result<Applied, Halt> {
         let only_queues = budget == 0;
         let mut applied = Applied {
@@ -390,12 +367,11 @@ impl StateMachine {
                 continue;
             }
             // A leader's first entry of its term is empty.
-            if !entry.data.is_empty() {
-                begin(Command::store_of(&entry.data));
-                if !self.apply_one(&entry, values, &mut budget, &mut applied)? {
-                    self.queue.push_front(entry);
-                    break;
-                }
+            if !entry.data.is_empty()
+                && !self.apply_one(&entry, values, &mut budget, &mut applied)?
+            {
+                self.queue.push_front(entry);
+                break;
             }
             if let Some((id, outcome)) = applied.outcomes.last_mut()
                 && let Ok(reply) = &mut outcome.result
@@ -414,12 +390,8 @@ impl StateMachine {
         (notice.unsynced, notice.is_paused) = (self.unsynced, !self.queue.is_empty());
         (notice.time, notice.format) = (self.time, self.format);
         notice.size = self.membership().cluster_size().map(|size| size.voters);
-        for (id, changed) in &mut notice.stores {
-            let store = self.state.get(*id);
-            changed.is_deleted = store.is_none();
-            changed.next_deadline = store.and_then(Store::next_deadline);
-        }
-        notice.is_incomplete = self.default_store().is_incomplete();
+        notice.next_deadline = self.store().next_deadline();
+        notice.is_incomplete = self.store().is_incomplete();
         Ok(applied)
     }
 
@@ -432,24 +404,19 @@ impl StateMachine {
         Applied { outcomes, notice, .. }: &mut Applied,
     ) -> Result<bool, Halt> {
         let index = entry.index;
-        let history_len = |state: &ReplicatedState| {
-            let store = state.get(Command::store_of(&entry.data));
-            store.map_or(0, Store::history_len)
-        };
-        let history_before = history_len(&self.state);
+        let history_before = self.store().history_len();
         let (started, outcome) = match self.paused.take() {
             Some((started, paused)) => (started, self.state.resume(*paused, values, budget)),
             None => {
                 let command = Command::decode(&entry.data);
-                let command = command.map_err(|reason| Halt::Entry { index, reason })?;
+                let command = command.map_err(|reason| Halt::of_entry(index, reason))?;
                 // CONSENSUS-2 holds within one history. Members that were rolled back may use a
                 // term again, and then Raft does not notice that their entries follow other ones.
                 if command.time < self.time {
                     let term = entry.term;
                     return Err(Halt::Contradiction { index, term });
                 }
-                let store = self.state.get(command.store);
-                if store.is_some_and(|store| store.must_wait(&command.operation, values)) {
+                if self.store().must_wait(&command.operation, values) {
                     return Ok(false);
                 }
                 let started = self.start(&command, notice);
@@ -457,7 +424,7 @@ impl StateMachine {
                 (started, self.state.apply_slice(command, position, values, budget))
             }
         };
-        notice.changes += history_len(&self.state) - history_before;
+        notice.changes += self.store().history_len() - history_before;
         let outcome = match outcome.map_err(|reason| Halt::Value { index, reason })? {
             Sliced::Done(outcome) => outcome,
             Sliced::Paused(paused) => {
@@ -469,26 +436,16 @@ impl StateMachine {
         (self.time, self.format) = (started.time, self.format.max(entry.data[0]));
         let is_ok = outcome.result.is_ok();
         outcomes.push((started.id, outcome));
-        // Also after a refusal: the leader waits for the entry.
-        let changed = notice.stores.entry(started.store).or_default();
         // A refused command has changed nothing (STORE-5).
         if !is_ok {
             return Ok(true);
         }
-        let store = self.state.get(started.store);
-        changed.leases.extend(started.lease_events);
-        if let Some(store) =
-            store.filter(|store| store.is_time_running() != started.was_time_running)
-        {
-            LeaseEvent::of_start_or_stop(store, &mut changed.leases);
+        let store = self.store();
+        notice.leases.extend(started.lease_events);
+        if store.is_time_running() != started.was_time_running {
+            LeaseEvent::of_start_or_stop(store, &mut notice.leases);
         }
-        notice.has_compacted |= store.is_none_or(|store| store.oldest() > started.oldest);
-        notice.has_changed_tenants |= started.changes_tenants;
-        if started.changes_jobs {
-            // A job may have deleted a store other than its own.
-            notice.has_compacted |= started.changes_tenants;
-            notice.job_deadlines = Some(self.state.job_deadlines());
-        }
+        notice.has_compacted |= store.oldest() > started.oldest;
         if Command::changes_members(&entry.data) {
             notice.members = Some(self.members());
         }
@@ -497,40 +454,19 @@ impl StateMachine {
 
     /// Collects everything that depends on a command, before the store consumes it.
     fn start(&self, command: &Command, notice: &mut Notice) -> Started {
-        let change = command.tenant_change();
-        let action = match change {
-            Some(tenant::Change::Job { action, .. }) => Some(action),
-            _ => None,
-        };
-        let [changed_store, replaced_store] =
-            change.map_or([None; 2], |change| self.state.stores_of_change(change));
-        if let Some(id) = replaced_store {
-            notice.stores.entry(id).or_default();
-        }
-        let id = changed_store.unwrap_or(command.store);
-        let store = self.state.get(id);
-        let mut lease_events = Vec::new();
-        if let Some(store) = store {
-            lease_events = LeaseEvent::of(&command.operation, store);
-            let changed = notice.stores.entry(id).or_default();
-            match &command.operation {
-                Operation::Mirror(Change::WriteV2(_)) => changed.has_history_gap = true,
-                Operation::Mirror(Change::Write(_)) => {
-                    changed.has_history_gap |= store.is_incomplete()
-                }
-                Operation::Expire => changed.expire_commands += 1,
-                _ => {}
-            }
+        let store = self.store();
+        match &command.operation {
+            Operation::Mirror(Change::WriteV2(_)) => notice.has_history_gap = true,
+            Operation::Mirror(Change::Write(_)) => notice.has_history_gap |= store.is_incomplete(),
+            Operation::Expire => notice.expire_commands += 1,
+            _ => {}
         }
         Started {
             id: command.id,
             time: command.time,
-            store: id,
-            lease_events,
-            was_time_running: store.is_some_and(Store::is_time_running),
-            oldest: store.map_or(Revision::ZERO, Store::oldest),
-            changes_tenants: change.is_some() && !matches!(action, Some(Action::Renew(_))),
-            changes_jobs: change.is_some(),
+            lease_events: LeaseEvent::of(&command.operation, store),
+            was_time_running: store.is_time_running(),
+            oldest: store.oldest(),
         }
     }
 
@@ -548,7 +484,7 @@ impl StateMachine {
         for (value, to) in moved {
             // The copy has the same length and checksum.
             let to = ValueAt { segment: to.segment, offset: to.offset, ..value.at };
-            self.state.moved(value.store, &value.key, value.revision, to);
+            self.state.moved(&value.key, value.revision, to);
         }
     }
 
@@ -563,30 +499,26 @@ impl StateMachine {
             };
             let revision = i64::try_from(moved.revision).ok();
             if let Some(revision) = revision.and_then(Revision::from_wire) {
-                self.state.moved(StoreId(moved.store), &moved.key, revision, to);
+                self.state.moved(&moved.key, revision, to);
             }
         }
     }
 
     /// Purges up to `max` compacted changes.
     pub fn purge(&mut self, max: usize) -> Purged {
-        self.purge_unless(max, |_, _| false)
+        self.purge_unless(max, |_| false)
     }
 
-    /// The same, except in the stores for which `is_read` returns true.
-    pub fn purge_unless(
-        &mut self,
-        max: usize,
-        mut is_read: impl FnMut(StoreId, &Store) -> bool,
-    ) -> Purged {
+    /// The same, unless `is_read` says that a client still reads compacted versions.
+    pub fn purge_unless(&mut self, max: usize, is_read: impl FnOnce(&Store) -> bool) -> Purged {
         // A walk reads old versions, which a purge would remove.
         if self.holds().any(HoldPurpose::blocks_purge) {
             return Purged::Blocked;
         }
-        self.state.purge_unless(max, |id, store| {
-            let mut holds = self.holds.purposes();
-            holds.any(|hold| hold == HoldPurpose::Snapshot(id)) || is_read(id, store)
-        })
+        if !self.store().is_purged() && is_read(self.store()) {
+            return Purged::Blocked;
+        }
+        if self.state.purge(max) { Purged::Part } else { Purged::All }
     }
 
     /// Takes a hold on this state. There may be several at once. After an entry has failed, a new
@@ -630,12 +562,8 @@ impl StateMachine {
         // commands for joining, and must be able to replace one that never connects.
         let is_founder =
             |member: &MemberInfo| member.has_started() && member.storage.directory == 0;
-        let format = match (state.has_had_tenants(), state.members().values().any(is_founder)) {
-            // A restored state has the first format, whatever its rows need.
-            (true, _) => format.max(TENANT_FORMAT),
-            (false, true) => format.max(JOIN_FORMAT),
-            (false, false) => format,
-        };
+        let has_founder = state.members().values().any(is_founder);
+        let format = if has_founder { format.max(JOIN_FORMAT) } else { format };
         Ok(Self { state, applied, time, format, ..Self::default() })
     }
 }

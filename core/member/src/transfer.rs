@@ -16,8 +16,8 @@ use quorate_planted::planted;
 use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::command::Blob;
 use quorate_store::{
-    ClusterTime, Key, KeyVersion, Loader, Store, StoreId, Value, ValueAt, ValueError, Values,
-    key_row, key_versions,
+    ClusterTime, Key, KeyVersion, Loader, Store, Value, ValueAt, ValueError, Values, key_row,
+    key_versions, retired,
 };
 
 use crate::Halt;
@@ -29,8 +29,8 @@ const FORMAT: u8 = 1;
 const VALUE: u8 = 1;
 const ROW: u8 = 2;
 const END: u8 = 3;
-/// The same as [`VALUE`], after the id of a store that is not the default one.
-const VALUE_IN_STORE: u8 = 4;
+/// Retired (020).
+const RETIRED_VALUE: u8 = 4;
 
 /// A state that is being sent. A clone continues from the same place.
 #[derive(Clone, Debug)]
@@ -84,9 +84,6 @@ impl Sending {
             return Ok(false);
         }
         let mut max_versions = max_versions.min(self.versions);
-        let id = self.walk.cursor.store();
-        let store = state_machine.state().get_walked(id);
-        let store = store.expect("nothing is purged during a walk");
         loop {
             // Walk a copy of the cursor, so that a frame that is too large or fails can be tried
             // again.
@@ -101,7 +98,7 @@ impl Sending {
             }
             let logged = rows.iter().flat_map(Item::logged);
             rows.iter()
-                .try_for_each(|row| row.write(id, store, values, out))
+                .try_for_each(|row| row.write(state_machine.store(), values, out))
                 .inspect_err(|_| logged.for_each(|(.., at)| values.prefetch(at)))?;
             // All values were readable: only now does the transfer advance.
             self.rows += rows.len() as u64;
@@ -148,20 +145,13 @@ impl Item {
 
     fn write(
         &self,
-        id: StoreId,
         store: &Store,
         values: &dyn Values,
         out: &mut Vec<u8>,
     ) -> Result<(), ValueError> {
         // The values come before their row, so that the receiver knows their new locations by then.
         for (key, version, at) in self.logged() {
-            match id.to_wire() {
-                None => out.u8(VALUE),
-                Some(id) => {
-                    out.u8(VALUE_IN_STORE);
-                    out.u64(id);
-                }
-            }
+            out.u8(VALUE);
             out.u64(version.revision.get());
             out.u32(at.crc);
             out.bytes(key);
@@ -176,12 +166,11 @@ impl Item {
     }
 }
 
-/// Reads a value and its checksum, after the tag `kind`.
-fn read_value(kind: u8, read: &mut Read) -> Result<(CopiedValue, u32), DecodeError> {
-    let store = if kind == VALUE { 0 } else { read.u64()? };
+/// Reads a value and its checksum, after its tag.
+fn read_value(read: &mut Read) -> Result<(CopiedValue, u32), DecodeError> {
     let (revision, crc) = (read.u64()?, read.u32()?);
     let (key, data) = (read.bytes()?, read.bytes()?);
-    let value = CopiedValue { store, key, revision, data };
+    let value = CopiedValue { key, revision, data };
     Ok((value, crc))
 }
 
@@ -233,35 +222,6 @@ impl Receiving {
         Self { loader, ..self }
     }
 
-    /// Whether the values in the next piece of [`Self::split_by_store`] will never be read.
-    pub fn discards_values(&self) -> bool {
-        self.loader.discards_keys()
-    }
-
-    /// Splits a frame after each row that begins a store. Each piece is a frame, too.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
-    pub fn split_by_store(frame: &Bytes) -> Result<Vec<Bytes>, DecodeError> {
-        let (mut pieces, mut start) = (Vec::new(), 0);
-        let mut read = Read::new(frame.clone());
-        while !read.is_empty() {
-            match read.u8()? {
-                kind @ (VALUE | VALUE_IN_STORE) => drop(read_value(kind, &mut read)?),
-                ROW => {
-                    if Loader::begins_store(&read.bytes()?) {
-                        pieces.push(frame.slice(start..read.offset()));
-                        start = read.offset();
-                    }
-                }
-                // The end, or bytes that `take` refuses.
-                _ => break,
-            }
-        }
-        pieces.push(frame.slice(start..));
-        Ok(pieces)
-    }
-
     /// Index and term of the last entry in the state.
     pub fn applied(&self) -> (u64, u64) {
         (self.index, self.term)
@@ -290,20 +250,24 @@ impl Receiving {
         let mut read = Read::new(frame.clone());
         while !read.is_empty() {
             match read.u8()? {
-                kind @ (VALUE | VALUE_IN_STORE) => {
-                    let (value, crc) = read_value(kind, &mut read)?;
+                VALUE => {
+                    let (value, crc) = read_value(&mut read)?;
                     if Blob::new(value.data.clone()).crc != crc {
                         return Err(DecodeError::Bad("checksum of a value"));
                     }
                     moved.push(value);
                 }
                 ROW => {
-                    read.bytes()?;
+                    // Before the frame's values are written to the log.
+                    if retired::is_row(&read.bytes()?) {
+                        return Err(DecodeError::Retired);
+                    }
                 }
                 END => {
                     read.u64()?;
                     is_last = true;
                 }
+                RETIRED_VALUE => return Err(DecodeError::Retired),
                 _ => return Err(DecodeError::Bad("item of a state")),
             }
         }
@@ -322,8 +286,8 @@ impl Receiving {
                 return Err(DecodeError::Bad("end of a state"));
             }
             match read.u8()? {
-                kind @ (VALUE | VALUE_IN_STORE) => {
-                    let (CopiedValue { data, .. }, crc) = read_value(kind, &mut read)?;
+                VALUE => {
+                    let (CopiedValue { data, .. }, crc) = read_value(&mut read)?;
                     let at = locations.next().expect("a place for each value");
                     self.value_locations.push_back(ValueAt {
                         segment: at.segment,
@@ -336,6 +300,7 @@ impl Receiving {
                     let row = read.bytes()?;
                     self.row(row)?;
                 }
+                RETIRED_VALUE => return Err(DecodeError::Retired),
                 // The count reveals a lost frame.
                 END if read.u64()? == self.rows => self.is_complete = true,
                 _ => return Err(DecodeError::Bad("end of a state")),

@@ -12,7 +12,6 @@
 //!     up and still has no space raises its alarm again.
 //! UPKEEP-3: a replica raises no alarm and compacts nothing, so that it can only fail alone. The
 //!     disk or memory of any other member without a vote raises no alarm either.
-//! UPKEEP-4: a member's alarm stops the tenants only while its disk or memory is full.
 //! UPKEEP-5: compacted versions raise no alarm, although this member has not purged them yet.
 //! UPKEEP-8: a member that is stuck on a full disk clears its alarm again, unless the quorum needs
 //!     it or another member is short of space, too.
@@ -20,7 +19,6 @@
 mod disk;
 mod memory;
 mod quota;
-mod share;
 mod shortage;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -28,9 +26,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_planted::planted;
-use quorate_store::tenant::{Limit, Phase, Tenant};
 use quorate_store::{
-    Alarm, AlarmBy, AlarmKind, Operation, Refusal, ReplicatedState, Revision, Store, StoreId,
+    Alarm, AlarmBy, AlarmKind, Operation, Refusal, ReplicatedState, Revision, Store,
 };
 
 use self::disk::DiskUpkeep;
@@ -38,7 +35,6 @@ use self::memory::MemoryUpkeep;
 pub use self::memory::MemoryUse;
 pub use self::quota::Kinds;
 use self::quota::{Quota, QuotaUpkeep};
-use self::share::ShareUpkeep;
 pub use self::shortage::{DiskSize, EarlyCompaction, Resources, Shortage};
 use self::shortage::{can_compact, revision_for};
 use crate::clocks::{Monotonic, Now};
@@ -93,7 +89,7 @@ pub enum AutoCompaction {
 pub struct StateLimits {
     /// Limit on [`Store::live_bytes`]; `None` for no limit.
     pub quota_bytes: Option<u64>,
-    /// Whether old history gives way when the quota of the default store is full.
+    /// Whether old history gives way when the quota is full.
     pub compacts_for_quota: bool,
     /// Memory for history, in bytes. When it is full, history is compacted to three quarters of it.
     pub history_bytes: u64,
@@ -102,21 +98,6 @@ pub struct StateLimits {
 }
 
 impl StateLimits {
-    /// The limits of `store`, if these are the limits of the default store. A tenant has its own,
-    /// which are the same on all members.
-    #[inline]
-    #[must_use]
-    pub fn of(&self, store: &Store) -> Self {
-        // A job writes the v2 nodes of a complete copy once more, which must not count twice.
-        let is_complete_copy = |tenant: &Tenant| !tenant.is_listed() && !store.is_incomplete();
-        store.tenant().map_or(*self, |tenant| Self {
-            quota_bytes: Some(tenant.limits.get(Limit::QuotaBytes))
-                .filter(|bytes| *bytes > 0 && !is_complete_copy(tenant)),
-            history_bytes: tenant.limits.max(Limit::HistoryBytes),
-            ..*self
-        })
-    }
-
     /// The limits for a write of `growth_bytes` that exceeds the quota of `store`: with the
     /// reserve, if it has one. Also returns why the write may not use that.
     pub(crate) fn with_reserve(
@@ -197,173 +178,10 @@ impl Space {
 /// Decides for one member, at its ticks and after refused writes.
 #[derive(Debug)]
 pub struct Upkeep {
-    default: StoreUpkeep,
-    tenants: BTreeMap<StoreId, StoreUpkeep>,
-    /// When all tenants are checked next. They share this timer.
-    next_tenants: Monotonic,
-    disk: DiskUpkeep,
-    shares: ShareUpkeep,
-    memory: MemoryUpkeep,
-    quota: QuotaUpkeep,
-    /// Since when the disk has been low on space.
-    low_since: Option<Monotonic>,
-}
-
-impl Upkeep {
-    /// Starts at `now`. `limits` are those of the default store.
-    pub fn new(member: u64, limits: StateLimits, now: Monotonic) -> Self {
-        Self {
-            default: StoreUpkeep::new(member, limits, now),
-            tenants: BTreeMap::new(),
-            next_tenants: now,
-            disk: DiskUpkeep::default(),
-            shares: ShareUpkeep::default(),
-            memory: MemoryUpkeep::default(),
-            quota: QuotaUpkeep::default(),
-            low_since: None,
-        }
-    }
-
-    /// The compactions to propose now, because the history of all stores together does not fit.
-    /// Call this before [`Self::decide`].
-    pub fn check_resources(
-        &mut self,
-        now: Now,
-        state: &ReplicatedState,
-        local_member: &Member,
-        resources: Resources,
-    ) -> Vec<EarlyCompaction> {
-        let (now, usage) = (now.monotonic, local_member.disk_use());
-        let (consensus, local_bytes) = (local_member.consensus(), resources.state_bytes);
-        let leads = consensus.leads();
-        let peer_bytes = consensus.min_peer_state_bytes().filter(|_| leads);
-        let for_memory = local_bytes.map(|local_bytes| {
-            let min_bytes = peer_bytes.map_or(local_bytes, |bytes| bytes.min(local_bytes));
-            self.memory.decide(now, state, (local_bytes, min_bytes), leads)
-        });
-        let for_quota = self.check_quota(now, state, leads);
-        if !self.limits_cluster(state) {
-            return Vec::new();
-        }
-        let mut compactions = for_memory.unwrap_or_default();
-        compactions.extend(for_quota);
-        if let Some(disk) = resources.disk {
-            let stored_bytes = self.memory.usage.stored_bytes;
-            compactions.extend(self.shares.decide(now, state, disk, stored_bytes));
-            compactions.extend(self.disk.decide(now, state, disk, usage));
-        }
-        compactions
-    }
-
-    /// Also finds out whether the default store may use the reserve beyond its quota.
-    fn check_quota(
-        &mut self,
-        now: Monotonic,
-        state: &ReplicatedState,
-        leads: bool,
-    ) -> Option<EarlyCompaction> {
-        let (quota, store) = (self.default.limits.quota()?, state.default_store());
-        self.quota.scan(now, quota, store);
-        // An alarm lasts until there is a margin, and room for the refused write.
-        let is_raised = store.alarms().contains_key(&self.default.local_alarm);
-        let margin = if is_raised { self.default.refused_bytes.max(quota.bytes / 10) } else { 0 };
-        self.default.reserve_bytes = self.quota.kinds.reserve_bytes(quota, store, margin);
-        let helps = self.default.reserve_bytes > 0 && can_compact(state, store);
-        self.quota.compact(now, quota, store, (helps, leads))
-    }
-
-    /// The sizes of the kinds at the last [`Self::check_resources`].
-    pub fn kinds(&self) -> Arc<Kinds> {
-        self.quota.kinds.clone()
-    }
-
-    /// UPKEEP-3. A member that does not vote only reports a shortage. That includes learners,
-    /// because a replica joins as one, and members that have not received a state yet.
-    fn limits_cluster(&self, state: &ReplicatedState) -> bool {
-        (state.membership().voters()).any(|id| id == self.default.local_alarm.member)
-    }
-
-    /// The result of the last [`Self::check_resources`].
-    pub fn memory_use(&self) -> MemoryUse {
-        self.memory.usage
-    }
-
-    /// The commands to propose now for the default store, which `local_member` has applied.
-    pub fn decide(
-        &mut self,
-        now: Now,
-        state: &ReplicatedState,
-        local_member: &Member,
-        mut space: Space,
-    ) -> Vec<Operation> {
-        let store = state.default_store();
-        // UPKEEP-4. Until there are tenants, older versions must read the alarm (TENANT-4).
-        self.default.quota_cause =
-            if state.has_had_tenants() { AlarmBy::Quota } else { AlarmBy::Member };
-        let since = self.low_since.unwrap_or(now.monotonic);
-        self.low_since = space.is_low_on_space.then_some(since);
-        let is_foreign =
-            |alarm: &Alarm| alarm.kind == AlarmKind::NoSpace && *alarm != self.default.local_alarm;
-        // UPKEEP-8. The member stops when its reserve is used up.
-        if space.is_stuck
-            && now.monotonic >= after(since, STUCK_ALARM_MS)
-            && local_member.consensus().is_dispensable()
-            && !store.alarms().keys().any(is_foreign)
-        {
-            space.is_low_on_space = false;
-        }
-        // UPKEEP-7: a full memory has the same effects as a full disk.
-        space.is_low_on_space |= self.memory.usage.is_full;
-        space.is_low_on_space &= self.limits_cluster(state);
-        self.default.decide(now, (state, store), local_member, space)
-    }
-
-    /// The same for the stores of the tenants. `refusals` has the size of the largest write that
-    /// each has refused because of its quota, in bytes.
-    pub fn decide_for_tenants(
-        &mut self,
-        now: Now,
-        state: &ReplicatedState,
-        local_member: &Member,
-        refusals: &BTreeMap<StoreId, u64>,
-    ) -> Vec<(StoreId, Operation)> {
-        let due = if now.monotonic >= self.next_tenants {
-            self.next_tenants = after(now.monotonic, INTERVAL_MS);
-            self.tenants.retain(|id, _| state.get(*id).is_some());
-            state.stores(StoreId(1)).collect::<Vec<_>>()
-        } else {
-            refusals.keys().filter_map(|id| Some((*id, state.get(*id)?))).collect::<Vec<_>>()
-        };
-        let mut commands = Vec::new();
-        // Also a suspended tenant: its alarm must end once the operator has freed space.
-        let is_serving =
-            |store: &Store| store.tenant().is_some_and(|tenant| tenant.phase == Phase::Serving);
-        for (id, store) in due.into_iter().filter(|(_, store)| is_serving(store)) {
-            let (member, limits) = (self.default.local_alarm.member, self.default.limits.of(store));
-            let upkeep = self.tenants.entry(id);
-            let upkeep = upkeep.or_insert_with(|| StoreUpkeep::new(member, limits, now.monotonic));
-            upkeep.limits = limits;
-            // A full disk raises the alarm of the default store, which stops all tenants.
-            let space = Space {
-                refused_for_quota: refusals.get(&id).copied().unwrap_or(0),
-                ..Space::default()
-            };
-            let decided = upkeep.decide(now, (state, store), local_member, space);
-            commands.extend(decided.into_iter().map(|operation| (id, operation)));
-        }
-        commands
-    }
-}
-
-/// Decides for one store.
-#[derive(Debug)]
-struct StoreUpkeep {
     limits: StateLimits,
     /// How far the store may exceed its quota without an alarm, in bytes.
     reserve_bytes: u64,
     local_alarm: Alarm,
-    /// The author of an alarm for a full quota.
-    quota_cause: AlarmBy,
     was_low_on_space: bool,
     /// The largest write over the quota when the alarm was raised, in bytes.
     refused_bytes: u64,
@@ -381,10 +199,16 @@ struct StoreUpkeep {
     samples: VecDeque<(Monotonic, u64)>,
     next_sample: Monotonic,
     next_compaction: Monotonic,
+    disk: DiskUpkeep,
+    memory: MemoryUpkeep,
+    quota: QuotaUpkeep,
+    /// Since when the disk has been low on space.
+    low_since: Option<Monotonic>,
 }
 
-impl StoreUpkeep {
-    fn new(member: u64, limits: StateLimits, now: Monotonic) -> Self {
+impl Upkeep {
+    /// Starts at `now`.
+    pub fn new(member: u64, limits: StateLimits, now: Monotonic) -> Self {
         let first_ms = match limits.compaction {
             AutoCompaction::Off => u64::MAX,
             AutoCompaction::Periodic { retention, .. } => ms(retention),
@@ -394,7 +218,6 @@ impl StoreUpkeep {
             limits,
             reserve_bytes: 0,
             local_alarm: Alarm { member, kind: AlarmKind::NoSpace },
-            quota_cause: AlarmBy::Member,
             was_low_on_space: false,
             refused_bytes: 0,
             checked: Revision::ZERO,
@@ -406,19 +229,99 @@ impl StoreUpkeep {
             samples: VecDeque::new(),
             next_sample: now,
             next_compaction: after(now, first_ms),
+            disk: DiskUpkeep::default(),
+            memory: MemoryUpkeep::default(),
+            quota: QuotaUpkeep::default(),
+            low_since: None,
         }
     }
 
-    fn decide(
+    /// The compactions to propose now, because the history does not fit.
+    /// Call this before [`Self::decide`].
+    pub fn check_resources(
         &mut self,
         now: Now,
-        (state, store): (&ReplicatedState, &Store),
+        state: &ReplicatedState,
         local_member: &Member,
-        space: Space,
+        resources: Resources,
+    ) -> Vec<EarlyCompaction> {
+        let (now, usage) = (now.monotonic, local_member.disk_use());
+        let (consensus, local_bytes) = (local_member.consensus(), resources.state_bytes);
+        let leads = consensus.leads();
+        let peer_bytes = consensus.min_peer_state_bytes().filter(|_| leads);
+        let store = state.store();
+        let for_memory = local_bytes.and_then(|local_bytes| {
+            let min_bytes = peer_bytes.map_or(local_bytes, |bytes| bytes.min(local_bytes));
+            self.memory.decide(now, store, local_bytes, min_bytes, leads)
+        });
+        let for_quota = self.check_quota(now, store, leads);
+        if !self.limits_cluster(state) {
+            return Vec::new();
+        }
+        let for_disk = resources.disk.and_then(|disk| self.disk.decide(now, state, disk, usage));
+        [for_memory, for_quota, for_disk].into_iter().flatten().collect()
+    }
+
+    /// Also finds out whether the store may use the reserve beyond its quota.
+    fn check_quota(
+        &mut self,
+        now: Monotonic,
+        store: &Store,
+        leads: bool,
+    ) -> Option<EarlyCompaction> {
+        let quota = self.limits.quota()?;
+        self.quota.scan(now, quota, store);
+        // An alarm lasts until there is a margin, and room for the refused write.
+        let is_raised = store.alarms().contains_key(&self.local_alarm);
+        let margin = if is_raised { self.refused_bytes.max(quota.bytes / 10) } else { 0 };
+        self.reserve_bytes = self.quota.kinds.reserve_bytes(quota, store, margin);
+        let helps = self.reserve_bytes > 0 && can_compact(store);
+        self.quota.compact(now, quota, store, (helps, leads))
+    }
+
+    /// The sizes of the kinds at the last [`Self::check_resources`].
+    pub fn kinds(&self) -> Arc<Kinds> {
+        self.quota.kinds.clone()
+    }
+
+    /// UPKEEP-3. A member that does not vote only reports a shortage. That includes learners,
+    /// because a replica joins as one, and members that have not received a state yet.
+    fn limits_cluster(&self, state: &ReplicatedState) -> bool {
+        (state.membership().voters()).any(|id| id == self.local_alarm.member)
+    }
+
+    /// The result of the last [`Self::check_resources`].
+    pub fn memory_use(&self) -> MemoryUse {
+        self.memory.usage
+    }
+
+    /// The commands to propose now. `local_member` has applied `state`.
+    pub fn decide(
+        &mut self,
+        now: Now,
+        state: &ReplicatedState,
+        local_member: &Member,
+        mut space: Space,
     ) -> Vec<Operation> {
+        let store = state.store();
         if state.membership().is_replica(self.local_alarm.member) {
             return self.clear_alarm_of_replica(now.monotonic, store);
         }
+        let since = self.low_since.unwrap_or(now.monotonic);
+        self.low_since = space.is_low_on_space.then_some(since);
+        let is_foreign =
+            |alarm: &Alarm| alarm.kind == AlarmKind::NoSpace && *alarm != self.local_alarm;
+        // UPKEEP-8. The member stops when its reserve is used up.
+        if space.is_stuck
+            && now.monotonic >= after(since, STUCK_ALARM_MS)
+            && local_member.consensus().is_dispensable()
+            && !store.alarms().keys().any(is_foreign)
+        {
+            space.is_low_on_space = false;
+        }
+        // UPKEEP-7: a full memory has the same effects as a full disk.
+        space.is_low_on_space |= self.memory.usage.is_full;
+        space.is_low_on_space &= self.limits_cluster(state);
         let consensus = local_member.consensus();
         let leads = consensus.leads();
         let is_out_of_step = |member| consensus.is_out_of_step(now, member);
@@ -443,7 +346,7 @@ impl StoreUpkeep {
             None
         };
         // The higher revision serves both purposes.
-        let due = scheduled.max(history).filter(|_| can_compact(state, store));
+        let due = scheduled.max(history).filter(|_| can_compact(store));
         let compaction = due.map(|revision| Operation::Compact { revision: revision as i64 });
         alarm.into_iter().chain(orphaned).chain(compaction).collect()
     }
@@ -474,15 +377,10 @@ impl StoreUpkeep {
                 continue;
             }
             let mut due = previous.remove(&alarm).unwrap_or(after(now, SILENCE_MS));
-            // With a full quota, the alarm stays, but no longer for a full disk (UPKEEP-4).
-            let (raise, by) = if self.limits.raised_by(self.reserve_bytes).has_space(store, 0) {
-                (false, AlarmBy::Member)
-            } else {
-                (true, self.quota_cause)
-            };
-            if now >= due && (!raise || by != *raised_by) && !planted!(KeepsOrphanedAlarm) {
+            let has_space = self.limits.raised_by(self.reserve_bytes).has_space(store, 0);
+            if now >= due && has_space && !planted!(KeepsOrphanedAlarm) {
                 due = after(now, INTERVAL_MS);
-                commands.push(Operation::Alarm { alarm, raise, by });
+                commands.push(Operation::Alarm { alarm, raise: false, by: AlarmBy::Member });
             }
             self.orphaned_alarms.insert(alarm, due);
         }
@@ -525,13 +423,12 @@ impl StoreUpkeep {
             *should_raise == raised.is_some() || raised == Some(&AlarmBy::Client)
         });
         // The decision is proposed again at intervals until the store shows it.
-        let disk_cause = space.is_low_on_space.then_some(AlarmBy::Member);
-        let (alarm, by) = (self.local_alarm, disk_cause.unwrap_or(self.quota_cause));
-        let has_other_cause = is_automatic(raised) && raised != Some(&by);
-        let raise = self.should_raise.or(has_other_cause.then_some(true));
-        let raise = raise.filter(|_| now >= self.next_alarm)?;
+        let raise = self.should_raise?;
+        if now < self.next_alarm {
+            return None;
+        }
         self.next_alarm = after(now, INTERVAL_MS);
-        Some(Operation::Alarm { alarm, raise, by })
+        Some(Operation::Alarm { alarm: self.local_alarm, raise, by: AlarmBy::Member })
     }
 
     /// The revision to compact to according to [`AutoCompaction`], if it is time.
@@ -593,24 +490,14 @@ impl StoreUpkeep {
     fn full_history(&mut self, store: &Store, leads: bool) -> Option<u64> {
         let (bytes, changes) = (store.history_bytes(), store.history_len() as u64);
         let limit = self.limits.history_bytes;
-        // Estimate from the average size how many changes fit into three quarters of a limit.
-        let cut = |bytes: u64, limit: u64| {
-            (bytes > limit).then(|| {
-                let retained_changes = (limit / 4 * 3 / (bytes / changes.max(1))).max(1);
-                store.revision_at(changes.saturating_sub(retained_changes) as usize)
-            })
-        };
-        // A tenant's history gets half of the memory that its keys leave. Its writes wait for this
-        // compaction, so that advances even if the oldest revision has most of the changes.
-        let free_bytes =
-            store.limits().max(Limit::MemoryBytes).saturating_sub(store.live_memory_bytes());
-        let for_memory = cut(store.history_memory_bytes(), free_bytes / 2).flatten();
-        let for_memory =
-            for_memory.map(|revision| revision.max(store.oldest().next()).min(store.revision()));
-        let revision = cut(bytes, limit)
-            .flatten()
-            .max(for_memory)
-            .filter(|revision| *revision > store.oldest());
+        if bytes <= limit {
+            self.history_checks = 0;
+            return None;
+        }
+        // Estimate from the average size how many changes fit into three quarters of the limit.
+        let retained_changes = (limit / 4 * 3 / (bytes / changes.max(1))).max(1);
+        let revision = store.revision_at(changes.saturating_sub(retained_changes) as usize);
+        let revision = revision.filter(|revision| *revision > store.oldest());
         self.history_checks = revision.map_or(0, |_| self.history_checks + 1);
         // Members may have different limits. A follower first gives the leader time to compact.
         let is_due = leads || self.history_checks >= FOLLOWER_CHECKS;
@@ -623,7 +510,7 @@ impl StoreUpkeep {
 
 /// Whether an alarm is raised, and not by a client.
 fn is_automatic(raised_by: Option<&AlarmBy>) -> bool {
-    raised_by.is_some_and(|by| *by != AlarmBy::Client)
+    raised_by == Some(&AlarmBy::Member)
 }
 
 fn ms(duration: Duration) -> u64 {

@@ -183,60 +183,6 @@ bugs! {
     /// Only the leader knows when leases expire: the times are not logged.
     LeaseTimesNotLogged,
 
-    // Tenants.
-    /// A command for a deleted store is applied to the next one.
-    WritesToNeighbour,
-    /// If a store is deleted during a walk, the walk continues with the keys of another one.
-    WalksNeighbour,
-    /// A renewal goes to the first store that has a lease with this id.
-    RenewsLeaseOfNeighbour,
-    /// A tenant's store accepts a login that has the permission in another store.
-    AcceptsLoginOfNeighbour,
-    /// A leader logs the resumption of a tenant before it has applied the suspension.
-    ResumesBeforeSuspended,
-    /// A tenant that raises its CORRUPT alarm gets writes logged although a disk is full.
-    TenantAlarmHidesFullDisk,
-    /// A full pool closes a connection of the tenant that needs memory, not of the largest holder.
-    EvictsRequester,
-    /// A tenant continues at once after a long step.
-    SkipsRest,
-    /// Writes that already wait in a lane are proposed regardless of their account.
-    ReleasesLaneInDebt,
-
-    // Jobs.
-    /// A store accepts the copy of a job that another one has taken over.
-    AcceptsFencedCopy,
-    /// A prepared store accepts a late write of its job.
-    ChangesPreparedCopy,
-    /// A held store accepts writes.
-    WritesWhileHeld,
-    /// A job commits a store that is incomplete, or has another revision.
-    CommitsIncompleteCopy,
-    /// The source of a move commits after its hold has ended.
-    CommitsWithoutHold,
-    /// A prepared copy can be cancelled.
-    CancelsPreparedCopy,
-    /// A new move takes over a prepared copy.
-    TakesOverPreparedCopy,
-    /// A late request prepares a copy again after its abort.
-    PreparesAbortedCopy,
-    /// The target of a move has a deadline.
-    ExpiresFollower,
-    /// A job expires although a renewal was logged first.
-    ExpiresRenewedJob,
-    /// A rollback leaves its tenant held.
-    RollbackKeepsHold,
-    /// The source of a move does not keep the verdict of a rollback for its delivery.
-    ForgetsVerdict,
-    /// A member that starts does not know the deadlines of the jobs in its checkpoint.
-    ForgetsJobDeadlines,
-    /// A worker commits the source of a move before the target is prepared.
-    CommitsUnprepared,
-    /// A worker lets a prepared copy serve, whatever the verdict is.
-    ServesWithoutVerdict,
-    /// A worker aborts a prepared copy, whatever the verdict is.
-    AbortsWithoutVerdict,
-
     // Locks.
     /// A lock holder writes without comparing the lock's key.
     WritesWithoutCompare,

@@ -35,11 +35,9 @@ pub enum AlarmBy {
     Client = 0,
     /// The member that the alarm is about, or the leader on its behalf.
     Member = 1,
-    /// The same, for the quota of the default store in a cluster that has had tenants. Unlike the
-    /// other alarms of that store, it does not stop the tenants.
-    Quota = 2,
+    // 2 is retired (020).
 }
 
 wire! { struct Alarm { member, kind } }
 wire! { enum AlarmKind as u8 { NoSpace, Corrupt } else "alarm" }
-wire! { enum AlarmBy as u8 { Client, Member, Quota } else "author of an alarm" }
+wire! { enum AlarmBy as u8 { Client, Member } else "author of an alarm" }

@@ -1,4 +1,4 @@
-//! Applies commands to one store.
+//! Applies commands to the store.
 //!
 //! A refusal is the same on every member. An unreadable value is a fault of this member only, which
 //! must stop before its state diverges from the others'.
@@ -8,7 +8,6 @@ mod deletion;
 mod mirror;
 mod reply;
 mod slices;
-mod tenant;
 mod txn;
 mod wait;
 
@@ -34,8 +33,8 @@ enum Execution {
 }
 
 impl Store {
-    /// Applies a command to this store, whichever store it names, and refuses changes of the
-    /// cluster. `values` must not make it wait ([`Values::must_wait`]).
+    /// Applies a command, but refuses changes of the members. `values` must not make it wait
+    /// ([`Values::must_wait`]).
     ///
     /// # Errors
     /// [`ValueError`] if the command needs a value that cannot be read. This member must then stop,
@@ -64,10 +63,7 @@ impl Store {
         // Permissions may have changed since the command was proposed.
         let step = match self.permit(&command.requester, &command.operation) {
             Err(refusal) if !planted!(SkipsPermissionCheck) => Err(refusal.into()),
-            _ => match self.check_committed(&command) {
-                Ok(()) => self.perform(command.operation, &mut batch, values)?,
-                Err(refusal) => Err(refusal),
-            },
+            _ => self.perform(command.operation, &mut batch, values)?,
         };
         let result = match step {
             Ok(Execution::Run(remainder)) => {
@@ -99,7 +95,7 @@ impl Store {
     ) -> Result<Result<Execution, Refusal>, ValueError> {
         // In this function, the outer error stops the member, and the inner one is the client's
         // response.
-        if let Err(refusal) = self.check_alarms(&operation, Self::is_raised) {
+        if let Err(refusal) = self.check_alarms(&operation) {
             return Ok(Err(refusal));
         }
         if let Err(refusal) = self.check_mirror(&operation) {
@@ -161,9 +157,8 @@ impl Store {
                 let done = self.change_mirror(change, batch);
                 done.map(|()| Reply::Done).map_err(Refusal::Mirror)
             }
-            Operation::Member { .. } | Operation::Tenant(_) => {
-                Err(crate::tenant::Refusal::OperatorOnly.into())
-            }
+            // Only a `ReplicatedState` has members.
+            Operation::Member { id, .. } => Err(Refusal::MemberNotFound { id }),
         };
         Ok(reply.map(Execution::Done))
     }

@@ -16,7 +16,7 @@
 mod change;
 mod reply;
 mod rights;
-pub(crate) mod size;
+mod size;
 pub mod tree;
 mod update;
 mod wire;
@@ -31,7 +31,7 @@ use crate::{KeyRange, KeySet};
 pub use crate::refusal::AuthRefusal as Refusal;
 pub use change::Change;
 pub use reply::{Login, Reply};
-pub use size::{check_copied_size, size_bytes};
+pub use size::size_bytes;
 
 /// The name of the user and of the role with all permissions.
 pub const ROOT: &str = "root";
@@ -46,8 +46,6 @@ pub enum Requester {
     Anonymous,
     /// A member itself: it may do everything.
     Member,
-    /// The operator, as the worker of this job. It may only fill the job's store.
-    Job(crate::job::JobId),
     /// A v2 client without a user name; see [`Auth::v2_anonymous`].
     Guest,
     /// A user.

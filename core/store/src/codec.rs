@@ -29,9 +29,7 @@ pub(crate) mod row {
     pub(crate) const USER: u8 = 11;
     pub(crate) const MIRROR: u8 = 12;
     pub(crate) const SIZE: u8 = 13;
-    pub(crate) const LAST_STORE: u8 = 14;
-    pub(crate) const TENANT: u8 = 15;
-    pub(crate) const JOB: u8 = 16;
+    // 14 to 16 are retired (020).
 }
 
 /// Why bytes cannot be decoded.
@@ -46,6 +44,9 @@ pub enum DecodeError {
     /// Written by a newer version.
     #[error("format version {0} is newer than this binary supports: upgrade this member")]
     Newer(u8),
+    /// Valid data of a removed feature: see [`crate::retired`]. It must not be skipped or repaired.
+    #[error("found data of tenants: {}", crate::retired::TENANTS_REMOVED)]
+    Retired,
 }
 
 /// Writes the codec's primitives.

@@ -13,17 +13,14 @@ mod wire;
 mod writes;
 
 pub use blob::Blob;
-pub(crate) use check::MAX_TTL_S;
 pub use check::RequestLimits;
-pub use wire::{COMPRESSION_FORMAT, DecodeError, FORMAT, JOIN_FORMAT, Proposal, TENANT_FORMAT};
+pub use wire::{COMPRESSION_FORMAT, DecodeError, FORMAT, JOIN_FORMAT, Proposal};
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use crate::{
-    Alarm, AlarmBy, ClusterTime, KeyRange, MemberChange, Requester, StoreId, UnixMs, auth, tenant,
-};
+use crate::{Alarm, AlarmBy, ClusterTime, KeyRange, MemberChange, Requester, UnixMs, auth};
 
 /// Identifies a request in the cluster.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
@@ -45,8 +42,6 @@ pub struct Command {
     pub time: ClusterTime,
     /// The proposing member's wall clock.
     pub wall: UnixMs,
-    /// The store that it is for.
-    pub store: StoreId,
     /// Who sent the request.
     pub requester: Requester,
     /// The operation.
@@ -121,8 +116,6 @@ pub enum Operation {
     Auth(auth::Change),
     /// Repeats what another cluster did.
     Mirror(mirror::Change),
-    /// Creates, changes or deletes a tenant.
-    Tenant(tenant::Change),
 }
 
 /// Writes one key.

@@ -86,7 +86,7 @@ impl History {
             Some(last) => last.push(change),
             None => {
                 // The full capacity at once, so that a piece is never reallocated. Only the first
-                // one grows: most of a thousand tenants may have few changes.
+                // one grows, so that a store with few changes stays small.
                 let mut piece = Vec::with_capacity(if self.len == 0 { 1 } else { PIECE });
                 piece.push(change);
                 self.pieces.push_back(piece);
@@ -114,11 +114,6 @@ impl History {
         }
         assert_eq!(self.len == 0, self.pieces.is_empty(), "no piece is empty");
         Some(change)
-    }
-
-    /// Drops the newest piece, and returns its length. The history can only be dropped afterwards.
-    pub(crate) fn pop_piece(&mut self) -> Option<usize> {
-        self.pieces.pop_back().map(|piece| piece.len())
     }
 
     /// The index of the first change for which `before` is false.

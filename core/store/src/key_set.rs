@@ -65,10 +65,6 @@ impl KeySet {
         self.0.insert(start, end);
     }
 
-    pub(crate) fn intervals(&self) -> usize {
-        self.0.len()
-    }
-
     /// Whether it contains `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
         self.end_of(key).is_some()

@@ -3,49 +3,43 @@
 use alloc::vec::Vec;
 
 use crate::digest::of_key;
-use crate::{Key, KeyVersion, ReplicatedState, Revision, Store, StoreId};
+use crate::{Key, KeyVersion, Revision, Store};
 
-/// The number of writes that are compared in the default store, and in each other one.
-const DEFAULT_WRITES: usize = 1_024;
-const TENANT_WRITES: usize = 16;
+/// The number of writes that are compared.
+const WRITES: usize = 1_024;
 
-/// The newest writes of each store of a state, as far as its history has them.
+/// The newest writes of a store, as far as its history has them.
 #[derive(Clone, Debug, Default)]
 pub struct LastWrites(Vec<Write>);
 
 #[derive(Clone, Debug)]
 struct Write {
-    store: StoreId,
     key: Key,
     revision: Revision,
     digest: u64,
 }
 
 impl LastWrites {
-    /// Takes them from a state. Skips copies in progress, whose revisions are their source's.
-    pub fn of(state: &ReplicatedState) -> Self {
-        let mut writes = Vec::new();
-        for (id, store) in state.stores(StoreId::DEFAULT).filter(|(_, store)| is_own(store)) {
-            let count = if id == StoreId::DEFAULT { DEFAULT_WRITES } else { TENANT_WRITES };
-            let first = store.revision_at(store.history_len().saturating_sub(count));
-            let changes = store.changes(first.unwrap_or(store.revision())).take(2 * count);
-            let applied = changes.filter(|change| change.revision <= store.revision());
-            writes.extend(applied.filter_map(|change| {
-                let (key, revision) = (change.key.clone(), change.revision);
-                let digest = of_key(&key, store.version_written_at(&key, revision)?);
-                Some(Write { store: id, key, revision, digest })
-            }));
+    /// Takes them from a store. A mirror has none: its revisions are its source's.
+    pub fn of(store: &Store) -> Self {
+        if store.mirror().is_some() {
+            return Self::default();
         }
-        Self(writes)
+        let first = store.revision_at(store.history_len().saturating_sub(WRITES));
+        let changes = store.changes(first.unwrap_or(store.revision())).take(2 * WRITES);
+        let applied = changes.filter(|change| change.revision <= store.revision());
+        let writes = applied.filter_map(|change| {
+            let digest =
+                of_key(&change.key, store.version_written_at(&change.key, change.revision)?);
+            Some(Write { key: change.key.clone(), revision: change.revision, digest })
+        });
+        Self(writes.collect())
     }
 
     /// Whether `later` proves that one of these writes is not in its past. It proves nothing about
     /// a key that it has changed again since, and whose history it has compacted.
-    pub fn are_missing_from(&self, later: &ReplicatedState) -> bool {
-        self.0.iter().any(|write| {
-            let store = later.get(write.store).filter(|store| is_own(store));
-            store.is_some_and(|store| write.is_missing_from(store))
-        })
+    pub fn are_missing_from(&self, later: &Store) -> bool {
+        later.mirror().is_none() && self.0.iter().any(|write| write.is_missing_from(later))
     }
 }
 
@@ -59,8 +53,4 @@ impl Write {
             live.is_some_and(|live| live.revision <= self.revision && differs(live))
         }
     }
-}
-
-fn is_own(store: &Store) -> bool {
-    store.is_time_running() && store.mirror().is_none()
 }

@@ -11,7 +11,7 @@
 //! request checks it ([`Operation::check`]) and encodes it as a [`Proposal`](command::Proposal).
 //! The leader stamps that with the cluster time, which makes it an entry of the log. Once the entry
 //! is committed, every member decodes it into a [`Command`] for [`ReplicatedState::apply`].
-//! That changes the members or the tenants, or passes the command to a [`Store`]: one key space.
+//! That changes the members, or passes the command to the [`Store`]: the key space.
 //!
 //! Applying can fail in two ways. A [`Refusal`], such as an unknown lease, follows from the state.
 //! It is the same on every member, and is the client's response. A [`ValueError`] means that this
@@ -65,7 +65,6 @@
 //!   only by a command.
 //! - Users and roles ([`auth`]), members and alarms are replicated like keys, but have no history.
 //! - A [`mirror`] repeats the writes of another cluster during a migration.
-//! - Each [`tenant`] has a store of its own. A [`job`] restores or moves it.
 //!
 //! [`ReplicatedState::walk`] encodes the state as rows, for a checkpoint or another member, while
 //! commands are still applied. A [`Loader`] builds a state from such rows. Members compare
@@ -172,12 +171,11 @@ mod quota;
 mod range;
 mod read;
 mod refusal;
+pub mod retired;
 mod revision;
-mod selection;
 mod since;
 mod state;
 mod store;
-pub mod tenant;
 mod value;
 mod walk;
 
@@ -201,12 +199,10 @@ pub use range::{Bounds, KeyEnd, KeyRange};
 pub use read::{RangeRows, ReadError, Row};
 pub use refusal::Refusal;
 pub use revision::{ClusterTime, Revision, UnixMs};
-pub use selection::{ReplayStep, Selection};
-pub use state::{Purged, ReplicatedState};
+pub use state::ReplicatedState;
 pub use store::{KeyValue, Store};
-pub use tenant::{StoreId, job};
 pub use value::{
     BytesError, CorruptValue, InlineValue, LogPosition, UnsyncedValue, Value, ValueAt, ValueError,
     Values,
 };
-pub use walk::{Cursor, Head, TenantHeads, dir_row, is_dir_or_clock_row, key_row};
+pub use walk::{Cursor, Head, dir_row, is_dir_or_clock_row, key_row};

@@ -10,24 +10,20 @@ use quorate_planted::planted;
 
 use crate::chain::{Chain, Versioned};
 use crate::codec::row::{
-    ALARM, AUTH, CLOCK_TIMES, DIR, HEAD, JOB, KEY, LAST_STORE, LEASE, MEMBER, MIRROR, REMOVED,
-    ROLE, SIZE, TENANT, USER,
+    ALARM, AUTH, CLOCK_TIMES, DIR, HEAD, KEY, LEASE, MEMBER, MIRROR, REMOVED, ROLE, SIZE, USER,
 };
 use crate::codec::{DecodeError, Read, Wire as _};
 use crate::digest;
 use crate::history::PIECE;
-use crate::job::Job;
 use crate::mirror::Mirror;
 use crate::obsolete::LoadedObsolete;
 use crate::quota::{dir_bytes, node_memory_bytes};
-use crate::selection::Selection;
-use crate::state::Tenants;
-use crate::tenant::Tenant;
+use crate::retired;
 use crate::walk::unzigzag;
 use crate::{
     Action, Alarm, AlarmBy, Change, ClusterTime, Deadline, DirVersion, Expiry, InlineValue, Key,
     KeyKind, KeyVersion, LeaseTime, MemberInfo, Membership, ReplicatedState, Revision, Store,
-    StoreId, UnixMs, V2Event, Value, ValueAt,
+    UnixMs, V2Event, Value, ValueAt,
 };
 
 /// Builds a state from the rows of a walk.
@@ -37,16 +33,6 @@ use crate::{
 #[derive(Debug, Default)]
 pub struct Loader {
     membership: Membership,
-    default: StoreLoader,
-    tenants: Tenants,
-    /// The tenant whose rows are being read. They follow those of the default store.
-    tenant: Option<(StoreId, Box<StoreLoader>)>,
-    /// Decides `is_digest_only` for each tenant. Without it, they are like the default store.
-    selection: Option<Selection>,
-}
-
-#[derive(Debug, Default)]
-struct StoreLoader {
     store: Store,
     has_head: bool,
     /// The last key and directory. More of their versions may follow.
@@ -115,105 +101,19 @@ impl Loader {
     /// Checks the rows like any loader, but discards keys, directories and history, and so needs
     /// little memory. The resulting state is good only for [`ReplicatedState::digest`].
     pub fn digest_only() -> Self {
-        let mut loader = Self::default();
-        loader.default.is_digest_only = true;
-        loader
-    }
-
-    /// Loads the selected stores, and the others as [`Self::digest_only`] does.
-    pub fn of_selection(selection: Selection) -> Self {
-        let mut loader = Self::default();
-        loader.default.is_digest_only = !selection.includes(None);
-        loader.selection = Some(selection);
-        loader
-    }
-
-    /// Whether the rows after this one are of another store.
-    pub fn begins_store(row: &[u8]) -> bool {
-        row.first() == Some(&TENANT)
-    }
-
-    /// Whether it discards the keys of the store whose rows it is reading.
-    pub fn discards_keys(&self) -> bool {
-        let tenant = self.tenant.as_ref().map(|(_, loader)| &**loader);
-        tenant.unwrap_or(&self.default).is_digest_only
+        Self { is_digest_only: true, ..Self::default() }
     }
 
     /// Reads the next row.
     ///
     /// # Errors
-    /// [`DecodeError`] for invalid bytes.
+    /// [`DecodeError`] for invalid bytes, and for a retired row.
     pub fn row(&mut self, row: Bytes) -> Result<(), DecodeError> {
+        if retired::is_row(&row) {
+            return Err(DecodeError::Retired);
+        }
         let mut read = Read::new(row);
-        let (kind, membership) = (read.u8()?, &mut self.membership);
-        match (kind, &mut self.tenant) {
-            (TENANT, _) => return self.begin_tenant(read),
-            (MEMBER | REMOVED | SIZE | LAST_STORE | JOB, Some(_)) => {
-                return Err(DecodeError::Bad("row of a tenant"));
-            }
-            (_, Some((_, tenant))) => return tenant.row(kind, read),
-            _ if !self.default.has_head => return self.default.row(kind, read),
-            (MEMBER, None) => {
-                let member = MemberInfo::decode(&mut read)?;
-                membership.members.insert(member.id, member);
-            }
-            (REMOVED, None) => _ = membership.removed.insert(read.u64()?),
-            (SIZE, None) => membership.size = Some(crate::ClusterSize::decode(&mut read)?),
-            // A count that a cluster cannot have reached might overflow.
-            (LAST_STORE, None) => self.tenants.last = StoreId(read.revision()?.get()),
-            (JOB, None) => self.tenants.jobs.load(Job::decode(&mut read)?)?,
-            (_, None) => return self.default.row(kind, read),
-        }
-        read.finish()
-    }
-
-    fn begin_tenant(&mut self, mut read: Read) -> Result<(), DecodeError> {
-        let (id, mut loader) = (StoreId(read.u64()?), Box::<StoreLoader>::default());
-        loader.store.tenant = Some(Tenant::decode(&mut read)?);
-        loader.is_digest_only = match &self.selection {
-            Some(selection) => !selection.includes(loader.store.tenant()),
-            None => self.default.is_digest_only,
-        };
-        // TENANT-2
-        if id <= self.end_tenant()? || id > self.tenants.last {
-            return Err(DecodeError::Bad("order of stores"));
-        }
-        self.tenant = Some((id, loader));
-        read.finish()
-    }
-
-    /// Completes the store of the last tenant, if there is one, and returns its id.
-    fn end_tenant(&mut self) -> Result<StoreId, DecodeError> {
-        let Some((id, loader)) = self.tenant.take() else {
-            return Ok(StoreId::DEFAULT);
-        };
-        let (is_digest_only, mut store) = (loader.is_digest_only, loader.finish()?);
-        // Unlike those of the default store, its users decide no command of another store.
-        if is_digest_only {
-            let auth = core::mem::take(&mut store.auth);
-            store.digest = store.digest.wrapping_add(auth.digest());
-        }
-        let inserted = self.tenants.insert(id, store);
-        inserted.map(|()| id).or(Err(DecodeError::Bad("tenant")))
-    }
-
-    /// Returns the state after the last row.
-    ///
-    /// # Errors
-    /// [`DecodeError`] if the head or a lease is missing.
-    pub fn finish(mut self) -> Result<ReplicatedState, DecodeError> {
-        self.end_tenant()?;
-        self.tenants.check_jobs()?;
-        Ok(ReplicatedState {
-            membership: self.membership,
-            default: self.default.finish()?,
-            tenants: self.tenants,
-        })
-    }
-}
-
-impl StoreLoader {
-    fn row(&mut self, kind: u8, mut read: Read) -> Result<(), DecodeError> {
+        let kind = read.u8()?;
         // Exactly one head, and first: the other rows are checked against its revision.
         if (kind == HEAD) == self.has_head {
             return Err(DecodeError::Bad("place of the head"));
@@ -221,6 +121,12 @@ impl StoreLoader {
         match kind {
             HEAD => self.head(&mut read)?,
             LEASE => self.lease(&mut read)?,
+            MEMBER => {
+                let member = MemberInfo::decode(&mut read)?;
+                self.membership.members.insert(member.id, member);
+            }
+            REMOVED => _ = self.membership.removed.insert(read.u64()?),
+            SIZE => self.membership.size = Some(crate::ClusterSize::decode(&mut read)?),
             ALARM => {
                 let alarm = Alarm::decode(&mut read)?;
                 self.store.alarms.insert(alarm, AlarmBy::decode(&mut read)?);
@@ -246,7 +152,11 @@ impl StoreLoader {
         read.finish()
     }
 
-    fn finish(mut self) -> Result<Store, DecodeError> {
+    /// Returns the state after the last row.
+    ///
+    /// # Errors
+    /// [`DecodeError`] if the head or a lease is missing.
+    pub fn finish(mut self) -> Result<ReplicatedState, DecodeError> {
         if !self.has_head {
             return Err(DecodeError::Bad("checkpoint without a head"));
         }
@@ -254,10 +164,6 @@ impl StoreLoader {
         let (key, dir) = (self.key.take(), self.dir.take());
         self.take_key(key)?;
         self.take_dir(dir);
-        if self.is_digest_only {
-            // Their part of the digest stays.
-            self.store.leases.clear();
-        }
         self.store.obsolete = self.obsolete.finish();
         // The history is not stored: it is rebuilt from the versions. Changes and wall-clock times
         // are both ordered by revision, so one pass joins them.
@@ -282,7 +188,7 @@ impl StoreLoader {
             let newest = alive.map(|change| change.revision).max();
             self.store.revision = newest.unwrap_or(Revision::FIRST);
         }
-        Ok(self.store)
+        Ok(ReplicatedState { membership: self.membership, store: self.store })
     }
 
     /// Adds a key whose versions are complete, without compacted ones that were not purged when the
@@ -380,14 +286,11 @@ impl StoreLoader {
         let row = read.rest();
         let mut times = ClockTimes::of(row.clone());
         // Decode it once now, so that `finish` cannot fail on it.
-        while let Some((at, wall)) = times.step()? {
+        while let Some((at, _)) = times.step()? {
             if at <= self.timed || at > self.store.revision {
                 return Err(DecodeError::Bad("order of clock times"));
             }
             self.timed = at;
-            if self.is_digest_only && at >= self.store.oldest() {
-                self.store.discarded_wall = Some(wall);
-            }
         }
         self.clock_times.extend((!self.is_digest_only).then_some(row));
         Ok(())

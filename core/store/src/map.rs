@@ -292,17 +292,6 @@ impl<V: Lifetime> KeyMap<V> {
         Blocks { groups, from, to, live_at: None }
     }
 
-    /// Drops the last block, and returns its length. The map can only be dropped afterwards.
-    pub(crate) fn pop_block(&mut self) -> Option<usize> {
-        loop {
-            let (_, group) = self.groups.entries.last_mut()?;
-            match group.blocks.entries.pop() {
-                Some((_, block)) => return Some(block.keys.entries.len()),
-                None => self.groups.entries.pop(),
-            };
-        }
-    }
-
     /// Counts the keys within `bounds` that existed at `revision`. Stops after about `max_steps`
     /// groups, blocks and keys, and then also returns the first key that it has not counted.
     pub(crate) fn count(

@@ -87,7 +87,6 @@ impl Store {
             | Operation::Mirror(_)
             | Operation::Expire
             | Operation::Tick
-            | Operation::Tenant(_)
             | Operation::Member { .. } => false,
         };
         // Using a lease requires write access to all its keys. An unknown one passes here, so that
@@ -96,17 +95,6 @@ impl Store {
         let mut leases = leases.filter_map(|id| self.leases.get(&id));
         let permitted = permitted && leases.all(|lease| rights.may_write_lease(lease));
         permitted.then_some(()).ok_or(Refusal::Denied)
-    }
-
-    /// The most searches that [`Self::permit`] needs for the keys of leases, however many keys
-    /// these get meanwhile: one for each lease and each range that the user may write.
-    pub fn lease_checks(&self, requester: &Requester, operation: &Operation) -> u64 {
-        match self.auth.rights(requester) {
-            Ok(rights) if !rights.is_root() => {
-                used_leases(operation).len() as u64 * rights.writable_ranges() as u64
-            }
-            _ => 0,
-        }
     }
 
     /// A recursive delete and a directory's ttl can delete everything below the path, so they
@@ -160,7 +148,6 @@ fn used_leases(operation: &Operation) -> BTreeSet<i64> {
         | Operation::Mirror(_)
         | Operation::Expire
         | Operation::Tick
-        | Operation::Tenant(_)
         | Operation::Member { .. } => {}
     }
     leases

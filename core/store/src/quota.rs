@@ -9,7 +9,6 @@ pub(crate) const VERSION_BYTES: u64 = 256;
 pub(crate) const LEASE_BYTES: u64 = 64;
 
 /// Approximate memory of a version with its place in the key map, in addition to its key.
-/// This and the next number decide copies into a tenant, so they are part of the log's format.
 const VERSION_MEMORY_BYTES: u64 = 144;
 /// The same for its lease or deadline, with its entry in their index.
 const EXPIRY_MEMORY_BYTES: u64 = 64;

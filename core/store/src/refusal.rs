@@ -144,12 +144,6 @@ pub enum Refusal {
     /// Refused because the cluster is a mirror, or is not.
     #[error(transparent)]
     Mirror(#[from] MirrorRefusal),
-    /// Refused because of a tenant's status or limits, or a change of the tenants is invalid.
-    #[error(transparent)]
-    Tenant(#[from] crate::tenant::Refusal),
-    /// Refused because of a job.
-    #[error(transparent)]
-    Job(#[from] crate::job::Refusal),
     /// Refused by the v2 tree.
     #[error(transparent)]
     Tree(#[from] TreeRefusal),

@@ -1,57 +1,23 @@
-//! The whole replicated state: the members, the jobs and all stores.
+//! The whole replicated state: the members and the store.
 //!
-//! Store 0, the default store, always exists. Its users also decide who may change the cluster,
-//! and its alarms include those of the cluster, as in versions without tenants (TENANT-4).
+//! The store's users also decide who may change the members.
 
-mod apply;
-mod jobs;
-mod tenants;
-
-use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::String;
-use alloc::vec::Vec;
-use core::iter::once;
+use alloc::collections::BTreeMap;
 use core::ops::Bound::Unbounded;
 
 use quorate_planted::planted;
 
-use self::jobs::Jobs;
-pub use self::tenants::Purged;
 use crate::digest::{mix, of_dir, of_key, parts};
 use crate::{
-    Alarm, AlarmBy, AlarmKind, LogPosition, MemberInfo, Membership, Revision, Store, StoreId,
-    ValueAt,
+    Command, LogPosition, MemberInfo, Membership, Operation, Outcome, Paused, Refusal, Reply,
+    Revision, Sliced, Store, ValueAt, ValueError, Values,
 };
 
-/// A cluster and its stores.
+/// The members of a cluster, and the store.
 #[derive(Debug, Default)]
 pub struct ReplicatedState {
     pub(crate) membership: Membership,
-    /// Not in the map of the other stores, so that its commands need no search.
-    pub(crate) default: Store,
-    pub(crate) tenants: Tenants,
-}
-
-/// The stores of the tenants, and the jobs that fill or move them.
-#[derive(Debug, Default)]
-pub(crate) struct Tenants {
-    /// With the part that each has in `digest`.
-    stores: BTreeMap<StoreId, (Store, u64)>,
-    /// These two lack the stores that jobs are filling.
-    by_id: BTreeMap<u64, StoreId>,
-    by_name: BTreeMap<String, StoreId>,
-    pub(crate) jobs: Jobs,
-    /// The newest store, also if it no longer exists (TENANT-2).
-    pub(crate) last: StoreId,
-    digest: u64,
-    /// Stores that were deleted or replaced. A walk may still read them, so a purge frees them.
-    deleted: BTreeMap<StoreId, Store>,
-    /// Deleted stores that no walk needs. They are partly freed, so nothing may read them.
-    garbage: Vec<Store>,
-    /// Stores that have compacted versions, or are in `deleted`.
-    unpurged: BTreeSet<StoreId>,
-    /// Stores that have values which are not in the log yet.
-    unsynced: BTreeSet<StoreId>,
+    pub(crate) store: Store,
 }
 
 impl ReplicatedState {
@@ -73,81 +39,99 @@ impl ReplicatedState {
         &self.membership.members
     }
 
-    /// The store [`StoreId::DEFAULT`].
-    pub fn default_store(&self) -> &Store {
-        &self.default
+    /// The keys, leases, users and alarms.
+    pub fn store(&self) -> &Store {
+        &self.store
     }
 
     /// The same, for imports, which have no cluster.
-    pub fn into_default_store(self) -> Store {
-        self.default
+    pub fn into_store(self) -> Store {
+        self.store
     }
 
-    /// The store with this id, if it exists.
+    /// Applies a command: the only way to change the replicated state. `values` must not make it
+    /// wait ([`Values::must_wait`]).
+    ///
+    /// # Errors
+    /// As [`Store::apply`].
+    pub fn apply(
+        &mut self,
+        command: Command,
+        position: LogPosition,
+        values: &dyn Values,
+    ) -> Result<Outcome, ValueError> {
+        let sliced = self.apply_slice(command, position, values, &mut { usize::MAX });
+        sliced.map(Sliced::expect_done)
+    }
+
+    /// As [`Self::apply`], but subtracts the keys that deletions visit from `budget`, and pauses
+    /// the command if that does not suffice, or if it must wait for values.
+    ///
+    /// # Errors
+    /// As [`Store::apply`].
+    ///
+    /// # Panics
+    /// If a command is paused.
     #[inline]
-    pub fn get(&self, id: StoreId) -> Option<&Store> {
-        match id {
-            StoreId::DEFAULT => Some(&self.default),
-            _ => self.tenants.stores.get(&id).map(|(store, _)| store),
+    pub fn apply_slice(
+        &mut self,
+        command: Command,
+        position: LogPosition,
+        values: &dyn Values,
+        budget: &mut usize,
+    ) -> Result<Sliced, ValueError> {
+        assert!(!self.store.is_paused(), "commands are applied in order");
+        if let Operation::Member { .. } = command.operation {
+            let result = self.change_members(command).map(|()| Reply::Done);
+            let revision = self.store.revision;
+            return Ok(Sliced::Done(Outcome { revision, result }));
         }
+        self.store.apply_slice(command, position, values, budget)
     }
 
-    /// The same for a walk, which may have begun before the store was deleted. A store is not
-    /// purged during its walk, so it is still complete.
-    pub fn get_walked(&self, id: StoreId) -> Option<&Store> {
-        if planted!(WalksNeighbour)
-            && let Some((_, next)) = self.stores(id).next()
-        {
-            return Some(next);
+    /// Applies the next slice of the command that [`Self::apply_slice`] has begun.
+    ///
+    /// # Errors
+    /// As [`Store::apply`].
+    ///
+    /// # Panics
+    /// If no command is paused.
+    pub fn resume(
+        &mut self,
+        paused: Paused,
+        values: &dyn Values,
+        budget: &mut usize,
+    ) -> Result<Sliced, ValueError> {
+        self.store.resume(paused, values, budget)
+    }
+
+    /// Neither an alarm nor a mirror refuses a change of the members.
+    fn change_members(&mut self, command: Command) -> Result<(), Refusal> {
+        if !planted!(SkipsPermissionCheck) {
+            self.store.permit(&command.requester, &command.operation)?;
         }
-        self.get(id).or_else(|| self.tenants.deleted.get(&id))
+        let Operation::Member { id, change } = command.operation else {
+            unreachable!("the store applies all other commands");
+        };
+        self.membership.change(id, change, &mut self.store.alarms)
     }
 
-    /// All stores that [`Self::get_walked`] finds.
-    pub fn walked_stores(&self) -> impl Iterator<Item = (StoreId, &Store)> {
-        let deleted = self.tenants.deleted.iter().map(|(id, store)| (*id, store));
-        self.stores(StoreId::DEFAULT).chain(deleted)
+    /// See [`Store::purge`].
+    pub fn purge(&mut self, max: usize) -> bool {
+        self.store.purge(max)
     }
 
-    /// The stores with the id `from` or a higher one, in that order.
-    pub fn stores(&self, from: StoreId) -> impl Iterator<Item = (StoreId, &Store)> {
-        let tenants = self.tenants.stores.range(from..);
-        once((StoreId::DEFAULT, &self.default))
-            .filter(move |(id, _)| *id >= from)
-            .chain(tenants.map(|(id, (store, _))| (*id, store)))
-    }
-
-    /// A store, also a deleted one. A change of its replicated state needs [`Tenants::update`].
-    fn get_mut(&mut self, id: StoreId) -> Option<&mut Store> {
-        if id == StoreId::DEFAULT {
-            return Some(&mut self.default);
-        }
-        let store = self.tenants.stores.get_mut(&id).map(|(store, _)| store);
-        store.or_else(|| self.tenants.deleted.get_mut(&id))
-    }
-
-    /// The alarms that stop all stores: those about the disks and the agreement of the members.
-    pub fn cluster_alarms(&self) -> impl Iterator<Item = &Alarm> {
-        let alarms = self.default.alarms.iter();
-        alarms.filter_map(|(alarm, by)| (*by != AlarmBy::Quota).then_some(alarm))
-    }
-
-    /// Whether one of the [`Self::cluster_alarms`] is of this kind.
-    pub fn is_raised_for_cluster(&self, kind: AlarmKind) -> bool {
-        self.default.is_raised_except_quota(kind)
-    }
-
-    /// Combines the [`Store::digest`] of all stores with the tenants' settings and the jobs.
+    /// See [`Store::digest`].
     pub fn digest(&self) -> u64 {
-        self.default.digest_with(self.tenants.digest())
+        self.store.digest()
     }
 
     /// Like [`Self::digest`], but also covers the past versions, the compacted revision and the
-    /// alarms of the default store.
+    /// alarms.
     ///
     /// Visits all versions, so it is meant for a state that does not serve clients.
     pub fn digest_with_history(&self) -> u64 {
-        let store = &self.default;
+        let store = &self.store;
         let mut digest = parts([self.digest(), store.compacted as u64]);
         let mut add = |part: u64| digest = mix(digest ^ part);
         let (oldest, last) = (store.oldest(), store.revision);
@@ -166,37 +150,23 @@ impl ReplicatedState {
         digest
     }
 
-    /// The [`ValueAt::copy_bytes`] of the stored values of all stores, by segment of this member's
-    /// log. A segment that is missing is not needed.
-    pub fn bytes_by_segment(&self) -> BTreeMap<u32, u64> {
-        let mut sums = BTreeMap::new();
-        for (segment, bytes) in self.walked_stores().flat_map(|(_, store)| &store.segment_bytes) {
-            *sums.entry(*segment).or_default() += bytes;
-        }
-        sums
+    /// The [`ValueAt::copy_bytes`] of the stored values, by segment of this member's log. A segment
+    /// that is missing is not needed.
+    pub fn bytes_by_segment(&self) -> &BTreeMap<u32, u64> {
+        &self.store.segment_bytes
     }
 
     /// Replaces values in memory by their positions, once their entries are in the log. `position`
     /// gets the number that was passed to [`LogPosition::unsynced`].
     pub fn locate(&mut self, position: impl Fn(u32) -> Option<LogPosition>) {
-        self.default.locate(&position);
-        for id in core::mem::take(&mut self.tenants.unsynced) {
-            if let Some(store) = self.get_mut(id) {
-                store.locate(&position);
-                if !store.unsynced.is_empty() {
-                    self.tenants.unsynced.insert(id);
-                }
-            }
-        }
+        self.store.locate(&position);
     }
 
     /// Records the new position of a value that this member has copied within its log.
     ///
     /// Not part of the replicated state. Does nothing if the version no longer exists, or if the
     /// length or checksum of `to` differs.
-    pub fn moved(&mut self, store: StoreId, key: &[u8], revision: Revision, to: ValueAt) {
-        if let Some(store) = self.get_mut(store) {
-            store.moved(key, revision, to);
-        }
+    pub fn moved(&mut self, key: &[u8], revision: Revision, to: ValueAt) {
+        self.store.moved(key, revision, to);
     }
 }

@@ -1,4 +1,4 @@
-//! One key space, and the functions that change it.
+//! The key space, and the functions that change it.
 //!
 //! All writes of both APIs use [`Store::put_key`], [`Store::delete_key`], [`Store::put_dir`] or
 //! [`Store::delete_dir`], which keep versions, history, leases, deadlines and byte counts
@@ -25,7 +25,6 @@ use crate::map::KeyMap;
 use crate::mirror::Mirror;
 use crate::obsolete::Obsolete;
 use crate::quota::{dir_bytes, node_memory_bytes};
-use crate::tenant::Tenant;
 use crate::value::UnsyncedValue;
 use crate::{
     Alarm, AlarmBy, AlarmKind, Change, ClusterTime, Deadline, DirVersion, ExpiresBy, Expiry,
@@ -50,8 +49,7 @@ pub struct KeyValue {
     pub value: Bytes,
 }
 
-/// One key space, with its history, leases, users and alarms. It cannot reach the cluster or
-/// another store (TENANT-1).
+/// The key space, with its history, leases, users and alarms.
 #[derive(Debug)]
 pub struct Store {
     pub(crate) keys: KeyMap<Chain<KeyVersion>>,
@@ -74,8 +72,6 @@ pub struct Store {
     pub(crate) alarms: BTreeMap<Alarm, AlarmBy>,
     pub(crate) auth: Auth,
     pub(crate) mirror: Option<Mirror>,
-    /// Whose store this is; `None` for the default store.
-    pub(crate) tenant: Option<Tenant>,
     pub(crate) live_bytes: u64,
     pub(crate) obsolete: Obsolete,
     /// Approximate memory of all stored versions of keys and directories, and of the live ones.
@@ -95,8 +91,6 @@ pub struct Store {
     pub(crate) unsynced: Vec<(Key, Revision)>,
     /// A command is partly applied (SLICE-1).
     pub(crate) is_paused: bool,
-    /// The wall clock of the newest change, if a loader has discarded the history.
-    pub(crate) discarded_wall: Option<UnixMs>,
 }
 
 /// The fields of the store that a write changes, and that have no versions.
@@ -124,7 +118,6 @@ impl Default for Store {
             alarms: BTreeMap::new(),
             auth: Auth::default(),
             mirror: None,
-            tenant: None,
             live_bytes: 0,
             obsolete: Obsolete::default(),
             memory: 0,
@@ -135,7 +128,6 @@ impl Default for Store {
             segment_bytes: BTreeMap::new(),
             unsynced: Vec::new(),
             is_paused: false,
-            discarded_wall: None,
         }
     }
 }
@@ -209,15 +201,10 @@ pub(crate) struct NewVersion {
 }
 
 impl Store {
-    /// The tenant of this store, or the one for which a job fills it; `None` for the default store.
-    pub fn tenant(&self) -> Option<&Tenant> {
-        self.tenant.as_ref()
-    }
-
     /// Whether leases and v2 TTLs expire. They do not in a mirror, whose source reports what has
-    /// expired, nor while a tenant is not served.
+    /// expired.
     pub fn is_time_running(&self) -> bool {
-        self.mirror().is_none() && self.tenant().is_none_or(Tenant::is_served)
+        self.mirror().is_none()
     }
 
     /// The latest revision.
@@ -246,13 +233,7 @@ impl Store {
     /// Equal on all members that applied the same commands, regardless of compaction. Not
     /// cryptographic.
     pub fn digest(&self) -> u64 {
-        self.digest_with(0)
-    }
-
-    /// [`Self::digest`] with the digest of further state.
-    pub(crate) fn digest_with(&self, other: u64) -> u64 {
         let state = self.digest.wrapping_add(self.auth.digest());
-        let state = state.wrapping_add(other);
         // The revision is included, because some commands change nothing else.
         state ^ mix(self.written.unwrap_or(0) ^ mix(self.revision.get()))
     }
@@ -288,10 +269,10 @@ impl Store {
         self.keys.len()
     }
 
-    /// The wall clock of the newest change that is not compacted, also in a stub.
+    /// The wall clock of the newest change that is not compacted.
     pub fn newest_wall(&self) -> Option<UnixMs> {
         let newest = self.changes(self.oldest()).last();
-        newest.map(|change| change.wall).or(self.discarded_wall)
+        newest.map(|change| change.wall)
     }
 
     /// Changes at or after `from`, in order.
@@ -545,20 +526,9 @@ impl Store {
         }
     }
 
-    /// Whether this store has no compacted versions left.
+    /// Whether no compacted versions are left.
     pub fn is_purged(&self) -> bool {
         self.purged == self.oldest()
-    }
-
-    /// Frees a part of a deleted store, which is invalid afterwards. Returns the number of its
-    /// items; `None` if nothing large is left.
-    pub(crate) fn free_piece(&mut self) -> Option<usize> {
-        (self.history.pop_piece())
-            .or_else(|| self.leases.pop_first().map(|(_, lease)| 1 + lease.keys.len()))
-            .or_else(|| self.deadlines.pop_first().map(|_| 1))
-            .or_else(|| self.paused_deadlines.pop_first().map(|_| 1))
-            .or_else(|| self.keys.pop_block())
-            .or_else(|| self.dirs.pop_block())
     }
 
     /// Removes up to `max` compacted changes, and versions that can no longer be read.

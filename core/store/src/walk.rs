@@ -5,50 +5,28 @@
 //!
 //! Format: docs/formats/state.md.
 
-use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
 use crate::auth::Auth;
 use crate::chain::{Chain, Versioned};
-use crate::codec::row::{
-    ALARM, CLOCK_TIMES, DIR, HEAD, JOB, KEY, LAST_STORE, LEASE, MEMBER, MIRROR, REMOVED, SIZE,
-    TENANT,
-};
+use crate::codec::row::{ALARM, CLOCK_TIMES, DIR, HEAD, KEY, LEASE, MEMBER, MIRROR, REMOVED, SIZE};
 use crate::codec::{Wire as _, Write};
-use crate::job::Job;
 use crate::map::KeyMap;
 use crate::mirror::Mirror;
-use crate::tenant::Tenant;
 use crate::{
     Alarm, AlarmBy, ClusterSize, Deadline, DirVersion, ExpiresBy, Key, KeyVersion, LeaseTime,
-    MemberInfo, ReplicatedState, Revision, Store, StoreId, UnixMs, V2Event, Value, ValueAt,
+    MemberInfo, ReplicatedState, Revision, Store, UnixMs, V2Event, Value, ValueAt,
 };
 
 /// The position of a walk.
 #[derive(Clone, Debug)]
 pub struct Cursor {
     head: Arc<Head>,
-    tenants: Arc<TenantHeads>,
-    /// The number of tenants whose rows have begun.
-    begun_tenants: usize,
     stage: Stage,
     /// End after the first stage.
     one_stage: bool,
-}
-
-/// The tenants of a walk.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct TenantHeads {
-    /// The newest store, also if it no longer exists.
-    last: StoreId,
-    /// In the order of [`ReplicatedState::jobs`].
-    jobs: Vec<Job>,
-    /// The tenants by their stores, also those for which jobs are filling one.
-    pub heads: Vec<(StoreId, Tenant, Head)>,
-    /// For a restore: heads that are emitted instead. Those above still select the versions.
-    pub replaced: BTreeMap<StoreId, Head>,
 }
 
 /// Everything but keys and directories. Copied when a walk begins, because it has no versions.
@@ -95,61 +73,29 @@ enum Stage {
 }
 
 impl ReplicatedState {
-    /// Begins a walk of the current state, with all tenants.
+    /// Begins a walk of the current state.
     pub fn begin_walk(&self) -> Cursor {
-        let cursor = Cursor::new(self.head_of(&self.default), Stage::Head);
-        cursor.with_tenants(self.tenant_heads())
+        Cursor::new(self.head(), Stage::Head)
     }
 
-    /// The head of one of its stores. That of the default store has the members (TENANT-4).
-    pub fn head_of(&self, store: &Store) -> Head {
-        let mut head = store.head();
-        if store.tenant.is_none() {
-            head.members = self.membership.members.values().cloned().collect();
-            head.removed = self.membership.removed.iter().copied().collect();
-            head.size.clone_from(&self.membership.size);
-        }
-        head
-    }
-
-    /// Copies what has no versions in the stores of all tenants.
-    pub fn tenant_heads(&self) -> TenantHeads {
-        let stores = self.stores(StoreId::DEFAULT);
-        let heads =
-            stores.filter_map(|(id, store)| Some((id, store.tenant.clone()?, store.head())));
-        TenantHeads {
-            last: self.tenants.last,
-            jobs: self.jobs().cloned().collect(),
-            heads: heads.collect(),
-            replaced: BTreeMap::new(),
+    /// Copies what has no versions.
+    pub fn head(&self) -> Head {
+        Head {
+            members: self.membership.members.values().cloned().collect(),
+            removed: self.membership.removed.iter().copied().collect(),
+            size: self.membership.size.clone(),
+            ..self.store.head()
         }
     }
 
-    /// Emits the next rows: at most `max` versions (not 0), and as many keys. Returns whether more
-    /// are left. All rows of a step are of the store [`Cursor::store`].
+    /// See [`Store::walk`].
     pub fn walk(&self, cursor: &mut Cursor, max: usize, out: &mut dyn FnMut(&[u8])) -> bool {
-        let store = self.get_walked(cursor.store());
-        let store = store.expect("nothing is purged during a walk");
-        if !matches!(cursor.stage, Stage::Done) && !store.walk(cursor, max, out) {
-            let tenants = &cursor.tenants;
-            // These rows precede the first tenant, if there ever was one (TENANT-4).
-            if cursor.begun_tenants == 0 && tenants.last.0 > 0 {
-                head_row(out, LAST_STORE, |row| row.u64(tenants.last.0));
-                for job in &tenants.jobs {
-                    head_row(out, JOB, |row| job.encode(row));
-                }
-            }
-            if cursor.begun_tenants < tenants.heads.len() {
-                cursor.begun_tenants += 1;
-                cursor.stage = Stage::Head;
-            }
-        }
-        !matches!(cursor.stage, Stage::Done)
+        self.store.walk(cursor, max, out)
     }
 }
 
 impl Store {
-    /// Copies what has no versions in this store. [`ReplicatedState::head_of`] adds the members.
+    /// Copies what has no versions. [`ReplicatedState::head`] adds the members.
     pub fn head(&self) -> Head {
         let is_valid = self.compacted <= self.revision.to_wire();
         assert!(is_valid, "the loader refuses a later compaction");
@@ -165,19 +111,12 @@ impl Store {
         }
     }
 
-    /// As [`ReplicatedState::walk`], but ends with the last row of this store.
+    /// Emits the next rows: at most `max` versions (not 0), and as many keys. Returns whether more
+    /// are left.
     pub fn walk(&self, cursor: &mut Cursor, max: usize, out: &mut dyn FnMut(&[u8])) -> bool {
         assert!(max > 0, "a step leads on");
         let stage = core::mem::replace(&mut cursor.stage, Stage::Done);
-        let mut head = cursor.tenant().map_or(&*cursor.head, |(_, _, head)| head);
-        if let (Stage::Head, Some((id, tenant, _))) = (&stage, cursor.tenant()) {
-            head_row(out, TENANT, |row| {
-                row.u64(id.0);
-                tenant.encode(row);
-            });
-            head = cursor.tenants.replaced.get(id).unwrap_or(head);
-        }
-        cursor.stage = match self.walk_stage(head, stage, max, out) {
+        cursor.stage = match self.walk_stage(&cursor.head, stage, max, out) {
             Stage::Keys(None) if cursor.one_stage => Stage::Done,
             stage => stage,
         };
@@ -302,35 +241,13 @@ fn walk_map<V: Versioned>(
 
 impl Cursor {
     fn new(head: Head, stage: Stage) -> Self {
-        Self {
-            head: Arc::new(head),
-            tenants: Arc::default(),
-            begun_tenants: 0,
-            stage,
-            one_stage: false,
-        }
+        Self { head: Arc::new(head), stage, one_stage: false }
     }
 
-    /// A walk of the rows of one store after those of `head`, whose revision may be any that is not
+    /// A walk of the rows after those of `head`, whose revision may be any that is not
     /// compacted.
     pub fn of_versions(head: &Head) -> Self {
         Self::new(head.clone(), Stage::ClockTimes(Revision::ZERO))
-    }
-
-    /// The same walk of the default store, followed by the rows of these tenants.
-    #[must_use]
-    pub fn with_tenants(self, tenants: TenantHeads) -> Self {
-        let tenants = Arc::new(tenants);
-        Self { tenants, ..self }
-    }
-
-    /// The store whose rows the next step emits.
-    pub fn store(&self) -> StoreId {
-        self.tenant().map_or(StoreId::DEFAULT, |(id, ..)| *id)
-    }
-
-    fn tenant(&self) -> Option<&(StoreId, Tenant, Head)> {
-        Some(&self.tenants.heads[self.begun_tenants.checked_sub(1)?])
     }
 
     /// A walk of only the wall-clock times up to this revision.

@@ -100,9 +100,9 @@ pub struct Registration {
 }
 
 impl Hub {
-    /// Notifies the watchers of these changes, which are in order. After `max_visits`, it notifies
-    /// all watchers.
-    pub(crate) fn publish<'a>(&self, changes: impl Iterator<Item = &'a Change>, max_visits: usize) {
+    /// Notifies the watchers of these changes, which are in order. After too many visits, it
+    /// notifies all watchers.
+    pub(crate) fn publish<'a>(&self, changes: impl Iterator<Item = &'a Change>) {
         let index = self.index();
         // Without watchers, the thread that applies entries does not even walk the changes.
         if index.watchers == 0 {
@@ -111,7 +111,7 @@ impl Hub {
         let mut visits = 0;
         // The entries of v2's directories are invisible in v3.
         for change in changes.filter(|change| change.kind == KeyKind::Key) {
-            if visits > max_visits.min(MAX_VISITS_PER_WATCHER * index.watchers) {
+            if visits > MAX_VISITS_PER_WATCHER * index.watchers {
                 return index.for_each(|entry| entry.notify(change.revision));
             }
             let weight = 1 + change.key.len() / KEY_BYTES_PER_VISIT;
@@ -353,7 +353,7 @@ mod tests {
             (0..).zip(&watchers).map(|(id, range)| inbox.register(range, id)).collect();
         for (key, notified) in [("a", vec![]), ("b", vec![0, 1]), ("c", vec![1, 2]), ("d", vec![2])]
         {
-            hub.publish([change(key, 7)].iter(), usize::MAX);
+            hub.publish([change(key, 7)].iter());
             let notified: Vec<_> = notified.into_iter().map(|id| (id, 7)).collect();
             assert_eq!(taken(&inbox), notified, "{key}");
             registrations.iter().for_each(Registration::listen);
@@ -365,13 +365,13 @@ mod tests {
     fn a_watcher_is_notified_once_until_it_listens_again() {
         let (hub, inbox) = hub_with_inbox();
         let registration = inbox.register(&range("k", ""), 5);
-        hub.publish([change("k", 2), change("k", 3)].iter(), usize::MAX);
-        hub.publish([change("k", 4)].iter(), usize::MAX);
+        hub.publish([change("k", 2), change("k", 3)].iter());
+        hub.publish([change("k", 4)].iter());
         assert_eq!(taken(&inbox), [(5, 2)]);
-        hub.publish([change("k", 5)].iter(), usize::MAX);
+        hub.publish([change("k", 5)].iter());
         assert!(inbox.is_empty());
         registration.listen();
-        hub.publish([change("k", 6)].iter(), usize::MAX);
+        hub.publish([change("k", 6)].iter());
         assert_eq!(taken(&inbox), [(5, 6)]);
     }
 
@@ -382,21 +382,11 @@ mod tests {
         let _other = inbox.register(&range("z", ""), 99);
         let changes: Vec<_> = (2..10_000).map(|revision| change("k", revision)).collect();
         let mut rest = changes.iter();
-        hub.publish(&mut rest, usize::MAX);
+        hub.publish(&mut rest);
         assert!(rest.len() > 9_900);
         let notified = taken(&inbox);
         assert_eq!(notified[..99], (0..99).map(|id| (id, 2)).collect::<Vec<_>>());
         assert_eq!(notified[99..], [(99, 35)]);
-    }
-
-    #[test]
-    fn a_publication_ends_at_the_limit_of_its_store() {
-        let (hub, inbox) = hub_with_inbox();
-        let _ranges: Vec<_> = (0..1_000).map(|id| inbox.register(&range("k", "l"), id)).collect();
-        let changes: Vec<_> = (2..102).map(|revision| change("k", revision)).collect();
-        let mut rest = changes.iter();
-        hub.publish(rest.by_ref(), 10);
-        assert_eq!((rest.len(), taken(&inbox).len()), (98, 1_000));
     }
 
     #[test]
@@ -406,7 +396,7 @@ mod tests {
         let key = "k".repeat(100 * KEY_BYTES_PER_VISIT);
         let changes: Vec<_> = (2..32).map(|revision| change(&key, revision)).collect();
         let mut rest = changes.iter();
-        hub.publish(&mut rest, usize::MAX);
+        hub.publish(&mut rest);
         assert_eq!(rest.len(), 28);
     }
 
@@ -423,11 +413,11 @@ mod tests {
             next
         };
         assert_eq!(next(), [None]);
-        hub.publish([change("k", 7), change("k", 8)].iter(), usize::MAX);
+        hub.publish([change("k", 7), change("k", 8)].iter());
         assert_eq!(next(), [Some(7)]);
         registration.listen();
         registration.set_next(Some(Revision::new(8)));
-        hub.publish([change("k", 9)].iter(), usize::MAX);
+        hub.publish([change("k", 9)].iter());
         assert_eq!(next(), [Some(8)]);
         registration.set_next(None);
         assert_eq!(next(), [Some(9)]);
@@ -440,7 +430,7 @@ mod tests {
             (0..6).map(|id| inbox.register(&range("k", ""), id)).collect();
         for index in [2, 0, 3, 1, 1] {
             drop(registrations.remove(index));
-            hub.publish([change("k", 2)].iter(), usize::MAX);
+            hub.publish([change("k", 2)].iter());
             let mut notified: Vec<_> = taken(&inbox).into_iter().map(|(id, _)| id).collect();
             notified.sort_unstable();
             let remaining: Vec<_> = registrations.iter().map(|each| each.entry.watcher).collect();

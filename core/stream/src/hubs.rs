@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_planted::planted;
-use quorate_store::tenant::Limit;
 use quorate_store::{Revision, Store};
 
 use crate::hub::Hub;
@@ -58,20 +57,16 @@ impl Hubs {
         }
         // Waking every watcher is faster then. Each finds its own changes by a search.
         let changes = || store.changes(before.next);
-        // All stores wait for this, so it gets no more work than a write. The searches of a
-        // tenant's watchers then run in its own turns.
-        let max_visits =
-            usize::try_from(store.limits().max(Limit::KeysPerWrite) / 2).unwrap_or(usize::MAX);
         let has_more_than = |watchers: usize| changes().nth(watchers).is_some();
         if before.is_large && has_more_than(self.keys.watchers()) {
             self.keys.publish_all(before.next);
         } else {
-            self.keys.publish(changes(), max_visits);
+            self.keys.publish(changes());
         }
         if before.is_large && has_more_than(self.tree.watchers()) {
             self.tree.publish_all(before.next);
         } else {
-            self.tree.publish(changes(), max_visits);
+            self.tree.publish(changes());
         }
         let has_new_rights = before.rights_version != store.auth().rights_version();
         if has_new_rights && !planted!(IgnoresRightsChange) {

@@ -68,14 +68,14 @@ impl TreeHub {
 
     /// Wakes the watchers of the changed paths, the recursive ones above them, and, since a
     /// directory may have been removed, those below it. Costs a look-up for each part of a path.
-    pub(crate) fn publish<'a>(&self, changes: impl Iterator<Item = &'a Change>, max_visits: usize) {
+    pub(crate) fn publish<'a>(&self, changes: impl Iterator<Item = &'a Change>) {
         let watchers = self.lock();
         if watchers.open == 0 {
             return;
         }
         let mut visits = 0;
         for change in changes {
-            if visits > max_visits.min(MAX_VISITS_PER_WATCHER * watchers.open) {
+            if visits > MAX_VISITS_PER_WATCHER * watchers.open {
                 return watchers.all().for_each(|w| w.wake_for(change.revision));
             }
             let key = &change.key[..];
@@ -239,7 +239,7 @@ mod tests {
                 key: b"/a/b"[..].into(),
                 wall: UnixMs(0),
             };
-            hub.publish([&change, &change].into_iter(), usize::MAX);
+            hub.publish([&change, &change].into_iter());
             let first_change =
                 watchers.each_ref().map(|watcher| watcher.progress().take_first_change());
             let expected = woken.map(|woken| woken.then(|| Revision::new(7)));

@@ -161,7 +161,7 @@ fn a_backup_of_format_1_is_restored() {
     let catalog = repository.catalog().unwrap();
     let restored = restore(&repository, &catalog, RecoveryTarget::Latest, &mut journal).unwrap();
     journal.sync().unwrap();
-    let version = restored.state_machine.default_store().version_at(b"k", restored.head.revision);
+    let version = restored.state_machine.store().version_at(b"k", restored.head.revision);
     let values = DiskValues(disk);
     let value = version.unwrap().read(b"k", &values).unwrap();
     assert_eq!(value, &b"too long to be inline 30"[..]);

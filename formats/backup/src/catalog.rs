@@ -52,7 +52,7 @@ pub struct Catalog {
 impl Point {
     /// The state that a state machine has at `time`.
     pub fn of(state_machine: &StateMachine, time: UnixMs) -> Self {
-        let revision = state_machine.default_store().revision().get();
+        let revision = state_machine.store().revision().get();
         Self::new(state_machine.applied().0, revision, time.0)
     }
 

@@ -6,10 +6,12 @@ use quorate_log::{CopiedValue, EntryAt};
 use quorate_member::StateMachine;
 use quorate_member::transfer::Receiving;
 use quorate_store::codec::{DecodeError, Read, Write as _};
-use quorate_store::{ClusterTime, Loader, Selection};
+use quorate_store::{ClusterTime, Loader};
 
-use crate::partial::NOWHERE;
 use crate::{BackupError, FullCopy, Point, Repository};
+
+/// The location of a value that was not written, and is never read.
+const NOWHERE: EntryAt = EntryAt { segment: 1, offset: 0 };
 
 /// Writes values somewhere, and returns their locations.
 type StoreValues<'a> = &'a mut dyn FnMut(&[CopiedValue]) -> Result<Vec<EntryAt>, BackupError>;
@@ -96,34 +98,34 @@ impl Repository {
         digest: u64,
         pause: &dyn Fn(),
     ) -> Result<(), BackupError> {
-        let mut discard = |_: &[CopiedValue]| {
+        let mut discard = |values: &[CopiedValue]| {
             pause();
-            Ok(Vec::new())
+            Ok(vec![NOWHERE; values.len()])
         };
-        self.read_copy(copy, digest, &Loader::digest_only, &mut discard).map(drop)
+        self.read_copy(copy, digest, Loader::digest_only, &mut discard).map(drop)
     }
 
-    /// Rebuilds the selected stores, or all of them. Compares the digest of all stores.
+    /// Rebuilds the state of a copy, and compares its digest.
     pub(crate) fn load_copy(
         &self,
         copy: &FullCopy,
-        selection: Option<&Selection>,
         store_values: StoreValues<'_>,
     ) -> Result<StateMachine, BackupError> {
-        let loader = || (selection.cloned()).map_or_else(Loader::default, Loader::of_selection);
-        self.read_copy(copy, self.digest_of(copy)?, &loader, store_values)
+        self.read_copy(copy, self.digest_of(copy)?, Loader::default, store_values)
     }
 
-    /// `store_values` gets only the values that the loader keeps.
     fn read_copy(
         &self,
         copy: &FullCopy,
         digest: u64,
-        loader: &dyn Fn() -> Loader,
+        loader: fn() -> Loader,
         store_values: StoreValues<'_>,
     ) -> Result<StateMachine, BackupError> {
         let name = copy.name();
-        let invalid = |error: DecodeError| BackupError::corrupt(&name, error);
+        let invalid = |error| match error {
+            DecodeError::Retired => BackupError::Retired(name.clone()),
+            error => BackupError::corrupt(&name, error),
+        };
         let mut state: Option<Receiving> = None;
         for part in self.get_all(copy.part_names()) {
             let mut part = Read::new(part?);
@@ -135,16 +137,9 @@ impl Repository {
                     state = Some(receiving.with_loader(loader()));
                     continue;
                 };
-                for piece in Receiving::split_by_store(&frame).map_err(invalid)? {
-                    let (mut values, _) = Receiving::values(&piece).map_err(invalid)?;
-                    let count = values.len();
-                    if state.discards_values() {
-                        values.clear();
-                    }
-                    let mut positions = store_values(&values)?;
-                    positions.resize(count, NOWHERE);
-                    state.take(piece, &positions).map_err(invalid)?;
-                }
+                let (values, _) = Receiving::values(&frame).map_err(invalid)?;
+                let positions = store_values(&values)?;
+                state.take(frame, &positions).map_err(invalid)?;
             }
         }
         let state = state.ok_or(DecodeError::Truncated).map_err(invalid)?;

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use quorate_log::LogError;
+use quorate_store::retired::TENANTS_REMOVED;
 
 use crate::target::RecoveryTarget;
 
@@ -52,6 +53,9 @@ pub enum BackupError {
     /// A later version of Quorate wrote this object.
     #[error("object {0} was written by a newer version of Quorate: upgrade this binary")]
     Newer(String),
+    /// This object has data of a retired feature. It is not corrupt, so no other one replaces it.
+    #[error("backup object {0} has tenant data: {TENANTS_REMOVED}")]
+    Retired(String),
     /// BACKUP-4.
     #[error(
         "this location contains backups of another cluster, or of this one from before a restore \
@@ -96,18 +100,6 @@ pub enum BackupError {
     /// The moment is before or after the backup, or in a gap.
     #[error("the backup does not contain {0}")]
     NotCovered(RecoveryTarget),
-    /// No tenant had this name at the requested moment.
-    #[error(
-        "the backup has no tenant {0} at that point in time: check the name, or choose a different \
-         time. New tenants take a few seconds to appear in the backup"
-    )]
-    NoTenant(String),
-    /// The moment is in a gap of the log, and this tenant cannot be rolled back to it.
-    #[error(
-        "that point in time is not covered by the backup's log or by the history of tenant {0} in \
-         the next full copy: choose a different time"
-    )]
-    NoHistory(String),
     /// The new data directory cannot be written.
     #[error("cannot write the restored data: {0}")]
     Log(#[from] LogError),

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quorate_store::codec::{DecodeError, Read, Wire as _, Write as _};
+use quorate_store::retired;
 
 use crate::catalog::LogChunk;
 use crate::error::BackupError;
@@ -38,6 +39,10 @@ impl LogEntries {
             let digest = Option::decode(&mut read)?;
             read.finish().map(|()| Self { entries, digest })
         };
-        decode().map_err(|error| BackupError::corrupt(&chunk.name(), error))
+        let decoded = decode().map_err(|error| BackupError::corrupt(&chunk.name(), error))?;
+        if decoded.entries.iter().any(|(_, command)| retired::is_command(command)) {
+            return Err(BackupError::Retired(chunk.name()));
+        }
+        Ok(decoded)
     }
 }

@@ -9,9 +9,7 @@ use quorate_member::HoldPurpose;
 use quorate_member::transfer::Sending;
 use quorate_member::{Committed, DiskValues, StateMachine};
 use quorate_store::command::{Blob, Proposal, Put, RequestId};
-use quorate_store::{
-    BytesError, ClusterTime, Operation, Requester, StoreId, UnixMs, ValueAt, Values,
-};
+use quorate_store::{BytesError, ClusterTime, Operation, Store, UnixMs, ValueAt, Values};
 
 use super::RecoveryTarget::{Latest, Revision, Time};
 use super::*;
@@ -23,7 +21,7 @@ mod clocks;
 mod generations;
 mod limits;
 mod members;
-mod stores;
+mod retired;
 
 /// A member that writes backups. Revision `n` writes `value(n)` to the key `k`, at the time `10 *
 /// n`.
@@ -117,24 +115,13 @@ impl Source {
     fn now(&self) -> Point {
         Point::of(
             &self.state_machine,
-            UnixMs(self.clock + 10 * self.state_machine.default_store().revision().get()),
+            UnixMs(self.clock + 10 * self.state_machine.store().revision().get()),
         )
     }
 
     fn apply(&mut self, operation: &Operation, time: u64) {
-        self.apply_in(StoreId::DEFAULT, &Requester::Anonymous, operation, time);
-    }
-
-    fn apply_in(
-        &mut self,
-        store: StoreId,
-        requester: &Requester,
-        operation: &Operation,
-        time: u64,
-    ) {
-        let (id, wall) = (RequestId::default(), UnixMs(self.clock + time));
-        let proposal = Proposal::for_store(store, requester, id, wall, operation);
-        let data = proposal.stamp(ClusterTime(time));
+        let wall = UnixMs(self.clock + time);
+        let data = Proposal::new(RequestId::default(), wall, operation).stamp(ClusterTime(time));
         let (index, term) = (self.log.0.len() as u64, 1);
         let location = EntryAt { segment: index as u32, offset: 0 };
         self.log.0.push(data.clone());
@@ -239,7 +226,7 @@ fn restore_checked(
     let restored = restore(repository, &repository.catalog()?, target, &mut journal)?;
     journal.sync()?;
     let (revision, values) = (restored.head.revision, DiskValues(journal.disk().clone()));
-    let version = restored.state_machine.default_store().version_at(b"k", revision).unwrap();
+    let version = restored.state_machine.store().version_at(b"k", revision).unwrap();
     assert_eq!(version.read(b"k", &values).unwrap(), value(revision.get()).as_bytes());
     Ok(restored)
 }
@@ -331,8 +318,7 @@ fn a_replay_shows_each_write_before_its_compaction_is_purged() {
     let catalog = source.catalog();
     let replayed = |position| {
         let mut revisions = Vec::new();
-        let mut visit = |state: &quorate_store::ReplicatedState, values: &dyn Values| {
-            let store = state.default_store();
+        let mut visit = |store: &Store, values: &dyn Values| {
             let next = revisions.last().map_or(store.revision().get(), |last| last + 1);
             for revision in next..=store.revision().get() {
                 let version = store.version_at(b"k", quorate_store::Revision::new(revision));
@@ -342,8 +328,8 @@ fn a_replay_shows_each_write_before_its_compaction_is_purged() {
             }
             std::ops::ControlFlow::<()>::Continue(())
         };
-        let backup = (&source.repository, &catalog);
-        let is_complete = replay(backup, None, position, &mut journal(), &mut visit).is_ok();
+        let is_complete =
+            replay(&source.repository, &catalog, position, &mut journal(), &mut visit).is_ok();
         (revisions[0], revisions[revisions.len() - 1], is_complete)
     };
     assert_eq!([0, 1, 2].map(replayed), [(5, 15, true), (15, 25, true), (25, 30, true)]);

@@ -2,6 +2,7 @@
 
 use quorate_log::{Disk, Journal};
 
+use crate::log::LogEntries;
 use crate::{BackupError, Catalog, LogChunk, RecoveryTarget, Repository, restore};
 
 /// The result of [`verify`].
@@ -19,7 +20,8 @@ pub struct Verified {
 /// `journal`.
 ///
 /// # Errors
-/// [`BackupError::Store`], [`BackupError::Key`]. Corrupt objects are [`Verified::problems`].
+/// [`BackupError::Store`], [`BackupError::Key`], [`BackupError::Retired`]. Corrupt objects are
+/// [`Verified::problems`].
 pub fn verify<D: Disk>(
     repository: &Repository,
     journal: &mut Journal<D>,
@@ -34,7 +36,10 @@ pub fn verify<D: Disk>(
     });
     let chunks = repository.get_all(catalog.log.iter().map(LogChunk::name));
     let chunks = catalog.log.iter().zip(chunks);
-    let chunks = chunks.map(|(chunk, content)| (chunk.end, content.err()));
+    let chunks = chunks.map(|(chunk, content)| {
+        let entries = content.and_then(|content| LogEntries::decode(chunk, content));
+        (chunk.end, entries.err())
+    });
     let mut errors = Vec::new();
     for (point, error) in copies.chain(chunks) {
         match error {

@@ -53,8 +53,6 @@ pub(crate) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
 pub(crate) const TERM: &[u8] = b"term";
 /// The first key of [`QUORATE`].
 pub(crate) const QUORATE_HEAD: &[u8] = b"head";
-/// The last key of [`QUORATE`], only in the snapshot of a tenant.
-pub(crate) const QUORATE_OWNER: &[u8] = b"tenant";
 
 /// Version of the format of [`QUORATE`].
 const FORMAT: u8 = 1;
@@ -235,31 +233,6 @@ impl QuorateHead {
         let head = Self { revision: Revision::new(revision), time: ClusterTime(read.u64()?) };
         read.finish()?;
         Ok(head)
-    }
-}
-
-/// The tenant whose snapshot a file says it is. That prevents mistakes, but proves nothing.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Owner {
-    /// Its id.
-    pub id: u64,
-    /// Its name.
-    pub name: String,
-}
-
-impl Owner {
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        bytes.u64(self.id);
-        bytes.bytes(self.name.as_bytes());
-        bytes
-    }
-
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut read = Read::new(Bytes::copy_from_slice(bytes));
-        let (id, name) = (read.u64()?, read.string()?);
-        read.finish()?;
-        Ok(Self { id, name })
     }
 }
 

@@ -11,7 +11,7 @@ use quorate_store::{
 };
 
 use super::bolt::Database;
-use super::buckets::{self, LeaseRow, Owner, QuorateHead, V2Row};
+use super::buckets::{self, LeaseRow, QuorateHead, V2Row};
 use super::error::{ImportError, invalid};
 use super::users;
 
@@ -29,7 +29,6 @@ pub(crate) struct Metadata {
     pub(crate) auth: Auth,
     /// `None` if Quorate did not write the database.
     pub(crate) quorate: Option<QuorateHead>,
-    pub(crate) owner: Option<Owner>,
     /// Index of the last log entry that is applied in the database.
     pub(crate) applied: u64,
     /// The size of the cluster.
@@ -94,8 +93,6 @@ impl Metadata {
         let invalid = |error| invalid("quorate", error);
         if key == buckets::QUORATE_HEAD {
             self.quorate = Some(QuorateHead::decode(value).map_err(invalid)?);
-        } else if key == buckets::QUORATE_OWNER {
-            self.owner = Some(Owner::decode(value).map_err(invalid)?);
         } else if let Some(version) = buckets::decode_v2_key(key) {
             let row = V2Row::decode(value).map_err(invalid)?;
             self.v2_rows.insert(version, row);
@@ -189,7 +186,7 @@ pub(crate) fn state_rows(
         if !buckets::is_row_key(key) {
             return Ok(());
         }
-        // Other rows could add users or tenants that nothing has checked.
+        // Other rows could add users that nothing has checked.
         if !is_dir_or_clock_row(row) {
             return Err(invalid("quorate", "unexpected row type"));
         }

@@ -4,9 +4,9 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
-use quorate_log::{Config as JournalConfig, Corrupt, DirectoryId, Disk, Files};
+use quorate_log::{Config as JournalConfig, Corrupt, DirectoryId, Disk, Files, retired};
 use quorate_member::{Committed, OpenError, Opened, StateMachine};
-use quorate_store::{StoreId, Values};
+use quorate_store::Values;
 
 use super::file::Hashing;
 use super::source::SnapshotHeader;
@@ -22,18 +22,12 @@ pub enum ExportError {
     /// The directory is a mirror that lacks keys.
     #[error("`quorate migrate` has not copied all keys into this data directory: let it finish")]
     Incomplete,
-    /// The directory has no tenant of this name.
-    #[error("this data directory has no tenant {0}: export without --tenant to list the tenants")]
-    NoTenant(String),
     /// Only for a revert: the cluster has other members.
     #[error(
         "it does not belong to a single-member cluster, and etcd cannot be a peer of Quorate: \
          remove the other members first, or restore a snapshot with etcd's etcdutl on all of them"
     )]
     NotAlone,
-    /// Only for a revert: the cluster has tenants.
-    #[error("it has tenants, which etcd cannot serve: move or delete them first")]
-    HasTenants,
     /// Only for a revert: writes may be missing.
     #[error(
         "its log is corrupt ({0}): restore a backup, or salvage the remaining data with `quorate \
@@ -57,36 +51,28 @@ pub struct Exported {
     pub revision: u64,
     /// The file's length without its SHA-256.
     pub bytes: u64,
-    /// The names of the tenants that the exported store has. They are not in the file.
-    pub tenants: Vec<String>,
 }
 
-/// Writes a snapshot of a state to an empty file, and syncs that. It has the store of `tenant`, or
-/// the default one.
+/// Writes a snapshot of a state to an empty file, and syncs that.
 ///
 /// # Errors
 /// [`ExportError`]; the file is unusable then.
 pub fn export(
-    (state_machine, values): (&StateMachine, &impl Values),
-    tenant: Option<&str>,
-    (path, file): (&Path, File),
+    state_machine: &StateMachine,
+    values: &impl Values,
+    path: &Path,
+    file: File,
 ) -> Result<Exported, ExportError> {
-    let state = state_machine.state();
-    let find = |name: &str| {
-        let store = state.find_by_name(name).and_then(|id| state.get(id));
-        store.ok_or_else(|| ExportError::NoTenant(name.to_owned()))
-    };
-    let store = tenant.map_or(Ok(state.default_store()), find)?;
     let header = SnapshotHeader {
         applied: state_machine.applied(),
         time: state_machine.time(),
-        head: state.head_of(store),
+        head: state_machine.state().head(),
     };
     if header.head.is_incomplete() {
         return Err(ExportError::Incomplete);
     }
     let revision = header.head.revision.get();
-    let mut writer = SnapshotWriter::new((store, values), header);
+    let mut writer = SnapshotWriter::new((state_machine.store(), values), header);
     let output = Hashing::new(BufWriter::with_capacity(1 << 20, file));
     let written = writer.write(output).and_then(|output| {
         let (mut file, hash) = output.finish();
@@ -94,13 +80,7 @@ pub fn export(
         Ok(file.into_inner().map_err(io::Error::from)?.sync_all()?)
     });
     written.map_err(|error| ExportError::Write { path: path.to_owned(), error })?;
-    let tenants = state.stores(StoreId(1)).filter_map(|(_, store)| store.tenant());
-    let tenants = tenants.filter(|other| tenant.is_none() && other.is_listed());
-    Ok(Exported {
-        tenants: tenants.map(|tenant| tenant.name.clone()).collect(),
-        revision,
-        bytes: writer.bytes(),
-    })
+    Ok(Exported { revision, bytes: writer.bytes() })
 }
 
 /// Returns the state after the whole log, and the damage at which the log ends, if any.
@@ -109,6 +89,8 @@ pub(crate) fn read<D: Disk + 'static>(
     directory: DirectoryId,
     values: &DiskValues<D>,
 ) -> Result<(Opened<Files>, Option<Corrupt>), OpenError> {
+    // Damage before a retired command must not hide it.
+    retired::check_directory(&disk)?;
     let config = JournalConfig::default();
     let mut opened = Opened::read(Files::of(disk), directory, config, 0, values, &mut |_| {})?;
     apply_rest(&mut opened, values)?;

@@ -195,7 +195,7 @@ impl<'a, D: Disk> Import<'a, D> {
         let mut loader = Loader::default();
         self.rows(&mut |row| Ok(loader.row(Bytes::copy_from_slice(row))?))?;
         let values = DiskValues(self.keys.journal.disk().clone());
-        let mut replay = Replay::new(loader.finish()?.into_default_store(), &values);
+        let mut replay = Replay::new(loader.finish()?.into_store(), &values);
         replay.apply_entries(entries, self.metadata.time())?;
         for row in replay.versions_after(self.head.revision) {
             self.keys.add(row?)?;

@@ -32,7 +32,6 @@ mod v2_store;
 mod wal;
 mod writer;
 
-pub use buckets::Owner;
 pub use cluster::Cluster;
 pub use data_dir::{DataDir, DataDirError};
 #[cfg(fuzzing)]
@@ -41,7 +40,7 @@ pub use error::ImportError;
 pub use export::{ExportError, Exported, export};
 pub use file::{Download, FileError, HashCheck, Hashing, has_hash, open, open_unverified, verify};
 pub use hash_kv::{HashedVersions, KeysDigest};
-pub use history::{History, v2_nodes};
+pub use history::History;
 pub use import::{Import, Imported, Options};
 pub use revert::StoppedMember;
 pub use source::{SnapshotHeader, Source};

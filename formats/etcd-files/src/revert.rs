@@ -12,7 +12,7 @@ use std::path::Path;
 use prost::Message;
 use quorate_log::{Disk, Files, Identity};
 use quorate_member::{DiskValues, Opened};
-use quorate_store::{MemberInfo, StoreId};
+use quorate_store::MemberInfo;
 use serde_json::{Value as Json, json};
 
 use super::buckets;
@@ -48,18 +48,12 @@ impl<D: Disk + 'static> StoppedMember<D> {
         if let Some(damage) = damage {
             return Err(ExportError::Damaged(damage));
         }
-        let state = opened.state_machine.state();
-        let mut head = state.head_of(state.default_store());
+        let mut head = opened.state_machine.state().head();
         if head.is_incomplete() {
             return Err(ExportError::Incomplete);
         }
         if !matches!(&head.members[..], [member] if member.id == identity.member) {
             return Err(ExportError::NotAlone);
-        }
-        let has_tenants = (state.stores(StoreId(1)))
-            .any(|(_, store)| store.tenant().is_some_and(|tenant| tenant.is_listed()));
-        if has_tenants {
-            return Err(ExportError::HasTenants);
         }
         // etcd never updates the remaining times, so they would be wrong at the next import.
         head.leases.iter_mut().for_each(|lease| lease.ends = None);
@@ -90,7 +84,7 @@ impl<D: Disk + 'static> StoppedMember<D> {
             file.get_ref().set_len(LOG_BYTES)?;
             Ok(file.write_all(&log)?)
         })?;
-        let store = self.opened.state_machine.default_store();
+        let store = self.opened.state_machine.store();
         let mut writer = SnapshotWriter::new((store, &self.values), self.header);
         create(&snap_dir.join("db"), |file| writer.write(file).map(drop))?;
         Ok(store.revision().get())

@@ -106,7 +106,7 @@ fn a_snapshot_of_etcd_keeps_revisions_history_and_leases() {
     let imported = case.import(&database, Options::default()).unwrap();
     assert_eq!(imported.notes, Vec::<String>::new());
     let (state_machine, values) = case.opened().unwrap();
-    let store = state_machine.default_store();
+    let store = state_machine.store();
     assert_eq!((store.revision().get(), store.compacted()), (6, 3));
     assert_eq!(keys_at(store, &values, 3), ["a=1 2/2/1 0", "b=2 3/3/1 0"]);
     assert_eq!(keys_at(store, &values, 4), ["a=3 2/4/2 0", "b=2 3/3/1 0"]);
@@ -126,7 +126,7 @@ fn a_long_history_of_one_key_survives_import_and_export() {
     case.import(&database, Options::default()).unwrap();
     let (state_machine, values) = case.opened().unwrap();
     let path = case.parent.path().join("exported");
-    crate::export((&state_machine, &values), None, (&path, File::create(&path).unwrap())).unwrap();
+    crate::export(&state_machine, &values, &path, File::create(&path).unwrap()).unwrap();
     let exported = open(&path, HashCheck::Required).unwrap();
     let mut expected = (2..=LAST).map(version);
     let mut history = crate::History::new(&exported).unwrap();
@@ -175,7 +175,7 @@ fn unfinished_compactions_raised_revisions_and_missing_leases_are_imported() {
         ["skipped unknown bucket \"lasers\"", "detached 1 keys from leases that do not exist"];
     assert_eq!(imported.notes, notes);
     let (state_machine, values) = case.opened().unwrap();
-    let store = state_machine.default_store();
+    let store = state_machine.store();
     assert_eq!((store.revision().get(), store.compacted()), (90, 4));
     let retained = ["k=2 2/3/2 0", "l=x 4/4/1 0"];
     assert_eq!(keys_at(store, &values, 4), [retained[0], retained[1], "m=1 2/2/1 0"]);
@@ -197,7 +197,7 @@ fn a_raised_revision_is_compacted() {
     options.bump_revision = 1_000;
     case.import(&database, options).unwrap();
     let (state_machine, values) = case.opened().unwrap();
-    let store = state_machine.default_store();
+    let store = state_machine.store();
     assert_eq!((store.revision().get(), store.compacted()), (1_006, 1_006));
     let now = keys_at(store, &values, 1_006);
     assert!(now[0].starts_with("a=3 2/4/2") && now.len() == 2, "{now:?}");
@@ -226,7 +226,7 @@ fn users_are_imported_unless_excluded() {
     let notes = case.import(&database, Options::default()).unwrap().notes;
     assert_eq!(notes, [""; 0]);
     let (state_machine, _) = case.opened().unwrap();
-    assert_eq!(state_machine.default_store().auth(), &auth);
+    assert_eq!(state_machine.store().auth(), &auth);
 
     let case = Case::new();
     let database = case.file(&buckets);
@@ -234,7 +234,7 @@ fn users_are_imported_unless_excluded() {
     let notes = case.import(&database, options).unwrap().notes;
     assert!(notes[0].contains("2 users and 1 roles"), "{notes:?}");
     let (state_machine, _) = case.opened().unwrap();
-    assert_eq!(state_machine.default_store().auth(), &Auth::default());
+    assert_eq!(state_machine.store().auth(), &Auth::default());
 }
 
 #[test]
@@ -248,8 +248,20 @@ fn a_snapshot_keeps_guests_until_etcd_changes_the_users() {
         let database = case.file(&[(buckets::AUTH, head), (buckets::KEY, keys)]);
         case.import(&database, Options::default()).unwrap();
         let (state_machine, _) = case.opened().unwrap();
-        assert_eq!(state_machine.default_store().auth().has_guests(), has_guests);
+        assert_eq!(state_machine.store().auth().has_guests(), has_guests);
     }
+}
+
+/// Commit 1fee46a0 has added this item, with an id and a name. Its snapshots are the way out.
+#[test]
+fn the_snapshot_of_a_tenant_is_imported_like_any_other() {
+    let keys = vec![put(2, 0, kv("k", "1", (2, 2, 1)))];
+    let retired = vec![(b"tenant".to_vec(), b"\x07\0\0\0\0\0\0\0\x01a".to_vec())];
+    let case = Case::new();
+    let database = case.file(&[(buckets::KEY, keys), (buckets::QUORATE, retired)]);
+    assert_eq!(case.import(&database, Options::default()).unwrap().notes, [""; 0]);
+    let (state_machine, values) = case.opened().unwrap();
+    assert_eq!(keys_at(state_machine.store(), &values, 2), ["k=1 2/2/1 0"]);
 }
 
 #[test]

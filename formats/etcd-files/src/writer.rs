@@ -9,7 +9,7 @@ use quorate_proto::convert;
 use quorate_store::{Cursor, Key, KeyVersion, Revision, ValueError};
 
 use super::bolt::{self, BucketSizes, KeyValues, Layout};
-use super::buckets::{self, LeaseRow, Owner, QuorateHead, V2Row};
+use super::buckets::{self, LeaseRow, QuorateHead, V2Row};
 use super::source::{SnapshotHeader, Source};
 use super::users;
 
@@ -88,12 +88,7 @@ impl<S: Source> SnapshotWriter<S> {
     /// Measures the snapshot of `source` as of `header`.
     pub fn new(mut source: S, header: SnapshotHeader) -> Self {
         let versions = versions(&mut source, &header);
-        let owner = source.with_store(|store| {
-            let tenant = store.tenant()?;
-            let (id, name) = (tenant.id, tenant.name.clone());
-            Some(Owner { id, name }.encode())
-        });
-        let mut content = Content { source, owner, header, versions };
+        let mut content = Content { source, header, versions };
         let (mut sizes, mut buckets) = (Vec::new(), Vec::new());
         for (name, bucket) in all_buckets(&content.header) {
             let bucket_sizes = match &bucket {
@@ -137,8 +132,6 @@ impl<S: Source> SnapshotWriter<S> {
 /// What goes into a snapshot.
 struct Content<S> {
     source: S,
-    /// The encoded [`Owner`].
-    owner: Option<Vec<u8>>,
     header: SnapshotHeader,
     versions: Vec<Version>,
 }
@@ -196,9 +189,6 @@ impl<S: Source> Content<S> {
             number += 1;
             item(&key, row)
         })?;
-        if let Some(owner) = &self.owner {
-            item(buckets::QUORATE_OWNER, owner)?;
-        }
         Ok(())
     }
 
@@ -235,9 +225,6 @@ impl<S: Source> Content<S> {
             Ok(())
         });
         measured.expect("measuring cannot fail");
-        if let Some(owner) = &self.owner {
-            sizes.add(buckets::QUORATE_OWNER.len(), owner.len());
-        }
         sizes
     }
 

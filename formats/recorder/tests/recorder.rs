@@ -11,7 +11,7 @@ use quorate_recorder::{
 use quorate_store::command::{Blob, DeleteRange, Put, RequestId};
 use quorate_store::{
     BytesError, ClusterTime, Command, KeyRange, LogPosition, Operation, Requester, Revision, Store,
-    StoreId, UnixMs, ValueAt, Values,
+    UnixMs, ValueAt, Values,
 };
 use serde_json::{Value, json};
 
@@ -28,7 +28,6 @@ impl Values for Cluster {
 impl Cluster {
     fn apply(&mut self, operation: Operation) -> i64 {
         let command = Command {
-            store: StoreId::DEFAULT,
             id: RequestId::default(),
             time: ClusterTime(0),
             wall: UnixMs(10 * self.0.revision().next().get()),

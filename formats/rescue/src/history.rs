@@ -85,7 +85,7 @@ impl History {
         let foreign = self.sources.iter().copied().filter(|at| {
             let summary = &sources[*at].summary;
             summary.applied <= state_machine.applied().0
-                && summary.writes.are_missing_from(state_machine.state())
+                && summary.writes.are_missing_from(state_machine.store())
                 && !planted!(MergesForks)
         });
         let pairs =

@@ -23,8 +23,8 @@
 //! RESCUE-2: no entry is skipped, and no two histories are merged.
 //! RESCUE-3: nothing changes if the intact voters are a quorum, or a silent voter shows life.
 //! RESCUE-4: the new cluster serves only after every server that has responded is fenced.
-//! RESCUE-5: each of its stores starts [`quorate_backup::REVISION_BUMP`] or more above any revision
-//!     that a source shows, with its history compacted.
+//! RESCUE-5: it starts [`quorate_backup::REVISION_BUMP`] or more above any revision that a source
+//!     shows, with its history compacted.
 //!
 //! Promise: P11 in docs/promises.md. Source: docs/decisions/025-rescue.md.
 

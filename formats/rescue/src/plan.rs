@@ -10,11 +10,11 @@ use quorate_backup::{Point, revision_above};
 use quorate_log::FoundEntry;
 use quorate_member::{Advice, Fence};
 use quorate_planted::planted;
-use quorate_store::{Command, Key, MemberInfo, ReplicatedState, Role, StoreId};
+use quorate_store::{Command, Key, MemberInfo, Role};
 
 use crate::WriteError;
 use crate::history::History;
-use crate::losses::{Items, expiring_keys, served};
+use crate::losses::{Items, expiring_keys};
 use crate::rebuild::{Rebuilt, Replay, Segments};
 use crate::server::Activity;
 use crate::source::{Source, Summary};
@@ -98,7 +98,7 @@ pub struct Plan {
     /// The first revision of the new cluster.
     pub(crate) revision: u64,
     /// The keys that the operator wants to leave out.
-    pub(crate) omitted: BTreeSet<(StoreId, Key)>,
+    pub(crate) omitted: BTreeSet<Key>,
     /// The old cluster works, and must not be fenced.
     pub(crate) splits: bool,
     /// The sources, the result and the silent members, as lines.
@@ -308,16 +308,17 @@ impl Planner<'_> {
         history: &History,
         rebuilt: &Rebuilt,
     ) -> Result<(), WriteError> {
-        let (sources, state) = (&self.survey.sources, rebuilt.state_machine.state());
+        let sources = &self.survey.sources;
+        let store = rebuilt.state_machine.store();
         let (reached, committed) = (rebuilt.mark(), history.committed(sources).1);
         let mut lost = Items::lost("no source has an intact copy of its value");
-        rebuilt.lost_values.iter().for_each(|(store, key)| lost.add_key(state, *store, key));
+        rebuilt.lost_values.iter().for_each(|key| lost.add_key(key));
         let mut cut_off = Items::lost(format!("the log is damaged after entry {}", reached.1));
-        self.add_cut_off(&mut cut_off, history, state, |_| true)?;
+        self.add_cut_off(&mut cut_off, history, |_| true)?;
         let mut unanswered = Items::new("Kept, although their clients may have got an error");
         if voters(rebuilt).len() > 1 {
             let is_open = |entry: &FoundEntry| (committed + 1..=reached.1).contains(&entry.index);
-            self.add_commands(&mut unanswered, history, state, is_open)?;
+            self.add_commands(&mut unanswered, history, is_open)?;
         }
         plan.items = vec![lost, cut_off];
         plan.items.extend(self.compare(histories, history, rebuilt)?);
@@ -326,28 +327,27 @@ impl Planner<'_> {
         } else {
             "Comes back with its lease or TTL; its holder may have changed (see --without-leased-keys)"
         });
-        for (_, id, store) in served(state).filter(|(.., store)| store.mirror().is_none()) {
-            for key in expiring_keys(store, store.revision()) {
-                leased.add_key(state, id, &key);
-                plan.omitted.extend(self.options.omits_leased_keys.then_some((id, key)));
+        if store.mirror().is_none() {
+            let keys = expiring_keys(store, store.revision());
+            keys.iter().for_each(|key| leased.add_key(key));
+            if self.options.omits_leased_keys {
+                plan.omitted.extend(keys);
             }
         }
         plan.items.extend([unanswered, leased]);
         Ok(())
     }
 
-    /// Adds the writes of a history that its replay does not reach, if they pass `filter`. `state`
-    /// has the names of the tenants.
+    /// Adds the writes of a history that its replay does not reach, if they pass `filter`.
     fn add_cut_off(
         &self,
         items: &mut Items,
         history: &History,
-        state: &ReplicatedState,
         filter: impl Fn(&FoundEntry) -> bool,
     ) -> Result<(), WriteError> {
         let reached = history.rebuilt.as_ref().map_or((0, 0), Rebuilt::mark);
         let is_later = |entry: &FoundEntry| (entry.term, entry.index) > reached && filter(entry);
-        self.add_commands(items, history, state, is_later)?;
+        self.add_commands(items, history, is_later)?;
         let is_cut_off = |source: &Source| {
             let hides_entries = source.damage.iter().any(|damage| source.may_hide_entries(damage));
             source.tip() > reached || source.tip() == reached && hides_entries
@@ -362,7 +362,6 @@ impl Planner<'_> {
         &self,
         items: &mut Items,
         history: &History,
-        state: &ReplicatedState,
         filter: impl Fn(&FoundEntry) -> bool,
     ) -> Result<(), WriteError> {
         let sources = &self.survey.sources;
@@ -370,7 +369,7 @@ impl Planner<'_> {
             (Replay::new(sources, &history.sources), Segments::new(sources, 0));
         for (source, entry) in replay.chain.entries().filter(|(_, entry)| filter(entry)) {
             let command = values.entry(source, entry)?.map(|entry| Command::decode(&entry.data));
-            command.into_iter().flatten().for_each(|command| items.add_command(state, &command));
+            command.into_iter().flatten().for_each(|command| items.add_command(&command));
         }
         Ok(())
     }
@@ -382,26 +381,25 @@ impl Planner<'_> {
         history: &History,
         rebuilt: &Rebuilt,
     ) -> Result<Vec<Items>, WriteError> {
-        let (state, mut items) = (rebuilt.state_machine.state(), Vec::new());
+        let store = rebuilt.state_machine.store();
+        let mut items = Vec::new();
         let is_kept = |entry: &FoundEntry| {
             let mut sources = history.sources.iter().map(|at| &self.survey.sources[*at]);
             sources.any(|source| source.has(entry))
         };
         for other in histories.iter().filter(|other| other.newest != history.newest) {
             let (name, theirs) = (self.name(other), other.rebuilt.as_ref());
-            let theirs = theirs.map(|theirs| theirs.state_machine.state());
+            let theirs = theirs.map(|theirs| theirs.state_machine.store());
             let mut lost = Items::lost(format!("only the history of {name} has it"));
             let mut back = Items::new(format!("Comes back, but the history of {name} lacks it"));
             let mut cut_off =
                 Items::lost(format!("it follows the damage in the history of {name}"));
             if let Some(theirs) = theirs {
-                lost.add_surplus((theirs, state), true);
-                back.add_surplus((state, theirs), false);
+                lost.add_surplus(theirs, store, true);
+                back.add_surplus(store, theirs, false);
             }
             if (theirs.is_some() || !other.is_optional) && !planted!(ForgetsOtherLog) {
-                self.add_cut_off(&mut cut_off, other, theirs.unwrap_or(state), |one| {
-                    !is_kept(one)
-                })?;
+                self.add_cut_off(&mut cut_off, other, |one| !is_kept(one))?;
             }
             items.extend([lost, cut_off, back]);
         }
@@ -409,20 +407,18 @@ impl Planner<'_> {
         Ok(items)
     }
 
-    /// RESCUE-5. All stores are raised by the same amount.
+    /// The first revision of the new cluster, above all that clients may have seen (RESCUE-5).
     fn first_revision(&self, rebuilt: &Rebuilt) -> Result<u64, WriteError> {
-        let state = rebuilt.state_machine.state();
-        let revision = state.default_store().revision().get();
-        let leads = self.survey.sources.iter().flat_map(|source| {
+        let revision = rebuilt.state_machine.store().revision().get();
+        let summarized = self.survey.sources.iter().filter(|source| source.summary.revision > 0);
+        let shown = summarized.map(|source| {
             // Each entry that a source could not apply may have had a revision.
             let unapplied = source.tip().1.saturating_sub(source.summary.applied);
-            source.summary.revisions.iter().filter_map(move |(id, theirs)| {
-                theirs.saturating_add(unapplied).checked_sub(state.get(*id)?.revision().get())
-            })
+            source.summary.revision.saturating_add(unapplied)
         });
         // The cluster of an earlier rescue may have served, and be lost.
         let earlier = self.earlier_fences().map(|fence| fence.revision);
-        let highest = earlier.fold(revision.saturating_add(leads.max().unwrap_or(0)), u64::max);
+        let highest = shown.chain(earlier).fold(revision, u64::max);
         let mut first = revision_above(highest);
         first = first.max(revision.saturating_add(self.options.bump_revision));
         // This rescue's own fences have replaced the earlier ones.
@@ -524,7 +520,7 @@ fn member_name(member: &MemberInfo) -> String {
 }
 
 fn moment(summary: &Summary) -> String {
-    match (summary.revision(), summary.last_write) {
+    match (summary.revision, summary.last_write) {
         (0, _) => "no state".to_owned(),
         (revision, Some(time)) => Point { index: 0, revision, time }.to_string(),
         (revision, None) => format!("revision {revision}"),

@@ -16,7 +16,7 @@ use quorate_log::{
 };
 use quorate_member::{Committed, LiveValue, Purged, Recipients, StateMachine, load_checkpoint};
 use quorate_store::{
-    BytesError, Command, Key, MemberChange, MemberInfo, Operation, StoreId, Value, ValueAt, Values,
+    BytesError, Command, Key, MemberChange, MemberInfo, Operation, Value, ValueAt, Values,
 };
 
 use crate::chain::Chain;
@@ -37,7 +37,7 @@ pub struct Rebuilt {
     /// Reads its values.
     pub values: Segments,
     /// Keys whose current value is corrupt in all sources.
-    pub lost_values: BTreeSet<(StoreId, Key)>,
+    pub lost_values: BTreeSet<Key>,
 }
 
 /// The segments of all sources.
@@ -123,7 +123,7 @@ impl<'a> Replay<'a> {
             while index % PURGE_INTERVAL == 0 && state_machine.purge(100_000) == Purged::Part {}
         }
         lost.retain(|value| is_current(&state_machine, value));
-        let lost_values = lost.into_iter().map(|value| (value.store, value.key)).collect();
+        let lost_values = lost.into_iter().map(|value| value.key).collect();
         Ok(Rebuilt { state_machine, values, lost_values })
     }
 
@@ -185,8 +185,7 @@ impl<'a> Replay<'a> {
             }
             let donor = self.replay(other, base.1.1, false)?;
             corrupt.retain(|value| {
-                let store = donor.state_machine.state().get(value.store);
-                let version = store.and_then(|store| store.version_at(&value.key, value.revision));
+                let version = donor.state_machine.store().version_at(&value.key, value.revision);
                 let Some(Value::Logged(at)) = version.map(|version| &version.value) else {
                     return true;
                 };
@@ -219,8 +218,7 @@ impl<'a> Replay<'a> {
 
 /// Whether a value is the current one of its key.
 fn is_current(state_machine: &StateMachine, value: &LiveValue) -> bool {
-    let store = state_machine.state().get(value.store);
-    let version = store.and_then(|store| store.live_version(&value.key));
+    let version = state_machine.store().live_version(&value.key);
     version.is_some_and(|version| version.revision == value.revision)
 }
 
@@ -228,17 +226,15 @@ fn is_current(state_machine: &StateMachine, value: &LiveValue) -> bool {
 /// being copied keeps its history.
 fn needed_values(state_machine: &StateMachine) -> Vec<LiveValue> {
     let mut values = Vec::new();
-    for (id, store) in state_machine.state().stores(StoreId::DEFAULT) {
-        let is_copy =
-            store.mirror().is_some() || store.tenant().is_some_and(|one| !one.is_listed());
-        store.logged_versions(&mut None, usize::MAX, &mut |key, revision, at| {
-            let value = LiveValue { store: id, key: key.clone(), revision, at };
-            if is_copy || is_current(state_machine, &value) {
-                values.push(value);
-            }
-            true
-        });
-    }
+    let store = state_machine.store();
+    let is_copy = store.mirror().is_some();
+    store.logged_versions(&mut None, usize::MAX, &mut |key, revision, at| {
+        let value = LiveValue { key: key.clone(), revision, at };
+        if is_copy || is_current(state_machine, &value) {
+            values.push(value);
+        }
+        true
+    });
     values.sort_by_key(|value| value.at);
     values
 }
@@ -297,8 +293,7 @@ impl Rebuilt {
             if let Some(data) = self.values.get(&value.at) {
                 journal.append_copies(&[value.with(data)], &mut locations)?;
                 self.state_machine.moved(locations.pop().map(|at| (value, at)));
-            } else if is_current(&self.state_machine, &value)
-                && !first.omitted.contains(&(value.store, value.key.clone()))
+            } else if is_current(&self.state_machine, &value) && !first.omitted.contains(&value.key)
             {
                 self.values.check()?;
                 return Err(format!("the value of {:?} has become unreadable", value.key).into());

@@ -125,7 +125,7 @@ fn write<S: Site>(
 ) -> Result<NewCluster, WriteError> {
     let mut old_ids = history.sources.iter().filter_map(|at| survey.sources[*at].cluster);
     let (old_id, rebuilt) = (old_ids.next(), history.rebuilt.expect("the plan has a state"));
-    let revision = rebuilt.state_machine.default_store().revision().get();
+    let revision = rebuilt.state_machine.store().revision().get();
     let member = new_member(settings, survey, &rebuilt.state_machine.members());
     let size = rebuilt.state_machine.membership().cluster_size().map(|size| size.voters);
     let size = size.or(settings.cluster_size);

@@ -1,7 +1,7 @@
 //! Protects the clients of the old cluster when an operator restores a backup or a snapshot.
 //!
 //! A client that has seen a revision misses changes silently if the new cluster uses that revision
-//! again. So every store starts far above the revisions that the source and the backup location
+//! again. So the new cluster starts far above the revisions that the source and the backup location
 //! show, and its history is compacted: watches fail, and clients reload. The result depends on no
 //! clock, because all machines of the new cluster must get the same state.
 //!
@@ -14,7 +14,7 @@ use quorate_backup::{Generation, REVISION_BUMP, Repository, Restored, revision_a
 use quorate_etcd_files::{Import, Imported, Options};
 use quorate_log::{Disk, Journal};
 use quorate_member::handshake::cluster_id;
-use quorate_store::{Key, MemberInfo, StoreId};
+use quorate_store::{Key, MemberInfo};
 
 use crate::directory::{FirstState, NewCluster, WriteError, renew_leases};
 use crate::losses::expiring_keys;
@@ -70,12 +70,12 @@ impl Restoration {
         journal: &mut Journal<D>,
     ) -> Result<Vec<String>, WriteError> {
         let options = self.options(restored.head.revision.get())?;
-        let mut omitted = leased_keys(&restored);
-        let state = restored.state_machine.state();
-        self.list_leased(omitted.iter().map(|(id, key)| {
-            (state.get(*id).and_then(|store| Some(&store.tenant()?.name[..])), key)
-        }));
-        omitted.retain(|_| self.settings.without_leased_keys);
+        let leased = expiring_keys(restored.state_machine.store(), restored.head.revision);
+        self.list_leased(leased.iter());
+        let mut omitted = BTreeSet::new();
+        if self.settings.without_leased_keys {
+            omitted.extend(leased);
+        }
         let first = FirstState { members: self.members.clone(), size: None, options, omitted };
         let mut notes = first.write(restored, journal)?;
         notes.append(&mut self.notes);
@@ -92,7 +92,7 @@ impl Restoration {
     ) -> Result<Imported, WriteError> {
         let options = self.options(import.head.revision.get())?;
         let leased = import.leased_keys();
-        self.list_leased(leased.iter().map(|key| (None, key)));
+        self.list_leased(leased.iter());
         if self.settings.without_leased_keys {
             leased.iter().for_each(|key| import.omit(key));
         }
@@ -115,7 +115,7 @@ impl Restoration {
         Ok(location.register_restored(cluster.id, self.start)?)
     }
 
-    /// Chooses the bump for a default store that is at `revision`. Tenants get the same one.
+    /// Chooses the bump for a store that is at `revision`.
     fn options(&mut self, revision: u64) -> Result<Options, WriteError> {
         let (id, mut options) = (cluster_id(&[self.empty_id, revision]), self.settings.options);
         if self.settings.protects_clients {
@@ -147,8 +147,8 @@ impl Restoration {
         Ok(options)
     }
 
-    /// Adds a note about keys with a lease, each with the name of its tenant.
-    fn list_leased<'a>(&mut self, keys: impl ExactSizeIterator<Item = (Option<&'a str>, &'a Key)>) {
+    /// Adds a note about keys with a lease.
+    fn list_leased<'a>(&mut self, keys: impl ExactSizeIterator<Item = &'a Key>) {
         let count = keys.len();
         let mut note = if self.settings.without_leased_keys {
             format!("left out the keys with a lease or TTL ({count}):")
@@ -160,28 +160,12 @@ impl Restoration {
                  holders again; --without-leased-keys leaves them out:"
             )
         };
-        for (tenant, key) in keys.take(LISTED_KEYS) {
-            let tenant = tenant.map(|name| format!(" (tenant {name})")).unwrap_or_default();
-            note += &format!("\n  {}{tenant}", key.escape_ascii());
+        for key in keys.take(LISTED_KEYS) {
+            note += &format!("\n  {}", key.escape_ascii());
         }
         if count > LISTED_KEYS {
             note += &format!("\n  and {} more", count - LISTED_KEYS);
         }
         self.notes.extend((count > 0).then_some(note));
     }
-}
-
-/// The keys that have a lease or a TTL at the restored moment. A copy that is in progress must
-/// keep all keys of its source, so it is left out.
-fn leased_keys(restored: &Restored) -> BTreeSet<(StoreId, Key)> {
-    let default = (!restored.head.is_incomplete()).then_some((StoreId::DEFAULT, &restored.head));
-    let tenants = restored.tenants.heads.iter();
-    let tenants = tenants.filter(|(_, tenant, head)| tenant.is_listed() && head.mirror.is_none());
-    let mut keys = BTreeSet::new();
-    for (id, head) in default.into_iter().chain(tenants.map(|(id, _, head)| (*id, head))) {
-        let store = restored.state_machine.state().get(id).into_iter();
-        let leased = store.flat_map(|store| expiring_keys(store, head.revision));
-        keys.extend(leased.map(|key| (id, key)));
-    }
-    keys
 }

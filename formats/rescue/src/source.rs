@@ -1,15 +1,15 @@
 //! One place that has data of a cluster: a data directory, or a generation of a backup.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_backup::{BackupError, Catalog, RecoveryTarget, Repository, restore, restore_index};
 use quorate_log::{
     CheckpointWriter, CopyLocation, Corrupt, DirectoryId, Disk, EntryAt, Files, FoundEntry,
-    HardState, Journal, MemoryDisk, Position, Run, scan, segment_number,
+    HardState, Journal, MemoryDisk, Position, Run, retired, scan, segment_number,
 };
 use quorate_member::{StateMachine, write_rows};
 use quorate_planted::planted;
-use quorate_store::{Cursor, LastWrites, MemberInfo, Revision, StoreId, UnixMs};
+use quorate_store::{Cursor, LastWrites, MemberInfo, Revision, UnixMs};
 
 use crate::WriteError;
 
@@ -43,39 +43,35 @@ pub(crate) struct Source {
 pub(crate) struct Summary {
     pub(crate) applied: u64,
     pub(crate) members: Vec<MemberInfo>,
-    pub(crate) revisions: BTreeMap<StoreId, u64>,
+    /// 0 if it has no state.
+    pub(crate) revision: u64,
     pub(crate) last_write: Option<UnixMs>,
     pub(crate) writes: LastWrites,
-    /// It has never had a key, a user or a tenant.
+    /// It has never had a key or a user.
     pub(crate) is_unused: bool,
 }
 
 impl Summary {
     pub(crate) fn of(state_machine: &StateMachine) -> Self {
-        let (state, store) = (state_machine.state(), state_machine.default_store());
-        let stores = state.stores(StoreId::DEFAULT);
+        let store = state_machine.store();
         Self {
             applied: state_machine.applied().0,
             members: state_machine.members(),
-            revisions: stores.map(|(id, store)| (id, store.revision().get())).collect(),
+            revision: store.revision().get(),
             last_write: store.newest_wall().filter(|wall| wall.0 > 0),
-            writes: LastWrites::of(state),
-            is_unused: store.revision() == Revision::FIRST
-                && store.auth().is_empty()
-                && !state.has_had_tenants(),
+            writes: LastWrites::of(store),
+            is_unused: store.revision() == Revision::FIRST && store.auth().is_empty(),
         }
-    }
-
-    pub(crate) fn revision(&self) -> u64 {
-        self.revisions.get(&StoreId::DEFAULT).copied().unwrap_or(0)
     }
 }
 
 impl Source {
     /// Reads a data directory. Returns `None` if it has neither a state nor entries.
     pub(crate) fn of_directory(name: String, files: Files) -> Result<Option<Self>, WriteError> {
-        let scanned = scan(&files).map_err(|error| format!("cannot read {name}: {error}"))?;
-        let Some(remains) = scanned else {
+        let unreadable = |error| format!("cannot read {name}: {error}");
+        // A replay would stop at a retired command as it does at damage.
+        retired::check_directory(&files).map_err(unreadable)?;
+        let Some(remains) = scan(&files).map_err(unreadable)? else {
             return Ok(None);
         };
         let source = Self {
@@ -119,7 +115,7 @@ impl Source {
         let Some((_, end)) = catalog.periods().pop() else {
             return Ok(None);
         };
-        source.summary.revisions.insert(StoreId::DEFAULT, end.revision);
+        source.summary.revision = end.revision;
         source.summary.last_write = Some(end.time);
         (source.cluster, source.backup) = (cluster, Some((repository, catalog)));
         Ok(Some(source))
@@ -170,7 +166,7 @@ impl Source {
         self.directory = scratch.directory();
         let writer =
             CheckpointWriter::begin(disk.clone(), self.directory, index, term, &position, &meta)?;
-        let versions = Cursor::of_versions(&restored.head).with_tenants(restored.tenants);
+        let versions = Cursor::of_versions(&restored.head);
         write_rows(writer, &restored.head, state_machine.state(), versions)?;
         (self.files, self.checkpoints) = (Files::of(disk), vec![(term, index)]);
         self.summary = Summary::of(&state_machine);

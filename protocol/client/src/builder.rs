@@ -42,13 +42,6 @@ impl Builder {
         self
     }
 
-    /// Acts in this tenant, as the operator of the cluster. A tenant's own clients select it by
-    /// their endpoints or their certificate instead.
-    pub fn tenant(mut self, name: impl Into<String>) -> Self {
-        self.0.tenant = Some(name.into());
-        self
-    }
-
     /// Sets the timeout for connecting to one endpoint.
     pub fn dial_timeout(mut self, timeout: Duration) -> Self {
         self.0.dial_timeout = timeout;

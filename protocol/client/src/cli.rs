@@ -10,6 +10,7 @@ pub mod failure;
 pub mod flags;
 mod notes;
 pub mod progress;
+pub mod retired;
 pub mod retries;
 pub mod setting;
 pub mod suggestions;

@@ -84,14 +84,6 @@ impl Client {
         self.links.fail_over(&self.links.current());
     }
 
-    /// Makes later connections reach only this instance of [`Settings::tenant`]; 0 means the one
-    /// that the next connection finds. So a copy does not continue in a later tenant of that name,
-    /// or in a restored one. The holder of a lock must not be bound: it would not see its key
-    /// disappear.
-    pub fn bind_tenant(&self, instance: u64) {
-        self.links.tenant.bind(instance);
-    }
-
     /// Describes the files of [`Settings::cacert`] and [`Settings::cert`].
     pub fn certificates(&self) -> Vec<CertificateFile> {
         let Settings { cacert, cert, .. } = self.settings();

@@ -206,7 +206,7 @@ mod tests {
             (Code::Unavailable, "etcdserver: unhealthy cluster", Refused, false),
             (Code::Unknown, "etcdserver: server stopped", OutcomeUnknown, false),
             (Code::Unknown, "etcdserver: too many requests", Unavailable, false),
-            (Code::ResourceExhausted, "a limit of a tenant", Unavailable, false),
+            (Code::ResourceExhausted, "a limit of the server", Unavailable, false),
             (Code::ResourceExhausted, "grpc: received message larger than max", Refused, false),
             (Code::Unknown, "grpc-status header missing", BadResponse, false),
             (Code::Unknown, "etcdserver: re-configuration failed", Refused, false),
@@ -223,11 +223,11 @@ mod tests {
 
     #[test]
     fn only_the_header_names_the_reason_of_our_own_errors() {
-        let status = || Status::not_found("tenant a not found");
+        let status = || Status::failed_precondition("not a mirror");
         assert_eq!(Error::from(status()).reason(), None);
-        let error = Error::from(Reason::TenantNotFound.attach(status()));
-        assert_eq!(error.reason(), Some(Reason::TenantNotFound));
-        assert_eq!(error.to_string(), "tenant a not found (NotFound)");
+        let error = Error::from(Reason::NotMirror.attach(status()));
+        assert_eq!(error.reason(), Some(Reason::NotMirror));
+        assert_eq!(error.to_string(), "not a mirror (FailedPrecondition)");
     }
 
     #[test]

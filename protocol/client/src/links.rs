@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 
 use crate::error::{Error, ErrorKind};
-use crate::login::{Connection, Credentials, TenantBinding, log_in};
+use crate::login::{Connection, Credentials, log_in};
 use crate::settings::{Notice, Settings};
 use crate::transport::{Socket, Transport};
 
@@ -27,7 +27,6 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) struct Links {
     pub(crate) transport: Transport,
-    pub(crate) tenant: TenantBinding,
     current: Mutex<Arc<Link>>,
 }
 
@@ -56,7 +55,7 @@ impl Link {
 
 impl Links {
     pub(crate) fn new(transport: Transport) -> Self {
-        Self { transport, tenant: TenantBinding::default(), current: Mutex::default() }
+        Self { transport, current: Mutex::default() }
     }
 
     /// The link for the next request. It may not be connected yet.
@@ -159,7 +158,7 @@ impl Links {
         deadline: Instant,
     ) -> Result<Connection, Error> {
         let credentials = link.credentials.get_or_init(|| async {
-            let result = log_in(&socket.channel, self.settings(), &self.tenant).await;
+            let result = log_in(&socket.channel, self.settings()).await;
             result.map_err(|status| self.classify(status))
         });
         let error = match timeout_at(deadline, credentials).await {

@@ -1,12 +1,8 @@
-//! Logs in on a new connection, and selects the operator's tenant.
+//! Logs in on a new connection.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use quorate_proto::Reason;
 use quorate_proto::etcdserverpb::AuthenticateRequest;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
-use quorate_proto::inspect::inspect_client::InspectClient;
-use quorate_proto::inspect::{JobsRequest, TenantsRequest};
-use quorate_proto::{JOB_HEADER, Reason};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -19,68 +15,23 @@ use crate::settings::Settings;
 /// A connection that adds the credentials to each request, for the clients of [`quorate_proto`].
 pub type Connection = InterceptedService<Channel, Credentials>;
 
-/// The token that the server returned for the password, and the tenant or job of an operator.
+/// The token that the server returned for the password.
 #[derive(Clone)]
 pub struct Credentials {
-    headers: Vec<(&'static str, MetadataValue<Ascii>)>,
+    token: Option<MetadataValue<Ascii>>,
 }
 
 impl Interceptor for Credentials {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        for (name, value) in &self.headers {
-            request.metadata_mut().insert(*name, value.clone());
+        if let Some(token) = &self.token {
+            request.metadata_mut().insert("token", token.clone());
         }
         Ok(request)
     }
 }
 
-/// The instance of its tenant that a client is bound to, if any. 0 means the next one it finds.
-#[derive(Default)]
-pub(crate) struct TenantBinding(Mutex<Option<u64>>);
-
-impl TenantBinding {
-    pub(crate) fn bind(&self, instance: u64) {
-        *self.lock() = Some(instance);
-    }
-
-    /// Returns the instance for a new connection, which has found `current`; 0 for any.
-    fn resolve(&self, current: u64) -> u64 {
-        let mut instance = self.lock();
-        if *instance == Some(0) {
-            *instance = Some(current);
-        }
-        instance.unwrap_or(0)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-pub(crate) async fn log_in(
-    channel: &Channel,
-    settings: &Settings,
-    binding: &TenantBinding,
-) -> Result<Credentials, Status> {
-    let token = token(channel.clone(), settings).await?.map(|token| ("token", token));
-    let mut credentials = Credentials { headers: token.into_iter().collect() };
-    // An etcd or an older member would ignore the headers, and serve its only store.
-    let mut inspect = InspectClient::new(Connection::new(channel.clone(), credentials.clone()));
-    if let Some(id) = settings.job {
-        inspect.jobs(JobsRequest { id, tenant: String::new() }).await?;
-        let header = format!("{id:x}").parse().expect("digits are ASCII");
-        credentials.headers.push((JOB_HEADER, header));
-    }
-    let Some(name) = &settings.tenant else {
-        return Ok(credentials);
-    };
-    let response = inspect.tenants(TenantsRequest { name: name.clone() }).await?;
-    let current = response.get_ref().tenants.first();
-    let instance = binding.resolve(current.map_or(0, |tenant| tenant.instance));
-    let header = format!("{name}/{instance:x}").parse();
-    let invalid = |_| Status::invalid_argument("`tenant` is not ASCII");
-    credentials.headers.push(("quorate-tenant", header.map_err(invalid)?));
-    Ok(credentials)
+pub(crate) async fn log_in(channel: &Channel, settings: &Settings) -> Result<Credentials, Status> {
+    Ok(Credentials { token: token(channel.clone(), settings).await? })
 }
 
 async fn token(

@@ -31,10 +31,6 @@ pub struct Settings {
     pub password: String,
     /// A token that the cluster has issued, instead of the user; empty for none. It is not renewed.
     pub token: String,
-    /// The tenant in which the operator of the cluster acts.
-    pub tenant: Option<String>,
-    /// The job in whose store the operator acts instead: a restore, clone or move of a tenant.
-    pub job: Option<u64>,
     /// A file of trusted CA certificates, instead of those of the system.
     pub cacert: Option<PathBuf>,
     /// The file of the client certificate.
@@ -76,8 +72,6 @@ impl Default for Settings {
             user: String::new(),
             password: String::new(),
             token: String::new(),
-            tenant: None,
-            job: None,
             cacert: None,
             cert: None,
             key: None,

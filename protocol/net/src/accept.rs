@@ -4,7 +4,6 @@ use std::pin::pin;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate_scheduler::{Waiter, in_slices, serves_tenants, turn_of};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::JoinSet;
@@ -12,10 +11,11 @@ use tokio::task::JoinSet;
 use crate::eviction::{self, Candidate};
 use crate::limits::Role;
 use crate::listener::Listener;
-use crate::open::{OpenConnection, OpenConnections};
+use crate::open::{CONNECTION, OpenConnection, OpenConnections};
 use crate::port::{Handler, Port, shutdown};
 use crate::threads::ClientThreads;
 use crate::tls::{Accepted, HandshakeError, SecretError, Stream, detect_scheme};
+use crate::turns::{Waiter, turn_of};
 use crate::{Scheme, connection};
 
 /// How long to wait after a connection could not be accepted.
@@ -24,8 +24,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How long to wait for room before connections are evicted again.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(50);
-/// On a thread with tenants, other tasks run after this many new connections.
-const ACCEPT_BATCH: u64 = 4;
 
 /// Serves the connections of a listener on `threads` until the server stops, then waits until the
 /// open connections end.
@@ -72,9 +70,6 @@ pub async fn accept<H: Handler>(
         match threads.spawn(&mut connections, stream, serve) {
             Ok(task) => _ = connection.task.set(task),
             Err(error) => tracing::warn!(%error, "could not serve a connection"),
-        }
-        if connection.id.is_multiple_of(ACCEPT_BATCH) && serves_tenants() {
-            tokio::task::yield_now().await;
         }
     }
     // Close the socket first, so that new clients fail over instead of waiting in the backlog.
@@ -157,15 +152,9 @@ impl<H: Handler> Port<H> {
             },
         };
         if let Some(accepted) = accepted {
-            let role = self.role;
+            // Pinned here, so that the task has room for this large future only once.
             let serving = pin!(connection::serve(accepted, open.clone(), self, stopping));
-            let serving = async {
-                match role {
-                    Role::Client => in_slices(&open.account, serving).await,
-                    Role::Peer | Role::Metrics => serving.await,
-                }
-            };
-            open.clone().scope(serving).await;
+            CONNECTION.scope(open.clone(), serving).await;
         }
     }
 

@@ -3,7 +3,6 @@
 //!
 //! ARRIVING-1: a buffer grows with the bytes that have arrived, never by an announced length, and
 //!     these bytes count against [`Counters::max_arriving_bytes`] until the request is complete.
-//!     Those of a tenant count against its account instead.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -15,7 +14,6 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use http_body_util::BodyExt;
 use hyper::body::Frame;
-use quorate_scheduler::MemoryCharge;
 
 use crate::Counters;
 
@@ -78,14 +76,13 @@ pub async fn next_frame(body: &mut Body) -> Option<Result<Frame<Bytes>, BodyErro
 /// The bytes of an incomplete body, counted until this is dropped.
 pub struct ArrivingBytes {
     counters: Arc<Counters>,
-    charge: MemoryCharge,
     bytes: u64,
 }
 
 impl ArrivingBytes {
     /// Starts to count the bytes of a new body.
     pub fn new(counters: &Arc<Counters>) -> Self {
-        Self { counters: counters.clone(), charge: MemoryCharge::current(), bytes: 0 }
+        Self { counters: counters.clone(), bytes: 0 }
     }
 
     /// Sets the number of bytes that are buffered for the body.
@@ -96,24 +93,12 @@ impl ArrivingBytes {
         let (bytes, total) = (bytes as u64, &self.counters.arriving_bytes);
         if bytes > self.bytes {
             let growth = bytes - self.bytes;
-            let charged = &self.counters.charged_arriving_bytes;
-            let is_over = if self.charge.has_account() {
-                self.charge.try_set(bytes).is_err()
-            } else {
-                // Tenants' bytes are in the total, but must not use up the operator's budget.
-                total.get().saturating_add(growth)
-                    > self.counters.max_arriving_bytes() + charged.get()
-            };
+            let is_over = total.get().saturating_add(growth) > self.counters.max_arriving_bytes();
             if is_over && bytes > ALWAYS_ACCEPTED_BYTES {
                 self.counters.requests_refused.increment();
                 return Err(OverBudget);
             }
             total.add(growth);
-            if self.charge.has_account() {
-                // `try_set` may have failed for a small body that is accepted anyway.
-                self.charge.set(bytes);
-                charged.add(growth);
-            }
         } else {
             self.shrink(bytes as usize);
         }
@@ -127,10 +112,6 @@ impl ArrivingBytes {
         if freed > 0 {
             self.bytes -= freed;
             self.counters.arriving_bytes.take(freed);
-            if self.charge.has_account() {
-                self.charge.set(self.bytes);
-                self.counters.charged_arriving_bytes.take(freed);
-            }
         }
     }
 }
@@ -145,25 +126,6 @@ impl Drop for ArrivingBytes {
 mod tests {
     use super::*;
     use crate::counters::MAX_ARRIVING_BYTES;
-    use crate::open::{connect_to, run_for};
-    use quorate_scheduler::Ledger;
-
-    #[tokio::test]
-    async fn the_unfinished_requests_of_a_tenant_use_only_its_own_account() {
-        let (counters, ledger) = (Arc::default(), Ledger::new(1 << 30));
-        let [flooding, other] = [(); 2].map(|()| connect_to(&ledger.open()));
-        let receive = |open: &Arc<crate::OpenConnection>, bytes| {
-            let mut body = run_for(open, || ArrivingBytes::new(&counters));
-            body.set(bytes).ok().map(|()| body)
-        };
-        let bodies: Vec<_> = (0..10_000).filter_map(|_| receive(&flooding, 1 << 20)).collect();
-        assert_eq!(bodies.len(), 511);
-        assert!(receive(&other, 1 << 20).is_some());
-        assert!(ArrivingBytes::new(&counters).set(MAX_ARRIVING_BYTES as usize).is_ok());
-        drop(bodies);
-        assert_eq!(counters.charged_arriving_bytes.get(), 0);
-        assert!(receive(&flooding, 511 << 20).is_some());
-    }
 
     #[test]
     fn a_small_memory_budget_lowers_the_limit() {

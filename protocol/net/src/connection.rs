@@ -27,12 +27,10 @@ use crate::http2::Serving;
 use crate::limits::Role;
 use crate::open::{Counted, OpenConnection};
 use crate::output::{self, Buffered, Paced};
-use crate::port::{ClientInfo, Handler, Port, shutdown};
+use crate::port::{Handler, Port, shutdown};
 use crate::protocol::{self, Protocol, Rewind};
 use crate::timeouts::{CLOSE_TIMEOUT, HeadTimeout, Stage, Streaming, close_with};
-use crate::tls::{
-    Accepted, ClientCertificate, Stream, TLS_TO_HTTP_PORT, has_proved_secret, server_name,
-};
+use crate::tls::{Accepted, ClientCertificate, Stream, TLS_TO_HTTP_PORT, has_proved_secret};
 use crate::unread::Unread;
 use crate::websocket::{self, Session};
 use crate::{fast_path, panics};
@@ -53,7 +51,6 @@ struct Connection<H> {
     first: BytesMut,
     client: Option<ClientCertificate>,
     port: Arc<Port<H>>,
-    handler: Arc<H>,
     stage: Arc<Stage>,
     head_timeout: HeadTimeout,
     stopping: watch::Receiver<bool>,
@@ -73,13 +70,6 @@ pub(crate) async fn serve<H: Handler>(
         let _ = open.common_name.set(client.common_name.clone());
     }
     let mut stream = Counted { stream, open };
-    let handler = port.handler.for_connection(ClientInfo {
-        has_network_listener: !stream.open.has_loopback_listener,
-        is_tls: stream.open.is_tls(),
-        server_name: server_name(&stream.stream).map(str::to_owned),
-        certificate: client.clone(),
-    });
-    handler.connected().await;
     let stage = stream.open.stage.clone();
     // The peer and metrics ports have few slots, so idle connections time out there too.
     let mut head_timeout = match port.role {
@@ -107,12 +97,11 @@ pub(crate) async fn serve<H: Handler>(
         Protocol::Http2 => "HTTP/2",
         Protocol::Http1 | Protocol::Tls => "HTTP/1.1",
     });
-    let connection =
-        Connection { stream, first, client, port, handler, stage, head_timeout, stopping };
+    let connection = Connection { stream, first, client, port, stage, head_timeout, stopping };
     // Over HTTP/1.1, closing the connection is the only way to fail a response that has begun.
     // Each future is boxed, or every connection would have room for the largest.
     match (protocol, role) {
-        (Protocol::Http2, _) if !connection.handler.accepts_http2() => {}
+        (Protocol::Http2, _) if !connection.port.handler.accepts_http2() => {}
         (Protocol::Http2, _) => Box::pin(connection.serve_http2()).await,
         (_, Role::Peer) => {
             panics::catch_future(&counters, Box::pin(connection.serve_peer()).as_mut()).await;
@@ -135,17 +124,17 @@ impl<H: Handler> Connection<H> {
     > + use<H> {
         let (port, client) = (self.port.clone(), self.client.clone());
         let (stage, open) = (self.stage.clone(), self.stream.open.clone());
-        let handler = self.handler.clone();
         service_fn(move |mut request: Request<Incoming>| {
             open.add_extensions(request.extensions_mut());
             if let Some(client) = &client {
                 request.extensions_mut().insert(client.clone());
             }
-            let (port, handler, stage) = (port.clone(), handler.clone(), stage.clone());
+            let port = port.clone();
+            let stage = stage.clone();
             stage.request_received();
             async move {
                 let response = {
-                    let response = pin!(handler.respond(request.map(Body::new)));
+                    let response = pin!(port.handler.respond(request.map(Body::new)));
                     panics::catch_future(&port.counters, response).await
                 };
                 let response = response.unwrap_or_else(|| panics::response(false));
@@ -231,7 +220,7 @@ impl<H: Handler> Connection<H> {
                 self.stage.request_received();
                 let stream = tokio::io::join(read, write);
                 let session = Session { open, unread, stopping: self.stopping };
-                Box::pin(session.serve(stream, *call, &*self.handler)).await;
+                Box::pin(session.serve(stream, *call, &*self.port.handler)).await;
             }
             return;
         }
@@ -247,7 +236,7 @@ impl<H: Handler> Connection<H> {
     /// Serves requests on the [`fast_path`] until another kind of request arrives. Returns whether
     /// the connection is still open.
     async fn serve_fast(&mut self, unread: &mut Unread) -> bool {
-        let handler = &*self.handler;
+        let handler = &*self.port.handler;
         let (stream, first) = (&mut self.stream, &mut self.first);
         let client = self.client.as_ref();
         let (stage, stopping) = (&self.stage, &self.stopping);
@@ -290,18 +279,10 @@ impl<H: Handler> Connection<H> {
     }
 
     async fn serve_http2(mut self) {
-        let (port, mut stopping) = (self.port, self.stopping);
-        let (role, from) = (port.role, self.stream.open.address);
-        let open = self.stream.open.clone();
-        // Draining one connection works like a server shutdown: open requests may finish.
-        let shutdown = async move {
-            tokio::select! {
-                () = shutdown(&mut stopping) => {}
-                () = open.draining.notified() => {}
-            }
-        };
-        let (handler, client) = (self.handler, self.client);
-        let mut serving = Serving::new(self.stream, self.first, port, handler, client, shutdown);
+        let role = self.port.role;
+        let from = self.stream.open.address;
+        let shutdown = async move { shutdown(&mut self.stopping).await };
+        let mut serving = Serving::new(self.stream, self.first, self.port, self.client, shutdown);
         let served = poll_fn(|context| {
             let served = serving.poll(context);
             // Clients may stay idle. On the other ports, only a new request resets the timer, so

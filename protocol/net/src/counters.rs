@@ -37,10 +37,6 @@ pub struct Counters {
     pub requests_refused: Counter,
     /// Bytes of responses that clients have not read yet; over HTTP/1.1 only long ones.
     pub buffered_response_bytes: Counter,
-    /// The parts of `arriving_bytes` and `buffered_response_bytes` that are charged to tenants.
-    /// They do not count against the limits below, which are thus reserved for the operator.
-    pub(crate) charged_arriving_bytes: Counter,
-    pub(crate) charged_response_bytes: Counter,
     /// Requests that failed because their handler panicked.
     pub panics: Counter,
     /// Lower limits on arriving and on unread bytes.

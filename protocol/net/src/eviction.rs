@@ -6,8 +6,7 @@
 //! this order:
 //!
 //! 1. connections that have never sent a request, unless they are new and their owner has few;
-//! 2. among those, the connections of the [`Owner`] that has the most. A connection without a
-//!    login counts for its address or for its tenant, whichever has more;
+//! 2. among those, the connections of the [`Owner`] that has the most;
 //! 3. among those, the one that has been idle for longest. If all have open requests, the newest:
 //!    then the excess clients replace each other, and established watches continue.
 //!
@@ -28,8 +27,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_accounts::AccountId;
-
 use crate::open::{BASE_BYTES, OpenConnection};
 
 /// Number of the newest connections that are never closed; at most half of all.
@@ -47,11 +44,9 @@ const LARGE_BYTES: u64 = 8 * BASE_BYTES;
 /// Who pays for a connection.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 enum Owner {
-    /// A client of this tenant that has a user or a certificate.
-    Account(AccountId),
     /// A user, or the common name of a certificate.
     Name(Arc<str>),
-    /// Any other client: everybody can select a tenant by its host name.
+    /// The address of any other client.
     Network(IpAddr),
 }
 
@@ -59,7 +54,6 @@ enum Owner {
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate {
     owner: Owner,
-    account: Option<AccountId>,
     is_unused: bool,
     accepted: Instant,
     /// `None` while it has an open request.
@@ -73,17 +67,12 @@ impl Candidate {
     pub(crate) fn of(open: &OpenConnection) -> Self {
         let name = open.user().or_else(|| open.common_name.get().cloned());
         Self {
-            owner: match (name, open.account()) {
-                (Some(_), Some(account)) => Owner::Account(account.id),
-                (Some(name), None) => Owner::Name(name),
-                (None, _) => Owner::Network(open.network()),
-            },
-            account: open.account().map(|account| account.id),
+            owner: name.map_or_else(|| Owner::Network(open.network()), Owner::Name),
             is_unused: open.requests() == 0,
             accepted: open.stage.accepted,
             idle_since: open.stage.idle_since(),
             bytes: open.estimated_bytes(),
-            is_closed: open.account.is_closed(),
+            is_closed: open.is_aborted(),
         }
     }
 }
@@ -98,26 +87,16 @@ pub(crate) fn min_age(backlog_len: u32) -> Duration {
 /// choices are younger than `min_age`, no others are closed in their place.
 pub(crate) fn choose(connections: &[Candidate], min_age: Duration, now: Instant) -> Vec<usize> {
     let mut counts: HashMap<_, usize> = HashMap::new();
-    let mut account_counts: HashMap<_, usize> = HashMap::new();
     for open in connections {
-        *account_counts.entry((open.is_unused, open.account)).or_default() +=
-            usize::from(open.account.is_some());
         *counts.entry((open.is_unused, &open.owner)).or_default() += 1;
     }
     let protected = PROTECTED.min(connections.len() / 2);
     let unprotected = connections.len() - protected;
     let ranks = connections[..unprotected].iter().map(|open| {
         let count = counts[&(open.is_unused, &open.owner)];
-        // Behind a proxy, all clients have one address, and only their accounts differ.
-        let account_count = account_counts[&(open.is_unused, open.account)];
         let is_starting = count <= protected / 2 && now < open.accepted + GRACE_PERIOD;
         // Tuples compare field by field, and the highest rank is evicted first.
-        (
-            open.is_unused && !is_starting,
-            count.max(account_count),
-            account_count,
-            open.idle_since.is_some(),
-        )
+        (open.is_unused && !is_starting, count, open.idle_since.is_some())
     });
     let first_rank = ranks.clone().max();
     let ranked = ranks.enumerate().filter(|(_, rank)| Some(*rank) == first_rank);
@@ -215,7 +194,6 @@ mod tests {
                 now += SECOND;
                 connections.push(Candidate {
                     owner: Owner::Name(owner.into()),
-                    account: None,
                     is_unused: state == "unused",
                     accepted: now,
                     idle_since: match state {
@@ -245,25 +223,19 @@ mod tests {
     }
 
     #[test]
-    fn eviction_2_a_flood_pays_whether_it_varies_its_address_or_its_tenant() {
-        let (mut accounts, now) = (quorate_accounts::Accounts::new(0), Instant::now());
-        let ids: Vec<_> = (0..=200).map(|_| accounts.open()).collect();
-        let candidate = |(address, tenant): (u8, u8)| Candidate {
+    fn eviction_2_a_flood_from_one_address_pays_before_idle_clients_of_another() {
+        let now = Instant::now();
+        let candidate = |address: u8| Candidate {
             owner: Owner::Network([10, 0, 0, address].into()),
-            account: Some(ids[usize::from(tenant)]),
             is_unused: false,
             accepted: now,
-            idle_since: (tenant == 0).then_some(now),
+            idle_since: (address == 0).then_some(now),
             bytes: BASE_BYTES,
             is_closed: false,
         };
-        let floods: [fn(u8) -> (u8, u8); 3] =
-            [|number| (number, 1), |number| (1, number), |_| (0, 1)];
-        for flood in floods {
-            let all = [(0, 0); 20].into_iter().chain((1..=200).map(flood));
-            let chosen = choose(&all.map(candidate).collect::<Vec<_>>(), Duration::ZERO, now);
-            assert!(chosen.iter().min() >= Some(&20), "{chosen:?}");
-        }
+        let all: Vec<_> = [0; 20].into_iter().chain([1; 200]).map(candidate).collect();
+        let chosen = choose(&all, Duration::ZERO, now);
+        assert!(chosen.iter().min() >= Some(&20), "{chosen:?}");
     }
 
     #[test]
@@ -279,7 +251,6 @@ mod tests {
         for (addresses, is_unused) in [(1, true), (1, false), (10_000, true), (10, false)] {
             let candidate = |address: u32, is_unused, accepted| Candidate {
                 owner: Owner::Network(address.to_be_bytes().into()),
-                account: None,
                 is_unused,
                 accepted,
                 idle_since: is_unused.then_some(accepted),
@@ -322,10 +293,16 @@ mod tests {
         let chosen = |groups: &[(usize, &Owner, u64)]| {
             let group = |&(count, owner, kib): &(usize, &Owner, u64)| {
                 let (owner, accepted, bytes) = (owner.clone(), Instant::now(), kib << 10);
-                let (account, is_unused, idle_since) = (None, false, None);
                 let is_closed = kib == CLOSED_KIB;
                 vec![
-                    Candidate { owner, account, is_unused, accepted, idle_since, bytes, is_closed };
+                    Candidate {
+                        owner,
+                        is_unused: false,
+                        accepted,
+                        idle_since: None,
+                        bytes,
+                        is_closed
+                    };
                     count
                 ]
             };

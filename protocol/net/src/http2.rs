@@ -22,7 +22,7 @@ mod convert;
 mod wakers;
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -33,13 +33,14 @@ use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use http::{Method, Response, StatusCode};
 use quorate_http2::{Connection, ConnectionLimits, Event, Reason, Request};
-use quorate_scheduler::{MemoryCharge, is_slice_over, without_long_reads};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use crate::charge::MemoryCharge;
 use crate::limits::Role;
 use crate::open::{Counted, STREAM_BYTES};
 use crate::port::{CallResponse, Handler, Port};
 use crate::tls::{ClientCertificate, Stream};
+use crate::turns::without_long_reads;
 use crate::unread::Unread;
 use crate::{memory, panics};
 use body::BodySender;
@@ -92,12 +93,9 @@ pub(crate) struct Serving<H: Handler> {
     unread: Unread,
     writes: Arc<Writes>,
     wakers: Wakers,
-    /// Calls that are to be polled. Some are left when a slice ends (TURNS-1).
-    woken: VecDeque<u32>,
-    /// How many of them were there after the last read, and must be polled before the next.
-    backlog: usize,
+    /// Calls that are to be polled.
+    woken: Vec<u32>,
     port: Arc<Port<H>>,
-    handler: Arc<H>,
     client: Option<ClientCertificate>,
     /// Ready when the server stops. It uses the waker of stream 0, which no call has.
     shutdown: Option<(Shutdown, Arc<CallWaker>)>,
@@ -124,7 +122,6 @@ impl<H: Handler> Serving<H> {
         stream: Counted<Stream>,
         first: BytesMut,
         port: Arc<Port<H>>,
-        handler: Arc<H>,
         client: Option<ClientCertificate>,
         shutdown: impl Future<Output = ()> + Send + 'static,
     ) -> Self {
@@ -152,10 +149,8 @@ impl<H: Handler> Serving<H> {
             writes: Writes::new(),
             shutdown: Some((shutdown, wakers.get(0))),
             wakers,
-            woken: [0].into(),
-            backlog: 0,
+            woken: vec![0],
             port,
-            handler,
             client,
         }
     }
@@ -193,10 +188,6 @@ impl<H: Handler> Serving<H> {
         self.unread.set(self.http2.buffered());
         if self.calls.is_empty() && self.http2.buffered() == 0 {
             self.stream.open.stage.response_sent();
-        }
-        // These calls were already woken, so nothing else would schedule the next poll.
-        if !self.woken.is_empty() {
-            context.waker().wake_by_ref();
         }
         if let (Poll::Pending, Poll::Ready(error)) = (&over, self.unread.poll_stalled(context)) {
             return Poll::Ready(Err(error));
@@ -242,10 +233,6 @@ impl<H: Handler> Serving<H> {
             if self.http2.is_congested() {
                 ready!(written);
             }
-            // Otherwise requests could arrive faster than slices serve them.
-            if self.backlog > 0 {
-                break;
-            }
             // Prepend the incomplete frame from the last read, so that the parser sees one slice.
             let partial = self.partial.len();
             input.resize(READ_BYTES, 0);
@@ -259,10 +246,6 @@ impl<H: Handler> Serving<H> {
                 return Poll::Ready(Ok(()));
             }
             self.take(buffer.filled());
-            if is_slice_over() {
-                self.backlog = self.woken.len();
-                break;
-            }
         }
         // The socket may have more input and has no waker registered, so reschedule explicitly.
         context.waker().wake_by_ref();
@@ -293,7 +276,7 @@ impl<H: Handler> Serving<H> {
                 break;
             }
             // A stream may always have a next piece, and a fast client always room for it.
-            if writes == WRITES || writes > 0 && is_slice_over() {
+            if writes == WRITES {
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
@@ -329,7 +312,7 @@ impl<H: Handler> Serving<H> {
         // `turn` ends the connection after a protocol error, once the client has been informed.
         while let Ok(Some(event)) = self.http2.read(&mut input) {
             // One read can open streams that take far more memory than is left.
-            if self.stream.open.account.is_closed() {
+            if self.stream.open.is_aborted() {
                 input = &[];
                 break;
             }
@@ -365,7 +348,6 @@ impl<H: Handler> Serving<H> {
             && is_grpc(&request)
             && request.get(b"origin").is_none()
             && let Some(method) = H::method(request.path())
-            && self.handler.takes_call(&request)
         {
             self.expected.push((stream, method, request));
         } else {
@@ -395,7 +377,7 @@ impl<H: Handler> Serving<H> {
     fn call(&mut self, stream: u32, method: H::Method, request: &Request, message: &[u8]) {
         // `message` points into the thread's shared read buffer, which the call will outlive.
         let message = Bytes::copy_from_slice(message);
-        let handler = &self.handler;
+        let handler = &self.port.handler;
         let call = || -> Answering {
             let called = handler.call(method, request, self.client.as_ref(), message);
             // Not an `async` block, which would have room for the large future twice.
@@ -420,7 +402,7 @@ impl<H: Handler> Serving<H> {
             let (sender, body) = body::channel(&self.port.counters);
             (Some(sender), Body::new(body))
         };
-        let (handler, is_grpc) = (self.handler.clone(), is_grpc(head));
+        let (handler, is_grpc) = (self.port.handler.clone(), is_grpc(head));
         let mut request = convert::request(head, body);
         if let (Some(request), Some(client)) = (&mut request, &self.client) {
             request.extensions_mut().insert(client.clone());
@@ -477,16 +459,16 @@ impl<H: Handler> Serving<H> {
 
     /// Polls the calls that were woken.
     fn poll_woken(&mut self, context: &Context<'_>) {
-        self.wakers.take_woken(context, &mut self.woken);
-        while !is_slice_over()
-            && let Some(stream) = self.woken.pop_front()
-        {
-            self.backlog = self.backlog.saturating_sub(1);
+        let mut woken = std::mem::take(&mut self.woken);
+        self.wakers.take_woken(context, &mut woken);
+        for stream in woken.drain(..) {
             match stream {
                 0 => self.poll_shutdown(),
                 stream => self.poll_call(stream),
             }
         }
+        // Keep the allocation for the next poll.
+        self.woken = woken;
     }
 
     fn poll_shutdown(&mut self) {
@@ -502,9 +484,6 @@ impl<H: Handler> Serving<H> {
     }
 
     fn poll_call(&mut self, stream: u32) {
-        if is_slice_over() {
-            return self.woken.push_back(stream);
-        }
         let is_full = self.is_full();
         let may_read_long = self.next_long_read([stream]).is_some();
         let had_reader_room = !self.exceeds(self.reserve.max_reader_bytes());

@@ -7,24 +7,19 @@
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
-use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
-use quorate_accounts::Refusal;
 use quorate_metrics::Counter;
-use quorate_scheduler::{Account, ConnectionAccount, in_slices};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
 use crate::timeouts::Stage;
 use crate::tls::{ProvedSecret, Secured, Stream, split};
 
-/// Time for the open requests of a connection that is drained.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The approximate memory of a connection with one watch, and of each further stream, in bytes.
 pub(crate) const BASE_BYTES: u64 = 16 << 10;
 pub(crate) const STREAM_BYTES: u64 = 6 << 10;
@@ -70,10 +65,8 @@ pub struct OpenConnection {
     user: Mutex<Option<Arc<str>>>,
     /// The common name of the client's certificate.
     pub common_name: OnceLock<Arc<str>>,
-    /// The name of the tenant that it has selected.
-    pub tenant: OnceLock<Arc<str>>,
-    /// Links it to the account of its tenant.
-    pub account: Arc<ConnectionAccount>,
+    /// The sum of its [`crate::MemoryCharge`]s.
+    pub(crate) charged_bytes: AtomicU64,
     /// HTTP/1.1 or HTTP/2, once that is known.
     pub protocol: OnceLock<&'static str>,
     pub(crate) is_tls: AtomicBool,
@@ -81,8 +74,7 @@ pub struct OpenConnection {
     pub(crate) stage: Arc<Stage>,
     /// The task that serves it.
     pub(crate) task: OnceLock<AbortHandle>,
-    is_draining: AtomicBool,
-    pub(crate) draining: Notify,
+    is_aborted: AtomicBool,
 }
 
 impl OpenConnection {
@@ -100,15 +92,13 @@ impl OpenConnection {
             streams: Counter::default(),
             user: Mutex::default(),
             common_name: OnceLock::new(),
-            tenant: OnceLock::new(),
-            account: ConnectionAccount::new(id),
+            charged_bytes: AtomicU64::new(0),
             protocol: OnceLock::new(),
             is_tls: AtomicBool::new(false),
             has_proved_secret: AtomicBool::new(false),
             stage: Stage::new(),
             task: OnceLock::new(),
-            is_draining: AtomicBool::new(false),
-            draining: Notify::new(),
+            is_aborted: AtomicBool::new(false),
         })
     }
 
@@ -142,55 +132,26 @@ impl OpenConnection {
         self.user.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Charges it to `account` from now on, unless it is closed. Only its tasks may call this.
-    ///
-    /// # Errors
-    /// If that account has no room for it.
-    pub fn join(&self, account: &Arc<Account>) -> Result<(), Refusal> {
-        // The accepting thread sets the task right after it has spawned it.
-        self.account.join(account, self.network(), self.task.wait())
-    }
-
-    /// The account of its tenant.
-    pub fn account(&self) -> Option<Arc<Account>> {
-        self.account.get()
-    }
-
-    /// Runs `task` for this connection, which it then finds in [`CONNECTION`].
-    pub(crate) fn scope<F: Future>(self: Arc<Self>, task: F) -> impl Future<Output = F::Output> {
-        let task = self.account.clone().scope(task);
-        CONNECTION.scope(self, task)
-    }
-
     /// Whether it uses TLS.
     pub fn is_tls(&self) -> bool {
         self.is_tls.load(Relaxed)
     }
 
-    /// Asks an HTTP/2 client to connect again, and closes the connection after a second at the
-    /// latest. Requests that are still open then are cancelled.
-    pub fn drain(self: &Arc<Self>) {
-        if self.is_draining.swap(true, Relaxed) {
-            return;
-        }
-        self.draining.notify_one();
-        let open = self.clone();
-        tokio::spawn(async move {
-            tokio::time::sleep(DRAIN_TIMEOUT).await;
-            open.abort();
-        });
-    }
-
     /// Closes it at once. Dropping its task releases its permit.
     pub(crate) fn abort(&self) {
-        self.account.close();
+        self.is_aborted.store(true, Relaxed);
         self.task.get().into_iter().for_each(AbortHandle::abort);
+    }
+
+    /// Whether it was aborted. Its task may still run, and hold its memory.
+    pub(crate) fn is_aborted(&self) -> bool {
+        self.is_aborted.load(Relaxed)
     }
 
     /// Its estimated memory use, in bytes. Recent input approximates uncharged allocations.
     pub(crate) fn estimated_bytes(&self) -> u64 {
         let streams_bytes = STREAM_BYTES * self.streams.get().saturating_sub(1);
-        BASE_BYTES + streams_bytes + self.account.charged_bytes() + self.recent_input_bytes()
+        BASE_BYTES + streams_bytes + self.charged_bytes.load(Relaxed) + self.recent_input_bytes()
     }
 
     fn recent_input_bytes(&self) -> u64 {
@@ -229,10 +190,7 @@ impl OpenConnections {
     }
 
     pub(crate) fn remove(&self, id: u64) {
-        let Some(open) = self.state().open.remove(&id) else {
-            return;
-        };
-        open.account.close();
+        self.state().open.remove(&id);
     }
 
     /// The number of connections.
@@ -270,12 +228,10 @@ pub fn connection_id() -> u64 {
     CONNECTION.try_with(|open| open.id).unwrap_or(0)
 }
 
-/// Spawns a task that may outlive this task's connection, but has its client and its turns.
+/// Spawns a task that may outlive this task's connection, but has the same client.
 pub fn spawn_for_client(task: impl Future<Output = ()> + Send + 'static) {
     match CONNECTION.try_with(Arc::clone) {
-        Ok(open) => tokio::spawn(open.clone().scope(async move {
-            in_slices(&open.account, pin!(task)).await;
-        })),
+        Ok(open) => tokio::spawn(CONNECTION.scope(open, task)),
         Err(_) => tokio::spawn(task),
     };
 }
@@ -357,45 +313,5 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Counted<S> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(context)
-    }
-}
-
-/// A new connection of `account`, whose task never ends by itself.
-#[cfg(test)]
-pub(crate) fn connect_to(account: &Arc<Account>) -> Arc<OpenConnection> {
-    static LAST_ID: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
-    let open = OpenConnection::new(LAST_ID.fetch_add(1, Relaxed), ([127, 0, 0, 1], 0).into(), true);
-    let task = tokio::spawn(std::future::pending::<()>());
-    open.task.set(task.abort_handle()).unwrap();
-    open.join(account).unwrap();
-    open
-}
-
-/// Runs `work` as the task of a connection would.
-#[cfg(test)]
-pub(crate) fn run_for<T>(open: &Arc<OpenConnection>, work: impl FnOnce() -> T) -> T {
-    let task = open.clone().scope(async { work() });
-    futures_util::FutureExt::now_or_never(task).unwrap()
-}
-
-#[cfg(test)]
-mod tests {
-    use quorate_accounts::Accounts;
-    use quorate_scheduler::Ledger;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn accounts_5_a_login_that_outlives_its_connection_charges_nothing() {
-        let (ledger, connections) = (Ledger::new(1 << 30), OpenConnections::default());
-        let (anonymous, users) = (ledger.open(), ledger.open());
-        let open = connections.add(([127, 0, 0, 1], 0).into(), true);
-        open.task.set(tokio::spawn(async {}).abort_handle()).unwrap();
-        open.join(&anonymous).unwrap();
-        connections.remove(open.id);
-        open.join(&users).unwrap();
-        for account in [anonymous, users] {
-            assert_eq!(account.with(Accounts::usage).connections, 0);
-        }
     }
 }

@@ -24,16 +24,6 @@ pub trait Handler: Send + Sync + 'static {
     /// A request over HTTP/1.1 that is answered as raw bytes.
     type FastRequest: Send;
 
-    /// The handler for the requests of one connection.
-    fn for_connection(self: &Arc<Self>, _client: ClientInfo) -> Arc<Self> {
-        self.clone()
-    }
-
-    /// Runs after the handshake of that connection, before its first byte is read.
-    fn connected(&self) -> impl Future<Output = ()> + Send {
-        async {}
-    }
-
     /// Answers a request.
     fn respond(&self, request: Request<Body>) -> impl Future<Output = Response<Body>> + Send;
 
@@ -48,11 +38,6 @@ pub trait Handler: Send + Sync + 'static {
     /// Whether a method writes. The response to a write is created when the write is applied, so
     /// the call must wait until there is room for the response.
     fn is_write(method: Self::Method) -> bool;
-
-    /// Whether [`Self::call`] answers a call with this head. If not, [`Self::respond`] does.
-    fn takes_call(&self, _request: &quorate_http2::Request) -> bool {
-        true
-    }
 
     /// Answers a gRPC call. `message` includes the header of its gRPC frame.
     fn call(
@@ -74,19 +59,6 @@ pub trait Handler: Send + Sync + 'static {
         client: Option<&ClientCertificate>,
         is_last: impl Fn() -> bool + Send,
     ) -> impl Future<Output = (Vec<u8>, Option<Body>)> + Send;
-}
-
-/// What is known of a connection before its first request.
-#[derive(Clone, Debug, Default)]
-pub struct ClientInfo {
-    /// Whether other machines can connect to its listener.
-    pub has_network_listener: bool,
-    /// Whether it uses TLS.
-    pub is_tls: bool,
-    /// The host name in the TLS handshake.
-    pub server_name: Option<String>,
-    /// The client's certificate, which was verified.
-    pub certificate: Option<ClientCertificate>,
 }
 
 /// The response to a gRPC call.

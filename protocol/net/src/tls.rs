@@ -19,6 +19,7 @@ mod files;
 mod handshake;
 mod issue;
 mod reloader;
+mod retired;
 mod secret;
 mod self_signed;
 mod settings;
@@ -37,8 +38,8 @@ use rustls::pki_types::ServerName;
 use socket2::SockRef;
 use tokio::net::TcpStream;
 
-pub use certificate::{ClientCertificate, InvalidTenantUri};
-pub use client::{certificate_tenant, client_certificates, client_config};
+pub use certificate::ClientCertificate;
+pub use client::{client_certificates, client_config};
 pub use error::TlsError;
 pub use files::CertificateFile;
 pub use handshake::peer_refusal;
@@ -46,7 +47,7 @@ pub(crate) use handshake::{HandshakeError, TLS_TO_HTTP_PORT, detect_scheme};
 pub use issue::{Authority, Holder, write_new};
 pub(crate) use secret::SecretError;
 pub use stream::{Socket, Stream};
-pub(crate) use stream::{has_proved_secret, server_name, split};
+pub(crate) use stream::{has_proved_secret, split};
 pub use verify::authority_error;
 
 pub use settings::{SUITES, Settings, TlsVersion, Transport};

@@ -3,7 +3,7 @@
 //!
 //! UNREAD-1: while [`Counters::max_unread_bytes`] wait in all, a connection with a long response is
 //!     closed if its client reads nothing for [`STALL_TIMEOUT`]. If twice that waits on other
-//!     connections, it is closed at once. For a tenant's connection, its account decides both.
+//!     connections, it is closed at once.
 
 use std::io;
 use std::pin::Pin;
@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use quorate_scheduler::MemoryCharge;
 use tokio::time::{Sleep, sleep};
 
 use crate::Counters;
@@ -24,7 +23,6 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// dropped.
 pub struct Unread {
     counters: Arc<Counters>,
-    charge: MemoryCharge,
     bytes: usize,
     /// Runs while the client does not read a long response.
     stalled: Option<Pin<Box<Sleep>>>,
@@ -33,12 +31,7 @@ pub struct Unread {
 impl Unread {
     /// For a connection that `counters` include.
     pub fn new(counters: &Arc<Counters>) -> Self {
-        Self {
-            counters: counters.clone(),
-            charge: MemoryCharge::default(),
-            bytes: 0,
-            stalled: None,
-        }
+        Self { counters: counters.clone(), bytes: 0, stalled: None }
     }
 
     pub(crate) fn counters(&self) -> &Arc<Counters> {
@@ -51,11 +44,6 @@ impl Unread {
             // Add before subtracting, so that other threads never see too low a total.
             self.counters.buffered_response_bytes.add(bytes as u64);
             self.counters.buffered_response_bytes.take(before as u64);
-            if self.charge.attach() {
-                self.counters.charged_response_bytes.add(bytes as u64);
-                self.counters.charged_response_bytes.take(self.charge.bytes());
-                self.charge.set(bytes as u64);
-            }
         }
         // The client has read something, so restart the stall timer.
         if bytes < before {
@@ -65,13 +53,12 @@ impl Unread {
 
     /// Whether each connection is limited to one response.
     pub(crate) fn is_limited(&self) -> bool {
-        self.charge.is_tight().unwrap_or_else(|| self.has_reached(1, 0))
+        self.has_reached(1, 0)
     }
 
-    /// Whether the connections without a tenant have reached this multiple of their limit, without
-    /// counting `exempt_bytes`.
+    /// Whether the unread bytes of all connections, except `exempt_bytes`, have reached this
+    /// multiple of their limit.
     fn has_reached(&self, factor: u64, exempt_bytes: u64) -> bool {
-        let exempt_bytes = exempt_bytes + self.counters.charged_response_bytes.get();
         self.counters.buffered_response_bytes.get()
             >= factor * self.counters.max_unread_bytes() + exempt_bytes
     }
@@ -81,7 +68,7 @@ impl Unread {
         if self.bytes < LONG_BYTES {
             return Poll::Pending;
         }
-        while self.charge.has_account() || !self.has_reached(2, self.bytes as u64) {
+        while !self.has_reached(2, self.bytes as u64) {
             let stalled = self.stalled.get_or_insert_with(|| Box::pin(sleep(STALL_TIMEOUT)));
             ready!(stalled.as_mut().poll(context));
             self.stalled = None;
@@ -107,30 +94,6 @@ mod tests {
     use crate::counters::MAX_UNREAD_BYTES;
     use futures_util::FutureExt;
     use std::future::poll_fn;
-
-    #[tokio::test]
-    async fn tenants_that_read_nothing_lose_only_their_own_connections() {
-        let (counters, ledger) = (Arc::default(), quorate_scheduler::Ledger::new(1 << 30));
-        let connect = |count| {
-            let account = ledger.open();
-            (0..count).map(move |_| crate::open::connect_to(&account))
-        };
-        let all: Vec<_> = connect(1).chain([1_000; 8].into_iter().flat_map(connect)).collect();
-        let respond = |open: &Arc<crate::OpenConnection>| {
-            let mut unread = Unread::new(&counters);
-            crate::open::run_for(open, || unread.set(4 << 20));
-            unread
-        };
-        let responses: Vec<_> = all.iter().map(respond).collect();
-        let is_open = |open: &&Arc<crate::OpenConnection>| !open.task.wait().is_finished();
-        while all.iter().filter(is_open).count() >= 256 {
-            tokio::task::yield_now().await;
-        }
-        assert!(is_open(&&all[0]) && !responses[0].is_limited());
-        assert!(!Unread::new(&counters).is_limited(), "the operator");
-        drop(responses);
-        assert_eq!(counters.charged_response_bytes.get(), 0);
-    }
 
     /// UNREAD-1
     #[tokio::test(start_paused = true)]

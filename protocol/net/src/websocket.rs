@@ -19,13 +19,13 @@ use bytes::Bytes;
 use futures_util::{Sink, SinkExt as _, Stream, StreamExt as _, stream};
 use http::{Method, Request, Response, StatusCode, Version, header};
 use http_body_util::BodyExt as _;
-use quorate_scheduler::MemoryCharge;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tokio_websockets::{CloseCode, Config, Error, Limits, Message, ServerBuilder};
 
 use crate::body::{ArrivingBytes, OverBudget};
+use crate::charge::MemoryCharge;
 use crate::port::{Handler, shutdown};
 use crate::timeouts::{CLOSE_TIMEOUT, HeadTimeout, close_with};
 use crate::{OpenConnection, Unread};

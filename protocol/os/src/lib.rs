@@ -22,4 +22,4 @@ pub use linux::*;
 #[cfg(not(target_os = "linux"))]
 pub use portable::*;
 pub use random::random;
-pub use shared::{Usage, effective_user, set_effective_user, sync_parents, thread_cpu_time};
+pub use shared::{Usage, effective_user, set_effective_user, sync_parents};

@@ -85,9 +85,3 @@ pub(crate) fn set_open_file_limit(current: Option<u64>) -> io::Result<()> {
     let maximum = getrlimit(Resource::Nofile).maximum;
     Ok(setrlimit(Resource::Nofile, Rlimit { current, maximum })?)
 }
-
-/// The CPU time that this thread has used. It costs a system call.
-pub fn thread_cpu_time() -> std::time::Duration {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
-    time.try_into().unwrap_or_default()
-}

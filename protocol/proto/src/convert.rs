@@ -6,9 +6,7 @@
 //!
 //! Source: docs/spec/v3-api.md §2.2 to §2.5.
 
-pub mod job;
 pub mod mirror;
-pub mod tenant;
 
 use bytes::Bytes;
 use quorate_store::auth::Access;

@@ -45,10 +45,6 @@ pub use reason::Reason;
 /// their names.
 pub const DESCRIPTORS: &[u8] = include_bytes!("../descriptors.binpb");
 
-/// The header with which a call of the operator reaches the store of a running job. Its value is
-/// the id, in hexadecimal.
-pub const JOB_HEADER: &str = "quorate-job";
-
 /// The request of a method that takes one message and returns one.
 pub trait Unary: prost::Message + Clone + 'static {
     /// The response.

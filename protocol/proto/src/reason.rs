@@ -6,9 +6,11 @@
 //!
 //! To add a reason, add a line below, and attach it where the server creates the error. A released
 //! name never changes. Clients ignore names that they do not know.
+//!
+//! These names are retired (020), and are never used again: `TENANT_*`, `JOB_*`, `OPERATOR_ONLY`.
 
 #[cfg(feature = "store")]
-use quorate_store::{job, mirror, tenant};
+use quorate_store::mirror;
 use tonic::Status;
 use tonic::codegen::http::HeaderMap;
 use tonic::metadata::MetadataValue;
@@ -37,26 +39,6 @@ macro_rules! reasons {
 
 reasons! {
     // Errors that only Quorate has.
-    /// No tenant has this name or id.
-    TenantNotFound = "TENANT_NOT_FOUND",
-    /// A tenant has this name or id already.
-    TenantExists = "TENANT_EXISTS",
-    /// The tenant has moved to another cluster.
-    TenantMoved = "TENANT_MOVED",
-    /// The tenant has another job.
-    TenantBusy = "TENANT_BUSY",
-    /// The tenant does not have the instance that a job names.
-    TenantChanged = "TENANT_CHANGED",
-    /// No job has this id.
-    JobNotFound = "JOB_NOT_FOUND",
-    /// The job has an outcome, or no longer fills its store.
-    JobEnded = "JOB_ENDED",
-    /// The job is running, but its kind or step does not allow the action.
-    JobWrongStep = "JOB_WRONG_STEP",
-    /// The job's store is incomplete, or does not have the revision that the action names.
-    JobUnverified = "JOB_UNVERIFIED",
-    /// The connection belongs to a tenant, and only the operator may make this call.
-    OperatorOnly = "OPERATOR_ONLY",
     /// The request would return or examine more than the server allows: split it.
     TooMuchWork = "TOO_MUCH_WORK",
     /// The store is not being copied from another one, or no longer.
@@ -153,46 +135,9 @@ impl Reason {
     }
 }
 
-// The server and the simulator share these.
+// The server and the simulator share this.
 #[cfg(feature = "store")]
 impl Reason {
-    /// The reason that a member sends with a refusal about a tenant.
-    pub fn of_tenant(refusal: &tenant::Refusal) -> Option<Self> {
-        use tenant::Refusal as R;
-        match refusal {
-            R::NotFound(_) | R::NameNotFound(_) => Some(Self::TenantNotFound),
-            R::NameExists(_) | R::IdExists(_) => Some(Self::TenantExists),
-            R::Moved(_) => Some(Self::TenantMoved),
-            R::OperatorOnly => Some(Self::OperatorOnly),
-            R::ReadsTooMuch => Some(Self::TooMuchWork),
-            R::Invalid
-            | R::UnknownLimit(_)
-            | R::Malformed(_)
-            | R::Import(_)
-            | R::KeyTooLong
-            | R::LeasesStopped
-            | R::Closed
-            | R::TooMany
-            | R::TooManyUsers
-            | R::TooManyAlarms
-            | R::Exceeded(..) => None,
-        }
-    }
-
-    /// The reason that a member sends with a refusal about a job.
-    pub fn of_job(refusal: &job::Refusal) -> Option<Self> {
-        use job::Refusal as R;
-        match refusal {
-            R::NotFound(_) => Some(Self::JobNotFound),
-            R::Ended(..) | R::Fenced(_) => Some(Self::JobEnded),
-            R::WrongStep(..) => Some(Self::JobWrongStep),
-            R::Unverified(_) => Some(Self::JobUnverified),
-            R::Busy(..) => Some(Self::TenantBusy),
-            R::OtherInstance(_) => Some(Self::TenantChanged),
-            R::IsMirror | R::Empty(_) | R::Exceeds(..) | R::TooMany | R::Invalid(_) => None,
-        }
-    }
-
     /// The reason that a member sends with a refusal of a mirror.
     pub fn of_mirror(refusal: &mirror::Refusal) -> Option<Self> {
         matches!(refusal, mirror::Refusal::NotMirror).then_some(Self::NotMirror)

@@ -8,14 +8,12 @@ mod process;
 
 use axum_core::body::Body;
 use http::{Method, Request, Response, StatusCode};
-use quorate_net::limits::Role;
-use quorate_node::{Node, StoreHandle};
+use quorate_node::Node;
 
 use crate::Config;
-use crate::tenant::OPERATOR_ONLY;
 use crate::version::{API_VERSION, CLUSTER_VERSION};
 use crate::web::response::json_only;
-use crate::web::{RequestLine, method_not_allowed, not_found, text_response};
+use crate::web::{RequestLine, method_not_allowed, not_found};
 
 /// Serves a request to a client port that belongs to no API. `path` is unescaped and clean.
 pub(crate) async fn respond(
@@ -29,43 +27,14 @@ pub(crate) async fn respond(
         b"/diagnosis" => diagnosis::respond(node, request.method()).await,
         b"/debug/vars" => debug::vars(node, request).await,
         b"/config/local/log" => debug::log_level(node, config.set_log_level, request).await,
-        _ => monitor(node, config, Role::Client, RequestLine::of(request, path)).await,
+        _ => monitor(node, RequestLine::of(request, path)).await,
     }
-}
-
-/// The same for the client of a tenant, which gets only the version and the probes.
-pub(crate) async fn respond_in_tenant(node: &StoreHandle, line: RequestLine<'_>) -> Response<Body> {
-    match line.path {
-        b"/metrics" | b"/debug/vars" | b"/config/local/log" => {
-            text_response(StatusCode::FORBIDDEN, format!("{OPERATOR_ONLY}\n"))
-        }
-        b"/version" => version(line.method),
-        _ => probe(node, line).await,
-    }
-}
-
-/// Whether a path shows only the version, or whether this member serves. Every client may ask that.
-pub(crate) fn is_probe(path: &[u8]) -> bool {
-    matches!(path, b"/version" | b"/health")
-        || path.starts_with(b"/livez")
-        || path.starts_with(b"/readyz")
 }
 
 /// Serves the monitoring endpoints, which are all that a metrics port serves.
-pub(crate) async fn monitor(
-    node: &Node,
-    config: &Config,
-    port: Role,
-    line: RequestLine<'_>,
-) -> Response<Body> {
+pub(crate) async fn monitor(node: &Node, line: RequestLine<'_>) -> Response<Body> {
     match line.path {
-        b"/metrics" => metrics::respond(node, config, port).await,
-        _ => probe(node, line).await,
-    }
-}
-
-async fn probe(node: &StoreHandle, line: RequestLine<'_>) -> Response<Body> {
-    match line.path {
+        b"/metrics" => metrics::respond(node).await,
         b"/health" => health::health(node, line).await,
         path if path.starts_with(b"/livez") || path.starts_with(b"/readyz") => {
             health::probe(node, line).await

@@ -4,8 +4,8 @@
 //!
 //! AUDIT-1: an event has one line of bounded length, with user, address and outcome, also if the
 //!     client disconnects before the outcome is known. It never has a value or a password.
-//! AUDIT-2: only refusals and the events of a tenant's clients are rate-limited ([`mod@limiter`]),
-//!     and the number of omitted ones is logged.
+//! AUDIT-2: only refusals are rate-limited ([`mod@limiter`]), and the number of omitted ones is
+//!     logged.
 
 mod limiter;
 mod source;
@@ -17,7 +17,7 @@ use std::time::Instant;
 
 use quorate_audit::{Client, Verdict};
 use quorate_net::CONNECTION;
-use quorate_node::StoreHandle;
+use quorate_node::Node;
 use quorate_store::Requester;
 
 use limiter::{Decision, Limiter, WINDOW};
@@ -53,14 +53,11 @@ pub(crate) struct AuditEntry {
     is_authenticated: bool,
     address: Option<SocketAddr>,
     common_name: Option<Arc<str>>,
-    tenant: Option<Arc<str>>,
-    /// Whether the user is the operator, who acts in the tenant.
-    is_operator: bool,
     request: String,
     /// Whether the event gets a line in the server's log.
     is_security_event: bool,
     /// Present if it gets a line in this member's audit log.
-    audited: Option<(StoreHandle, Client)>,
+    audited: Option<(Node, Client)>,
     is_finished: bool,
 }
 
@@ -78,8 +75,6 @@ impl AuditEntry {
             is_authenticated: false,
             // A dual-stack listener reports IPv4 clients as `::ffff:a.b.c.d`.
             address: address.map(|from| SocketAddr::new(from.ip().to_canonical(), from.port())),
-            tenant: connection.as_ref().and_then(|open| open.tenant.get().cloned()),
-            is_operator: false,
             common_name: connection.and_then(|connection| connection.common_name.get().cloned()),
             request: String::new(),
             is_security_event: true,
@@ -89,26 +84,16 @@ impl AuditEntry {
     }
 
     /// Also adds the event to the audit log, if `node` has one.
-    pub(crate) fn with_audit_log(mut self, node: &StoreHandle) -> Self {
-        self.note_operator(node);
+    pub(crate) fn with_audit_log(mut self, node: &Node) -> Self {
         if node.process().audit_log().is_some() {
-            let client = (node.proposer()).audit_client(self.source.name(), &Requester::Anonymous);
+            let client = Client::new(self.source.name(), &Requester::Anonymous);
             self.audited = Some((node.clone(), client));
         }
         self
     }
 
-    /// Sets the tenant and the user, if `node` serves the operator in a tenant.
-    pub(crate) fn note_operator(&mut self, node: &StoreHandle) {
-        if let Some(user) = node.logins().identities().operator() {
-            self.set_claimed_user(user.map_or("anonymous", |name| name));
-            self.tenant = node.scope().tenant().map(|tenant| tenant.name.as_str().into());
-            self.is_operator = true;
-        }
-    }
-
     /// Adds the event only to the audit log.
-    pub(crate) fn only_audit_log(mut self, node: &StoreHandle) -> Self {
+    pub(crate) fn only_audit_log(mut self, node: &Node) -> Self {
         self.is_security_event = false;
         self.with_audit_log(node)
     }
@@ -117,9 +102,7 @@ impl AuditEntry {
     pub(crate) fn set_requester(&mut self, requester: &Requester, is_authenticated: bool) {
         match requester {
             Requester::User { name, .. } => self.set_claimed_user(name),
-            // Keep the name that `note_operator` has set.
-            Requester::Member | Requester::Job(_) if self.is_operator => {}
-            Requester::Anonymous | Requester::Guest | Requester::Member | Requester::Job(_) => {
+            Requester::Anonymous | Requester::Guest | Requester::Member => {
                 self.set_claimed_user("anonymous");
             }
         }
@@ -174,8 +157,10 @@ impl AuditEntry {
             Outcome::Unknown(_) => !self.is_authenticated,
             Outcome::Refused(_) => true,
         };
+        if is_refused && !self.admit_refusal() {
+            return;
+        }
         match outcome {
-            _ if !self.admit(is_refused) => {}
             Outcome::Done => self.write(format_args!("ok"), true),
             Outcome::ComparisonFailed => {
                 self.write(format_args!("ok: the comparison failed"), true)
@@ -214,8 +199,6 @@ impl AuditEntry {
                     user = self.user,
                     remote_addr = address.as_deref().unwrap_or("unknown"),
                     common_name,
-                    tenant = self.tenant.as_deref(),
-                    is_operator = self.is_operator.then_some(true),
                     api,
                     call = self.call,
                     request = self.request,
@@ -231,14 +214,10 @@ impl AuditEntry {
         }
     }
 
-    /// Whether the event is logged (AUDIT-2).
-    fn admit(&self, is_refused: bool) -> bool {
+    /// Whether a refusal is logged (AUDIT-2).
+    fn admit_refusal(&self) -> bool {
         let key = (self.address.map(|from| from.ip()), self.source, self.call);
-        let decision = match self.tenant.as_ref().filter(|_| !self.is_operator) {
-            Some(tenant) => limiter().admit_of_tenant(tenant, is_refused, Instant::now()),
-            None if is_refused => limiter().admit(key, Instant::now()),
-            None => Decision::Log,
-        };
+        let decision = limiter().admit(key, Instant::now());
         // The first omitted event schedules one summary line for all that follow it.
         if decision == Decision::OmitFirst
             && let Ok(runtime) = tokio::runtime::Handle::try_current()

@@ -10,8 +10,6 @@ use http::{HeaderMap, Request, Response};
 use quorate_net::Url;
 use tracing::Level;
 
-use crate::domain::TenantDomain;
-
 /// What a port serves, and which web pages and host names may use it.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -21,10 +19,6 @@ pub struct Config {
     pub cors: AllowList,
     /// Allowed host names of HTTP requests. If empty, they depend on the address of the listener.
     pub host_whitelist: AllowList,
-    /// The domain below which host names select tenants.
-    pub tenant_domain: Option<TenantDomain>,
-    /// Whether a metrics port names tenants.
-    pub metrics_tenant_names: bool,
     /// Whether `/v2` is served.
     pub enable_v2: bool,
     /// Whether v3 is also served as JSON over HTTP.
@@ -46,8 +40,6 @@ impl Default for Config {
             advertise_urls: Vec::new(),
             cors: AllowList::Only(BTreeSet::new()),
             host_whitelist: AllowList::Only(BTreeSet::new()),
-            tenant_domain: None,
-            metrics_tenant_names: false,
             enable_v2: true,
             enable_grpc_gateway: true,
             console: Console::ReadLocally,

@@ -3,9 +3,9 @@
 //!
 //! DECODER-1: one call is decoded at a time, on a blocking thread, and a bounded number waits. A
 //!     decoded object can take a hundred times the memory of its value. A call gets its [`Permit`]
-//!     before it copies values out of the store. Each tenant has permits of its own.
+//!     before it copies values out of the store.
 //! DECODER-2: a call that is no longer polled, because its client does not read, delays no other
-//!     store's calls.
+//!     call.
 
 use std::sync::Arc;
 
@@ -19,10 +19,9 @@ pub const MAX_CALLS: usize = 16;
 const MAX_RECOVERIES: usize = 2;
 
 /// The queue of a member's calls of `Decode`, `Changes` and `Recover`.
-#[derive(Clone)]
 pub struct Decoder {
-    calls: Arc<Semaphore>,
-    recoveries: Arc<Semaphore>,
+    calls: Semaphore,
+    recoveries: Semaphore,
     running: Arc<Mutex<()>>,
 }
 
@@ -36,24 +35,14 @@ pub struct Permit<'a> {
 impl Default for Decoder {
     fn default() -> Self {
         Self {
-            calls: Arc::new(Semaphore::new(MAX_CALLS)),
-            recoveries: Arc::new(Semaphore::new(MAX_RECOVERIES)),
+            calls: Semaphore::new(MAX_CALLS),
+            recoveries: Semaphore::new(MAX_RECOVERIES),
             running: Arc::default(),
         }
     }
 }
 
 impl Decoder {
-    /// The same queue for a tenant.
-    pub(crate) fn for_tenant(&self) -> Self {
-        Self {
-            calls: Arc::new(Semaphore::new(MAX_CALLS / 4)),
-            recoveries: Arc::new(Semaphore::new(MAX_RECOVERIES / 2)),
-            // The lock is shared, so all stores together decode one call at a time (DECODER-1).
-            running: self.running.clone(),
-        }
-    }
-
     /// Admits a call, or refuses it if [`MAX_CALLS`] are in progress.
     pub fn admit(&self) -> Result<Permit<'_>, Status> {
         let reason = "this member is decoding too many values: try again shortly";
@@ -82,29 +71,22 @@ impl Permit<'_> {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        run_in_turn(self.running.clone(), work).await
-    }
-}
-
-/// Runs `work` on a blocking thread, while it holds the lock `turn`.
-pub(crate) async fn run_in_turn<T: Send + 'static>(
-    turn: Arc<Mutex<()>>,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Status> {
-    // DECODER-2: the lock passes to the next waiter even if that is never polled. So a task waits
-    // for it, which is aborted with this call.
-    let (mut task, work) = (JoinSet::new(), quorate_scheduler::charged(work));
-    task.spawn(async move {
-        // The thread owns the guard, because it continues if the client disconnects.
-        let guard = turn.lock_owned().await;
-        let decoded = tokio::task::spawn_blocking(move || {
-            let _guard = guard;
-            work()
+        // DECODER-2: the lock passes to the next waiter even if that is never polled. So a task waits
+        // for it, which is aborted with this call.
+        let running = self.running.clone();
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            // The thread owns the guard, because it continues if the client disconnects.
+            let guard = running.lock_owned().await;
+            let decoded = tokio::task::spawn_blocking(move || {
+                let _guard = guard;
+                work()
+            });
+            decoded.await
         });
-        decoded.await
-    });
-    let decoded = task.join_next().await.expect("it was spawned").flatten();
-    decoded.map_err(|error| Status::internal(format!("decoding failed: {error}")))
+        let decoded = task.join_next().await.expect("it was spawned").flatten();
+        decoded.map_err(|error| Status::internal(format!("decoding failed: {error}")))
+    }
 }
 
 #[cfg(test)]
@@ -150,20 +132,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn decoder_2_calls_that_are_not_polled_delay_no_other_store() {
-        let default = Decoder::default();
-        let tenants: Vec<_> = (0..100).map(|_| default.for_tenant()).collect();
-        let running = default.running.lock().await;
+    async fn decoder_2_calls_that_are_not_polled_delay_no_other_call() {
+        let decoder = Decoder::default();
+        let running = decoder.running.lock().await;
         let mut paused = Vec::new();
-        for tenant in &tenants {
-            let mut call = Box::pin(async { tenant.admit_recovery().await.run(|| ()).await });
+        for _ in 1..MAX_CALLS {
+            let mut call = Box::pin(async { decoder.admit()?.run(|| ()).await });
             let polled =
                 tokio::task::unconstrained(futures_util::future::poll_immediate(&mut call));
             assert!(polled.await.is_none());
             paused.push(call);
         }
         drop(running);
-        let other = async { default.admit_recovery().await.run(|| ()).await };
+        let other = async { decoder.admit_recovery().await.run(|| ()).await };
         let ended = tokio::time::timeout(std::time::Duration::from_secs(60), other).await;
         ended.unwrap().unwrap();
     }

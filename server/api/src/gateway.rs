@@ -35,13 +35,12 @@ use prost::Message;
 use prost_reflect::DynamicMessage;
 use prost_reflect::MessageDescriptor;
 use quorate_proto::Reason;
-use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::method::{Kind, Method};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::audit::Source;
-use crate::grpc::{Api, Effect, Policy, descriptor};
+use crate::grpc::{Api, Effect, Policy, caller, descriptor};
 use crate::web::response::json_only;
 use crate::web::with_reason;
 use call::Replies;
@@ -89,11 +88,6 @@ pub(crate) fn serves(path: &[u8]) -> bool {
     strip_prefix(path).is_some()
 }
 
-/// The method that a path names.
-pub(crate) fn method(path: &str) -> Option<Method> {
-    route(path.as_bytes()).map(|route| route.method)
-}
-
 /// Whether a path names a method that only reads.
 pub(crate) fn only_reads(path: &str) -> bool {
     route(path.as_bytes()).is_some_and(|route| Policy::of(route.method).effect == Effect::Read)
@@ -115,7 +109,7 @@ pub(crate) fn fuzz(pick: u8, piece: u8, text: &[u8]) {
                 None => ended = true,
             },
             Ok(Next::Value(value)) => {
-                if let Ok(message) = decode::message(&value, method.input(), usize::MAX) {
+                if let Ok(message) = decode::message(&value, method.input()) {
                     DynamicMessage::decode(method.input(), &*message.encode_to_vec())
                         .expect("a message");
                 }
@@ -243,7 +237,7 @@ impl Call<'_> {
     fn requests(&mut self) -> Requests {
         let metadata = metadata(self.request.headers());
         let header = |name: &str| metadata.get(name).map(HeaderValue::as_bytes);
-        let caller = self.api.caller(header, self.certificate.as_ref());
+        let caller = caller(header, self.certificate.as_ref());
         let body = std::mem::take(self.request.body_mut());
         let Route { method, input, .. } = self.route;
         Requests::new(self.api.clone(), *method, input.clone(), caller, body)
@@ -270,17 +264,10 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
             metadata.append(name, value.clone());
         }
     }
-    let store = SnapshotRequest::STORE_HEADER;
     // These headers are also accepted without the `Grpc-Metadata-` prefix.
-    for name in ["authorization", "traceparent", "tracestate", store] {
+    for name in ["authorization", "traceparent", "tracestate"] {
         if let Some(value) = headers.get(name) {
             metadata.insert(name, value.clone());
-        }
-    }
-    // Keep duplicates, so that a call that selects two stores is rejected.
-    for name in crate::tenant::HEADERS {
-        for value in headers.get_all(name) {
-            metadata.append(name, value.clone());
         }
     }
     metadata
@@ -311,7 +298,7 @@ fn deadline(headers: &HeaderMap) -> Result<Option<Instant>, Status> {
     }
 }
 
-pub(crate) fn refused(status: &Status) -> Response<Body> {
+fn refused(status: &Status) -> Response<Body> {
     let response = json_only(http_status(status.code()), error(status).to_string());
     with_reason(response, Reason::of_status(status))
 }

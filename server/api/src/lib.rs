@@ -1,8 +1,7 @@
 //! The APIs that clients see: etcd's v2 and v3, v3 as JSON, and the monitoring endpoints.
 //!
 //! [`Router`] selects the API that serves a request. Each API converts requests for a
-//! [`quorate_node::StoreHandle`] and its results back; they keep no state that other members need.
-//! Only the operator's requests get the [`quorate_node::Node`], which reaches the cluster.
+//! [`quorate_node::Node`] and its results back; they keep no state that other members need.
 //!
 //! Quorate's Inspect service and the pages of its console are in crates of their own, which the
 //! server plugs in as a [`grpc::InspectHandler`] and as [`ConsolePages`]. Their requests are
@@ -15,21 +14,18 @@ mod audit;
 mod config;
 mod console;
 pub mod decoder;
-mod domain;
-mod exposure;
 #[cfg(fuzzing)]
 pub mod fuzz;
 mod gateway;
 pub mod grpc;
 mod origin;
+mod retired;
 mod router;
-mod tenant;
 mod v2;
 pub mod version;
 mod web;
 
 pub use config::{AllowList, Config, Console, ConsolePages, Survivor};
-pub use domain::TenantDomain;
 pub use router::{Router, accept, join, learner};
 
 /// Maximum number of roles, patterns or URLs in one list of a request. Every member processes them

@@ -168,12 +168,10 @@ fn is_trusted_host(config: &Config, host: &str) -> bool {
     is_address || is_loopback(name) || is_configured(config, name)
 }
 
-/// Whether a host name is advertised, listed in `--host-whitelist`, or below `--tenant-domain`.
+/// Whether a host name is advertised, or listed in `--host-whitelist`.
 fn is_configured(config: &Config, name: &str) -> bool {
     config.host_whitelist.allows(name.trim_matches(['[', ']']))
         || (config.advertise_urls.iter()).any(|url| url.host.eq_ignore_ascii_case(name))
-        || (config.tenant_domain.as_ref())
-            .is_some_and(|domain| matches!(domain.tenant(name), Ok(Some(_))))
 }
 
 /// Removes the port from a host, if it has one.

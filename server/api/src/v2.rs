@@ -28,9 +28,8 @@ mod watch;
 use axum_core::body::Body;
 use http::header::HeaderValue;
 use http::{Request, Response};
-use quorate_node::{Node, StoreHandle};
+use quorate_node::Node;
 
-use crate::tenant::Selection;
 use crate::web::not_found;
 use crate::web::path::below;
 
@@ -70,37 +69,19 @@ pub(crate) fn serves(path: &[u8]) -> bool {
     path.starts_with(b"/v2/") || path == b"/new" || discovery::key(path).is_some()
 }
 
-/// The response to a request that a limit has refused.
-pub(crate) fn refused(
-    status: http::StatusCode,
-    reason: quorate_node::Unavailable,
-) -> Response<Body> {
-    let body = error::unavailable(reason).body();
-    crate::web::response::json_only(status, body)
-}
-
-/// Serves a request to one of this API's paths. `path` is unescaped and clean. The client of a
-/// tenant has no `cluster`.
+/// Serves a request to one of this API's paths. `path` is unescaped and clean.
 pub(crate) async fn respond(
-    node: &StoreHandle,
-    cluster: Option<&Node>,
-    selection: &Selection,
+    node: &Node,
     path: &[u8],
     request: &mut Request<Body>,
 ) -> Response<Body> {
     let header = |name: &str| request.headers().get(name).map(HeaderValue::as_bytes);
     let span = trace::begin(node, request.method(), request.uri().path(), header);
     let status = Response::status;
-    trace::run(span, move || dispatch(node, cluster, selection, path, request), status).await
+    trace::run(span, move || dispatch(node, path, request), status).await
 }
 
-async fn dispatch(
-    node: &StoreHandle,
-    cluster: Option<&Node>,
-    selection: &Selection,
-    path: &[u8],
-    request: &mut Request<Body>,
-) -> Response<Body> {
+async fn dispatch(node: &Node, path: &[u8], request: &mut Request<Body>) -> Response<Body> {
     if let Some(key) = below(path, b"/v2/keys") {
         return keys::handle(node, key, request).await;
     }
@@ -109,16 +90,14 @@ async fn dispatch(
         return keys::handle(node, &key, request).await;
     }
     if let Some(path) = path.strip_prefix(b"/v2/auth/") {
-        let response = users::handle(node, cluster, path, request).await;
+        let response = users::handle(node, path, request).await;
         return response.unwrap_or_else(not_found);
     }
     match path {
         b"/new" => discovery::new(node, request).await,
-        b"/v2/machines" => members::machines(node, selection, request.method()).await,
-        _ if below(path, b"/v2/members").is_some() => {
-            members::members(node, cluster, selection, path, request).await
-        }
-        _ if path.starts_with(b"/v2/stats/") => stats::stats(node, cluster, request.method(), path),
+        b"/v2/machines" => members::machines(node, request.method()).await,
+        _ if below(path, b"/v2/members").is_some() => members::members(node, path, request).await,
+        _ if path.starts_with(b"/v2/stats/") => stats::stats(node, request.method(), path),
         _ => not_found(),
     }
 }

@@ -25,8 +25,6 @@ pub struct Client {
     /// `None` without a user name.
     user: Option<Arc<str>>,
     connection: Option<Arc<OpenConnection>>,
-    /// The tenant in which the operator acts. That of any other client is in `connection`.
-    operated_tenant: Option<Arc<str>>,
 }
 
 impl Client {
@@ -36,18 +34,10 @@ impl Client {
             api,
             user: match requester {
                 Requester::User { name, .. } => Some(name.clone()),
-                Requester::Anonymous | Requester::Guest | Requester::Member | Requester::Job(_) => {
-                    None
-                }
+                Requester::Anonymous | Requester::Guest | Requester::Member => None,
             },
             connection: CONNECTION.try_with(Arc::clone).ok(),
-            operated_tenant: None,
         }
-    }
-
-    /// Marks the client as the operator, who acts in a tenant.
-    pub fn in_tenant(self, tenant: &str, user: Option<&Arc<str>>) -> Self {
-        Self { user: user.cloned(), operated_tenant: Some(tenant.into()), ..self }
     }
 
     /// Replaces the name of the user.
@@ -80,12 +70,6 @@ impl Line {
         line.text("remote_addr", address);
         if let Some(name) = connection.and_then(|open| open.common_name.get()) {
             line.text("common_name", name);
-        }
-        if let Some(tenant) = &client.operated_tenant {
-            line.text("tenant", tenant);
-            line.raw(",\"is_operator\":true");
-        } else if let Some(tenant) = connection.and_then(|open| open.tenant.get()) {
-            line.text("tenant", tenant);
         }
         line.text("api", client.api);
         line.text("call", call);

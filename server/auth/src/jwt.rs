@@ -1,8 +1,6 @@
 //! JSON Web Tokens, compatible with etcd's. Any holder of the private key may create them.
 //!
-//! The claims are `username`, `revision` (the auth revision of the login) and `exp`. A token for
-//! a tenant also has `tenant`: `ID/INSTANCE` in hexadecimal. So it is valid only there, and only
-//! until a restore or a move, after which the auth revision begins again.
+//! The claims are `username`, `revision` (the auth revision of the login) and `exp`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -71,33 +69,24 @@ impl Jwt {
         })
     }
 
-    /// A token for an authenticated user; `None` without a private key. `tenant` is an id and an
-    /// instance, or zeros for the default store.
-    pub(crate) fn make(&self, name: &str, revision: u64, tenant: (u64, u64)) -> Option<Arc<str>> {
+    /// A token for an authenticated user; `None` without a private key.
+    pub(crate) fn make(&self, name: &str, revision: u64) -> Option<Arc<str>> {
         let end = get_current_timestamp() + self.ttl.as_secs();
-        let mut claims = json!({ "username": name, "revision": revision, "exp": end });
-        if tenant.0 != 0 {
-            claims["tenant"] = tenant_claim(tenant);
-        }
+        let claims = json!({ "username": name, "revision": revision, "exp": end });
         let token = encode(&self.header, &claims, self.private.as_ref()?);
         token.ok().map(Arc::from)
     }
 
     /// The user of a token, and the auth revision of the login.
-    pub(super) fn user(&self, token: &str, tenant: (u64, u64)) -> Option<(Arc<str>, u64)> {
+    pub(super) fn user(&self, token: &str) -> Option<(Arc<str>, u64)> {
         let claims: Value = decode(token, &self.public, &self.rules).ok()?.claims;
-        // All stores share the signing key, so only this claim keeps their tokens apart (ISSUER-1).
-        if claims["tenant"] != tenant_claim(tenant) {
+        // A retired claim (020): the token's user, who may be root, is not a user of this cluster.
+        if !claims["tenant"].is_null() {
             return None;
         }
         let name = claims["username"].as_str().filter(|name| !name.is_empty())?;
         Some((name.into(), claims["revision"].as_u64()?))
     }
-}
-
-/// A claim that is missing reads as null.
-fn tenant_claim((id, instance): (u64, u64)) -> Value {
-    Value::from((id != 0).then(|| format!("{id:x}/{instance:x}")))
 }
 
 fn is_secret(method: Algorithm) -> bool {
@@ -185,29 +174,40 @@ qfhZ/dvLRewBkUVx0VC7LD3icc1Eewh02w==
         };
         let es = Algorithm::ES256;
         let maker = Jwt::load(&keys(es, None, Some(private.clone()), 60)).unwrap();
-        let token = maker.make("al", 7, (0, 0)).unwrap();
+        let token = maker.make("al", 7).unwrap();
         let taker = Jwt::load(&keys(es, Some(public.clone()), None, 60)).unwrap();
         for jwt in [&maker, &taker] {
-            assert_eq!(jwt.user(&token, (0, 0)), Some(("al".into(), 7)));
-            assert_eq!(jwt.user(&token[1..], (0, 0)), None);
+            assert_eq!(jwt.user(&token), Some(("al".into(), 7)));
+            assert_eq!(jwt.user(&token[1..]), None);
         }
-        assert_eq!(taker.make("al", 7, (0, 0)), None, "it can only verify");
+        assert_eq!(taker.make("al", 7), None, "it can only verify");
         let older = file("older", SEC_1);
         let older = Jwt::load(&keys(es, None, Some(older), 60)).unwrap();
-        let token = older.make("al", 9, (0, 0)).unwrap();
-        assert_eq!(older.user(&token, (0, 0)), Some(("al".into(), 9)));
+        let token = older.make("al", 9).unwrap();
+        assert_eq!(older.user(&token), Some(("al".into(), 9)));
         let secret = file("secret", "long enough to be one");
         let other = Jwt::load(&keys(Algorithm::HS256, None, Some(secret), 60)).unwrap();
-        assert_eq!(other.user(&token, (0, 0)), None);
-        let hmac_token = other.make("al", 8, (0, 0)).unwrap();
-        assert_eq!(other.user(&hmac_token, (0, 0)), Some(("al".into(), 8)));
-        assert_eq!(maker.user(&hmac_token, (0, 0)), None);
-        let of_tenant = other.make("al", 8, (5, 0)).unwrap();
-        let is_valid = |token, tenant| other.user(token, tenant).is_some();
-        assert!(is_valid(&of_tenant, (5, 0)) && !is_valid(&of_tenant, (6, 0)));
-        assert!(!is_valid(&of_tenant, (0, 0)) && !is_valid(&hmac_token, (5, 0)));
-        assert!(!is_valid(&of_tenant, (5, 1)));
+        assert_eq!(other.user(&token), None);
+        let hmac_token = other.make("al", 8).unwrap();
+        assert_eq!(other.user(&hmac_token), Some(("al".into(), 8)));
+        assert_eq!(maker.user(&hmac_token), None);
         let wrong = Jwt::load(&keys(es, Some(public), Some(directory.path().join("none")), 60));
         assert!(wrong.err().unwrap().to_string().starts_with("--auth-token: "));
+    }
+
+    #[test]
+    fn a_token_that_names_a_tenant_is_invalid() {
+        let directory = tempfile::tempdir().unwrap();
+        let secret = directory.path().join("secret");
+        std::fs::write(&secret, "long enough to be one").unwrap();
+        let ttl = Duration::from_secs(60);
+        let keys = JwtKeys { method: Algorithm::HS256, public: None, private: Some(secret), ttl };
+        let jwt = Jwt::load(&keys).unwrap();
+        let sign = |claims: &Value| encode(&jwt.header, claims, jwt.private.as_ref().unwrap());
+        let end = get_current_timestamp() + ttl.as_secs();
+        let mut claims = json!({ "username": "root", "revision": 1, "exp": end });
+        assert_eq!(jwt.user(&sign(&claims).unwrap()), Some(("root".into(), 1)));
+        claims["tenant"] = json!("5/0");
+        assert_eq!(jwt.user(&sign(&claims).unwrap()), None);
     }
 }

@@ -1,11 +1,9 @@
 //! Authenticates clients.
 //!
 //! Supports simple tokens (`tokens`), JSON Web Tokens (`jwt`), passwords (`passwords`) and the
-//! common names of client certificates. Each store has its own [`Identities`].
-//! `quorate_store::auth` decides what a user may do. This crate neither reads nor writes the log:
-//! `quorate_node::Logins` catches up with the cluster, and replicates a login.
-//!
-//! ISSUER-1: a token or a certificate names a user only in the store for which it was issued.
+//! common names of client certificates. `quorate_store::auth` decides what a user may do. This
+//! crate neither reads nor writes the log: `quorate_node::Logins` catches up with the cluster, and
+//! replicates a login.
 //!
 //! Costs are bounded:
 //! - While authentication is disabled, a call only checks whether it has a token, and reads one
@@ -24,8 +22,8 @@ mod passwords;
 mod queue;
 mod tokens;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use quorate_net::tls::ClientCertificate;
 use quorate_store::auth::Login;
@@ -41,26 +39,17 @@ use tokens::SimpleTokens;
 pub struct Identities {
     /// Whether authentication is enabled in the state that this member has applied.
     enabled: AtomicBool,
-    /// See [`Self::is_open`].
-    is_open: AtomicBool,
     /// Hashes and compares passwords.
-    pub passwords: Arc<Passwords>,
+    pub passwords: Passwords,
     tokens: Tokens,
     /// Whether clients without a token are identified by the common name of their certificate.
     takes_certificates: bool,
-    /// The id of the tenant whose users these are; 0 for the default store.
-    tenant: u64,
-    /// Its [`Tenant::instance`](quorate_store::tenant::Tenant::instance).
-    instance: u64,
 }
 
 enum Tokens {
     None,
     Simple(SimpleTokens),
-    Jwt(Arc<Jwt>),
-    /// The default store has identified every caller as its root, who may have a name, and acts as
-    /// this requester.
-    Operator(OnceLock<Arc<str>>, Requester),
+    Jwt(Box<Jwt>),
 }
 
 /// The token for a user who has logged in.
@@ -78,8 +67,6 @@ pub struct Caller {
     certificate: Option<ClientCertificate>,
     /// See [`Self::identified_as`].
     identity: Option<Requester>,
-    /// Whether its connection proves no right to use the store; see [`Identities::is_open`].
-    pub is_untrusted: bool,
 }
 
 impl Caller {
@@ -89,7 +76,7 @@ impl Caller {
             let text = String::from_utf8_lossy(text);
             Arc::from(text.strip_prefix("Bearer ").unwrap_or(&text))
         });
-        Self { token, certificate: certificate.cloned(), identity: None, is_untrusted: false }
+        Self { token, certificate: certificate.cloned(), identity: None }
     }
 
     /// This member itself, which may do everything.
@@ -115,8 +102,7 @@ impl Caller {
 }
 
 impl Identities {
-    /// The identities of the default store. Reads the key files that the flags name.
-    /// `takes_certificates` is `--client-cert-auth`.
+    /// Reads the key files that the flags name. `takes_certificates` is `--client-cert-auth`.
     ///
     /// # Errors
     /// [`KeyError`].
@@ -124,45 +110,14 @@ impl Identities {
         let tokens = match &logins.tokens {
             TokenKind::None => Tokens::None,
             TokenKind::Simple => Tokens::Simple(SimpleTokens::new(logins.simple_ttl)),
-            TokenKind::Jwt(keys) => Tokens::Jwt(Arc::new(Jwt::load(keys)?)),
+            TokenKind::Jwt(keys) => Tokens::Jwt(Box::new(Jwt::load(keys)?)),
         };
         Ok(Self {
             enabled: AtomicBool::new(false),
-            is_open: AtomicBool::new(false),
-            passwords: Arc::new(Passwords::new(logins.bcrypt_cost)),
+            passwords: Passwords::new(logins.bcrypt_cost),
             tokens,
             takes_certificates,
-            tenant: 0,
-            instance: 0,
         })
-    }
-
-    /// The same settings for the users of a tenant. No token is valid for both.
-    pub fn for_tenant(&self, tenant: u64, instance: u64) -> Self {
-        let tokens = match &self.tokens {
-            Tokens::None | Tokens::Operator(..) => Tokens::None,
-            // Simple tokens are isolated by a separate table, JWTs by their `tenant` claim.
-            Tokens::Simple(tokens) => Tokens::Simple(tokens.for_tenant()),
-            Tokens::Jwt(jwt) => Tokens::Jwt(jwt.clone()),
-        };
-        Self {
-            enabled: AtomicBool::new(false),
-            is_open: AtomicBool::new(false),
-            passwords: Arc::new(self.passwords.for_tenant(tenant)),
-            tokens,
-            takes_certificates: self.takes_certificates,
-            tenant,
-            instance,
-        }
-    }
-
-    /// Identifies every caller as the operator, who acts as `requester`.
-    pub fn for_operator(&self, requester: Requester) -> Self {
-        Self {
-            enabled: AtomicBool::new(true),
-            tokens: Tokens::Operator(OnceLock::new(), requester),
-            ..self.for_tenant(self.tenant, self.instance)
-        }
     }
 
     /// Whether clients must authenticate.
@@ -170,47 +125,10 @@ impl Identities {
         self.enabled.load(Ordering::Relaxed)
     }
 
-    /// Whether every client may use the store without logging in, while authentication is
-    /// disabled. True for a tenant that was created as open, and for the default store of a cluster
-    /// without tenants. Otherwise, a connection must prove its right, as by a certificate.
-    pub fn is_open(&self) -> bool {
-        self.is_open.load(Ordering::Relaxed)
-    }
-
-    /// Whether a connection that proves nothing is served at all.
-    pub fn serves_untrusted(&self) -> bool {
-        self.is_open() || self.is_enabled()
-    }
-
-    /// Called under the write lock, like [`Self::follow`].
-    pub fn set_open(&self, is_open: bool) {
-        if self.is_open() != is_open {
-            self.is_open.store(is_open, Ordering::Relaxed);
-        }
-    }
-
-    /// The user that a certificate names in this store, with `--client-cert-auth` (ISSUER-1).
+    /// The user that a certificate names, with `--client-cert-auth`.
     pub fn user_of<'a>(&self, certificate: &'a ClientCertificate) -> Option<&'a Arc<str>> {
-        // A certificate without a tenant URI belongs to the default store. One with a malformed URI
-        // belongs to no store.
-        let is_for_store = certificate.tenant.map(Option::unwrap_or_default) == Ok(self.tenant);
         let name = &certificate.common_name;
-        (self.takes_certificates && is_for_store && !name.is_empty()).then_some(name)
-    }
-
-    /// `Some` if the caller is the operator in a tenant: with its user, if it has one.
-    pub fn operator(&self) -> Option<Option<&Arc<str>>> {
-        match &self.tokens {
-            Tokens::Operator(user, _) => Some(user.get()),
-            Tokens::None | Tokens::Simple(_) | Tokens::Jwt(_) => None,
-        }
-    }
-
-    /// Sets the user of the operator, for logs.
-    pub fn name_operator(&self, name: &Arc<str>) {
-        if let Tokens::Operator(user, _) = &self.tokens {
-            user.get_or_init(|| name.clone());
-        }
+        (self.takes_certificates && !name.is_empty()).then_some(name)
     }
 
     /// Updates the flag from the applied state. Called before the write lock of that state is
@@ -226,10 +144,8 @@ impl Identities {
     /// no tokens.
     pub fn new_token(&self, name: &str, revision: u64) -> Option<NewToken> {
         match &self.tokens {
-            Tokens::None | Tokens::Operator(..) => None,
-            Tokens::Jwt(jwt) => {
-                jwt.make(name, revision, (self.tenant, self.instance)).map(NewToken::Signed)
-            }
+            Tokens::None => None,
+            Tokens::Jwt(jwt) => jwt.make(name, revision).map(NewToken::Signed),
             Tokens::Simple(_) => Some(NewToken::Simple(tokens::random())),
         }
     }
@@ -244,12 +160,10 @@ impl Identities {
     /// Identifies a caller from this member's applied state.
     ///
     /// Returns `None` for an invalid or expired token, and if this member has not applied the login
-    /// yet. Also for an untrusted caller that the store does not serve.
+    /// yet.
     pub fn of(&self, caller: &Caller, auth: &Auth) -> Option<Requester> {
-        if let Tokens::Operator(_, requester) = &self.tokens {
-            return Some(requester.clone());
-        } else if !auth.is_enabled() {
-            return (!caller.is_untrusted || self.is_open()).then_some(Requester::Anonymous);
+        if !auth.is_enabled() {
+            return Some(Requester::Anonymous);
         }
         if caller.identity.is_some() {
             return caller.identity.clone();
@@ -263,11 +177,11 @@ impl Identities {
             });
         };
         let found = match &self.tokens {
-            Tokens::None | Tokens::Operator(..) => None,
+            Tokens::None => None,
             Tokens::Simple(tokens) => {
                 tokens.user(token).filter(|(name, revision)| auth.is_logged_in(name, *revision))
             }
-            Tokens::Jwt(jwt) => jwt.user(token, (self.tenant, self.instance)),
+            Tokens::Jwt(jwt) => jwt.user(token),
         };
         found.map(|(name, revision)| Requester::User { name, revision })
     }

@@ -8,9 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_metrics::Counter;
 use quorate_net::CONNECTION;
-use quorate_store::tenant::import::MAX_HASH_COST;
 use sha2::{Digest, Sha256};
-use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
 use super::queue::{Attempt, Fingerprint, Queue};
@@ -25,16 +23,10 @@ const HASH_BYTES: usize = 60;
 /// Hashes and compares passwords, a few at a time.
 pub struct Passwords {
     cost: u32,
-    /// The highest cost of a hash that a client may send.
-    max_cost: u32,
     key: [u8; 32],
     /// Maximum number of concurrent comparisons: half of the cores.
     max_running: usize,
     queue: Arc<Mutex<Queue>>,
-    /// 0 for the default store.
-    tenant: u64,
-    /// Permits to hash a new password.
-    hashing: Arc<Semaphore>,
 }
 
 /// The new password is too long.
@@ -51,26 +43,9 @@ impl Passwords {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
             cost,
-            max_cost: u32::MAX,
             key: quorate_os::random(),
             max_running: (cores / 2).max(1),
             queue: Arc::default(),
-            tenant: 0,
-            hashing: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
-        }
-    }
-
-    /// The same for a tenant, which shares the queue, and hashes one password at a time.
-    pub(super) fn for_tenant(&self, tenant: u64) -> Self {
-        Self {
-            // No cluster would accept a copy of a more expensive hash.
-            cost: self.cost.min(MAX_HASH_COST),
-            // 10 is etcd's default.
-            max_cost: self.cost.clamp(10, MAX_HASH_COST),
-            queue: self.queue.clone(),
-            tenant,
-            hashing: Arc::new(Semaphore::new(1)),
-            ..*self
         }
     }
 
@@ -79,23 +54,13 @@ impl Passwords {
     /// # Errors
     /// [`TooLong`].
     pub async fn hash(&self, user: &str, password: &str) -> Result<String, TooLong> {
-        let (cost, new) = (self.cost, password.to_owned());
-        let permit = self.hashing.clone().acquire_owned().await;
-        let hashed = spawn_blocking(quorate_scheduler::charged(move || {
-            // The thread holds the permit, because bcrypt keeps running if the client disconnects.
-            let _permit = permit;
-            bcrypt::non_truncating_hash(new, cost)
-        }));
+        let cost = self.cost;
+        let new_password = password.to_owned();
+        let hashed = spawn_blocking(move || bcrypt::non_truncating_hash(new_password, cost));
         let hash = hashed.await.ok().and_then(Result::ok).ok_or(TooLong)?;
         // Seed the cache, so that the user's first login on this member skips bcrypt.
         lock(&self.queue).finish(self.fingerprint(user, &hash, password), true);
         Ok(hash)
-    }
-
-    /// Whether comparing a password with `hash` would take too long.
-    pub fn is_expensive(&self, hash: &str) -> bool {
-        let cost = hash.parse::<bcrypt::HashParts>().map(|parts| parts.get_cost());
-        cost.is_ok_and(|cost| cost > self.max_cost)
     }
 
     /// Whether a password matches `hash`, the user's stored hash. `hash` is `None` if the user is
@@ -124,7 +89,6 @@ impl Passwords {
                 fingerprint,
                 // The name of an unknown user may be long.
                 user: user.chars().take(MAX_BYTES).collect(),
-                tenant: self.tenant,
                 address: client_address(),
                 password: password.bytes().take(MAX_BYTES).collect(),
                 hash,
@@ -185,13 +149,6 @@ fn compare(queue: &Mutex<Queue>, mut attempt: Attempt, compared: &Counter) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// IMPORT-2
-    #[test]
-    fn a_tenant_gets_no_hash_that_a_copy_would_refuse() {
-        let costs = [4, 31].map(|cost| Passwords::new(cost).for_tenant(1).cost);
-        assert_eq!(costs, [4, MAX_HASH_COST]);
-    }
 
     #[tokio::test]
     async fn a_password_is_compared_once_until_it_changes() {

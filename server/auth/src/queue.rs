@@ -1,13 +1,12 @@
 //! Login attempts that wait for bcrypt, which takes about 50 ms of CPU time for each.
 //!
-//! A client that sends many wrong passwords delays only itself. Tenants take turns. Within one, the
-//! next attempt is from the address with the fewest waiting ones. Ties go to the user with the
-//! fewest, then to the newest attempt. Every other turn of a tenant goes to its oldest attempt
-//! instead, so that none waits for ever. Results are cached, so a client that repeats a password,
-//! right or wrong, costs no CPU.
+//! A client that sends many wrong passwords delays only itself. The next attempt is from the
+//! address with the fewest waiting ones. Ties go to the user with the fewest, then to the newest
+//! attempt. Every other turn goes to the oldest attempt instead, so that none waits for ever.
+//! Results are cached, so a client that repeats a password, right or wrong, costs no CPU.
 
 use std::cmp::Reverse;
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::net::IpAddr;
 
 use tokio::sync::watch::{Receiver, Sender};
@@ -26,8 +25,6 @@ pub(super) type Fingerprint = [u8; 32];
 pub(super) struct Attempt {
     pub(super) fingerprint: Fingerprint,
     pub(super) user: String,
-    /// 0 for the default store.
-    pub(super) tenant: u64,
     /// Address of the client; for IPv6, its /64 network.
     pub(super) address: IpAddr,
     pub(super) password: Vec<u8>,
@@ -40,8 +37,8 @@ pub(super) struct Queue {
     /// In order of arrival.
     waiting: Vec<Pending>,
     running: Vec<Pending>,
-    /// The tenants with waiting attempts, and whether the oldest attempt of each is next.
-    turns: VecDeque<(u64, bool)>,
+    /// Whether the next turn goes to the oldest attempt.
+    takes_oldest: bool,
 }
 
 struct Pending {
@@ -72,9 +69,6 @@ impl Queue {
         if self.waiting.len() >= MAX_WAITING {
             self.refuse_half();
         }
-        if self.turns.iter().all(|(tenant, _)| *tenant != attempt.tenant) {
-            self.turns.push_back((attempt.tenant, false));
-        }
         let (result, receiver) = tokio::sync::watch::channel(None);
         self.waiting.push(Pending { attempt, result });
         receiver
@@ -84,18 +78,17 @@ impl Queue {
     pub(super) fn next(&mut self) -> Option<Attempt> {
         // Do not spend CPU time on clients that have disconnected.
         self.waiting.retain(|pending| !pending.result.is_closed());
-        let all_ranks: Vec<_> = self.ranks().collect();
-        let position = loop {
-            let (tenant, takes_oldest) = self.turns.pop_front()?;
-            let mut ranks =
-                all_ranks.iter().filter(|rank| self.waiting[rank.3.0].attempt.tenant == tenant);
-            let rank = if takes_oldest { ranks.next() } else { ranks.min() };
-            // A tenant with no waiting attempts drops out of the rotation until its next `add`.
-            if let Some(&(.., Reverse(position))) = rank {
-                self.turns.push_back((tenant, !takes_oldest));
-                break position;
-            }
+        if self.waiting.is_empty() {
+            self.takes_oldest = false;
+            return None;
+        }
+        let position = if self.takes_oldest {
+            0
+        } else {
+            let (.., Reverse(position)) = self.ranks().min()?;
+            position
         };
+        self.takes_oldest = !self.takes_oldest;
         let next = self.waiting.remove(position);
         let attempt = next.attempt.clone();
         self.running.push(next);
@@ -114,8 +107,8 @@ impl Queue {
         }
     }
 
-    /// Refuses the half of the attempts with the highest ranks: first those of the tenant with the
-    /// most. Refusing one at a time would rank the whole queue for each attempt of a flood.
+    /// Refuses the half of the attempts with the highest ranks. Refusing one at a time would rank
+    /// the whole queue for each attempt of a flood.
     fn refuse_half(&mut self) {
         let ranks: Vec<_> = self.ranks().collect();
         let mut sorted = ranks.clone();
@@ -128,18 +121,15 @@ impl Queue {
 
     /// The rank of each waiting attempt; the lowest is next. The last element is the attempt's
     /// index in the queue.
-    fn ranks(&self) -> impl Iterator<Item = (usize, usize, usize, Reverse<usize>)> {
+    fn ranks(&self) -> impl Iterator<Item = (usize, usize, Reverse<usize>)> {
         let (mut of_address, mut of_user) = (HashMap::new(), HashMap::new());
-        let mut of_tenant = HashMap::new();
         for Pending { attempt, .. } in &self.waiting {
-            *of_tenant.entry(attempt.tenant).or_insert(0) += 1;
             *of_address.entry(attempt.address).or_insert(0) += 1;
             *of_user.entry(&attempt.user).or_insert(0) += 1;
         }
         let waiting = self.waiting.iter().enumerate();
         waiting.map(move |(position, Pending { attempt, .. })| {
-            let (tenant, address) = (of_tenant[&attempt.tenant], of_address[&attempt.address]);
-            (tenant, address, of_user[&attempt.user], Reverse(position))
+            (of_address[&attempt.address], of_user[&attempt.user], Reverse(position))
         })
     }
 }
@@ -154,23 +144,10 @@ mod tests {
         queue.add(Attempt {
             fingerprint,
             user: user.to_owned(),
-            // The addresses from 200 on are those of a tenant.
-            tenant: (address / 200).into(),
             address: [10, 0, 0, address].into(),
             password: number.to_string().into(),
             hash: String::new(),
         })
-    }
-
-    #[test]
-    fn a_flood_of_one_tenant_from_many_addresses_delays_no_other() {
-        let mut queue = Queue::default();
-        let _own: Vec<_> = (0..40).map(|number| add(&mut queue, "root", 1, number)).collect();
-        let flood = |number: u16| add(&mut queue, "x", 200 + (number % 50) as u8, number);
-        let _flood: Vec<_> = (0..4_000).map(flood).collect();
-        for _ in 0..40 {
-            assert_eq!([(); 2].map(|()| queue.next().unwrap().tenant), [0, 1]);
-        }
     }
 
     #[test]
@@ -180,10 +157,10 @@ mod tests {
             (0..12).map(|number| add(&mut queue, "root", 1, number)).collect();
         let _right = add(&mut queue, "root", 1, 9_999);
         let turns = (100..1_000).position(|number| {
-            guesses.extend([1, 200].map(|address| add(&mut queue, "root", address, number)));
+            guesses.push(add(&mut queue, "root", 1, number));
             next(&mut queue) == "9999"
         });
-        assert_eq!(turns, Some(50));
+        assert_eq!(turns, Some(25));
     }
 
     fn next(queue: &mut Queue) -> String {

@@ -12,8 +12,6 @@ use quorate_store::auth::Login;
 
 /// Maximum number of tokens.
 const MAX_TOKENS: usize = if cfg!(test) { 1_000 } else { 100_000 };
-/// The same for a tenant.
-const MAX_TENANT_TOKENS: usize = MAX_TOKENS / 10;
 /// A further token replaces one in this many, the least recently used. Finding them takes a
 /// millisecond on the thread that applies the log, so this must not happen at every login.
 const EVICTED_ONE_IN: usize = 100;
@@ -22,7 +20,6 @@ const TIDY_EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) struct SimpleTokens {
     ttl: Duration,
-    max_tokens: usize,
     known: Mutex<Known>,
 }
 
@@ -41,12 +38,7 @@ struct Token {
 impl SimpleTokens {
     pub(super) fn new(ttl: Duration) -> Self {
         let known = Known { tokens: HashMap::new(), tidied: Instant::now() };
-        Self { ttl, max_tokens: MAX_TOKENS, known: Mutex::new(known) }
-    }
-
-    /// An empty set with the same TTL, and a tenant's limit.
-    pub(super) fn for_tenant(&self) -> Self {
-        Self { max_tokens: MAX_TENANT_TOKENS, ..Self::new(self.ttl) }
+        Self { ttl, known: Mutex::new(known) }
     }
 
     pub(super) fn add(&self, login: &Login) {
@@ -56,8 +48,8 @@ impl SimpleTokens {
             known.tidied = now;
             known.tokens.retain(|_, token| now - token.used < self.ttl);
         }
-        if known.tokens.len() >= self.max_tokens {
-            let evicted = self.max_tokens / EVICTED_ONE_IN;
+        if known.tokens.len() >= MAX_TOKENS {
+            let evicted = MAX_TOKENS / EVICTED_ONE_IN;
             let mut times: Vec<_> = known.tokens.values().map(|token| token.used).collect();
             let (_, last_evicted, _) = times.select_nth_unstable(evicted - 1);
             let oldest = known.tokens.extract_if(|_, token| token.used <= *last_evicted);
@@ -128,8 +120,5 @@ mod tests {
         }
         assert_eq!(tokens.user("0"), None);
         assert!(evictions <= 20 * EVICTED_ONE_IN);
-        let of_tenant = tokens.for_tenant();
-        (0..2 * MAX_TOKENS).for_each(|number| of_tenant.add(&login(number.to_string().into())));
-        assert_eq!(of_tenant.known().tokens.len(), MAX_TENANT_TOKENS);
     }
 }

@@ -18,6 +18,7 @@ mod error;
 mod flags;
 #[cfg(test)]
 mod reference;
+mod retired;
 mod rules;
 mod security;
 mod settings;
@@ -76,6 +77,7 @@ pub fn parse(
         return Ok(ParsedFlags::Query(query));
     }
     let env: Vec<_> = env.into_iter().collect();
+    retired::check_environment(&env).map_err(UsageError::config)?;
     let misspelt = env.iter();
     let misspelt = misspelt.filter_map(|(name, value)| settings::misspelt_prefix(name, value));
     let misspelt: Vec<_> = misspelt.collect();

@@ -118,7 +118,9 @@ pub fn revert(root: &Path) -> Result<Vec<String>, LayoutError> {
         let mut dir = LockedDir::lock(root)?;
         let steps = plan::revert(dir.recover(false)?)?;
         if !steps.is_empty() {
-            let _lock = DirLock::take_to_read(&FsDisk::open(&dir.files)?)?;
+            let disk = FsDisk::open(&dir.files)?;
+            let _lock = DirLock::take_to_read(&disk)?;
+            quorate_log::retired::check_directory(&disk)?;
             if let Err(error) = dir.run(&steps) {
                 // Frees the space of the export. If this fails, too, the next start does it.
                 let _ = dir.recover(false);

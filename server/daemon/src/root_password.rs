@@ -87,9 +87,7 @@ impl RootPassword {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         let passwords = &node.logins().identities().passwords;
-        let hash = stored_hash(node).await;
-        // A warning is not worth checking a hash with a very high bcrypt cost.
-        let Some(hash) = hash.filter(|hash| !passwords.is_expensive(hash)) else {
+        let Some(hash) = stored_hash(node).await else {
             return;
         };
         let compared = &node.metrics().passwords_compared;
@@ -159,13 +157,12 @@ async fn reset(node: &Node, file: Option<&Path>) -> Result<(), Box<dyn Error + S
 }
 
 async fn stored_hash(node: &Node) -> Option<String> {
-    node.view_cluster(|state| state.default_store().auth().users().get(ROOT)?.password.clone())
-        .await
+    node.view_cluster(|state| state.store().auth().users().get(ROOT)?.password.clone()).await
 }
 
 /// The first command that is still missing. The caller must add the password to `AddUser`.
 async fn next_step(node: &Node) -> Option<Change> {
-    node.view_cluster(|state| step_after(state.default_store().auth())).await
+    node.view_cluster(|state| step_after(state.store().auth())).await
 }
 
 fn step_after(auth: &Auth) -> Option<Change> {

@@ -105,7 +105,7 @@ impl ServeError {
             // A retry would act as soon as the other members have an outage.
             Self::Force(_) => 3,
             // No retry can succeed.
-            Self::Open(OpenError::Outdated(..)) => 3,
+            Self::Open(OpenError::Outdated(..) | OpenError::Log(LogError::Retired { .. })) => 3,
             _ => 1,
         }
     }
@@ -491,7 +491,7 @@ async fn shut_down(running: Running, ports: Ports<'_>, is_restart: bool) {
     let node = running.node.clone();
     // Transfer leadership while the ports are still open, so that clients need not wait for an
     // election timeout.
-    node.handover().hand_over().await;
+    node.cluster().hand_over().await;
     // An in-process restart must not start the watchdog's exit deadline.
     if !is_restart {
         shutdown::enter(Phase::Stopping);
@@ -499,7 +499,7 @@ async fn shut_down(running: Running, ports: Ports<'_>, is_restart: bool) {
     }
     ports.stopping.send_replace(true);
     // Let writes in flight complete, so that their clients get a definite result.
-    node.handover().finish_writes().await;
+    node.cluster().finish_writes().await;
     running.stop().await;
     ports.drain().await;
     // Last, so that the requests that the stop has failed have their lines.
@@ -523,7 +523,7 @@ async fn wait_for_quorum(node: &Node, limit: Duration) {
         std::future::pending().await
     };
     tokio::select! {
-        () = node.handover().wait_until_dispensable() => {}
+        () = node.cluster().wait_until_dispensable() => {}
         () = tokio::time::sleep(limit) => {
             tracing::warn!("stopping anyway; cluster may lose quorum");
         }

@@ -29,15 +29,14 @@ let token = storedLogin().token ?? null;
 let isInUse = false;
 
 /**
- * A call that failed. `isOffline`: the member did not answer. `reason`: the header
- * `quorate-reason`, if any. Decide by that or by `status`, never by the message.
+ * A call that failed. `isOffline`: the member did not answer. Decide by that or by `status`,
+ * never by the message.
  */
 class CallError extends Error {
-  constructor(message, { isOffline = false, status = 0, reason = null } = {}) {
+  constructor(message, { isOffline = false, status = 0 } = {}) {
     super(message);
     this.isOffline = isOffline;
     this.status = status;
-    this.reason = reason;
   }
 }
 
@@ -89,7 +88,7 @@ async function send(path, request, signal) {
     }
     const message = messageOf(await response.text());
     const reason = response.headers.get("quorate-reason");
-    if (!LOGIN_REASONS.includes(reason)) throw failure(message, { status: response.status, reason });
+    if (!LOGIN_REASONS.includes(reason)) throw failure(message, { status: response.status });
     expire(used);
     await nextLogin();
   }

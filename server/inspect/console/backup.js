@@ -77,10 +77,8 @@ export function Backup() {
     }
   };
   const { done, all, saved, error } = state;
-  // Only a member with tenants reports its capacity. It refuses a snapshot that names no store.
-  const hasTenants = Boolean(self(known)?.status?.memory);
   return html`
-    <${Heading} title="Backup" note="A snapshot is a point-in-time copy of one store, in etcd's format. Only the continuous backup includes all tenants.">
+    <${Heading} title="Backup" note="A snapshot is a point-in-time copy of all keys, users and leases, in etcd's format.">
       ${done === undefined ? html`<button class="primary" onClick=${start}>Download snapshot</button>`
         : html`<button onClick=${() => abort.current.abort()}>Cancel</button>`}
     <//>
@@ -97,9 +95,7 @@ export function Backup() {
       <pre class="value">quorate restore --from ${saved?.name ?? "FILE"} --data-dir DIR</pre>
       <p>The restored cluster starts at a much higher revision, so clients reload their keys. Stop Vault first. For Patroni, add <code>--without-leased-keys</code>.</p>
       <h2>Save a snapshot from the command line</h2>
-      <pre class="value">quoratectl snapshot save ${hasTenants ? "--default-store FILE" : "FILE"}</pre>
-      ${hasTenants && html`<p>This snapshot does not include tenants; the continuous backup does. To save one tenant:</p>
-        <pre class="value">quoratectl --tenant NAME snapshot save FILE</pre>`}
+      <pre class="value">quoratectl snapshot save FILE</pre>
       ${header.revision && html`<p class="quiet">Current revision: ${header.revision}</p>`}
     </section>`;
 }

@@ -4,12 +4,12 @@ import { call, session } from "./api.js";
 import { duration, percent, plural, size } from "./format.js";
 import { store } from "./state.js";
 
-const UNKNOWN = { header: {}, members: null, alarms: [], reported: [], isPartial: false, isTenant: false, error: null };
+const UNKNOWN = { header: {}, members: null, alarms: [], reported: [], isPartial: false, error: null };
 
 /**
  * The last response of `/v3/inspect/members`, and the error of the last attempt. `isPartial`: the
  * user may not see the state of the members, only their names. Each member then has `is_unknown`.
- * `isTenant`: no user may, because this is the console of a tenant. `reported`: its `problems`.
+ * `reported`: its `problems`.
  */
 export const cluster = store(UNKNOWN);
 // The next user may have fewer rights.
@@ -20,12 +20,10 @@ const MAX_CLOCK_MS = 1000;
 const MIN_FREE_BYTES = 1 << 30;
 
 async function load(signal) {
-  let isTenant;
   try {
     return { isPartial: false, ...(await call("/v3/inspect/members", {}, signal)) };
   } catch (error) {
     if (error.status !== 403) throw error;
-    isTenant = error.reason === "OPERATOR_ONLY";
   }
   const [{ members }, { header, leader, dbSizeInUse, errors = [] }] = await Promise.all(
     ["/v3/cluster/member/list", "/v3/maintenance/status"].map((path) => call(path, {}, signal)));
@@ -35,18 +33,16 @@ async function load(signal) {
   }));
   const alarms = errors.map((text) => ({
     member_id: /memberID:(\d+)/.exec(text)?.[1], name: /alarm:(\w+)/.exec(text)?.[1],
-    cause: "this alarm is active, so writes are rejected", action: isTenant
-      ? "delete keys and compact; if the alarm persists, contact the cluster operator"
-      : "sign in with the root role to see the cause",
+    cause: "this alarm is active, so writes are rejected", action: "sign in with the root role to see the cause",
   }));
-  return { isPartial: true, isTenant, header, dataBytes: dbSizeInUse, members: known, alarms: alarms.filter(({ name }) => name) };
+  return { isPartial: true, header, dataBytes: dbSizeInUse, members: known, alarms: alarms.filter(({ name }) => name) };
 }
 
 export async function refresh(signal) {
   try {
-    const { header, members = [], alarms = [], problems: reported = [], advice, dataBytes, isPartial, isTenant } = await load(signal);
+    const { header, members = [], alarms = [], problems: reported = [], advice, dataBytes, isPartial } = await load(signal);
     members.sort((a, b) => nameOf(a).localeCompare(nameOf(b), "en", { numeric: true }));
-    cluster.set({ header, members, alarms, reported, advice, dataBytes, isPartial, isTenant, error: null });
+    cluster.set({ header, members, alarms, reported, advice, dataBytes, isPartial, error: null });
   } catch (error) {
     if (!signal.aborted) cluster.set((old) => ({ ...old, error }));
   }
@@ -72,7 +68,7 @@ function refusal({ member_id: id, name, cause }, members) {
 }
 
 /** One sentence about whether the cluster works, and what it can still lose. */
-export function verdict({ members, alarms, reported = [], advice, isPartial, isTenant }) {
+export function verdict({ members, alarms, reported = [], advice, isPartial }) {
   const voters = members.filter((member) => !member.is_learner);
   const up = voters.filter((member) => member.is_reachable).length;
   const quorum = Math.floor(voters.length / 2) + 1;
@@ -88,9 +84,7 @@ export function verdict({ members, alarms, reported = [], advice, isPartial, isT
     return { state: "bad", title: `Writes are blocked: ${refusal(alarms[0], members)}`, text };
   }
   if (isPartial) {
-    const text = isTenant
-      ? "You are connected to a tenant. Only the cluster operator can see member health."
-      : "Sign in with the root role to see member health.";
+    const text = "Sign in with the root role to see member health.";
     return { state: "", title: "The cluster has a leader and no alarms", text };
   }
   if (up === voters.length && members.some(({ status }) => status?.backup?.error)) {

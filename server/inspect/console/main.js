@@ -18,9 +18,8 @@ import { Member } from "./member.js";
 import { Overview } from "./overview.js";
 import { Dialog, Form, mayLeave, mayWrite, Messages } from "./parts.js";
 import { Reboot, ROOT as REBOOT_LOCK } from "./reboot.js";
-import { hasKeys, hasTenants, needsLeases, needsOperator, needsPrefix, needsRoot, useOffered } from "./rights.js";
+import { hasKeys, needsLeases, needsPrefix, needsRoot, useOffered } from "./rights.js";
 import { useLive, useStore } from "./state.js";
-import { Tenants } from "./tenants.js";
 import { chooseTheme, THEMES, useTheme } from "./theme.js";
 import { Users } from "./users.js";
 import { html, render, useEffect, useState } from "./vendor/preact.js";
@@ -28,19 +27,18 @@ import { html, render, useEffect, useState } from "./vendor/preact.js";
 /** Path, title and content of each page, the rights that it needs, and whether it is in use. */
 const PAGES = [
   ["", "Overview", Overview],
-  ["events", "Events", Events, needsOperator],
+  ["events", "Events", Events, needsRoot],
   ["keys", "Keys", Keys],
   ["changes", "Changes", Changes, needsPrefix("/registry/")],
   ["deletions", "Deletions", Deletions, needsPrefix("/registry/"), hasKeys("/registry/")],
   ["growth", "Growth", Growth, needsPrefix("")],
-  ["clients", "Clients", Clients, needsOperator],
+  ["clients", "Clients", Clients, needsRoot],
   ["leases", "Leases", Leases, needsLeases],
   ["locks", "Locks", Locks, needsLeases],
   ["reboot", "Reboot lock", Reboot, needsPrefix(REBOOT_LOCK), hasKeys(REBOOT_LOCK)],
   ["fleet", "Fleet", Fleet, needsPrefix(FLEET), hasKeys(FLEET)],
-  ["tenants", "Tenants", Tenants, needsOperator, hasTenants],
   ["users", "Users", Users, needsRoot],
-  ["backup", "Backup", Backup, needsOperator],
+  ["backup", "Backup", Backup, needsRoot],
 ];
 /** Only links lead to this page. */
 const MEMBER_PAGE = ["members", "Member", Member];

@@ -3,15 +3,13 @@
 
 import { call, session } from "./api.js";
 import { prefixEnd, toBase64 } from "./bytes.js";
-import { cluster, self } from "./cluster.js";
+import { cluster } from "./cluster.js";
 import { useLive, useStore } from "./state.js";
 
-/** Tests of what a page needs. They are made for all users but root of the default store. */
-export const needsOperator = async () => false;
+/** Tests of what a page needs. They are made for all users but root. */
+export const needsRoot = async () => false;
 
 const mayCall = (path, request) => (signal) => call(path, request, signal).then(() => true, (error) => error.status !== 403);
-
-export const needsRoot = mayCall("/v3/auth/user/list", {});
 
 export const needsLeases = mayCall("/v3/lease/leases", {});
 
@@ -25,9 +23,6 @@ const USE_INTERVAL = 30;
 /** Tests of whether a feature is in use. In doubt, it is. */
 export const hasKeys = (prefix) => (signal) =>
   call("/v3/inspect/names", { prefix: toBase64(prefix), limit: 1 }, signal).then(({ names }) => Boolean(names), () => true);
-
-/** Only a member with tenants reports its capacity. */
-export const hasTenants = async () => Boolean(self(cluster.get())?.status?.memory);
 
 /** The pages that the user may see, and that are in use or open. */
 export function useOffered(pages, openPath) {

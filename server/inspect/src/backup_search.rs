@@ -1,11 +1,11 @@
-//! Reads compacted history from the continuous backup, for the operator.
+//! Reads compacted history from the continuous backup.
 //!
 //! A thread replays the backup into a second store, as `quoratectl --from-backup` does, and runs
 //! the search on each state. The values are in files without names in the data directory: `$TMPDIR`
 //! may be in memory, or read-only. The thread ends at its next object once the call is gone.
 //!
 //! LOOKBACK-1: a replay ends before it leaves the member short of memory or disk space.
-//! LOOKBACK-3: only root of the default store makes a member read its backup.
+//! LOOKBACK-3: only root makes a member read its backup.
 //! LOOKBACK-4: a process runs one such thread at a time, also if the object store hangs. A call
 //!     then answers from the store's own history, and names the problem.
 //!
@@ -81,11 +81,11 @@ pub(crate) struct BackupReader {
 impl BackupAccess {
     /// LOOKBACK-3. `None` also if there is no backup.
     pub(crate) async fn of(api: &Api, requester: &Requester) -> Option<Self> {
-        let node = api.cluster_node()?;
+        let node = &api.node;
         let location = node.config().backup.as_ref()?.location.clone();
         let is_root =
             |store: &Store| (store.auth().rights(requester)).is_ok_and(|rights| rights.is_root());
-        api.view(is_root).await.ok()?.then(|| Self {
+        api.view(is_root).await.then(|| Self {
             location,
             cluster_id: node.cluster_id(),
             data_dir: node.config().data_dir.clone(),
@@ -195,15 +195,20 @@ impl BackupReader {
         visit: &mut Visitor<'_>,
     ) -> Result<ControlFlow<()>, BackupError> {
         let mut journal = ScratchDisk::journal_in(&self.access.data_dir)?;
-        let backup = (&self.repository, catalog);
-        let flow =
-            quorate_backup::replay(backup, None, position, &mut journal, &mut |state, values| {
-                let store = state.default_store();
-                match visit(Source { store, values, oldest: store.oldest_unpurged() }) {
-                    Ok(ControlFlow::Continue(())) => ControlFlow::Continue(()),
-                    result => ControlFlow::Break(result),
-                }
-            });
+        let flow = quorate_backup::replay(
+            &self.repository,
+            catalog,
+            position,
+            &mut journal,
+            &mut |store, values| match visit(Source {
+                store,
+                values,
+                oldest: store.oldest_unpurged(),
+            }) {
+                Ok(ControlFlow::Continue(())) => ControlFlow::Continue(()),
+                result => ControlFlow::Break(result),
+            },
+        );
         match flow {
             Ok(flow) => flow.break_value().unwrap_or(Ok(ControlFlow::Continue(()))),
             Err(
@@ -246,11 +251,10 @@ impl BackupReader {
             // The store has compacted writes that the backup does not have yet.
             Moment::Time(time) => return Err(BackupError::NotCovered(RecoveryTarget::Time(time))),
         };
-        let journal = || ScratchDisk::journal_in(&self.access.data_dir);
-        let (restored, mut journal) =
-            quorate_backup::restore_store((&self.repository, &catalog), None, target, &journal)?;
+        let mut journal = ScratchDisk::journal_in(&self.access.data_dir)?;
+        let restored = quorate_backup::restore(&self.repository, &catalog, target, &mut journal)?;
         journal.sync()?;
-        let (store, values) = (restored.state_machine.default_store(), journal.disk().clone());
+        let (store, values) = (restored.state_machine.store(), journal.disk().clone());
         read(Source::of(store, &DiskValues(values)), restored.head.revision)
     }
 

@@ -11,12 +11,12 @@ use quorate_proto::inspect::{
 use tokio::sync::Semaphore;
 use tonic::Status;
 
-use crate::handlers::ClusterInspectApi;
+use crate::handlers::InspectApi;
 
 /// A trial restore needs as much memory as the member's own state, so requests take turns.
 static TURN: Semaphore = Semaphore::const_new(1);
 
-impl ClusterInspectApi<'_> {
+impl InspectApi<'_> {
     /// Answers `BackupPeriods`.
     pub(crate) async fn backup_periods(&self) -> Result<BackupPeriodsResponse, Status> {
         let listing = self.backups(BackupsRequest { verify: false }).await?;
@@ -29,12 +29,12 @@ impl ClusterInspectApi<'_> {
 
     /// Answers `Backups`.
     pub(crate) async fn backups(&self, request: BackupsRequest) -> Result<BackupsResponse, Status> {
-        let Some(config) = self.node.config().backup.clone() else {
+        let Some(config) = self.api.node.config().backup.clone() else {
             let reason =
                 "continuous backup is off on this member: start all members with --backup-to";
             return Err(Status::failed_precondition(reason));
         };
-        let (turn, node) = (TURN.acquire().await, self.node.clone());
+        let (turn, node) = (TURN.acquire().await, self.api.node.clone());
         let (sender, receiver) = tokio::sync::oneshot::channel();
         // Not a thread of the runtime, which would delay a shutdown.
         std::thread::spawn(move || {

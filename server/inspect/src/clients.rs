@@ -10,19 +10,19 @@ use quorate_proto::inspect::{
 use quorate_proto::list::limit;
 use tonic::Status;
 
-use crate::handlers::ClusterInspectApi;
+use crate::handlers::InspectApi;
 
 /// Number of items in a response.
 const LIMIT: usize = 1_000;
 
-impl ClusterInspectApi<'_> {
+impl InspectApi<'_> {
     pub(crate) fn clients(&self, request: &ClientsRequest) -> ClientsResponse {
-        let (clients, count) = self.node.clients().connections(limit(request.limit, LIMIT));
+        let (clients, count) = self.api.node.clients().connections(limit(request.limit, LIMIT));
         ClientsResponse { header: self.api.latest_header(), clients, count }
     }
 
     pub(crate) async fn close_client(&self, request: CloseClientRequest) -> Result<Bytes, Status> {
-        let (id, local_id) = (request.id, self.node.member_id());
+        let (id, local_id) = (request.id, self.api.node.member_id());
         let member = match request.member_id {
             0 => local_id,
             member => member,
@@ -33,7 +33,7 @@ impl ClusterInspectApi<'_> {
             let reason = format!("client {id} is your current connection: disconnect instead");
             return Err(Status::invalid_argument(reason));
         }
-        let was_open = self.node.activity().close_client(member, id).await;
+        let was_open = self.api.node.activity().close_client(member, id).await;
         let was_open = was_open.map_err(|error| {
             let reason = format!("member {member:x} {error}: refresh the client list");
             Status::failed_precondition(reason)
@@ -46,12 +46,12 @@ impl ClusterInspectApi<'_> {
     }
 
     pub(crate) fn watches(&self, request: &WatchesRequest) -> WatchesResponse {
-        let (watches, count) = self.node.clients().watches(limit(request.limit, LIMIT));
+        let (watches, count) = self.api.node.clients().watches(limit(request.limit, LIMIT));
         WatchesResponse { header: self.api.latest_header(), watches, count }
     }
 
     pub(crate) async fn activity(&self, request: ActivityRequest) -> ActivityResponse {
-        let response = self.node.activity().of_cluster(request).await;
+        let response = self.api.node.activity().of_cluster(request).await;
         ActivityResponse { header: self.api.latest_header(), ..response }
     }
 }

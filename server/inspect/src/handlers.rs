@@ -1,26 +1,12 @@
-//! What a handler may reach: one store, or the cluster. The other modules add their handlers to
-//! these types.
+//! The type to which the other modules add their handlers.
 
-use std::ops::Deref;
-
-use quorate_api::grpc::{ClusterApi, StoreApi};
+use quorate_api::grpc::Api;
 
 use crate::backup_search::BackupAccess;
 
-/// The handlers that concern one store.
+/// The handlers of the Inspect service, for one call.
 pub(crate) struct InspectApi<'a> {
-    pub(crate) api: &'a StoreApi,
-    /// Only for the operator, in the default store.
+    pub(crate) api: &'a Api,
+    /// Present if the call may read the continuous backup.
     pub(crate) backup: Option<BackupAccess>,
-}
-
-/// The handlers that concern the cluster. They do not exist in a tenant.
-pub(crate) struct ClusterInspectApi<'a>(pub(crate) ClusterApi<'a>);
-
-impl<'a> Deref for ClusterInspectApi<'a> {
-    type Target = ClusterApi<'a>;
-
-    fn deref(&self) -> &ClusterApi<'a> {
-        &self.0
-    }
 }

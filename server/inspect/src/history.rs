@@ -52,8 +52,8 @@ impl InspectApi<'_> {
         &self,
         request: &HistoryRequest,
     ) -> Result<HistoryResponse, Status> {
-        let reason = "reading the backup requires the root role in the default store and a \
-            member started with --backup-to";
+        let reason = "reading the backup requires the root role and a member started with \
+            --backup-to";
         let access = (self.backup.clone()).ok_or_else(|| Status::failed_precondition(reason))?;
         let before = Revision::from_wire(request.before_revision).unwrap_or(Revision::MAX_LOADED);
         let (key, limit) = (Key::from(&request.key[..]), limit(request.limit, LIMIT).max(2));

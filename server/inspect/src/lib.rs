@@ -21,7 +21,6 @@ mod members;
 mod names;
 mod prefixes;
 mod recorder;
-mod tenants;
 mod undo;
 
 use bytes::Bytes;
@@ -32,7 +31,7 @@ use quorate_store::Requester;
 use tonic::Status;
 
 use backup_search::BackupAccess;
-use handlers::{ClusterInspectApi, InspectApi};
+use handlers::InspectApi;
 
 /// Executes a call. Pass this function to [`Api::with_inspect`].
 pub fn handle<'a>(
@@ -64,33 +63,24 @@ async fn execute(
         History | Changes | Deletions | Recover => BackupAccess::of(api, requester).await,
         _ => None,
     };
-    // In a tenant, `cluster` is an error, which only the cluster-wide methods return.
-    let (store, cluster) = (InspectApi { api, backup }, api.cluster_api().map(ClusterInspectApi));
+    let inspect = InspectApi { api, backup };
     Ok(match method {
-        InspectMethod::Names => store.names(requester, decode(message)?).await?,
-        InspectMethod::Usage => store.usage(requester, decode(message)?).await?,
-        InspectMethod::Writes => store.writes(requester, decode(message)?).await?,
-        InspectMethod::History => store.history(requester, decode(message)?).await?,
-        InspectMethod::Decode => store.decode(decode(message)?).await?,
-        InspectMethod::Changes => store.changes(requester, decode(message)?).await?,
-        InspectMethod::Deletions => store.deletions(requester, decode(message)?).await?,
-        InspectMethod::Recover => store.recover(requester, decode(message)?).await?,
-        InspectMethod::Undo => store.undo(requester, decode(message)?).await?,
-        InspectMethod::Members => framed(&cluster?.inspect_members().await),
-        InspectMethod::Resize => framed(&cluster?.resize(requester, decode(message)?).await?),
-        InspectMethod::Backups => framed(&cluster?.backups(decode(message)?).await?),
-        InspectMethod::Tenants => framed(&cluster?.tenants(decode(message)?).await?),
-        InspectMethod::Jobs => framed(&cluster?.jobs(decode(message)?).await?),
-        InspectMethod::ChangeJob => {
-            framed(&cluster?.change_job(requester, decode(message)?).await?)
-        }
-        InspectMethod::ChangeTenant => {
-            framed(&cluster?.change_tenant(requester, decode(message)?).await?)
-        }
-        InspectMethod::Activity => framed(&cluster?.activity(decode(message)?).await),
-        InspectMethod::BackupPeriods => framed(&cluster?.backup_periods().await?),
-        InspectMethod::Clients => framed(&cluster?.clients(&decode(message)?)),
-        InspectMethod::Watches => framed(&cluster?.watches(&decode(message)?)),
-        InspectMethod::CloseClient => cluster?.close_client(decode(message)?).await?,
+        InspectMethod::Names => inspect.names(requester, decode(message)?).await?,
+        InspectMethod::Usage => inspect.usage(requester, decode(message)?).await?,
+        InspectMethod::Writes => inspect.writes(requester, decode(message)?).await?,
+        InspectMethod::History => inspect.history(requester, decode(message)?).await?,
+        InspectMethod::Decode => inspect.decode(decode(message)?).await?,
+        InspectMethod::Changes => inspect.changes(requester, decode(message)?).await?,
+        InspectMethod::Deletions => inspect.deletions(requester, decode(message)?).await?,
+        InspectMethod::Recover => inspect.recover(requester, decode(message)?).await?,
+        InspectMethod::Undo => inspect.undo(requester, decode(message)?).await?,
+        InspectMethod::Members => framed(&inspect.members().await),
+        InspectMethod::Resize => framed(&inspect.resize(requester, decode(message)?).await?),
+        InspectMethod::Backups => framed(&inspect.backups(decode(message)?).await?),
+        InspectMethod::Activity => framed(&inspect.activity(decode(message)?).await),
+        InspectMethod::BackupPeriods => framed(&inspect.backup_periods().await?),
+        InspectMethod::Clients => framed(&inspect.clients(&decode(message)?)),
+        InspectMethod::Watches => framed(&inspect.watches(&decode(message)?)),
+        InspectMethod::CloseClient => inspect.close_client(decode(message)?).await?,
     })
 }

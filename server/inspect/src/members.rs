@@ -11,21 +11,21 @@ use quorate_proto::inspect::{
 use quorate_store::{AlarmBy, AlarmKind, MemberChange, Requester, Role};
 use tonic::Status;
 
-use crate::handlers::ClusterInspectApi;
+use crate::handlers::InspectApi;
 
-impl ClusterInspectApi<'_> {
+impl InspectApi<'_> {
     /// Answers `Members`. A member that does not respond is reported as unreachable after a second.
-    pub(crate) async fn inspect_members(&self) -> MembersResponse {
-        let leader = self.node.cluster().status().leader;
+    pub(crate) async fn members(&self) -> MembersResponse {
+        let leader = self.api.node.cluster().status().leader;
         // This is a local read on purpose: operators need it most when there is no quorum.
-        let copied = self.node.view_cluster(|state| {
+        let copied = self.api.node.view_cluster(|state| {
             let known: Vec<_> = state.members().values().cloned().collect();
             let size = state.membership().cluster_size();
-            let alarms = state.default_store().alarms().clone();
+            let alarms = state.store().alarms().clone();
             (known, alarms, size.map_or(0, |size| size.voters))
         });
         let (known, alarms, size) = copied.await;
-        let inspector = self.node.inspector();
+        let inspector = self.api.node.inspector();
         let reports = join_all(known.iter().map(|member| inspector.status_of(member.id))).await;
         let statuses = reports.iter().flatten().flat_map(|report| &report.status);
         // Lag is relative to the most advanced member, which also works without a leader.
@@ -79,12 +79,12 @@ impl ClusterInspectApi<'_> {
             return Err(Status::invalid_argument(reason));
         }
         // Such a member exits when it is removed, and no empty server finds it.
-        if self.node.config().join_urls.is_empty() {
+        if self.api.node.config().join_urls.is_empty() {
             let reason = "this member was started without --join: start all members with --join, \
                 or use `member add` and `member remove`";
             return Err(Status::failed_precondition(reason));
         }
-        self.change_members(requester, 0, MemberChange::Resize { voters: size }).await?;
+        self.api.change_members(requester, 0, MemberChange::Resize { voters: size }).await?;
         Ok(ResizeResponse { header: Some(self.api.header(self.api.revision())) })
     }
 }
@@ -169,10 +169,10 @@ fn alarms(raised: &BTreeMap<quorate_store::Alarm, AlarmBy>, members: &[Member]) 
 /// Cause and remedy of the alarm CORRUPT.
 const CORRUPT: (&str, &str) = (
     "the members have different data and no majority agrees, so all writes are rejected",
-    "compare the members with `quoratectl endpoint hashkv --cluster`, and again with --tenant \
-     for each tenant; choose the member to keep, and `quoratectl member remove` the others. On \
-     these, run `quorate util move-aside --data-dir=DIR`, which keeps their files, and add them \
-     again; then run `quoratectl alarm disarm`",
+    "compare the members with `quoratectl endpoint hashkv --cluster`; choose the member to keep, \
+     and `quoratectl member remove` the others. On these, run `quorate util move-aside \
+     --data-dir=DIR`, which keeps their files, and add them again; then run `quoratectl alarm \
+     disarm`",
 );
 
 fn no_space(by: AlarmBy, status: Option<&MemberStatus>) -> (&'static str, &'static str) {
@@ -192,7 +192,7 @@ fn no_space(by: AlarmBy, status: Option<&MemberStatus>) -> (&'static str, &'stat
             "delete keys (`quoratectl du` shows usage by prefix), or restart the member with \
              more memory or a higher --memory-limit-bytes; the alarm then clears automatically",
         ),
-        (AlarmBy::Member | AlarmBy::Quota, _) => (
+        (AlarmBy::Member, _) => (
             "the database has reached the quota, so writes that need space are rejected",
             "delete keys and compact (`quoratectl du` shows what is using space), or restart the \
              members with a higher --quota-backend-bytes; the alarm then clears automatically",

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use quorate_api::grpc::{framed, status};
+use quorate_net::turns::long_read_turn;
 use quorate_node::list::MAX_LIST_BYTES;
 use quorate_node::{Pace, Unavailable};
 use quorate_proto::inspect::{NamesRequest, NamesResponse};
@@ -43,12 +44,13 @@ impl InspectApi<'_> {
         let (mut names, mut more, mut bytes) = (Vec::new(), true, 0);
         while more && names.len() < max_names && bytes < MAX_LIST_BYTES {
             let count = names.len();
-            let step = self.api.node.reader().view_in_turn(|store| {
+            long_read_turn().await;
+            let step = self.api.node.reader().view(|store| {
                 // Checked in every step, because the lock is released between steps.
                 let is_readable = !store.is_incomplete() || request.allow_incomplete;
                 is_readable.then(|| add_names(store, &groups, &mut rest, max_names, &mut names))
             });
-            let step = step.await.map_err(status::closed)?;
+            let step = step.await;
             more = step.ok_or_else(|| status::unavailable(Unavailable::Incomplete))?;
             bytes += names[count..].iter().map(Bytes::len).sum::<usize>();
         }

@@ -9,8 +9,9 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use quorate_api::grpc::{self, framed, status};
+use quorate_api::grpc::{self, framed};
 use quorate_kubernetes::{DEFAULT_ROOT, ObjectKey};
+use quorate_net::turns::long_read_turn;
 use quorate_node::Pace;
 use quorate_node::list::{Largest, truncate_list};
 use quorate_proto::inspect::{
@@ -306,7 +307,8 @@ impl InspectApi<'_> {
         let mut measured = Measured::new(groups, limit(request.limit, LIMIT));
         while !measured.is_complete {
             let mut piece = Vec::new();
-            let step = self.api.node.reader().view_in_turn(|store| {
+            long_read_turn().await;
+            let step = self.api.node.reader().view(|store| {
                 // A compaction has overtaken the scan. Continue at the current revision instead of
                 // failing, since the sums are approximate anyway.
                 if store.oldest() > last {
@@ -318,7 +320,7 @@ impl InspectApi<'_> {
                 };
                 store.retained_versions(&mut after, (store.oldest(), last), PIECE, &mut add)
             });
-            let more = step.await.map_err(status::closed)?;
+            let more = step.await;
             // Group the keys outside the store's lock: searching long keys takes time.
             let mut pace = Pace::default();
             for (key, quota_bytes, value_bytes) in piece {
@@ -348,12 +350,13 @@ impl InspectApi<'_> {
         self.api.permit_read(requester, &range).await?;
         let since = request.since_revision;
         let bounds = |store: &Store| (first_counted(store, since), store.revision());
-        let (first, latest) = self.api.view(bounds).await?;
+        let (first, latest) = self.api.view(bounds).await;
         let mut counted = Counted::new(groups);
         let mut next = Some(Position::start_of(first));
         while let Some(at) = next {
-            let step = self.api.node.reader().view_in_turn(|store| changes(store, at));
-            let (piece, rest) = step.await.map_err(status::closed)?;
+            long_read_turn().await;
+            let step = self.api.node.reader().view(|store| changes(store, at));
+            let (piece, rest) = step.await;
             let mut pace = Pace::default();
             for (key, wall_ms) in piece {
                 pace.wait(&key).await;

@@ -69,7 +69,7 @@ impl InspectApi<'_> {
                 let flow = add_all(&mut search, source)?;
                 // Read each time, because the store may compact during a long search.
                 let oldest = runtime.block_on(reader.view(Store::oldest));
-                let has_rest = oldest.is_ok_and(|oldest| oldest <= source.store.revision());
+                let has_rest = oldest <= source.store.revision();
                 Ok(if has_rest { ControlFlow::Break(()) } else { flow })
             });
             let is_unreachable =
@@ -161,7 +161,7 @@ impl InspectApi<'_> {
         }
         let is_failing = self.backup.as_ref().is_some_and(|backup| backup.is_failing);
         if is_failing || report.as_ref().is_some_and(|report| !report.problems.is_empty()) {
-            deletions.avoid_backup_after(self.api.view(Store::oldest).await?);
+            deletions.avoid_backup_after(self.api.view(Store::oldest).await);
         }
         // The commands name the backup, because the history may be compacted before they run. But
         // one that is unreachable would not help.

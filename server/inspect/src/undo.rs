@@ -49,7 +49,7 @@ impl InspectApi<'_> {
         request: UndoRequest,
     ) -> Result<Bytes, Status> {
         // The policy lets learners serve all Inspect methods, but this one writes.
-        if self.api.node.is_learner() {
+        if self.api.node.state().is_learner() {
             return Err(status::not_for_learner());
         }
         self.api.linearize().await?;
@@ -89,7 +89,7 @@ impl InspectApi<'_> {
                 Reply::Txn(reply) if reply.succeeded => {}
                 Reply::Txn(_) => {
                     let changed = self.api.view(|store| changed_meanwhile(store, &differences));
-                    return Err(changed.await?);
+                    return Err(changed.await);
                 }
                 other => return Err(status::mismatch(&other)),
             }
@@ -129,7 +129,7 @@ impl InspectApi<'_> {
     /// Length in bytes of the longest command that every member can log now, at most
     /// [`MAX_COMMAND_BYTES`].
     async fn longest_command(&self) -> usize {
-        let accepted = self.api.node.longest_command().await;
+        let accepted = self.api.node.inspector().longest_command().await;
         usize::try_from(accepted)
             .unwrap_or(usize::MAX)
             .min(MAX_COMMAND_BYTES)

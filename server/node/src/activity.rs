@@ -202,7 +202,7 @@ impl Activity {
             is_leader_lost: self.base.cluster.status().leader.is_none()
                 && *self.base.cluster.leadership.is_lost.borrow(),
             members: state.members().clone(),
-            alarms: state.default_store().alarms().keys().copied().collect(),
+            alarms: state.store().alarms().keys().copied().collect(),
             links: links.map(|link| (link.member, link.is_up)).collect(),
             quarantine: self.base.state.quarantine().map(describe),
             values_repaired: metrics.values_repaired.get(),

@@ -93,7 +93,7 @@ impl Backups {
         if !verified.problems.is_empty() {
             self.notify(Input::Damaged);
         }
-        // By index, because a revision does not show the writes of tenants.
+        // By index, because not every write has a revision.
         let last = verified.catalog.last_index();
         if verified.problems.is_empty() && last < uploaded {
             verified.problems.push(format!(

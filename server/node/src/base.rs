@@ -11,16 +11,18 @@ use crate::leader::Leadership;
 use crate::links::Links;
 use crate::member::SharedMember;
 use crate::process::Process;
+use crate::published::Published;
 use crate::space::Space;
 use crate::state::State;
 
-/// What a member has once, for all its stores. None of these refers to a part that has a `Base`.
+/// The shared parts. None of these refers to a part that has a `Base`.
 ///
 /// Every request reads these pointers. Each part therefore has an allocation of its own, where its
 /// locks cannot share a cache line with them.
 pub(crate) struct Base {
     pub(crate) process: Arc<Process>,
     pub(crate) state: Arc<State>,
+    pub(crate) published: Arc<Published>,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) space: Arc<Space>,
@@ -33,6 +35,7 @@ impl Base {
     pub(crate) fn new(
         process: Process,
         state: State,
+        published: Published,
         space: Space,
         member: Member,
         tls: Arc<Tls>,
@@ -45,6 +48,15 @@ impl Base {
             member: SharedMember::new(member),
             leadership: Leadership::default(),
         });
-        Arc::new(Self { process, state, cluster, inbox, space, links: Arc::default(), tls })
+        Arc::new(Self {
+            process,
+            state,
+            published: Arc::new(published),
+            cluster,
+            inbox,
+            space,
+            links: Arc::default(),
+            tls,
+        })
     }
 }

@@ -35,7 +35,7 @@ impl MemoryBudget {
         }
     }
 
-    /// For the keys and the history of all stores, in bytes.
+    /// For the keys and the history, in bytes.
     pub(crate) fn state_bytes(self) -> u64 {
         let rest = (self.bytes - self.bytes / 4).saturating_sub(PROCESS_BYTES);
         // With a very low limit, the fixed overhead would leave nothing for the state.
@@ -56,12 +56,6 @@ impl MemoryBudget {
     /// for the writes that wait in line, in bytes.
     pub(crate) fn unread_bytes(self) -> u64 {
         2 * self.queue_bytes() as u64
-    }
-
-    /// For the connections of all tenants, with their requests, responses and watches, in bytes.
-    /// One tenant gets half of it, in which the longest request fits.
-    pub(crate) fn tenant_buffer_bytes(self) -> u64 {
-        (self.bytes / 4).max(20 * self.max_request_bytes)
     }
 
     pub(crate) fn waiting_requests(self) -> usize {

@@ -39,7 +39,7 @@ impl Clients {
 
     /// The `limit` watches that are furthest behind, and the number of all. `limit` is not 0.
     pub fn watches(&self, limit: usize) -> (Vec<Watch>, i64) {
-        let latest = self.base.state.scopes.default.revision();
+        let latest = self.base.published.revision();
         let mut furthest = Largest::new(limit);
         let mut count = 0;
         self.for_each_watch(&mut |watch| {
@@ -55,12 +55,12 @@ impl Clients {
     }
 
     pub(crate) fn watch_count(&self) -> usize {
-        let hubs = &self.base.state.scopes.default.hubs;
+        let hubs = &self.base.published.hubs;
         hubs.keys.watchers() + hubs.tree.watchers()
     }
 
     fn for_each_watch(&self, seen: &mut dyn FnMut(&OpenWatch<'_>)) {
-        let hubs = &self.base.state.scopes.default.hubs;
+        let hubs = &self.base.published.hubs;
         hubs.keys.for_each(seen);
         hubs.tree.for_each(seen);
     }
@@ -75,10 +75,7 @@ fn client(open: &OpenConnection, watches: i64) -> Client {
             0 => String::new(),
             port => SocketAddr::new(open.address.ip().to_canonical(), port).to_string(),
         },
-        user: match (name(open.user().as_ref()), open.tenant.get()) {
-            (user, None) => user,
-            (user, Some(tenant)) => format!("{user} (tenant {tenant})").trim_start().to_owned(),
-        },
+        user: name(open.user().as_ref()),
         common_name: name(open.common_name.get()),
         is_tls: open.is_tls(),
         protocol: open.protocol.get().copied().unwrap_or_default().to_owned(),

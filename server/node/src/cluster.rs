@@ -101,44 +101,39 @@ impl Cluster {
     pub fn has_never_had_leader(&self) -> bool {
         self.with_member(|member, _| handshake::has_never_had_leader(member.consensus()))
     }
-}
 
-/// Transfers leadership, and prepares this member's stop.
-pub struct Handover<'a>(pub(crate) &'a Cluster);
-
-impl Handover<'_> {
     /// Waits until the quorum does not need this member. The caller limits the wait.
-    pub async fn wait_until_dispensable(self) {
-        self.0.inbox.step(Input::Stopping);
-        while !self.0.member.with(|member| member.consensus().may_stop()) {
+    pub async fn wait_until_dispensable(&self) {
+        self.inbox.step(Input::Stopping);
+        while !self.member.with(|member| member.consensus().may_stop()) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }
 
     /// Waits until no write of this member's clients is in flight, for at most an election timeout.
-    pub async fn finish_writes(self) {
-        let deadline = Instant::now() + self.0.process.config().election_timeout;
-        while self.0.inbox.lock().waiters.len() > 0 && Instant::now() < deadline {
+    pub async fn finish_writes(&self) {
+        let deadline = Instant::now() + self.process.config().election_timeout;
+        while self.inbox.lock().waiters.len() > 0 && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }
 
     /// Transfers leadership if this member is the leader and another one can take over, so that the
     /// cluster need not wait for an election timeout when this member stops.
-    pub async fn hand_over(self) {
+    pub async fn hand_over(&self) {
         // With no successor, waiting would only delay the shutdown.
-        if !self.0.with_member(|member, now| member.consensus().successors(now).is_empty()) {
-            self.0.inbox.step(Input::HandOver);
-            let local_id = self.0.process.member_id();
+        if !self.with_member(|member, now| member.consensus().successors(now).is_empty()) {
+            self.inbox.step(Input::HandOver);
+            let local_id = self.process.member_id();
             let is_over = |leader| leader != Some(local_id);
-            self.wait_for_leader(is_over, self.0.process.config().election_timeout).await;
+            self.wait_for_leader(is_over, self.process.config().election_timeout).await;
         }
     }
 
     /// Transfers leadership from this member to another one. Returns whether that succeeded in
     /// time.
-    pub async fn transfer(self, member: u64, within: Duration) -> bool {
-        self.0.inbox.step(Input::Transfer { member });
+    pub async fn transfer(&self, member: u64, within: Duration) -> bool {
+        self.inbox.step(Input::Transfer { member });
         self.wait_for_leader(|leader| leader == Some(member), within).await
     }
 
@@ -150,9 +145,9 @@ impl Handover<'_> {
         let deadline = Instant::now() + within;
         while Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(2)).await;
-            if is_expected(self.0.status().leader) {
+            if is_expected(self.status().leader) {
                 // Count the change before the client learns of it, not at the next tick.
-                self.0.note_leader();
+                self.note_leader();
                 return true;
             }
         }

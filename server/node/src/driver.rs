@@ -10,7 +10,6 @@ mod loader;
 mod publish;
 mod reads;
 mod report;
-mod stopwatch;
 
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -21,7 +20,7 @@ use std::time::{Duration, Instant};
 use quorate_driver::{Chunks, Driver, NetworkInput, Turn};
 use quorate_member::{Committed, Halt, Input, Obstacle};
 use quorate_store::command::RequestId;
-use quorate_store::{Command, Outcome, Reply, Role, auth};
+use quorate_store::{Outcome, Reply, Role, auth};
 use tokio::sync::oneshot;
 
 use crate::backup::Backups;
@@ -67,7 +66,6 @@ pub(crate) struct EventLoop {
 struct TurnState {
     reads: Reads,
     loader: Arc<Loader>,
-    stopwatch: stopwatch::Stopwatch,
     /// Input for the driver about connections.
     network: Vec<NetworkInput>,
     /// Only kept if requests are traced.
@@ -132,9 +130,7 @@ impl EventLoop {
         inbox.close();
         // This cancels the jobs and closes their connections, so it must precede the join below.
         drop((driver, self.sockets));
-        for scope in self.base.state.scopes.all() {
-            scope.hubs.tree.close();
-        }
+        self.base.published.hubs.tree.close();
         // If the disk hangs, the main thread must still start the deadline of the shutdown.
         let (jobs, log) = (self.jobs, self.log);
         let joined = spawn_blocking(move |_| {
@@ -176,7 +172,6 @@ impl EventLoop {
         let is_purged = self.base.cluster.member.with(|member| member.is_purged());
         self.base.state.publish_purge(is_purged);
         // The writes that completed in this turn may have made room for those that wait.
-        self.proposer.release_lanes();
         self.base.inbox.line.note_room();
         if is_tick {
             self.base.cluster.note_leader();
@@ -281,10 +276,8 @@ impl EventLoop {
             metrics.add(&entry.data, &id, &outcome, share);
             // Every member stores the token when it applies the login. This one does so before
             // responding, so the client can use the token here immediately.
-            if let Ok(Reply::Auth(auth::Reply::Login(login))) = &outcome.result
-                && let Some(scope) = self.base.state.scopes.get(Command::store_of(&entry.data))
-            {
-                scope.identities.logged_in(login);
+            if let Ok(Reply::Auth(auth::Reply::Login(login))) = &outcome.result {
+                self.base.published.identities.logged_in(login);
             }
             // Counters restart with the process. An entry from an earlier run must not complete a
             // new request that has the same counter.

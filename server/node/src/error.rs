@@ -1,8 +1,6 @@
 //! Why a member cannot process a request now.
 
 use quorate_member::NotDone;
-use quorate_store::ReadError;
-use quorate_store::tenant::{Limit, Refusal};
 
 /// A timeout whose likely cause has not been determined yet.
 pub(crate) const TIMED_OUT: Unavailable = Unavailable::TimedOut(TimeoutCause::Unknown);
@@ -23,22 +21,6 @@ pub enum Unavailable {
     /// Not done: the answer would be longer than this many bytes.
     #[error("the response would exceed {} MiB: request fewer keys", .0 >> 20)]
     ResponseTooLong(u64),
-    /// Not done: the tenant has reached a limit on this member, which has this value.
-    #[error("{}", Refusal::Exceeded(*.0, *.1))]
-    Exceeded(Limit, u64),
-    /// Not done: the tenant's connections use all their memory on this member.
-    #[error(
-        "too many requests: the tenant's connections have reached their memory limit on this \
-         member. Read pending responses, send fewer concurrent requests, or ask the operator to \
-         raise memory-bytes"
-    )]
-    BuffersFull,
-    /// Not done: see [`quorate_accounts::max_holding`].
-    #[error(
-        "this tenant has used its share of the cluster's disk space or memory: compact, delete \
-         keys, or ask the operator to add capacity"
-    )]
-    ShareUsed,
     /// Not done: it would block other requests for too long; see [`quorate_store::CostLimits`].
     #[error(
         "the txn is too expensive (overlapping ranges, or too many values or leases): split it or \
@@ -63,39 +45,12 @@ pub enum Unavailable {
     /// Not done: this member cannot apply the cluster's changes.
     #[error("this member is not receiving updates from the cluster: use another endpoint")]
     Stalled,
-    /// Not done: the store no longer exists, or its tenant is not active.
-    #[error("{}", Refusal::Closed)]
-    TenantClosed,
     /// The request timed out; it may still take effect.
     #[error("request timed out{}", .0.text())]
     TimedOut(TimeoutCause),
     /// The member is stopping; the request may have taken effect.
     #[error("server stopped")]
     Stopped,
-}
-
-/// The error of a read whose store no longer exists, or whose tenant is not active. The default
-/// store is never closed.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("{}", Refusal::Closed)]
-pub struct StoreClosed;
-
-impl From<StoreClosed> for Unavailable {
-    fn from(_: StoreClosed) -> Self {
-        Self::TenantClosed
-    }
-}
-
-impl From<StoreClosed> for quorate_store::Refusal {
-    fn from(_: StoreClosed) -> Self {
-        Self::Tenant(Refusal::Closed)
-    }
-}
-
-impl From<StoreClosed> for ReadError {
-    fn from(closed: StoreClosed) -> Self {
-        Self::Refused(closed.into())
-    }
 }
 
 /// The likely cause of a timeout.

@@ -3,21 +3,19 @@
 //!
 //! The message is that of the API, so members of different versions can read it.
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use prost::Message as _;
 use quorate_driver::{Problem, Work};
 use quorate_log::ReserveState;
 use quorate_member::handshake::Lineage;
 use quorate_proto::inspect::{
-    Capacity, Certificate, DialFailure, LastWrite, LimitRefusals, MemberStatus, MovedDirectory,
-    WorkProblem,
+    Certificate, DialFailure, LastWrite, MemberStatus, MovedDirectory, WorkProblem,
 };
 use quorate_store::Store;
-use quorate_store::tenant::Limit;
 use tokio::time::timeout;
 
 use crate::backup::Backups;
@@ -38,8 +36,6 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a report waits for the sizes on the disk. The previous ones are used after that.
 const DISK_TIMEOUT: Duration = Duration::from_millis(500);
-/// The number of [`LimitRefusals`] in a status.
-const MAX_REFUSALS: usize = 100;
 /// The number of [`MovedDirectory`] items in a status.
 const MAX_MOVED: usize = 100;
 /// How long a status reports a slow sync.
@@ -151,12 +147,9 @@ impl Inspector {
         &self.base.space.shortages
     }
 
-    /// The last write that this member has applied to the default store.
+    /// The last write that this member has applied.
     pub async fn last_write(&self) -> LastWrite {
-        self.base
-            .state
-            .view(|state_machine| self.last_write_of(state_machine.default_store()))
-            .await
+        self.base.state.view(|state_machine| self.last_write_of(state_machine.store())).await
     }
 
     /// What the members of other histories have claimed that this member has recently met.
@@ -210,6 +203,20 @@ impl Inspector {
         Some(PeerStatus { clock_ahead_ms: clock_ahead(clock, sent_ms, wall_clock().0), status })
     }
 
+    /// Length in bytes of the longest command that every member can log now. A member that does not
+    /// respond may have a small disk, so it counts as 0.
+    pub async fn longest_command(self: &Arc<Self>) -> u64 {
+        let ids = self.base.state.view(|state_machine| {
+            state_machine.membership().members().keys().copied().collect::<Vec<_>>()
+        });
+        let reports = join_all(ids.await.into_iter().map(|id| self.status_of(id))).await;
+        let lengths = reports.into_iter().map(|report| {
+            let status = report.and_then(|report| report.status);
+            status.map_or(0, |status| status.longest_command)
+        });
+        lengths.min().unwrap_or(0)
+    }
+
     pub(crate) async fn encoded_status(self: &Arc<Self>) -> Option<Bytes> {
         Some(self.local_status().await.encode_to_vec().into())
     }
@@ -219,14 +226,13 @@ impl Inspector {
         let now = wall_clock().0;
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let state_machine = self.base.state.read(thread);
-        let store = state_machine.default_store();
+        let store = state_machine.store();
         let (live_bytes, last_write) = (store.live_bytes(), self.last_write_of(store));
         let lineage = Lineage::of(state_machine.membership().members().values());
         drop(state_machine);
         let long_sync = &self.base.process.disk_times().log.long_sync;
         let since = Instant::now().checked_sub(SLOW_SYNC_MEMORY);
         let free_bytes = *self.disk_usage.free_bytes.lock();
-        let [memory, disk, connections] = self.capacities(free_bytes);
         MemberStatus {
             version: VERSION.to_owned(),
             raft_term: raft.term,
@@ -256,52 +262,13 @@ impl Inspector {
             slow_sync_ms: since.map_or(0, |since| ms(long_sync.share_since(since))),
             moved_directories: self.disk_usage.moved.lock().clone(),
             evicted_connections: self.evicted_connections(),
-            refusals: self.refusals(),
-            memory,
-            disk,
-            connections,
         }
-    }
-
-    fn refusals(&self) -> Vec<LimitRefusals> {
-        let (mut refusals, now) = (Vec::new(), Instant::now());
-        for scope in self.base.state.scopes.all() {
-            if let Some(tenant) = scope.tenant().filter(|tenant| tenant.is_listed()) {
-                refusals.extend(scope.meter.report(&tenant, now));
-            }
-        }
-        refusals.sort_by_key(|refusals| Reverse(refusals.count));
-        refusals.truncate(MAX_REFUSALS);
-        refusals
     }
 
     fn evicted_connections(&self) -> u64 {
         let network = &self.base.process.metrics().network;
         let recent = network.eviction_age().filter(|age| *age < Duration::from_hours(1));
         recent.map_or(0, |_| network.connections_evicted.get())
-    }
-
-    /// Memory, disk and connections, with the sums of the tenants' limits on them.
-    fn capacities(&self, free_bytes: Option<u64>) -> [Option<Capacity>; 3] {
-        let scopes = self.base.state.scopes.all();
-        let tenants = scopes.iter().filter_map(|scope| scope.tenant());
-        let tenants: Vec<_> = tenants.filter(|tenant| tenant.is_listed()).collect();
-        let capacity = |total, used, limit| {
-            let limits = tenants.iter().map(|tenant| tenant.limits.max(limit));
-            let limit_sum = limits.reduce(u64::saturating_add)?;
-            Some(Capacity { total, used, limit_sum })
-        };
-        let (memory, network) =
-            (self.shortages().memory_use(), &self.base.process.metrics().network);
-        let disk = self.directory_bytes().zip(free_bytes);
-        let connections = network.connections.count() as u64;
-        [
-            capacity(memory.max_keys_bytes, memory.keys_bytes, Limit::MemoryBytes),
-            disk.and_then(|(used, free)| {
-                capacity(used + free, used.max(memory.stored_bytes), Limit::QuotaBytes)
-            }),
-            capacity(network.connections_bound.get(), connections, Limit::Connections),
-        ]
     }
 
     fn certificates(&self, now_ms: u64) -> Vec<Certificate> {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use quorate_member::{LeaseCall, LeaseQuery, LeaseRemaining, LeaseStep, NotDone};
 use quorate_store::codec::{Read, Write};
-use quorate_store::{Operation, Reply, Requester, StoreId};
+use quorate_store::{Operation, Reply, Requester};
 
 use crate::base::Base;
 use crate::error::{TIMED_OUT, Unavailable};
@@ -31,14 +31,9 @@ impl Leases {
         Self { base, reader, proposer: proposer.clone() }
     }
 
-    fn store(&self) -> StoreId {
-        self.reader.scope.store()
-    }
-
     /// The ids of all leases, in the order in which they expire.
     pub fn leases_by_end(&self) -> Vec<i64> {
-        let store = self.store();
-        self.base.cluster.with_member(|member, _| member.consensus().leases_by_end(store))
+        self.base.cluster.with_member(|member, _| member.consensus().leases_by_end())
     }
 
     /// Renews one or more leases together. Returns the time of each; `None` if it is unknown or
@@ -66,8 +61,7 @@ impl Leases {
         query: LeaseQuery,
         leases: &[i64],
     ) -> Result<Vec<Option<LeaseRemaining>>, Unavailable> {
-        let mut call =
-            LeaseCall::new(query, self.store(), leases, self.base.process.request_timeout());
+        let mut call = LeaseCall::new(query, leases, self.base.process.request_timeout());
         let mut step = self.ask(&mut call);
         loop {
             step = match step {
@@ -76,17 +70,12 @@ impl Leases {
                     self.ask(&mut call)
                 }
                 LeaseStep::Forward(leader, timeout) => {
-                    // The default store uses the request kinds without a store ID, which all
-                    // versions know.
-                    let store = self.store().to_wire();
-                    let kind = match (query, store) {
-                        (LeaseQuery::Renew, None) => RequestKind::RenewLeases,
-                        (LeaseQuery::TimeLeft, None) => RequestKind::LeaseTime,
-                        (LeaseQuery::Renew, Some(_)) => RequestKind::RenewTenantLeases,
-                        (LeaseQuery::TimeLeft, Some(_)) => RequestKind::TenantLeaseTime,
+                    let kind = match query {
+                        LeaseQuery::Renew => RequestKind::RenewLeases,
+                        LeaseQuery::TimeLeft => RequestKind::LeaseTime,
                     };
-                    let (mut request, deadline) = (Vec::new(), Instant::now() + timeout);
-                    store.into_iter().for_each(|store| request.u64(store));
+                    let deadline = Instant::now() + timeout;
+                    let mut request = Vec::new();
                     leases.iter().for_each(|lease| request.i64(*lease));
                     let response = self.base.links.request(leader, kind, &request, deadline).await;
                     // Treat a timeout like the empty response of a member that is no longer the
@@ -100,12 +89,6 @@ impl Leases {
                 LeaseStep::Propose(commands) => {
                     let proposals = commands.into_iter().map(|command| self.propose(command));
                     call.logged(try_join_all(proposals).await?)
-                }
-                // A lease is unknown in a closed store, but may live on in another cluster.
-                LeaseStep::Respond(_)
-                    if !self.reader.scope.is_active() && !self.reader.is_operator =>
-                {
-                    return Err(Unavailable::TenantClosed);
                 }
                 LeaseStep::Respond(results) => return Ok(results),
                 LeaseStep::NoLeader => return Err(Unavailable::NoLeader),
@@ -127,10 +110,10 @@ impl Leases {
     }
 
     /// The response to another member, whose request has the ids of the leases.
-    pub(crate) fn respond(&self, query: LeaseQuery, store: StoreId, mut request: Read) -> Bytes {
+    pub(crate) fn respond(&self, query: LeaseQuery, mut request: Read) -> Bytes {
         let leases: Vec<_> = std::iter::from_fn(|| request.i64().ok()).take(MAX_RENEWALS).collect();
         self.base
             .cluster
-            .with_member(|member, now| query.respond(member.consensus_mut(), now, store, &leases))
+            .with_member(|member, now| query.respond(member.consensus_mut(), now, &leases))
     }
 }

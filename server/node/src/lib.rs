@@ -11,12 +11,11 @@
 //! - **Sockets.** [`peer`] has the connections to other members. Those of clients belong to
 //!   `quorate_net`, and their wire formats to `quorate_api`.
 //!
-//! Code that needs no running member belongs elsewhere, as in `quorate_auth`, `quorate_audit`,
-//! `activity::timeline` and `quorate_scheduler`.
+//! Code that needs no running member belongs elsewhere, as in `quorate_auth`, `quorate_audit`
+//! and `activity::timeline`.
 //!
-//! [`Running::start`] creates the parts of a member, and [`Node`] hands them out. Requests get only
-//! those of one store, in a [`StoreHandle`]. A part refers only to parts in lower rows, and shares
-//! those below the line through one `Base`:
+//! [`Running::start`] creates the parts of a member, and [`Node`] hands them out. A part refers
+//! only to parts in lower rows, and shares those below the line through one `Base`:
 //!
 //! ```text
 //! driver                              the event loop; runs the driver's turns and jobs
@@ -26,9 +25,9 @@
 //! Proposer                            writes
 //! Reader                              reads
 //! ----------------------------------
-//! State    Cluster   Links            the stores; the `Member`; queues for other members
-//! Scope                               the watchers, logins and limits of one store
-//! Process  Inbox     Space            identity, settings and counters; the driver's queue; the disk
+//! State    Cluster   Links            the state; the `Member`; queues for other members
+//! Published                           the latest revision, the watchers and the logins
+//! Process  Inbox     Space            identity and settings; the driver's queue; the disk
 //! ```
 
 #![deny(clippy::print_stderr, clippy::print_stdout)]
@@ -46,7 +45,6 @@ pub mod diagnosis;
 pub mod disk;
 mod driver;
 mod error;
-mod handle;
 mod inbox;
 mod inspect;
 mod leader;
@@ -55,6 +53,7 @@ mod line;
 mod links;
 pub mod list;
 mod login;
+mod long_reads;
 mod member;
 mod members;
 pub mod metrics;
@@ -64,10 +63,10 @@ mod open;
 pub mod peer;
 mod process;
 mod proposer;
+mod published;
 mod quarantine;
 mod reader;
 mod repair;
-mod scope;
 mod shortage;
 mod slow;
 mod space;
@@ -83,10 +82,9 @@ pub use activity::{Activity, NoAnswer};
 pub use backup::Backups;
 pub use budget::MemoryBudget;
 pub use clients::Clients;
-pub use cluster::{Cluster, Handover};
+pub use cluster::Cluster;
 pub use config::Config;
-pub use error::{StoreClosed, TimeoutCause, Unavailable};
-pub use handle::{Access, StoreHandle};
+pub use error::{TimeoutCause, Unavailable};
 pub use inspect::{Background, Inspector, PeerStatus, VERSION};
 pub use leases::{Leases, MAX_RENEWALS};
 pub use login::{IdentifyError, LoginError, Logins};
@@ -103,7 +101,6 @@ pub use reader::{
     PAGE_BYTES, Pace, Pages, Pinned, RangeEncoder, RangeLimits, RangeOutput, RangeSummary, Reader,
     Scan, SnapshotSource, Waits,
 };
-pub use scope::{Load, Meter, Scope};
 pub use shortage::Shortages;
 pub use slow::SlowRequests;
 pub use spool::Spool;

@@ -10,7 +10,7 @@ use quorate_store::auth::{Change, Login, Refusal, Reply};
 use quorate_store::{Operation, Requester};
 
 use crate::base::Base;
-use crate::error::{StoreClosed, Unavailable};
+use crate::error::Unavailable;
 use crate::proposer::Proposer;
 use crate::reader::Reader;
 
@@ -21,12 +21,6 @@ pub enum IdentifyError {
     Token,
     /// The member cannot decide at the moment, for example because there is no leader.
     Unavailable(Unavailable),
-}
-
-impl From<StoreClosed> for IdentifyError {
-    fn from(closed: StoreClosed) -> Self {
-        Self::Unavailable(closed.into())
-    }
 }
 
 /// Why a login failed.
@@ -53,14 +47,9 @@ impl Logins {
         Self { base, reader, proposer: proposer.clone() }
     }
 
-    fn note_user(&self, name: &Arc<str>) {
-        quorate_net::note_user(name);
-        self.reader.scope.meter.logged_in();
-    }
-
     /// Tokens and passwords.
     pub fn identities(&self) -> &Identities {
-        &self.reader.identities
+        &self.base.published.identities
     }
 
     /// Identifies a caller.
@@ -74,17 +63,17 @@ impl Logins {
             // own state decides.
             let _ = self.reader.read_index().await;
         }
-        let requester = match known().await? {
+        let requester = match known().await {
             // Another member may have processed the login just now.
             None => {
                 let caught_up = self.reader.read_index().await;
                 caught_up.map_err(IdentifyError::Unavailable)?;
-                known().await?.ok_or(IdentifyError::Token)?
+                known().await.ok_or(IdentifyError::Token)?
             }
             Some(requester) => requester,
         };
         if let Requester::User { name, .. } = &requester {
-            self.note_user(name);
+            quorate_net::note_user(name);
         }
         Ok(requester)
     }
@@ -105,7 +94,7 @@ impl Logins {
                 let user = auth.users().get(name);
                 (user.and_then(|user| user.password.clone()), auth.revision())
             });
-            let (hash, revision) = found.await?;
+            let (hash, revision) = found.await;
             // Catching up did not change the hash, so the password really is wrong.
             if refused.as_ref() == Some(&hash) {
                 return Err(IdentifyError::Token);
@@ -116,7 +105,7 @@ impl Logins {
             let too_many = |_| IdentifyError::Unavailable(Unavailable::TooManyPasswords);
             if proven.await.map_err(too_many)? {
                 let name = name.into();
-                self.note_user(&name);
+                quorate_net::note_user(&name);
                 return Ok(Requester::User { name, revision });
             }
             // The password may have been changed on another member just now.
@@ -145,7 +134,7 @@ impl Logins {
             }
             Ok(())
         });
-        checked.await.map_err(|closed| LoginError::Unavailable(closed.into()))??;
+        checked.await?;
         let failed = LoginError::Refused(Refusal::LoginFailed);
         let (name, revision) = match self.authenticate(name, password).await {
             Ok(Requester::User { name, revision }) => (name, revision),

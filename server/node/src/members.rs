@@ -8,7 +8,7 @@ use quorate_member::Obstacle;
 use quorate_member::join::{self, Application, ServerStatus, Standing, Verdict};
 use quorate_os::random;
 use quorate_proto::inspect::LastWrite;
-use quorate_store::{MemberChange, Operation, Refusal, Requester, Role};
+use quorate_store::{MemberChange, MemberInfo, Operation, Refusal, Requester, Role};
 
 use crate::base::Base;
 use crate::error::Unavailable;
@@ -18,7 +18,7 @@ use crate::peer::Admission;
 use crate::proposer::Proposer;
 use quorate_net::Url;
 
-/// Changes the members.
+/// Lists and changes the members.
 pub struct Members {
     pub(crate) base: Arc<Base>,
     pub(crate) proposer: Arc<Proposer>,
@@ -27,6 +27,25 @@ pub struct Members {
 }
 
 impl Members {
+    /// The members of the cluster, in the order of their ids.
+    pub async fn list(&self) -> Vec<MemberInfo> {
+        let members = self
+            .base
+            .state
+            .view(|state_machine| state_machine.membership().members().values().cloned().collect());
+        members.await
+    }
+
+    /// Whether this member votes.
+    pub async fn is_voter(&self) -> bool {
+        let local_id = self.base.process.member_id();
+        let is_voter = self
+            .base
+            .state
+            .view(|state_machine| state_machine.membership().voters().any(|id| id == local_id));
+        is_voter.await
+    }
+
     /// Whether the cluster has removed this member, as far as it knows.
     pub async fn is_removed(&self) -> bool {
         self.admission.is_removed().await

@@ -1,38 +1,42 @@
 //! Creates the parts of a member, and hands them out. No part refers to [`Node`].
 
-use std::ops::Deref;
 use std::sync::Arc;
 
 use quorate_backup::Backlog;
 use quorate_member::handshake::Handshake;
-use quorate_store::{CostLimits, ReplicatedState, StoreId};
-use tokio::sync::Semaphore;
+use quorate_store::ReplicatedState;
+use quorate_stream::Hubs;
 
 use crate::activity::Activity;
 use crate::backup::Backups;
 use crate::base::Base;
 use crate::clients::Clients;
-use crate::cluster::Handover;
-use crate::handle::{Access, StoreHandle};
+use crate::cluster::Cluster;
+use crate::config::Config;
 use crate::inspect::Inspector;
 use crate::leases::Leases;
+use crate::login::Logins;
 use crate::members::Members;
+use crate::metrics::Metrics;
 use crate::peer::{Admission, Peers};
+use crate::process::Process;
 use crate::proposer::Proposer;
 use crate::reader::Reader;
 use crate::repair::Repairer;
 use crate::slow::SlowRequests;
 use crate::state::State;
 
-/// A running member with its whole cluster, for the operator and the server. Clones are cheap.
-///
-/// It dereferences to the handle of the default store.
+/// A running member. Clones are cheap.
 #[derive(Clone)]
 pub struct Node(Arc<Parts>);
 
 struct Parts {
-    default_store: StoreHandle,
     base: Arc<Base>,
+    reader: Arc<Reader>,
+    proposer: Arc<Proposer>,
+    leases: Leases,
+    logins: Logins,
+    slow_requests: Arc<SlowRequests>,
     members: Members,
     peers: Arc<Peers>,
     backups: Arc<Backups>,
@@ -43,7 +47,8 @@ struct Parts {
 impl Node {
     /// Creates the parts, each from those below it.
     pub(crate) fn new(base: Arc<Base>, backlog: Backlog, handshake: Handshake) -> Self {
-        let proposer = Proposer::new(default_reader(&base));
+        let reader = Arc::new(Reader { base: base.clone(), repairer: Repairer::new(&base) });
+        let proposer = Proposer::new(reader.clone());
         let backups = Backups::new(&proposer, backlog);
         let inspector = Inspector::new(&base, &backups);
         let activity = Activity::new(&base, &backups);
@@ -51,7 +56,7 @@ impl Node {
         let peers = Arc::new(Peers {
             base: base.clone(),
             admission: admission.clone(),
-            reader: proposer.reader.clone(),
+            reader: reader.clone(),
             leases: Leases::new(&proposer),
             inspector: inspector.clone(),
             activity: activity.clone(),
@@ -62,26 +67,84 @@ impl Node {
             admission,
             inspector: inspector.clone(),
         };
-        let default_store = StoreHandle::new(proposer, inspector.clone(), SlowRequests::new(&base));
-        Self(Arc::new(Parts { default_store, base, members, peers, backups, inspector, activity }))
+        Self(Arc::new(Parts {
+            leases: Leases::new(&proposer),
+            logins: Logins::new(&proposer),
+            slow_requests: SlowRequests::new(&base),
+            base,
+            reader,
+            proposer,
+            members,
+            peers,
+            backups,
+            inspector,
+            activity,
+        }))
     }
 
-    /// The handle of a tenant's store; `None` if that does not exist. Find its id with
-    /// [`Self::view_cluster`].
-    pub fn for_tenant(&self, store: StoreId, access: Access) -> Option<StoreHandle> {
-        let scope = self.state().scopes.get(store)?;
-        scope.tenant_id()?;
-        Some(self.for_scope(scope, access))
+    /// The identity, settings and counters of this run.
+    pub fn process(&self) -> &Arc<Process> {
+        &self.0.base.process
     }
 
-    /// Looks at the members and the tenants. Does not wait, not even during a quarantine.
+    /// The term, the leader, and transfers of leadership.
+    pub fn cluster(&self) -> &Arc<Cluster> {
+        &self.0.base.cluster
+    }
+
+    /// Reads the store.
+    pub fn reader(&self) -> &Arc<Reader> {
+        &self.0.reader
+    }
+
+    /// Proposes writes.
+    pub fn proposer(&self) -> &Arc<Proposer> {
+        &self.0.proposer
+    }
+
+    /// The watchers of both APIs.
+    pub fn watches(&self) -> &Arc<Hubs> {
+        &self.0.base.published.hubs
+    }
+
+    /// Renews leases.
+    pub fn leases(&self) -> &Leases {
+        &self.0.leases
+    }
+
+    /// Identifies clients.
+    pub fn logins(&self) -> &Logins {
+        &self.0.logins
+    }
+
+    /// Logs slow requests.
+    pub fn slow_requests(&self) -> &Arc<SlowRequests> {
+        &self.0.slow_requests
+    }
+
+    /// The cluster's id.
+    pub fn cluster_id(&self) -> u64 {
+        self.process().cluster_id()
+    }
+
+    /// This member's id.
+    pub fn member_id(&self) -> u64 {
+        self.process().member_id()
+    }
+
+    /// The configuration with which this member was started.
+    pub fn config(&self) -> &Config {
+        self.process().config()
+    }
+
+    /// The counters of this run.
+    pub fn metrics(&self) -> &Arc<Metrics> {
+        self.process().metrics()
+    }
+
+    /// Looks at the members and the store. Does not wait, not even during a quarantine.
     pub async fn view_cluster<T>(&self, look: impl FnOnce(&ReplicatedState) -> T) -> T {
-        self.reader().view_cluster(look).await
-    }
-
-    /// Transfers leadership, and prepares a stop.
-    pub fn handover(&self) -> Handover<'_> {
-        Handover(self.cluster())
+        self.state().view(|state_machine| look(state_machine.state())).await
     }
 
     /// Whether the state can be trusted, is complete, and is purged.
@@ -89,7 +152,7 @@ impl Node {
         &self.0.base.state
     }
 
-    /// Changes the members.
+    /// Lists and changes the members.
     pub fn members(&self) -> &Members {
         &self.0.members
     }
@@ -119,30 +182,13 @@ impl Node {
         &self.0.activity.clients
     }
 
+    /// Waits until the member refuses new requests. Long-lived requests then end.
+    pub fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.0.base.inbox.closed()
+    }
+
     /// Waits until the member has stopped by itself, and returns the reason.
     pub async fn halted(&self) -> String {
         self.0.base.inbox.halted().await
-    }
-}
-
-/// The reader of the default store, from which those of the other stores are derived.
-fn default_reader(base: &Arc<Base>) -> Arc<Reader> {
-    let scope = base.state.scopes.default.clone();
-    Arc::new(Reader {
-        base: base.clone(),
-        repairer: Repairer::new(base),
-        identities: scope.identities.clone(),
-        scope,
-        is_operator: false,
-        limits: CostLimits::WIDE,
-        scans: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
-    })
-}
-
-impl Deref for Node {
-    type Target = StoreHandle;
-
-    fn deref(&self) -> &StoreHandle {
-        &self.0.default_store
     }
 }

@@ -7,17 +7,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use quorate_accounts::{Decision, LaneId, Weight};
 use quorate_audit::{Client, LeaseKeys, PendingWrite, Verdict};
-use quorate_auth::Identities;
-use quorate_member::admission::{self, Admission, Event, NoRoom, Pools, Rejection, Step, Write};
+use quorate_member::admission::{self, Admission, Event, Rejection, Step, Write};
 use quorate_member::{Kinds, StateLimits};
 use quorate_store::command::{Operation, Proposal, RequestId};
-use quorate_store::{Cost, CostLimits, Outcome, Refusal, Requester, StoreId, tenant};
+use quorate_store::{Outcome, Requester};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::timeout;
-use tracing::Instrument as _;
 
 use crate::base::Base;
 use crate::error::{TIMED_OUT, TimeoutCause, Unavailable};
@@ -25,11 +22,7 @@ use crate::inbox::Queue;
 use crate::line::Ticket;
 use crate::process::wall_clock;
 use crate::reader::Reader;
-use crate::scope::{NoSpace, Scope};
-use crate::waiters::{ProposalResult, Responder, WaitingWrite};
-
-/// The approximate memory of a decoded operation or comparison of a txn, in bytes.
-const OPERATION_BYTES: u64 = 256;
+use crate::waiters::{ProposalResult, Responder};
 
 /// Number and size of the unanswered proposals.
 #[derive(Clone, Copy, Debug)]
@@ -88,11 +81,6 @@ impl admission::Host for Applicant<'_> {
         let queue = queue_of(self.base, &self.base.inbox.lock());
         let is_first = self.ticket.as_ref().is_some_and(Ticket::is_first);
         admission::Queue { is_behind: queue.bytes_in_line > 0 && !is_first, ..queue }
-    }
-
-    fn pools(&self) -> Pools {
-        let shortages = &self.base.space.shortages;
-        Pools { resources: shortages.resources(), usage: shortages.memory_use(), tenants: 0 }
     }
 
     fn kinds(&self) -> Arc<Kinds> {
@@ -155,7 +143,6 @@ fn log_result(pending: &mut PendingWrite, result: Result<&Outcome, &Unavailable>
 }
 
 impl Proposer {
-    /// The proposer for the store that `reader` reads.
     pub(crate) fn new(reader: Arc<Reader>) -> Arc<Self> {
         Arc::new(Self { base: reader.base.clone(), reader })
     }
@@ -171,27 +158,12 @@ impl Proposer {
         requester: &Requester,
         operation: Operation,
     ) -> Result<Outcome, Unavailable> {
-        let result = match self.submit(requester, &operation, None).await {
-            Ok(Submitted::Refused(outcome)) => Ok(outcome),
-            Ok(Submitted::Queued(receiver, deadline)) => {
+        match self.submit(requester, &operation, None).await? {
+            Submitted::Refused(outcome) => Ok(outcome),
+            Submitted::Queued(receiver, deadline) => {
                 let result = receiver.await.unwrap_or(Err(TIMED_OUT));
                 self.conclude(result, deadline).await
             }
-            Err(error) => Err(error),
-        };
-        self.count_refusal(requester, &result);
-        result
-    }
-
-    /// Remembers for the operator that a limit has refused a client's write.
-    fn count_refusal(&self, requester: &Requester, result: &Result<Outcome, Unavailable>) {
-        let is_client = || *requester != Requester::Member;
-        match result.as_ref().map(|outcome| &outcome.result) {
-            Ok(Err(Refusal::Tenant(refusal))) if is_client() => {
-                self.reader.scope.meter.count_refusal(refusal);
-            }
-            Err(error) if is_client() => _ = self.reader.scope.meter.refuse(*error),
-            Ok(_) | Err(_) => {}
         }
     }
 
@@ -211,18 +183,13 @@ impl Proposer {
         };
         // The write stays in one place: each move would make the future of every request larger.
         let mut audited = Audited {
-            pending: Some(PendingWrite::new(
-                log.clone(),
-                self.audit_client(api, requester),
-                operation,
-            )),
+            pending: Some(PendingWrite::new(log.clone(), Client::new(api, requester), operation)),
             receiver: None,
         };
         let pending = audited.pending.as_mut().expect("it was set above");
         // Collect the keys now: after the revocation, the lease is gone.
         if let Operation::LeaseRevoke { id } = *pending.operation() {
             let keys = self.reader.view(|store| LeaseKeys::of(store, id)).await;
-            let keys = keys.inspect_err(|closed| log_result(pending, Err(&(*closed).into())))?;
             pending.set_lease_keys(keys);
         }
         // It is dropped with this future, when the client disconnects (RETRY-3).
@@ -240,18 +207,7 @@ impl Proposer {
             Err(error) => Err(error),
         };
         log_result(pending, result.as_ref());
-        self.count_refusal(requester, &result);
         result
-    }
-
-    /// The client that this task serves, for a line of the audit log.
-    pub fn audit_client(&self, api: &'static str, requester: &Requester) -> Client {
-        let client = Client::new(api, requester);
-        let Some(user) = self.reader.identities.operator() else {
-            return client;
-        };
-        let tenant = self.reader.scope.tenant();
-        client.in_tenant(tenant.as_ref().map_or("", |tenant| &tenant.name), user)
     }
 
     /// Takes a write through its [`Admission`], and queues it for the driver.
@@ -261,31 +217,26 @@ impl Proposer {
         operation: &Operation,
         client: Option<Weak<()>>,
     ) -> Result<Submitted, Unavailable> {
-        let (base, reader) = (&*self.base, &*self.reader);
+        let base = &*self.base;
         let write = Write {
             requester,
             operation,
-            cost_limits: reader.cost_limits(),
-            is_limited: reader.is_limited(),
+            cost_limits: self.reader.cost_limits(),
             timeout: base.process.request_timeout(),
         };
         let mut applicant = Applicant { base, began: None, ticket: None, response_room: None };
         let mut admission = Admission::default();
         loop {
-            reader.admit()?;
-            let step = base.state.view(|state_machine| {
-                let store = reader.store_in(state_machine)?;
-                Some(admission.step(&write, (state_machine.state(), store), &applicant))
-            });
-            let (event, limit) = match step.await.ok_or(Unavailable::TenantClosed)? {
+            base.state.admit()?;
+            let step = base
+                .state
+                .view(|state_machine| admission.step(&write, state_machine.state(), &applicant));
+            let (event, limit) = match step.await {
                 // ADMISSION-1: nothing waits between the decision and the queue.
-                Step::Admit(cost, free_bytes) => {
-                    let share = free_bytes.map(|free_bytes| (cost, free_bytes));
-                    match self.queue(&write, share, &mut applicant.response_room, &client)? {
-                        Some(submitted) => return Ok(submitted),
-                        None => continue,
-                    }
-                }
+                Step::Admit => match self.queue(&write, &mut applicant.response_room, &client)? {
+                    Some(submitted) => return Ok(submitted),
+                    None => continue,
+                },
                 Step::Wait(event, limit) => (event, limit),
                 Step::Refuse(rejection) => return self.reject(rejection).map(Submitted::Refused),
             };
@@ -300,7 +251,7 @@ impl Proposer {
         limit: Duration,
         applicant: &mut Applicant<'_>,
     ) -> Result<(), Unavailable> {
-        let (base, scope) = (applicant.base, &self.reader.scope);
+        let base = applicant.base;
         applicant.began.get_or_insert_with(Instant::now);
         applicant.ticket.take_if(|_| !matches!(event, Event::Queue(_)));
         match event {
@@ -312,22 +263,16 @@ impl Proposer {
                 applicant.response_room = Some(room.expect("it is never closed"));
             }
             Event::Purge => {
-                // The full quota of a tenant must not abort the walks of others.
-                let is_default = scope.store() == StoreId::DEFAULT;
-                base.space.delayed_writes.fetch_add(is_default.into(), Relaxed);
-                let _ = timeout(limit, self.reader.purged()).await;
+                base.space.delayed_writes.fetch_add(1, Relaxed);
+                let _ = timeout(limit, base.state.purged()).await;
                 tokio::task::yield_now().await;
             }
             Event::Alarm(refusal) => {
-                // Disk alarms live in the default store, quota alarms in the store that is full.
-                let is_for_disk = refusal.refused_for_disk;
-                let owner = if is_for_disk { &base.state.scopes.default } else { scope };
-                let mut no_space = owner.no_space.subscribe();
-                base.space.refuse(scope.store(), refusal);
+                let mut has_alarm = base.published.has_space_alarm.subscribe();
+                base.space.refuse(refusal);
                 base.inbox.wake();
-                let is_raised =
-                    |alarm: &NoSpace| alarm.in_cluster || alarm.in_store && !is_for_disk;
-                let _ = timeout(limit, async { no_space.wait_for(is_raised).await.is_ok() }).await;
+                let is_raised = async { has_alarm.wait_for(|has_alarm| *has_alarm).await.is_ok() };
+                let _ = timeout(limit, is_raised).await;
                 tokio::task::yield_now().await;
             }
             Event::Queue(bytes) => {
@@ -340,30 +285,24 @@ impl Proposer {
 
     fn reject(&self, rejection: Rejection) -> Result<Outcome, Unavailable> {
         Err(match rejection {
-            Rejection::Store(Refusal::Tenant(tenant::Refusal::Closed)) => Unavailable::TenantClosed,
             Rejection::Store(refusal) => {
                 return Ok(Outcome { revision: self.reader.revision(), result: Err(refusal) });
             }
             Rejection::TooMuchWork => Unavailable::TooMuchWork,
             Rejection::ResponseTooLong(bytes) => Unavailable::ResponseTooLong(bytes),
-            Rejection::Tenant(NoRoom::MemoryLimit) => {
-                self.reader.scope.meter.exceeded(tenant::Limit::MemoryBytes)
-            }
-            Rejection::Tenant(NoRoom::ShareUsed) => Unavailable::ShareUsed,
             Rejection::QueueFull => self.too_many_requests(),
         })
     }
 
-    /// Queues a write for the driver, or in its tenant's lane. Returns `None` if another thread has
-    /// just taken the last room.
+    /// Queues a write for the driver. Returns `None` if another thread has just taken the last
+    /// room.
     fn queue(
         &self,
         &Write { requester, operation, .. }: &Write<'_>,
-        share: Option<(Cost, u64)>,
         response_room: &mut Option<OwnedSemaphorePermit>,
         client: &Option<Weak<()>>,
     ) -> Result<Option<Submitted>, Unavailable> {
-        let (store, deadline) = (self.reader.scope.store(), self.base.process.deadline());
+        let deadline = self.base.process.deadline();
         let (responder, receiver) = Responder::new(client.clone());
         // Hold the lock from numbering the proposal to adding its waiter, so that the counter
         // matches the waiter's slot.
@@ -371,34 +310,8 @@ impl Proposer {
         if !queue_of(&self.base, &inbox).admits(operation) {
             return Ok(None);
         }
-        let proposal = self.proposal(&inbox, store, requester, operation)?;
-        let mut lane = None;
-        if let Some((cost, free_bytes)) = &share {
-            // The member's own commands use a separate lane, so a tenant's backlog cannot block
-            // them.
-            let is_upkeep = *requester == Requester::Member;
-            let id = self.reader.scope.meter.lane(is_upkeep);
-            let bytes = proposal.len() as u64 + cost.operations * OPERATION_BYTES;
-            let weight = Weight::new(bytes, cost.response_bytes, cost.work, cost.memory_bytes);
-            // Writes in flight are not in the store yet, but will need their memory too.
-            if cost.memory_bytes > free_bytes.saturating_sub(inbox.waiters.lanes.growth_bytes(id)) {
-                return Err(self.too_many_requests());
-            } else if self.enter_lane(&mut inbox, id, weight, &proposal)? == Decision::Wait {
-                // Store the operation, not `proposal`: it gets a new counter when it leaves the
-                // lane.
-                let write = WaitingWrite {
-                    scope: self.reader.scope.clone(),
-                    requester: requester.clone(),
-                    operation: operation.clone(),
-                    responder,
-                    deadline,
-                };
-                inbox.waiters.lanes.push(id, weight, write);
-                return Ok(Some(Submitted::Queued(receiver, deadline)));
-            }
-            lane = Some((id, weight));
-        }
-        inbox.waiters.add(responder, proposal.len(), lane, deadline);
+        let proposal = self.proposal(&inbox, requester, operation)?;
+        inbox.waiters.add(responder, proposal.len(), deadline);
         if let Some(room) = response_room.take() {
             inbox.waiters.reserve_for_last(room);
         }
@@ -412,32 +325,10 @@ impl Proposer {
         Ok(Some(Submitted::Queued(receiver, deadline)))
     }
 
-    fn enter_lane(
-        &self,
-        inbox: &mut Queue,
-        lane: LaneId,
-        weight: Weight,
-        proposal: &Proposal,
-    ) -> Result<Decision, Unavailable> {
-        let (is_crowded, is_disk_full) =
-            (queue_of(&self.base, inbox).is_crowded(), self.is_disk_full());
-        let decision = self.base.state.scopes.ledger.with(|accounts| {
-            if is_disk_full && !lane.is_upkeep {
-                accounts.use_reserve(lane.account, proposal.len() as u64)?;
-            }
-            inbox.waiters.lanes.submit(accounts, lane, weight, is_crowded)
-        });
-        decision.map_err(|refusal| {
-            self.base.process.metrics().requests_refused.increment();
-            self.reader.scope.meter.error(refusal)
-        })
-    }
-
     /// Encodes the next proposal.
     fn proposal(
         &self,
         inbox: &Queue,
-        store: StoreId,
         requester: &Requester,
         operation: &Operation,
     ) -> Result<Proposal, Unavailable> {
@@ -449,7 +340,7 @@ impl Proposer {
             incarnation: self.base.process.incarnation(),
             counter: inbox.waiters.next_counter(),
         };
-        let proposal = Proposal::for_store(store, requester, id, wall_clock(), operation);
+        let proposal = Proposal::requested_by(requester, id, wall_clock(), operation);
         if proposal.len() > self.base.space.longest_entry {
             Err(Unavailable::TooLarge)
         } else {
@@ -457,63 +348,9 @@ impl Proposer {
         }
     }
 
-    /// Whether this member or another one has only its reserve left.
-    fn is_disk_full(&self) -> bool {
-        self.base.space.is_low_on_space()
-            || self.base.state.scopes.default.no_space.borrow().in_cluster
-    }
-
     fn too_many_requests(&self) -> Unavailable {
         self.base.process.metrics().requests_refused.increment();
         Unavailable::TooManyRequests
-    }
-
-    /// Queues the waiting writes of all tenants that fit into their windows now, for the driver's
-    /// next turn.
-    pub(crate) fn release_lanes(&self) {
-        if !self.base.inbox.lock().waiters.lanes.has_ready() {
-            return;
-        }
-        // ADMISSION-1: the disk's reserve has no room for the writes that wait in lanes.
-        let is_full = self.is_disk_full();
-        let (now, mut inbox) = (Instant::now(), self.base.inbox.lock());
-        while queue_of(&self.base, &inbox).has_room() {
-            let is_crowded = queue_of(&self.base, &inbox).is_crowded();
-            let next = self
-                .base
-                .state
-                .scopes
-                .ledger
-                .with(|accounts| inbox.waiters.lanes.next(accounts, is_crowded));
-            let Some((lane, weight, write, admitted)) = next else {
-                break;
-            };
-            // Nothing was proposed yet, so an abandoned write can simply be dropped.
-            let proposal = if write.deadline <= now || !write.responder.has_client() {
-                Err(TIMED_OUT)
-            } else if let Err(refusal) = admitted {
-                Err(write.scope.meter.error(refusal))
-            } else if is_full && !lane.is_upkeep {
-                Err(self.too_many_requests())
-            } else {
-                self.proposal(&inbox, write.scope.store(), &write.requester, &write.operation)
-            };
-            match proposal {
-                Ok(proposal) => {
-                    let lane = Some((lane, weight));
-                    (inbox.waiters).add(write.responder, proposal.len(), lane, write.deadline);
-                    inbox.arrived.proposals.push(proposal);
-                }
-                Err(error) => {
-                    // `next` counted the write as in flight, and no waiter will release it.
-                    inbox.waiters.lanes.end(lane, weight);
-                    write.responder.send(Err(error));
-                }
-            }
-        }
-        if inbox.arrived.has_requests() {
-            self.base.inbox.wake();
-        }
     }
 
     /// Traces a write that was applied, or counts and explains its failure.
@@ -524,10 +361,6 @@ impl Proposer {
     ) -> Result<Outcome, Unavailable> {
         let began = || deadline - self.base.process.request_timeout();
         match result {
-            // Clients retry this elsewhere, or later.
-            Ok((Outcome { result: Err(Refusal::Tenant(tenant::Refusal::Closed)), .. }, _)) => {
-                Err(Unavailable::TenantClosed)
-            }
             Ok((outcome, times)) => {
                 if let (Some(tracer), Some(times)) = (self.base.process.tracer(), times) {
                     tracer.write(began(), &times);
@@ -555,27 +388,9 @@ impl Proposer {
         Waiting { requests, bytes, max_bytes, max_requests, writes_in_line, bytes_in_line }
     }
 
-    /// The same for another store, whose clients are identified by `identities`.
-    pub(crate) fn for_scope(
-        &self,
-        scope: Arc<Scope>,
-        identities: Arc<Identities>,
-        is_operator: bool,
-    ) -> Arc<Self> {
-        let mut reader = Reader { scope, identities, is_operator, ..Reader::clone(&self.reader) };
-        if reader.is_limited() {
-            (reader.limits, reader.scans) = (CostLimits::TENANT, reader.scope.scans.clone());
-        }
-        Self::new(Arc::new(reader))
-    }
-
     /// Proposes a command that this member has decided on.
     pub(super) fn propose_upkeep(self: &Arc<Self>, operation: Operation) {
         let proposer = self.clone();
-        let span = match self.reader.scope.tenant() {
-            Some(tenant) => tracing::info_span!("tenant", name = tenant.name),
-            None => tracing::Span::none(),
-        };
         let task = async move {
             let outcome = proposer.propose(&Requester::Member, operation.clone()).await;
             match (&operation, outcome.map(|outcome| outcome.result)) {
@@ -603,7 +418,7 @@ impl Proposer {
             }
         };
         // The event loop calls this, and would deadlock if it waited for its own proposal.
-        tokio::spawn(task.instrument(span));
+        tokio::spawn(task);
     }
 
     /// The likely reason why a request that was made at `began` timed out.
@@ -620,8 +435,9 @@ impl Proposer {
             None => false,
             Some(leader) if leader == local_id => {
                 let voters = self
-                    .reader
-                    .view_cluster(|state| state.membership().voters().collect::<Vec<_>>());
+                    .base
+                    .state
+                    .view(|state_machine| state_machine.membership().voters().collect::<Vec<_>>());
                 let voters = voters.await;
                 voters.iter().filter(|id| is_connected(**id)).count() <= voters.len() / 2
             }

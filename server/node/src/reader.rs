@@ -7,21 +7,21 @@
 //! |---|---|
 //! | the latest revision | [`Reader::revision`] |
 //! | users, leases, alarms | [`Reader::view`] |
-//! | members, tenants | [`crate::Node::view_cluster`] |
+//! | members | [`crate::Node::view_cluster`] |
 //! | a few keys with their values | [`Reader::read`] |
+//! | one step of a long read | [`Reader::read_in_turn`] |
 //! | a range or a transaction of any size | [`Reader::range`], [`Reader::txn`] |
 //! | one revision in several steps | [`Reader::pin`] |
 //! | all versions of all keys | [`Reader::scan_history`], [`Reader::hold`] |
 //!
-//! A reader belongs to one store. Once that is closed, its reads fail with [`crate::StoreClosed`].
-//! A request that waits for anything else, such as a change, ends when
-//! [`crate::StoreHandle::closed`] resolves.
+//! A `poll` function calls [`Reader::view_in_poll`] and [`Reader::poll_read`] instead. A request
+//! that waits for anything else, such as a change, ends when [`crate::Node::closed`] resolves.
 //!
 //! None of these waits for other members. A linearizable read calls [`Reader::read_index`] first.
 //!
 //! The reader repeats a closure after it has loaded or repaired a value (`values`). It lets the
 //! long reads of a thread take turns, so that a small request waits behind at most one step of
-//! them. It delays the purge of a pinned revision (`scope`), and retries a range whose
+//! them. It delays the purge of a pinned revision (`long_reads`), and retries a range whose
 //! revision was purged nevertheless (`range`).
 //!
 //! # A read within a read does not compile
@@ -33,12 +33,12 @@
 //! # use quorate_node::Reader;
 //! async fn in_a_task(reader: &Reader) -> bool {
 //!     let oldest = reader.view(|store| store.oldest()).await;
-//!     reader.view(|store| Ok(store.revision()) == oldest).await == Ok(true)
+//!     reader.view(|store| store.revision() == oldest).await
 //! }
 //!
 //! fn in_poll(reader: &Reader, context: &mut Context<'_>) -> bool {
 //!     let oldest = reader.view_in_poll(context, |store| store.oldest());
-//!     reader.view_in_poll(context, |store| Some(store.revision()) == oldest) == Some(true)
+//!     reader.view_in_poll(context, |store| store.revision() == oldest)
 //! }
 //! ```
 //!
@@ -48,8 +48,8 @@
 //! # use quorate_node::Reader;
 //! async fn in_a_task(reader: &Reader) -> bool {
 //!     reader.view(|store| {
-//!         Ok(store.revision()) == reader.view(|store| store.oldest()).await
-//!     }).await == Ok(true)
+//!         store.revision() == reader.view(|store| store.oldest()).await
+//!     }).await
 //! }
 //! ```
 //!
@@ -61,8 +61,8 @@
 //! # use quorate_node::Reader;
 //! fn in_poll(reader: &Reader, context: &mut Context<'_>) -> bool {
 //!     reader.view_in_poll(context, |store| {
-//!         Some(store.revision()) == reader.view_in_poll(context, |store| store.oldest())
-//!     }) == Some(true)
+//!         store.revision() == reader.view_in_poll(context, |store| store.oldest())
+//!     })
 //! }
 //! ```
 

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use quorate_log::segment_name;
 use quorate_member::{LiveValue, StateMachine};
 use quorate_store::codec::Write as _;
-use quorate_store::{CorruptValue, Store, StoreId, Value};
+use quorate_store::{CorruptValue, Value};
 
 use crate::base::Base;
 use crate::links::RequestKind;
@@ -35,24 +35,19 @@ impl Repairer {
     pub(crate) async fn repair_value(self: &Arc<Self>, corrupt: &CorruptValue) -> bool {
         // Another task may have repaired it in the meantime.
         let _turn = self.repairing.lock().await;
-        // No two stores refer to the same place in the log.
-        let is_referenced = |(_, store): &(StoreId, &Store)| {
-            let version = store.version_written_at(&corrupt.key, corrupt.revision);
+        let is_referenced = |state_machine: &StateMachine| {
+            let version = state_machine.store().version_written_at(&corrupt.key, corrupt.revision);
             version.is_some_and(|version| version.value == Value::Logged(corrupt.at))
         };
-        let owner = |state: &StateMachine| {
-            let mut stores = state.state().walked_stores();
-            stores.find(is_referenced).map(|(id, _)| id)
-        };
-        let Some(store) = self.base.state.view(owner).await else {
+        if !self.base.state.view(is_referenced).await {
             // The value was relocated or purged, so a retry will not read the corrupt bytes.
             return true;
-        };
+        }
         let CorruptValue { key, revision, at } = corrupt;
         let (file, offset) = (segment_name(at.segment), at.offset);
         let key = key.escape_ascii().to_string();
         let revision = revision.get();
-        let Some(data) = self.fetch_intact(store, corrupt).await else {
+        let Some(data) = self.fetch_intact(corrupt).await else {
             let hint = "restore the key from a backup, overwrite it, or delete it";
             tracing::error!(
                 key,
@@ -66,8 +61,7 @@ impl Repairer {
         };
         let (repairer, corrupt) = (self.clone(), corrupt.clone());
         // Storing the copy blocks until the log is synced.
-        let put =
-            spawn_blocking(move |thread| repairer.store_copy(thread, store, &corrupt, data)).await;
+        let put = spawn_blocking(move |thread| repairer.store_copy(thread, &corrupt, data)).await;
         let is_repaired = put.is_ok_and(|put| put.is_some());
         if is_repaired {
             self.base.process.metrics().values_repaired.increment();
@@ -83,13 +77,10 @@ impl Repairer {
     }
 
     /// Fetches an intact copy of the value from another member (VALUE-1).
-    async fn fetch_intact(&self, store: StoreId, corrupt: &CorruptValue) -> Option<Bytes> {
+    async fn fetch_intact(&self, corrupt: &CorruptValue) -> Option<Bytes> {
         let mut request = Vec::new();
         request.u64(corrupt.revision.get());
         request.bytes(&corrupt.key);
-        if let Some(store) = store.to_wire() {
-            request.u64(store);
-        }
         for link in self.base.links.states().iter().filter(|link| link.is_up) {
             let deadline = Instant::now() + self.base.process.config().election_timeout;
             // An empty response means that the member has no such value.
@@ -102,16 +93,10 @@ impl Repairer {
         None
     }
 
-    fn store_copy(
-        &self,
-        thread: &mut Unlocked,
-        store: StoreId,
-        corrupt: &CorruptValue,
-        data: Bytes,
-    ) -> Option<()> {
+    fn store_copy(&self, thread: &mut Unlocked, corrupt: &CorruptValue, data: Bytes) -> Option<()> {
         let CorruptValue { key, revision, at } = corrupt.clone();
         assert!(Value::verifies(&at, &data), "VALUE-1");
-        let live = LiveValue { store, key, revision, at };
+        let live = LiveValue { key, revision, at };
         self.base.state.relocate(thread, live, data)
     }
 }

@@ -77,7 +77,7 @@ impl Shortages {
         }
     }
 
-    /// The Kubernetes objects in the default store, once that has 80 % of its quota.
+    /// The Kubernetes objects in the store, once that has 80 % of its quota.
     pub fn kinds(&self) -> Arc<Kinds> {
         self.kinds.lock().clone()
     }
@@ -105,8 +105,8 @@ impl Shortages {
         counter.increment();
         let mut warnings = self.warnings.lock();
         if warnings.is_new(None, WARNING_INTERVAL, Instant::now()) {
-            let (store, revision) = (compaction.store.0, compaction.revision.get());
-            tracing::warn!(store, revision, "compacting history early: {cause}");
+            let revision = compaction.revision.get();
+            tracing::warn!(revision, "compacting history early: {cause}");
         }
     }
 }

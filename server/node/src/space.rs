@@ -1,13 +1,12 @@
 //! The disk's reserve and the limits on writes, for [`quorate_member::admission`].
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use quorate_log::{Config, Disk as _, ReserveState};
 use quorate_member::StateLimits;
 use quorate_member::admission::QueueLimits;
-use quorate_store::{Store, StoreId};
+use quorate_store::Store;
 use tokio::sync::{Semaphore, watch};
 
 use crate::disk::FsDisk;
@@ -28,7 +27,7 @@ pub(super) struct Space {
     pub(super) shortages: Shortages,
     /// A permit for each KiB that the long responses of waiting writes may have together.
     pub(super) response_room: Arc<Semaphore>,
-    refusals: Mutex<BTreeMap<StoreId, quorate_member::Space>>,
+    refusals: Mutex<Option<quorate_member::Space>>,
     /// Number of writes that had to wait for purging since the start.
     pub(super) delayed_writes: AtomicU64,
 }
@@ -84,7 +83,6 @@ impl Space {
             // Counting the live data a second time tests against half of the quota.
             || self
                 .limits
-                .of(store)
                 .is_over_quota(store, store.live_bytes())
     }
 
@@ -93,25 +91,20 @@ impl Space {
     }
 
     /// Notes a refused write for the next decision.
-    pub(super) fn refuse(&self, store: StoreId, refusal: quorate_member::Space) {
-        let mut refusals = self.refusals.lock();
-        refusals.entry(store).or_default().merge(refusal);
+    pub(super) fn refuse(&self, refusal: quorate_member::Space) {
+        self.refusals.lock().get_or_insert_default().merge(refusal);
     }
 
     /// Whether a write was refused, so that a decision is due.
     pub(super) fn has_refused(&self) -> bool {
-        !self.refusals.lock().is_empty()
+        self.refusals.lock().is_some()
     }
 
-    /// See [`quorate_driver::Host::take_refusals`]. A full disk concerns the default store.
-    pub(super) fn take(&self) -> Option<(quorate_member::Space, BTreeMap<StoreId, u64>)> {
+    /// See [`quorate_driver::Host::take_refusals`].
+    pub(super) fn take(&self) -> Option<quorate_member::Space> {
         // Until the reserve is known, leave the rejections for a later call.
         let reserve = self.reserve()?;
-        let mut refusals = std::mem::take(&mut *self.refusals.lock());
-        let mut space = refusals.remove(&StoreId::DEFAULT).unwrap_or_default();
-        space.is_low_on_space = reserve.is_low_on_space;
-        space.refused_for_disk |= refusals.values().any(|refusal| refusal.refused_for_disk);
-        let sizes = (refusals.iter()).map(|(store, refusal)| (*store, refusal.refused_for_quota));
-        Some((space, sizes.collect()))
+        let refusals = self.refusals.lock().take().unwrap_or_default();
+        Some(quorate_member::Space { is_low_on_space: reserve.is_low_on_space, ..refusals })
     }
 }

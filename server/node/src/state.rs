@@ -7,18 +7,17 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
-use quorate_auth::Identities;
 use quorate_driver::Relocation;
 use quorate_member::{LiveValue, Quarantine, StateMachine};
-use quorate_store::{Role, StoreId};
+use quorate_store::Role;
 use tokio::sync::Semaphore;
 use tokio::sync::watch::Sender;
 
 use crate::disk::{self, Fetched, LogQueue, Segments};
 use crate::error::Unavailable;
+use crate::long_reads::LongReads;
 use crate::mutex::Mutex;
 use crate::quarantine::Gate;
-use crate::scope::Scopes;
 use crate::unlocked::{Unlocked, unlocked};
 
 /// Reads of clients that wait for the disk at the same time, each on a thread of its own.
@@ -44,19 +43,12 @@ pub struct State {
     pub(crate) installs: AtomicU64,
     /// The number of this member's [`Role`].
     pub(crate) role: AtomicU8,
-    pub(crate) scopes: Scopes,
+    pub(crate) long_reads: LongReads,
 }
 
 impl State {
-    pub(crate) fn new(
-        state_machine: StateMachine,
-        identities: Identities,
-        ledger: Arc<quorate_scheduler::Ledger>,
-        log: LogQueue,
-        segments: Arc<Segments>,
-    ) -> Self {
+    pub(crate) fn new(state_machine: StateMachine, log: LogQueue, segments: Arc<Segments>) -> Self {
         Self {
-            scopes: Scopes::new(state_machine.state(), identities, ledger),
             state_machine: RwLock::new(state_machine),
             writer_waits: Mutex::default(),
             log,
@@ -66,6 +58,7 @@ impl State {
             is_purged: Sender::new(false),
             installs: AtomicU64::new(0),
             role: AtomicU8::new(Role::Joining as u8),
+            long_reads: LongReads::default(),
         }
     }
 
@@ -127,7 +120,18 @@ impl State {
         Some(())
     }
 
-    pub(crate) fn has_role(&self, role: Role) -> bool {
+    /// Whether this member is a learner, which serves only some requests. A joining voter and a
+    /// replica serve all.
+    pub fn is_learner(&self) -> bool {
+        self.has_role(Role::Learner)
+    }
+
+    /// Whether this member is a replica. Its watches end when it has lost the leader.
+    pub fn is_replica(&self) -> bool {
+        self.has_role(Role::Replica)
+    }
+
+    fn has_role(&self, role: Role) -> bool {
         self.role.load(Ordering::Relaxed) == role as u8
     }
 
@@ -159,7 +163,7 @@ impl State {
 
     /// The number of open holds and pins, which may delay the purge.
     pub async fn hold_count(&self) -> usize {
-        let pins: usize = self.scopes.all().iter().map(|scope| scope.long_reads.count()).sum();
+        let pins = self.long_reads.count();
         pins + self.view(|state_machine| state_machine.holds().count()).await
     }
 
@@ -168,17 +172,5 @@ impl State {
         if *self.is_purged.borrow() != is_purged {
             self.is_purged.send_replace(is_purged);
         }
-    }
-
-    /// The watchers of each store.
-    pub fn hubs(&self) -> Vec<Arc<quorate_stream::Hubs>> {
-        let scopes = self.scopes.all();
-        scopes.iter().map(|scope| scope.hubs.clone()).collect()
-    }
-
-    /// What the clients of a tenant use on this member; nothing if its store does not exist.
-    pub fn load(&self, store: StoreId) -> crate::scope::Load {
-        let scope = self.scopes.get(store);
-        scope.map(|scope| scope.load()).unwrap_or_default()
     }
 }

@@ -53,7 +53,7 @@ pub(crate) async fn unlocked<T>(work: impl FnOnce(&mut Unlocked) -> T) -> T {
 pub(crate) fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce(&mut Unlocked) -> T + Send + 'static,
 ) -> JoinHandle<T> {
-    tokio::task::spawn_blocking(quorate_scheduler::charged(|| work(&mut Unlocked(PhantomData))))
+    tokio::task::spawn_blocking(|| work(&mut Unlocked(PhantomData)))
 }
 
 /// Runs `work` on a new thread.

@@ -7,13 +7,11 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-use quorate_accounts::{LaneId, Lanes, Weight};
-use quorate_store::{Operation, Outcome, Requester};
+use quorate_store::Outcome;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::trace::WriteTimes;
 use crate::error::{TIMED_OUT, Unavailable};
-use crate::scope::Scope;
 
 /// The times are present if requests are traced.
 pub(super) type ProposalResult = Result<(Outcome, Option<Arc<WriteTimes>>), Unavailable>;
@@ -32,31 +30,20 @@ impl Responder {
         (Self { sender, client }, receiver)
     }
 
-    pub(super) fn has_client(&self) -> bool {
+    fn has_client(&self) -> bool {
         let is_alive = |client: &Weak<()>| client.strong_count() > 0;
         !self.sender.is_closed() && self.client.as_ref().is_none_or(is_alive)
     }
 
-    pub(super) fn send(self, result: ProposalResult) {
+    fn send(self, result: ProposalResult) {
         // The task that asked may have ended.
         let _ = self.sender.send(result);
     }
 }
 
-/// A write that waits in its tenant's lane.
-pub(super) struct WaitingWrite {
-    pub(super) scope: Arc<Scope>,
-    pub(super) requester: Requester,
-    pub(super) operation: Operation,
-    pub(super) responder: Responder,
-    pub(super) deadline: Instant,
-}
-
 struct Slot {
     responder: Option<Responder>,
     bytes: usize,
-    /// The lane of a tenant's write, and its weight there.
-    lane: Option<(LaneId, Weight)>,
     /// The memory of its response, if that is long.
     response_room: Option<OwnedSemaphorePermit>,
     deadline: Instant,
@@ -68,13 +55,12 @@ pub(super) struct Waiters {
     slots: VecDeque<Slot>,
     bytes: usize,
     open: usize,
-    pub(super) lanes: Lanes<WaitingWrite>,
 }
 
 impl Default for Waiters {
     fn default() -> Self {
         // Counter 0 is for entries that the consensus layer proposes by itself.
-        Self { first: 1, slots: VecDeque::new(), bytes: 0, open: 0, lanes: Lanes::default() }
+        Self { first: 1, slots: VecDeque::new(), bytes: 0, open: 0 }
     }
 }
 
@@ -99,18 +85,10 @@ impl Waiters {
         self.bytes
     }
 
-    /// The write must be counted as in flight in its `lane`, if it has one.
-    pub(super) fn add(
-        &mut self,
-        responder: Responder,
-        bytes: usize,
-        lane: Option<(LaneId, Weight)>,
-        deadline: Instant,
-    ) {
+    pub(super) fn add(&mut self, responder: Responder, bytes: usize, deadline: Instant) {
         self.slots.push_back(Slot {
             responder: Some(responder),
             bytes,
-            lane,
             response_room: None,
             deadline,
         });
@@ -135,9 +113,6 @@ impl Waiters {
             self.bytes -= slot.bytes;
             self.open -= 1;
             slot.response_room = None;
-            if let Some((lane, weight)) = slot.lane {
-                self.lanes.end(lane, weight);
-            }
             responder.send(result);
         }
         self.forget_completed();
@@ -176,10 +151,6 @@ impl Waiters {
         while !self.slots.is_empty() {
             self.complete(self.first, Err(Unavailable::Stopped));
         }
-        // Writes that are still in a lane have no slot yet.
-        for write in self.lanes.clear() {
-            write.responder.send(Err(Unavailable::Stopped));
-        }
     }
 
     fn forget_completed(&mut self) {
@@ -200,7 +171,7 @@ mod tests {
     fn a_write_is_not_awaited_if_only_the_audit_log_waits_for_it() {
         let (mut waiters, client) = (Waiters::default(), Arc::new(()));
         let (responder, mut receiver) = Responder::new(Some(Arc::downgrade(&client)));
-        waiters.add(responder, 1, None, Instant::now());
+        waiters.add(responder, 1, Instant::now());
         assert!(waiters.is_awaited(1));
         drop(client);
         assert!(!waiters.is_awaited(1));

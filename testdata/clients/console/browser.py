@@ -67,11 +67,10 @@ def test_unused_pages_are_hidden_but_can_be_opened(page):
     put("/fleet/machines/host-a/1", '{"disk":"ssd"}')
     page.reload()
     links = page.get_by_role("navigation", name="Pages").get_by_role("link")
-    optional = links.filter(has_text=re.compile("Deletions|Reboot lock|Fleet|Tenants"))
+    optional = links.filter(has_text=re.compile("Deletions|Reboot lock|Fleet"))
     expect(optional).to_have_text(["Fleet"])
-    page.goto(HOME + "#/tenants")
-    expect(page.get_by_role("main")).to_contain_text("quoratectl tenant create")
-    expect(optional).to_have_text(["Fleet", "Tenants"])
+    page.goto(HOME + "#/deletions")
+    expect(optional).to_have_text(["Deletions", "Fleet"])
 
 
 def test_every_page_has_content(page):
@@ -530,19 +529,6 @@ def test_a_history_of_several_pages_begins_with_the_newest_version(page):
         put("/paged", str(number))
     expect(versions).to_have_count(123)
     expect(page.locator(".added")).to_have_text("+20")
-
-
-def test_the_tenants_are_listed_with_their_limits(page):
-    for name in ("shop", "blog"):
-        call("inspect/tenant/change", name=name, limits=[{"name": "max-keys", "value": 1234}])
-    page.reload()
-    go(page, "Tenants")
-    expect(page.locator("tbody tr")).to_have_count(2)
-    page.get_by_label("Search").fill("sh")
-    page.get_by_role("link", name="shop").click()
-    expect(page.get_by_role("row", name="max-keys 0 1,234")).to_be_visible()
-    for name in ("shop", "blog"):
-        call("inspect/tenant/change", name=name, action="DELETE")
 
 
 def test_a_value_of_any_shape_is_shown_quickly(page):

@@ -15,7 +15,7 @@ pub(super) const KEYS: u32 = 100_000;
 pub(super) const VALUE_BYTES: usize = 256;
 const POD_BYTES: usize = 6_000;
 /// Keys in a listing.
-pub(super) const LISTED: u32 = 1_000;
+const LISTED: u32 = 1_000;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
@@ -52,7 +52,7 @@ const fn case(
 }
 
 const ONE: Spread = Spread::single_clients(1);
-pub(super) const THOUSAND: Spread = Spread { connections: 100, clients: 10 };
+const THOUSAND: Spread = Spread { connections: 100, clients: 10 };
 
 /// Cases of one set are adjacent.
 #[rustfmt::skip]

@@ -31,7 +31,6 @@ mod rounds;
 mod sizes;
 mod sync;
 mod targets;
-mod tenants;
 mod train;
 mod waits;
 mod watch;
@@ -100,28 +99,16 @@ struct Bench {
     /// Measure the cost of requests from 10,000 to 10 M keys instead.
     #[arg(long, conflicts_with_all = ["against", "only", "backup", "migrate", "sizes", "endurance"])]
     growth: bool,
-    /// Measure the cost of tenants, and the delay that a noisy one causes, instead.
-    ///
-    /// Cases: thousand, etcd, noisy-flood, noisy-list, noisy-quota, noisy-expiry, noisy-delete,
-    /// noisy-drop.
-    #[arg(long, conflicts_with_all = ["save", "against", "backup", "audit", "changes", "migrate", "sizes", "endurance", "growth"])]
-    tenants: bool,
-    /// With --tenants, measure the delay that each attack of a hostile tenant causes instead.
-    ///
-    /// Cases: methods, v2, long-keys, directories, empty-deletions, txns, old-revisions, watches,
-    /// unread, unfinished, idle, passwords, locks, sorts, deletion, compaction, mix.
-    #[arg(long, requires = "tenants")]
-    hostile: bool,
     /// Measure what clients notice of a failed, slow or distant member instead.
     ///
     /// Cases: leader-killed, leader-frozen, leader-stopped, slow-follower, slow-leader, distance.
     /// With --quick, each has two rounds.
-    #[arg(long, conflicts_with_all = ["save", "backup", "audit", "changes", "migrate", "sizes", "endurance", "growth", "tenants"])]
+    #[arg(long, conflicts_with_all = ["save", "backup", "audit", "changes", "migrate", "sizes", "endurance", "growth"])]
     faults: bool,
     /// Measure restarts, snapshots, restores and the replacement of a member instead.
     ///
     /// Cases: pods, small, and only if named 2g, 4g and 8g. --against adds a third program.
-    #[arg(long, conflicts_with_all = ["save", "backup", "audit", "changes", "migrate", "sizes", "endurance", "growth", "tenants", "faults"])]
+    #[arg(long, conflicts_with_all = ["save", "backup", "audit", "changes", "migrate", "sizes", "endurance", "growth", "faults"])]
     recovery: bool,
     /// Measure the flash wear, disk space, peer traffic and wake-ups of a quiet cluster, for twenty
     /// minutes. Needs root. --against adds a third program.
@@ -223,16 +210,6 @@ impl Bench {
             } else {
                 recovery::measure(&programs, &self.only, divisor)
             };
-        }
-        if self.hostile {
-            self.check_names(&tenants::hostile::names().collect::<Vec<_>>())?;
-            let server = self.release_server()?;
-            return tenants::hostile::measure(&server, |case| self.wants(case), divisor);
-        }
-        if self.tenants {
-            self.check_names(&tenants::names().collect::<Vec<_>>())?;
-            let [(_, etcd), (_, server)] = self.programs()?;
-            return tenants::measure([&etcd, &server], |case| self.wants(case), divisor);
         }
         if self.endurance {
             self.check_names(&endurance::names().collect::<Vec<_>>())?;

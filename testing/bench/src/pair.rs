@@ -65,10 +65,6 @@ impl Side {
         Ok(Self { name, member, others })
     }
 
-    pub(super) fn members(&self) -> impl Iterator<Item = &Member> {
-        self.others.iter().chain([&self.member])
-    }
-
     pub(super) fn members_mut(&mut self) -> impl Iterator<Item = &mut Member> {
         self.others.iter_mut().chain([&mut self.member])
     }
@@ -156,17 +152,6 @@ impl Side {
             disk.allocated += metadata.blocks() * 512;
         }
         Ok(disk)
-    }
-
-    /// The blocks of all members on the disk.
-    pub(super) fn allocated_megabytes(&self) -> Result<f64> {
-        let mut bytes = 0;
-        for member in self.members() {
-            let files = workspace::walk(&member.data_dir())?.into_iter();
-            let sizes = files.filter_map(|path| Some(path.metadata().ok()?.blocks() * 512));
-            bytes += sizes.sum::<u64>();
-        }
-        Ok(bytes as f64 / 1e6)
     }
 
     /// A value from `/metrics`; 0 if the server does not have it.

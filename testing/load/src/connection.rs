@@ -32,9 +32,7 @@ impl Connection {
         let mut out = Vec::new();
         let protocol = match &template.dialect {
             Dialect::Http => Protocol::Http1(Http1::default()),
-            Dialect::Grpc { token, host, .. } => {
-                Protocol::Http2(Box::new(Http2::new(token, host, &mut out)))
-            }
+            Dialect::Grpc { token, .. } => Protocol::Http2(Box::new(Http2::new(token, &mut out))),
         };
         Ok(Self { socket, protocol, out, due: vec![0; slots] })
     }

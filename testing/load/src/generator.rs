@@ -17,11 +17,11 @@ use crate::watch::{self, WatchSummary};
 use crate::work::{Pace, Schedule, Work};
 
 /// Maximum time without any response while requests are pending.
-pub(crate) const SILENCE_MS: u16 = 20_000;
+const SILENCE_MS: u16 = 20_000;
 /// Distinguishes the epoll tokens of watchers from those of request connections.
 const WATCHER: u64 = 1 << 32;
-pub(crate) const TIMER: u64 = u64::MAX;
-pub(crate) const BUFFER_BYTES: usize = 256 << 10;
+const TIMER: u64 = u64::MAX;
+const BUFFER_BYTES: usize = 256 << 10;
 
 /// Distribution of the clients over connections. Each client has one pending request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -73,7 +73,7 @@ pub struct Report {
     pub event_latencies: Histogram,
     /// CPU time of the load generator.
     pub generator_cpu: Duration,
-    pub(crate) created: u64,
+    created: u64,
 }
 
 impl Report {
@@ -82,7 +82,7 @@ impl Report {
         self.done as f64 / self.elapsed.as_secs_f64()
     }
 
-    pub(crate) fn add_response(&mut self, result: Result<(), ResponseError>, latency: u64) {
+    fn add_response(&mut self, result: Result<(), ResponseError>, latency: u64) {
         match result {
             Ok(()) => {
                 self.done += 1;
@@ -95,11 +95,7 @@ impl Report {
         }
     }
 
-    pub(crate) fn add_events(
-        &mut self,
-        response: Option<WatchSummary>,
-        now: u64,
-    ) -> io::Result<()> {
+    fn add_events(&mut self, response: Option<WatchSummary>, now: u64) -> io::Result<()> {
         let response = response.filter(|response| !response.is_canceled);
         let response = response.ok_or_else(|| io::Error::other("a watch was canceled"))?;
         self.created += u64::from(response.is_created);

@@ -14,12 +14,12 @@ const FIRST_OF_TABLE: usize = 62;
 const MAX_ENTRIES: usize = 127 - FIRST_OF_TABLE;
 
 /// The fields of every request: the name or its index in the static table, and the value.
-const FIELDS: [(Name, &str); 3] = [
+const FIELDS: [(Name, &str); 4] = [
+    (Name::Static(1), "127.0.0.1"),
     (Name::Static(31), "application/grpc"),
     (Name::Literal("te"), "trailers"),
     (Name::Static(58), "quorate-load/0.1"),
 ];
-const AUTHORITY: Name = Name::Static(1);
 const PATH: Name = Name::Static(4);
 
 #[derive(Clone, Copy)]
@@ -33,8 +33,6 @@ enum Name {
 pub(crate) struct Table {
     /// Sent with every request, unless it is empty.
     pub(crate) token: String,
-    /// Sent instead of the address, unless it is empty.
-    pub(crate) host: String,
     /// Newest first, as HPACK numbers them.
     values: VecDeque<String>,
 }
@@ -44,11 +42,6 @@ impl Table {
         // :method POST and :scheme http are in the static table.
         out.extend([0x83, 0x86]);
         self.write(PATH, path, out);
-        if self.host.is_empty() {
-            self.write(AUTHORITY, "127.0.0.1", out);
-        } else {
-            self.write(AUTHORITY, &self.host.clone(), out);
-        }
         for (name, value) in FIELDS {
             self.write(name, value, out);
         }

@@ -63,10 +63,9 @@ pub(crate) struct Http2 {
 
 impl Http2 {
     /// Creates a connection and writes the client's preface.
-    pub(crate) fn new(token: &str, host: &str, out: &mut Vec<u8>) -> Self {
+    pub(crate) fn new(token: &str, out: &mut Vec<u8>) -> Self {
         let mut table = Table::default();
         token.clone_into(&mut table.token);
-        host.clone_into(&mut table.host);
         out.extend(PREFACE);
         let mut settings = Vec::new();
         // HEADER_TABLE_SIZE, ENABLE_PUSH, INITIAL_WINDOW_SIZE.

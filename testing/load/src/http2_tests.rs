@@ -22,7 +22,7 @@ fn call(slot: usize, is_stream: bool) -> Call {
 /// A connection with a pending call in slot 3, on stream 1.
 fn under_way(is_stream: bool) -> Http2 {
     let mut out = Vec::new();
-    let mut http = Http2::new("", "", &mut out);
+    let mut http = Http2::new("", &mut out);
     http.request(call(3, is_stream), b"\0\0\0\0\0", &mut out);
     http
 }

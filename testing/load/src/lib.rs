@@ -13,7 +13,6 @@
 
 mod connection;
 pub mod cpu;
-mod crowd;
 mod event;
 mod generator;
 mod histogram;
@@ -24,7 +23,6 @@ mod template;
 mod watch;
 mod work;
 
-pub use crowd::Crowd;
 pub use generator::{Generator, Report, Spread};
 pub use histogram::Histogram;
 pub use template::{DIGITS, FILLER, TIME, Template};

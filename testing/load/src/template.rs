@@ -26,9 +26,9 @@ pub struct Template {
 /// The protocol of requests.
 #[derive(Clone, Debug)]
 pub(crate) enum Dialect {
-    /// gRPC over HTTP/2, with the method's path, the client's token (empty without
-    /// authentication), and the host (empty for the address).
-    Grpc { path: String, token: String, host: String },
+    /// gRPC over HTTP/2, with the method's path and the client's token (empty without
+    /// authentication).
+    Grpc { path: String, token: String },
     /// HTTP/1.1; the template contains the complete request.
     Http,
 }
@@ -55,8 +55,7 @@ impl Template {
         let mut bytes = vec![0];
         bytes.extend(length.to_be_bytes());
         bytes.extend(message);
-        let dialect =
-            Dialect::Grpc { path: path.to_owned(), token: String::new(), host: String::new() };
+        let dialect = Dialect::Grpc { path: path.to_owned(), token: String::new() };
         Self::new(dialect, bytes, min_response_bytes + FRAME_BYTES)
     }
 
@@ -64,14 +63,6 @@ impl Template {
     pub fn with_token(mut self, new: &str) -> Self {
         if let Dialect::Grpc { token, .. } = &mut self.dialect {
             new.clone_into(token);
-        }
-        self
-    }
-
-    /// Sets the host of a gRPC call. All calls on a connection have that of the first.
-    pub fn with_host(mut self, new: &str) -> Self {
-        if let Dialect::Grpc { host, .. } = &mut self.dialect {
-            new.clone_into(host);
         }
         self
     }

@@ -15,6 +15,4 @@ pub mod check;
 pub mod history;
 mod model;
 
-pub use model::{
-    Dir, Due, File, Lease, Mirror, Model, Name, Times, check_shape, is_below, key_value,
-};
+pub use model::{Dir, Due, File, Lease, Model, Name, Times, check_shape, is_below, key_value};

@@ -1,13 +1,10 @@
 //! The reference store: the current state and the complete history.
 
 mod apply;
-mod jobs;
 mod members;
-mod mirror;
 mod past;
 mod records;
 mod shape;
-mod tenants;
 mod tree;
 mod txn;
 mod users;
@@ -15,15 +12,13 @@ mod users;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_store::command::{Op, Operation, Range, Txn};
-use quorate_store::job::{Job, JobId};
-use quorate_store::tenant::Tenant;
 use quorate_store::tree::Event;
-use quorate_store::{Alarm, AlarmBy, KeyRange, MemberInfo, Requester, StoreId};
+use quorate_store::{Alarm, AlarmBy, KeyRange, MemberInfo, Requester};
 
 use past::Log;
 use users::Users;
 
-pub use records::{Dir, Due, File, Lease, Mirror, Name, Times, is_below, key_value};
+pub use records::{Dir, Due, File, Lease, Name, Times, is_below, key_value};
 pub use shape::check_shape;
 
 /// The reference store.
@@ -53,16 +48,6 @@ pub struct Model {
     pub dir_log: Log<Dir>,
     /// Every event that v2 watchers can receive.
     pub tree_log: Vec<Event>,
-    /// Whose store this is; `None` for the default store.
-    pub tenant: Option<Tenant>,
-    /// The stores of the tenants.
-    pub tenants: BTreeMap<StoreId, Model>,
-    /// The newest store, also if it no longer exists.
-    pub last_store: StoreId,
-    /// All jobs that were ever started.
-    pub jobs: BTreeMap<JobId, Job>,
-    /// Its state as a copy, while a job fills it.
-    pub mirror: Option<Mirror>,
     users: Users,
 }
 
@@ -89,11 +74,6 @@ impl Model {
             file_log: Log::default(),
             dir_log: Log::default(),
             tree_log: Vec::new(),
-            tenant: None,
-            tenants: BTreeMap::new(),
-            last_store: StoreId::DEFAULT,
-            jobs: BTreeMap::new(),
-            mirror: None,
             users: Users::default(),
         }
     }

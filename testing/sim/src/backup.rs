@@ -26,5 +26,5 @@ mod stats;
 mod world;
 
 pub use raft::backup_on_raft;
-pub use run::{backup, backup_with_tenants};
+pub use run::backup;
 pub use stats::BackupStats;

@@ -11,10 +11,10 @@ mod clients;
 mod connections;
 mod failover;
 mod faults;
-mod jobs;
 mod keep_alives;
 mod lease_calls;
 mod leases;
+mod limits;
 mod lock;
 mod places;
 mod plan;
@@ -22,8 +22,6 @@ mod repair;
 mod settle;
 mod sites;
 mod stalls;
-mod tenant_space;
-mod tenants;
 mod transfers;
 mod users;
 mod watches;
@@ -33,7 +31,7 @@ use std::fmt::Arguments;
 
 use quorate_member::{Committed, Halt, Input};
 use quorate_store::command::{Operation, RequestId};
-use quorate_store::{MemberChange, Outcome, Requester, StoreId};
+use quorate_store::{MemberChange, Outcome, Requester};
 
 pub use alarms::{
     hung_checkpoint_on_small_disk, newcomer_with_small_disk, orphaned_alarm,
@@ -45,10 +43,10 @@ pub use failover::{
     flapping_links, hung_follower, lost_leader, read_in_minority, removal_at_hung_leader,
 };
 pub use faults::{concurrent_changes, last_of_two, third_of_three};
-pub use jobs::{JOB_CASES, JOB_STEPS, JobStats, jobs};
 pub use keep_alives::{KeepAliveStats, keep_alive_streams};
 pub use lease_calls::LeaseCallStats;
 pub use leases::lease_at_failover;
+pub use limits::{full_disks, full_quota};
 pub use lock::shared_lock;
 pub use places::few_at_once;
 pub use plan::ClusterPlan;
@@ -60,8 +58,6 @@ pub use stalls::{
     hung_checkpoint, hung_checkpoint_with_little_memory, slow_disk, slow_disks,
     state_during_checkpoint, stopped_leader, unsynced_term,
 };
-pub use tenant_space::{full_default_store, full_disks, full_tenant};
-pub use tenants::short_suspensions;
 pub use transfers::{broken_transfers, hung_receiver, late_newcomer, lost_sender};
 
 use crate::disk::Crash;
@@ -105,53 +101,23 @@ pub struct ClusterStats {
     pub written_locked: u64,
     /// Writes refused because the lock was lost.
     pub refused_unlocked: u64,
-    /// What happened to tenants.
-    pub tenants: TenantStats,
+    /// Reads while a command was paused between two slices.
+    pub paused_reads: u64,
+    /// Snapshots whose revision was compacted meanwhile.
+    pub outdated_snapshots: u64,
+    /// Compactions that a member proposed by itself.
+    pub automatic_compactions: u64,
+    /// Writes that were refused for space at a member whose disk was not full.
+    pub over_quota: u64,
+    /// Writes that were refused at a member whose disk was full.
+    pub refused_for_disk: u64,
     /// Statistics of the run.
     pub tally: Tally,
-}
-
-/// Events of a run with tenants.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct TenantStats {
-    /// Commands of tenants that succeeded.
-    pub executed: u64,
-    /// Commands for a store that was deleted, replaced or not active.
-    pub closed: u64,
-    /// Commands that exceeded a limit.
-    pub exceeded: u64,
-    /// Commands of a user who lacks the permission in that tenant.
-    pub denied: u64,
-    /// Commits of restores.
-    pub replaced: u64,
-    /// Commands for a job that has expired, including its expiry.
-    pub expired_jobs: u64,
-    /// Stores that a job was filling when a member received them in a state transfer.
-    pub loaded_filling: u64,
-    /// The same for prepared stores.
-    pub loaded_prepared: u64,
-    /// The same for held stores.
-    pub loaded_held: u64,
-    /// Changes of a tenant that had moved, which were refused.
-    pub refused_after_move: u64,
-    /// Stores that were deleted while a member was sending its state.
-    pub deleted_in_transfer: u64,
-    /// Reads of a tenant while one of the commands was paused.
-    pub paused_reads: u64,
-    /// Snapshots of a tenant whose revision was compacted, or whose store was deleted, meanwhile.
-    pub outdated_snapshots: u64,
-    /// Compactions that a member proposed because of the limit on the history.
-    pub automatic_compactions: u64,
-    /// Writes that were refused for the quota of their tenant.
-    pub over_quota: u64,
-    /// Writes that were refused for a full disk or an alarm of the default store.
-    pub stopped_by_cluster: u64,
 }
 
 /// A client's request to renew a lease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RenewalRequest {
-    pub(crate) store: StoreId,
     pub(crate) lease: i64,
     pub(crate) sent_ms: u64,
 }
@@ -169,9 +135,8 @@ pub struct Cluster {
     requests: Requests,
     renewals: BTreeMap<ReadKey, RenewalRequest>,
     /// The entry that last granted each lease.
-    granted: BTreeMap<(StoreId, i64), u64>,
-    /// Writes of tenants that wait for their admission, each with its member and the number of
-    /// that process.
+    granted: BTreeMap<i64, u64>,
+    /// Writes that wait for their admission, each with its member and the number of that process.
     writes: Vec<((u64, u64), WaitingWrite)>,
     watching: Vec<Watching>,
     /// Reads answered in this turn.
@@ -500,16 +465,12 @@ impl Cluster {
             MemberEvent::Installed(index) => {
                 self.note(format_args!("{id} installed {index}"));
                 self.stats.installed += 1;
-                self.count_loaded_phases(id);
                 self.requests.give_up(start);
             }
-            MemberEvent::Proposes(StoreId::DEFAULT, operation) => {
-                self.propose(id, &operation);
-            }
-            MemberEvent::Proposes(store, operation) => {
+            MemberEvent::Proposes(operation) => {
                 let compacts = matches!(operation, Operation::Compact { .. });
-                self.stats.tenants.automatic_compactions += u64::from(compacts);
-                self.propose_as(&Requester::Member, id, store, &operation);
+                self.stats.automatic_compactions += u64::from(compacts);
+                self.propose(id, &operation);
             }
         }
     }
@@ -519,10 +480,7 @@ impl Cluster {
         if let Operation::LeaseGrant { id, .. } = &new.operation
             && new.is_ok
         {
-            self.granted.insert((new.store, *id), new.index);
-        }
-        if self.plan.has_tenants {
-            self.follow_tenants(new);
+            self.granted.insert(*id, new.index);
         }
         let Operation::Member { id, change } = &new.operation else {
             return;
@@ -583,27 +541,18 @@ impl Cluster {
     }
 
     fn propose(&mut self, id: u64, operation: &Operation) -> Option<RequestId> {
-        self.propose_for(id, StoreId::DEFAULT, operation)
-    }
-
-    /// Sends a command for a store to member `id`, as one of the store's clients.
-    fn propose_for(&mut self, id: u64, store: StoreId, operation: &Operation) -> Option<RequestId> {
-        let requester = match store {
-            StoreId::DEFAULT => self.requester_of(operation),
-            _ => self.requester_in_tenant(operation),
-        };
-        self.propose_as(&requester, id, store, operation)
+        let requester = self.requester_of(operation);
+        self.propose_as(&requester, id, operation)
     }
 
     fn propose_as(
         &mut self,
         requester: &Requester,
         id: u64,
-        store: StoreId,
         operation: &Operation,
     ) -> Option<RequestId> {
         let node = self.nodes.get_mut(&id).filter(|node| node.is_serving())?;
-        Some(self.requests.send(node, (requester, store), operation, self.now_ms))
+        Some(self.requests.send(node, requester, operation, self.now_ms))
     }
 
     /// The result that a client has received.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_store::command::Range;
 use quorate_store::tree::View;
 use quorate_store::{
-    ClusterTime, KeyRange, ReadError, Refusal, ReplicatedState, Revision, Store, StoreId, Values,
+    ClusterTime, KeyRange, ReadError, Refusal, ReplicatedState, Revision, Store, Values,
 };
 
 use crate::rng::Rng;
@@ -22,14 +22,8 @@ pub(crate) fn everything() -> KeyRange {
 
 /// Compares reads at the current and some past revisions with the model.
 pub(crate) fn check_state(model: &Model, store: &Store, values: &dyn Values, rng: &mut Rng) {
-    assert_eq!(store.tenant(), model.tenant.as_ref(), "the tenant");
     assert_eq!(store.revision().get(), model.revision, "the revision");
     assert_eq!(store.compacted(), model.compacted, "the last compaction");
-    assert_eq!(store.is_incomplete(), model.is_incomplete(), "the copy");
-    // Nobody can read it yet.
-    if store.is_incomplete() {
-        return;
-    }
     let oldest = model.oldest().max(1);
     let span = model.revision - oldest + 1;
     let past = [0; 3].map(|_| oldest + rng.below(span));
@@ -54,21 +48,8 @@ pub(crate) fn check_state(model: &Model, store: &Store, values: &dyn Values, rng
         assert_eq!(keys, expected, "keys of lease {id}");
     }
     let next = model.dues().into_keys().next();
-    let next = next.filter(|_| model.is_active());
     let next = next.map(|(at, ..)| ClusterTime(at));
     assert_eq!(store.next_deadline(), next, "the next deadline");
-}
-
-/// Compares the jobs with the model of the cluster.
-pub(crate) fn check_jobs(model: &Model, state: &ReplicatedState) {
-    let jobs: BTreeMap<_, _> = state.jobs().map(|job| (&job.id, job)).collect();
-    assert!(jobs.into_iter().eq(&model.jobs), "the jobs");
-}
-
-/// Whether a command of any store is paused.
-pub(crate) fn is_paused(state: &ReplicatedState) -> bool {
-    let mut stores = state.stores(StoreId::DEFAULT);
-    stores.any(|(_, store)| store.is_paused())
 }
 
 pub(crate) fn rows(state: &ReplicatedState) -> Vec<Vec<u8>> {

@@ -15,13 +15,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_log::EntryAt;
 use quorate_member::{Committed, Purged, StateMachine};
-use quorate_store::command::{Operation, RequestId, TENANT_FORMAT};
+use quorate_store::command::{Operation, RequestId};
 use quorate_store::{
-    AlarmBy, BytesError, ClusterTime, Command, KeyVersion, MemberInfo, Outcome, ReplicatedState,
-    StoreId, Value, ValueAt, Values, key_row, key_versions,
+    BytesError, ClusterTime, Command, KeyVersion, MemberInfo, Outcome, ReplicatedState, Value,
+    ValueAt, Values, key_row, key_versions,
 };
 
-use crate::compare::{check_jobs, check_revision, check_state, is_paused, rows};
+use crate::compare::{check_revision, check_state, rows};
 use crate::member::SimMember;
 use crate::requests::Requests;
 use crate::rng::Rng;
@@ -54,7 +54,6 @@ struct Entry {
 #[derive(Debug)]
 pub(crate) struct NewCommand {
     pub(crate) index: u64,
-    pub(crate) store: StoreId,
     pub(crate) operation: Operation,
     pub(crate) is_ok: bool,
 }
@@ -146,7 +145,7 @@ impl Ledger {
                 entry: entry.clone(),
                 outcome,
                 digest: state.digest(),
-                revision: state.default_store().revision().get(),
+                revision: state.store().revision().get(),
                 sent_ms: if is_internal { 0 } else { sent },
             })
         };
@@ -165,23 +164,9 @@ impl Ledger {
         assert!(command.time >= before, "P5: cluster time steps back");
         let times = Times { sent, now: now_ms };
         let expected = self.model.apply(&command, times);
-        let (store, operation) = (command.store, command.operation);
-        assert_eq!(
-            outcome, expected,
-            "P3, LEDGER-2, TENANT-1: entry {index} for {store:?}: {operation:?}"
-        );
-        let is_for_tenants = match operation {
-            Operation::Tenant(_) => true,
-            Operation::Alarm { by: AlarmBy::Quota, .. } => {
-                self.model.last_store != StoreId::DEFAULT
-            }
-            _ => store != StoreId::DEFAULT,
-        };
-        assert!(
-            entry.data[0] < TENANT_FORMAT || is_for_tenants,
-            "TENANT-4: the format of entry {index}"
-        );
-        let new = NewCommand { index, store, operation, is_ok: outcome.result.is_ok() };
+        let operation = command.operation;
+        assert_eq!(outcome, expected, "P3, LEDGER-2: entry {index}: {operation:?}");
+        let new = NewCommand { index, operation, is_ok: outcome.result.is_ok() };
         (known, Some(new))
     }
 
@@ -198,35 +183,19 @@ impl Ledger {
         }
     }
 
-    /// Compares reads of one store with its model: fully if the member has applied everything,
+    /// Compares reads with the model: fully if the member has applied everything,
     /// otherwise at two revisions.
-    pub(crate) fn check_reads(&self, member: &SimMember, id: StoreId, rng: &mut Rng) {
+    pub(crate) fn check_reads(&self, member: &SimMember, rng: &mut Rng) {
         let (state, (applied, _)) = (member.state_machine.state(), member.state_machine.applied());
-        if is_paused(state) && !member.has_diverged {
+        let store = state.store();
+        let model = &self.model;
+        if store.is_paused() && !member.has_diverged {
             let digest = self.digest_at(applied);
             assert!(digest.is_none_or(|digest| digest == state.digest()), "SLICE-1: the digest");
         }
-        let is_current = applied == self.last_index() && !is_paused(state);
-        if is_current {
-            let found = state.stores(StoreId::DEFAULT).map(|(id, _)| id);
-            let expected = self.model.stores().map(|(id, _)| id);
-            assert!(found.eq(expected), "TENANT-2: the stores that exist");
-        }
-        let (Some(store), Some(model)) = (state.get(id), self.model.get(id)) else {
-            return;
-        };
-        if is_current {
-            if id == StoreId::DEFAULT {
-                check_jobs(model, state);
-            }
-            if id == StoreId::DEFAULT {
-                check_jobs(model, state);
-            }
+        if applied == self.last_index() && !store.is_paused() {
             check_state(model, store, &member.values, rng);
-        } else if store.revision().get() > 0
-            && !store.is_incomplete()
-            && !state.members().is_empty()
-        {
+        } else if store.revision().get() > 0 && !state.members().is_empty() {
             let oldest = store.oldest().get().max(1);
             let span = store.revision().get() - oldest + 1;
             let past = oldest + rng.below(span);
@@ -244,12 +213,8 @@ impl Ledger {
         let (found, expected) = (&member.state_machine, &self.reference);
         assert_eq!(found.time(), expected.time(), "cluster time of {member_id}");
         let (found, expected) = (found.state(), expected.state());
-        let sizes = |state: &ReplicatedState| {
-            let stores = state.walked_stores();
-            stores
-                .map(|(id, store)| (id, store.live_bytes(), store.key_count()))
-                .collect::<Vec<_>>()
-        };
+        let sizes =
+            |state: &ReplicatedState| (state.store().live_bytes(), state.store().key_count());
         assert_eq!(sizes(found), sizes(expected), "P10: the size of member {member_id}");
         let (found, expected) = (placeless(found), placeless(expected));
         assert_eq!(found, expected, "LEDGER-3: the state of member {member_id}");
@@ -311,8 +276,8 @@ pub(crate) fn describe(entry: &Committed) -> String {
     let Ok(command) = Command::decode(&entry.data) else {
         return of;
     };
-    let Command { id, time, store, operation, .. } = command;
+    let Command { id, time, operation, .. } = command;
     let operation: String = format!("{operation:?}").chars().take(160).collect();
     let id = (id.member, id.incarnation, id.counter);
-    format!("{of} at {}, request {id:?} for store {}: {operation}", time.0, store.0)
+    format!("{of} at {}, request {id:?}: {operation}", time.0)
 }

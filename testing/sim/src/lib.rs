@@ -9,7 +9,6 @@
 //!
 //! See docs/internals/simulation.md.
 
-mod accounts;
 mod admission;
 mod backup;
 pub mod cluster;
@@ -32,22 +31,18 @@ mod trace;
 mod wake_flag;
 mod watch;
 mod watchers;
-mod worker;
 mod workload;
 mod world;
 
 pub use admission::{
     AdmissionStats, disaster, join, loss_during_promotion, peer_admission, write_admission,
 };
-pub use backup::{BackupStats, backup, backup_on_raft, backup_with_tenants};
-pub use cluster::{
-    ClusterPlan, ClusterStats, JOB_CASES, JOB_STEPS, JobStats, KeepAliveStats, cluster, jobs,
-    keep_alive_streams,
-};
+pub use backup::{BackupStats, backup, backup_on_raft};
+pub use cluster::{ClusterPlan, ClusterStats, KeepAliveStats, cluster, keep_alive_streams};
 pub use plan::Plan;
 pub use rng::Rng;
 pub use runs::{
-    Budget, CrashPointStats, KINDS, crash_points, full_disk, reserve_used_up, swarm, tenants,
+    Budget, CrashPointStats, KINDS, crash_points, full_disk, limits, reserve_used_up, swarm,
 };
 pub use scenario::{Scenario, regression_seeds, seeds_for};
 pub use tally::{Fault, Tally};

@@ -235,7 +235,7 @@ fn print_faults(tally: &Tally) {
 /// Returns the kinds of faults that the failing run does not need: it still fails without them.
 fn shrink(failure: &Failure, without: &[Fault], bug: Option<Bug>) -> Vec<Fault> {
     let mut needless = without.to_vec();
-    if !matches!(failure.scenario, Scenario::Members | Scenario::Tenants) {
+    if !matches!(failure.scenario, Scenario::Members | Scenario::Limits) {
         // Only these scenarios can leave out faults.
         return needless;
     }

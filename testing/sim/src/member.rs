@@ -9,7 +9,7 @@ mod open;
 mod snapshot;
 mod sockets;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use quorate_backup::Backlog;
 use quorate_driver::{
@@ -22,7 +22,7 @@ use quorate_member::{
     ReadId, Renewal, Resources, Space, StateLimits, StateMachine, Status,
 };
 use quorate_store::command::{Proposal, RequestId};
-use quorate_store::{Operation, Outcome, StoreId};
+use quorate_store::{Operation, Outcome};
 
 use crate::disk::SimDisk;
 use crate::network::{Dial, Socket};
@@ -85,8 +85,8 @@ pub(crate) enum MemberEvent {
     NotDone(u64),
     /// A received snapshot replaced the state. It may include the results of pending requests.
     Installed(u64),
-    /// The member proposes a command of its own for this store.
-    Proposes(StoreId, Operation),
+    /// The member proposes a command of its own.
+    Proposes(Operation),
 }
 
 pub(crate) struct SimMember {
@@ -107,8 +107,6 @@ pub(crate) struct SimMember {
     pub(crate) kinds: std::sync::Arc<quorate_member::Kinds>,
     /// The writes that were refused for space since the last decision of `upkeep`.
     pub(crate) refusals: Space,
-    /// The largest of them in each tenant whose quota is full, in bytes.
-    pub(crate) tenant_refusals: BTreeMap<StoreId, u64>,
     /// Copies of its files from before repairs.
     pub(crate) kept_disks: Vec<SimDisk>,
     log: LogWriter<SimDisk, SimFiles>,
@@ -133,7 +131,7 @@ pub(crate) struct SimMember {
     ready_reads: Vec<ReadId>,
     /// Decides when the threads of clients run.
     rng: Rng,
-    /// That of a tenant, for a client.
+    /// The snapshot that a client is taking.
     snapshot: Option<Snapshot>,
     /// The replacement for a corrupt value, on its way to the log.
     repairing: Option<Relocation>,
@@ -261,8 +259,8 @@ impl SimMember {
         self.turn.inputs.push(input);
     }
 
-    pub(crate) fn renew(&mut self, now: Now, store: StoreId, lease: i64) -> Renewal {
-        self.member.consensus_mut().renew(now, store, lease)
+    pub(crate) fn renew(&mut self, now: Now, lease: i64) -> Renewal {
+        self.member.consensus_mut().renew(now, lease)
     }
 
     pub(crate) fn log_is_idle(&self) -> bool {

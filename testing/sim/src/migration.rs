@@ -6,6 +6,7 @@
 //! `network` loses and delays its requests, `clients` write and take a lock meanwhile, and `checks`
 //! has the invariants.
 
+mod api;
 mod checks;
 mod clients;
 mod cluster;

@@ -217,12 +217,6 @@ impl Network {
         !self.is_cut(pair) && !self.stalled.contains(&pair)
     }
 
-    /// Whether a state is in flight.
-    pub(crate) fn has_transfer(&self) -> bool {
-        let mut connections = self.connections.iter();
-        connections.any(|connection| connection.purpose != Purpose::Link && connection.is_open())
-    }
-
     /// Delivers the frames that are due.
     pub(crate) fn run(&mut self, now_ms: u64, rng: &mut Rng) {
         self.connections.retain_mut(|connection| {

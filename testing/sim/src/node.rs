@@ -45,8 +45,8 @@ pub(crate) struct SimNode {
     pub(crate) disk_pace: u64,
     /// Number of new checkpoints needed until none contains a diverged state.
     pub(crate) diverged_checkpoints: u8,
-    /// Its state may have differed from the others' up to this index. A difference ends without a
-    /// repair if its tenant is deleted.
+    /// Its state may have differed from the others' up to this index. A report of that may arrive
+    /// after the difference has ended.
     pub(crate) diverged_until: u64,
     /// Number of new checkpoints needed until a restart no longer reads a value that was repaired.
     /// The replay of an entry before the repair would fail, and cost the member its log.

@@ -90,14 +90,14 @@ impl Oracle {
     /// Delivers the events of up to `max` changes to each watcher.
     pub(crate) fn poll_watchers(&mut self, member: &SimMember, max: usize) -> usize {
         let (store, values, model) =
-            (member.state_machine.default_store(), &member.values, &self.ledger.model);
+            (member.state_machine.store(), &member.values, &self.ledger.model);
         self.watchers.iter_mut().map(|watcher| watcher.poll(store, values, model, max)).sum()
     }
 
     /// Compares the complete retained history with the model, and the state with the ledger's.
     pub(crate) fn check_all(&mut self, member: &SimMember) {
         let (model, values) = (&self.ledger.model, &member.values);
-        let store = member.state_machine.default_store();
+        let store = member.state_machine.store();
         watchers::replay(store, values, model, model.oldest().max(1));
         self.ledger.check_full_state(member);
         let state = member.state_machine.state();

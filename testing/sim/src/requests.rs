@@ -11,7 +11,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use quorate_store::command::{Operation, Proposal, RequestId};
-use quorate_store::{ClusterTime, Command, Requester, StoreId};
+use quorate_store::{ClusterTime, Command, Requester};
 
 use crate::node::{ReadKey, SimNode};
 
@@ -50,12 +50,12 @@ impl Requests {
     pub(crate) fn send(
         &mut self,
         node: &mut SimNode,
-        (requester, store): (&Requester, StoreId),
+        requester: &Requester,
         operation: &Operation,
         at_ms: u64,
     ) -> RequestId {
         let (id, wall) = (node.next_request(), node.now(at_ms).wall);
-        let proposal = || Proposal::for_store(store, requester, id, wall, operation);
+        let proposal = || Proposal::requested_by(requester, id, wall, operation);
         node.running_mut().propose(proposal());
         let request = SentRequest {
             entry: proposal().stamp(ClusterTime(0)),
@@ -86,7 +86,7 @@ impl Requests {
             "REQUEST-1: {id:?} was reported as not done, and is entry {index}"
         );
         let (requester, operation) = (&command.requester, &command.operation);
-        let entry = Proposal::for_store(command.store, requester, id, command.wall, operation);
+        let entry = Proposal::requested_by(requester, id, command.wall, operation);
         let entry = entry.stamp(ClusterTime(0));
         assert_eq!(entry, request.entry, "REQUEST-1: {id:?} is not as it was asked");
         request.at_ms

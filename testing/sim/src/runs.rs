@@ -6,11 +6,11 @@ use crate::cluster::SITE_SCRIPTS;
 use crate::cluster::{
     ClusterPlan, ClusterStats, Script, broken_transfers, cluster, concurrent_changes,
     corrupt_disks, corrupt_leader, diverged_leader, few_at_once, flapping_links,
-    forgotten_connections, full_default_store, full_disks, full_tenant, hung_checkpoint,
-    hung_follower, hung_receiver, last_of_two, late_forward, late_newcomer, lease_at_failover,
-    lost_leader, lost_sender, missed_put, quarantined_successor, read_in_minority,
-    removal_at_hung_leader, rolled_back, shared_lock, short_suspensions, slow_disk, slow_disks,
-    state_during_checkpoint, stopped_leader, third_of_three, unsynced_term,
+    forgotten_connections, full_disks, full_quota, hung_checkpoint, hung_follower, hung_receiver,
+    last_of_two, late_forward, late_newcomer, lease_at_failover, lost_leader, lost_sender,
+    missed_put, quarantined_successor, read_in_minority, removal_at_hung_leader, rolled_back,
+    shared_lock, slow_disk, slow_disks, state_during_checkpoint, stopped_leader, third_of_three,
+    unsynced_term,
 };
 use crate::disk::Crash;
 use crate::plan::Plan;
@@ -21,6 +21,8 @@ use crate::world::{MemberStats, World};
 
 /// Number of kinds of runs. A seed's kind is `seed % KINDS`.
 pub const KINDS: u64 = 16;
+/// A quota that the random requests of clients fill.
+const LIMITS_QUOTA_BYTES: u64 = 12 << 10;
 
 /// Runs a single member or a cluster, as `seed` selects.
 pub(crate) fn run(seed: u64, without: &[Fault], trace: Trace) -> Tally {
@@ -43,25 +45,27 @@ pub(crate) fn run(seed: u64, without: &[Fault], trace: Trace) -> Tally {
     run(plan, trace).1.tally
 }
 
-/// Runs a cluster with tenants, and with the faults that `seed` selects.
+/// Runs a cluster whose writes pass admission, with the faults and the quota that `seed` selects.
 ///
 /// # Panics
 /// If a promise is broken; the message names it.
-pub fn tenants(seed: u64, without: &[Fault], trace: Trace) -> ClusterStats {
+pub fn limits(seed: u64, without: &[Fault], trace: Trace) -> ClusterStats {
     let (draw, run): (fn(u64) -> ClusterPlan, Script) = match seed % KINDS {
-        0 => (ClusterPlan::draw, full_tenant),
+        0 => (ClusterPlan::draw, full_quota),
         1 => (ClusterPlan::ailing, full_disks),
         2 => (ClusterPlan::lone_voter, cluster),
         3 => (ClusterPlan::membership_churn, cluster),
         4 => (ClusterPlan::hunted, cluster),
         5 => (ClusterPlan::ailing, missed_put),
         6 => (ClusterPlan::ailing, corrupt_disks),
-        7 => (ClusterPlan::draw, short_suspensions),
-        9 => (ClusterPlan::ailing, full_default_store),
         _ => (ClusterPlan::draw, cluster),
     };
     let mut plan = draw(seed);
-    (plan.has_tenants, plan.without) = (true, without.to_vec());
+    plan.has_limits = true;
+    plan.without = without.to_vec();
+    if (seed / KINDS).is_multiple_of(2) {
+        plan.sizes.quota_bytes = Some(LIMITS_QUOTA_BYTES);
+    }
     run(plan, trace).1
 }
 

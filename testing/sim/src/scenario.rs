@@ -6,8 +6,8 @@ use clap::ValueEnum;
 use quorate_planted::Bug;
 
 use crate::admission::{disaster, join, peer_admission, write_admission};
-use crate::backup::{backup, backup_on_raft, backup_with_tenants};
-use crate::cluster::{jobs, keep_alive_streams};
+use crate::backup::{backup, backup_on_raft};
+use crate::cluster::keep_alive_streams;
 use crate::migration;
 use crate::runs::{self, KINDS};
 use crate::tally::{Fault, Tally};
@@ -18,8 +18,8 @@ use crate::trace::Trace;
 pub enum Scenario {
     /// One member or a cluster, on faulty disks and networks.
     Members,
-    /// Clusters and backups with tenants, which are created, suspended, deleted, and have jobs.
-    Tenants,
+    /// Clusters with faults, whose clients fill the quota and the disks, and take snapshots.
+    Limits,
     /// Members that are wiped, copied, removed, restored or forced, and their handshakes.
     Peers,
     /// Servers with `--join` that are wiped, duplicated, renamed, moved, resized and stopped.
@@ -34,12 +34,8 @@ pub enum Scenario {
     KeepAlives,
     /// `quorate migrate` between the reference model and a store, with kills and late requests.
     Migration,
-    /// Restores, clones and moves of a tenant in real clusters, interrupted at each step.
-    Jobs,
     /// Continuous backups to a faulty object store.
     Backup,
-    /// Hostile tenants that use up connections, memory, the log and the threads.
-    Accounts,
     /// Slow disks on all members, priorities, changing addresses, and copy-on-write file systems.
     Sites,
 }
@@ -50,7 +46,7 @@ impl Scenario {
         Self::value_variants()
     }
 
-    /// Runs one seed. [`Self::Members`] and [`Self::Tenants`] inject no faults of the kinds in
+    /// Runs one seed. [`Self::Members`] and [`Self::Limits`] inject no faults of the kinds in
     /// `without`.
     ///
     /// # Panics
@@ -58,8 +54,7 @@ impl Scenario {
     pub fn run(self, seed: u64, without: &[Fault], trace: Trace) -> Tally {
         let mut tally = match self {
             Self::Members => runs::run(seed, without, trace),
-            Self::Tenants if seed % KINDS == 8 => backup_with_tenants(seed, trace).tally,
-            Self::Tenants => runs::tenants(seed, without, trace).tally,
+            Self::Limits => runs::limits(seed, without, trace).tally,
             Self::Peers => peer_admission(seed, trace).tally,
             Self::Join => join(seed, trace).tally,
             Self::Rescue => disaster(seed, trace).tally,
@@ -67,9 +62,7 @@ impl Scenario {
             Self::Watches => crate::watch::run(seed, trace),
             Self::KeepAlives => keep_alive_streams(seed, trace).tally,
             Self::Migration => migration::run(seed, trace).0,
-            Self::Accounts => crate::accounts::run(seed, trace),
             Self::Sites => runs::small_site(seed, trace),
-            Self::Jobs => jobs(seed, trace).tally,
             Self::Backup if seed % 8 == 2 => backup_on_raft(seed, trace).tally,
             Self::Backup => backup(seed, trace).tally,
         };
@@ -201,28 +194,6 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::PipelinesAcrossCompaction => (Migration, 3385),
         Bug::ReturnsWithExpiredLease => (Migration, 11598),
         Bug::KeepsWindow => (Migration, 515),
-
-        // Tenants.
-        Bug::WritesToNeighbour => (Tenants, 79),
-        Bug::RenewsLeaseOfNeighbour => (Tenants, 95),
-        Bug::AcceptsLoginOfNeighbour => (Tenants, 159),
-        Bug::WalksNeighbour => (Tenants, 1),
-        Bug::ResumesBeforeSuspended => (Tenants, 23),
-        Bug::TenantAlarmHidesFullDisk => (Tenants, 284),
-        Bug::EvictsRequester | Bug::SkipsRest | Bug::ReleasesLaneInDebt => (Accounts, 1),
-
-        // Jobs.
-        Bug::WritesWhileHeld | Bug::RollbackKeepsHold | Bug::ForgetsVerdict => (Jobs, 21),
-        Bug::ExpiresFollower | Bug::CommitsUnprepared | Bug::ServesWithoutVerdict => (Jobs, 21),
-        Bug::AbortsWithoutVerdict => (Jobs, 26),
-        Bug::CommitsWithoutHold => (Jobs, 84),
-        Bug::CancelsPreparedCopy => (Jobs, 142),
-        Bug::ForgetsJobDeadlines => (Jobs, 8586),
-        Bug::CommitsIncompleteCopy => (Tenants, 8),
-        Bug::AcceptsFencedCopy => (Tenants, 11),
-        Bug::ExpiresRenewedJob => (Tenants, 27),
-        Bug::ChangesPreparedCopy | Bug::TakesOverPreparedCopy => (Tenants, 12),
-        Bug::PreparesAbortedCopy => (Tenants, 24),
 
         // Members.
         Bug::LyingDisk => (Members, 0),

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_member::admission::{Admission, Event, Host, Pools, Queue, Rejection, Step, Write};
+use quorate_member::admission::{Admission, Event, Host, Queue, Rejection, Step, Write};
 use quorate_member::{Kinds, StateLimits};
-use quorate_store::{CostLimits, Operation, Requester, StoreId};
+use quorate_store::{CostLimits, Operation, Requester};
 
 use crate::member::SimMember;
 use crate::node::{ReadKey, SimNode};
@@ -16,7 +16,6 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// A write that is not admitted yet.
 #[derive(Debug)]
 pub(crate) struct WaitingWrite {
-    pub(crate) store: StoreId,
     pub(crate) operation: Operation,
     admission: Admission,
     began_ms: Option<u64>,
@@ -44,19 +43,19 @@ struct Applicant<'a> {
 }
 
 impl WaitingWrite {
-    pub(crate) fn new(store: StoreId, operation: Operation) -> Self {
+    pub(crate) fn new(operation: Operation) -> Self {
         let admission = Admission::default();
-        Self { store, operation, admission, began_ms: None, read: None, event: None }
+        Self { operation, admission, began_ms: None, read: None, event: None }
     }
 
-    /// Takes the next step at a running member that has the store.
+    /// Takes the next step at a running member.
     pub(crate) fn advance(&mut self, node: &mut SimNode, queue: Queue, now_ms: u64) -> Progress {
         let member = node.running_mut();
         if let Some((_, deadline_ms)) = self.read.filter(|(id, _)| member.is_reading(*id)) {
             return if now_ms < deadline_ms { Progress::Waiting } else { Progress::Unavailable };
         }
         let (event, timeout) = match self.step(member, queue, now_ms) {
-            Step::Admit(..) => return Progress::Admitted,
+            Step::Admit => return Progress::Admitted,
             Step::Refuse(rejection) => return Progress::Refused(rejection),
             Step::Wait(event, timeout) => (event, timeout),
         };
@@ -68,14 +67,7 @@ impl WaitingWrite {
                 self.read = Some((key.2, now_ms + timeout.as_millis() as u64));
                 return Progress::Reading(key);
             }
-            Event::Alarm(mut refusal) if refusal.has_refused() => {
-                // A tenant has its own quota, but a full disk concerns the default store.
-                if self.store != StoreId::DEFAULT {
-                    let largest = member.tenant_refusals.entry(self.store).or_default();
-                    *largest = std::mem::take(&mut refusal.refused_for_quota).max(*largest);
-                }
-                member.refusals.merge(refusal);
-            }
+            Event::Alarm(refusal) if refusal.has_refused() => member.refusals.merge(refusal),
             Event::Alarm(_) | Event::Purge | Event::Queue(_) | Event::ResponseMemory(_) => {}
         }
         Progress::Waiting
@@ -83,17 +75,15 @@ impl WaitingWrite {
 
     fn step(&mut self, member: &SimMember, queue: Queue, now_ms: u64) -> Step {
         let state = member.state_machine.state();
-        let store = state.get(self.store).expect("the member has the store");
-        // Permissions and the limits of tenants are left to `apply`, where the model checks them.
+        // Permissions are left to `apply`, where the model checks them.
         let write = Write {
             requester: &Requester::Member,
             operation: &self.operation,
-            cost_limits: CostLimits::WIDE,
-            is_limited: false,
+            cost_limits: CostLimits::DEFAULT,
             timeout: TIMEOUT,
         };
         let elapsed_ms = now_ms - *self.began_ms.get_or_insert(now_ms);
-        self.admission.step(&write, (state, store), &Applicant { member, queue, elapsed_ms })
+        self.admission.step(&write, state, &Applicant { member, queue, elapsed_ms })
     }
 }
 
@@ -112,10 +102,6 @@ impl Host for Applicant<'_> {
 
     fn queue(&self) -> Queue {
         self.queue
-    }
-
-    fn pools(&self) -> Pools {
-        Pools { resources: self.member.resources, ..Pools::default() }
     }
 
     fn kinds(&self) -> Arc<Kinds> {

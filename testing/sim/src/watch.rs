@@ -212,7 +212,7 @@ impl Applier for Applying<'_> {
     }
 
     fn publish(&mut self, applied: &Applied) {
-        let has_gap = applied.notice.stores.values().any(|notice| notice.has_history_gap);
+        let has_gap = applied.notice.has_history_gap;
         let state = &self.world.state;
         state.hubs.publish(state.store(), self.before, has_gap);
         self.world.run_tasks(1);

@@ -5,8 +5,6 @@
 //! partly applied one.
 
 mod extremes;
-mod jobs;
-mod tenants;
 
 use bytes::Bytes;
 use quorate_store::command::{
@@ -16,9 +14,7 @@ use quorate_store::{Alarm, AlarmBy, AlarmKind, KeyRange, tree};
 
 use crate::plan::Plan;
 use crate::rng::Rng;
-pub(crate) use jobs::job_command;
 use quorate_model::Model;
-pub(crate) use tenants::{tenant_change, tenant_settings};
 
 /// Directories in v2. No file ever has these names.
 pub(crate) const DIRS: [&str; 4] = ["/t", "/t/d", "/t/d/in", "/t/e"];

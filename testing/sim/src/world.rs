@@ -10,7 +10,7 @@ use quorate_member::OpenError;
 use quorate_planted::planted;
 use quorate_store::command::Operation;
 use quorate_store::{
-    Alarm, AlarmBy, AlarmKind, ClusterTime, Command, MemberChange, Requester, StorageId, StoreId,
+    Alarm, AlarmBy, AlarmKind, ClusterTime, Command, MemberChange, Requester, StorageId,
 };
 
 use crate::compare::READS;
@@ -313,7 +313,7 @@ impl World {
                 let (_, needed) = self.reads.remove(at.expect("a read is answered once"));
                 assert!(index >= needed, "P2: a read at {index} misses entry {needed}");
             }
-            MemberEvent::Proposes(_, operation) => {
+            MemberEvent::Proposes(operation) => {
                 self.stats.full_disks +=
                     u64::from(matches!(operation, Operation::Alarm { raise: true, .. }));
                 self.propose(&operation);
@@ -384,8 +384,7 @@ impl World {
             // The server rejects it before it reaches the log.
             return;
         }
-        let client = (&Requester::Anonymous, StoreId::DEFAULT);
-        self.oracle.requests.send(&mut self.node, client, operation, self.now_ms);
+        self.oracle.requests.send(&mut self.node, &Requester::Anonymous, operation, self.now_ms);
     }
 
     /// Checks the remaining TTL of a lease, and sometimes renews it.
@@ -400,7 +399,7 @@ impl World {
         let Some(lease) = self.oracle.ledger.model.leases.get(&id).copied() else {
             return;
         };
-        let left = member.consensus().lease_left(now, StoreId::DEFAULT, id);
+        let left = member.consensus().lease_left(now, id);
         let left_ms = left.expect("a lease that exists").left_ms;
         let expected = lease.ends.saturating_sub(now_ms);
         assert_eq!(left_ms, expected, "P5: what is left of lease {id}");
@@ -412,7 +411,7 @@ impl World {
     fn check_reads(&mut self) {
         let member = self.node.running();
         if self.oracle.is_caught_up(member) {
-            self.oracle.ledger.check_reads(member, StoreId::DEFAULT, &mut self.rng);
+            self.oracle.ledger.check_reads(member, &mut self.rng);
             self.stats.tally.operations += READS;
         }
     }
@@ -445,7 +444,7 @@ impl World {
         let member = self.node.running();
         assert!(self.oracle.is_caught_up(member), "P1: a leader has applied everything");
         self.stats.watched += self.oracle.poll_watchers(member, usize::MAX) as u64;
-        self.oracle.ledger.check_reads(member, StoreId::DEFAULT, &mut self.rng);
+        self.oracle.ledger.check_reads(member, &mut self.rng);
         self.oracle.check_all(member);
         self.trace.note(format_args!(
             "settled at {}: index {}, revision {}, {} effects",

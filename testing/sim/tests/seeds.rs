@@ -8,15 +8,13 @@ use std::panic::catch_unwind;
 use std::process::Command;
 
 use quorate_planted::{Bug, for_each_bug, plant};
-use quorate_sim::{JOB_CASES, Scenario, Trace, seeds_for};
+use quorate_sim::{Scenario, Trace, seeds_for};
 
 /// The search for one planted bug fails after this number of seeds.
 const MAX_ATTEMPTS: usize = 5_000;
-/// The scenarios `members` and `tenants` take three quarters of a seed's time, so they run only
+/// The scenarios `members` and `limits` take three quarters of a seed's time, so they run only
 /// this many seeds: each of their scripts at least once.
 const SLOW_SEEDS: u64 = 400;
-/// Each case of the scenario `jobs` runs once without random faults, and twice mostly with them.
-const JOB_SEEDS: u64 = 3 * JOB_CASES;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -38,10 +36,8 @@ fn check(scenario: Scenario, seed: u64) {
 fn check_all(seeds: Range<u64>) {
     for seed in seeds {
         for scenario in Scenario::all() {
-            let is_slow = matches!(scenario, Scenario::Members | Scenario::Tenants);
-            let has_enough =
-                is_slow && seed >= SLOW_SEEDS || *scenario == Scenario::Jobs && seed >= JOB_SEEDS;
-            if !has_enough {
+            let is_slow = matches!(scenario, Scenario::Members | Scenario::Limits);
+            if !is_slow || seed < SLOW_SEEDS {
                 check(*scenario, seed);
             }
         }

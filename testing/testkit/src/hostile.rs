@@ -1,6 +1,6 @@
-//! Generates the traffic of a hostile tenant, for a member on loopback.
+//! Generates the traffic of a hostile client, for a member on loopback.
 //!
-//! An [`Attack`] is a few bursts of concurrent calls. The seed decides the calls, but not their
+//! An attack is a few bursts of concurrent calls. The seed decides the calls, but not their
 //! timing. An [`Attacker`] waits briefly for each burst, and keeps its connections open until it
 //! repeats the attack. So different attacks overlap, and the attacker's own resources are bounded.
 
@@ -26,92 +26,22 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::runtime::Runtime;
 
-use crate::{Member, TIMEOUT, grpc, int, os};
-pub use attacks::{Attack, SILENT_CONNECTIONS};
+use crate::{Member, TIMEOUT, base64, grpc, int, os};
+use attacks::Attack;
 use calls::{Burst, Connections, Target};
 use methods::Generator;
 
-/// The flag that the member needs.
-pub const DOMAIN_FLAG: &str = "--tenant-domain=etcd.test";
 /// Calls that take longer continue beside the next burst.
 const BURST_WAIT: Duration = Duration::from_millis(400);
 /// A mix closes all its connections after this many attacks.
 const OVERLAPPING_ATTACKS: usize = 7;
 
-/// A tenant that is selected by its host name. Its methods panic if a call fails.
-pub struct Tenant<'a> {
-    member: &'a Member,
-    /// Its name.
-    pub name: &'a str,
-    /// The token of its root user; empty without users.
-    token: String,
-}
-
-impl<'a> Tenant<'a> {
-    /// Creates an open tenant. Other limits have their defaults.
-    pub fn create(member: &'a Member, name: &'a str, limits: &[(&str, u64)]) -> Self {
-        let limit = |(name, value): &(&str, u64)| json!({"name": name, "value": value});
-        let limits: Value = limits.iter().map(limit).collect();
-        let request = json!({"name": name, "openness": "OPEN", "limits": limits});
-        member.call("inspect/tenant/change", request);
-        let token = String::new();
-        Self { member, name, token }
-    }
-
-    /// Enables authentication through v2, which also admits guests, and logs in.
-    pub fn enable_users(&mut self) {
-        let root = json!({"user": "root", "password": "secret"});
-        self.send("PUT", "/v2/auth/users/root", &root);
-        self.send("PUT", "/v2/auth/enable", &json!({}));
-        self.log_in();
-    }
-
-    /// Gets a new token for root.
-    pub fn log_in(&mut self) {
-        let response =
-            self.call("auth/authenticate", &json!({"name": "root", "password": "secret"}));
-        self.token = response["token"].as_str().expect("a token").to_owned();
-    }
-
-    /// Sends a request on a new connection.
-    pub fn send(&self, verb: &str, path: &str, body: &Value) -> crate::Response {
-        let (host, body) = (self.host(), body.to_string());
-        let mut headers = vec![("Host", &*host), ("Content-Type", "application/json")];
-        headers.extend((!self.token.is_empty()).then_some(("Authorization", &*self.token)));
-        let response = self.member.http(verb, path, &headers, &body);
-        assert!(response.status < 300, "{host}{path}: {}", response.text());
-        response
-    }
-
-    /// Calls the JSON gateway, and returns the first message.
-    pub fn call(&self, path: &str, request: &Value) -> Value {
-        let mut response = self.send("POST", &format!("/v3/{path}"), request);
-        response.message().expect("a message")
-    }
-
-    /// Returns its `inspect.Tenant`, as the operator sees it.
-    pub fn inspect(&self) -> Value {
-        let request = json!({"name": self.name});
-        self.member.call("inspect/tenants", request)["tenants"][0].take()
-    }
-
-    /// Deletes the tenant with its data.
-    pub fn delete(self) {
-        let request = json!({"action": "DELETE", "name": self.name});
-        self.member.call("inspect/tenant/change", request);
-    }
-
-    fn host(&self) -> String {
-        format!("{}.etcd.test", self.name)
-    }
-}
-
-/// The hostile client of one tenant. Dropping it closes all its connections.
+/// A hostile client. Dropping it closes all its connections.
 pub struct Attacker<'a> {
-    tenant: &'a Tenant<'a>,
+    member: &'a Member,
     generator: Generator,
     target: Target,
     prepared: BTreeMap<Attack, Vec<Connections>>,
@@ -120,16 +50,15 @@ pub struct Attacker<'a> {
 }
 
 impl<'a> Attacker<'a> {
-    /// Sends nothing yet. Uses root's token for v3, if there is one, and no login for v2.
-    pub fn new(tenant: &'a Tenant<'a>, seed: u64) -> Result<Self> {
+    /// Sends nothing yet. Uses `token` for v3, and no login for v2.
+    pub fn new(member: &'a Member, token: Option<&str>, seed: u64) -> Result<Self> {
         os::raise_open_files_limit()?;
         Ok(Self {
-            tenant,
+            member,
             generator: Generator::new(seed),
             target: Target {
-                port: tenant.member.client.number,
-                host: tenant.host(),
-                token: tenant.token.clone(),
+                port: member.client.number,
+                token: token.unwrap_or_default().to_owned(),
                 outcomes: Default::default(),
             },
             prepared: BTreeMap::new(),
@@ -149,25 +78,27 @@ impl<'a> Attacker<'a> {
     }
 
     /// Creates the state that makes an attack expensive, such as its watches.
-    pub fn prepare(&mut self, attack: Attack) {
+    fn prepare(&mut self, attack: Attack) {
         self.prepared.remove(&attack);
         let bursts = self.generator.preparation(attack);
         self.prepared.insert(attack, self.send_all(bursts));
     }
 
     /// Runs an attack once. Errors of its calls are only counted.
-    pub fn run(&mut self, attack: Attack) {
-        self.generator.revision = int(&self.tenant.inspect()["revision"]);
+    fn run(&mut self, attack: Attack) {
+        // An overloaded member may refuse this call, too.
+        if let Ok(response) = self.member.try_call("kv/range", json!({"key": base64("\0")})) {
+            self.generator.revision = int(&response["header"]["revision"]);
+        }
         let bursts = self.generator.bursts(attack);
         self.running.remove(&attack);
         self.running.insert(attack, self.send_all(bursts));
     }
 
-    /// Prepares and runs every attack, in random order, while `proceed` returns true.
-    pub fn run_mix(&mut self, proceed: impl Fn() -> bool) {
-        let attacks = self.generator.mix().into_iter().take_while(|_| proceed());
-        for (index, attack) in attacks.enumerate() {
-            // A tenant that stayed at its limits would only get cheap refusals.
+    /// Prepares and runs every attack, in random order.
+    pub fn run_mix(&mut self) {
+        for (index, attack) in self.generator.mix().into_iter().enumerate() {
+            // A client that stayed at the member's limits would only get cheap refusals.
             if index % OVERLAPPING_ATTACKS == 0 {
                 self.prepared.clear();
                 self.running.clear();

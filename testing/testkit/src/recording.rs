@@ -69,32 +69,6 @@ impl Report {
 /// Some scenarios race with the server: they need three requests within a TTL of a second, for
 /// example. Only such a scenario is repeated, and only if it has violations after a measured stall.
 pub fn replay(api: Api, recordings: &[&str], deviations: &str) -> Report {
-    replay_on(api, recordings, deviations, &|scenario| {
-        let member = start(api, scenario);
-        (Client::new(member.client.number), Some(member))
-    })
-}
-
-/// Like [`replay`], in tenants of the member at `port`. `create_tenant` returns the host of a new
-/// one.
-pub fn replay_in_tenants(
-    api: Api,
-    recordings: &[&str],
-    deviations: &str,
-    port: u16,
-    create_tenant: impl Fn() -> String + Sync,
-) -> Report {
-    replay_on(api, recordings, deviations, &|_| {
-        let mut client = Client::new(port);
-        client.host = create_tenant();
-        (client, None)
-    })
-}
-
-/// Returns the client of an empty store for a scenario, and its member if that is a new one.
-type NewStore<'a> = &'a (dyn Fn(&Value) -> (Client, Option<Member>) + Sync);
-
-fn replay_on(api: Api, recordings: &[&str], deviations: &str, new_store: NewStore) -> Report {
     let mut groups = Vec::new();
     for recording in recordings {
         let recording: Value = serde_json::from_str(recording).expect("a recording");
@@ -104,8 +78,7 @@ fn replay_on(api: Api, recordings: &[&str], deviations: &str, new_store: NewStor
         groups.extend((!shared.is_empty()).then_some(shared));
     }
     std::thread::scope(|scope| {
-        let spawn =
-            |group: Vec<_>| scope.spawn(move || replay_group(api, &group, deviations, new_store));
+        let spawn = |group: Vec<_>| scope.spawn(move || replay_group(api, &group, deviations));
         let mut total = Report::default();
         for thread in groups.into_iter().map(spawn).collect::<Vec<_>>() {
             let report = thread.join().expect("a complete replay");
@@ -117,15 +90,16 @@ fn replay_on(api: Api, recordings: &[&str], deviations: &str, new_store: NewStor
     })
 }
 
-/// Replays scenarios in order in one new store.
-fn replay_group(api: Api, scenarios: &[Value], deviations: &str, new_store: NewStore) -> Report {
+/// Replays scenarios in order on one new member.
+fn replay_group(api: Api, scenarios: &[Value], deviations: &str) -> Report {
     let mut steps = scenarios.iter().flat_map(|each| items(&each["steps"]));
     let is_timed = steps.any(|step| {
         step["delay_ms"].is_number() || step["sleep"].is_number() || step["status"] == 0
     });
     let mut retries = if is_timed { 4 } else { 0 };
     loop {
-        let (mut client, _member) = new_store(&scenarios[0]);
+        let member = start(api, &scenarios[0]);
+        let mut client = Client::new(member.client.number);
         let mut report = Report::default();
         for scenario in scenarios {
             replay_scenario(api, scenario, &mut client, &mut report);

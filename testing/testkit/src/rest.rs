@@ -24,10 +24,7 @@ const ZERO_AT_REST: [&str; 5] = [
 /// Members of one cluster that agree on these metrics have the same state.
 const POSITION: [&str; 2] =
     ["etcd_server_proposals_applied_total", "etcd_debugging_mvcc_current_revision"];
-/// The total size would not do: it includes tenants, which are read before the position.
-const SIZE: &str = "quorate_default_store_bytes";
-/// The same number on members of 0.1.0.
-const OLD_SIZE: &str = "etcd_mvcc_db_total_size_in_bytes";
+const SIZE: &str = "etcd_mvcc_db_total_size_in_bytes";
 /// A member that is silent for this long at the end of its test is not checked: it may be paused.
 const SILENCE: Duration = Duration::from_secs(2);
 
@@ -94,7 +91,7 @@ fn check(name: &str, metrics: &str, sizes: &mut Sizes) -> Result<()> {
         let mut lines = metrics.lines();
         lines.find_map(|line| line.strip_prefix(metric)?.strip_prefix(' ').map(str::to_owned))
     };
-    let size = value(SIZE).or_else(|| value(OLD_SIZE)).unwrap_or_default();
+    let size = value(SIZE).unwrap_or_default();
     let first = sizes.entry(POSITION.map(line)).or_insert(size.clone());
     ensure!(*first == size, "P10: {name} has {size} bytes, but another member has {first}");
     Ok(())
@@ -115,17 +112,5 @@ mod tests {
         assert!(!is_at_rest(1, 5, 100));
         assert!(is_at_rest(0, 5, 100) && is_at_rest(0, 6, 200));
         assert!(!is_at_rest(0, 5, 200));
-    }
-
-    #[test]
-    fn only_the_default_store_is_compared_also_with_older_members() {
-        let mut sizes = Sizes::new();
-        let mut is_at_rest = |lines: String| {
-            let metrics = format!("{} 0\n{lines}\n", ZERO_AT_REST[0]);
-            check("m0", &metrics, &mut sizes).is_ok()
-        };
-        assert!(is_at_rest(format!("{OLD_SIZE} 100")));
-        assert!(is_at_rest(format!("{OLD_SIZE} 300\n{SIZE} 100")));
-        assert!(!is_at_rest(format!("{OLD_SIZE} 300")));
     }
 }

@@ -18,7 +18,6 @@ mod elect;
 mod endpoint;
 mod get;
 mod history;
-mod job;
 mod lease;
 mod lock;
 mod make_mirror;
@@ -30,7 +29,6 @@ mod reboot_lock;
 mod recover;
 mod role;
 mod snapshot;
-mod tenant;
 mod top;
 mod txn;
 mod undo;
@@ -90,10 +88,6 @@ pub(crate) enum Command {
     Upgrade(upgrade::Upgrade),
     #[command(subcommand)]
     Cluster(cluster::Cluster),
-    #[command(subcommand)]
-    Tenant(tenant::Tenant),
-    #[command(subcommand)]
-    Job(job::JobCommand),
     /// Check cluster health and suggest next steps.
     ///
     /// Exits with 1 if a voter is down, an alarm is active, or any other action is needed. For a
@@ -164,8 +158,6 @@ impl Command {
             Self::MakeMirror(mirror) => mirror.run(context).await,
             Self::Downgrade(downgrade) => downgrade.run(context).await,
             Self::Upgrade(upgrade) => upgrade.run(context).await,
-            Self::Tenant(tenant) => tenant.run(context).await,
-            Self::Job(job) => job.run(context).await,
             Self::Cluster(cluster) => cluster.run(context).await,
             Self::Status => cluster::status(context).await,
             Self::Doctor(doctor) => doctor.run(context).await,

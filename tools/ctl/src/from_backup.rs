@@ -1,7 +1,7 @@
 //! Reads a continuous backup instead of a cluster.
 //!
 //! The states are rebuilt in this process: their keys in memory, their values in `$TMPDIR`. Only
-//! one store, and the period of one full copy, is there at a time.
+//! the period of one full copy is there at a time.
 
 use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;
@@ -9,20 +9,17 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use quorate_backup::{
-    BackupError, Catalog, Generation, KeyFile, LastState, Point, RecoveryTarget, Repository,
-    Restored, replay,
+    BackupError, Catalog, Generation, KeyFile, Point, RecoveryTarget, Repository, Restored, replay,
+    restore,
 };
 use quorate_backup_io::{Location, ScratchDisk};
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::progress::Progress;
 use quorate_member::DiskValues;
-use quorate_net::tls::certificate_tenant;
 use quorate_proto::inspect::Gap;
-use quorate_proto::time::rfc3339;
 use quorate_recorder::{Moment, Source};
-use quorate_store::{ReplicatedState, Revision, Store, StoreId};
+use quorate_store::{Revision, Store, Values};
 
-use crate::context::Context;
 use crate::print::note;
 
 /// The flags of the commands that can read a backup.
@@ -47,24 +44,17 @@ pub(crate) struct FromBackup {
 }
 
 /// What the flags select.
-#[derive(Clone)]
 pub(crate) struct BackupLocation {
     location: Location,
     generation: Option<Generation>,
 }
 
-/// One store in one generation of a backup.
+/// One generation of a backup.
 pub(crate) struct Backup {
     repository: Repository,
     progress: Rc<RefCell<Progress>>,
     catalog: Catalog,
     generation: Generation,
-    /// The name of the tenant; `None` for the default store.
-    tenant: Option<String>,
-    /// Its id, once a replay has seen it.
-    tenant_id: Cell<Option<u64>>,
-    /// The id of its store, which a restore of the tenant changes.
-    store_id: Cell<Option<StoreId>>,
     /// The first revision that a replay has skipped because of damage.
     first_damaged: Cell<Option<Revision>>,
 }
@@ -106,66 +96,19 @@ impl BackupLocation {
         }
         flags
     }
-
-    /// The index of the last restorable log entry, or 0; `None` if the cluster with this id writes
-    /// to another location or generation.
-    pub(crate) async fn last_index(&self, cluster_id: u64) -> Result<Option<u64>, Failure> {
-        let selected = self.clone();
-        let read = tokio::task::spawn_blocking(move || {
-            let all = selected.location.open()?;
-            let newest = all.newest_generation()?;
-            match all.of_cluster(cluster_id) {
-                Err(BackupError::OtherCluster) => Ok(None),
-                _ if selected.generation.is_some_and(|generation| generation != newest) => Ok(None),
-                current => {
-                    Ok(Some(current?.catalog()?.periods().pop().map_or(0, |(_, end)| end.index)))
-                }
-            }
-        });
-        let last: Result<_, BackupError> = read.await.map_err(failed)?;
-        last.map_err(failed)
-    }
 }
 
-/// Opens a backup, and runs `work` on the store that `--tenant` selects.
+/// Opens a backup, and runs `work` on it. Uses a thread, because the backup has its own runtime.
 pub(crate) async fn read<T: Send + 'static>(
-    context: &Context,
     location: BackupLocation,
     work: impl FnOnce(&Backup) -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
-    let settings = context.client.settings();
-    // Otherwise `recover` would write the keys of the default store into that tenant.
-    if settings.tenant.is_none()
-        && let Some(id) = settings.cert.as_deref().and_then(certificate_tenant)
-    {
-        return Err(Failure::arguments(format!(
-            "--cert belongs to tenant {id:x}, but a certificate cannot select a tenant in a \
-             backup: use --tenant with the operator's certificate"
-        )));
-    }
-    read_store(settings.tenant.clone(), location, work).await
-}
-
-/// The same for any tenant. Uses a thread, because the backup has a runtime of its own.
-pub(crate) async fn read_store<T: Send + 'static>(
-    tenant: Option<String>,
-    location: BackupLocation,
-    work: impl FnOnce(&Backup) -> Result<T, Failure> + Send + 'static,
-) -> Result<T, Failure> {
-    let done = tokio::task::spawn_blocking(move || {
-        let backup = Backup::open(&location, tenant).map_err(failed)?;
-        let result = work(&backup)?;
-        // An empty result must not hide a wrong name.
-        match backup.tenant.clone().filter(|_| backup.tenant_id.get().is_none()) {
-            Some(name) => Err(backup.explain(BackupError::NoTenant(name))),
-            None => Ok(result),
-        }
-    });
-    done.await.map_err(|error| Failure::error(error.to_string()))?
+    let done = tokio::task::spawn_blocking(move || work(&Backup::open(&location).map_err(failed)?));
+    done.await.map_err(failed)?
 }
 
 impl Backup {
-    fn open(selected: &BackupLocation, tenant: Option<String>) -> Result<Self, BackupError> {
+    fn open(selected: &BackupLocation) -> Result<Self, BackupError> {
         let all = selected.location.open()?;
         let (generation, repository, catalog) =
             all.select(selected.generation, RecoveryTarget::Latest)?;
@@ -179,9 +122,6 @@ impl Backup {
             progress,
             catalog,
             generation,
-            tenant,
-            tenant_id: Cell::new(None),
-            store_id: Cell::new(None),
             first_damaged: Cell::new(None),
         })
     }
@@ -190,16 +130,6 @@ impl Backup {
     pub(crate) fn end(&self) -> Point {
         let last = self.catalog.periods().pop();
         last.map(|(_, end)| end).unwrap_or_default()
-    }
-
-    /// The last readable state of the selected tenant that has this id.
-    pub(crate) fn last_state(&self, id: u64) -> Result<LastState, Failure> {
-        let name = self.tenant.as_deref().expect("a tenant is selected");
-        let backup = (&self.repository, &self.catalog);
-        let last = quorate_backup::last_state(backup, (name, id), &ScratchDisk::journal);
-        let last = last.and_then(|last| last.ok_or(BackupError::NoTenant(name.to_owned())));
-        self.tenant_id.set(Some(id));
-        last.map_err(|error| self.explain(error))
     }
 
     /// The first state.
@@ -214,11 +144,11 @@ impl Backup {
         read: impl FnOnce(Source<'_>, Revision) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let (restored, values) = self.restore(moment)?;
-        let end = restored.end.map(|end| self.describe(end));
-        let end =
-            end.map(|end| format!("the backup ends with {end}: any later writes are missing"));
+        let end = restored
+            .end
+            .map(|end| format!("the backup ends with {end}: any later writes are missing"));
         end.iter().chain(&restored.notes).for_each(note);
-        read(Source::of(restored.store(), &values), restored.head.revision)
+        read(Source::of(restored.state_machine.store(), &values), restored.head.revision)
     }
 
     /// Restores a moment, and returns it with its values. Prints no notes.
@@ -237,11 +167,10 @@ impl Backup {
             }
             Some(Moment::Time(time)) => RecoveryTarget::Time(time),
         };
-        let (backup, tenant) = ((&self.repository, &self.catalog), self.tenant.as_deref());
-        let restored = quorate_backup::restore_store(backup, tenant, target, &ScratchDisk::journal);
-        let (restored, mut journal) = restored.map_err(|error| self.explain(error))?;
+        let mut journal = ScratchDisk::journal().map_err(failed)?;
+        let restored = restore(&self.repository, &self.catalog, target, &mut journal);
+        let restored = restored.map_err(|error| self.explain(error))?;
         journal.sync().map_err(failed)?;
-        self.tenant_id.set(restored.store().tenant().map(|tenant| tenant.id));
         Ok((restored, DiskValues(journal.disk().clone())))
     }
 
@@ -250,67 +179,15 @@ impl Backup {
         self.progress.borrow_mut().clear();
     }
 
-    /// The selected store, if it exists at that moment.
-    fn select<'a>(&self, state: &'a ReplicatedState) -> Result<Option<&'a Store>, Failure> {
-        let Some(name) = &self.tenant else {
-            return Ok(Some(state.default_store()));
-        };
-        // A store that was just deleted has the last writes of its tenant.
-        let is_named = |store: &&Store| {
-            store.tenant().is_some_and(|tenant| tenant.is_listed() && tenant.name == *name)
-        };
-        let store_id = state.find_by_name(name);
-        let store = store_id.and_then(|id| state.get(id));
-        if let Some((new, store)) = store_id.zip(store)
-            && self.store_id.replace(store_id).is_some_and(|old| old < new)
-            && self.tenant_id.get() == store.tenant().map(|tenant| tenant.id)
-        {
-            note(format_args!(
-                "tenant {name} was restored before revision {}. The restore replaced all keys and \
-                 is not shown as a write",
-                store.revision()
-            ));
-        }
-        let store = store.or_else(|| state.walked_stores().map(|(_, store)| store).find(is_named));
-        let Some(id) = store.and_then(|store| Some(store.tenant()?.id)) else {
-            return Ok(None);
-        };
-        match self.tenant_id.replace(Some(id)) {
-            Some(other) if other != id => Err(failed(format!(
-                "two tenants were named {name} during this time range: narrow the range using \
-                 timestamps"
-            ))),
-            _ => Ok(store),
-        }
-    }
-
-    /// The revision of a point is one of the default store.
-    fn describe(&self, point: Point) -> String {
-        match self.tenant {
-            None => point.to_string(),
-            Some(_) => rfc3339(point.time.0),
-        }
-    }
-
     fn explain(&self, error: BackupError) -> Failure {
         let periods = self.catalog.periods().into_iter();
-        let periods = periods.map(|(first, last)| {
-            format!("\nrestorable: {} to {}", self.describe(first), self.describe(last))
-        });
+        let periods = periods.map(|(first, last)| format!("\nrestorable: {first} to {last}"));
         match &error {
             BackupError::NotCovered(_) => failed(format!("{error}{}", periods.collect::<String>())),
             BackupError::Corrupt(name, _) => match self.catalog.before(name) {
-                Some(end) => failed(format!(
-                    "{error}\nto read up to {}, specify {}",
-                    self.describe(end),
-                    self.tenant.as_ref().map_or("a revision", |_| "that time")
-                )),
+                Some(end) => failed(format!("{error}\nto read up to {end}, specify a revision")),
                 None => failed(error),
             },
-            BackupError::NoTenant(_) if self.generation != Generation::FIRST => failed(format!(
-                "{error}\nthis is generation {}: for an earlier one, use --backup-generation",
-                self.generation.0
-            )),
             _ => failed(error),
         }
     }
@@ -318,8 +195,6 @@ impl Backup {
     /// Returns the position of the last full copy before a moment; 0 if there is none.
     fn copy_before(&self, moment: Moment) -> usize {
         let position = self.catalog.copies.iter().rposition(|copy| match moment {
-            // The catalog has only the revisions of the default store.
-            Moment::Revision(_) if self.tenant.is_some() => false,
             Moment::Revision(revision) => copy.point.revision < revision.get(),
             Moment::Time(time) => copy.point.time < time,
         });
@@ -343,23 +218,17 @@ impl Backup {
         visit: &mut Visitor<'_>,
     ) -> Result<ReplayEnd, Failure> {
         let (count, mut revision) = (self.catalog.copies.len(), Revision::ZERO);
-        // Whether no state was visited since the last damage: the tenant may be gone by then.
-        let mut ends_with_damage = false;
         for position in self.copy_before(since)..count {
             let mut journal = ScratchDisk::journal().map_err(failed)?;
-            let (backup, tenant) = ((&self.repository, &self.catalog), self.tenant.as_deref());
-            let flow = replay(backup, tenant, position, &mut journal, &mut |state, values| {
-                let store = match self.select(state) {
-                    Ok(Some(store)) => store,
-                    Ok(None) => return ControlFlow::Continue(()),
-                    Err(failure) => return ControlFlow::Break(Err(failure)),
-                };
-                (revision, ends_with_damage) = (revision.max(store.revision()), false);
+            let mut on_state = |store: &Store, values: &dyn Values| {
+                revision = revision.max(store.revision());
                 match visit(Source { store, values, oldest: store.oldest_unpurged() }) {
                     Ok(ControlFlow::Continue(())) => ControlFlow::Continue(()),
                     result => ControlFlow::Break(result),
                 }
-            });
+            };
+            let flow =
+                replay(&self.repository, &self.catalog, position, &mut journal, &mut on_state);
             self.clear_progress();
             match flow {
                 Ok(ControlFlow::Continue(())) => {}
@@ -369,7 +238,6 @@ impl Backup {
                         note(format_args!("the latest writes are missing because {error}"));
                         return Ok(ReplayEnd { gap: Some(self.gap_after(revision)) });
                     }
-                    ends_with_damage = true;
                     (self.first_damaged)
                         .update(|first| first.into_iter().chain([revision.next()]).min());
                     note(format_args!("continuing with the next full copy because {error}"));
@@ -377,8 +245,8 @@ impl Backup {
                 Err(error) => return Err(self.explain(error)),
             }
         }
-        note(format_args!("the backup ends with {}", self.describe(self.end())));
-        Ok(ReplayEnd { gap: ends_with_damage.then(|| self.gap_after(revision)) })
+        note(format_args!("the backup ends with {}", self.end()));
+        Ok(ReplayEnd { gap: None })
     }
 
     /// The first revision that a replay has skipped because of damage.
@@ -405,10 +273,7 @@ impl Backup {
     fn gap_after(&self, revision: Revision) -> Gap {
         let first_revision = revision.next().to_wire();
         let logged = self.catalog.log.last().map_or(0, |chunk| chunk.end.revision);
-        let last_revision = match self.tenant {
-            None => logged.max(self.end().revision).cast_signed(),
-            Some(_) => 0,
-        };
+        let last_revision = logged.max(self.end().revision).cast_signed();
         Gap { first_revision, last_revision: last_revision.max(first_revision) }
     }
 }

@@ -16,7 +16,6 @@ pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Maintain and upgrade", &["compaction", "defrag", "upgrade", "downgrade"]),
     ("Control access", &["auth", "user", "role"]),
     ("Coordinate processes", &["lock", "elect", "reboot-lock"]),
-    ("Manage tenants (preview)", &["tenant", "job"]),
     ("Other", &["version", "options", "completion"]),
 ];
 

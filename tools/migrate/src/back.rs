@@ -114,12 +114,8 @@ async fn cancel(pair: Pair<'_>, may_have_returned: bool) -> String {
         Ok(status.ended_at > 0)
     };
     let [back, cut_over] = ["--back", "--back --cut-over"].map(|flags| command.with_flags(flags));
-    let is_writable = if target.has_moved() {
-        None
-    } else {
-        source.env.retry_for(RELEASE_TIMEOUT, unfreeze).await
-    };
-    if !is_writable.unwrap_or(!may_have_returned || target.has_moved()) {
+    let is_writable = source.env.retry_for(RELEASE_TIMEOUT, unfreeze).await;
+    if !is_writable.unwrap_or(!may_have_returned) {
         return format!("the new cluster may be read-only: when it responds, run {cut_over}");
     }
     let raise = async || alarm::raise(source).await;
@@ -129,9 +125,7 @@ async fn cancel(pair: Pair<'_>, may_have_returned: bool) -> String {
              {back} when both clusters respond"
         );
     }
-    if target.has_moved() {
-        return "etcd is read-only and no longer kept up to date".to_owned();
-    } else if is_writable.is_none() {
+    if is_writable.is_none() {
         return format!(
             "etcd is read-only because the new cluster may be accepting writes: when it responds, \
              run {cut_over}. If it is permanently lost, run {}",

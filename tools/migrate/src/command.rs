@@ -9,8 +9,8 @@ use clap::builder::NonEmptyStringValueParser;
 use quorate_proto::{duration, shell};
 
 /// The flags of `--verify` repeat these, because clap waives `requires` for a flag in conflict.
-const NOT_WITH_VERIFY: [&str; 8] =
-    ["cut_over", "back", "abort", "force", "confirm_switch", "from_tenant", "prefix", "with_v2"];
+const NOT_WITH_VERIFY: [&str; 7] =
+    ["cut_over", "back", "abort", "force", "confirm_switch", "prefix", "with_v2"];
 
 /// Copy a running etcd cluster and keep the copy in sync until clients switch.
 ///
@@ -29,19 +29,6 @@ pub struct Migrate {
     /// New cluster's client URLs.
     #[arg(long, value_name = "URLS", default_value = "http://127.0.0.1:2379")]
     pub(crate) to: String,
-    /// Copy into this tenant, which must exist and be empty.
-    #[arg(long, value_name = "NAME", conflicts_with = "with_v2")]
-    #[arg(value_parser = NonEmptyStringValueParser::new())]
-    pub(crate) to_tenant: Option<String>,
-    /// Move this tenant between Quorate clusters.
-    ///
-    /// The tenant keeps its ID, settings and users. --cut-over disconnects the tenant's clients,
-    /// and the old cluster never serves it again.
-    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
-    #[arg(conflicts_with_all = [
-        "to_tenant", "prefix", "back", "confirm_switch", "without_auth", "with_v2", "without_v2",
-    ])]
-    pub(crate) from_tenant: Option<String>,
     /// Copy only the v3 keys under this prefix.
     ///
     /// Their leases are copied too, but users are not. etcd stays writable for its other clients,
@@ -86,14 +73,13 @@ pub struct Migrate {
     /// Undo --cut-over (only if no client has switched).
     ///
     /// Makes etcd writable again. Also works after an interrupted cut-over. Makes the new cluster
-    /// read-only first, and fails if it cannot. With --from-tenant, cancels the move and deletes
-    /// the copy.
+    /// read-only first, and fails if it cannot.
     #[arg(long, conflicts_with_all = ["cut_over", "back"])]
     pub abort: bool,
     /// With --abort, do not contact the new cluster.
     ///
-    /// Before using this flag, shut down the new cluster permanently (or delete the target tenant).
-    #[arg(long, requires = "abort", conflicts_with = "from_tenant")]
+    /// Before using this flag, shut down the new cluster permanently.
+    #[arg(long, requires = "abort")]
     pub force: bool,
     /// Confirm that all clients have switched.
     ///
@@ -138,8 +124,6 @@ pub struct Migrate {
     #[arg(long, value_name = "FILE", requires = "from_cert")]
     pub(crate) from_key: Option<PathBuf>,
     /// User for the new cluster [default: --from-user].
-    ///
-    /// When migrating to a tenant, use the cluster's root user.
     #[arg(long, value_name = "USER")]
     pub(crate) to_user: Option<String>,
     /// CA bundle for the new cluster.
@@ -184,8 +168,6 @@ impl Migrate {
         let name = |user: &Option<String>| Some(user.as_ref()?.split(':').next()?.to_owned());
         let path = |file: &Option<PathBuf>| Some(file.as_ref()?.display().to_string());
         for (flag, value) in [
-            ("from-tenant", self.from_tenant.clone()),
-            ("to-tenant", self.to_tenant.clone()),
             ("prefix", self.prefix.clone()),
             ("v2-hidden", hidden),
             ("from-user", name(&self.from_user)),
@@ -202,16 +184,6 @@ impl Migrate {
             }
         }
         format!("{line} {flags}").trim_end().to_owned()
-    }
-
-    /// What messages call the source.
-    pub(crate) fn source_name(&self) -> &'static str {
-        self.from_tenant.as_ref().map_or("etcd", |_| "the tenant")
-    }
-
-    /// The tenant that is the target, if any.
-    pub(crate) fn target_tenant(&self) -> Option<&String> {
-        self.to_tenant.as_ref().or(self.from_tenant.as_ref())
     }
 
     pub(crate) fn source_urls(&self) -> &str {

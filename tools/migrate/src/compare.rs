@@ -63,6 +63,7 @@ fn changed() -> Stop {
     Stop::retry("a member is behind or changed during the comparison")
 }
 
+/// Whether both clusters have the same versions up to `revision`, apart from compacted ones.
 pub(crate) async fn have_equal_snapshots(
     source: &Source,
     target: &Target,
@@ -71,18 +72,8 @@ pub(crate) async fn have_equal_snapshots(
     let env = &source.env;
     let step = || env.watchdog.step();
     let (old, new) = try_join(source.snapshot(), target.client.snapshot(&step)).await?;
-    are_equal(env, &old, &new, revision).await
-}
-
-/// Whether both have the same versions up to `revision`, apart from compacted ones.
-pub(crate) async fn are_equal(
-    env: &Env,
-    old: &Snapshot,
-    new: &Snapshot,
-    revision: i64,
-) -> Result<bool, Stop> {
     let revisions = old.compacted.max(new.compacted)..=revision;
-    Ok(digest(env, old, &revisions).await? == digest(env, new, &revisions).await?)
+    Ok(digest(env, &old, &revisions).await? == digest(env, &new, &revisions).await?)
 }
 
 async fn digest(

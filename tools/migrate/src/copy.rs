@@ -23,7 +23,7 @@ use crate::host::Snapshot;
 use crate::limits::write_bytes;
 use crate::pair::Pair;
 use crate::progress::Progress;
-use crate::source::LeaseTtls;
+use crate::source::Source;
 use crate::stop::Stop;
 use crate::target::Target;
 use crate::users;
@@ -45,8 +45,7 @@ pub(crate) async fn run(
     let (source, target, command) = pair.parts();
     // First, so that the target refuses writes and stale reads during the download.
     target.begin(latest.cluster_id, latest.revision).await?;
-    source.env.note(format_args!("reading a snapshot of {}", command.source_name()));
-    source.env.set_progress("reading a snapshot", 0, 0);
+    source.env.note("reading a snapshot of etcd");
     let snapshot = source.snapshot().await?;
     // Before the keys, so that they are never readable without a login.
     if !command.without_auth {
@@ -62,8 +61,8 @@ pub(crate) async fn run(
 }
 
 /// Sends all versions after the target's revision. `goal` is only for reports of progress.
-pub(crate) async fn write(
-    source: &impl LeaseTtls,
+async fn write(
+    source: &Source,
     target: &Target,
     snapshot: &Snapshot,
     goal: i64,
@@ -123,8 +122,8 @@ async fn deleted_keys(target: &Target, snapshot: &Snapshot) -> Result<BTreeSet<B
 }
 
 /// Sends batches, several at a time.
-struct Pipeline<'a, S> {
-    source: &'a S,
+struct Pipeline<'a> {
+    source: &'a Source,
     target: &'a Target,
     /// Each returns the size of its batch.
     in_flight: FuturesOrdered<LocalBoxFuture<'a, Result<usize, Stop>>>,
@@ -137,7 +136,7 @@ struct Pipeline<'a, S> {
     progress: Progress<'a>,
 }
 
-impl<S: LeaseTtls> Pipeline<'_, S> {
+impl Pipeline<'_> {
     async fn send(&mut self, batch: Batch) -> Result<(), Stop> {
         let (source, target) = (self.source, self.target);
         let after = std::mem::replace(&mut self.sent, batch.revision);
@@ -159,8 +158,6 @@ impl<S: LeaseTtls> Pipeline<'_, S> {
         {
             self.in_flight_bytes -= bytes;
             let revision = self.target.revision();
-            let env = &self.target.env;
-            env.set_progress("at revision", revision, self.goal);
             self.progress.show(revision, self.goal.max(revision));
         }
         Ok(())

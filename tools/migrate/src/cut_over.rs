@@ -46,7 +46,7 @@ pub(crate) async fn run_prefix(pair: Pair<'_>) -> Result<(), Stop> {
     let revision = target.revision();
     if !compare::have_equal_snapshots(source, target, revision).await? {
         return Err(Stop::Fail(format!(
-            "the clusters differ at revision {revision}: migrate to an empty tenant or cluster"
+            "the clusters differ at revision {revision}: migrate to an empty cluster"
         )));
     }
     let status = target.status().await?;
@@ -60,8 +60,7 @@ pub(crate) async fn run_prefix(pair: Pair<'_>) -> Result<(), Stop> {
 async fn confirm_prefix(pair: Pair<'_>, ended_at: i64) -> Result<(), Stop> {
     let (source, target, command) = pair.parts();
     let advice = "the new cluster is missing that write and already accepts writes. Stop the \
-        clients that use the prefix; if none have switched yet, migrate again to an empty tenant \
-        or cluster";
+        clients that use the prefix; if none have switched yet, migrate again to an empty cluster";
     check_unwritten(source, ended_at, advice).await?;
     // That revision may be compacted by now.
     if let Ok(copied) = source.count_prefix(ended_at).await
@@ -119,8 +118,8 @@ async fn stop_writes(pair: Pair<'_>) -> Result<(), Stop> {
         let is_stopped = release::is_stopped(source, command).await?;
         if is_stopped && status.attempt == 0 {
             source.env.note(
-                "warning: a cut-over to another cluster or tenant made etcd read-only. If clients \
-                 have switched there, this copy is missing their writes",
+                "warning: a cut-over to another cluster made etcd read-only. If clients have \
+                 switched there, this copy is missing their writes",
             );
         }
         source.stopped_by.set(Some(if is_stopped {

@@ -1,13 +1,11 @@
 //! What all steps share: the host, the limits, and the rules for retries and timeouts.
 
-use std::cell::Cell;
 use std::fmt::Display;
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::select;
-use quorate_proto::inspect::JobProgress;
 
 use crate::command::Migrate;
 use crate::host::Host;
@@ -24,32 +22,12 @@ pub(crate) struct Env {
     pub(crate) host: Rc<dyn Host>,
     pub(crate) limits: CopyLimits,
     pub(crate) watchdog: Rc<Watchdog>,
-    /// The current activity, and its units that are done and in total.
-    progress: Rc<Cell<(&'static str, i64, i64)>>,
 }
 
 impl Env {
     pub(crate) fn new(host: Rc<dyn Host>, limits: CopyLimits) -> Self {
         let watchdog = Rc::new(Watchdog::new(host.clone()));
-        Self { host, limits, watchdog, progress: Rc::default() }
-    }
-
-    pub(crate) fn new_job_id(&self) -> u64 {
-        self.host.random().max(1)
-    }
-
-    /// Sets what the next renewal of a job reports. `total` is 0 if it is unknown.
-    pub(crate) fn set_progress(&self, activity: &'static str, done: i64, total: i64) {
-        self.progress.set((activity, done, total));
-    }
-
-    pub(crate) fn progress(&self) -> JobProgress {
-        let (activity, done, total) = self.progress.get();
-        JobProgress {
-            activity: activity.to_owned(),
-            done: done.unsigned_abs(),
-            total: total.unsigned_abs(),
-        }
+        Self { host, limits, watchdog }
     }
 
     pub(crate) fn note(&self, text: impl Display) {
@@ -91,14 +69,6 @@ impl Env {
         }
     }
 
-    /// Like [`Self::retry`], within a larger step.
-    pub(crate) async fn retry_step<T>(
-        &self,
-        step: impl AsyncFn() -> Result<T, Stop>,
-    ) -> Result<T, Stop> {
-        self.retry(step).await.map_err(Stop::Fail)
-    }
-
     /// Like [`Self::retry`], for a step that cleans up. Returns `None` if it fails, or after
     /// `limit`.
     pub(crate) async fn retry_for<T>(
@@ -121,7 +91,7 @@ impl Env {
             return work.await;
         }
         let interrupted = shutdown.map(|()| "the cut-over was interrupted".to_owned());
-        let stalled = self.watchdog.stalled("the cut-over", command.stall_timeout);
+        let stalled = self.watchdog.stalled(command.stall_timeout);
         race(work, race(interrupted, stalled).map(Err)).await
     }
 }

@@ -36,7 +36,6 @@ pub(crate) async fn run(source: &Source, target: &Target, end: Option<i64>) -> R
                 return Err(Stop::retry("the copy is ahead of its source"));
             }
             synchronize(source, target, latest, false).await?;
-            env.set_progress("following, at revision", target.revision(), latest);
             progress.show(target.revision(), latest);
             check_at = env.host.now() + CHECK_INTERVAL;
         }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::LocalBoxStream;
 use quorate_proto::etcdserverpb::{LeaseKeepAliveResponse, WatchResponse};
-use quorate_proto::mirrorpb::{Lease, V2Write, Write};
+use quorate_proto::mirrorpb::Write;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::Auth;
 
@@ -30,7 +30,7 @@ pub trait Host {
     /// Resolves after `duration`.
     fn sleep(&self, duration: Duration) -> LocalBoxFuture<'_, ()>;
 
-    /// A random number, which no other process draws.
+    /// A random number.
     fn random(&self) -> u64;
 
     /// Prints progress or a warning.
@@ -89,12 +89,6 @@ pub trait Cluster {
     /// If a certificate file can no longer be read.
     fn duplicate(&self) -> Result<Box<dyn Cluster>, String>;
 
-    /// The same for the operator in the store of this job, or in the default store.
-    ///
-    /// # Errors
-    /// As [`Self::duplicate`].
-    fn select(&self, job: Option<u64>) -> Result<Box<dyn Cluster>, String>;
-
     /// The client URLs of the members.
     fn endpoints(&self) -> &[String];
 
@@ -113,24 +107,13 @@ pub trait Watch {
 
 /// A downloaded snapshot.
 pub struct Snapshot {
-    /// Its latest revision, only for reports of progress; 0 if unknown.
-    pub revision: i64,
     /// The revision of the last compaction; -1 if there was none.
     pub compacted: i64,
-    /// The result of HashKV for its latest revision, if that is known.
-    pub checksum: Option<u32>,
     /// The users and roles.
     pub auth: Auth,
-    /// The leases, by id.
-    pub leases: Vec<Lease>,
-    /// Reads the v2 directories, and the keys with a v2 TTL. Only snapshots of Quorate have them.
-    pub read_v2: Box<dyn Fn() -> V2Nodes>,
     /// Reads all versions that compaction has left, in the order in which they were written.
     pub read: Box<dyn Fn() -> LocalBoxStream<'static, Result<Chunk, Stop>>>,
 }
-
-/// The result of [`Snapshot::read_v2`].
-type V2Nodes = LocalBoxFuture<'static, Result<Vec<V2Write>, Stop>>;
 
 /// Consecutive versions of a [`Snapshot`]. A revision may continue in the next chunk.
 pub struct Chunk {

@@ -16,9 +16,7 @@
 //! | `--back`: repeat the target's writes | `back` | written by us | writable |
 //! | `--back --cut-over`: freeze, compare | `back` | writable | read-only |
 //!
-//! The target may be a tenant, and the source a prefix. `moving` uses the same steps for a tenant
-//! of another cluster, and [`restore()`] for a snapshot. Both are workers of jobs, which the
-//! clusters fence and roll back themselves (docs/decisions/023-jobs.md).
+//! The source may be a prefix of an etcd that other clients keep using.
 //!
 //! The program keeps no state. Each attempt reads the status of both clusters, and continues from
 //! there. So a retry after an error and a new process after a kill take the same path.
@@ -62,15 +60,12 @@ mod follow;
 mod host;
 #[cfg(feature = "io")]
 mod io;
-mod jobs;
 mod limits;
 mod migration;
-mod moving;
 mod pair;
 mod progress;
 mod release;
 mod request;
-mod restore;
 mod source;
 mod stop;
 mod target;
@@ -83,9 +78,8 @@ mod window;
 pub use command::Migrate;
 pub use host::{Chunk, Cluster, Host, Side, Snapshot, Watch};
 #[cfg(feature = "io")]
-pub use io::{Data, run, run_restore};
+pub use io::run;
 pub use limits::CopyLimits;
 pub use migration::migrate;
 pub use request::{Request, Response};
-pub use restore::{Destination, RestoreError, restore};
 pub use stop::{RequestError, Stop};

@@ -43,12 +43,6 @@ impl CopyLimits {
             sample: limit(100).into(),
         }
     }
-
-    /// The same for a target that is a tenant: the writes of other tenants wait for each batch.
-    #[must_use]
-    pub fn for_tenant(self) -> Self {
-        Self { batch_bytes: self.batch_bytes.div_ceil(8), in_flight_bytes: 1, ..self }
-    }
 }
 
 /// The approximate size of a write, in bytes.

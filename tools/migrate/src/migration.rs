@@ -4,10 +4,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use futures_util::future::LocalBoxFuture;
-use quorate_proto::inspect::tenant::Status;
 use quorate_proto::mirrorpb::{ResumeExpiryRequest, StatusResponse};
 use quorate_store::mirror::Refusal;
-use quorate_store::tenant::Limit;
 
 use crate::backoff::Backoff;
 use crate::client::Client;
@@ -15,14 +13,13 @@ use crate::command::Migrate;
 use crate::cut_over;
 use crate::env::{Env, race};
 use crate::host::{Host, Side};
-use crate::jobs::Jobs;
 use crate::limits::CopyLimits;
 use crate::pair::Pair;
 use crate::source::Source;
 use crate::stop::Stop;
 use crate::target::Target;
 use crate::verify::Verifier;
-use crate::{alarm, back, copy, follow, moving, release, users, v2};
+use crate::{alarm, back, copy, follow, release, users, v2};
 
 /// The revisions that a server never compacts by default.
 const DEFAULT_REVISIONS: i64 = 1_000;
@@ -38,7 +35,6 @@ pub fn migrate<'a>(
     // The users and the v2 store of a shared etcd also belong to other prefixes.
     command.without_auth |= command.prefix.is_some();
     command.without_v2 |= command.prefix.is_some();
-    let limits = command.target_tenant().map_or(limits, |_| limits.for_tenant());
     Box::pin(async move { execute(&command, &Env::new(host, limits), shutdown).await })
 }
 
@@ -54,10 +50,6 @@ async fn execute(
     let mut source = Source::new(Client(env.host.connect(Side::Source).await?), env, command);
     // The prompts for passwords do not count as a stall.
     env.watchdog.step();
-    if let Some(name) = &command.from_tenant {
-        let moved = moving::run((&source, &*target.client), command, name, shutdown);
-        return moved.await.map_err(Stop::into_text);
-    }
     let version = env.retry(async || v2::is_etcd_2(&source, command).await);
     let version = env.supervise(command, &mut shutdown, version).await;
     source.is_etcd_2 = version.map_err(|reason| {
@@ -199,9 +191,6 @@ async fn advance(
         }
         copy::run(pair, &latest, status.is_mirror).await?;
     }
-    if let Some(name) = &command.to_tenant {
-        check_tenant(target, name, command.cut_over).await?;
-    }
     if let Some(verifier) = verifier {
         return race(follow::run(source, target, None), verifier.run()).await;
     }
@@ -247,33 +236,6 @@ async fn advance_v2(pair: Pair<'_>, backoff: &Backoff) -> Result<(), Stop> {
     }
 }
 
-/// Checks that clients could write to the tenant.
-async fn check_tenant(target: &Target, name: &str, is_cut_over: bool) -> Result<(), Stop> {
-    let jobs = Jobs::of(&*target.client, &target.env)?;
-    let tenant = jobs.tenant(name).await?.unwrap_or_default();
-    if is_cut_over && tenant.status() == Status::Suspended {
-        return Err(Stop::Fail(format!(
-            "tenant {name} is suspended, so clients cannot switch to it: run `quoratectl tenant \
-             set {name} --suspended=false`, then rerun this command"
-        )));
-    }
-    let memory_bytes = tenant.load.unwrap_or_default().state_memory_bytes;
-    for (limit, used) in [
-        (Limit::Keys, tenant.keys),
-        (Limit::Leases, tenant.leases),
-        (Limit::MemoryBytes, memory_bytes),
-    ] {
-        let (flag, mut limits) = (limit.name(), tenant.limits.iter());
-        if limits.any(|limit| limit.name == flag && (1..=used).contains(&limit.value)) {
-            return Err(Stop::Fail(format!(
-                "the copy has reached the tenant's limit: run `quoratectl tenant set {name} \
-                 --{flag}` with a value above {used}, then rerun this command"
-            )));
-        }
-    }
-    Ok(())
-}
-
 /// Refuses an etcd that has found corruption, and reports its other alarms.
 async fn check_alarms(source: &Source, command: &Migrate) -> Result<(), Stop> {
     if !command.cut_over && alarm::is_raised(source).await? {
@@ -307,7 +269,7 @@ fn has_ended(status: &StatusResponse, cluster_id: u64, latest: i64) -> Result<bo
     } else if !status.is_mirror && copied > 1 {
         format!(
             "the new cluster has data of its own, at revision {copied}: migrate to an empty \
-             cluster or tenant"
+             cluster"
         )
     } else {
         return Ok(false);

@@ -54,7 +54,7 @@ pub(crate) async fn is_stopped(source: &Source, command: &Migrate) -> Result<boo
 /// Releases etcd if that is safe. Returns `reason` with the state of both clusters and the remedy.
 pub(crate) async fn after_failure(pair: Pair<'_>, reason: String) -> String {
     let (source, target, command) = pair.parts();
-    if target.has_moved() || planted!(FailedCutOverKeepsEtcdStopped) {
+    if planted!(FailedCutOverKeepsEtcdStopped) {
         return reason;
     }
     // The current members may be the ones that do not respond.
@@ -73,9 +73,6 @@ pub(crate) async fn after_failure(pair: Pair<'_>, reason: String) -> String {
     };
     let fencing = async || fence(target, cluster_id(source).await?).await;
     let state = env.retry_for(FENCE_TIMEOUT, fencing).await;
-    if target.has_moved() {
-        return reason;
-    }
     let state = state.unwrap_or(TargetState::Unknown);
     let has_sent_end = target.has_sent_end();
     if may_release(stopped_by, has_sent_end, state) {
@@ -94,17 +91,16 @@ pub(crate) async fn after_failure(pair: Pair<'_>, reason: String) -> String {
         ),
         TargetState::Fenced => format!(
             "{reason}. etcd is still read-only because of an earlier cut-over: run {repeat}. Or, \
-             unless that cut-over completed to another cluster or tenant, run {abort}"
+             unless that cut-over completed to another cluster, run {abort}"
         ),
         TargetState::Unrelated => format!(
             "{reason}. etcd is still read-only because its clients may have switched to another \
-             cluster or tenant, or to this one before a restore: check --to and --to-tenant. If \
-             they have not, run {force}"
+             cluster, or to this one before a restore: check --to. If they have not, run {force}"
         ),
         TargetState::Unknown => format!(
             "{reason}. etcd is still read-only because the new cluster may be accepting writes: \
-             when it responds, run {repeat}. Or {} and run {force}",
-            stop_target(command)
+             when it responds, run {repeat}. Or permanently shut down the new cluster and run \
+             {force}"
         ),
     }
 }
@@ -134,14 +130,6 @@ async fn cluster_id(source: &Source) -> Result<u64, Stop> {
     } else {
         source.latest().await?.cluster_id
     })
-}
-
-/// How the operator keeps clients from writing to the target. A suspension is undone too easily.
-fn stop_target(command: &Migrate) -> &'static str {
-    (command.to_tenant.as_ref()).map_or(
-        "permanently shut down the new cluster",
-        |_| "delete the tenant wherever it is served",
-    )
 }
 
 /// `--abort`: makes the target refuse writes, and then releases etcd.
@@ -187,14 +175,12 @@ async fn stop_writes_of_target(pair: Pair<'_>) -> Result<(), String> {
                 .to_owned()
         }
         Ok(TargetState::Unknown) => "--to is not responding or refused the connection".to_owned(),
-        Err(reason) if target.has_moved() => return Err(format!("{reason}. Nothing was changed")),
         Err(reason) => reason,
     };
     Err(format!(
-        "{reason}. Clients may be writing to the copy, so nothing was changed: check --to, \
-         --to-tenant, the credentials and the certificates. To discard the copy and all writes to \
-         it, {} and add --force",
-        stop_target(command)
+        "{reason}. Clients may be writing to the copy, so nothing was changed: check --to, the \
+         credentials and the certificates. To discard the copy and all writes to it, permanently \
+         shut down the new cluster and add --force"
     ))
 }
 
@@ -213,9 +199,8 @@ async fn freeze_unused(target: &Target, command: &Migrate) -> Result<(), Stop> {
     }
     Err(Stop::Fail(format!(
         "the new cluster has writes after revision {copied_to} that etcd may be missing: copy them \
-         back with {}. To discard them, {} and add --force",
-        command.with_flags("--back --cut-over"),
-        stop_target(command)
+         back with {}. To discard them, permanently shut down the new cluster and add --force",
+        command.with_flags("--back --cut-over")
     )))
 }
 

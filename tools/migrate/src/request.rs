@@ -16,9 +16,7 @@ macro_rules! with_requests {
             Begin(mirror::BeginRequest), End(mirror::EndRequest), Freeze(mirror::FreezeRequest),
             Write(mirror::WriteRequest), WriteV2(mirror::WriteV2Request),
             SetLeases(mirror::SetLeasesRequest), SetUsers(mirror::SetUsersRequest),
-            ResumeExpiry(mirror::ResumeExpiryRequest), AuthStatus(etcd::AuthStatusRequest),
-            Tenants(inspect::TenantsRequest), Jobs(inspect::JobsRequest),
-            ChangeJob(inspect::ChangeJobRequest),
+            ResumeExpiry(mirror::ResumeExpiryRequest),
         }
     };
 }

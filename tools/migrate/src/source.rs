@@ -26,21 +26,15 @@ const MISSING_TTL_S: i64 = 9_000_000_000;
 /// Ended leases whose TTLs are kept, for the writes that are not copied yet.
 const MAX_ENDED_LEASES: usize = 10_000;
 
-/// Knows the TTLs of leases.
-pub(crate) trait LeaseTtls {
-    /// Leases to which keys are attached, also if they have ended.
-    async fn leases_of_keys(&self, ids: Vec<i64>) -> Result<Vec<Lease>, Stop>;
-}
-
 /// The process that has made etcd refuse writes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum StoppedBy {
     ThisProcess,
-    /// It may have ended the mirror, or that of another cluster or tenant.
+    /// It may have ended the mirror, or that of another cluster.
     EarlierProcess,
 }
 
-/// The running etcd, a prefix of it, or a tenant.
+/// The running etcd, or a prefix of it.
 pub(crate) struct Source {
     pub(crate) client: Client,
     pub(crate) env: Env,
@@ -50,7 +44,6 @@ pub(crate) struct Source {
     pub(crate) prefix: Option<Bytes>,
     /// A cut-over sets this before the first request that stops the writes.
     pub(crate) stopped_by: Cell<Option<StoppedBy>>,
-    is_tenant: bool,
     /// Revisions below this one are compacted.
     oldest: Cell<i64>,
     /// TTLs in seconds, by lease id; `None` if etcd did not have it.
@@ -65,7 +58,6 @@ impl Source {
             is_etcd_2: false,
             prefix: command.prefix.clone().map(Bytes::from),
             stopped_by: Cell::new(None),
-            is_tenant: command.from_tenant.is_some(),
             oldest: Cell::new(1),
             ttls: RefCell::default(),
         }
@@ -78,7 +70,7 @@ impl Source {
             Ok(_) if self.prefix.is_some() => return Ok(()),
             Ok(_) => {
                 let reason = "--from is a cluster of Quorate, not of etcd: add members to it \
-                              instead, or use --from-tenant or --prefix";
+                              instead, or use --prefix";
                 return Err(Stop::fail(reason));
             }
             Err(error) if error.is_temporary => return Err(error.into()),
@@ -179,9 +171,6 @@ impl Source {
         is_last: bool,
         only: Option<BTreeSet<i64>>,
     ) -> Result<Vec<Lease>, Stop> {
-        if self.is_tenant {
-            return self.tenant_leases().await;
-        }
         let mut ids = self.client.lease_ids().await?;
         ids.retain(|id| only.as_ref().is_none_or(|only| only.contains(id)));
         forget_ended(&mut self.ttls.borrow_mut(), ids.iter().copied());
@@ -189,14 +178,10 @@ impl Source {
         Ok(self.with_ttls(ids, EXPIRED_TTL_S))
     }
 
-    /// One request has all TTLs, also while the time of the tenant stands still.
-    async fn tenant_leases(&self) -> Result<Vec<Lease>, Stop> {
-        let request = mirrorpb::StatusRequest { with_leases: true };
-        let leases = self.client.request(request, true).await?.leases;
-        forget_ended(&mut self.ttls.borrow_mut(), leases.iter().map(|lease| lease.id));
-        let ttls = leases.iter().map(|lease| (lease.id, Some(lease.ttl)));
-        self.ttls.borrow_mut().extend(ttls);
-        Ok(leases)
+    /// Leases to which keys are attached, also if they have ended.
+    pub(crate) async fn leases_of_keys(&self, ids: Vec<i64>) -> Result<Vec<Lease>, Stop> {
+        self.read_ttls(&ids, |_| false).await?;
+        Ok(self.with_ttls(ids, MISSING_TTL_S))
     }
 
     /// Reads the TTLs of unknown leases, and those that are to be read again.
@@ -207,13 +192,6 @@ impl Source {
     ) -> Result<(), Stop> {
         let needs_reading = |id: &i64| self.ttls.borrow().get(id).is_none_or(|ttl| again(*ttl));
         let unread: Vec<_> = ids.iter().copied().filter(needs_reading).collect();
-        if self.is_tenant && !unread.is_empty() {
-            self.tenant_leases().await?;
-            for id in unread {
-                self.ttls.borrow_mut().entry(id).or_default();
-            }
-            return Ok(());
-        }
         let requests = unread.into_iter().map(async |id| {
             let request = LeaseTimeToLiveRequest { id, keys: false };
             let ttl = self.client.request(request, true).await?.granted_ttl;
@@ -237,23 +215,6 @@ impl Source {
         let ttl = |id: i64| ttls.get(&id).copied().flatten().unwrap_or(unknown_ttl_s);
         let leases = ids.into_iter().map(|id| Lease { id, ttl: ttl(id) });
         leases.collect()
-    }
-}
-
-impl LeaseTtls for Source {
-    async fn leases_of_keys(&self, ids: Vec<i64>) -> Result<Vec<Lease>, Stop> {
-        self.read_ttls(&ids, |_| false).await?;
-        Ok(self.with_ttls(ids, MISSING_TTL_S))
-    }
-}
-
-impl LeaseTtls for Snapshot {
-    async fn leases_of_keys(&self, ids: Vec<i64>) -> Result<Vec<Lease>, Stop> {
-        let lease = |id| match self.leases.binary_search_by_key(&id, |lease| lease.id) {
-            Ok(position) => self.leases[position],
-            Err(_) => Lease { id, ttl: MISSING_TTL_S },
-        };
-        Ok(ids.into_iter().map(lease).collect())
     }
 }
 

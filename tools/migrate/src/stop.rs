@@ -37,14 +37,6 @@ impl Stop {
         }
     }
 
-    /// Appends a sentence to the message of a failure.
-    pub(crate) fn with_advice(self, advice: &str) -> Self {
-        match self {
-            Self::Fail(text) => Self::Fail(format!("{text}. {advice}")),
-            Self::Retry(_) | Self::CopyAgain => self,
-        }
-    }
-
     pub(crate) fn fail(reason: &str) -> Self {
         Self::Fail(reason.to_owned())
     }

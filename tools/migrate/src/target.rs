@@ -1,22 +1,20 @@
 //! The new cluster: repeats writes at their revisions.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::collections::{BTreeSet, HashSet};
 
 use bytes::Bytes;
 use quorate_proto::Reason;
 use quorate_proto::inspect::NamesRequest;
 use quorate_proto::mirrorpb::{
-    BeginRequest, EndRequest, Lease, SetLeasesRequest, SetUsersRequest, StatusRequest,
-    StatusResponse, V2Write, Write, WriteRequest, WriteV2Request,
+    BeginRequest, EndRequest, SetLeasesRequest, StatusRequest, StatusResponse, Write, WriteRequest,
 };
 
 use crate::client::Client;
 use crate::env::Env;
-use crate::host::Snapshot;
 use crate::limits::write_bytes;
 use crate::request::Call;
-use crate::source::{LeaseTtls, Source};
+use crate::source::Source;
 use crate::stop::{RequestError, Stop};
 use crate::window::Window;
 
@@ -32,12 +30,6 @@ pub(crate) struct Target {
     /// The attempt that this process has begun last.
     attempt: Cell<u64>,
     has_sent_end: Cell<bool>,
-    has_moved: Cell<bool>,
-    /// The users that were sent last, and whether an earlier request had other ones.
-    pub(crate) last_users: RefCell<Option<SetUsersRequest>>,
-    pub(crate) have_users_changed: Cell<bool>,
-    /// Whether a write is retried while the quota or the disk is full.
-    pub(crate) waits_for_space: bool,
     pub(crate) window: Cell<Window>,
     pub(crate) env: Env,
 }
@@ -50,35 +42,14 @@ impl Target {
             compacted: Cell::new(-1),
             attempt: Cell::new(0),
             has_sent_end: Cell::new(false),
-            has_moved: Cell::new(false),
-            last_users: RefCell::new(None),
-            have_users_changed: Cell::new(false),
-            waits_for_space: true,
             window: Cell::new(Window::new(env.limits.in_flight_bytes)),
             env: env.clone(),
         }
     }
 
-    /// Repeats a step, each time from the target's current revision.
-    pub(crate) async fn retry_step<T>(
-        &self,
-        step: impl AsyncFn() -> Result<T, Stop>,
-    ) -> Result<T, Stop> {
-        let step = async || {
-            self.status().await?;
-            step().await
-        };
-        self.env.retry_step(step).await
-    }
-
     /// Whether this process has sent a request that may have let clients write.
     pub(crate) fn has_sent_end(&self) -> bool {
         self.has_sent_end.get()
-    }
-
-    /// Whether a response has shown that the tenant has moved on. That request has failed.
-    pub(crate) fn has_moved(&self) -> bool {
-        self.has_moved.get()
     }
 
     /// Whether this process has called [`Self::begin_attempt`], which also completes a return.
@@ -129,7 +100,7 @@ impl Target {
     /// Repeats writes, up to `revision`.
     pub(crate) async fn write(
         &self,
-        source: &impl LeaseTtls,
+        source: &Source,
         writes: Vec<Write>,
         revision: i64,
     ) -> Result<(), Stop> {
@@ -140,7 +111,7 @@ impl Target {
     /// `after`.
     pub(crate) async fn write_after(
         &self,
-        source: &impl LeaseTtls,
+        source: &Source,
         after: i64,
         writes: Vec<Write>,
         revision: i64,
@@ -181,32 +152,7 @@ impl Target {
             let used = self.status_with_leases().await?.leases;
             only = Some(used.iter().map(|lease| lease.id).collect());
         }
-        self.set_leases(source.leases(is_last, only).await?).await
-    }
-
-    /// Adds the v2 directories and TTLs of a snapshot whose keys were copied. Each takes a new
-    /// revision, and all earlier ones are compacted. Keys with a TTL count twice against the quota
-    /// until their first copy is purged.
-    pub(crate) async fn copy_v2_nodes(&self, snapshot: &Snapshot) -> Result<(), Stop> {
-        self.env.set_progress("v2 directories and TTLs", 0, 0);
-        let mut nodes = (snapshot.read_v2)().await?.into_iter().peekable();
-        while nodes.peek().is_some() {
-            let (after, mut writes, mut bytes) = (self.revision(), Vec::new(), 0);
-            while let Some(write) = nodes.next_if(|_| bytes < self.env.limits.batch_bytes) {
-                let sizes = write.node.iter().map(|node| node.path.len() + node.value.len());
-                bytes += 32 + sizes.sum::<usize>();
-                let revision = after + 1 + writes.len() as i64;
-                writes.push(V2Write { revision, ..write });
-            }
-            let revision = after + writes.len() as i64;
-            let request = WriteV2Request { after, revision, writes };
-            self.send(request, false).await?;
-            self.env.watchdog.copied(revision);
-        }
-        Ok(())
-    }
-
-    pub(crate) async fn set_leases(&self, leases: Vec<Lease>) -> Result<(), Stop> {
+        let leases = source.leases(is_last, only).await?;
         self.send(SetLeasesRequest { leases }, true).await.map(drop)
     }
 
@@ -259,21 +205,11 @@ impl Target {
     fn accept(&self, result: Result<StatusResponse, RequestError>) -> Result<StatusResponse, Stop> {
         let response = result.map_err(|mut error| {
             if error.reason == Some(Reason::NoSpace) {
-                error.is_temporary &= self.waits_for_space;
-                error.text += ": free up disk space in the new cluster, or raise its \
-                    --quota-backend-bytes or the tenant's --quota-bytes (for a clone or move, \
-                    raise the source tenant's quota and rerun the command)";
+                error.text +=
+                    ": free up disk space in the new cluster, or raise its --quota-backend-bytes";
             }
             error
         })?;
-        // What is left of the tenant still looks like the copy, but its clients write elsewhere.
-        if response.has_moved {
-            self.has_moved.set(true);
-            return Err(Stop::fail(
-                "the tenant at --to has moved to another cluster, which accepts writes even if it \
-                 is deleted here. To return to etcd, restore a snapshot from that cluster",
-            ));
-        }
         let header = response.header.unwrap_or_default();
         self.revision.set(header.revision);
         Ok(response)

@@ -15,7 +15,7 @@ pub(crate) async fn copy_again(source: &Source, target: &Target) -> Result<(), S
     copy(&read(source).await?, target).await
 }
 
-pub(crate) async fn read(source: &Source) -> Result<Auth, Stop> {
+async fn read(source: &Source) -> Result<Auth, Stop> {
     let users = source.client.request(AuthUserListRequest {}, true).await?;
     let roles = source.client.request(AuthRoleListRequest {}, true).await?;
     if users.users.is_empty() && roles.roles.is_empty() {
@@ -30,10 +30,17 @@ pub(crate) async fn copy(auth: &Auth, target: &Target) -> Result<(), Stop> {
     if auth.is_empty() && !target.status().await?.has_users {
         return Ok(());
     }
-    replace(auth, target).await
+    let request = request(auth);
+    let users = request.users.len();
+    let roles = request.roles.len();
+    target.send(request, true).await?;
+    // The next connection logs in.
+    target.client.disconnect();
+    target.env.note(format_args!("copied {users} users and {roles} roles"));
+    Ok(())
 }
 
-pub(crate) fn request(auth: &Auth) -> SetUsersRequest {
+fn request(auth: &Auth) -> SetUsersRequest {
     let users = auth.users().iter().map(|(name, user)| User {
         name: name.clone(),
         password: user.password.clone().unwrap_or_default(),
@@ -49,18 +56,4 @@ pub(crate) fn request(auth: &Auth) -> SetUsersRequest {
         users: users.collect(),
         roles: roles.collect(),
     }
-}
-
-pub(crate) async fn replace(auth: &Auth, target: &Target) -> Result<(), Stop> {
-    let request = request(auth);
-    let previous = target.last_users.replace(Some(request.clone()));
-    if previous.is_some_and(|previous| previous != request) {
-        target.have_users_changed.set(true);
-    }
-    let (users, roles) = (request.users.len(), request.roles.len());
-    target.send(request, true).await?;
-    // The next connection logs in.
-    target.client.disconnect();
-    target.env.note(format_args!("copied {users} users and {roles} roles"));
-    Ok(())
 }

@@ -168,13 +168,9 @@ impl<'a> Verifier<'a> {
     /// Reads the metrics of each member of the new cluster that responds.
     async fn read_usage(&self) {
         let target = self.pair.target;
-        // A tenant has no metrics.
-        let Ok(cluster) = target.client.select(None) else {
-            return;
-        };
-        for endpoint in cluster.endpoints() {
+        for endpoint in target.client.endpoints() {
             let request = http::Request::get("/metrics").body(String::new());
-            let response = cluster.http(endpoint, request.expect("the path is valid"));
+            let response = target.client.http(endpoint, request.expect("the path is valid"));
             if let Some(Ok(response)) = target.env.timeout(USAGE_TIMEOUT, response).await {
                 let metrics = String::from_utf8_lossy(response.body());
                 self.report.borrow_mut().add_usage(&metrics);

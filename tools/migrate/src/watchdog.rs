@@ -55,8 +55,8 @@ impl Watchdog {
         (state.marks.steps, state.error) = (0, Some(error));
     }
 
-    /// Waits until `task` has made no progress for `timeout`. Returns the text of the error.
-    pub(crate) async fn stalled(&self, task: &str, timeout: Duration) -> String {
+    /// Waits until the cut-over has made no progress for `timeout`. Returns the text of the error.
+    pub(crate) async fn stalled(&self, timeout: Duration) -> String {
         let deadline = || self.state.borrow().progress_at + timeout;
         while self.host.now() < deadline() {
             self.host.sleep(deadline().saturating_sub(self.host.now())).await;
@@ -65,7 +65,7 @@ impl Watchdog {
         let cause = error.as_deref().unwrap_or(
             "a cluster is not responding or needs a longer --stall-timeout for its checksum",
         );
-        format!("{task} has made no progress for {seconds} s: {cause}")
+        format!("the cut-over has made no progress for {seconds} s: {cause}")
     }
 
     fn record(&self, is_progress: impl FnOnce(&mut Marks) -> bool) {

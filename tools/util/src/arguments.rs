@@ -83,9 +83,6 @@ pub enum UtilCommand {
         data_dir: PathBuf,
         /// The snapshot file to create. Must not exist.
         file: PathBuf,
-        /// Export this tenant instead of the default store.
-        #[arg(long, value_name = "NAME")]
-        tenant: Option<String>,
     },
     /// Convert a data directory back to etcd's format, in place.
     ///

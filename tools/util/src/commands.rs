@@ -63,9 +63,7 @@ pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Do
             print(RESET_ROOT_PASSWORD.send(&path, b"")?.ok_or_else(no_server)?)
         }
         UtilCommand::Import(command) => import(command),
-        UtilCommand::Export { data_dir, file, tenant } => {
-            export(&act_as_owner(data_dir)?, tenant.as_deref(), file)
-        }
+        UtilCommand::Export { data_dir, file } => export(&act_as_owner(data_dir)?, file),
         UtilCommand::Certificates { directory, subjects } => {
             certificates::create(directory, subjects)
         }
@@ -82,6 +80,7 @@ pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Do
 fn verify(data_dir: &Path) -> Done {
     let disk = FsDisk::open(data_dir)?;
     data_dir::check_finished(data_dir)?;
+    quorate_log::retired::check_directory(&disk)?;
     let report = quorate_log::verify(&disk)?;
     // A log without an identity is in the report. Without both, this is not a data directory.
     if report.is_sound() {

@@ -17,7 +17,7 @@ use quorate_rescue::{FirstState, Rebuilt};
 use crate::output::{Done, named, note, print};
 use crate::owner::Owner;
 
-pub(crate) fn export(owner: &Owner, tenant: Option<&str>, file: &Path) -> Done {
+pub(crate) fn export(owner: &Owner, file: &Path) -> Done {
     let data_dir = &layout::files(&owner.dir)?;
     data_dir::check_finished(data_dir)?;
     let disk = FsDisk::open(data_dir)?;
@@ -30,18 +30,9 @@ pub(crate) fn export(owner: &Owner, tenant: Option<&str>, file: &Path) -> Done {
     };
     let mut losses: Vec<_> =
         damage.iter().map(|damage| format!("the log is corrupt ({damage})")).collect();
-    let exported =
-        create_file(owner, file, |output| write(rebuilt, tenant, (file, output), &mut losses));
-    // The tenant may have been created after the damage.
+    let exported = create_file(owner, file, |output| write(rebuilt, file, output, &mut losses));
     let exported =
         exported.map_err(|error| [&losses[..], &[error.to_string()]].concat().join("; "))?;
-    if !exported.tenants.is_empty() {
-        note(format!(
-            "warning: the snapshot contains only the default store. Export each tenant with \
-             --tenant: {}",
-            exported.tenants.join(" ")
-        ));
-    }
     let (file, revision) = (file.display(), exported.revision);
     // Keep the partial snapshot, but fail so that scripts do not take it for a complete one.
     if !losses.is_empty() {
@@ -58,19 +49,19 @@ pub(crate) fn export(owner: &Owner, tenant: Option<&str>, file: &Path) -> Done {
 /// Writes the whole history, or only the current keys if a value is corrupt.
 fn write(
     rebuilt: Rebuilt,
-    tenant: Option<&str>,
-    (path, mut file): (&Path, File),
+    path: &Path,
+    mut file: File,
     losses: &mut Vec<String>,
 ) -> Result<Exported, Box<dyn Error>> {
     let export = |rebuilt: &Rebuilt, file| {
-        etcd_files::export((&rebuilt.state_machine, &rebuilt.values), tenant, (path, file))
+        etcd_files::export(&rebuilt.state_machine, &rebuilt.values, path, file)
     };
     match export(&rebuilt, file.try_clone()?) {
         Err(ExportError::Write { error: WriteError::Value(_), .. }) => {}
         exported => return Ok(exported?),
     }
     note("warning: a value is corrupt, so the snapshot has no history");
-    let keys = rebuilt.lost_values.iter().map(|(_, key)| key.escape_ascii());
+    let keys = rebuilt.lost_values.iter().map(|key| key.escape_ascii());
     losses.extend(keys.map(|key| format!("the value of \"{key}\" is corrupt")));
     let options = Options { mark_compacted: true, ..Options::default() };
     let mut journal = ScratchDisk::journal()?;

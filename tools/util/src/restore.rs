@@ -13,7 +13,6 @@ use quorate_daemon::restore::{RestoreError, is_beyond_end, periods, write};
 use quorate_daemon::{bootstrap, layout};
 use quorate_log::Journal;
 use quorate_node::disk::FsDisk;
-use quorate_proto::time::rfc3339;
 use quorate_rescue::Restoration;
 
 use crate::arguments::RestoreBackup;
@@ -95,11 +94,6 @@ fn restore_backup(command: &RestoreBackup) -> Done {
         let restored = restored.map_err(|error| explain(&error, &catalog))?;
         if matches!(at, RecoveryTarget::Time(_)) {
             note(format!("{at} is revision {} in the backup", restored.head.revision));
-        } else if matches!(at, RecoveryTarget::Revision(_)) && !restored.tenants.heads.is_empty() {
-            note(
-                "--at refers to a revision of the default store; tenants are restored to the time \
-                 of that write",
-            );
         }
         restoration.write_backup(restored, journal)
     };
@@ -144,19 +138,10 @@ fn explain(error: &BackupError, catalog: &Catalog) -> String {
     match error {
         BackupError::Corrupt(name, _) => match catalog.before(name) {
             Some(end) => {
-                // The search for a time also reads the chunk after it.
-                let mut earlier = catalog.log.iter().rev().map(|chunk| chunk.end);
-                let time = earlier.find(|position| position.index < end.index).unwrap_or(end).time;
-                format!(
-                    "{error}. To restore the writes before it, use --at={}. If the cluster has \
-                     tenants, that may lose most of their writes: use --at={} or slightly earlier",
-                    end.revision,
-                    rfc3339(time.0)
-                )
+                format!("{error}. To restore the writes before it, use --at={}", end.revision)
             }
             None => error.to_string(),
         },
-        BackupError::NoHistory(_) => format!("{error}\n{}", periods(catalog)),
         BackupError::NotCovered(_) => {
             format!("{error}: choose another --at or --generation\n{}", periods(catalog))
         }

@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::Result;
 
 use quorate_programs::needs::LLVM_COV;
-use quorate_programs::{self as tools, workspace};
+use quorate_programs::workspace;
 
 const CRATES: [&str; 3] = ["log", "member", "store"];
 /// More seeds increase the coverage only slightly.
@@ -21,24 +21,24 @@ pub(super) fn run(mut build: Command) -> Result<()> {
     build.arg("--target-dir").arg(&dir);
     build.env("RUSTFLAGS", "-C instrument-coverage");
     // Build scripts would write their profiles next to the sources.
-    tools::run(build.env("LLVM_PROFILE_FILE", dir.join("of-the-build")))?;
+    quorate_programs::run(build.env("LLVM_PROFILE_FILE", dir.join("of-the-build")))?;
     let (sim, raw, merged) = (dir.join("release/sim"), dir.join("raw"), dir.join("merged"));
     let mut simulate = Command::new(&sim);
     simulate.args(["--seeds", SEEDS]);
-    tools::run(simulate.env("LLVM_PROFILE_FILE", &raw))?;
+    quorate_programs::run(simulate.env("LLVM_PROFILE_FILE", &raw))?;
     let mut merge = Command::new(profdata);
-    tools::run(merge.args(["merge", "-sparse", "-o"]).args([&merged, &raw]))?;
+    quorate_programs::run(merge.args(["merge", "-sparse", "-o"]).args([&merged, &raw]))?;
     let sources = CRATES.map(|name| workspace::root().join("core").join(name).join("src"));
     for source in &sources {
         let mut report = Command::new(&cov);
         report.args(["report", "--instr-profile"]);
-        tools::run(report.args([&merged, &sim, source]))?;
+        quorate_programs::run(report.args([&merged, &sim, source]))?;
     }
     let pages = dir.join("html");
     let mut show = Command::new(cov);
     show.args(["show", "--format=html", "--output-dir"]);
     show.arg(&pages).arg("--instr-profile").args([&merged, &sim]);
-    tools::run(show.args(sources))?;
+    quorate_programs::run(show.args(sources))?;
     println!("the lines: {}", pages.join("index.html").display());
     Ok(())
 }

@@ -1,7 +1,6 @@
 //! Receives a peer's state: appends its values to the log, and builds its index beside the old one.
 
 use std::collections::VecDeque;
-use std::fmt::Display;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
@@ -73,7 +72,7 @@ impl ReceiveJob {
             return Ok(Continue(false));
         };
         if self.receiving.is_none() {
-            let receiving = Receiving::begin(frame).map_err(invalid)?;
+            let receiving = Receiving::begin(frame)?;
             let applied = receiving.applied();
             if !worker.member(|member, _| member.wants_state(applied)) {
                 return Ok(Break(None));
@@ -86,7 +85,7 @@ impl ReceiveJob {
             self.receiving = Some(receiving);
             return Ok(Continue(true));
         }
-        let (values, is_last) = Receiving::values(&frame).map_err(invalid)?;
+        let (values, is_last) = Receiving::values(&frame)?;
         let locations = (!values.is_empty()).then(|| {
             let (response, locations) = channel();
             let values = values.into_iter().map(|value| value.data).collect();
@@ -117,16 +116,13 @@ impl ReceiveJob {
         let (frame, _) = self.unsynced.pop_front().expect("it is the front");
         self.unsynced_bytes -= frame.len();
         let receiving = self.receiving.as_mut().expect("the head comes first");
-        receiving.take(frame, &locations).map_err(invalid)?;
+        receiving.take(frame, &locations)?;
         Ok(Continue(true))
     }
 
     fn finish(&mut self) -> Result<ReceivedState, TransferError> {
         let receiving = self.receiving.take().expect("the head comes first");
-        Ok(Some(Box::new(receiving.finish().map_err(invalid)?)))
+        let state = receiving.finish().map_err(|halt| TransferError::Invalid(halt.to_string()))?;
+        Ok(Some(Box::new(state)))
     }
-}
-
-fn invalid(error: impl Display) -> TransferError {
-    TransferError::Invalid(error.to_string())
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_planted::planted;
 use quorate_store::command::Operation::Tick;
 use quorate_store::command::{Proposal, RequestId};
-use quorate_store::{ClusterTime, Command, StoreId};
+use quorate_store::{ClusterTime, Command, retired};
 
 use super::leadership::{Decision, internal_proposal};
 use super::{Consensus, Effect, NotDone};
@@ -101,7 +101,7 @@ impl Consensus {
             // CONSENSUS-2: stamps never fall, even if the clock was set back to a leader's time.
             let time = self.clock.at(now.monotonic).max(self.leadership.last_stamp);
             let (mut batch, mut bytes) = (Vec::new(), 0);
-            let before = (self.leadership.conf_index, self.leadership.suspension_index);
+            let before = self.leadership.conf_index;
             while let Some(proposal) = self.leadership.pending.front() {
                 bytes += proposal.len();
                 if !batch.is_empty() && bytes > BATCH_BYTES {
@@ -116,15 +116,10 @@ impl Consensus {
                 }
                 // The index that this command will have.
                 let index = self.raft.last_index() + batch.len() as u64 + 1;
-                match proposal.stops_time() {
-                    Some(true) => self.leadership.suspension_index = index,
-                    Some(false) if self.leadership.is_suspending(self.applied) => break,
-                    Some(false) | None => {}
-                }
                 match changes.map(|change| self.decide_change(now, &change, index, is_internal)) {
                     Some(Decision::Wait) => break,
                     Some(Decision::Probe) => {
-                        let probe = internal_proposal(self.member, now, StoreId::DEFAULT, &Tick);
+                        let probe = internal_proposal(self.member, now, &Tick);
                         self.leadership.pending.push_front(probe);
                     }
                     Some(Decision::Refuse(reason)) => {
@@ -142,7 +137,7 @@ impl Consensus {
             }
             if !self.append(time, batch)? {
                 // The change was not logged, so it must not block itself.
-                (self.leadership.conf_index, self.leadership.suspension_index) = before;
+                self.leadership.conf_index = before;
                 break;
             }
         }
@@ -155,7 +150,7 @@ impl Consensus {
         let mut foreign = 0;
         let mut leases = Vec::new();
         for (index, proposal) in (self.raft.last_index() + 1..).zip(&batch) {
-            leases.extend(proposal.leases().iter().map(|id| (proposal.store(), *id, index)));
+            leases.extend(proposal.leases().iter().map(|id| (*id, index)));
             if !self.leadership.is_local(proposal) {
                 foreign += proposal.len();
             }
@@ -175,11 +170,11 @@ impl Consensus {
             self.raft.last_index() == last_index,
             "LEASECLOCK-2: the indexes of these entries were computed above"
         );
-        for (store, id, index) in leases {
+        for (id, index) in leases {
             // The lease must not expire while this entry is in flight: its revocation would also
             // end a lease that this entry renews, or a new one with the same id (promise P5).
             if !planted!(ExpiresDuringRenewal) {
-                self.timers.entry(store).leases.note_in_flight(id, index);
+                self.leases.note_in_flight(id, index);
             }
         }
         // CONSENSUS-2.
@@ -234,6 +229,12 @@ impl Consensus {
     ) {
         for command in commands {
             let Ok(proposal) = Proposal::received(command) else {
+                // The sender's client must not wait for its timeout.
+                if retired::is_command(command)
+                    && let Some(id) = Command::id_of(command).filter(|id| id.member == from)
+                {
+                    self.refuse(id, NotDone::NotUnderstood, out);
+                }
                 continue;
             };
             let id = proposal.id();

@@ -44,7 +44,6 @@ impl Consensus {
             self.leader_seen = self.time(now);
             self.expire_leases_and_keys(now);
         }
-        self.expire_jobs(now);
         self.promote(now);
         self.shrink(now);
         self.remove_gone_replica(now);

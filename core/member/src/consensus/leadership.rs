@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use quorate_planted::planted;
 use quorate_store::command::{Operation, Proposal, RequestId};
-use quorate_store::{ClusterTime, MemberInfo, Requester, StoreId};
+use quorate_store::{ClusterTime, MemberInfo, Requester};
 
 use super::hand_over::HandOver;
 use crate::clocks::{Monotonic, Now};
@@ -35,8 +35,6 @@ pub(super) struct LeaderState {
     pub(super) foreign_bytes: usize,
     /// Last entry that may change the configuration; the next change waits until it is applied.
     pub(super) conf_index: u64,
-    /// The last entry of this leader that suspends a tenant; 0 for none.
-    pub(super) suspension_index: u64,
     /// Commit index at the last tick.
     pub(super) committed_before: u64,
     pub(super) hand_over: Option<HandOver>,
@@ -72,7 +70,7 @@ impl LeaderState {
     /// Begins to lead with the entry at `first_index`, or ends the leadership without one.
     pub(super) fn change_role(&mut self, first_index: Option<u64>) {
         (self.is_active, self.led_from) = (first_index.is_some(), first_index);
-        (self.unconfirmed, self.suspension_index) = (None, 0);
+        self.unconfirmed = None;
         self.watched_since.clear();
         self.probe = Probe::default();
         // An unapplied entry of an earlier leader may change the configuration.
@@ -92,9 +90,9 @@ impl LeaderState {
         }
     }
 
-    /// Queues a command of the leader itself, for the default store.
+    /// Queues a command of the leader itself.
     pub(super) fn propose_internal(&mut self, now: Now, operation: &Operation) {
-        let proposal = internal_proposal(self.member, now, StoreId::DEFAULT, operation);
+        let proposal = internal_proposal(self.member, now, operation);
         self.pending.push_back(proposal);
     }
 
@@ -125,13 +123,6 @@ impl LeaderState {
     pub(super) fn take_pending(&mut self) -> VecDeque<Proposal> {
         self.foreign_bytes = 0;
         std::mem::take(&mut self.pending)
-    }
-
-    /// Whether the lease clocks of a suspended or held tenant may still run. The revocations and
-    /// expiration times that they cause must precede the resumption in the log, so that the store
-    /// refuses them: afterwards they would end leases that have their full TTL again (promise P5).
-    pub(super) fn is_suspending(&self, applied: u64) -> bool {
-        self.suspension_index > applied && !planted!(ResumesBeforeSuspended)
     }
 
     /// Whether an entry after `applied` may change the members.
@@ -187,13 +178,8 @@ impl LeaderState {
 }
 
 /// A command that the leader creates itself.
-pub(super) fn internal_proposal(
-    member: u64,
-    now: Now,
-    store: StoreId,
-    operation: &Operation,
-) -> Proposal {
+pub(super) fn internal_proposal(member: u64, now: Now, operation: &Operation) -> Proposal {
     // Counter 0 marks a command that no client waits for (FORWARD-2).
     let id = RequestId { member, ..RequestId::default() };
-    Proposal::for_store(store, &Requester::Member, id, now.wall, operation)
+    Proposal::requested_by(&Requester::Member, id, now.wall, operation)
 }

@@ -1,7 +1,7 @@
 //! Keeps a full quota from becoming an outage.
 //!
 //! In etcd, a full quota refuses all puts. Kubernetes then cannot renew a Lease, delete a pod or
-//! compact, because each of these begins with a put. Here, the default store may use a *reserve* of
+//! compact, because each of these begins with a put. Here, the store may use a *reserve* of
 //! a quarter beyond its quota:
 //!
 //! - History gives way once the quota is full. That of the last minute stays, in the reserve.
@@ -30,9 +30,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_planted::planted;
 use quorate_store::command::Put;
-use quorate_store::{
-    Key, KeyEnd, KeyRange, KeyVersion, Operation, Refusal, Revision, Store, StoreId,
-};
+use quorate_store::{Key, KeyEnd, KeyRange, KeyVersion, Operation, Refusal, Revision, Store};
 
 use super::shortage::{EarlyCompaction, Shortage, revision_for};
 use crate::clocks::Monotonic;
@@ -57,7 +55,7 @@ const SAMPLE_INTERVAL_MS: u64 = 1_000;
 /// Samples with a full quota after which a follower compacts. The leader does so at the first.
 const FOLLOWER_SAMPLES: u32 = 3;
 
-/// The settings of the default store's quota.
+/// The settings of the quota.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Quota {
     pub(crate) bytes: u64,
@@ -65,7 +63,7 @@ pub(crate) struct Quota {
     pub(crate) compacts: bool,
 }
 
-/// The objects and history of the default store by kind, as of the last complete scan. It is empty
+/// The objects and history of the store by kind, as of the last complete scan. It is empty
 /// below 80 % of the quota, and without keys of Kubernetes.
 #[derive(Clone, Debug, Default)]
 pub struct Kinds {
@@ -93,7 +91,7 @@ impl Kinds {
     /// How far a store may exceed its quota with a write of `growth_bytes`, in bytes.
     pub(crate) fn reserve_bytes(&self, quota: Quota, store: &Store, growth_bytes: u64) -> u64 {
         // A copy of another cluster cannot compact, and must fit as it is.
-        let has_reserve = if store.tenant().is_some() || !store.is_time_running() {
+        let has_reserve = if store.mirror().is_some() {
             false
         } else if has_kubernetes_keys(store) {
             self.other_bytes <= quota.bytes
@@ -210,7 +208,7 @@ impl QuotaUpkeep {
         // Members may have different quotas. A follower first gives the leader time to compact.
         let revision = revision.filter(|_| leads || self.full_samples >= FOLLOWER_SAMPLES)?;
         self.full_samples = 0;
-        Some(EarlyCompaction { store: StoreId::DEFAULT, revision, shortage: Shortage::Quota })
+        Some(EarlyCompaction { revision, shortage: Shortage::Quota })
     }
 }
 

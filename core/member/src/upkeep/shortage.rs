@@ -1,20 +1,17 @@
 //! The inputs and outputs of the decisions about a disk or memory that is too small.
 
-use quorate_accounts::max_holding;
-use quorate_store::{AlarmKind, Operation, ReplicatedState, Revision, Store, StoreId};
+use quorate_store::{AlarmKind, Operation, Revision, Store};
 
 /// Time for an early compaction to be applied, in milliseconds. One that is proposed twice is
 /// refused the second time.
 pub(super) const APPLY_MS: u64 = 200;
-/// A check visits all stores, so the next one waits a millisecond for this number of them.
-pub(super) const STORES_PER_MS: u64 = 10;
 
 /// What a member's machine offers.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Resources {
     /// `None` if it is unknown.
     pub disk: Option<DiskSize>,
-    /// Memory for the keys and the history of all stores, in bytes; `None` for no limit.
+    /// Memory for the keys and the history, in bytes; `None` for no limit.
     pub state_bytes: Option<u64>,
 }
 
@@ -27,15 +24,6 @@ pub struct DiskSize {
     pub total_bytes: u64,
 }
 
-impl DiskSize {
-    /// The size up to which each of `tenants` may grow, if all stores have `stored_bytes`.
-    pub(crate) fn share_bytes(self, stored_bytes: u64, tenants: u64) -> u64 {
-        let file_bytes = self.total_bytes.saturating_sub(self.free_bytes);
-        // Versions that share a value here each have a copy after a state transfer.
-        max_holding(self.total_bytes, file_bytes.max(stored_bytes), tenants)
-    }
-}
-
 /// A resource that is too small for the history.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Shortage {
@@ -43,17 +31,14 @@ pub enum Shortage {
     Disk,
     /// The memory.
     Memory,
-    /// The quota of the default store.
+    /// The quota.
     Quota,
 }
 
 /// A compaction before the end of the retention period.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct EarlyCompaction {
-    /// The store to compact.
-    pub store: StoreId,
-    /// Its oldest revision afterwards. Its client may want to compact the latest one, so that is
-    /// used only for a tenant that can no longer write.
+    /// The oldest revision afterwards.
     pub revision: Revision,
     /// The reason.
     pub shortage: Shortage,
@@ -67,12 +52,10 @@ impl EarlyCompaction {
     }
 }
 
-/// A mirror repeats the compactions of its source, and a tenant that is not served stays unchanged.
+/// A mirror repeats the compactions of its source.
 /// A CORRUPT alarm refuses compactions, so all members would propose them until it is cleared.
-pub(super) fn can_compact(state: &ReplicatedState, store: &Store) -> bool {
-    let is_corrupt =
-        store.is_raised(AlarmKind::Corrupt) || state.is_raised_for_cluster(AlarmKind::Corrupt);
-    !is_corrupt && store.is_time_running()
+pub(super) fn can_compact(store: &Store) -> bool {
+    !store.is_raised(AlarmKind::Corrupt) && store.mirror().is_none()
 }
 
 pub(super) fn previous(revision: Revision) -> Revision {

@@ -1,22 +1,20 @@
 use quorate_store::command::{Blob, DeleteRange, Proposal, Put, RequestId};
-use quorate_store::{ClusterTime, Command, CostLimits, KeyRange, LogPosition, Requester, UnixMs};
+use quorate_store::{ClusterTime, Command, KeyRange, LogPosition, Requester, UnixMs};
 
 use super::*;
-use crate::admission::{
-    Admission, Host, NoRoom, Pools, Queue, QueueLimits, Rejection, Step, Write,
-};
+use crate::admission::{Admission, Host, Queue, QueueLimits, Rejection, Step, Write};
 use crate::member::DiskUse;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-fn upkeep(retention: Duration) -> StoreUpkeep {
+fn upkeep(retention: Duration) -> Upkeep {
     let limits = StateLimits {
         quota_bytes: None,
         compacts_for_quota: false,
         history_bytes: u64::MAX,
         compaction: AutoCompaction::Periodic { retention, keeps_cheap_history: false },
     };
-    StoreUpkeep::new(1, limits, Monotonic(0))
+    Upkeep::new(1, limits, Monotonic(0))
 }
 
 fn at(minutes: u64) -> Monotonic {
@@ -49,7 +47,7 @@ fn periodic_compaction_runs_hourly_if_the_retention_is_longer() {
 #[test]
 fn default_compaction_keeps_history_that_costs_little() {
     let state = logged((0..10_000).map(|_| 0));
-    let store = state.default_store();
+    let store = state.store();
     let (bytes, memory_bytes) = (store.live_bytes(), store.history_memory_bytes());
     let oldest = |keeps_cheap_history, quota_bytes, history_bytes| {
         let mut upkeep = upkeep(MINUTE);
@@ -72,27 +70,19 @@ fn upkeep_1_member_neither_clears_a_clients_alarm_nor_undoes_its_clearing() {
     let (alarm, low_on_space) =
         (upkeep.local_alarm, Space { is_low_on_space: true, ..Space::default() });
     let raised = |raise| Some(Operation::Alarm { alarm, raise, by: AlarmBy::Member });
-    assert_eq!(upkeep.alarm(at(0), state.default_store(), low_on_space, true), raised(true));
-    assert_eq!(
-        upkeep.alarm(at(0), state.default_store(), low_on_space, true),
-        None,
-        "it is proposed"
-    );
-    assert_eq!(
-        upkeep.alarm(at(1), state.default_store(), low_on_space, true),
-        raised(true),
-        "it was lost"
-    );
+    assert_eq!(upkeep.alarm(at(0), state.store(), low_on_space, true), raised(true));
+    assert_eq!(upkeep.alarm(at(0), state.store(), low_on_space, true), None, "it is proposed");
+    assert_eq!(upkeep.alarm(at(1), state.store(), low_on_space, true), raised(true), "it was lost");
     apply(&mut state, raised(true));
-    assert_eq!(upkeep.alarm(at(2), state.default_store(), low_on_space, true), None);
+    assert_eq!(upkeep.alarm(at(2), state.store(), low_on_space, true), None);
     apply(&mut state, Some(Operation::Alarm { alarm, raise: false, by: AlarmBy::Client }));
-    assert_eq!(upkeep.alarm(at(3), state.default_store(), low_on_space, true), None);
+    assert_eq!(upkeep.alarm(at(3), state.store(), low_on_space, true), None);
     let refused = Space { refused_for_disk: true, ..low_on_space };
-    assert_eq!(upkeep.alarm(at(4), state.default_store(), refused, true), raised(true));
+    assert_eq!(upkeep.alarm(at(4), state.store(), refused, true), raised(true));
     apply(&mut state, raised(true));
-    assert_eq!(upkeep.alarm(at(5), state.default_store(), Space::default(), true), raised(false));
+    assert_eq!(upkeep.alarm(at(5), state.store(), Space::default(), true), raised(false));
     apply(&mut state, Some(Operation::Alarm { alarm, raise: true, by: AlarmBy::Client }));
-    assert_eq!(upkeep.alarm(at(6), state.default_store(), Space::default(), true), None);
+    assert_eq!(upkeep.alarm(at(6), state.store(), Space::default(), true), None);
 }
 
 fn no_space(member: u64, raise: bool, by: AlarmBy) -> Option<Operation> {
@@ -112,7 +102,7 @@ fn leader_clears_only_automatic_alarms_of_silent_members_and_only_with_space() {
     apply(&mut state, no_space(4, true, AlarmBy::Client));
     let mut cleared = |minute, quota_bytes| {
         upkeep.limits.quota_bytes = Some(quota_bytes);
-        upkeep.clear_orphaned_alarms(at(minute), state.default_store(), |member| member != 2)
+        upkeep.clear_orphaned_alarms(at(minute), state.store(), |member| member != 2)
     };
     assert_eq!(cleared(0, 1_000), [], "a new leader has heard nobody yet");
     assert_eq!(cleared(1, 65), [], "the quota is almost full");
@@ -129,12 +119,12 @@ fn member_with_a_full_disk_raises_its_alarm_again_when_others_write() {
         (upkeep(MINUTE), ReplicatedState::with_members([1, 2].map(member)));
     let full = Space { is_low_on_space: true, ..Space::default() };
     let raise = no_space(1, true, AlarmBy::Member);
-    assert_eq!(upkeep.alarm(at(0), state.default_store(), full, true), raise);
+    assert_eq!(upkeep.alarm(at(0), state.store(), full, true), raise);
     apply(&mut state, raise.clone());
-    assert_eq!(upkeep.alarm(at(1), state.default_store(), full, true), None);
+    assert_eq!(upkeep.alarm(at(1), state.store(), full, true), None);
     apply(&mut state, no_space(1, false, AlarmBy::Member));
     apply(&mut state, put("key", 5));
-    assert_eq!(upkeep.alarm(at(2), state.default_store(), full, true), raise);
+    assert_eq!(upkeep.alarm(at(2), state.store(), full, true), raise);
 }
 
 /// A member with enough disk space, memory and room in its queue.
@@ -162,10 +152,6 @@ impl Host for Member1 {
         Queue { limits, peers: 0, requests: 0, bytes: 0, bytes_in_line: 0, is_behind: false }
     }
 
-    fn pools(&self) -> Pools {
-        Pools::default()
-    }
-
     fn kinds(&self) -> Arc<Kinds> {
         self.kinds.clone()
     }
@@ -176,8 +162,8 @@ impl Host for Member1 {
 }
 
 fn write(operation: &Operation) -> Write<'_> {
-    let (requester, cost_limits) = (&Requester::Member, CostLimits::WIDE);
-    Write { requester, operation, cost_limits, is_limited: false, timeout: MINUTE }
+    let cost_limits = quorate_store::CostLimits::DEFAULT;
+    Write { requester: &Requester::Member, operation, cost_limits, timeout: MINUTE }
 }
 
 // UPKEEP-5, ADMISSION-3.
@@ -190,61 +176,28 @@ fn a_member_that_cannot_purge_raises_no_alarm_and_admits_writes() {
         let mut steps = (0..4).map(|minutes| {
             let host =
                 Member1 { limits: *limits, kinds: Arc::default(), elapsed: minutes * MINUTE };
-            admission.step(&write(&operation), (state, state.default_store()), &host)
+            admission.step(&write(&operation), state, &host)
         });
-        steps.position(|step| matches!(step, Step::Admit(..)))
+        steps.position(|step| matches!(step, Step::Admit))
     };
     for minute in 0..2_000 {
         assert!(admit(&state, &upkeep.limits).is_some());
         apply(&mut state, put("key", 5_000));
         if minute % 10 == 0 {
-            let revision = state.default_store().revision().to_wire();
+            let revision = state.store().revision().to_wire();
             apply(&mut state, Some(Operation::Compact { revision }));
         }
-        assert_eq!(upkeep.alarm(at(minute), state.default_store(), Space::default(), true), None);
+        assert_eq!(upkeep.alarm(at(minute), state.store(), Space::default(), true), None);
     }
-    assert!(state.default_store().live_bytes() > 100 * 100_000);
+    assert!(state.store().live_bytes() > 100 * 100_000);
     assert_eq!(admit(&state, &upkeep.limits), Some(0), "it waits in vain");
     (0..20).for_each(|_| apply(&mut state, put("key", 5_000)));
     assert_eq!(admit(&state, &upkeep.limits), None);
-    let alarm = upkeep.alarm(at(2_000), state.default_store(), Space::default(), true);
+    let alarm = upkeep.alarm(at(2_000), state.store(), Space::default(), true);
     assert_eq!(alarm, no_space(1, true, AlarmBy::Member));
-    let estimate = state.default_store().live_bytes_after_purge();
+    let estimate = state.store().live_bytes_after_purge();
     while state.purge(100) {}
-    assert_eq!(state.default_store().live_bytes(), estimate);
-}
-
-#[test]
-fn values_that_share_their_place_in_the_log_count_fully_for_the_share_of_the_disk() {
-    let (state, write) = (logged(0..1_000), put("key", 1).unwrap());
-    let store = state.default_store();
-    let admit = |operation: &Operation, disk_factor: u64, stored_factor: u64| {
-        let mut pools = Pools::default();
-        let total_bytes = disk_factor * store.live_bytes();
-        // The files take no space.
-        pools.resources.disk = Some(DiskSize { free_bytes: total_bytes, total_bytes });
-        pools.usage.stored_bytes = stored_factor * store.live_bytes();
-        pools.admit(store, operation, 0).err()
-    };
-    assert_eq!(admit(&write, 10, 1), None);
-    assert_eq!(admit(&write, 1, 0), Some(NoRoom::ShareUsed));
-    assert_eq!(admit(&write, 10, 100), Some(NoRoom::ShareUsed));
-    assert_eq!(admit(&write, 100, 1_000), None, "it is a small tenant");
-    assert_eq!(admit(&Operation::Compact { revision: 2 }, 1, 100), None, "ADMISSION-2");
-}
-
-#[test]
-fn a_tenant_cannot_pin_a_long_history_with_a_corrupt_alarm() {
-    let state = logged([1; 1_000].into_iter());
-    let store = state.default_store();
-    let alarm = Alarm { member: 1, kind: AlarmKind::Corrupt };
-    let mut pools = Pools::default();
-    pools.resources.state_bytes = Some(100 * store.history_memory_bytes());
-    for (tenants, raise, is_admitted) in [(1, true, true), (100, true, false), (100, false, true)] {
-        let operation = Operation::Alarm { alarm, raise, by: AlarmBy::Client };
-        pools.tenants = tenants;
-        assert_eq!(pools.admit(store, &operation, 0).is_ok(), is_admitted);
-    }
+    assert_eq!(state.store().live_bytes(), estimate);
 }
 
 const QUOTA_BYTES: u64 = 16 << 20;
@@ -269,7 +222,7 @@ impl Kubernetes {
     fn rest(&mut self, ms: u64) {
         for _ in 0..ms / 100 {
             self.now = after(self.now, 100);
-            let compaction = self.upkeep.check_quota(self.now, &self.state, true);
+            let compaction = self.upkeep.check_quota(self.now, self.state.store(), true);
             compaction.iter().for_each(|early| apply(&mut self.state, Some(early.operation())));
         }
     }
@@ -277,11 +230,10 @@ impl Kubernetes {
     fn put(&mut self, key: &str, value_bytes: usize) -> Result<(), Refusal> {
         let (mut admission, operation) = (Admission::default(), put(key, value_bytes).unwrap());
         for minutes in 0.. {
-            let (limits, kinds) = (self.upkeep.default.limits, self.upkeep.kinds());
+            let (limits, kinds) = (self.upkeep.limits, self.upkeep.kinds());
             let host = Member1 { limits, kinds, elapsed: minutes * MINUTE };
-            let state = (&self.state, self.state.default_store());
-            match admission.step(&write(&operation), state, &host) {
-                Step::Admit(..) => break,
+            match admission.step(&write(&operation), &self.state, &host) {
+                Step::Admit => break,
                 Step::Refuse(Rejection::Store(refusal)) => return Err(refusal),
                 Step::Refuse(_) | Step::Wait(..) => assert!(minutes < 4),
             }
@@ -301,7 +253,7 @@ impl Kubernetes {
 
     /// How much of the reserve is used, in percent.
     fn reserve_percent(&self) -> u64 {
-        let bytes = self.state.default_store().live_bytes_after_purge();
+        let bytes = self.state.store().live_bytes_after_purge();
         bytes.saturating_sub(QUOTA_BYTES) * 400 / QUOTA_BYTES
     }
 }
@@ -361,10 +313,10 @@ fn old_history_gives_way_for_the_quota_but_only_if_that_makes_room() {
     for _ in 0..1_000 {
         cluster.rest(1_000);
         cluster.put("key", 100_000).unwrap();
-        let store = cluster.state.default_store();
+        let store = cluster.state.store();
         assert!(store.compacted() <= 0 || store.revision().get() - store.oldest().get() > 140);
     }
-    assert!(cluster.state.default_store().compacted() > 800);
+    assert!(cluster.state.store().compacted() > 800);
 
     let mut cluster = Kubernetes::new();
     assert_eq!(cluster.flood(|_| "key".to_owned()), Refusal::NoSpace, "all history is recent");
@@ -376,7 +328,7 @@ fn old_history_gives_way_for_the_quota_but_only_if_that_makes_room() {
     // Other members have admitted more.
     ["a", "a", "b"].into_iter().for_each(|key| apply(&mut cluster.state, put(key, 100_000)));
     cluster.rest(120_000);
-    assert!(cluster.state.default_store().compacted() <= 0);
+    assert!(cluster.state.store().compacted() <= 0);
 }
 
 const SEGMENT_BYTES: u64 = 100_000;
@@ -404,9 +356,8 @@ fn compaction_for_disk(
         is_low_on_space,
     };
     let mut upkeep = DiskUpkeep::default();
-    let mut compactions =
-        (0..30).flat_map(|tick| upkeep.decide(Monotonic(tick), state, disk, usage));
-    compactions.next().map(|compaction| compaction.revision.get())
+    let compaction = (0..30).find_map(|tick| upkeep.decide(Monotonic(tick), state, disk, usage));
+    compaction.map(|compaction| compaction.revision.get())
 }
 
 #[test]
@@ -417,54 +368,6 @@ fn upkeep_6_history_is_compacted_only_as_far_as_the_disk_needs() {
     assert_eq!(compaction_for_disk(&state, 19, false), Some(90_002));
     apply(&mut state, Some(Operation::Compact { revision: 9 }));
     assert_eq!(compaction_for_disk(&state, 18, true), None, "not purged");
-}
-
-#[test]
-fn upkeep_6_the_largest_store_loses_its_history_first_and_before_tenants_are_refused() {
-    let mut state = logged((0..2_000).map(|_| 0));
-    let create = quorate_store::tenant::Change::Create(Tenant::new(1, "a"));
-    apply(&mut state, Some(Operation::Tenant(create)));
-    for number in 0..80_000 {
-        let position = LogPosition { segment: 3 + number / 1_000, ..LogPosition::default() };
-        apply_in(&mut state, StoreId(1), put("0", 100), position);
-    }
-    let disk = DiskSize { free_bytes: 18 * SEGMENT_BYTES, total_bytes: 100 * SEGMENT_BYTES };
-    let usage = DiskUse {
-        segment_bytes: SEGMENT_BYTES,
-        checkpoint_interval: SEGMENT_BYTES,
-        is_low_on_space: false,
-    };
-    let mut upkeep = DiskUpkeep::default();
-    let compactions = (0..30).flat_map(|tick| upkeep.decide(Monotonic(tick), &state, disk, usage));
-    assert!(compactions.map(|compaction| compaction.store).eq([StoreId(1)]));
-}
-
-#[test]
-fn upkeep_9_a_tenant_loses_its_history_before_it_is_refused_but_not_in_vain() {
-    // The disk is empty as if all values were shared, or almost full of other tenants' live keys.
-    for free_bytes in [4_000_000, 550_000, 300_000] {
-        for live_keys in [1, 1_000] {
-            let (mut state, mut upkeep) = (ReplicatedState::default(), ShareUpkeep::default());
-            let create = quorate_store::tenant::Change::Create(Tenant::new(1, "a"));
-            apply(&mut state, Some(Operation::Tenant(create)));
-            let (id, position) = (StoreId(1), LogPosition::default());
-            let disk = DiskSize { free_bytes, total_bytes: 4_000_000 };
-            let mut pools = Pools::default();
-            pools.resources.disk = Some(disk);
-            let refused = (0..2_000).find(|number| {
-                let write = put(&(number % live_keys).to_string(), 10_000).unwrap();
-                apply_in(&mut state, id, Some(write.clone()), position);
-                // Nothing is ever purged.
-                let stored_bytes = state.get(id).unwrap().live_bytes_after_purge();
-                for compaction in upkeep.decide(at(*number), &state, disk, stored_bytes) {
-                    assert_eq!(live_keys, 1, "there is no history to gain");
-                    apply_in(&mut state, id, Some(compaction.operation()), position);
-                }
-                pools.admit(state.get(id).unwrap(), &write, 0).is_err()
-            });
-            assert_eq!(refused.is_some(), live_keys > 1, "{free_bytes} bytes free");
-        }
-    }
 }
 
 #[test]
@@ -500,18 +403,16 @@ fn write_within_memory(
 ) {
     for key in keys {
         apply(state, put(&key.to_string(), 1));
-        for compaction in upkeep.decide(
-            at(state.default_store().revision().get()),
-            state,
-            (STATE_BYTES, STATE_BYTES),
+        if let Some(compaction) = upkeep.decide(
+            at(state.store().revision().get()),
+            state.store(),
+            STATE_BYTES,
+            STATE_BYTES,
             true,
         ) {
             apply(state, Some(compaction.operation()));
             while state.purge(100) {}
-            assert!(
-                state.default_store().history_memory_bytes() > STATE_BYTES / 16,
-                "too little is left"
-            );
+            assert!(state.store().history_memory_bytes() > STATE_BYTES / 16, "too little is left");
         }
     }
 }
@@ -521,8 +422,7 @@ fn upkeep_7_history_takes_the_memory_that_the_keys_leave() {
     let (mut state, mut upkeep) = (ReplicatedState::default(), MemoryUpkeep::default());
     for keys in [1, 100, 500] {
         write_within_memory(&mut state, &mut upkeep, (0..50_000).map(|number| number % keys));
-        let bytes = state.default_store().live_memory_bytes()
-            + state.default_store().history_memory_bytes();
+        let bytes = state.store().live_memory_bytes() + state.store().history_memory_bytes();
         assert!((STATE_BYTES / 10 * 7..=STATE_BYTES).contains(&bytes), "{bytes}");
         assert!(!upkeep.usage.is_full);
     }
@@ -538,7 +438,7 @@ fn upkeep_7_the_memory_is_full_only_while_the_live_keys_do_not_fit() {
         let range = KeyRange::from_parts("1000".into(), end.into());
         let prev_kv = false;
         apply(&mut state, Some(Operation::DeleteRange(DeleteRange { range, prev_kv })));
-        upkeep.decide(at(minute), &state, (STATE_BYTES, STATE_BYTES), true);
+        upkeep.decide(at(minute), state.store(), STATE_BYTES, STATE_BYTES, true);
         assert_eq!(upkeep.usage.is_full, is_full);
     }
 }
@@ -559,22 +459,7 @@ fn apply(state: &mut ReplicatedState, operation: Option<Operation>) {
 }
 
 fn apply_at(state: &mut ReplicatedState, operation: Option<Operation>, position: LogPosition) {
-    apply_in(state, StoreId::DEFAULT, operation, position);
-}
-
-fn apply_in(
-    state: &mut ReplicatedState,
-    store: StoreId,
-    operation: Option<Operation>,
-    position: LogPosition,
-) {
-    let proposal = Proposal::for_store(
-        store,
-        &quorate_store::Requester::Anonymous,
-        RequestId::default(),
-        UnixMs(0),
-        &operation.expect("a command"),
-    );
+    let proposal = Proposal::new(RequestId::default(), UnixMs(0), &operation.expect("a command"));
     let command = Command::decode(&proposal.stamp(ClusterTime(0))).expect("valid");
     let values = crate::DiskValues(quorate_log::MemoryDisk::default());
     state.apply(command, position, &values).expect("no values");

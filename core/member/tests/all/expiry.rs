@@ -100,7 +100,7 @@ impl Leader {
     }
 
     fn leases(&self) -> usize {
-        self.state_machine.default_store().leases().len()
+        self.state_machine.store().leases().len()
     }
 }
 
@@ -148,11 +148,11 @@ fn expire_v2_keys(count: u64, late_ms: u64) {
             op: tree::Op::Set { dir: false, write },
         })
     }));
-    let revision = leader.state_machine.default_store().revision().get();
+    let revision = leader.state_machine.store().revision().get();
     leader.run(TTL_MS - SYNC_MS - 1);
-    assert_eq!(leader.state_machine.default_store().revision().get(), revision);
+    assert_eq!(leader.state_machine.store().revision().get(), revision);
     leader.run(late_ms);
-    assert_eq!(leader.state_machine.default_store().revision().get(), revision + count);
+    assert_eq!(leader.state_machine.store().revision().get(), revision + count);
 }
 
 #[test]
@@ -168,10 +168,10 @@ fn leases_with_many_keys_expire_in_bounded_rounds() {
 fn lease_with_more_keys_than_a_round_expires_at_one_revision() {
     let mut leader = Leader::start();
     leader.grant(1, 100_000);
-    let revision = leader.state_machine.default_store().revision();
+    let revision = leader.state_machine.store().revision();
     leader.run(TTL_MS + LATE_MS);
     assert_eq!((leader.leases(), leader.max_changes), (0, 100_000));
-    assert_eq!(leader.state_machine.default_store().revision(), revision.next());
+    assert_eq!(leader.state_machine.store().revision(), revision.next());
 }
 
 #[test]
@@ -188,15 +188,12 @@ fn batch_of_renewals_protects_its_leases_while_it_is_in_flight() {
     let mut leader = Leader::start();
     leader.grant(1_500, 0);
     leader.run(TTL_MS - 1);
-    assert_eq!(
-        leader.consensus.renew(leader.now, quorate_store::StoreId::DEFAULT, 1),
-        Renewal::ByLog
-    );
+    assert_eq!(leader.consensus.renew(leader.now, 1), Renewal::ByLog);
     // Lease 1 is left out, and the last one does not exist.
     let ids = (2..=1_501).collect();
     leader.write([Operation::LeaseRenewBatch { ids }].into_iter());
     let renewed = Renewal::Done { ttl_s: 4 };
-    assert_eq!(leader.consensus.renew(leader.now, quorate_store::StoreId::DEFAULT, 2), renewed);
+    assert_eq!(leader.consensus.renew(leader.now, 2), renewed);
     leader.run(TTL_MS - 1);
     assert_eq!(leader.leases(), 1_499);
 }

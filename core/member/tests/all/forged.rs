@@ -10,7 +10,7 @@ use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{ClusterTime, UnixMs};
 
 /// An id that no member has.
-const UNKNOWN: u64 = 99;
+pub(crate) const UNKNOWN: u64 = 99;
 
 const HEARTBEAT: u8 = 3;
 const APPEND: u8 = 1;
@@ -54,7 +54,7 @@ fn heartbeat(time: u64, term: u64, commit: u64) -> Bytes {
 }
 
 /// An entry of this term, after an entry of that index and term.
-fn append(term: u64, after: (u64, u64), entry: &[u8]) -> Bytes {
+pub(crate) fn append(term: u64, after: (u64, u64), entry: &[u8]) -> Bytes {
     let message = Message { kind: APPEND, time: 0, term, after, commit: 1, entry: Some(entry) };
     message.encode()
 }

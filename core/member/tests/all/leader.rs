@@ -59,11 +59,15 @@ fn describe_append(to: u64, frame: Bytes) -> Option<String> {
 
 /// An answer of a member in term 2: a vote, or that its log reaches `index`.
 fn response(from: u64, kind: u8, index: u64) -> Input {
+    response_in_term(2, from, kind, index)
+}
+
+fn response_in_term(term: u64, from: u64, kind: u8, index: u64) -> Input {
     let mut frame = Vec::new();
     frame.u8(1);
     frame.u64(0);
     frame.u8(kind);
-    for number in [2, 0, index, 0, 0] {
+    for number in [term, 0, index, 0, 0] {
         frame.varint(number);
     }
     frame.bool(false);
@@ -101,6 +105,31 @@ fn a_candidate_that_installs_a_state_does_not_lead() {
     }
     let last = consensus.last_index();
     assert_eq!((consensus.status().leader, last), (None, 1));
+}
+
+/// The Raft library would panic.
+#[test]
+fn a_candidate_that_has_applied_its_own_removal_does_not_lead() {
+    for is_removed in [false, true] {
+        // It has committed entry 2, and then loses its quorum before it applies that entry.
+        let (mut consensus, mut now) = leading(3);
+        for _ in 0..60 {
+            now = after(now, 100);
+            step(&mut consensus, now, Input::Tick);
+        }
+        assert_eq!(consensus.status().leader, None);
+        step(&mut consensus, now, response_in_term(3, 2, PRE_VOTE_RESPONSE, 0));
+        assert_eq!(consensus.status().term, 3);
+        let mut members = crate::common::genesis(3).members();
+        members.retain(|member| member.id != 1 || !is_removed);
+        let members = Some(members);
+        let notice = Notice { index: 2, term: 2, digests: vec![0], members, ..Notice::default() };
+        step(&mut consensus, now, Input::Applied(notice));
+        for from in [2, 3] {
+            step(&mut consensus, now, response_in_term(3, from, VOTE_RESPONSE, 0));
+        }
+        assert_eq!(consensus.leads(), !is_removed);
+    }
 }
 
 #[test]
@@ -467,4 +496,27 @@ fn a_silent_leader_is_given_up_after_eleven_ticks_although_they_jitter() {
         step(&mut consensus, after(start, 100 * tick + tick % 2), Input::Tick);
     }
     assert_eq!(consensus.status().leader, None);
+}
+
+#[test]
+fn a_forwarded_command_of_a_retired_format_is_refused() {
+    let (mut consensus, now) = campaigning(3);
+    for kind in [PRE_VOTE_RESPONSE, VOTE_RESPONSE] {
+        step(&mut consensus, now, response(2, kind, 0));
+    }
+    let last_index = consensus.last_index();
+    let mut command = crate::retired::golden("command").to_vec();
+    // It is request 3 of incarnation 2. Make it one of member 2.
+    command[4] = 2;
+    let mut forward = vec![2];
+    forward.u64(consensus.status().term);
+    forward.count(1);
+    forward.bytes(&command);
+    let sent = frames(&mut consensus, now, Input::Peer { from: 2, frame: forward.into() });
+    let mut refusal = vec![3];
+    refusal.u64(2);
+    refusal.u64(3);
+    refusal.u8(quorate_member::NotDone::NotUnderstood as u8);
+    assert_eq!(sent, [(2, refusal.into())]);
+    assert_eq!(consensus.last_index(), last_index);
 }

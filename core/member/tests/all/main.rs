@@ -9,4 +9,5 @@ mod join;
 mod leader;
 mod mirror;
 mod purge;
+mod retired;
 mod slices;

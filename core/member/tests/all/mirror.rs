@@ -6,7 +6,7 @@ use quorate_log::EntryAt;
 use quorate_member::{Committed, LeaseEvent, StateMachine};
 use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::mirror::{Change, V2Tree};
-use quorate_store::{BytesError, ClusterTime, Revision, StoreId, UnixMs, ValueAt, Values};
+use quorate_store::{BytesError, ClusterTime, Revision, UnixMs, ValueAt, Values};
 
 /// The values of keys are not read here.
 struct NoValues;
@@ -30,7 +30,7 @@ fn apply(state_machine: &mut StateMachine, change: Change) -> Vec<LeaseEvent> {
     };
     let applied = state_machine.apply(&[entry], &NoValues).expect("no halt");
     assert!(applied.outcomes[0].1.result.is_ok());
-    applied.notice.stores[&StoreId::DEFAULT].leases.clone()
+    applied.notice.leases
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn the_leases_of_a_mirror_start_when_it_ends() {
     let leases = vec![(7, 60), (8, 5)];
     assert_eq!(apply(&mut state_machine, begin), []);
     assert_eq!(apply(&mut state_machine, Change::Leases(leases)), []);
-    assert_eq!(state_machine.default_store().running_leases().count(), 0);
+    assert_eq!(state_machine.store().running_leases().count(), 0);
     let revision = Revision::FIRST;
     let v2 = V2Tree::default();
     let end = Change::End { revision, v2, attempt: 0 };
@@ -49,7 +49,7 @@ fn the_leases_of_a_mirror_start_when_it_ends() {
         .map(|(id, ttl_s)| [LeaseEvent::Granted { id, ttl_s }, LeaseEvent::Renewed { id }])
         .concat();
     assert_eq!(started, granted);
-    assert_eq!(state_machine.default_store().running_leases().count(), 2);
+    assert_eq!(state_machine.store().running_leases().count(), 2);
     let stopped = [7, 8].map(|id| LeaseEvent::Ended { id });
     assert_eq!(apply(&mut state_machine, Change::Freeze), stopped);
     assert_eq!(apply(&mut state_machine, Change::Freeze), []);

@@ -4,9 +4,11 @@
 
 use quorate_log::{Config, Identity, MemoryDisk};
 use quorate_member::{
-    Conditions, DiskValues, Done, Effect, Input, Member, Now, Opened, Purged, Sizes, Task,
-    write_genesis,
+    Committed, Conditions, DiskValues, Done, Effect, HoldPurpose, Member, Now, Opened, Purged,
+    Sizes, Task, write_genesis,
 };
+use quorate_store::command::{Operation, Proposal, RequestId};
+use quorate_store::{ClusterTime, UnixMs};
 
 use crate::common::{genesis, settings};
 
@@ -41,13 +43,25 @@ fn count_purges(member: &mut Member, result: Purged) -> usize {
 }
 
 #[test]
-fn history_is_purged_in_each_turn_but_a_deleted_tenant_is_freed_only_at_ticks() {
+fn history_is_purged_in_each_turn_until_nothing_is_left() {
     let mut member = member();
     assert_eq!(count_purges(&mut member, Purged::Part), 100);
-    assert_eq!(count_purges(&mut member, Purged::Garbage), 1);
-    for (result, purges) in [(Purged::Garbage, 1), (Purged::All, 1), (Purged::All, 0)] {
-        let ticked = member.step(Now::default(), Input::Tick, &mut Vec::new());
-        ticked.unwrap();
-        assert_eq!(count_purges(&mut member, result), purges);
-    }
+    assert_eq!(count_purges(&mut member, Purged::Blocked), 100);
+    assert_eq!(count_purges(&mut member, Purged::All), 1);
+    assert_eq!(count_purges(&mut member, Purged::All), 0);
+}
+
+#[test]
+fn a_snapshot_or_a_long_read_blocks_the_purge() {
+    let mut state_machine = genesis(1);
+    let compact = Operation::Compact { revision: 1 };
+    let data = Proposal::new(RequestId::default(), UnixMs(0), &compact).stamp(ClusterTime(0));
+    let entry = Committed { index: 2, term: 1, data, location: None };
+    state_machine.apply(&[entry], &DiskValues(MemoryDisk::default())).unwrap();
+    let hold = state_machine.hold(HoldPurpose::Snapshot);
+    assert_eq!(state_machine.purge(10), Purged::Blocked);
+    drop(hold);
+    assert_eq!(state_machine.purge_unless(10, |_| true), Purged::Blocked);
+    assert_eq!(state_machine.purge(10), Purged::All);
+    assert_eq!(state_machine.purge_unless(10, |_| true), Purged::All, "nothing is left to block");
 }

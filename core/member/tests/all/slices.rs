@@ -64,11 +64,10 @@ fn delete_all(prev_kv: bool) -> Vec<Committed> {
 fn a_deletion_is_invisible_until_its_last_slice_and_has_the_same_result() {
     let results = [1, 7, usize::MAX].map(|max_keys| {
         let (mut state_machine, mut batch) = before_deletion();
-        let (digest, revision) =
-            (state_machine.state().digest(), state_machine.default_store().revision());
+        let (digest, revision) = (state_machine.state().digest(), state_machine.store().revision());
         for slices in 1.. {
             let applied = apply(&mut state_machine, std::mem::take(&mut batch), max_keys);
-            let store = state_machine.default_store();
+            let store = state_machine.store();
             if !applied.notice.is_paused {
                 assert_eq!(slices, (KEYS as usize).div_ceil(max_keys));
                 return (applied.outcomes, store.digest());
@@ -116,7 +115,7 @@ fn a_value_is_read_from_memory_until_its_entry_is_in_the_log() {
         (StateMachine::default(), DiskValues(MemoryDisk::default()));
     for location in [None, put(1).location] {
         let applied = apply(&mut state_machine, vec![Committed { location, ..put(1) }], 1);
-        let (store, is_synced) = (state_machine.default_store(), location.is_some());
+        let (store, is_synced) = (state_machine.store(), location.is_some());
         let value = store.live_version(b"1").unwrap().read(b"1", &empty_log);
         assert_eq!(value.ok().as_deref(), (!is_synced).then_some(VALUE));
         assert_eq!(

@@ -20,25 +20,16 @@ impl Store {
         Reply::Alarm(affected.then_some(alarm))
     }
 
-    /// As [`Self::is_raised`], without the alarms of [`AlarmBy::Quota`].
-    pub fn is_raised_except_quota(&self, kind: AlarmKind) -> bool {
-        (self.alarms.iter()).any(|(alarm, by)| alarm.kind == kind && *by != AlarmBy::Quota)
-    }
-
-    /// Refuses a command that one of the alarms forbids for which `is_raised` returns true.
-    pub(crate) fn check_alarms(
-        &self,
-        operation: &Operation,
-        is_raised: fn(&Self, AlarmKind) -> bool,
-    ) -> Result<(), Refusal> {
+    /// Refuses a command that a raised alarm forbids.
+    pub(crate) fn check_alarms(&self, operation: &Operation) -> Result<(), Refusal> {
         if self.alarms.is_empty() {
             return Ok(());
         }
-        if writes(operation) && is_raised(self, AlarmKind::Corrupt) {
+        if writes(operation) && self.is_raised(AlarmKind::Corrupt) {
             return Err(Refusal::Corrupt);
         }
         // Commands that add nothing still work, so that clients can free space.
-        if operation.growth_bytes().is_some() && is_raised(self, AlarmKind::NoSpace) {
+        if operation.growth_bytes().is_some() && self.is_raised(AlarmKind::NoSpace) {
             return Err(Refusal::NoSpace);
         }
         Ok(())
@@ -62,7 +53,6 @@ fn writes(operation: &Operation) -> bool {
         | Operation::Alarm { .. }
         | Operation::Expire
         | Operation::Tick
-        | Operation::Tenant(_)
         | Operation::Member { .. }
         | Operation::Auth(_) => false,
     }

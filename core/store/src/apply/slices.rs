@@ -14,7 +14,7 @@ use quorate_planted::planted;
 use super::deletion::Deletion;
 use super::txn::RunningTxn;
 use crate::store::{Totals, WriteBatch};
-use crate::{Action, Key, Outcome, Reply, Store, StoreId, V2Event, ValueError, Values, tree};
+use crate::{Action, Key, Outcome, Reply, Store, V2Event, ValueError, Values, tree};
 
 /// The result of a slice.
 #[derive(Debug)]
@@ -32,20 +32,11 @@ impl Sliced {
             Self::Paused(_) => unreachable!("the budget is unlimited, and the values never wait"),
         }
     }
-
-    /// Records in which store a paused command continues.
-    pub(crate) fn in_store(mut self, id: StoreId) -> Self {
-        if let Self::Paused(paused) = &mut self {
-            paused.store = id;
-        }
-        self
-    }
 }
 
 /// A command that is partly applied.
 #[derive(Debug)]
 pub struct Paused {
-    pub(crate) store: StoreId,
     remainder: Remainder,
     batch: WriteBatch,
     /// With its writes so far.
@@ -74,8 +65,8 @@ impl Store {
         values: &dyn Values,
         budget: &mut usize,
     ) -> Result<Sliced, ValueError> {
-        let Paused { remainder, batch, totals, .. } = paused;
-        assert!(core::mem::take(&mut self.is_paused), "it is of this store");
+        let Paused { remainder, batch, totals } = paused;
+        assert!(core::mem::take(&mut self.is_paused), "a command is paused");
         let before = self.replace_totals(totals);
         self.run(remainder, batch, before, values, budget)
     }
@@ -102,8 +93,7 @@ impl Store {
             totals.revision = self.revision;
         }
         self.is_paused = true;
-        let store = StoreId::DEFAULT;
-        reply.map(|_| Sliced::Paused(Box::new(Paused { store, remainder, batch, totals })))
+        reply.map(|_| Sliced::Paused(Box::new(Paused { remainder, batch, totals })))
     }
 
     /// Returns the reply once the remainder is complete.

@@ -15,7 +15,7 @@ impl Auth {
             return Ok(Rights::ALL);
         }
         match requester {
-            Requester::Member | Requester::Job(_) => Ok(Rights::ALL),
+            Requester::Member => Ok(Rights::ALL),
             Requester::Anonymous => Err(Refusal::NoUser),
             Requester::Guest => Ok(&self.guest),
             Requester::User { name, revision } => {
@@ -75,11 +75,6 @@ impl Rights {
     /// Whether the keys of a lease may be read.
     pub fn may_read_lease(&self, lease: &crate::Lease) -> bool {
         self.everything || self.read.contains_all(&lease.keys)
-    }
-
-    /// The number of separate ranges that may be written.
-    pub(crate) fn writable_ranges(&self) -> usize {
-        self.write.intervals()
     }
 
     /// Whether the keys of a lease may be written, as revoking or renewing it requires.

@@ -8,26 +8,21 @@ use super::tree::{self, Patterns};
 use super::{Access, Auth, Change, Login, Requester, Role, User};
 use crate::codec::row::{AUTH, ROLE, USER};
 use crate::codec::{DecodeError, Encoding, Read, Wire, Write};
-use crate::job::JobId;
 use crate::{KeyRange, wire};
 
 /// The user's name and auth revision. If there is no user, the name is empty and the revision is 0
-/// for [`Self::Anonymous`], 1 for [`Self::Guest`], and the maximum for [`Self::Member`]. For
-/// [`Self::Job`] it is 2, and the id follows.
+/// for [`Self::Anonymous`], 1 for [`Self::Guest`], and the maximum for [`Self::Member`]. 2 is
+/// retired (020).
 impl Wire for Requester {
     fn encode(&self, out: &mut Vec<u8>) {
         let (name, revision) = match self {
             Self::Anonymous => ("", 0),
             Self::Member => ("", u64::MAX),
             Self::Guest => ("", 1),
-            Self::Job(_) => ("", 2),
             Self::User { name, revision } => (&**name, *revision),
         };
         out.bytes(name.as_bytes());
         out.u64(revision);
-        if let Self::Job(job) = self {
-            out.u64(job.0);
-        }
     }
 
     fn decode(read: &mut Read) -> Result<Self, DecodeError> {
@@ -38,7 +33,6 @@ impl Wire for Requester {
             ([], 0) => Self::Anonymous,
             ([], u64::MAX) => Self::Member,
             ([], 1) => Self::Guest,
-            ([], 2) => Self::Job(JobId(read.u64()?)),
             ([], _) => return Err(DecodeError::Bad("requester")),
             (name, revision) => Self::User {
                 name: core::str::from_utf8(name).map_err(|_| DecodeError::Bad("text"))?.into(),

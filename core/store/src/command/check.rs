@@ -9,7 +9,7 @@ use crate::Refusal;
 /// Maximum time to live of a lease, in seconds.
 ///
 /// Source: etcd, `MaxLeaseTTL`.
-pub(crate) const MAX_TTL_S: i64 = 9_000_000_000;
+const MAX_TTL_S: i64 = 9_000_000_000;
 /// Maximum depth of nested txns, so that recursion cannot overflow the stack. [`Operation::check`]
 /// refuses deeper ones.
 pub(super) const MAX_DEPTH: usize = 128;
@@ -45,7 +45,6 @@ impl Operation {
             | Self::Tree(_)
             | Self::Expire
             | Self::Tick
-            | Self::Tenant(_)
             | Self::Member { .. }
             | Self::Auth(_) => Ok(()),
         }

@@ -37,7 +37,6 @@ impl Operation {
             | Self::Alarm { .. }
             | Self::Expire
             | Self::Tick
-            | Self::Tenant(_)
             | Self::Member { .. }
             | Self::Auth(_) => None,
         }

@@ -10,9 +10,7 @@ use bytes::{Buf, Bytes};
 
 pub use crate::codec::DecodeError;
 use crate::codec::{Read, Tagged as _, Wire, Write};
-use crate::{
-    AlarmBy, ClusterTime, KeyEnd, KeyRange, MemberChange, Requester, StoreId, UnixMs, wire,
-};
+use crate::{ClusterTime, KeyEnd, KeyRange, MemberChange, Requester, UnixMs, retired, wire};
 
 use super::check::MAX_DEPTH;
 use super::{
@@ -23,9 +21,9 @@ use super::{
 /// The newest format that this program reads. A command is written in the oldest format that
 /// supports it, and a newer format is used only after all members have announced that they can read
 /// it.
-pub const FORMAT: u8 = TENANT_FORMAT;
-/// The format of commands that change tenants, or are for the store of one.
-pub const TENANT_FORMAT: u8 = 5;
+///
+/// Format 5 is retired (020), but members still announce it, and the next format is 6.
+pub const FORMAT: u8 = retired::COMMAND_FORMAT;
 /// The format of the membership changes of `--join`.
 pub const JOIN_FORMAT: u8 = 4;
 /// Versions that read commands of this format also read compressed backups and states.
@@ -33,8 +31,6 @@ pub const COMPRESSION_FORMAT: u8 = 4;
 /// Offset of the request id, after the format, the kind and the required cluster version.
 const ID_AT: usize = 1 + 1 + 2;
 const TIME_AT: usize = ID_AT + 24;
-/// Offset of the store, after both clocks. Only commands of [`TENANT_FORMAT`] have one.
-const STORE_AT: usize = TIME_AT + 16;
 
 /// An encoded command without its cluster time.
 #[derive(Debug)]
@@ -49,30 +45,15 @@ impl Proposal {
         Self::requested_by(&Requester::Anonymous, id, wall, operation)
     }
 
-    /// Encodes a command for the default store.
+    /// Encodes a command.
     pub fn requested_by(
         requester: &Requester,
         id: RequestId,
         wall: UnixMs,
         operation: &Operation,
     ) -> Self {
-        Self::for_store(StoreId::DEFAULT, requester, id, wall, operation)
-    }
-
-    /// Encodes a command.
-    pub fn for_store(
-        store: StoreId,
-        requester: &Requester,
-        id: RequestId,
-        wall: UnixMs,
-        operation: &Operation,
-    ) -> Self {
-        let format = match store {
-            StoreId::DEFAULT => operation.format(),
-            _ => TENANT_FORMAT,
-        };
         let mut out = Vec::with_capacity(96 + operation.size_hint());
-        out.u8(format);
+        out.u8(operation.format());
         out.u8(operation.tag());
         // The required cluster version: always 0 so far.
         out.extend_from_slice(&0u16.to_le_bytes());
@@ -81,9 +62,6 @@ impl Proposal {
         // A placeholder for the cluster time, which only the leader knows: see `stamp`.
         out.u64(0);
         out.u64(wall.0);
-        if format >= TENANT_FORMAT {
-            out.u64(store.0);
-        }
         requester.encode(&mut out);
         operation.encode_fields(&mut out);
         Self::with(out, operation)
@@ -139,21 +117,6 @@ impl Proposal {
         }
     }
 
-    /// `Some(true)` if it may stop the time of a tenant's leases, `Some(false)` if it may let that
-    /// run again.
-    pub fn stops_time(&self) -> Option<bool> {
-        if self.bytes[1] != TENANT {
-            return None;
-        }
-        let command = Command::decode(&Bytes::copy_from_slice(&self.bytes)).ok()?;
-        command.tenant_change()?.stops_time()
-    }
-
-    /// The store that it is for.
-    pub fn store(&self) -> StoreId {
-        Command::store_of(&self.bytes)
-    }
-
     /// The leases that it revokes or renews.
     pub fn leases(&self) -> &[i64] {
         &self.leases
@@ -197,25 +160,9 @@ impl Command {
         entry.get(1).copied()
     }
 
-    /// The store of an encoded command.
-    pub fn store_of(entry: &[u8]) -> StoreId {
-        let has_store = entry.first().is_some_and(|format| *format >= TENANT_FORMAT);
-        let field = entry.get(STORE_AT..).filter(|_| has_store);
-        StoreId(field.and_then(|mut bytes| bytes.try_get_u64_le().ok()).unwrap_or(0))
-    }
-
-    /// Whether an encoded command changes the members. The store of a tenant refuses that.
+    /// Whether an encoded command changes the members.
     pub fn changes_members(entry: &[u8]) -> bool {
-        Self::kind_of(entry) == Some(MEMBER) && Self::store_of(entry) == StoreId::DEFAULT
-    }
-
-    /// Its change of the tenants, unless the store of a tenant will refuse that.
-    #[inline]
-    pub fn tenant_change(&self) -> Option<&crate::tenant::Change> {
-        match &self.operation {
-            Operation::Tenant(change) if self.store == StoreId::DEFAULT => Some(change),
-            _ => None,
-        }
+        Self::kind_of(entry) == Some(MEMBER)
     }
 
     /// Decodes a command. Strings share the entry's bytes.
@@ -229,6 +176,9 @@ impl Command {
         if format > FORMAT {
             return Err(DecodeError::Newer(format));
         }
+        if format == retired::COMMAND_FORMAT {
+            return Err(DecodeError::Retired);
+        }
         if format == 0 {
             return Err(DecodeError::Bad("command format"));
         }
@@ -241,7 +191,6 @@ impl Command {
         let id = RequestId::decode(&mut read)?;
         let time = ClusterTime(read.u64()?);
         let wall = UnixMs(read.u64()?);
-        let store = if format >= TENANT_FORMAT { StoreId(read.u64()?) } else { StoreId::DEFAULT };
         let requester = Requester::decode(&mut read)?;
         let operation = Operation::decode_fields(kind, &mut read)?;
         // Trailing bytes are refused: they could be a field whose meaning this version would
@@ -252,14 +201,14 @@ impl Command {
         // entry.
         let limits = RequestLimits { max_txn_ops: usize::MAX };
         operation.check(limits).map_err(|_| DecodeError::Bad("request"))?;
-        Ok(Self { id, time, wall, store, requester, operation })
+        Ok(Self { id, time, wall, requester, operation })
     }
 }
 
 const MEMBER: u8 = 10;
-const TENANT: u8 = 18;
 
 // The tag is the command's kind, which is in its header. 11 is a range, which only txns contain.
+// 18 is retired (020).
 wire! {
     enum Operation {
         1 => Put(put),
@@ -278,7 +227,6 @@ wire! {
         15 => Auth(change),
         16 => Mirror(change),
         17 => LeaseRenewBatch { ids },
-        TENANT => Tenant(change),
     } else "command kind"
 }
 
@@ -296,7 +244,6 @@ impl Operation {
                     | MemberChange::Resize { .. },
                 ..
             } => JOIN_FORMAT,
-            Self::Tenant(_) | Self::Alarm { by: AlarmBy::Quota, .. } => TENANT_FORMAT,
             _ => 1,
         }
     }

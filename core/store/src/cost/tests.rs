@@ -1,17 +1,19 @@
 use alloc::boxed::Box;
 use alloc::{format, vec};
 
+use bytes::Bytes;
+
 use super::*;
 use crate::command::{Blob, Relation};
 use crate::tree::tests::put;
 
 fn exceeds_work(store: &Store, txn: &Txn, steps: u64) -> bool {
-    let limits = CostLimits { steps, ..CostLimits::WIDE };
+    let limits = CostLimits { steps, ..CostLimits::DEFAULT };
     store.txn_cost(txn, limits).is_too_much_work
 }
 
 fn response_bytes(store: &Store, operation: &Operation, response_bytes: u64) -> u64 {
-    let limits = CostLimits { response_bytes, ..CostLimits::WIDE };
+    let limits = CostLimits { response_bytes, ..CostLimits::DEFAULT };
     store.cost(operation, limits).response_bytes
 }
 
@@ -61,6 +63,17 @@ fn every_kind_of_scan_counts_beyond_one_pass_over_the_store() {
 }
 
 #[test]
+fn the_work_of_a_future_revision_is_measured() {
+    let mut store = Store::default();
+    for number in 0..100 {
+        put(&mut store, &format!("/{number}"));
+    }
+    let revision = store.revision().to_wire() + 1;
+    let read = Op::Range(Range { revision, ..Range::all(range("/", "0")) });
+    assert!(exceeds_work(&store, &txn(vec![read; 12]), 1_000));
+}
+
+#[test]
 fn ranges_see_the_puts_of_their_own_txn() {
     let mut ops = vec![put_op("c", 999), put_op("a", 999), put_op("b", 999)];
     ops.extend(vec![Op::Range(Range::all(range("b", "z"))); 100]);
@@ -69,7 +82,7 @@ fn ranges_see_the_puts_of_their_own_txn() {
     let ranges = [("a", ""), ("b", "\0"), ("a", "c"), ("c", "a"), ("d", "")];
     let rows = ranges.map(|(start, end)| writes.bytes_in(&range(start, end)) / row);
     assert_eq!(rows, [1, 2, 2, 0, 0]);
-    assert_eq!(store.txn_cost(&txn, CostLimits::WIDE).response_bytes, 200 * row);
+    assert_eq!(store.txn_cost(&txn, CostLimits::DEFAULT).response_bytes, 200 * row);
     assert!(exceeds_work(&store, &txn, 100));
 }
 
@@ -87,12 +100,12 @@ fn estimate_uses_the_larger_branch_and_stops_at_the_limit() {
         ..Txn::default()
     };
     let row = ROW_BYTES + 2;
-    let total = store.txn_cost(&txn, CostLimits::WIDE).response_bytes;
+    let total = store.txn_cost(&txn, CostLimits::DEFAULT).response_bytes;
     assert_eq!(total, 3 * row);
     let deleted = Operation::DeleteRange(delete.clone());
     assert_eq!(response_bytes(&store, &deleted, u64::MAX), total);
     let shorter = Txn { failure: vec![], ..txn.clone() };
-    assert_eq!(store.txn_cost(&shorter, CostLimits::WIDE).response_bytes, 2 * row);
+    assert_eq!(store.txn_cost(&shorter, CostLimits::DEFAULT).response_bytes, 2 * row);
     let nested =
         Txn { success: vec![Op::Txn(Box::new(txn)), Op::DeleteRange(delete)], ..Txn::default() };
     let nested = Operation::Txn(Box::new(nested));

@@ -1,7 +1,6 @@
 //! Leases in the store.
 
 use alloc::collections::BTreeSet;
-use alloc::vec::Vec;
 
 use super::Store;
 use crate::quota::LEASE_BYTES;
@@ -55,13 +54,5 @@ impl Store {
         self.digest = self.digest.wrapping_sub(digest(before));
         self.digest = self.digest.wrapping_add(digest(ends));
         Some(ttl_s)
-    }
-
-    /// Gives all leases their full TTL again: clients cannot renew them while they are refused.
-    pub(crate) fn restart_leases(&mut self) {
-        let logged = self.lease_times().filter(|lease| lease.ends.is_some() && !lease.is_paused());
-        for lease in logged.collect::<Vec<_>>() {
-            self.set_lease_end(lease.id, None);
-        }
     }
 }

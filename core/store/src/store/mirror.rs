@@ -64,7 +64,7 @@ impl Store {
             | Operation::LeaseGrant { .. }
             | Operation::LeaseRevoke { .. }
             | Operation::LeaseRenew { .. }
-| Operation::LeaseRenewBatch { .. }
+            | Operation::LeaseRenewBatch { .. }
             | Operation::Expire
             // Only changes by v2 have revisions.
             | Operation::Auth(auth::Change::Tree(_))
@@ -72,7 +72,6 @@ impl Store {
             Operation::LeaseEnds { .. }
             | Operation::Alarm { .. }
             | Operation::Tick
-| Operation::Tenant(_)
             | Operation::Member { .. }
             | Operation::Auth(_)
             | Operation::Mirror(_) => false,

@@ -1,4 +1,4 @@
-//! The size of a store in the quota and in memory.
+//! The size of the store in the quota and in memory.
 
 use super::Store;
 use crate::quota::LEASE_MEMORY_BYTES;
@@ -38,7 +38,7 @@ impl Store {
         self.memory - self.live_memory + (self.history.len() * size_of::<Change>()) as u64
     }
 
-    /// The sum of both: what counts against a tenant's limit on memory.
+    /// The sum of both.
     pub fn memory_bytes(&self) -> u64 {
         self.live_memory_bytes() + self.history_memory_bytes()
     }

@@ -45,14 +45,7 @@ pub(crate) fn apply_at(store: &mut Store, time_ms: u64, operation: Operation) ->
     let (time, wall) = (ClusterTime(time_ms), UnixMs(1_000_000 + time_ms));
     store
         .apply(
-            Command {
-                store: crate::StoreId::DEFAULT,
-                requester: crate::Requester::Anonymous,
-                id,
-                time,
-                wall,
-                operation,
-            },
+            Command { requester: crate::Requester::Anonymous, id, time, wall, operation },
             LogPosition::default(),
             &NoLog,
         )

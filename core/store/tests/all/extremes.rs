@@ -26,7 +26,7 @@ const EXTREMES: [u64; 12] = [
 ];
 
 /// The named byte strings of a golden file.
-fn golden(name: &str) -> Vec<(String, Bytes)> {
+pub(crate) fn golden(name: &str) -> Vec<(String, Bytes)> {
     let path = format!("{}/testdata/{name}", env!("CARGO_MANIFEST_DIR"));
     let text = std::fs::read_to_string(path).expect("a golden file");
     let lines = text.lines().map(|line| {
@@ -119,7 +119,7 @@ fn apply(world: &mut World, entry: &Bytes) -> bool {
         return false;
     };
     let position = world.log.append(entry);
-    world.store().cost(&command.operation, quorate_store::CostLimits::TENANT);
+    world.store().cost(&command.operation, quorate_store::CostLimits::DEFAULT);
     let outcome = world.state.apply(command, position, &world.log);
     outcome.is_ok_and(|outcome| outcome.result.is_ok())
 }

@@ -1,6 +1,6 @@
 //! The bytes of commands and rows stay what docs/formats/command.md and state.md say.
 //!
-//! `testdata/golden_v1` holds bytes of format 1, one named line each, `golden_v2` to `golden_v5`
+//! `testdata/golden_v1` holds bytes of format 1, one named line each, `golden_v2` to `golden_v4`
 //! what came with the later formats.
 //! A member of any later version must read them, so a line there is never changed; `UPDATE=1` adds
 //! those that are missing.
@@ -19,7 +19,7 @@ use quorate_store::command::{
 };
 use quorate_store::{
     Alarm, AlarmBy, AlarmKind, ClusterTime, Command, KeyRange, MemberChange, Requester, Revision,
-    Role, StorageId, StoreId, UnixMs, mirror, tenant, tree,
+    Role, StorageId, UnixMs, mirror, tree,
 };
 
 use crate::support::{World, everything, load, rows};
@@ -52,64 +52,6 @@ fn command_encoding_is_stable() {
     ];
     let changes = changes.map(|(name, change)| (name, Operation::Member { id: 9, change }));
     commands_are(Golden::open("golden_v4/commands"), changes.into());
-}
-
-#[test]
-fn commands_and_rows_of_tenants_are_stable() {
-    use tenant::job::{Action, JobId, Kind, Plan, Progress};
-    use tenant::{Change, Limit, Tenant};
-    let set = Change::Set {
-        id: 7,
-        is_open: Some(true),
-        is_suspended: Some(true),
-        limits: vec![(Limit::Keys, 9)],
-    };
-    // A default may change without a change of the format.
-    let new_tenant = |id, name: &str| {
-        let mut tenant = Tenant::new(id, name);
-        tenant.limits.set([(Limit::Connections, 1_000)]);
-        tenant
-    };
-    let job = |id, action| Change::Job { id: JobId(id), action };
-    let start = |kind, tenant| Action::Start(Box::new(Plan { kind, tenant, command: "c".into() }));
-    let progress = Progress { activity: "keys".into(), done: 1, total: 2 };
-    let (revision, tenant) = (Revision::FIRST, Box::new(new_tenant(8, "b")));
-    let move_out = start(Kind::MoveOut, new_tenant(7, "a"));
-    let changes = [
-        ("create", Change::Create(new_tenant(7, "a"))),
-        ("set", set),
-        ("delete", Change::Delete { id: 8 }),
-        ("start a move out", job(9, move_out)),
-        ("renew", job(9, Action::Renew(progress))),
-        ("commit", job(9, Action::Commit { revision, bump_revision: 5 })),
-        ("acknowledge", job(9, Action::Acknowledge)),
-        ("start a move in", job(10, start(Kind::MoveIn, new_tenant(8, "b")))),
-        ("prepare", job(10, Action::Prepare { revision, tenant })),
-        ("serve", job(10, Action::Serve)),
-        ("abort", job(10, Action::Abort)),
-        ("cancel", job(11, Action::Cancel)),
-        ("expire", job(11, Action::Expire)),
-    ];
-    let changes = changes.map(|(name, change)| (name, Operation::Tenant(change)));
-    commands_are(Golden::open("golden_v5/commands"), changes.to_vec());
-
-    let mut golden = Golden::open("golden_v5/tenant");
-    let entry = Proposal::for_store(StoreId(1), &Requester::Member, ID, WALL, &Operation::Tick);
-    let entry = entry.stamp(TIME);
-    assert_eq!(golden.line("command", &entry), entry);
-    assert_eq!(Command::decode(&entry).unwrap().store, StoreId(1));
-    let worker = Requester::Job(JobId(10));
-    let entry = Proposal::for_store(StoreId(2), &worker, ID, WALL, &Operation::Tick).stamp(TIME);
-    assert_eq!(golden.line("command of a job", &entry), entry);
-    assert_eq!(Command::decode(&entry).unwrap().requester, worker);
-    let mut world = World::default();
-    (changes.iter()).for_each(|(_, change)| drop(world.apply(change)));
-    for (row, number) in rows(&world.state, 100).iter().zip(1..) {
-        assert_eq!(golden.line(&format!("row {number}"), row), row);
-    }
-    let digest = Bytes::from(world.state.digest().to_le_bytes().to_vec());
-    assert_eq!(golden.line("digest", &digest), digest);
-    golden.close();
 }
 
 fn commands_are(mut golden: Golden, operations: Vec<(&'static str, Operation)>) {
@@ -161,7 +103,6 @@ fn user_rows_are_stable() {
     rows_are("users", &world);
 }
 
-/// TENANT-4
 #[test]
 fn state_rows_are_stable() {
     rows_are("state", &lived());
@@ -181,7 +122,7 @@ fn rows_are(name: &str, world: &World) {
         let loaded = load(&stored.collect::<Vec<_>>()).expect("rows of this format");
         let [old, new] = [&world.state, &loaded].map(|state| everything(state, &world.log));
         assert_eq!(old, new);
-        assert_eq!(loaded.default_store().auth(), world.store().auth());
+        assert_eq!(loaded.store().auth(), world.store().auth());
         if is_written {
             assert_eq!(loaded.digest(), world.state.digest());
         }
@@ -330,7 +271,7 @@ fn alarm_row_is_stable() {
     let row: &[u8] = &[6, 0x4d, 0x69, 0x64, 0x21, 0xc5, 0x05, 0x9e, 0x8e, 2, 1];
     assert_eq!(&rows[1][..], row);
     let loaded = load(&rows).expect("rows");
-    assert_eq!(loaded.default_store().alarms(), world.store().alarms());
+    assert_eq!(loaded.store().alarms(), world.store().alarms());
 }
 
 #[test]
@@ -345,7 +286,7 @@ fn row_of_a_lease_with_a_logged_end_is_stable() {
         &[2, 7, 0, 0, 0, 0, 0, 0, 0, 60, 0, 0, 0, 0, 0, 0, 0, 0x34, 0x12, 0, 0, 0, 0, 0, 0];
     assert_eq!(&rows[1][..], row);
     let loaded = load(&rows).expect("rows");
-    assert_eq!(loaded.default_store().leases(), world.store().leases());
+    assert_eq!(loaded.store().leases(), world.store().leases());
     assert_eq!(loaded.digest(), world.state.digest());
 }
 
@@ -461,7 +402,7 @@ fn mirror_row_is_stable() {
     ];
     assert_eq!(&rows[1][..], row);
     let loaded = load(&rows).expect("rows");
-    assert_eq!(loaded.default_store().mirror(), world.store().mirror());
+    assert_eq!(loaded.store().mirror(), world.store().mirror());
 }
 
 fn member_changes() -> [(&'static str, MemberChange); 6] {

@@ -205,7 +205,7 @@ fn use_up(mut world: World) {
         let _ = world.state.apply(command, position, &world.log);
     }
     let again = load(&rows(&world.state, 3)).expect("a walk's rows");
-    assert_eq!(again.default_store().live_bytes() > 0, again.default_store().key_count() > 0);
+    assert_eq!(again.store().live_bytes() > 0, again.store().key_count() > 0);
     compact(&mut world);
     while world.state.purge(1) {}
     assert_eq!(world.store().changes(world.store().revision().next()).count(), 0);

@@ -202,10 +202,7 @@ impl Run {
             assert_eq!(again, *outcome, "STORE-1");
         }
         self.check_everything(&self.model, loaded_to);
-        assert_eq!(
-            self.world.store().live_memory_bytes(),
-            present.default_store().live_memory_bytes()
-        );
+        assert_eq!(self.world.store().live_memory_bytes(), present.store().live_memory_bytes());
         seen.loaded += 1;
         if self.rng.one_in(2) {
             self.world.state = present;

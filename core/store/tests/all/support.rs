@@ -9,8 +9,8 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use quorate_store::command::{Operation, Proposal, Range, RequestId};
 use quorate_store::{
-    BytesError, ClusterTime, Command, KeyRange, Loader, LogPosition, Membership, Outcome,
-    ReplicatedState, Requester, Store, UnixMs, ValueAt, Values,
+    BytesError, ClusterTime, Command, KeyRange, Loader, LogPosition, Outcome, ReplicatedState,
+    Requester, Store, UnixMs, ValueAt, Values,
 };
 
 /// Segments of the fake log are small, so that a test has many.
@@ -84,7 +84,7 @@ pub(crate) type Entry = (LogPosition, Bytes);
 
 impl World {
     pub(crate) fn store(&self) -> &Store {
-        self.state.default_store()
+        self.state.store()
     }
 
     /// Encodes, stamps, logs, decodes and applies.
@@ -119,10 +119,10 @@ pub(crate) fn apply(
     values: &FakeLog,
 ) -> Outcome {
     let command = Command::decode(bytes).expect("it was decoded before");
-    let before = state.default_store().revision();
+    let before = state.store().revision();
     let outcome = state.apply(command, *position, values).expect("values of the log");
-    assert_eq!(outcome.revision, state.default_store().revision());
-    assert!(outcome.result.is_ok() || before == state.default_store().revision(), "STORE-5");
+    assert_eq!(outcome.revision, state.store().revision());
+    assert!(outcome.result.is_ok() || before == state.store().revision(), "STORE-5");
     outcome
 }
 
@@ -145,19 +145,16 @@ pub(crate) fn load(rows: &[Bytes]) -> Result<ReplicatedState, quorate_store::com
         checked.as_ref().map(ReplicatedState::digest),
         loaded.as_ref().map(ReplicatedState::digest)
     );
-    for (_, store) in checked.iter().flat_map(|checked| checked.stores(Default::default())) {
-        assert_eq!(store.key_count() + store.history_len(), 0);
+    if let Ok(checked) = &checked {
+        assert_eq!(checked.store().key_count() + checked.store().history_len(), 0);
     }
     loaded
 }
 
-/// The [`contents`] of the default store.
+/// All that reads can see, as text: two states with the same text answer all reads alike.
 pub(crate) fn everything(state: &ReplicatedState, log: &FakeLog) -> String {
-    contents(state.default_store(), state.membership(), log)
-}
-
-/// All that reads can see, as text: two stores with the same text answer all reads alike.
-pub(crate) fn contents(store: &Store, membership: &Membership, log: &FakeLog) -> String {
+    let store = state.store();
+    let membership = state.membership();
     let mut out = String::new();
     let (oldest, latest) = (store.oldest(), store.revision());
     let _ = writeln!(out, "revision {latest}, compacted {}", store.compacted());

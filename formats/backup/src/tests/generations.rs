@@ -1,6 +1,3 @@
-use quorate_store::job::{Action, JobId, Kind, Plan};
-use quorate_store::tenant::{Change, Phase, Tenant};
-
 use super::*;
 use crate::lookup::{Lookup, Placement};
 
@@ -92,71 +89,6 @@ fn founders_restore_the_surveyed_index_despite_gaps_and_later_uploads() {
     assert_eq!(restore(index).unwrap().head.revision.get(), 30);
     let in_gap = restore(index + 1);
     assert!(matches!(in_gap, Err(BackupError::IndexNotCovered(_))));
-}
-
-const JOB: JobId = JobId(2);
-
-/// Starts a job for the tenant `a`.
-fn start(kind: Kind) -> Change {
-    let (tenant, command) = (Tenant::new(1, "a"), String::new());
-    let action = Action::Start(Box::new(Plan { kind, tenant, command }));
-    Change::Job { id: JOB, action }
-}
-
-#[test]
-fn a_later_gap_or_a_later_tenant_does_not_hide_the_move_of_a_tenant() {
-    let mut source = Source::filled();
-    for change in [
-        Change::Create(Tenant::new(1, "a")),
-        start(Kind::MoveOut),
-        Change::Job {
-            id: JOB,
-            action: Action::Commit { revision: quorate_store::Revision::FIRST, bump_revision: 0 },
-        },
-        Change::Delete { id: 1 },
-        Change::Create(Tenant::new(2, "a")),
-    ] {
-        source.apply(&Operation::Tenant(change), 300);
-        source.upload();
-    }
-    source.copy(0).finish(&|| {}).unwrap();
-    let last = |source: &Source| {
-        let backup = (&source.repository, &source.catalog());
-        let last = last_state(backup, ("a", 1), &|| Ok(journal()));
-        last.unwrap().map(|state| (state.tenant.phase, state.may_be_outdated))
-    };
-    assert_eq!(last(&source), Some((Phase::Moved(JOB), false)));
-    let chunk = source.catalog().log.last().unwrap().name();
-    source.truncate(&chunk);
-    assert_eq!(last(&source), Some((Phase::Moved(JOB), true)));
-    source.store.0.borrow_mut().remove(&chunk);
-    assert_eq!(last(&source), Some((Phase::Moved(JOB), true)));
-}
-
-#[test]
-fn the_last_state_of_an_empty_tenant_includes_its_suspension_but_no_later_copy() {
-    let mut source = Source::filled();
-    let tenant = |is_open, is_suspended| Tenant { is_open, is_suspended, ..Tenant::new(1, "a") };
-    let suspend = |is_open| Change::Set {
-        id: 1,
-        is_open: Some(is_open),
-        is_suspended: Some(true),
-        limits: Vec::new(),
-    };
-    for change in [
-        Change::Create(tenant(true, false)),
-        suspend(true),
-        suspend(false),
-        Change::Delete { id: 1 },
-        start(Kind::MoveIn),
-    ] {
-        source.apply(&Operation::Tenant(change), 300);
-        source.upload();
-        source.copy(0).finish(&|| {}).unwrap();
-    }
-    let backup = (&source.repository, &source.catalog());
-    let last = last_state(backup, ("a", 1), &|| Ok(journal())).unwrap();
-    assert_eq!(last.unwrap().tenant, tenant(false, true));
 }
 
 #[test]

@@ -48,7 +48,6 @@ impl<'a, D: Disk> Keys<'a, D> {
         self.buffered_bytes = 0;
         let long = rows.iter().filter(|row| InlineValue::new(&row.value).is_none());
         let records = long.map(|row| CopiedValue {
-            store: 0,
             key: row.key.clone(),
             revision: row.version.revision.get(),
             data: row.value.clone(),

@@ -27,7 +27,7 @@ fn the_log_of_a_killed_etcd_is_replayed() {
     let notes = imported(&case, "v3", Some("")).notes;
     assert!(notes[0].contains("entries from etcd's log that were not in"), "{notes:?}");
     let (state_machine, values) = case.opened().unwrap();
-    let store = state_machine.default_store();
+    let store = state_machine.store();
     assert_eq!((store.revision().get(), store.compacted()), (10, 4));
     let long = "x".repeat(40);
     let before = [format!("a={long} 2/3/2 0"), "b=2 4/4/1 0".to_owned()];
@@ -53,7 +53,7 @@ fn v2_keys_keep_their_indexes_directories_and_deadlines() {
     let case = Case::new();
     imported(&case, "v2", Some(""));
     let (state_machine, values) = case.opened().unwrap();
-    let store = state_machine.default_store();
+    let store = state_machine.store();
     // etcd's X-Etcd-Index was 21.
     assert_eq!((store.revision().get(), store.compacted()), (21, 21));
     let long = "y".repeat(40);
@@ -88,7 +88,7 @@ fn v2_keys_are_moved_below_a_prefix_or_excluded() {
     let case = Case::new();
     imported(&case, "v2", Some("/from/v2"));
     let (state_machine, _) = case.opened().unwrap();
-    let store = state_machine.default_store();
+    let store = state_machine.store();
     assert!(store.live_version(b"/from/v2/a").is_some() && store.live_version(b"/a").is_none());
     let view = View::new(store, store.revision());
     let entries: Vec<_> =
@@ -98,7 +98,7 @@ fn v2_keys_are_moved_below_a_prefix_or_excluded() {
     let case = Case::new();
     imported(&case, "v2", None);
     let (state_machine, values) = case.opened().unwrap();
-    let store = state_machine.default_store();
+    let store = state_machine.store();
     assert_eq!((store.revision().get(), store.compacted()), (7, -1));
     assert_eq!(keys_at(store, &values, 7), ["/three=6 2/7/6 0"]);
 }

@@ -114,7 +114,7 @@ impl Nodes {
         let mut loader = Loader::default();
         let loaded = rows.into_iter().try_for_each(|row| loader.row(row));
         let state = loaded.and_then(|()| loader.finish()).map_err(invalid)?;
-        Ok(state.into_default_store())
+        Ok(state.into_store())
     }
 }
 

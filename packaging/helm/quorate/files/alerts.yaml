@@ -150,13 +150,10 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: p99 checkpoint fsync latency on {{ $labels.instance }} is {{ $value }}s"
           action: Requests are not blocked, but restarts take longer. Check for other I/O on this disk.
-      # etcd's metrics are sums over all stores, which would hide a full default store.
       - alert: etcdDatabaseQuotaLowSpace
         expr: |
-          100 * (quorate_default_store_bytes{job=~".*(etcd|quorate).*"}
-            or etcd_mvcc_db_total_size_in_bytes{job=~".*(etcd|quorate).*"})
-            / ((quorate_default_store_quota_bytes{job=~".*(etcd|quorate).*"}
-              or etcd_server_quota_backend_bytes{job=~".*(etcd|quorate).*"}) > 0) > 95
+          100 * etcd_mvcc_db_total_size_in_bytes{job=~".*(etcd|quorate).*"}
+            / (etcd_server_quota_backend_bytes{job=~".*(etcd|quorate).*"} > 0) > 95
         for: 10m
         labels: {severity: critical}
         annotations:
@@ -165,7 +162,7 @@ groups:
       - alert: QuorateKindFillsQuota
         expr: |
           100 * quorate_largest_kind_bytes{job=~".*(etcd|quorate).*"}
-            / ignoring (kind) (quorate_default_store_quota_bytes{job=~".*(etcd|quorate).*"} > 0) > 25
+            / ignoring (kind) (etcd_server_quota_backend_bytes{job=~".*(etcd|quorate).*"} > 0) > 25
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -173,10 +170,8 @@ groups:
           action: This kind stops growing when live data fills the quota. Find the controller that creates these objects, and delete them.
       - alert: etcdExcessiveDatabaseGrowth
         expr: |
-          (predict_linear(quorate_default_store_bytes{job=~".*(etcd|quorate).*"}[4h], 4 * 3600)
-            or predict_linear(etcd_mvcc_db_total_size_in_bytes{job=~".*(etcd|quorate).*"}[4h], 4 * 3600))
-            > ((quorate_default_store_quota_bytes{job=~".*(etcd|quorate).*"}
-              or etcd_server_quota_backend_bytes{job=~".*(etcd|quorate).*"}) > 0)
+          predict_linear(etcd_mvcc_db_total_size_in_bytes{job=~".*(etcd|quorate).*"}[4h], 4 * 3600)
+            > (etcd_server_quota_backend_bytes{job=~".*(etcd|quorate).*"} > 0)
         for: 10m
         labels: {severity: warning}
         annotations:

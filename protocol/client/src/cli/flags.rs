@@ -12,6 +12,7 @@ use quorate_proto::duration;
 use crate::cli::discovery;
 use crate::cli::failure::Failure;
 use crate::cli::note;
+use crate::cli::retired;
 use crate::cli::retries::note_notices;
 use crate::cli::terminal::read_password;
 
@@ -63,9 +64,6 @@ pub struct ConnectionFlags {
     /// Password, if not included in --user.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub password: String,
-    /// Run the command in this tenant, as the cluster operator (preview).
-    #[arg(long, value_name = "NAME", value_parser = tenant_name)]
-    pub tenant: Option<String>,
     /// CA bundle for verifying servers. Enables TLS.
     #[arg(long, value_name = "FILE", value_parser = any_path())]
     pub cacert: Option<PathBuf>,
@@ -84,15 +82,6 @@ pub struct ConnectionFlags {
     /// Log connection attempts to standard error.
     #[arg(long)]
     pub debug: bool,
-}
-
-/// An empty name, as from a variable that is not set, must not mean the default store.
-fn tenant_name(text: &str) -> Result<String, &'static str> {
-    let is_name =
-        !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-    is_name
-        .then(|| text.to_owned())
-        .ok_or("a tenant name must consist of letters, digits and hyphens")
 }
 
 /// Also accepts an empty path, for which [`ConnectionFlags::resolve`] has etcdctl's error.
@@ -142,8 +131,6 @@ impl ConnectionFlags {
             user: self.user,
             password: self.password,
             token: self.auth_jwt_token,
-            tenant: self.tenant,
-            job: None,
             cacert: self.cacert,
             cert: self.cert,
             key: self.key,
@@ -176,11 +163,14 @@ const OTHER_VARIABLES: [&str; 5] = ["API", "HEX", "WATCH_KEY", "WATCH_RANGE_END"
 
 /// Returns flags for those environment variables whose names are `ETCDCTL_` and a global flag of
 /// `command`, unless the command line has the flag. Warns about unknown flags.
+///
+/// # Errors
+/// If the variable of a retired flag is set.
 pub fn flags_from_variables(
     command: &Command,
     line: &[OsString],
     variables: impl IntoIterator<Item = (OsString, OsString)>,
-) -> Vec<OsString> {
+) -> Result<Vec<OsString>, clap::Error> {
     let mut flags = Vec::new();
     for (variable, value) in variables {
         let name = variable.to_str();
@@ -190,6 +180,7 @@ pub fn flags_from_variables(
             continue;
         };
         let name = suffix.to_lowercase().replace('_', "-");
+        retired::check_variable(&variable, &name)?;
         let mut known = command.get_arguments();
         if known.all(|arg| arg.get_long() != Some(&name)) {
             if !OTHER_VARIABLES.contains(&suffix) {
@@ -205,7 +196,7 @@ pub fn flags_from_variables(
             flags.push(flag);
         }
     }
-    flags
+    Ok(flags)
 }
 
 /// Accepts the flags of a program also after its subcommands, and switches such as `--debug=false`,

@@ -4,11 +4,10 @@
 pub type Flag = (&'static str, &'static str);
 
 /// The flags of `quoratectl` and `quorate-fleet`. The pair comes before its parts.
-const FLAGS: [Flag; 10] = [
+const FLAGS: [Flag; 9] = [
     ("`endpoints`", "--endpoints"),
     ("`user`", "--user"),
     ("`token`", "--auth-jwt-token"),
-    ("`tenant`", "--tenant"),
     ("`cacert`", "--cacert"),
     ("`cert` and `key`", "--cert and --key"),
     ("`cert`", "--cert"),

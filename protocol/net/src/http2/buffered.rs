@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use tokio::sync::Semaphore;
 
 use super::call::Encoded;
+use crate::turns;
 
 /// Number of unread bytes of one connection at which its long reads wait.
 pub(super) const LONG_READ_BYTES: usize = 3 << 20;
@@ -67,7 +68,7 @@ impl Writes {
         let mut handling = pin!(handling);
         let response = poll_fn(|context| {
             let polled = handling.as_mut().poll(context);
-            if quorate_scheduler::is_paused() {
+            if turns::is_paused() {
                 // A txn that only reads. It must not keep writes waiting (CALLS-2).
                 room = None;
             }

@@ -4,7 +4,6 @@
 //! that were noted. Wakers are reused for later calls: a late wake-up only causes an unnecessary
 //! poll.
 
-use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Wake, Waker};
@@ -55,9 +54,9 @@ impl Wakers {
 
     /// Moves the streams of woken calls to `to`. The next call to be woken wakes the task of
     /// `context`.
-    pub(super) fn take_woken(&self, context: &Context<'_>, to: &mut VecDeque<u32>) {
+    pub(super) fn take_woken(&self, context: &Context<'_>, to: &mut Vec<u32>) {
         let mut woken = self.woken.lock();
-        to.extend(woken.0.drain(..));
+        to.append(&mut woken.0);
         let waker = context.waker();
         if !woken.1.as_ref().is_some_and(|task| task.will_wake(waker)) {
             woken.1 = Some(waker.clone());
@@ -102,7 +101,7 @@ mod tests {
 
     #[test]
     fn a_woken_call_is_queued_once_until_it_is_polled() {
-        let (mut wakers, mut woken) = (Wakers::default(), VecDeque::new());
+        let (mut wakers, mut woken) = (Wakers::default(), Vec::new());
         let context = Context::from_waker(Waker::noop());
         let [first, second] = [1, 3].map(|stream| wakers.get(stream));
         let waker = Waker::from(first.clone());

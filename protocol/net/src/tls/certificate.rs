@@ -137,7 +137,7 @@ pub(super) fn revoked_serials(file: &[u8]) -> Result<Vec<Vec<u8>>, nom::Err<X509
     Ok(serials)
 }
 
-fn read<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
+pub(super) fn read<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     X509Certificate::from_der(der).ok().map(|(_, read)| read)
 }
 
@@ -151,63 +151,12 @@ fn significant(serial: &[u8]) -> &[u8] {
 pub struct ClientCertificate {
     /// Empty if there is none.
     pub common_name: Arc<str>,
-    /// The id of the tenant that its URI `quorate://tenant/ID` names, if it has such a URI.
-    pub tenant: Result<Option<u64>, InvalidTenantUri>,
 }
-
-/// A certificate has a URI with the scheme `quorate`, but does not name exactly one tenant.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error(
-    "the client certificate must have exactly one URI of the form {TENANT_URI}ID, with the ID in \
-     lowercase hex: issue a new certificate with `quoratectl tenant certificate`"
-)]
-pub struct InvalidTenantUri;
 
 impl ClientCertificate {
     pub(super) fn of(der: &CertificateDer<'_>) -> Self {
-        Self { common_name: common_name(der).into(), tenant: tenant(der) }
+        Self { common_name: common_name(der).into() }
     }
-}
-
-/// The URI of a tenant, without its id.
-const TENANT_URI: &str = "quorate://tenant/";
-const URI_SCHEME: &[u8] = b"quorate:";
-
-/// A certificate that seems to be a tenant's never passes for one without a tenant: that would be
-/// an operator's.
-fn tenant(der: &CertificateDer<'_>) -> Result<Option<u64>, InvalidTenantUri> {
-    let mentions_scheme = |bytes: &[u8]| {
-        let mut parts = bytes.windows(URI_SCHEME.len());
-        parts.any(|part| part.eq_ignore_ascii_case(URI_SCHEME))
-    };
-    let certificate = read(der);
-    let Some(Ok(extension)) = certificate.as_ref().map(|parsed| parsed.subject_alternative_name())
-    else {
-        // The names cannot be parsed. Fail closed if the raw bytes look like a tenant URI.
-        return if mentions_scheme(der) { Err(InvalidTenantUri) } else { Ok(None) };
-    };
-    let names = extension.iter().flat_map(|list| &list.value.general_names);
-    let mut ids = names.filter_map(|name| match name {
-        GeneralName::URI(uri) => {
-            let scheme = uri.trim_start().as_bytes().get(..URI_SCHEME.len());
-            scheme.is_some_and(mentions_scheme).then(|| tenant_id(uri))
-        }
-        GeneralName::Invalid(_, bytes) => mentions_scheme(bytes).then_some(None),
-        _ => None,
-    });
-    match (ids.next(), ids.next()) {
-        (None, _) => Ok(None),
-        (Some(Some(id)), None) => Ok(Some(id)),
-        _ => Err(InvalidTenantUri),
-    }
-}
-
-/// Accepts only the text that `{:x}` prints, so that one tenant has one URI.
-fn tenant_id(uri: &str) -> Option<u64> {
-    let digits = uri.strip_prefix(TENANT_URI)?;
-    let id = u64::from_str_radix(digits, 16).ok()?;
-    // 0 is the ID of the default store.
-    (id != 0 && format!("{id:x}") == digits).then_some(id)
 }
 
 #[cfg(test)]

@@ -9,13 +9,7 @@ use rustls::sign::SingleCertAndKey;
 
 use super::files::{self, FlagFile};
 use super::verify::{Rules, ServerVerifier};
-use super::{CertificateFile, ClientCertificate, TlsError};
-
-/// The id of the tenant that the file of `--cert` selects, if it is readable and selects one.
-pub fn certificate_tenant(cert: &Path) -> Option<u64> {
-    let chain = files::certificates(&FlagFile::new("cert".to_owned(), cert)).ok()?;
-    ClientCertificate::of(chain.first()?).tenant.ok()?
-}
+use super::{CertificateFile, TlsError, retired};
 
 /// Creates a configuration for gRPC from the files that `--cacert`, `--cert` and `--key` name.
 ///
@@ -47,6 +41,7 @@ pub fn client_config(
     let mut config = match identity {
         None => builder.with_no_client_auth(),
         Some((cert, key)) => {
+            retired::check_file(cert)?;
             let identity = files::identity(&[file("cert", cert), file("key", key)])?;
             builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
         }

@@ -23,7 +23,7 @@ use super::authority::PROTOCOL;
 use super::endpoint::Endpoint;
 use super::secret::{JoinSecrets, SecretError};
 use super::stream::Socket;
-use super::{ClientCertificate, TlsError, address, authority_error, certificate};
+use super::{ClientCertificate, TlsError, address, authority_error, certificate, retired};
 use crate::Scheme;
 use crate::limits::Role;
 use crate::protocol::TLS_HANDSHAKE;
@@ -304,13 +304,8 @@ async fn check_client(
         let checked = address::check(&subjects, from.ip()).await;
         checked.map_err(|error| HandshakeError::Failed(error.to_string()))?;
     }
-    let client = ClientCertificate::of(cert);
-    // One authority may sign the certificates of members, of monitoring and of tenants.
-    if role != Role::Client && client.tenant != Ok(None) {
-        let reason = "tenant certificates are valid only on client URLs";
-        return Err(HandshakeError::Failed(reason.to_owned()));
-    }
-    Ok(Some(client))
+    retired::check(cert).map_err(HandshakeError::Failed)?;
+    Ok(Some(ClientCertificate::of(cert)))
 }
 
 /// Connects to a member. Runs on the thread for handshakes.

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData as _, SanType,
+    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData as _,
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -34,10 +34,8 @@ pub struct Authority {
 /// Whom a certificate identifies.
 #[derive(Clone, Copy, Debug)]
 pub enum Holder<'a> {
-    /// A client of the default store.
+    /// A client.
     Client,
-    /// A client of the tenant with this id.
-    TenantClient(u64),
     /// A server with these hosts, which is also a client.
     Member(&'a [String]),
 }
@@ -109,22 +107,14 @@ impl Authority {
     ) -> Result<()> {
         let hosts = match holder {
             Holder::Member(hosts) => hosts,
-            Holder::Client | Holder::TenantClient(_) => &[],
+            Holder::Client => &[],
         };
         let mut params = describe(common_name, hosts, DAYS)?;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        match holder {
-            Holder::Client => {}
-            Holder::TenantClient(id) => {
-                let uri = format!("quorate://tenant/{id:x}").try_into()?;
-                params.subject_alt_names.push(SanType::URI(uri));
-            }
-            Holder::Member(_) => {
-                let server = ExtendedKeyUsagePurpose::ServerAuth;
-                params.extended_key_usages.push(server);
-            }
+        if matches!(holder, Holder::Member(_)) {
+            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
         // Check both files up front, to avoid leaving a new key next to an old certificate.
         if let Some(file) = [cert, key].into_iter().find(|file| file.exists()) {

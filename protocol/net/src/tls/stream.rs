@@ -100,17 +100,6 @@ pub(crate) fn has_proved_secret(stream: &Stream) -> bool {
     matches!(stream, Either::Right(stream) if stream.get_ref().0.proof.is_some())
 }
 
-/// The host name that a client has sent in its handshake.
-pub(crate) fn server_name(stream: &Stream) -> Option<&str> {
-    match stream {
-        Either::Right(stream) => match &**stream {
-            TlsStream::Server(stream) => stream.get_ref().1.server_name(),
-            TlsStream::Client(_) => None,
-        },
-        Either::Left(_) => None,
-    }
-}
-
 /// Splits a connection into its two halves. TLS may buffer written bytes until it is flushed.
 #[allow(clippy::type_complexity)]
 pub(crate) fn split(

@@ -5,9 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
+use quorate_store::retired::TENANTS_REMOVED;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
-    DnType, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber,
+    DnType, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType,
+    SerialNumber,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -49,7 +51,7 @@ impl Authority {
         self.directory.path().join(name)
     }
 
-    /// Writes a certificate for `common_name` and its key; `hosts` are its other names.
+    /// Writes a certificate for `common_name` and its key; `hosts` are its other names, or URIs.
     fn sign(&self, common_name: &str, hosts: &[&str], serial: u64) -> Transport {
         let (cert, key) = self.signed(common_name, hosts, serial);
         let files = ["crt", "key"].map(|end| self.path(&format!("{common_name}.{end}")));
@@ -65,8 +67,11 @@ impl Authority {
     }
 
     fn signed(&self, common_name: &str, hosts: &[&str], serial: u64) -> (String, String) {
-        let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
+        let (uris, hosts): (Vec<_>, Vec<_>) =
+            hosts.iter().map(|host| (*host).to_owned()).partition(|name| name.contains("://"));
         let mut params = CertificateParams::new(hosts).unwrap();
+        let uris = uris.into_iter().map(|uri| SanType::URI(uri.try_into().unwrap()));
+        params.subject_alt_names.extend(uris);
         params.distinguished_name = called(common_name);
         params.serial_number = Some(SerialNumber::from(serial));
         let key = KeyPair::generate().unwrap();
@@ -118,11 +123,20 @@ async fn handshake(
     server: &Arc<Tls>,
     client: &Arc<Tls>,
 ) -> (Result<String, String>, io::Result<()>) {
+    handshake_on(Role::Peer, server, client).await
+}
+
+/// [`handshake`] on any port of the server.
+async fn handshake_on(
+    role: Role,
+    server: &Arc<Tls>,
+    client: &Arc<Tls>,
+) -> (Result<String, String>, io::Result<()>) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let serve = async {
         let (stream, from) = listener.accept().await.unwrap();
-        let accepted = server.accept(stream, from, Role::Peer, false, (), async {}).await;
+        let accepted = server.accept(stream, from, role, false, (), async {}).await;
         let mut accepted = accepted.map_err(|error| error.to_string())?;
         let mut word = [0; 5];
         // If the client rejects the server's certificate, the error appears here.
@@ -161,6 +175,36 @@ async fn members_with_the_same_authority_connect_and_see_the_common_name() {
     let (served, connected) = handshake(&server, &client).await;
     assert_eq!(served, Ok("m2".to_owned()));
     connected.unwrap();
+}
+
+#[tokio::test]
+async fn the_certificate_of_a_tenant_is_refused_on_every_port_and_by_clients() {
+    let authority = Authority::new("ours");
+    let transport = authority.sign("m1", &["127.0.0.1"], 1);
+    let clients = Transport { client_cert_auth: true, ..transport.clone() };
+    let settings = Settings { clients, ..settings(transport) };
+    let server = Tls::load(&settings, Path::new(""), [&[], &[]]).unwrap();
+    for (uri, is_refused) in [
+        ("spiffe://x/y", false),
+        ("quorate://tenant/a", true),
+        ("QUORATE://tenant/a", true),
+        ("quorate://other/a", true),
+    ] {
+        let transport = authority.sign("root", &["127.0.0.1", "spiffe://x/z", uri], 2);
+        let identity = transport.cert_file.as_deref().zip(transport.key_file.as_deref());
+        let config = client_config(None, identity, true);
+        let mut errors = vec![config.err().map(|error| error.to_string())];
+        let client = member(transport);
+        for role in [Role::Client, Role::Peer, Role::Metrics] {
+            let (served, connected) = handshake_on(role, &server, &client).await;
+            assert_eq!(connected.is_err(), is_refused, "{uri} {role:?}");
+            errors.push(served.err());
+        }
+        for error in errors {
+            assert_eq!(error.is_some(), is_refused, "{uri}: {error:?}");
+            assert!(error.is_none_or(|error| error.ends_with(TENANTS_REMOVED)));
+        }
+    }
 }
 
 /// TLS-1

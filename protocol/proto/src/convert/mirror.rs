@@ -1,13 +1,10 @@
 //! Conversions for the Mirror service, which the server and the simulator share.
 
-use std::collections::BTreeMap;
-
-use quorate_store::auth::{Role, User, check_copied_size};
+use quorate_store::auth::User;
 use quorate_store::command::Blob;
 use quorate_store::mirror::{
     Batch, Change, Refusal, V2Batch, V2Node, V2Tree, V2Write, Write as KeyWrite,
 };
-use quorate_store::tenant::{Phase, import};
 use quorate_store::tree::Path;
 use quorate_store::{Auth, LeaseTime, Revision, Store};
 
@@ -37,7 +34,6 @@ pub fn status(store: &Store, header: ResponseHeader, with_leases: bool) -> Statu
         has_users: mirror.is_some_and(|mirror| mirror.has_users),
         is_v2: mirror.is_some_and(|mirror| mirror.is_v2),
         has_v2_nodes: store.has_v2_nodes(),
-        has_moved: store.tenant().is_some_and(|tenant| matches!(tenant.phase, Phase::Moved(_))),
         compacted: store.compacted(),
         leases: leases().map(|lease| Lease { id: lease.id, ttl: lease.ttl_s }).collect(),
     }
@@ -101,25 +97,6 @@ pub fn leases(request: &SetLeasesRequest) -> Change {
 
 /// A request that replaces the users and roles.
 pub fn users(request: SetUsersRequest) -> Change {
-    let is_enabled = request.is_enabled;
-    let (roles, users) = roles_and_users(request);
-    Change::Users(Auth::imported(is_enabled, 0, roles, users).into())
-}
-
-/// [`users`] for a tenant. Checks their size before the permissions of a role are copied for each
-/// of its users: a request of a few megabytes could otherwise fill the memory.
-///
-/// # Errors
-/// [`import::Refusal::TooManyUsers`].
-pub fn users_of_tenant(request: SetUsersRequest) -> Result<Change, import::Refusal> {
-    let is_enabled = request.is_enabled;
-    let (roles, users) = roles_and_users(request);
-    check_copied_size(&roles, &users)?;
-    let auth = Auth::imported(is_enabled, 0, roles, users);
-    Ok(Change::Users(auth.into()))
-}
-
-fn roles_and_users(request: SetUsersRequest) -> (BTreeMap<String, Role>, BTreeMap<String, User>) {
     let roles = request.roles.into_iter().map(|role| {
         let permissions = role.permissions.into_iter().filter_map(access);
         (role.name, permissions.collect())
@@ -128,7 +105,8 @@ fn roles_and_users(request: SetUsersRequest) -> (BTreeMap<String, Role>, BTreeMa
         let password = (!user.no_password).then_some(user.password);
         (user.name, User::new(password, user.roles))
     });
-    (roles.collect(), users.collect())
+    let auth = Auth::imported(request.is_enabled, 0, roles, users);
+    Change::Users(auth.into())
 }
 
 /// A batch of v3 writes.

@@ -13,7 +13,7 @@ use quorate_store::{Alarm, AlarmKind, Store};
 use crate::web::form::Form;
 use crate::web::{NOSNIFF, RequestLine, json, method_not_allowed, not_found, text_response};
 use quorate_node::metrics::CHECKS;
-use quorate_node::{StoreHandle, Unavailable};
+use quorate_node::{Node, Unavailable, describe};
 use quorate_proto::convert;
 
 /// Timeout of a linearizable read.
@@ -21,13 +21,13 @@ const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers `/health`. `?serializable=true` checks only this member; `?exclude=` names an alarm to
 /// ignore, and may be repeated.
-pub(super) async fn health(node: &StoreHandle, line: RequestLine<'_>) -> Response<Body> {
+pub(super) async fn health(node: &Node, line: RequestLine<'_>) -> Response<Body> {
     if line.method != Method::GET {
         return method_not_allowed("GET");
     }
     let form = form(line.query);
-    let alarm = alarm(&node.alarms().await, &form);
-    let health_error = match (node.quarantine(), alarm) {
+    let alarm = alarm(&node.reader().alarms().await, &form);
+    let health_error = match (node.state().quarantine().map(describe), alarm) {
         (Some(cause), _) => Err(format!("QUARANTINE {cause}")),
         (None, Some(alarm)) => Err(format!("ALARM {alarm}")),
         (None, None) => health_error(node, form.get("serializable") == Some(b"true")).await,
@@ -57,7 +57,7 @@ fn alarm(alarms: &BTreeSet<Alarm>, form: &Form) -> Option<&'static str> {
 }
 
 /// Checks that a read works: a local one if `is_local`, else a linearizable one.
-async fn health_error(node: &StoreHandle, is_local: bool) -> Result<(), String> {
+async fn health_error(node: &Node, is_local: bool) -> Result<(), String> {
     // Without a leader, fail right away instead of waiting for the read to time out.
     let read = if is_local {
         local_read(node).await
@@ -70,15 +70,15 @@ async fn health_error(node: &StoreHandle, is_local: bool) -> Result<(), String> 
 }
 
 /// Checks that the store can be read, and has all keys.
-async fn local_read(node: &StoreHandle) -> Result<(), String> {
-    if node.reader().view(Store::is_incomplete).await.map_err(|closed| closed.to_string())? {
+async fn local_read(node: &Node) -> Result<(), String> {
+    if node.reader().view(Store::is_incomplete).await {
         Err(Unavailable::Incomplete.to_string())
     } else {
         Ok(())
     }
 }
 
-async fn linearizable_read(node: &StoreHandle) -> Result<(), String> {
+async fn linearizable_read(node: &Node) -> Result<(), String> {
     // Reads do not wait for the disk, but a member whose disk hangs will not serve them for long.
     if node.cluster().status().is_disk_hung {
         return Err("log writes to the disk are hanging".to_owned());
@@ -93,7 +93,7 @@ async fn linearizable_read(node: &StoreHandle) -> Result<(), String> {
 /// Answers `/livez`, `/readyz` and the paths below: `path` names a probe, and optionally one check.
 ///
 /// `?exclude=` names a check to skip, and may be repeated; `?verbose` shows each check.
-pub(super) async fn probe(node: &StoreHandle, line: RequestLine<'_>) -> Response<Body> {
+pub(super) async fn probe(node: &Node, line: RequestLine<'_>) -> Response<Body> {
     let path = String::from_utf8_lossy(line.path);
     let path = path.trim_start_matches('/');
     let (probe, only) =
@@ -117,7 +117,7 @@ pub(super) async fn probe(node: &StoreHandle, line: RequestLine<'_>) -> Response
             continue;
         }
         // An incomplete copy is not ready, but a restart would not help it.
-        let is_alive = probe == "livez" && reader.view(Store::is_incomplete).await == Ok(true);
+        let is_alive = probe == "livez" && reader.view(Store::is_incomplete).await;
         let found = if is_alive { Ok(()) } else { run(node, check).await };
         node.metrics().probed(at, found.is_ok());
         is_well &= found.is_ok();
@@ -141,19 +141,19 @@ pub(super) async fn probe(node: &StoreHandle, line: RequestLine<'_>) -> Response
 }
 
 /// Runs one check.
-async fn run(node: &StoreHandle, check: &str) -> Result<(), String> {
+async fn run(node: &Node, check: &str) -> Result<(), String> {
     let is_corrupt = |alarm: &Alarm| alarm.kind == AlarmKind::Corrupt;
     match check {
-        "data_corruption" => match node.quarantine() {
+        "data_corruption" => match node.state().quarantine().map(describe) {
             Some(reason) => Err(format!("in quarantine: {reason}")),
-            None if node.alarms().await.iter().any(is_corrupt) => {
+            None if node.reader().alarms().await.iter().any(is_corrupt) => {
                 Err("alarm activated: CORRUPT".to_owned())
             }
             None => Ok(()),
         },
         "serializable_read" => local_read(node).await,
         "linearizable_read" => linearizable_read(node).await,
-        "non_learner" if node.is_replica() || node.is_voter().await => Ok(()),
+        "non_learner" if node.state().is_replica() || node.members().is_voter().await => Ok(()),
         "non_learner" => Err("not supported for learner".to_owned()),
         other => unreachable!("{other} is none of the checks"),
     }

@@ -5,8 +5,6 @@
 //!
 //! Source: docs/spec/v3-api.md §3.5, docs/spec/v2-api.md §3.2.
 
-mod tenants;
-
 use std::sync::atomic::Ordering::Relaxed;
 
 use axum_core::body::Body;
@@ -17,29 +15,22 @@ use quorate_metrics::{Bounds, Text};
 use quorate_stream::WatchLimits;
 
 use super::process;
-use crate::Config;
 use crate::grpc::EMPTY_BYTES;
 use crate::version::{API_VERSION, GIT_SHA, QUORATE_VERSION, minor};
 use crate::web::text_response;
-use quorate_net::limits::Role;
 use quorate_node::metrics::{CHECKS, LOST_LOG_LINES, Metrics, StepBounds};
 use quorate_node::{Node, Work};
 use quorate_store::ReplicatedState;
-use tenants::Tenants;
 
-/// Answers `/metrics`. Only a metrics port has series by tenant: tenants can reach the others.
-pub(super) async fn respond(node: &Node, config: &Config, port: Role) -> Response<Body> {
+/// Answers `/metrics`.
+pub(super) async fn respond(node: &Node) -> Response<Body> {
     let mut out = Text::new(include_str!("../../../../docs/metrics.md"));
-    let (reader, node) = (node.reader(), node.clone());
-    let tenants = Tenants::collect(&node).await;
-    node.view_cluster(|replicated| state(&mut out, &node, replicated, &tenants)).await;
-    out.gauge("quorate_data_format", reader.format().await);
+    node.view_cluster(|replicated| state(&mut out, node, replicated)).await;
+    out.gauge("quorate_data_format", node.reader().format().await);
     out.gauge("quorate_state_holds", node.state().hold_count().await);
-    split_brain(&mut out, &node).await;
-    if port == Role::Metrics {
-        tenants.render(&mut out, config.metrics_tenant_names);
-    }
+    split_brain(&mut out, node).await;
     node.inspector().measure_disk().await;
+    let node = node.clone();
     // This lists the process's open files, which may take long.
     let rendered = tokio::task::spawn_blocking(move || render(out, &node)).await;
     let Ok(text) = rendered else {
@@ -66,9 +57,7 @@ fn render(mut out: Text, node: &Node) -> String {
     limits(&mut out, node);
     tls(&mut out, node);
     probes(&mut out, node.metrics());
-    let hubs = node.state().hubs();
-    let tree_watchers = hubs.iter().map(|hubs| hubs.tree.watchers()).sum();
-    node.metrics().tree.render(&mut out, tree_watchers);
+    node.metrics().tree.render(&mut out, node.watches().tree.watchers());
     node.metrics().calls.render(&mut out);
     node.metrics().applied.render(&mut out);
     process::render(&mut out);
@@ -271,8 +260,8 @@ fn shortages(out: &mut Text, node: &Node) {
     out.gauge("quorate_keys_memory_bytes_bound", memory.max_keys_bytes);
 }
 
-fn state(out: &mut Text, node: &Node, state: &ReplicatedState, tenants: &Tenants) {
-    let (store, membership) = (state.default_store(), state.membership());
+fn state(out: &mut Text, node: &Node, state: &ReplicatedState) {
+    let (store, membership) = (state.store(), state.membership());
     let is_voter = membership.voters().any(|id| id == node.member_id());
     out.gauge("etcd_server_is_learner", u8::from(!is_voter));
     let size = membership.cluster_size().map_or(0, |size| size.voters);
@@ -280,11 +269,9 @@ fn state(out: &mut Text, node: &Node, state: &ReplicatedState, tenants: &Tenants
     out.gauge("quorate_cluster_voters", membership.voters().count());
     let (config, metrics) = (node.config(), node.metrics());
     let live = EMPTY_BYTES + store.live_bytes();
-    // etcd's size metrics describe the whole database, so they include the tenants.
-    let (all_bytes, all_keys) = (live + tenants.bytes, store.key_count() + tenants.keys);
-    out.gauge("etcd_mvcc_db_total_size_in_bytes", all_bytes);
-    out.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", all_bytes);
-    out.gauge("etcd_debugging_mvcc_keys_total", all_keys);
+    out.gauge("etcd_mvcc_db_total_size_in_bytes", live);
+    out.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", live);
+    out.gauge("etcd_debugging_mvcc_keys_total", store.key_count());
     out.gauge("etcd_debugging_mvcc_current_revision", store.revision());
     out.gauge("etcd_debugging_mvcc_compact_revision", store.compacted());
     out.gauge("etcd_debugging_auth_revision", store.auth().revision());
@@ -292,11 +279,7 @@ fn state(out: &mut Text, node: &Node, state: &ReplicatedState, tenants: &Tenants
     out.gauge("quorate_history_bytes", store.history_bytes());
 
     out.gauge("quorate_history_max_bytes", config.history_memory_bytes);
-    // etcd's alerts divide the size by the quota, so both must cover the same stores.
-    let all_quotas = config.quota_bytes.map(|quota| quota.saturating_add(tenants.quota_bytes));
-    out.gauge("etcd_server_quota_backend_bytes", all_quotas.unwrap_or(0));
-    out.gauge("quorate_default_store_bytes", live);
-    out.gauge("quorate_default_store_quota_bytes", config.quota_bytes.unwrap_or(0));
+    out.gauge("etcd_server_quota_backend_bytes", config.quota_bytes.unwrap_or(0));
     let applied = &metrics.applied;
     out.counter("etcd_debugging_mvcc_db_compaction_keys_total", store.purged_versions());
     out.gauge("etcd_debugging_mvcc_db_compaction_last", applied.compacted_at_s.get());
@@ -309,12 +292,11 @@ fn state(out: &mut Text, node: &Node, state: &ReplicatedState, tenants: &Tenants
 }
 
 fn watches_and_leases(out: &mut Text, node: &Node) {
-    let (metrics, hubs) = (node.metrics(), node.state().hubs());
+    let metrics = node.metrics();
+    let hub = &node.watches().keys;
     out.gauge("etcd_debugging_mvcc_watch_stream_total", metrics.watch_streams.get());
-    let watchers: usize = hubs.iter().map(|hubs| hubs.keys.watchers()).sum();
-    out.gauge("etcd_debugging_mvcc_watcher_total", watchers);
-    let slow: usize = hubs.iter().map(|hubs| hubs.keys.slow_watchers()).sum();
-    out.gauge("etcd_debugging_mvcc_slow_watcher_total", slow);
+    out.gauge("etcd_debugging_mvcc_watcher_total", hub.watchers());
+    out.gauge("etcd_debugging_mvcc_slow_watcher_total", hub.slow_watchers());
     // A watcher is a position in the history, and has no queue.
     out.gauge("etcd_debugging_mvcc_pending_events_total", 0);
     let (applied, events) = (&metrics.applied, metrics.events_sent.get());

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::source::Source;
@@ -15,9 +14,6 @@ pub(super) const WINDOW: Duration = Duration::from_secs(10);
 /// Maximum number of lines in a window with the same key, and with any key.
 const MAX_LINES_PER_KEY: usize = 10;
 const MAX_LINES: usize = 200;
-/// The same for the events of one tenant's clients, which count against no other limit. Its
-/// refusals are counted separately, because unauthenticated clients can cause them.
-const MAX_TENANT_LINES: usize = 100;
 
 /// The client's address, its API and its call.
 pub(super) type Key = (Option<IpAddr>, Source, &'static str);
@@ -35,44 +31,20 @@ pub(super) struct Limiter {
     /// Lines in this window. Has at most [`MAX_LINES`] keys.
     lines: BTreeMap<Key, usize>,
     total_lines: usize,
-    /// By the tenant's name, and whether they are refusals.
-    tenant_lines: BTreeMap<(Arc<str>, bool), usize>,
     omitted: u64,
 }
 
 impl Limiter {
     pub(super) const fn new() -> Self {
-        Self {
-            window_start: None,
-            lines: BTreeMap::new(),
-            total_lines: 0,
-            tenant_lines: BTreeMap::new(),
-            omitted: 0,
-        }
-    }
-
-    fn advance(&mut self, now: Instant) {
-        if self.window_start.is_none_or(|start| now >= start + WINDOW) {
-            (self.window_start, self.total_lines) = (Some(now), 0);
-            self.lines.clear();
-            self.tenant_lines.clear();
-        }
-    }
-
-    pub(super) fn admit_of_tenant(
-        &mut self,
-        name: &Arc<str>,
-        is_refused: bool,
-        now: Instant,
-    ) -> Decision {
-        self.advance(now);
-        let lines = self.tenant_lines.entry((name.clone(), is_refused)).or_default();
-        *lines += 1;
-        if *lines <= MAX_TENANT_LINES { Decision::Log } else { self.omit() }
+        Self { window_start: None, lines: BTreeMap::new(), total_lines: 0, omitted: 0 }
     }
 
     pub(super) fn admit(&mut self, key: Key, now: Instant) -> Decision {
-        self.advance(now);
+        if self.window_start.is_none_or(|start| now >= start + WINDOW) {
+            self.window_start = Some(now);
+            self.total_lines = 0;
+            self.lines.clear();
+        }
         // Checking the total first also bounds the map, however many addresses an attacker has.
         if self.total_lines < MAX_LINES {
             let lines = self.lines.entry(key).or_default();
@@ -82,10 +54,6 @@ impl Limiter {
                 return Decision::Log;
             }
         }
-        self.omit()
-    }
-
-    fn omit(&mut self) -> Decision {
         self.omitted += 1;
         match self.omitted {
             1 => Decision::OmitFirst,
@@ -102,20 +70,6 @@ impl Limiter {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn audit_2_a_flood_hides_no_event_of_another_tenant_and_refusals_hide_no_change() {
-        let (mut limiter, now) = (Limiter::new(), Instant::now());
-        for (name, is_refused) in [("a", true), ("a", false), ("b", true)] {
-            let name = Arc::from(name);
-            let decisions = (0..10_000).map(|_| limiter.admit_of_tenant(&name, is_refused, now));
-            assert_eq!(
-                decisions.filter(|decision| *decision == Decision::Log).count(),
-                MAX_TENANT_LINES
-            );
-        }
-        assert_eq!(limiter.admit((None, Source::Grpc, "UserAdd"), now), Decision::Log);
-    }
 
     #[test]
     fn audit_2_refusals_are_limited_for_each_client_and_in_total() {

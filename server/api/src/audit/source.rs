@@ -11,8 +11,6 @@ pub(crate) enum Source {
     ConsoleChange,
     V2,
     Peer,
-    /// A request to a client port that has reached no API.
-    Connection,
 }
 
 impl Source {
@@ -24,7 +22,6 @@ impl Source {
             Self::ConsoleRead | Self::ConsoleChange => "console",
             Self::V2 => "v2",
             Self::Peer => "peer",
-            Self::Connection => "none",
         }
     }
 }

@@ -22,12 +22,8 @@ const MAX_DEPTH: usize = 90;
 /// Decodes the single JSON value in `text`, as [`super::scan::Reader`] found it.
 ///
 /// # Errors
-/// An `InvalidArgument` status for the client, also for over `max_values` values.
-pub(super) fn message(
-    text: &[u8],
-    of: MessageDescriptor,
-    max_values: usize,
-) -> Result<DynamicMessage, Status> {
+/// An `InvalidArgument` status for the client.
+pub(super) fn message(text: &[u8], of: MessageDescriptor) -> Result<DynamicMessage, Status> {
     let text = std::str::from_utf8(text).map_err(|error| {
         let valid = String::from_utf8_lossy(&text[..error.valid_up_to()]);
         let position = position(&valid, valid.len());
@@ -36,7 +32,7 @@ pub(super) fn message(
     // Validate the syntax up front, so that the tokenizer can assume well-formed JSON.
     let syntax = serde_json::from_str::<IgnoredAny>(text);
     syntax.map_err(|error| invalid(&format!("syntax error: {error}")))?;
-    let mut decoder = Decoder { text, at: 0, values_left: max_values };
+    let mut decoder = Decoder { text, at: 0 };
     let mut message = DynamicMessage::new(of);
     decoder.fields(&mut message, MAX_DEPTH)?;
     Ok(message)
@@ -52,7 +48,6 @@ struct Token<'a> {
 struct Decoder<'a> {
     text: &'a str,
     at: usize,
-    values_left: usize,
 }
 
 impl<'a> Decoder<'a> {
@@ -183,11 +178,6 @@ impl<'a> Decoder<'a> {
 
     /// Reads one value; `None` for an unknown name of an enum value.
     fn value(&mut self, field: &FieldDescriptor, depth: usize) -> Result<Option<Value>, Status> {
-        let too_many =
-            || invalid("the request has too many fields and items: split it into smaller requests");
-        // A short token such as `{}` decodes to a much larger value, so the size of the text alone
-        // is a poor bound on memory.
-        self.values_left = self.values_left.checked_sub(1).ok_or_else(too_many)?;
         let kind = field.kind();
         if let Kind::Message(descriptor) = &kind {
             let mut inner = DynamicMessage::new(descriptor.clone());
@@ -274,7 +264,7 @@ mod tests {
     fn read<M: Message + Default>(name: &str, text: &str) -> Result<M, Status> {
         let pool = DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("descriptors");
         let of = pool.get_message_by_name(&format!("etcdserverpb.{name}"));
-        let message = message(text.as_bytes(), of.expect("a message"), usize::MAX)?;
+        let message = message(text.as_bytes(), of.expect("a message"))?;
         Ok(M::decode(&message.encode_to_vec()[..]).expect("the same message"))
     }
 

@@ -16,7 +16,6 @@ use tonic::Status;
 
 use super::decode;
 use super::scan::{Next, Reader};
-use crate::decoder::run_in_turn;
 use crate::grpc::limits::check_received;
 use crate::grpc::{Api, framed};
 
@@ -67,7 +66,7 @@ impl Requests {
         self.admit(usize::try_from(announced).unwrap_or(usize::MAX)).await?;
         let message = loop {
             // An empty body is the empty message.
-            match self.next().await? {
+            match self.next()? {
                 Next::Value(message) => break message,
                 Next::End => break framed(&()),
                 Next::More => {}
@@ -95,7 +94,7 @@ impl Requests {
     pub(super) fn into_stream(self) -> impl Stream<Item = Result<Bytes, Status>> + Send {
         stream::try_unfold(self, |mut requests| async move {
             loop {
-                let next = requests.next().await?;
+                let next = requests.next()?;
                 // Release the budget of the text that was just consumed.
                 requests.arriving.shrink(requests.reader.len());
                 match next {
@@ -116,27 +115,14 @@ impl Requests {
     }
 
     /// Returns the next message, framed for gRPC, if it has arrived.
-    async fn next(&mut self) -> Result<Next, Status> {
+    fn next(&mut self) -> Result<Next, Status> {
         let next = self.reader.next(self.has_ended);
         let text = match next.map_err(Status::invalid_argument)? {
             Next::Value(text) => text,
             other => return Ok(other),
         };
-        let (allowance, input) = (&self.api.allowance, self.input.clone());
-        let (is_long, max_values) =
-            (text.len() > allowance.max_inline_json_bytes, allowance.max_json_values);
-        let decode =
-            move || decode::message(&text, input, max_values).map(|message| framed(&message));
-        if !is_long {
-            return decode().map(Next::Value);
-        }
-        // The thread keeps them, or a client that reconnects would get a new lock.
-        let resources = self.api.resources.clone();
-        let decoded = run_in_turn(allowance.decoding.clone(), move || {
-            let _resources = resources;
-            decode()
-        });
-        decoded.await?.map(Next::Value)
+        let message = decode::message(&text, self.input.clone())?;
+        Ok(Next::Value(framed(&message)))
     }
 
     /// Adds a frame of the body, or records that the body has ended.

@@ -13,6 +13,7 @@ use quorate_proto::method::Kind;
 use super::requests::JSON_FACTOR;
 use super::{Gateway, metadata, route};
 use crate::AllowList;
+use crate::grpc::caller;
 
 impl Gateway {
     /// Answers a request for a WebSocket at one of the gateway's paths, which has been unescaped.
@@ -34,8 +35,7 @@ impl Gateway {
             Call { head, has_many_messages: false, max_message_bytes: MAX_ANONYMOUS_BYTES };
         if let Some(method) = route(path).map(|route| route.method) {
             let metadata = metadata(call.head.headers());
-            let caller =
-                self.api.caller(|name| metadata.get(name).map(HeaderValue::as_bytes), None);
+            let caller = caller(|name| metadata.get(name).map(HeaderValue::as_bytes), None);
             call.has_many_messages = method.kind() == Kind::BidiStream;
             if self.api.admit_long(method, &caller).await.is_ok() {
                 call.max_message_bytes = self.api.max_request_bytes(method) * JSON_FACTOR;

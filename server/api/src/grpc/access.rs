@@ -11,25 +11,19 @@ use quorate_store::auth::{Refusal, Rights};
 use quorate_store::{KeyRange, Requester, Store};
 use tonic::Status;
 
-use super::{StoreApi, status};
+use super::{Api, status};
 use quorate_auth::Caller;
-use quorate_node::{IdentifyError, Unavailable};
+use quorate_node::IdentifyError;
 
-impl StoreApi {
+impl Api {
     /// Returns the user who makes a call.
     pub(crate) async fn requester(&self, caller: &Caller) -> Result<Requester, Status> {
-        let requester = if caller.has_token() || self.node.logins().identities().is_enabled() {
-            // Boxed to keep the future of the frequent calls small.
-            let requester = Box::pin(self.node.logins().identify(caller)).await;
-            requester.map_err(status::unauthenticated)?
-        } else {
-            Requester::Anonymous
-        };
-        // Not left to the store: authentication may be disabled before that checks the rights.
-        if matches!(requester, Requester::Anonymous) && self.needs_login() {
-            return Err(status::auth(Refusal::NoUser));
+        if !caller.has_token() && !self.node.logins().identities().is_enabled() {
+            return Ok(Requester::Anonymous);
         }
-        Ok(requester)
+        // Boxed to keep the future of the frequent calls small.
+        let requester = Box::pin(self.node.logins().identify(caller)).await;
+        requester.map_err(status::unauthenticated)
     }
 
     /// Refuses a call unless `may` accepts the caller's rights.
@@ -63,13 +57,12 @@ impl StoreApi {
         context: &mut Context<'_>,
         caller: &Caller,
     ) -> Result<(), Status> {
-        let checked = self.node.reader().view_in_poll(context, |store| {
+        self.node.reader().view_in_poll(context, |store| {
             let auth = store.auth();
             let requester = self.node.logins().identities().of(caller, auth);
             let requester =
                 requester.ok_or_else(|| status::unauthenticated(IdentifyError::Token))?;
             auth.rights(&requester).map(drop).map_err(status::auth)
-        });
-        checked.unwrap_or_else(|| Err(status::unavailable(Unavailable::TenantClosed)))
+        })
     }
 }

@@ -14,10 +14,8 @@ use quorate_store::Requester;
 use quorate_store::auth::Refusal;
 use tonic::Status;
 
-use super::policy::{Permission, Policy, Requires, Tenancy};
+use super::policy::{Permission, Policy, Requires};
 use super::{Api, status};
-use crate::exposure;
-use crate::tenant::Selection;
 
 /// A call whose method and metadata were accepted (ENTRY-1).
 pub(crate) struct Admitted {
@@ -40,15 +38,12 @@ impl Api {
         certificate: Option<&ClientCertificate>,
     ) -> Result<Admitted, Status> {
         let (node, policy) = (&self.node, Policy::of(method));
-        if self.is_untrusted || !matches!(self.selection, Selection::Default) {
-            self.admit_beside_tenants(method)?;
-        }
-        if !policy.on_learner && node.is_learner() {
+        if !policy.on_learner && node.state().is_learner() {
             return Err(status::not_for_learner());
         }
         let state = match policy.requires {
             Requires::Nothing => Ok(()),
-            Requires::TrustedState => node.reader().admit(),
+            Requires::TrustedState => node.state().admit(),
             Requires::AllKeys => node.reader().admit_reader(),
         };
         state.map_err(status::unavailable)?;
@@ -77,42 +72,10 @@ impl Api {
         }
         let tracer = node.process().tracer();
         Ok(Admitted {
-            caller: self.caller(&header, certificate),
+            caller: caller(&header, certificate),
             span: tracer.and_then(|tracer| tracer.call(method.service(), method.name(), header)),
             needs_leader,
         })
-    }
-
-    /// Enforces POLICY-2, and EXPOSURE-1 for the default store.
-    fn admit_beside_tenants(&self, method: Method) -> Result<(), Status> {
-        let is_permitted = match (&self.selection, Tenancy::of(method)) {
-            (Selection::Default, _) => {
-                let is_locked = self.needs_login() && !self.node.logins().identities().is_enabled();
-                // Clients with a password try to log in, and would hide this error.
-                let permission = Policy::of(method).permission;
-                if is_locked && !matches!(permission, Permission::Public | Permission::Login) {
-                    return Err(Status::permission_denied(exposure::UNPROTECTED));
-                }
-                true
-            }
-            (_, Tenancy::Store) | (Selection::Operator, Tenancy::Operator) => true,
-            (_, Tenancy::Operator | Tenancy::Cluster | Tenancy::Tenants) => false,
-        };
-        let refusal = || status::tenant(&quorate_store::tenant::Refusal::OperatorOnly);
-        is_permitted.then_some(()).ok_or_else(refusal)
-    }
-
-    /// Reads the caller's credentials. gRPC clients send their token in the header `token`, clients
-    /// of the HTTP gateway in `authorization`.
-    pub(crate) fn caller<'a>(
-        &self,
-        header: impl Fn(&str) -> Option<&'a [u8]>,
-        certificate: Option<&ClientCertificate>,
-    ) -> Caller {
-        let token = header("token").or_else(|| header("authorization"));
-        let mut caller = Caller::of(token, certificate);
-        caller.is_untrusted = self.is_untrusted;
-        caller
     }
 
     /// Identifies the user of a call, and checks the permission that its method declares.
@@ -171,6 +134,16 @@ impl Api {
         let declared = Policy::of(method).max_bytes;
         declared.map_or(self.receive_bytes, |bytes| bytes as usize)
     }
+}
+
+/// Reads the caller's credentials. gRPC clients send their token in the header `token`, clients of
+/// the HTTP gateway in `authorization`.
+pub(crate) fn caller<'a>(
+    header: impl Fn(&str) -> Option<&'a [u8]>,
+    certificate: Option<&ClientCertificate>,
+) -> Caller {
+    let token = header("token").or_else(|| header("authorization"));
+    Caller::of(token, certificate)
 }
 
 /// Returns an error of authentication as the method reports it.

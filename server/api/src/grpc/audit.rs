@@ -8,8 +8,7 @@ use prost::Message as _;
 use prost_reflect::{DynamicMessage, Value};
 use quorate_auth::Caller;
 use quorate_proto::etcdserverpb::{AuthenticateRequest, TxnResponse};
-use quorate_proto::inspect::change_job_request::Action;
-use quorate_proto::inspect::{ChangeJobRequest, UndoRequest};
+use quorate_proto::inspect::UndoRequest;
 use quorate_proto::method::{AuthMethod, InspectMethod, KvMethod, Method, UnaryMethod};
 use quorate_store::Store;
 use tonic::{Code, Status};
@@ -18,7 +17,7 @@ use super::policy::{Effect, Policy};
 use super::response::UnaryResponse;
 use super::status::is_learner_not_ready;
 use super::unary::PREFIX_BYTES;
-use super::{Api, StoreApi, descriptor};
+use super::{Api, descriptor};
 use crate::audit::{AuditEntry, Outcome, Source};
 
 /// The fields that are logged. None of them can contain a value or a password.
@@ -32,12 +31,9 @@ const LOGGED: &[&str] = &[
     "isLearner",
     "is_enabled",
     "key",
-    "kind",
     "lease",
-    "limits",
     "memberID",
     "name",
-    "openness",
     "overwrite",
     "peerURLs",
     "permType",
@@ -46,7 +42,6 @@ const LOGGED: &[&str] = &[
     "role",
     "size",
     "source",
-    "status",
     "targetID",
     "to_revision",
     "user",
@@ -95,12 +90,7 @@ impl Api {
         };
         let mut entry = self.begin_audit(entry, caller).await;
         describe_request(&mut entry, Method::Unary(method), message.clone());
-        let is_renewal = is_renewal(method, &message);
         let response = self.dispatch(method, caller, message).await;
-        if is_renewal && response.is_ok() {
-            entry.discard();
-            return response;
-        }
         // kubeadm and others repeat a promotion until the learner is ready.
         if response.as_ref().is_err_and(is_learner_not_ready) {
             entry = entry.only_audit_log(&self.node);
@@ -146,12 +136,9 @@ impl Api {
             entry.finish(Outcome::Refused(status.message()));
         }
     }
-}
 
-impl StoreApi {
     /// Sets the user of a call before it is executed, because the call may end the login.
     pub(super) async fn begin_audit(&self, mut entry: AuditEntry, caller: &Caller) -> AuditEntry {
-        entry.note_operator(&self.node);
         // Another member may have processed the login just now. The call itself reports an error.
         if !self.identify(&mut entry, caller).await && self.requester(caller).await.is_ok() {
             self.identify(&mut entry, caller).await;
@@ -166,7 +153,7 @@ impl StoreApi {
             entry.set_requester(&requester, store.auth().rights(&requester).is_ok());
             Some(())
         };
-        matches!(self.view(identify).await, Ok(Some(())))
+        self.view(identify).await.is_some()
     }
 }
 
@@ -191,12 +178,6 @@ fn has_failed(response: &UnaryResponse) -> bool {
 fn is_preview(method: UnaryMethod, message: &Bytes) -> bool {
     method == UnaryMethod::Inspect(InspectMethod::Undo)
         && UndoRequest::decode(message.clone()).is_ok_and(|undo| undo.shown_revision <= 0)
-}
-
-/// Whether a call renews a job, which its worker does every few seconds.
-fn is_renewal(method: UnaryMethod, message: &Bytes) -> bool {
-    method == UnaryMethod::Inspect(InspectMethod::ChangeJob)
-        && ChangeJobRequest::decode(message.clone()).is_ok_and(|job| job.action() == Action::Renew)
 }
 
 fn describe_request(entry: &mut AuditEntry, method: Method, message: Bytes) {

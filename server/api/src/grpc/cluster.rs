@@ -8,48 +8,51 @@ use quorate_proto::etcdserverpb::{
     MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
 };
 use quorate_proto::method::ClusterMethod;
-use quorate_store::{MemberChange, ReplicatedState, Requester, Revision, Role};
+use quorate_store::{MemberChange, Requester, Revision, Role};
 use tonic::Status;
 
 use super::unary::{decode, framed};
-use super::{Api, ClusterHandle, StoreApi, status};
-use crate::domain::host_name;
-use crate::tenant::OPERATOR_ONLY;
-use crate::{MAX_LIST_ITEMS, TenantDomain, exposure};
+use super::{Api, status};
+use crate::MAX_LIST_ITEMS;
 use quorate_net::Url;
-use quorate_node::Node;
 
 impl Api {
-    /// The handlers of the cluster.
-    ///
-    /// # Errors
-    /// If this API serves a tenant.
-    pub fn cluster_api(&self) -> Result<ClusterApi<'_>, Status> {
-        let cluster = self.cluster.as_ref();
-        let cluster = cluster.ok_or_else(|| status::tenant(&OPERATOR_ONLY))?;
-        let (api, node) = (&self.store, &cluster.node);
-        Ok(ClusterApi { api, node, cluster })
+    /// See [`quorate_node::Members::change_members`].
+    pub async fn change_members(
+        &self,
+        requester: &Requester,
+        id: u64,
+        change: MemberChange,
+    ) -> Result<(), Status> {
+        let changed = self.node.members().change_members(requester, id, change);
+        let changed = changed.await.map_err(status::unavailable)?;
+        changed.map_err(status::refused)
     }
+}
 
+/// The handlers of the Cluster service.
+pub(super) struct ClusterApi<'a> {
+    pub(super) api: &'a Api,
+}
+
+impl ClusterApi<'_> {
     /// Executes a call of the Cluster service.
     pub(super) async fn cluster(
-        &self,
+        self,
         method: ClusterMethod,
         requester: &Requester,
         message: Bytes,
     ) -> Result<Bytes, Status> {
-        // Not unwrapped yet: tenants have no cluster API, but may list the members.
-        let cluster = self.cluster_api();
         let (id, change) = match method {
             ClusterMethod::MemberList => {
                 let MemberListRequest { linearizable } = decode(message)?;
                 if linearizable {
-                    self.linearize().await?;
+                    self.api.linearize().await?;
                 }
                 return Ok(framed(&self.members().await));
             }
             ClusterMethod::MemberAdd => {
-                return cluster?.add_member(requester, decode(message)?).await;
+                return self.add_member(requester, decode(message)?).await;
             }
             ClusterMethod::MemberRemove => {
                 let MemberRemoveRequest { id } = decode(message)?;
@@ -66,9 +69,9 @@ impl Api {
             }
         };
         let is_removal = change == MemberChange::Remove;
-        cluster?.change_members(requester, id, change).await?;
+        self.api.change_members(requester, id, change).await?;
         if method == ClusterMethod::MemberPromote {
-            self.node.metrics().promotions.increment();
+            self.api.node.metrics().promotions.increment();
         }
         // The responses to these changes have the same fields as the response to MemberList.
         let mut list = self.members().await;
@@ -76,68 +79,11 @@ impl Api {
         list.members.retain(|member| !is_removal || member.id != id);
         Ok(framed(&list))
     }
-}
 
-impl StoreApi {
     async fn members(&self) -> MemberListResponse {
-        let header = Some(self.header(Revision::ZERO));
-        let members = self.selection.members(&self.node).await;
+        let header = Some(self.api.header(Revision::ZERO));
+        let members = self.api.node.members().list().await;
         MemberListResponse { header, members: members.iter().map(member).collect() }
-    }
-}
-
-/// The whole cluster, for the calls of the operator. Has the handlers that change the members, and
-/// the checks before a tenant is created.
-pub struct ClusterApi<'a> {
-    /// The default store, which identifies the operator.
-    pub api: &'a StoreApi,
-    /// The member, with all its stores.
-    pub node: &'a Node,
-    pub(super) cluster: &'a ClusterHandle,
-}
-
-impl ClusterApi<'_> {
-    /// The domain below which host names select tenants.
-    pub fn tenant_domain(&self) -> Option<&TenantDomain> {
-        self.cluster.tenant_domain.as_ref()
-    }
-
-    /// Checks that no unauthenticated client from the network can act as the operator or as a peer,
-    /// on any member. A tenant may be created only then.
-    ///
-    /// # Errors
-    /// Names a member that serves such clients, or does not respond.
-    pub async fn check_operator_is_protected(&self) -> Result<(), Status> {
-        self.api.linearize().await?;
-        let checked = exposure::check_create(self.node, &self.cluster.exposure_check).await;
-        checked.map_err(|error| match error {
-            // The member may be restarting. With this code, clients know that they can retry.
-            exposure::Exposure::Unknown(_) => Status::aborted(error.to_string()),
-            exposure::Exposure::Listener { .. } | exposure::Exposure::PeerListener { .. } => {
-                Status::failed_precondition(error.to_string())
-            }
-        })
-    }
-
-    /// Checks what the store cannot know about a new tenant.
-    pub async fn check_new_tenant(&self, name: &str) -> Result<(), Status> {
-        self.check_operator_is_protected().await?;
-        // A host that a member advertises selects the default store, so no tenant may depend on it.
-        let Some(domain) = &self.cluster.tenant_domain else {
-            return Ok(());
-        };
-        let host = format!("{name}.{domain}");
-        let is_member = self.node.view_cluster(|state| {
-            let mut urls = state.members().values().flat_map(|member| &member.client_urls);
-            urls.any(|url| host_name(url) == host)
-        });
-        if is_member.await {
-            Err(Status::invalid_argument(format!(
-                "{host} is a member's host name: choose a different tenant name"
-            )))
-        } else {
-            Ok(())
-        }
     }
 
     async fn add_member(
@@ -146,10 +92,10 @@ impl ClusterApi<'_> {
         request: MemberAddRequest,
     ) -> Result<Bytes, Status> {
         let urls = parse_urls(&request.peer_ur_ls)?;
-        let id = self.node.members().new_member_id();
-        let change = self.node.members().addition(&urls, request.is_learner);
-        self.change_members(requester, id, change).await?;
-        let list = self.api.members().await;
+        let id = self.api.node.members().new_member_id();
+        let change = self.api.node.members().addition(&urls, request.is_learner);
+        self.api.change_members(requester, id, change).await?;
+        let list = self.members().await;
         let (header, mut members) = (list.header, list.members);
         let added = members.iter_mut().find(|member| member.id == id);
         let member = added.map(|added| {
@@ -159,40 +105,6 @@ impl ClusterApi<'_> {
             added.clone()
         });
         Ok(framed(&MemberAddResponse { header, member, members }))
-    }
-
-    /// See [`quorate_node::Members::change_members`].
-    pub async fn change_members(
-        &self,
-        requester: &Requester,
-        id: u64,
-        change: MemberChange,
-    ) -> Result<(), Status> {
-        let changed = self.node.members().change_members(requester, id, change);
-        let changed = changed.await.map_err(status::unavailable)?;
-        changed.map_err(status::refused)
-    }
-
-    pub(super) async fn move_leader(&self, target: u64) -> Result<(), Status> {
-        let node = self.node;
-        let local_id = node.member_id();
-        if node.cluster().status().leader != Some(local_id) {
-            return Err(Status::failed_precondition("etcdserver: not leader"));
-        }
-        // As in etcd, transferring leadership to the current leader succeeds.
-        if target == local_id {
-            return Ok(());
-        }
-        let is_voter = |state: &ReplicatedState| state.membership().voters().any(|id| id == target);
-        if !node.view_cluster(is_voter).await {
-            return Err(Status::failed_precondition("etcdserver: bad leader transferee"));
-        }
-        let within = node.config().election_timeout;
-        if !node.handover().transfer(target, within).await {
-            let reason = "etcdserver: request timed out, leader transfer took too long";
-            return Err(Status::unknown(reason));
-        }
-        Ok(())
     }
 }
 

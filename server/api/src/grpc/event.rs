@@ -22,6 +22,11 @@ const PREV_KV: u32 = 3;
 const KEY: u32 = 1;
 const MOD: u32 = 3;
 
+/// Number of slots of the cache, a power of two. An event can be in only one of them.
+const SLOTS: usize = 1 << 10;
+/// The cache is cleared once it holds more than this many bytes.
+const MAX_BYTES: usize = 4 << 20;
+
 /// Cache of recently encoded events: a change with many watchers is encoded once.
 #[derive(Debug)]
 pub(super) struct EventCache {
@@ -29,7 +34,6 @@ pub(super) struct EventCache {
     slots: Vec<Mutex<Option<(EventKey, Event)>>>,
     /// Total length of the events.
     bytes: AtomicUsize,
-    max_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -40,17 +44,13 @@ struct EventKey {
     has_prev: bool,
 }
 
-impl EventCache {
-    /// An event can be in only one of the `slots`, whose number is a power of two. The cache is
-    /// cleared once it holds more than `max_bytes`.
-    pub(super) fn new(slots: usize, max_bytes: usize) -> Self {
-        Self {
-            slots: (0..slots).map(|_| Mutex::default()).collect(),
-            bytes: AtomicUsize::new(0),
-            max_bytes,
-        }
+impl Default for EventCache {
+    fn default() -> Self {
+        Self { slots: (0..SLOTS).map(|_| Mutex::default()).collect(), bytes: AtomicUsize::new(0) }
     }
+}
 
+impl EventCache {
     /// Returns the event for a change of a key, from the cache if it is there.
     ///
     /// # Errors
@@ -65,7 +65,7 @@ impl EventCache {
             .wrapping_add(change.sub as usize)
             .wrapping_mul(2)
             .wrapping_add(usize::from(has_prev))
-            & (self.slots.len() - 1);
+            & (SLOTS - 1);
         // The slot stays locked during encoding, so other watchers of this change wait for the
         // result instead of encoding it again.
         let mut cached = self.lock(slot);
@@ -84,8 +84,8 @@ impl EventCache {
         // Unlock first: clearing the cache below locks every slot, including this one.
         drop(cached);
         self.removed(previous);
-        if self.bytes.load(Relaxed) > self.max_bytes {
-            (0..self.slots.len()).for_each(|slot| self.removed(self.lock(slot).take()));
+        if self.bytes.load(Relaxed) > MAX_BYTES {
+            (0..SLOTS).for_each(|slot| self.removed(self.lock(slot).take()));
         }
         Ok(event)
     }

@@ -9,11 +9,11 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_etcd_files::{HashedVersions, KeysDigest};
-use quorate_store::Revision;
+use quorate_store::{ReplicatedState, Revision};
 use tonic::Status;
 
 use super::status;
-use quorate_node::{Reader, StoreHandle};
+use quorate_node::{Node, Reader};
 
 /// Number of versions processed in one step.
 const STEP: usize = 1_000;
@@ -45,7 +45,7 @@ pub(super) async fn keys(
     revision: i64,
 ) -> Result<KeysHash, Status> {
     let recent = || recent.0.lock().unwrap_or_else(PoisonError::into_inner);
-    if reader.view(|store| store.compacted()).await.map_err(status::closed)? == revision
+    if reader.view(|store| store.compacted()).await == revision
         && let Some(known) = recent().iter().find(|hash| hash.revision.to_wire() == revision)
     {
         return Ok(*known);
@@ -63,10 +63,10 @@ pub(super) async fn keys(
 ///
 /// # Errors
 /// Those of a read.
-pub(super) async fn state(node: &StoreHandle) -> Result<u32, Status> {
+pub(super) async fn state(node: &Node) -> Result<u32, Status> {
     let (mut digest, _) = digest(node.reader(), 0).await?;
     // The head has everything but keys: leases, members, alarms.
-    node.head().await.map_err(status::closed)?.rows(&mut |row| digest.0.update(row));
+    node.view_cluster(ReplicatedState::head).await.rows(&mut |row| digest.0.update(row));
     Ok(digest.sum())
 }
 

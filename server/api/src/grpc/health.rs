@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{once, pending, unfold};
-use quorate_node::StoreHandle;
+use quorate_node::Node;
 use quorate_proto::health::{
     HealthCheckRequest, HealthCheckResponse, HealthListResponse,
     health_check_response::ServingStatus,
@@ -14,14 +14,14 @@ use quorate_proto::health::{
 use quorate_proto::method::HealthMethod;
 use tonic::Status;
 
-use super::StoreApi;
+use super::Api;
 use super::messages::{self, Responses};
 use super::unary::{decode, framed};
 
 /// Time between two checks of the status that a client watches.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-impl StoreApi {
+impl Api {
     /// Executes a call of the health service.
     pub(super) fn health(&self, method: HealthMethod, message: Bytes) -> Result<Bytes, Status> {
         let health = response(serving_status(&self.node));
@@ -40,7 +40,7 @@ impl StoreApi {
 }
 
 /// Sends the status, and then each change of it.
-pub(super) fn watch(node: StoreHandle, request: HealthCheckRequest) -> Responses {
+pub(super) fn watch(node: Node, request: HealthCheckRequest) -> Responses {
     if !request.service.is_empty() {
         // The health protocol keeps the stream open for an unknown service.
         let unknown = once(async { Ok(response(ServingStatus::ServiceUnknown)) });
@@ -57,7 +57,7 @@ pub(super) fn watch(node: StoreHandle, request: HealthCheckRequest) -> Responses
     }))
 }
 
-fn serving_status(node: &StoreHandle) -> ServingStatus {
+fn serving_status(node: &Node) -> ServingStatus {
     match node.reader().admit_reader() {
         Ok(()) => ServingStatus::Serving,
         Err(_) => ServingStatus::NotServing,

@@ -16,10 +16,10 @@ use tonic::Status;
 use super::listing::Listing;
 use super::response::UnaryResponse;
 use super::unary::{decode, framed};
-use super::{StoreApi, encode, limits, rows, status};
+use super::{Api, encode, limits, rows, status};
 use quorate_node::RangeOutput;
 
-impl StoreApi {
+impl Api {
     /// Executes a unary call of the KV service.
     pub(super) async fn kv(
         &self,
@@ -51,7 +51,7 @@ impl StoreApi {
                 // As in etcd, a physical compaction responds only after the old versions are
                 // removed.
                 if awaits_purge {
-                    self.node.reader().purged().await.map_err(status::closed)?;
+                    self.node.state().purged().await;
                 }
                 framed(&CompactionResponse { header: Some(header) })
             }
@@ -79,7 +79,7 @@ impl StoreApi {
         let range = convert::range(request).map_err(status::refused)?;
         if !serializable {
             // Admission cannot check this, because `serializable` is in the message.
-            if self.node.is_learner() {
+            if self.node.state().is_learner() {
                 return Err(status::not_for_learner());
             }
             self.linearize().await?;

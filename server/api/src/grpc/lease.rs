@@ -23,13 +23,13 @@ use tonic::Status;
 
 use super::messages::{self, Messages, Responses};
 use super::unary::{decode, framed};
-use super::{StoreApi, encode, limits, status};
+use super::{Api, encode, limits, status};
 use quorate_auth::Caller;
 use quorate_node::{MAX_RENEWALS, Unavailable};
 
 const KEEP_ALIVE_LIMITS: KeepAliveLimits = KeepAliveLimits { leases: MAX_RENEWALS, batches: 4 };
 
-impl StoreApi {
+impl Api {
     /// Executes a unary call of the Lease service.
     pub(super) async fn lease(
         &self,
@@ -78,7 +78,7 @@ impl StoreApi {
     ) -> Result<LeaseRevokeResponse, Status> {
         // The alarm is checked here, not by the store: expired leases are revoked by the same
         // command, which must work while the alarm is raised.
-        let alarms = self.node.alarms().await;
+        let alarms = self.node.reader().alarms().await;
         if alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
             return Err(status::refused(Refusal::Corrupt));
         }
@@ -132,7 +132,7 @@ impl StoreApi {
                 is_complete.then(|| Ok((store.revision(), keys.collect())))
             };
             let (revision, keys) = loop {
-                if let Some(attached) = self.view(attached).await? {
+                if let Some(attached) = self.view(attached).await {
                     break attached.map_err(status::unavailable)?;
                 }
                 self.linearize().await?;
@@ -148,12 +148,6 @@ impl StoreApi {
         self.refuse_in_mirror().await?;
         // Sorting takes the member's lock, so only a user may cause it.
         self.permit(requester, |_, _| true).await?;
-        // The list is kept while the permissions are checked.
-        let _permit = if self.node.logins().identities().is_enabled() {
-            Some(self.allowance.lease_lists.acquire().await)
-        } else {
-            None
-        };
         let leases = self.node.leases().leases_by_end();
         let permitted = self.permit_leases(requester, &leases, Rights::may_read_lease);
         permitted.await.map_err(|(_, status)| status)?;
@@ -234,9 +228,7 @@ impl StoreApi {
         may: fn(&Rights, &Lease) -> bool,
     ) -> Result<(), (usize, Status)> {
         let is_root = |store: &Store| store.auth().rights(requester).is_ok_and(Rights::is_root);
-        if !self.node.logins().identities().is_enabled()
-            || self.view(is_root).await.map_err(|status| (0, status))?
-        {
+        if !self.node.logins().identities().is_enabled() || self.view(is_root).await {
             return Ok(());
         }
         // Even without leases, the user must exist.
@@ -247,7 +239,7 @@ impl StoreApi {
                 (store.leases().get(id)).is_none_or(|lease| may(rights, lease))
             });
             permitted.await.map_err(|status| (position, status))?;
-            quorate_scheduler::share_thread().await;
+            tokio::task::coop::consume_budget().await;
         }
         Ok(())
     }
@@ -261,7 +253,7 @@ impl StoreApi {
 
     /// Refuses a request about leases: their time does not run in a mirror.
     async fn refuse_in_mirror(&self) -> Result<(), Status> {
-        if self.view(|store| store.mirror().is_some()).await? {
+        if self.view(|store| store.mirror().is_some()).await {
             return Err(status::refused(mirror::Refusal::ReadOnly.into()));
         }
         Ok(())
@@ -273,7 +265,7 @@ impl StoreApi {
 pub(super) struct Ids(AtomicU64);
 
 impl Ids {
-    /// Creates the ids of one store. They start at the time in 256ths of a millisecond, so that
+    /// Creates the ids of a member. They start at the time in 256ths of a millisecond, so that
     /// they differ from those that this member has generated before.
     pub(super) fn new(member: u64) -> Self {
         let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use http::HeaderValue;
 use quorate_proto::convert;
 use quorate_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, DefragmentResponse, DowngradeInfo, DowngradeRequest,
@@ -12,48 +11,53 @@ use quorate_proto::etcdserverpb::{
     downgrade_request::DowngradeAction,
 };
 use quorate_proto::method::MaintenanceMethod;
-use quorate_store::tenant::Limit;
-use quorate_store::{Alarm, AlarmBy, Operation, Reply, Requester, Revision, Store};
+use quorate_store::{
+    Alarm, AlarmBy, Operation, ReplicatedState, Reply, Requester, Revision, Store,
+};
 use tonic::Status;
 
 use super::messages::{self, Responses};
 use super::unary::{decode, framed};
-use super::{Api, StoreApi, encode, hash, snapshot, status};
-use crate::audit::{AuditEntry, Outcome};
+use super::{Api, encode, hash, snapshot, status};
+use crate::audit::AuditEntry;
 use crate::version;
 use quorate_auth::Caller;
-use quorate_node::Unavailable;
+use quorate_node::{Unavailable, describe};
 
 /// Added to the quota usage when the store's size is reported: etcd's file has at least four pages,
 /// and clients divide by its size.
 pub(crate) const EMPTY_BYTES: u64 = 16 << 10;
 
-impl Api {
+/// The handlers of the Maintenance service.
+pub(super) struct MaintenanceApi<'a> {
+    pub(super) api: &'a Api,
+}
+
+impl MaintenanceApi<'_> {
     /// Executes a unary call of the Maintenance service.
     pub(super) async fn maintenance(
-        &self,
+        self,
         method: MaintenanceMethod,
         requester: &Requester,
         message: Bytes,
     ) -> Result<Bytes, Status> {
-        let maintenance = MaintenanceApi { api: self };
+        let api = self.api;
         Ok(match method {
-            MaintenanceMethod::Alarm => maintenance.alarm(requester, decode(message)?).await?,
-            MaintenanceMethod::Status => framed(&maintenance.status().await?),
+            MaintenanceMethod::Alarm => self.alarm(requester, decode(message)?).await?,
+            MaintenanceMethod::Status => framed(&self.status().await),
             // Space is reclaimed automatically.
             MaintenanceMethod::Defragment => framed(&DefragmentResponse::default()),
             MaintenanceMethod::Hash => {
-                let hash = hash::state(&self.node).await?;
-                framed(&HashResponse { header: self.latest_header(), hash })
+                let hash = hash::state(&api.node).await?;
+                framed(&HashResponse { header: api.latest_header(), hash })
             }
             MaintenanceMethod::HashKV => {
                 let HashKvRequest { revision } = decode(message)?;
-                let found =
-                    hash::keys(self.node.reader(), &self.resources.hashes, revision).await?;
+                let found = hash::keys(api.node.reader(), &api.resources.hashes, revision).await?;
                 // Clients before etcd 3.6 learn only from the header which revision was hashed.
                 let header = match revision {
-                    0 => Some(self.header(found.revision)),
-                    _ => self.latest_header(),
+                    0 => Some(api.header(found.revision)),
+                    _ => api.latest_header(),
                 };
                 framed(&HashKvResponse {
                     header,
@@ -64,24 +68,17 @@ impl Api {
             }
             MaintenanceMethod::MoveLeader => {
                 let MoveLeaderRequest { target_id } = decode(message)?;
-                self.cluster_api()?.move_leader(target_id).await?;
+                self.move_leader(target_id).await?;
                 // etcd sends no header either.
                 framed(&MoveLeaderResponse { header: None })
             }
-            MaintenanceMethod::Downgrade => framed(&maintenance.downgrade(&decode(message)?)?),
+            MaintenanceMethod::Downgrade => framed(&self.downgrade(&decode(message)?)?),
         })
     }
-}
 
-/// The handlers of the Maintenance service that concern one store.
-pub(super) struct MaintenanceApi<'a> {
-    pub(super) api: &'a StoreApi,
-}
-
-impl MaintenanceApi<'_> {
-    async fn status(&self) -> Result<StatusResponse, Status> {
+    async fn status(&self) -> StatusResponse {
         let node = &self.api.node;
-        let (alarms, is_learner) = (node.alarms().await, !node.is_voter().await);
+        let (alarms, is_learner) = (node.reader().alarms().await, !node.members().is_voter().await);
         self.api.view(|store| self.status_in(store, &alarms, is_learner)).await
     }
 
@@ -97,22 +94,17 @@ impl MaintenanceApi<'_> {
         let size = encode::count(EMPTY_BYTES + store.live_bytes());
         let incomplete = store.is_incomplete().then_some(Unavailable::Incomplete);
         let incomplete = incomplete.map(|reason| reason.to_string());
-        let errors = [no_leader, self.api.node.quarantine(), incomplete];
+        let errors = [no_leader, self.api.node.state().quarantine().map(describe), incomplete];
         let errors = errors.into_iter().flatten();
-        // Raft indexes would reveal the activity of other stores to a tenant (VIEW-1).
-        let index = |index| self.api.node.log_index(index, store.revision());
-        let quota_bytes = match store.tenant() {
-            Some(tenant) => tenant.limits.get(Limit::QuotaBytes),
-            None => self.api.node.config().quota_bytes.unwrap_or(0),
-        };
+        let quota_bytes = self.api.node.config().quota_bytes.unwrap_or(0);
         StatusResponse {
             header: Some(encode::at(header, store.revision())),
             version: version::API_VERSION.to_owned(),
             db_size: size,
             leader: raft.leader.unwrap_or(0),
-            raft_index: index(raft.committed),
+            raft_index: raft.committed,
             raft_term: raft.term,
-            raft_applied_index: index(raft.applied),
+            raft_applied_index: raft.applied,
             errors: errors.chain(alarms.iter().map(alarm_text)).collect(),
             // There is never anything to defragment, so both sizes are the same.
             db_size_in_use: size,
@@ -129,7 +121,7 @@ impl MaintenanceApi<'_> {
         let alarms = match (action, kind) {
             (Ok(AlarmAction::Get), _) => {
                 self.api.linearize().await?;
-                let mut raised = self.api.node.alarms().await;
+                let mut raised = self.api.node.reader().alarms().await;
                 raised.retain(|alarm| kind.is_none_or(|kind| alarm.kind == kind));
                 raised.iter().map(convert::alarm).collect()
             }
@@ -154,19 +146,33 @@ impl MaintenanceApi<'_> {
         Ok(framed(&AlarmResponse { header: self.api.latest_header(), alarms }))
     }
 
-    /// Sends a snapshot of the store. `store` is the header that names it.
-    pub(super) async fn snapshot(
-        &self,
-        caller: &Caller,
-        store: Option<HeaderValue>,
-    ) -> Result<Responses, Status> {
+    /// Sends a snapshot of the store.
+    pub(super) async fn snapshot(&self, caller: &Caller) -> Result<Responses, Status> {
         let entry = AuditEntry::new(self.api.source, "Snapshot").with_audit_log(&self.api.node);
         let entry = self.api.begin_audit(entry, caller).await;
-        if let Err(status) = snapshot::check_store(self.api, store).await {
-            entry.finish(Outcome::Refused(status.message()));
-            return Err(status);
-        }
         Ok(messages::framed(snapshot::stream(self.api, entry)?))
+    }
+
+    async fn move_leader(&self, target: u64) -> Result<(), Status> {
+        let node = &self.api.node;
+        let local_id = node.member_id();
+        if node.cluster().status().leader != Some(local_id) {
+            return Err(Status::failed_precondition("etcdserver: not leader"));
+        }
+        // As in etcd, transferring leadership to the current leader succeeds.
+        if target == local_id {
+            return Ok(());
+        }
+        let is_voter = |state: &ReplicatedState| state.membership().voters().any(|id| id == target);
+        if !node.view_cluster(is_voter).await {
+            return Err(Status::failed_precondition("etcdserver: bad leader transferee"));
+        }
+        let within = node.config().election_timeout;
+        if !node.cluster().transfer(target, within).await {
+            let reason = "etcdserver: request timed out, leader transfer took too long";
+            return Err(Status::unknown(reason));
+        }
+        Ok(())
     }
 
     /// Refuses every target: no older version can read this version's data.

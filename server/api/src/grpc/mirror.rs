@@ -7,13 +7,12 @@ use quorate_proto::convert::mirror as convert;
 use quorate_proto::method::MirrorMethod;
 use quorate_proto::mirrorpb::StatusRequest;
 use quorate_store::mirror::{Batch, Change};
-use quorate_store::{Operation, Revision, Store};
+use quorate_store::{Operation, Revision};
 use tokio::time::timeout;
 use tonic::Status;
 
 use crate::grpc::unary::{decode, framed};
-use crate::grpc::{StoreApi, status};
-use crate::tenant::is_tenant;
+use crate::grpc::{Api, status};
 use quorate_auth::Caller;
 
 /// Time that a batch waits for the one before it.
@@ -21,7 +20,7 @@ const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The handlers of the Mirror service.
 pub(super) struct MirrorApi<'a> {
-    pub(super) api: &'a StoreApi,
+    pub(super) api: &'a Api,
 }
 
 impl MirrorApi<'_> {
@@ -40,37 +39,22 @@ impl MirrorApi<'_> {
             MirrorMethod::End => convert::end(decode(message)?),
             MirrorMethod::Freeze => Ok(Change::Freeze),
             MirrorMethod::ResumeExpiry => Ok(Change::ResumeExpiry),
-            MirrorMethod::SetUsers if is_tenant(&self.api.node) => {
-                let users = convert::users_of_tenant(decode(message)?);
-                Ok(users.map_err(|refusal| status::tenant(&refusal.into()))?)
-            }
             MirrorMethod::SetUsers => Ok(convert::users(decode(message)?)),
             MirrorMethod::Status => {
                 let StatusRequest { with_leases } = decode(message)?;
                 self.api.linearize().await?;
-                return self.mirror_status(with_leases).await;
+                return Ok(self.mirror_status(with_leases).await);
             }
         };
         let change = change.and_then(|change| change.check().map(|()| change));
         let change = change.map_err(|refusal| status::refused(refusal.into()))?;
         let requester = self.api.requester(caller).await?;
-        let is_unused =
-            |store: &Store| store.revision() == Revision::FIRST && store.mirror().is_none();
-        if method == MirrorMethod::Begin
-            && self.api.node.has_tenants().await
-            && self.api.view(is_unused).await?
-        {
-            return Err(Status::failed_precondition(
-                "this cluster has tenants, and migrating into its default store would make every \
-                 member unready: create a tenant and use --to-tenant",
-            ));
-        }
         if let Change::Write(batch) = &change {
             self.await_turn(batch).await;
         }
         // A size of 0 bypasses `--max-request-bytes`: the policy sets this service's limit.
         self.api.propose(&requester, 0, Operation::Mirror(change)).await?;
-        self.mirror_status(false).await
+        Ok(self.mirror_status(false).await)
     }
 
     /// Several batches may be in flight, and arrive in any order. The store refuses one that still
@@ -83,9 +67,9 @@ impl MirrorApi<'_> {
         self.api.resources.mirror_proposed.send_replace(batch.revision);
     }
 
-    async fn mirror_status(&self, with_leases: bool) -> Result<Bytes, Status> {
+    async fn mirror_status(&self, with_leases: bool) -> Bytes {
         let header = self.api.header(Revision::ZERO);
         let status = self.api.view(|store| convert::status(store, header, with_leases));
-        Ok(framed(&status.await?))
+        framed(&status.await)
     }
 }

@@ -1,12 +1,11 @@
 //! Declares for each method who may call it, when, and within which limits.
 //!
-//! [`Policy::of`] and [`Tenancy::of`] are the only places that say so. The admission of calls
-//! enforces both. The gateway takes its paths from the policy, and the console and the check of
-//! origins what only reads.
+//! [`Policy::of`] is the only place that says so, and the admission of calls enforces it. The
+//! gateway takes its paths from the policy, and the console and the check of origins what only
+//! reads.
 //!
 //! POLICY-1: while authentication is enabled, a call without credentials succeeds only if its
 //!     method is [`Permission::Public`] or [`Permission::Login`].
-//! POLICY-2: a tenant's client can call only methods that are declared as [`Tenancy::Store`].
 //!
 //! Source: docs/spec/v3-api.md §2.10, "who needs what"; §1.3, §2.13.
 
@@ -32,55 +31,6 @@ pub enum Permission {
     Keys,
     /// Users with the role `root`.
     Root,
-}
-
-/// What a method concerns, and so who may call it in a tenant.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Tenancy {
-    /// Only the store of the call. The clients of a tenant may call it.
-    Store,
-    /// The same, but in a tenant only the operator may call it.
-    Operator,
-    /// The cluster, or all clients of a member. It does not exist in a tenant.
-    Cluster,
-    /// The list of tenants. It does not exist in a tenant, and ignores the operator's header.
-    Tenants,
-}
-
-impl Tenancy {
-    /// Returns the declaration of a method. No wildcard: a new method needs a decision.
-    pub const fn of(method: Method) -> Self {
-        match method {
-            Method::Unary(method) => Self::of_unary(method),
-            Method::Stream(
-                StreamMethod::KvRangeStream
-                | StreamMethod::Watch
-                | StreamMethod::LeaseKeepAlive
-                | StreamMethod::MaintenanceSnapshot
-                | StreamMethod::ElectionObserve
-                | StreamMethod::HealthWatch,
-            ) => Self::Store,
-        }
-    }
-
-    const fn of_unary(method: UnaryMethod) -> Self {
-        use {ClusterMethod as C, InspectMethod as I, MaintenanceMethod as M, UnaryMethod as U};
-        match method {
-            U::Kv(_) | U::Lease(_) | U::Auth(_) | U::Lock(_) | U::Election(_) | U::Health(_) => {
-                Self::Store
-            }
-            U::Cluster(C::MemberList)
-            | U::Maintenance(M::Alarm | M::Status | M::Defragment | M::Hash | M::HashKV)
-            | U::Inspect(I::Names | I::Usage | I::Writes | I::History | I::Decode)
-            | U::Inspect(I::Changes | I::Deletions | I::Recover | I::Undo) => Self::Store,
-            U::Mirror(_) => Self::Operator,
-            U::Cluster(C::MemberAdd | C::MemberRemove | C::MemberUpdate | C::MemberPromote)
-            | U::Maintenance(M::MoveLeader | M::Downgrade)
-            | U::Inspect(I::Members | I::Resize | I::Activity | I::Backups | I::BackupPeriods)
-            | U::Inspect(I::Clients | I::CloseClient | I::Watches) => Self::Cluster,
-            U::Inspect(I::Tenants | I::ChangeTenant | I::Jobs | I::ChangeJob) => Self::Tenants,
-        }
-    }
 }
 
 /// What a call does.
@@ -318,10 +268,6 @@ const fn inspect(method: InspectMethod) -> Policy {
         // A preview is not logged.
         InspectMethod::Undo => other(Keys, &["inspect/undo"]).requires(AllKeys).audited(),
         InspectMethod::Backups => other(Root, &["inspect/backups"]).needs_apply(false),
-        InspectMethod::Tenants => read(Root, &["inspect/tenants"]),
-        InspectMethod::ChangeTenant => privileged(&["inspect/tenant/change"]),
-        InspectMethod::Jobs => read(Root, &["inspect/jobs"]),
-        InspectMethod::ChangeJob => privileged(&["inspect/job/change"]),
     }
 }
 

@@ -14,7 +14,7 @@ use tonic::Status;
 
 use super::messages::Responses;
 use super::rows::{Encoder, Frame, nested_len, put_len};
-use super::{StoreApi, status, unary};
+use super::{Api, status, unary};
 use quorate_auth::Caller;
 
 /// Number of keys in the first message. Each further one may have twice as many as the one before.
@@ -22,7 +22,7 @@ const FIRST_KEYS: u64 = 10;
 /// `RangeStreamResponse.range_response`.
 const RANGE_RESPONSE: u32 = 1;
 
-impl StoreApi {
+impl Api {
     /// Starts a RangeStream call.
     ///
     /// # Errors

@@ -28,20 +28,20 @@ use quorate_proto::v3electionpb::{
     ProclaimResponse, ResignRequest, ResignResponse,
 };
 use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
-use quorate_scheduler::share_thread;
 use quorate_store::auth::Rights;
 use quorate_store::command::Range;
 use quorate_store::{KeyKind, KeyRange, ReadError, Refusal, Revision, Store};
 use tokio::sync::oneshot;
+use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 use tonic::Status;
 
 use super::messages::{self, Responses};
 use super::status::without_code;
 use super::unary::{decode, framed};
-use super::{StoreApi, status};
+use super::{Api, status};
 use quorate_auth::Caller;
-use quorate_node::{StoreClosed, Unavailable};
+use quorate_node::Unavailable;
 use quorate_stream::Inbox;
 
 /// TTL in seconds of a lease created for a call that has none. It is not renewed after the call has
@@ -57,11 +57,11 @@ type Outcome = Result<Option<(ResponseHeader, LockGrant)>, Status>;
 /// The handlers of locks and elections. Some of their work outlives the call.
 #[derive(Clone)]
 pub(super) struct RecipeApi {
-    api: StoreApi,
+    api: Api,
 }
 
 impl RecipeApi {
-    pub(super) fn new(api: &StoreApi) -> Self {
+    pub(super) fn new(api: &Api) -> Self {
         Self { api: api.clone() }
     }
 
@@ -275,8 +275,8 @@ impl RecipeApi {
                         // Its own key may be deleted first: with the lease, or by a client.
                         let (before, contender_key) = (point(&key), point(contender.key()));
                         tokio::select! {
-                            changed = self.changed(&before, from) => changed?,
-                            changed = self.changed(&contender_key, from) => changed?,
+                            _ = self.changed(&before, from) => {}
+                            _ = self.changed(&contender_key, from) => {}
                             status = self.rights_lost(caller, contender) => return Err(status),
                         };
                         // A change is only a hint: an earlier waiter may have left without the lock
@@ -324,7 +324,7 @@ impl RecipeApi {
         // Follow the current leader's key one revision at a time, so that no proclaimed value is
         // skipped. If the key is deleted or the revision compacted, look up the leader again.
         if let Some((key, from)) = seen
-            && let Some(at) = self.changed(&point(&key), from).await?
+            && let Some(at) = self.changed(&point(&key), from).await
             && let Some(row) = self.row(caller, &key, at).await?
         {
             let seen = Some((key, at.next().to_wire()));
@@ -338,7 +338,7 @@ impl RecipeApi {
                     return Ok((leader_response(header, row), Some((key, from))));
                 }
                 LeaderStatus::NoLeader { prefix, from } => {
-                    self.changed(&below(&prefix), from).await?;
+                    self.changed(&below(&prefix), from).await;
                 }
             }
         }
@@ -355,19 +355,14 @@ impl RecipeApi {
         match read.await {
             Ok(mut found) => Ok(found.kvs.pop().map(convert::key_value).map(Row::from)),
             Err(ReadError::Refused(Refusal::Compacted { .. })) => Ok(None),
-            // With its code, as when the store is closed while an observer waits.
-            Err(error) if error == StoreClosed.into() => Err(status::read(error)),
             Err(error) => Err(without_code(status::read(error))),
         }
     }
 
     /// Waits for the first change in a range from revision `from` on, and returns its revision;
-    /// `None` if `from` was compacted. It counts as a watch of the tenant.
-    async fn changed(&self, range: &KeyRange, from: i64) -> Result<Option<Revision>, Status> {
-        (self.api.admit_watch(range.start.len())).map_err(status::unavailable)?;
-        let Some(mut from) = Revision::from_wire(from) else {
-            return Ok(None);
-        };
+    /// `None` if `from` was compacted.
+    async fn changed(&self, range: &KeyRange, from: i64) -> Option<Revision> {
+        let mut from = Revision::from_wire(from)?;
         let bounds = range.bounds().expect("a recipe watches a key or a prefix");
         let inbox = Inbox::new(&self.api.node.watches().keys, quorate_net::connection_id());
         let (registration, mut notifications) = (inbox.register(range, 0), Vec::new());
@@ -389,11 +384,11 @@ impl RecipeApi {
                     None => ControlFlow::Continue(last < store.revision()),
                 }
             });
-            match searched.await? {
-                ControlFlow::Break(found) => return Ok(found),
+            match searched.await {
+                ControlFlow::Break(found) => return found,
                 // More history is left: let other tasks run, then keep searching.
                 ControlFlow::Continue(true) => {
-                    share_thread().await;
+                    consume_budget().await;
                     continue;
                 }
                 ControlFlow::Continue(false) => {}

@@ -18,7 +18,7 @@ use quorate_proto::method::{HealthMethod, Method, UnaryMethod};
 use tonic::{Code, Status};
 
 use super::messages::{self, Messages};
-use super::{Api, DESCRIPTOR_POOL, Tenancy};
+use super::{Api, DESCRIPTOR_POOL};
 
 pub(super) const PATHS: [&str; 2] = [
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
@@ -71,15 +71,14 @@ impl Api {
         // No request is long enough to need a login.
         let admit_long = Box::new(|_: &mut std::task::Context<'_>| Ok(()));
         let mut requests = Messages::new(body, MAX_REQUEST_BYTES, &call, network, admit_long);
-        let is_tenant = self.cluster.is_none();
         let requests = stream::poll_fn(move |context| requests.poll_next(context));
-        let responses = messages::framed(requests.map_ok(move |one| response(one, is_tenant)));
+        let responses = messages::framed(requests.map_ok(response));
         // Not `Continuous`: a response has tens of KiB, so it must wait for room.
         Ok(messages::respond(call, self.over(admitted.needs_leader, false), responses))
     }
 }
 
-fn response(request: ReflectionRequest, is_tenant: bool) -> ReflectionResponse {
+fn response(request: ReflectionRequest) -> ReflectionResponse {
     let mut response = ReflectionResponse::default();
     let symbol = request.file_containing_symbol.as_deref().unwrap_or_default();
     // Each file has a package of its own. The client looks the symbol up in the file.
@@ -88,8 +87,7 @@ fn response(request: ReflectionRequest, is_tenant: bool) -> ReflectionResponse {
             || symbol.starts_with(&format!("{}.", file.package_name()))
     });
     if request.list_services.is_some() {
-        let is_served = |method: &Method| !is_tenant || Tenancy::of(*method) == Tenancy::Store;
-        let services = Method::ALL.into_iter().filter(is_served).map(Method::service);
+        let services = Method::ALL.into_iter().map(Method::service);
         // A `String` is encoded as field 1 of a message, like the name in a `ServiceResponse`.
         let mut services: Vec<_> = services.map(|name| name.to_owned().encode_to_vec()).collect();
         services.dedup();

@@ -1,12 +1,11 @@
 //! Serves admitted calls: receives their requests, counts them, and passes them to their handlers.
 //!
-//! A call takes these steps, however it has arrived. With the operator's header, it takes them in
-//! the tenant that this names ([`Api::serve_operator`]).
+//! A call takes these steps, however it has arrived.
 //!
 //! 1. [`Api::admit`] checks its method and metadata.
 //! 2. [`Api::unary`] receives its message, or [`Api::stream`] opens its streams.
 //! 3. [`Api::authorize`] identifies its user and checks the declared permission.
-//! 4. A `match` without a wildcard selects its handler, and gives it the store or the cluster.
+//! 4. A `match` without a wildcard selects its handler.
 
 use std::sync::Arc;
 use std::task::Context;
@@ -20,6 +19,7 @@ use quorate_net::{CallResponse, Continuous};
 use tonic::{Code, Status};
 
 use super::admission::Admitted;
+use super::cluster::ClusterApi;
 use super::maintenance::MaintenanceApi;
 use super::messages::{self, Messages, Responses};
 use super::mirror::MirrorApi;
@@ -28,13 +28,12 @@ use super::recipes::RecipeApi;
 use super::resources::Resources;
 use super::response::UnaryResponse;
 use super::unary::{self, PREFIX_BYTES, decode};
-use super::{Api, ClusterHandle, InspectHandler, StoreApi, health, limits, reflection, status};
+use super::users::AuthApi;
+use super::{Api, InspectHandler, health, limits, reflection, status};
 use crate::audit::Source;
-use crate::tenant::{self, Selection};
 use quorate_auth::Caller;
+use quorate_node::Node;
 use quorate_node::metrics::{Call, Metrics};
-use quorate_node::{Node, StoreHandle};
-use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::method::{Kind, Method, StreamMethod, UnaryMethod};
 
 /// The body of a unary call: one message with its prefix.
@@ -48,34 +47,23 @@ impl Api {
     /// Creates the v3 API of a member. `progress_interval` is etcd's
     /// `watch-progress-notify-interval`.
     pub fn new(node: Node, progress_interval: Duration) -> Self {
-        let resources = Resources::of_default_store(&node);
-        let store = StoreApi {
+        Self {
             receive_bytes: limits::receive_bytes(node.config()),
-            allowance: resources.allowance.clone(),
-            resources,
-            node: StoreHandle::clone(&node),
+            resources: Arc::new(Resources::new(node.member_id())),
+            node,
             source: Source::Grpc,
-            selection: Selection::Default,
-            is_untrusted: false,
             progress_interval,
             range_limits: Default::default(),
             inspect: |_, _, _, _| {
                 Box::pin(async { Err(Status::unimplemented("this server has no Inspect service")) })
             },
-        };
-        let cluster = Some(ClusterHandle {
-            node,
-            tenant_domain: None,
-            exposure_check: Arc::default(),
-            tenants: Arc::default(),
-        });
-        Self { store, cluster }
+        }
     }
 
     /// Adds the Inspect service. Without it, its calls fail with `Unimplemented`.
     #[must_use]
     pub fn with_inspect(mut self, inspect: InspectHandler) -> Self {
-        self.store.inspect = inspect;
+        self.inspect = inspect;
         self
     }
 
@@ -83,15 +71,13 @@ impl Api {
     /// sent in pieces.
     #[must_use]
     pub fn with_unsplit_range_limits(mut self, keys: usize, bytes: usize) -> Self {
-        self.store.range_limits = quorate_node::RangeLimits { keys, bytes };
+        self.range_limits = quorate_node::RangeLimits { keys, bytes };
         self
     }
 
     /// The same API for calls from another source.
     pub(crate) fn with_source(&self, source: Source) -> Self {
-        let mut api = self.clone();
-        api.store.source = source;
-        api
+        Self { source, ..self.clone() }
     }
 
     /// Serves a gRPC request.
@@ -107,20 +93,6 @@ impl Api {
 
     /// Serves a call of `method`. Ignores the request's path.
     pub(crate) async fn serve(&self, method: Method, request: Request<Body>) -> Response<Body> {
-        if tenant::has_header(request.headers()) {
-            // Boxed to keep the future of the frequent calls small.
-            Box::pin(self.serve_operator(method, request)).await
-        } else {
-            self.serve_in_store(method, request).await
-        }
-    }
-
-    /// Serves a call in this API's store.
-    pub(super) async fn serve_in_store(
-        &self,
-        method: Method,
-        request: Request<Body>,
-    ) -> Response<Body> {
         let header = |name: &str| request.headers().get(name).map(HeaderValue::as_bytes);
         let admitted = match self.admit(method, header, request.extensions().get()) {
             Ok(admitted) => admitted,
@@ -235,27 +207,30 @@ impl Api {
                 return Err(status);
             }
         };
-        let api = &self.store;
         // All but KV are boxed, to keep the future of the frequent calls small.
         let response = match method {
-            UnaryMethod::Kv(method) => return api.kv(method, requester, message).await,
-            UnaryMethod::Lease(method) => api.lease(method, &requester, message).boxed(),
-            UnaryMethod::Cluster(method) => self.cluster(method, &requester, message).boxed(),
+            UnaryMethod::Kv(method) => return self.kv(method, requester, message).await,
+            UnaryMethod::Lease(method) => self.lease(method, &requester, message).boxed(),
+            UnaryMethod::Cluster(method) => {
+                ClusterApi { api: self }.cluster(method, &requester, message).boxed()
+            }
             UnaryMethod::Maintenance(method) => {
-                self.maintenance(method, &requester, message).boxed()
+                MaintenanceApi { api: self }.maintenance(method, &requester, message).boxed()
             }
-            UnaryMethod::Inspect(method) => (api.inspect)(self, method, &requester, message),
+            UnaryMethod::Inspect(method) => (self.inspect)(self, method, &requester, message),
             // These wait before they read or write, and then identify the caller again.
-            UnaryMethod::Auth(method) => self.auth(method, caller, message).boxed(),
-            UnaryMethod::Mirror(method) => {
-                MirrorApi { api }.mirror(method, caller, message).boxed()
+            UnaryMethod::Auth(method) => {
+                AuthApi { api: self }.auth(method, caller, message).boxed()
             }
-            UnaryMethod::Lock(method) => RecipeApi::new(api).lock(method, caller, message).boxed(),
+            UnaryMethod::Mirror(method) => {
+                MirrorApi { api: self }.mirror(method, caller, message).boxed()
+            }
+            UnaryMethod::Lock(method) => RecipeApi::new(self).lock(method, caller, message).boxed(),
             UnaryMethod::Election(method) => {
-                RecipeApi::new(api).election(method, caller, message).boxed()
+                RecipeApi::new(self).election(method, caller, message).boxed()
             }
             UnaryMethod::Health(method) => {
-                return api.health(method, message).map(UnaryResponse::Buffered);
+                return self.health(method, message).map(UnaryResponse::Buffered);
             }
         };
         response.await.map(UnaryResponse::Buffered)
@@ -268,7 +243,6 @@ impl Api {
         admitted: Admitted,
         request: Request<Body>,
     ) -> Response<Body> {
-        let store = request.headers().get(SnapshotRequest::STORE_HEADER).cloned();
         let body = request.into_body();
         let metrics = self.node.metrics().clone();
         let call = Call::begin(metrics, Method::Stream(method), admitted.span);
@@ -293,7 +267,7 @@ impl Api {
             StreamMethod::MaintenanceSnapshot => {
                 let request = self.request(&caller, body, &call);
                 let maintenance = MaintenanceApi { api: self };
-                request.and_then(|()| maintenance.snapshot(&caller, store)).await
+                request.and_then(|()| maintenance.snapshot(&caller)).await
             }
             StreamMethod::ElectionObserve => {
                 let request = self.request(&caller, body, &call);
@@ -317,7 +291,7 @@ impl Api {
         body: Body,
         call: &Call<Arc<Metrics>>,
     ) -> Messages<Q> {
-        let (api, caller) = (self.store.clone(), caller.clone());
+        let (api, caller) = (self.clone(), caller.clone());
         let admit_long =
             Box::new(move |context: &mut Context<'_>| api.check_login(context, &caller));
         let limit = self.max_request_bytes(call.method);

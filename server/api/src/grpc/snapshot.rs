@@ -6,9 +6,6 @@
 //! snapshot is aborted if the client reads nothing for a minute, or takes longer than the size
 //! allows (docs/decisions/005-snapshots.md).
 //!
-//! SAVE-1: a file has one store. So while tenants exist, a call that names no store fails: its
-//!     client would take the file for a backup of the cluster.
-//!
 //! Source: docs/spec/v3-api.md §2.12.
 
 use std::io::{self, Write};
@@ -17,18 +14,17 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
-use http::HeaderValue;
 use quorate_etcd_files::{Hashing, SnapshotHeader, SnapshotWriter, Source as _, WriteError};
-use quorate_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
-use quorate_scheduler::MemoryCharge;
+use quorate_net::MemoryCharge;
+use quorate_proto::etcdserverpb::SnapshotResponse;
 use quorate_store::Store;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
-use super::{StoreApi, status};
+use super::{Api, status};
 use crate::audit::{AuditEntry, Outcome};
-use crate::{tenant, version};
-use quorate_node::{SnapshotSource, Spool, StoreHandle, Unavailable};
+use crate::version;
+use quorate_node::{Node, SnapshotSource, Spool, Unavailable};
 
 /// Size of a blob, in bytes. Twice etcd's, so that the file of an empty store fits in one blob, as
 /// it does in etcd.
@@ -44,58 +40,26 @@ const STALL_LIMIT: Duration = Duration::from_secs(60);
 const MIN_TIME_LIMIT: Duration = Duration::from_secs(600);
 const MIN_BYTES_PER_SECOND: u64 = 4 << 20;
 
-/// Checks the header that names the store of a snapshot (SAVE-1). A call that reaches a tenant
-/// has named that tenant, and needs no header.
-pub(super) async fn check_store(api: &StoreApi, header: Option<HeaderValue>) -> Result<(), Status> {
-    let Some(store) = header else {
-        if !api.node.has_tenants().await {
-            return Ok(());
-        }
-        return Err(Status::failed_precondition(
-            "this cluster has tenants, but a snapshot contains only one store: use continuous \
-             backup (--backup-to) to back up all stores. To save one store, run `quoratectl \
-             --tenant NAME snapshot save FILE` or `quoratectl snapshot save --default-store \
-             FILE`",
-        ));
-    };
-    match store.to_str() {
-        Ok(SnapshotRequest::DEFAULT_STORE) if tenant::is_tenant(&api.node) => {
-            Err(Status::invalid_argument(
-                "this request targets a tenant, not the default store: remove --default-store, \
-                 or connect without --tenant and without a tenant's certificate or host name",
-            ))
-        }
-        Ok(SnapshotRequest::DEFAULT_STORE | SnapshotRequest::CURRENT_STORE) => Ok(()),
-        _ => {
-            Err(Status::invalid_argument("the quorate-store header must be `default` or `current`"))
-        }
-    }
-}
-
 /// Starts a snapshot and returns its responses. `entry` is logged when it ends.
 ///
 /// # Errors
 /// If too many are in progress.
 pub(super) fn stream(
-    api: &StoreApi,
+    api: &Api,
     mut entry: AuditEntry,
 ) -> Result<impl Stream<Item = Result<SnapshotResponse, Status>> + Send + 'static, Status> {
-    // Fail instead of queueing. If one permit is missing, those already taken are dropped.
-    let permits = api.allowance.snapshots.iter().map(|permits| permits.clone().try_acquire_owned());
-    let Ok(permit) = permits.collect::<Result<Vec<_>, _>>() else {
-        api.node.scope().meter.refuse(Unavailable::TooManyRequests);
+    // Fail instead of queueing.
+    let Ok(permit) = api.resources.snapshots.clone().try_acquire_owned() else {
         let status = status::unavailable(Unavailable::TooManyRequests);
         entry.finish(Outcome::Refused(status.message()));
         return Err(status);
     };
     let (sender, mut blobs) = mpsc::channel(WAITING);
     let (end, ended) = oneshot::channel();
-    // The thread outlives a client that disconnects, and the limit of its tenant must, too.
-    let permit = (permit, api.resources.clone());
     let (node, file_bytes) = (api.node.clone(), Arc::new(OnceLock::<u64>::new()));
     let size = file_bytes.clone();
     // Read before the hold begins, so that `make` notices any replacement of the state.
-    let state = node.state_number();
+    let state = node.state().state_number();
     let mut charge = MemoryCharge::current();
     api.node.reader().clone().hold(move |header, mut source| {
         charge.set(BUFFER_BYTES + VERSION_BYTES * source.with_store(Store::version_count) as u64);
@@ -137,7 +101,7 @@ pub(super) fn stream(
 /// Sets `size` to that of the file, and sends its blobs. `state` is the number that the member's
 /// state had before it was held.
 fn make(
-    node: &StoreHandle,
+    node: &Node,
     state: u64,
     (header, source): (SnapshotHeader, SnapshotSource<'_>),
     sender: mpsc::Sender<Bytes>,
@@ -160,7 +124,7 @@ fn make(
     // Purging resumes.
     drop(writer);
     // The file may be a mix of two states.
-    if node.quarantine().is_some() || node.state_number() != state {
+    if node.state().quarantine().is_some() || node.state().state_number() != state {
         return Err(Status::aborted(
             "the snapshot was aborted: this member's state is being replaced",
         ));

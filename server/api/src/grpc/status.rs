@@ -9,12 +9,12 @@
 use std::fmt::Display;
 
 use quorate_member::NotDone;
-use quorate_store::{ReadError, Refusal, Reply, ValueError, auth, job, mirror, tenant};
+use quorate_store::{ReadError, Refusal, Reply, ValueError, auth, mirror};
 use tonic::{Code, Status};
 
 use quorate_net::body::BodyError;
 use quorate_node::IdentifyError;
-use quorate_node::{StoreClosed, Unavailable};
+use quorate_node::Unavailable;
 use quorate_proto::Reason;
 use quorate_proto::method::Method;
 
@@ -77,8 +77,6 @@ pub fn refused(refusal: Refusal) -> Status {
         R::NoClusterSize => return Status::failed_precondition(refusal.to_string()),
         R::Auth(refusal) => return auth(refusal),
         R::Mirror(refusal) => return mirror(&refusal),
-        R::Tenant(refusal) => return tenant(&refusal),
-        R::Job(refusal) => return job(&refusal),
         // Only members register themselves, never through this API.
         R::MemberOtherDirectory | R::MemberOutdated | R::ClusterFull(_) | R::NameRemoved => {
             return Status::internal(refusal.to_string());
@@ -149,49 +147,9 @@ fn mirror(refusal: &mirror::Refusal) -> Status {
     with_reason(Status::new(code, refusal.to_string()), Reason::of_mirror(refusal))
 }
 
-/// Status of a request that was refused because of a tenant. Its text is our own.
-pub fn tenant(refusal: &tenant::Refusal) -> Status {
-    use tenant::Refusal as R;
-    let code = match refusal {
-        R::NotFound(_) | R::NameNotFound(_) => Code::NotFound,
-        R::NameExists(_) | R::IdExists(_) => Code::AlreadyExists,
-        R::Invalid | R::Malformed(_) | R::UnknownLimit(_) | R::KeyTooLong | R::Import(_) => {
-            Code::InvalidArgument
-        }
-        R::Moved(_) | R::LeasesStopped => Code::FailedPrecondition,
-        R::Closed => return unavailable(Unavailable::TenantClosed),
-        R::OperatorOnly => Code::PermissionDenied,
-        R::ReadsTooMuch | R::TooMany | R::TooManyUsers | R::TooManyAlarms | R::Exceeded(..) => {
-            Code::ResourceExhausted
-        }
-    };
-    with_reason(Status::new(code, refusal.to_string()), Reason::of_tenant(refusal))
-}
-
-/// Status of a request that was refused because of a job.
-fn job(refusal: &job::Refusal) -> Status {
-    use job::Refusal as R;
-    let code = match refusal {
-        R::NotFound(_) => Code::NotFound,
-        R::Invalid(_) => Code::InvalidArgument,
-        R::Ended(..)
-        | R::WrongStep(..)
-        | R::Fenced(_)
-        | R::Busy(..)
-        | R::OtherInstance(_)
-        | R::IsMirror
-        | R::Unverified(_)
-        | R::Empty(_)
-        | R::Exceeds(..)
-        | R::TooMany => Code::FailedPrecondition,
-    };
-    with_reason(Status::new(code, refusal.to_string()), Reason::of_job(refusal))
-}
-
 /// Status of a request that this member could not execute, or whose result it does not know.
 pub fn unavailable(error: Unavailable) -> Status {
     let code = match error {
-        Unavailable::Exceeded(limit, max) => return tenant(&tenant::Refusal::Exceeded(limit, max)),
         Unavailable::TooLarge => Code::InvalidArgument,
         Unavailable::NotDone(NotDone::NotEnoughStarted) => Code::Unknown,
         Unavailable::NotDone(NotDone::LearnerNotReady) => {
@@ -210,24 +168,16 @@ pub fn unavailable(error: Unavailable) -> Status {
         // etcd declares this code, but sends Unknown by mistake.
         Unavailable::TooManyRequests
         | Unavailable::TooManyPasswords
-        | Unavailable::BuffersFull
-        | Unavailable::ShareUsed
         | Unavailable::NotDone(NotDone::TooMany) => Code::ResourceExhausted,
         Unavailable::NoLeader
         | Unavailable::Incomplete
         | Unavailable::Quarantined
         | Unavailable::Stalled
-        | Unavailable::TenantClosed
         | Unavailable::NotDone(NotDone::LeaderChanged | NotDone::Unhealthy)
         | Unavailable::TimedOut(_)
         | Unavailable::Stopped => Code::Unavailable,
     };
     of_etcd(code, error)
-}
-
-/// Status of a request whose store was closed before it could be read.
-pub fn closed(closed: StoreClosed) -> Status {
-    unavailable(closed.into())
 }
 
 /// Whether [`unavailable`] has refused a promotion because the learner has not caught up.

@@ -20,34 +20,34 @@ use quorate_store::{KeyRange, Operation, Requester};
 use tonic::Status;
 
 use super::unary::{decode, framed};
-use super::{Api, StoreApi, status};
-use crate::exposure;
+use super::{Api, status};
 use quorate_auth::Caller;
 use quorate_node::LoginError;
 
-impl Api {
+/// The handlers of the Auth service.
+pub(super) struct AuthApi<'a> {
+    pub(super) api: &'a Api,
+}
+
+impl AuthApi<'_> {
     /// Executes a call of the Auth service.
     pub(super) async fn auth(
-        &self,
+        self,
         method: AuthMethod,
         caller: &Caller,
         message: Bytes,
     ) -> Result<Bytes, Status> {
-        let (auth, bytes) = (AuthApi { api: self }, message.len());
+        let bytes = message.len();
         let change = match method {
-            AuthMethod::Authenticate => return auth.authenticate(decode(message)?).await,
-            AuthMethod::AuthStatus => return auth.auth_status().await,
-            AuthMethod::UserList | AuthMethod::RoleList => return auth.list(caller, method).await,
-            AuthMethod::UserGet => return auth.user(caller, decode(message)?).await,
-            AuthMethod::RoleGet => return auth.role(caller, decode(message)?).await,
+            AuthMethod::Authenticate => return self.authenticate(decode(message)?).await,
+            AuthMethod::AuthStatus => return self.auth_status().await,
+            AuthMethod::UserList | AuthMethod::RoleList => return self.list(caller, method).await,
+            AuthMethod::UserGet => return self.user(caller, decode(message)?).await,
+            AuthMethod::RoleGet => return self.role(caller, decode(message)?).await,
             AuthMethod::AuthEnable => Change::Enable,
-            AuthMethod::AuthDisable => {
-                let checked = exposure::check_disable(self.cluster_node()).await;
-                checked.map_err(|error| Status::failed_precondition(error.to_string()))?;
-                Change::Disable
-            }
-            AuthMethod::UserAdd => auth.add_user(decode(message)?).await?,
-            AuthMethod::UserChangePassword => auth.set_password(decode(message)?).await?,
+            AuthMethod::AuthDisable => Change::Disable,
+            AuthMethod::UserAdd => self.add_user(decode(message)?).await?,
+            AuthMethod::UserChangePassword => self.set_password(decode(message)?).await?,
             AuthMethod::UserDelete => {
                 let AuthUserDeleteRequest { name } = decode(message)?;
                 Change::DeleteUser { name }
@@ -76,20 +76,13 @@ impl Api {
             }
         };
         // Identify the caller again: the token may have been revoked while a password was hashed.
-        let requester = self.requester(caller).await?;
+        let requester = self.api.requester(caller).await?;
         let operation = Operation::Auth(change);
-        let (header, _) = self.propose(&requester, bytes, operation).await?;
+        let (header, _) = self.api.propose(&requester, bytes, operation).await?;
         // The responses to all changes have only a header.
         Ok(framed(&AuthEnableResponse { header: Some(header) }))
     }
-}
 
-/// The handlers of the Auth service.
-struct AuthApi<'a> {
-    api: &'a StoreApi,
-}
-
-impl AuthApi<'_> {
     async fn authenticate(&self, request: AuthenticateRequest) -> Result<Bytes, Status> {
         let AuthenticateRequest { name, password } = request;
         let token = self.api.node.logins().log_in(&name, &password).await;
@@ -127,13 +120,6 @@ impl AuthApi<'_> {
         } else {
             self.hash_password(&request.name, &request.password).await?
         };
-        // All tenants wait for the same threads to compare their passwords.
-        let passwords = &self.api.node.logins().identities().passwords;
-        if passwords.is_expensive(&password) {
-            return Err(Status::invalid_argument(
-                "the password hash has a higher cost than --bcrypt-cost: send the password instead",
-            ));
-        }
         Ok(Change::SetPassword { name: request.name, password })
     }
 
@@ -152,7 +138,7 @@ impl AuthApi<'_> {
             enabled: store.auth().is_enabled(),
             auth_revision: store.auth().revision(),
         });
-        Ok(framed(&status.await?))
+        Ok(framed(&status.await))
     }
 
     /// Lists the users or the roles. Both responses have the same fields.
@@ -164,7 +150,7 @@ impl AuthApi<'_> {
             AuthMethod::UserList => store.auth().users().keys().cloned().collect(),
             _ => store.auth().roles().keys().cloned().collect(),
         });
-        Ok(framed(&AuthUserListResponse { header, users: names.await? }))
+        Ok(framed(&AuthUserListResponse { header, users: names.await }))
     }
 
     async fn user(&self, caller: &Caller, request: AuthUserGetRequest) -> Result<Bytes, Status> {
@@ -177,8 +163,7 @@ impl AuthApi<'_> {
             let user = store.auth().users().get(&name)?;
             Some(store.auth().present_roles(user).cloned().collect())
         });
-        let roles = roles.await?;
-        let roles = roles.ok_or_else(|| status::auth(Refusal::UserNotFound(name)))?;
+        let roles = roles.await.ok_or_else(|| status::auth(Refusal::UserNotFound(name)))?;
         Ok(framed(&AuthUserGetResponse { header, roles }))
     }
 
@@ -195,7 +180,7 @@ impl AuthApi<'_> {
             .await?;
         let header = self.api.latest_header();
         let role = self.api.view(|store| store.auth().roles().get(&name).cloned());
-        let Some(role) = role.await? else {
+        let Some(role) = role.await else {
             return Err(status::auth(Refusal::RoleNotFound(name)));
         };
         // The root role needs no stored permissions. Like etcd, report access to all keys.

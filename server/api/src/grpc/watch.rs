@@ -15,26 +15,13 @@ use quorate_net::{Continuous, WakesItself};
 use quorate_proto::etcdserverpb::WatchRequest;
 
 use super::messages::Messages;
-use super::{StoreApi, unary};
+use super::{Api, unary};
 use quorate_auth::Caller;
-use quorate_node::Unavailable;
 use quorate_node::metrics::{Call, Metrics};
 use stream::WatchBody;
 use tonic::Status;
 
-impl StoreApi {
-    /// Checks one more watch, whose keys have `key_bytes`, against the limits of a tenant.
-    pub(super) fn admit_watch(&self, key_bytes: usize) -> Result<(), Unavailable> {
-        if key_bytes > self.allowance.max_watch_key_bytes {
-            Err(Unavailable::TooLarge)
-        } else if matches!(self.selection, crate::tenant::Selection::Operator) {
-            // The operator must be able to watch a tenant that has reached its watch limit.
-            Ok(())
-        } else {
-            self.node.scope().admit_watch()
-        }
-    }
-
+impl Api {
     /// Serves a Watch call until `over` resolves.
     pub(super) async fn watch(
         &self,

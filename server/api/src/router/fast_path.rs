@@ -1,9 +1,9 @@
 //! A second parser for the most frequent v2 requests: reads them from HTTP/1.1 without hyper, and
 //! writes their responses. docs/decisions/015-http1-fast-path.md has the reason.
 //!
-//! It takes a request that is small, completely received, for `/v2/keys` of the default store, and
-//! not a watch; hyper parses all others. It decides nothing: the route, the allowed hosts, the span
-//! and the handler are those of a request that hyper has parsed.
+//! It takes a request that is small, completely received, for `/v2/keys`, and not a watch; hyper
+//! parses all others. It decides nothing: the route, the allowed hosts, the span and the handler
+//! are those of a request that hyper has parsed.
 //!
 //! FASTPATH-1: a request gets the same bytes as it would through hyper.
 //! FASTPATH-2: a request with anything that this module does not understand is left to hyper.
@@ -16,7 +16,6 @@ use axum_core::body::Body;
 use http::Method;
 
 use super::route::Route;
-use crate::Config;
 use crate::origin::{PAGE_HEADERS, is_host_allowed};
 use crate::v2::keys::{self, KeysRequest};
 use crate::v2::request::{BodyKind, parameters};
@@ -24,10 +23,11 @@ use crate::v2::response::Content;
 use crate::v2::trace;
 use crate::web::login::Credentials;
 use crate::web::path::{self, below};
+use crate::{Config, retired};
 use quorate_net::Parsed;
 use quorate_net::fast_path::MAX_BYTES;
 use quorate_net::tls::ClientCertificate;
-use quorate_node::StoreHandle;
+use quorate_node::Node;
 use quorate_node::trace::RequestSpan;
 
 const MAX_HEADERS: usize = 32;
@@ -37,13 +37,13 @@ const MAX_HEADERS: usize = 32;
 #[cfg(fuzzing)]
 pub(crate) fn fuzz(input: &[u8]) {
     let config = Config::default();
-    let Parsed::Complete(parsed, length) = parse(&config, None, |_| true, input) else {
+    let Parsed::Complete(parsed, length) = parse(&config, None, input) else {
         return;
     };
-    let alone = parse(&config, None, |_| true, &input[..length]);
+    let alone = parse(&config, None, &input[..length]);
     assert!(matches!(alone, Parsed::Complete(_, again) if again == length));
     for cut in 0..length {
-        assert!(!matches!(parse(&config, None, |_| true, &input[..cut]), Parsed::Complete(..)));
+        assert!(!matches!(parse(&config, None, &input[..cut]), Parsed::Complete(..)));
     }
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut request = httparse::Request::new(&mut headers);
@@ -64,7 +64,6 @@ pub struct FastRequest {
 /// Head of a request.
 struct Head<'a> {
     method: Method,
-    host: &'a [u8],
     /// As the client sent it.
     path: &'a str,
     key: Vec<u8>,
@@ -75,13 +74,7 @@ struct Head<'a> {
 }
 
 /// Parses the first request of `input`, and starts its span on `node`, which only the fuzzer lacks.
-/// `takes_host` returns whether a request to a host reaches `node`.
-pub(super) fn parse(
-    config: &Config,
-    node: Option<&StoreHandle>,
-    takes_host: impl FnOnce(&[u8]) -> bool,
-    input: &[u8],
-) -> Parsed<FastRequest> {
+pub(super) fn parse(config: &Config, node: Option<&Node>, input: &[u8]) -> Parsed<FastRequest> {
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut request = httparse::Request::new(&mut headers);
     let begin = match request.parse(input) {
@@ -90,7 +83,7 @@ pub(super) fn parse(
         // Leave malformed and oversized heads to hyper, so that the errors match (FASTPATH-1).
         _ => return Parsed::Other,
     };
-    let Some(head) = Head::of(config, &request).filter(|head| takes_host(head.host)) else {
+    let Some(head) = Head::of(config, &request) else {
         return Parsed::Other;
     };
     let end = begin + head.body_bytes;
@@ -108,10 +101,8 @@ pub(super) fn parse(
         header.map(|header| header.value)
     };
     let span = node.and_then(|node| trace::begin(node, &head.method, head.path, header));
-    let credentials = Credentials {
-        authorization: head.authorization.map(<[u8]>::to_vec),
-        ..Credentials::default()
-    };
+    let credentials =
+        Credentials { authorization: head.authorization.map(<[u8]>::to_vec), certificate: None };
     let request =
         KeysRequest { method: head.method, key: head.key, credentials, form, event_source: None };
     Parsed::Complete(FastRequest { request, span }, end)
@@ -155,7 +146,7 @@ impl<'a> Head<'a> {
                 body_bytes = Some(length(value)?);
             } else if is("content-length")
                 || is("host")
-                || crate::tenant::HEADERS.into_iter().any(is)
+                || retired::is_header(name)
                 || is("transfer-encoding")
                 || is("expect")
                 || is("upgrade")
@@ -172,7 +163,6 @@ impl<'a> Head<'a> {
             return None;
         }
         Some(Self {
-            host: host.as_bytes(),
             path: escaped,
             key: key.to_vec(),
             query: query.as_bytes(),
@@ -197,7 +187,7 @@ impl FastRequest {
     /// must be sent after them in chunks. `is_last` returns whether the connection will end then.
     pub(super) async fn respond(
         self,
-        node: &StoreHandle,
+        node: &Node,
         certificate: Option<&ClientCertificate>,
         is_last: impl Fn() -> bool,
     ) -> (Vec<u8>, Option<Body>) {

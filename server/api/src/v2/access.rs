@@ -11,7 +11,7 @@ use quorate_store::tree::Event;
 use quorate_store::{KeyRange, Requester, Store, tree};
 
 use super::error::{Error, unavailable};
-use quorate_node::StoreHandle;
+use quorate_node::Node;
 
 /// The caller, and the path as the client sent it, including a slash at the end.
 pub(super) struct Client<'a> {
@@ -50,7 +50,7 @@ pub(super) fn may_read<'a>(
 /// Whether the caller may write at `path`, as the client sent it. The store checks everything else
 /// that the request changes.
 pub(super) async fn may_write(
-    node: &StoreHandle,
+    node: &Node,
     requester: &Requester,
     path: &[u8],
     recursive: bool,
@@ -65,19 +65,19 @@ pub(super) async fn may_write(
 }
 
 /// Whether the caller may compare the value or the index at `path`. As in v3, that is a read.
-pub(super) async fn may_compare(node: &StoreHandle, by: &Client<'_>) -> Result<(), Error> {
+pub(super) async fn may_compare(node: &Node, by: &Client<'_>) -> Result<(), Error> {
     let may = |store: &Store| may_read(store, &by.requester, by.path, false).map(drop);
     let permitted = node.reader().permits(may).await.map_err(unavailable)?;
     permitted.map_err(|_| Error::unauthorized())
 }
 
 /// Whether the caller may read the values in the response to its write.
-pub(super) async fn may_read_back(node: &StoreHandle, requester: &Requester, path: &[u8]) -> bool {
+pub(super) async fn may_read_back(node: &Node, requester: &Requester, path: &[u8]) -> bool {
     let may_read = |store: &Store| {
         let rights = store.auth().rights(requester);
         rights.is_ok_and(|rights| rights.may_read(&point(path)))
     };
-    !node.logins().identities().is_enabled() || node.reader().view(may_read).await == Ok(true)
+    !node.logins().identities().is_enabled() || node.reader().view(may_read).await
 }
 
 /// Removes the values that the caller has not sent from the response to a write.

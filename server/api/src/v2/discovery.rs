@@ -24,7 +24,7 @@ use crate::web::login::Credentials;
 use crate::web::{method_not_allowed, text_response};
 use quorate_net::body::MAX_ANONYMOUS_BYTES;
 use quorate_net::{Scheme, Url};
-use quorate_node::StoreHandle;
+use quorate_node::Node;
 use quorate_node::random;
 
 /// Directory of the tokens, as in etcd's own service. v2's listings do not show it.
@@ -45,7 +45,7 @@ pub(super) fn key(path: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Creates a token for a cluster of `?size=` members, by default 3, and returns its URL.
-pub(super) async fn new(node: &StoreHandle, request: &mut Request<Body>) -> Response<Body> {
+pub(super) async fn new(node: &Node, request: &mut Request<Body>) -> Response<Body> {
     if !matches!(*request.method(), Method::GET | Method::POST) {
         return method_not_allowed("GET,POST");
     }
@@ -61,7 +61,7 @@ pub(super) async fn new(node: &StoreHandle, request: &mut Request<Body>) -> Resp
         Ok(size) => size,
         Err(reason) => return text_response(StatusCode::BAD_REQUEST, reason),
     };
-    if node.reader().view(has_room).await == Ok(false) {
+    if !node.reader().view(has_room).await {
         let text = format!(
             "too many discovery tokens: the limit is {MAX_TOKENS}, and tokens expire after a \
              week\n"

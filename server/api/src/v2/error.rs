@@ -1,6 +1,6 @@
 //! v2's errors: code, HTTP status and text.
 
-use quorate_node::{StoreClosed, Unavailable};
+use quorate_node::Unavailable;
 use quorate_store::tree;
 
 /// An error of `/v2/keys`, as a client sees it.
@@ -114,12 +114,6 @@ impl Error {
         }
         out.extend_from_slice(format!(",\"index\":{}}}\n", self.index).as_bytes());
         out
-    }
-}
-
-impl From<StoreClosed> for Error {
-    fn from(closed: StoreClosed) -> Self {
-        unavailable(closed.into())
     }
 }
 

@@ -28,7 +28,7 @@ use crate::web::method_not_allowed;
 use quorate_net::body::MAX_ANONYMOUS_BYTES;
 use quorate_node::IdentifyError;
 use quorate_node::metrics::WriteKind;
-use quorate_node::{StoreHandle, Unavailable};
+use quorate_node::{Node, Unavailable};
 
 /// Maximum length of one byte of a form after escaping.
 const ESCAPED_BYTES: u64 = 3;
@@ -36,11 +36,7 @@ const ESCAPED_BYTES: u64 = 3;
 const FORM_SLACK_BYTES: u64 = 64 << 10;
 
 /// Answers a request for `key`, the decoded and clean path after `/v2/keys`.
-pub(super) async fn handle(
-    node: &StoreHandle,
-    key: &[u8],
-    request: &mut Request<Body>,
-) -> Response<Body> {
+pub(super) async fn handle(node: &Node, key: &[u8], request: &mut Request<Body>) -> Response<Body> {
     let method = request.method().clone();
     if !matches!(method, Method::HEAD | Method::GET | Method::PUT | Method::POST | Method::DELETE) {
         return method_not_allowed("HEAD,GET,PUT,POST,DELETE");
@@ -70,11 +66,7 @@ pub(super) async fn handle(
 }
 
 /// Checks that the client may write `key`, before a long body is read.
-async fn admit_long(
-    node: &StoreHandle,
-    credentials: &Credentials,
-    key: &[u8],
-) -> Result<(), Error> {
+async fn admit_long(node: &Node, credentials: &Credentials, key: &[u8]) -> Result<(), Error> {
     if !node.logins().identities().is_enabled() {
         return Ok(());
     }
@@ -99,7 +91,7 @@ fn reason(error: &Error) -> String {
 }
 
 async fn identify(
-    node: &StoreHandle,
+    node: &Node,
     credentials: &Credentials,
     is_local: bool,
 ) -> Result<Requester, Error> {
@@ -122,7 +114,7 @@ pub(crate) struct KeysRequest {
 }
 
 /// Executes a request.
-pub(crate) async fn execute(node: &StoreHandle, request: KeysRequest) -> KeysResponse {
+pub(crate) async fn execute(node: &Node, request: KeysRequest) -> KeysResponse {
     let (counts, method) = (&node.metrics().tree, request.method.clone());
     counts.received(method.as_str());
     let began = Instant::now();
@@ -134,7 +126,7 @@ pub(crate) async fn execute(node: &StoreHandle, request: KeysRequest) -> KeysRes
     response.unwrap_or_else(|error| failure(node, &method, &error))
 }
 
-async fn perform(node: &StoreHandle, request: KeysRequest) -> Result<KeysResponse, Error> {
+async fn perform(node: &Node, request: KeysRequest) -> Result<KeysResponse, Error> {
     let (method, key) = (&request.method, &request.key[..]);
     let form = request.form.map_err(Error::invalid_form)?;
     let params = Params::parse(form, method)?;
@@ -171,7 +163,7 @@ async fn perform(node: &StoreHandle, request: KeysRequest) -> Result<KeysRespons
 
 /// Checks the permission and the size of a write.
 async fn admit_write(
-    node: &StoreHandle,
+    node: &Node,
     by: &Client<'_>,
     request: &tree::Request,
     recursive: bool,
@@ -216,7 +208,7 @@ fn operation(method: &Method, params: &Params) -> Option<Op> {
 }
 
 async fn write(
-    node: &StoreHandle,
+    node: &Node,
     by: &Client<'_>,
     request: tree::Request,
     params: &Params,
@@ -279,7 +271,7 @@ fn written(
 }
 
 async fn get(
-    node: &StoreHandle,
+    node: &Node,
     by: &Client<'_>,
     path: &Path,
     params: &Params,

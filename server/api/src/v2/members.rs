@@ -14,24 +14,19 @@ use serde_json::error::Category;
 
 use super::request::{check_list, read_body};
 use crate::audit::AuditEntry;
-use crate::tenant::{self, Selection};
 use crate::web::json::{encode, list};
 use crate::web::login::{self, Credentials};
 use crate::web::response::{V2Error, cluster_id, json_response};
 use crate::web::{method_not_allowed, text_response};
 use quorate_net::Url;
-use quorate_node::{Node, StoreHandle};
+use quorate_node::Node;
 
 /// `/v2/machines`: the client URLs of the members.
-pub(super) async fn machines(
-    node: &StoreHandle,
-    selection: &Selection,
-    method: &Method,
-) -> Response<Body> {
+pub(super) async fn machines(node: &Node, method: &Method) -> Response<Body> {
     if !matches!(*method, Method::GET | Method::HEAD) {
         return method_not_allowed("GET,HEAD");
     }
-    let members = selection.members(node).await;
+    let members = node.members().list().await;
     let urls = members.iter().flat_map(|member| &member.client_urls);
     let urls: Vec<_> = urls.map(String::as_str).collect::<BTreeSet<_>>().into_iter().collect();
     text_response(StatusCode::OK, urls.join(", "))
@@ -45,36 +40,32 @@ fn member(member: &MemberInfo) -> String {
 
 /// Answers `/v2/members` and the paths below it.
 pub(super) async fn members(
-    node: &StoreHandle,
-    cluster: Option<&Node>,
-    selection: &Selection,
+    node: &Node,
     path: &[u8],
     request: &mut Request<Body>,
 ) -> Response<Body> {
     let name = path.strip_prefix(b"/v2/members").and_then(|rest| rest.strip_prefix(b"/"));
     let name = name.filter(|name| !name.is_empty());
     let method = request.method().clone();
-    let result = match (&method, name, cluster) {
-        (&Method::GET, name, _) => get(node, &selection.members(node).await, name),
-        (&Method::POST | &Method::PUT | &Method::DELETE, _, None) => {
-            Err(V2Error(403, tenant::OPERATOR_ONLY.to_string()))
+    match (&method, name) {
+        (&Method::GET, name) => {
+            let listed = get(node, &node.members().list().await, name);
+            listed.unwrap_or_else(|error| error.into_response(node))
         }
-        (&Method::POST, _, Some(cluster))
-        | (&Method::PUT | &Method::DELETE, Some(_), Some(cluster)) => {
-            return audited_change(cluster, name.unwrap_or_default(), request).await;
+        (&Method::POST, _) | (&Method::PUT | &Method::DELETE, Some(_)) => {
+            audited_change(node, name.unwrap_or_default(), request).await
         }
-        (&Method::PUT | &Method::DELETE, None, Some(_)) => {
+        (&Method::PUT | &Method::DELETE, None) => {
             // etcd sends no `Allow` header here.
             let text = text_response(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
-            return (cluster_id(node), text).into_response();
+            (cluster_id(node), text).into_response()
         }
-        _ => return method_not_allowed("GET,POST,DELETE,PUT"),
-    };
-    result.unwrap_or_else(|refused| refused.into_response(node))
+        _ => method_not_allowed("GET,POST,DELETE,PUT"),
+    }
 }
 
 fn get(
-    node: &StoreHandle,
+    node: &Node,
     members: &[MemberInfo],
     name: Option<&[u8]>,
 ) -> Result<Response<Body>, V2Error> {

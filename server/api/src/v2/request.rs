@@ -4,8 +4,8 @@ use axum_core::body::Body;
 use http::header::{self, HeaderValue};
 use http::{Method, Request};
 use quorate_net::body::{ArrivingBytes, BodyError, next_frame};
-use quorate_node::StoreHandle;
-use quorate_scheduler::share_thread;
+use quorate_node::Node;
+use tokio::task::coop::consume_budget;
 
 use super::params;
 use crate::MAX_LIST_ITEMS;
@@ -19,7 +19,7 @@ const MAX_DISCARDED_BYTES: usize = 16 << 20;
 
 /// Reads the parameters of a request from its body, of at most `limit` bytes, and its query.
 pub(super) async fn read_form(
-    node: &StoreHandle,
+    node: &Node,
     request: &mut Request<Body>,
     limit: u64,
 ) -> Result<Form, FormError> {
@@ -30,13 +30,14 @@ pub(super) async fn read_form(
         let body = std::mem::take(request.body_mut());
         text = read_limited(body, limit, ArrivingBytes::new(&node.metrics().network)).await?;
     }
-    // Reading, parsing and proposing a long value are separate steps, so a tenant rests less.
-    share_thread().await;
+    // Reading, parsing and proposing a long value are separate steps, between which other
+    // tasks may run.
+    consume_budget().await;
     let query = request.uri().query().unwrap_or_default();
     let form = parameters(kind, &text, query.as_bytes());
     // Do not keep a second copy of the value while yielding.
     drop(text);
-    share_thread().await;
+    consume_budget().await;
     form
 }
 
@@ -123,7 +124,7 @@ async fn read_limited(
 
 /// Reads the body of a request outside `/v2/keys`.
 pub(super) async fn read_body(
-    node: &StoreHandle,
+    node: &Node,
     request: &mut Request<Body>,
 ) -> Result<Vec<u8>, V2Error> {
     let body = std::mem::take(request.body_mut());

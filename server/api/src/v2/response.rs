@@ -5,7 +5,7 @@ use std::fmt::Display;
 use axum_core::body::Body;
 use http::header::HeaderValue;
 use http::{Method, Response, StatusCode};
-use quorate_node::StoreHandle;
+use quorate_node::Node;
 use quorate_store::Revision;
 
 use super::error::Error;
@@ -30,11 +30,7 @@ pub(crate) enum Content {
 
 impl KeysResponse {
     /// Passes the headers to `tell`, in order.
-    pub(crate) fn headers(
-        &self,
-        node: &StoreHandle,
-        mut tell: impl FnMut(&'static str, &dyn Display),
-    ) {
+    pub(crate) fn headers(&self, node: &Node, mut tell: impl FnMut(&'static str, &dyn Display)) {
         tell("Content-Type", &self.kind);
         tell("X-Etcd-Cluster-Id", &format_args!("{:x}", node.cluster_id()));
         tell("X-Etcd-Index", &self.index);
@@ -44,7 +40,7 @@ impl KeysResponse {
         }
     }
 
-    pub(super) fn into_response(self, node: &StoreHandle) -> Response<Body> {
+    pub(super) fn into_response(self, node: &Node) -> Response<Body> {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = self.status;
         self.headers(node, |name, value| {
@@ -62,7 +58,7 @@ impl KeysResponse {
 
 /// Returns a successful response at `index`.
 pub(super) fn found(
-    node: &StoreHandle,
+    node: &Node,
     status: StatusCode,
     index: Revision,
     body: Content,
@@ -72,13 +68,13 @@ pub(super) fn found(
         status,
         kind: JSON,
         index: index.get(),
-        raft: Some((node.log_index(raft.committed, index), raft.term)),
+        raft: Some((raft.committed, raft.term)),
         body,
     }
 }
 
 /// Counts a failed request, and returns its response.
-pub(super) fn failure(node: &StoreHandle, method: &Method, error: &Error) -> KeysResponse {
+pub(super) fn failure(node: &Node, method: &Method, error: &Error) -> KeysResponse {
     let (status, _) = error.code.status_and_message();
     node.metrics().tree.failed(method.as_str(), status);
     KeysResponse {

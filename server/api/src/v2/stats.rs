@@ -1,7 +1,6 @@
 //! `/v2/stats`: this member, its leader, and the number of v2 operations here.
 //!
 //! Append requests include all frames between members, so a member without peers reports zero.
-//! The counters are those of the whole member, so a tenant sees zeros, and no followers.
 //!
 //! Source: docs/spec/v2-api.md §3.3.
 
@@ -13,17 +12,11 @@ use quorate_store::UnixMs;
 
 use crate::web::response::{json_message, json_only, raft_state};
 use crate::web::{json, method_not_allowed, not_found};
-use quorate_node::metrics::TreeCounts;
-use quorate_node::{Node, StoreHandle};
+use quorate_node::Node;
 
 /// Answers requests below `/v2/stats`.
-pub(super) fn stats(
-    node: &StoreHandle,
-    cluster: Option<&Node>,
-    method: &Method,
-    path: &[u8],
-) -> Response<Body> {
-    let body: fn(&StoreHandle, Option<&Node>) -> String = match path {
+pub(super) fn stats(node: &Node, method: &Method, path: &[u8]) -> Response<Body> {
+    let body: fn(&Node) -> String = match path {
         b"/v2/stats/self" => this_member,
         b"/v2/stats/leader" => leader,
         b"/v2/stats/store" => store,
@@ -36,10 +29,10 @@ pub(super) fn stats(
     if path == b"/v2/stats/leader" && !leads {
         return json_message(StatusCode::FORBIDDEN, "not current leader");
     }
-    json_only(StatusCode::OK, body(node, cluster))
+    json_only(StatusCode::OK, body(node))
 }
 
-fn this_member(node: &StoreHandle, cluster: Option<&Node>) -> String {
+fn this_member(node: &Node) -> String {
     let status = node.cluster().status();
     let state = raft_state(node, status.leader);
     let (started, uptime) = node.process().started();
@@ -47,7 +40,7 @@ fn this_member(node: &StoreHandle, cluster: Option<&Node>) -> String {
     let found_ms = u64::try_from((uptime - known_for).as_millis()).unwrap_or(0);
     let found = json::rfc3339(UnixMs(started.0 + found_ms));
     let started = json::rfc3339(started);
-    let (sent, received) = cluster.map_or((0, 0), |node| node.metrics().peers.frames());
+    let (sent, received) = node.metrics().peers.frames();
     format!(
         "{{\"name\":{},\"id\":\"{:x}\",\"state\":\"{state}\",\"startTime\":\"{started}\",\"leaderInfo\":\
          {{\"leader\":\"{:x}\",\"uptime\":\"{}\",\"startTime\":\"{found}\"}},\
@@ -59,9 +52,9 @@ fn this_member(node: &StoreHandle, cluster: Option<&Node>) -> String {
     )
 }
 
-fn leader(node: &StoreHandle, cluster: Option<&Node>) -> String {
+fn leader(node: &Node) -> String {
     let peers = node.metrics().peers.all();
-    let links = cluster.into_iter().flat_map(|node| node.peers().links().states());
+    let links = node.peers().links().states().into_iter();
     let mut followers: Vec<_> = links
         .map(|link| {
             let peer = peers.get(&link.member).cloned().unwrap_or_default();
@@ -89,12 +82,8 @@ fn leader(node: &StoreHandle, cluster: Option<&Node>) -> String {
     format!("{{\"leader\":\"{:x}\",\"followers\":{{{}}}}}", node.member_id(), followers.join(","))
 }
 
-fn store(node: &StoreHandle, cluster: Option<&Node>) -> String {
-    let watchers = node.watches().tree.watchers();
-    match cluster {
-        None => TreeCounts::default().stats(watchers),
-        Some(node) => node.metrics().tree.stats(watchers),
-    }
+fn store(node: &Node) -> String {
+    node.metrics().tree.stats(node.watches().tree.watchers())
 }
 
 /// Formats a duration like Go: `2.87s`, `1h0m3.5s`.

@@ -2,7 +2,7 @@
 
 use http::{Method, StatusCode};
 use quorate_net::CONNECTION;
-use quorate_node::StoreHandle;
+use quorate_node::Node;
 use quorate_node::trace::RequestSpan;
 
 /// The paths whose requests are traced, without the part that varies.
@@ -10,7 +10,7 @@ const TRACED: [&str; 5] = ["/v2/keys", "/v2/members", "/v2/machines", "/v2/stats
 
 /// Starts the span of a request, if it is traced.
 pub(crate) fn begin<'a>(
-    node: &StoreHandle,
+    node: &Node,
     method: &Method,
     path: &str,
     header: impl Fn(&str) -> Option<&'a [u8]>,

@@ -20,14 +20,13 @@ use crate::web::json::{encode, list};
 use crate::web::login::{self, Credentials};
 use crate::web::method_not_allowed;
 use crate::web::response::{V2Error, json_message, json_response};
-use quorate_node::{Node, StoreHandle};
+use quorate_node::Node;
 
 type UsersResult = Result<Response<Body>, V2Error>;
 
 /// Answers a request for `path`, which follows `/v2/auth/`.
 pub(super) async fn handle(
-    node: &StoreHandle,
-    cluster: Option<&Node>,
+    node: &Node,
     path: &[u8],
     request: &mut Request<Body>,
 ) -> Option<Response<Body>> {
@@ -59,7 +58,6 @@ pub(super) async fn handle(
         }
         let found = |store: &Store| get(node, store.auth(), kind, name);
         let found = node.reader().view(found).await;
-        let found = found.unwrap_or_else(|closed| Err(V2Error(503, closed.to_string())));
         return Some(found.unwrap_or_else(|error| error.into_response(node)));
     }
     let call = match (kind, method == Method::PUT) {
@@ -77,10 +75,7 @@ pub(super) async fn handle(
     };
     let result = match call {
         "AuthEnable" => write(node, &root, Write::Enable).await,
-        "AuthDisable" => match crate::exposure::check_disable(cluster).await {
-            Ok(()) => write(node, &root, Write::Disable).await,
-            Err(error) => Err(V2Error(409, error.to_string())),
-        },
+        "AuthDisable" => write(node, &root, Write::Disable).await,
         "UserPut" => put_user(node, &root, name, request, &mut entry).await,
         "UserDelete" => delete_user(node, &root, name).await,
         "RolePut" => put_role(node, &root, name, request, &mut entry).await,
@@ -98,12 +93,12 @@ fn accept_list(entry: &mut AuditEntry, field: &str, list: &[String]) -> Result<(
 }
 
 /// Makes a change whose response has no body.
-async fn write(node: &StoreHandle, requester: &Requester, write: Write) -> UsersResult {
+async fn write(node: &Node, requester: &Requester, write: Write) -> UsersResult {
     change(node, requester, write).await?;
     Ok(json_response(node, StatusCode::OK, ""))
 }
 
-fn get(node: &StoreHandle, auth: &Auth, kind: &str, name: &str) -> UsersResult {
+fn get(node: &Node, auth: &Auth, kind: &str, name: &str) -> UsersResult {
     let body = match (kind, name) {
         // Go writes `null` for a nil slice.
         ("users", "") if auth.users().is_empty() => "{\"users\":null}".to_owned(),
@@ -155,7 +150,7 @@ struct UserRequest {
 }
 
 async fn put_user(
-    node: &StoreHandle,
+    node: &Node,
     requester: &Requester,
     name: &str,
     request: &mut Request<Body>,
@@ -198,7 +193,7 @@ async fn put_user(
     Ok(json_response(node, status, body))
 }
 
-async fn delete_user(node: &StoreHandle, requester: &Requester, name: &str) -> UsersResult {
+async fn delete_user(node: &Node, requester: &Requester, name: &str) -> UsersResult {
     match write(node, requester, Write::DeleteUser { name: name.to_owned() }).await {
         // This text has no full stop in etcd.
         Err(V2Error(404, text)) => Err(V2Error(404, text.trim_end_matches('.').to_owned())),
@@ -228,7 +223,7 @@ struct Paths {
 }
 
 async fn put_role(
-    node: &StoreHandle,
+    node: &Node,
     requester: &Requester,
     name: &str,
     request: &mut Request<Body>,
@@ -271,7 +266,7 @@ async fn put_role(
     Ok(json_response(node, StatusCode::OK, body))
 }
 
-async fn delete_role(node: &StoreHandle, requester: &Requester, name: &str) -> UsersResult {
+async fn delete_role(node: &Node, requester: &Requester, name: &str) -> UsersResult {
     let name = name.to_owned();
     match write(node, requester, Write::DeleteRole { name: name.clone() }).await {
         // etcd words this differently from its other errors for a missing role.
@@ -280,11 +275,7 @@ async fn delete_role(node: &StoreHandle, requester: &Requester, name: &str) -> U
     }
 }
 
-async fn change(
-    node: &StoreHandle,
-    requester: &Requester,
-    write: Write,
-) -> Result<auth::Reply, V2Error> {
+async fn change(node: &Node, requester: &Requester, write: Write) -> Result<auth::Reply, V2Error> {
     let operation = Operation::Auth(Change::Tree(write));
     (node.cluster().check_not_stalled()).map_err(V2Error::not_changed)?;
     let done = node.proposer().propose(requester, operation).await;
@@ -339,10 +330,7 @@ fn refused(refusal: Refusal) -> V2Error {
 
 /// Reads the first JSON value of a request's body, whatever its content type. As in Go, the case of
 /// field names is ignored: they are converted to lower case.
-async fn body<T: DeserializeOwned>(
-    node: &StoreHandle,
-    request: &mut Request<Body>,
-) -> Result<T, V2Error> {
+async fn body<T: DeserializeOwned>(node: &Node, request: &mut Request<Body>) -> Result<T, V2Error> {
     let body = read_body(node, request).await?;
     let mut values = serde_json::Deserializer::from_slice(&body).into_iter();
     let fields = match values.next() {

@@ -6,7 +6,7 @@ use axum_core::body::Body;
 use bytes::Bytes;
 use http::StatusCode;
 use quorate_net::connection_id;
-use quorate_node::StoreHandle;
+use quorate_node::Node;
 use quorate_store::tree::{Event, Path};
 use quorate_store::{ReadError, Requester, Store, Values};
 use quorate_stream::{
@@ -15,7 +15,7 @@ use quorate_stream::{
 use tokio::time::timeout;
 
 use super::access::{self, Client};
-use super::error::{Code, Error, unavailable};
+use super::error::{Code, Error};
 use super::events::{self, EventSource};
 use super::params::Params;
 use super::render;
@@ -27,7 +27,7 @@ const DENIED: &str = "permission denied";
 /// Accepts a watch. The headers are sent at once, the body when there are events. An `event_source`
 /// receives server-sent events, starting after the last one that it read.
 pub(super) async fn begin(
-    node: &StoreHandle,
+    node: &Node,
     path: Path,
     params: &Params,
     event_source: Option<EventSource>,
@@ -50,13 +50,12 @@ pub(super) async fn begin(
     // `X-Etcd-Index` and the start of the watch.
     let accept = |store: &Store| {
         by.may_read(store, params.recursive)?;
-        node.scope().admit_watch().map_err(unavailable)?;
         node.metrics().tree.watched();
         let watch = TreeWatch::new(node.watches().clone(), WatchLimits::TREE, store, request);
         let watch = watch.map_err(|refusal| Error::of_store(&refusal, store.revision().get()))?;
         Ok::<_, Error>((watch, store.revision()))
     };
-    let (watch, accepted) = node.reader().view(accept).await??;
+    let (watch, accepted) = node.reader().view(accept).await?;
     let lines =
         Lines { mode, path: by.path.to_vec(), recursive: params.recursive, buffer: Vec::new() };
     let body = WatchBody { node: node.clone(), watch, lines };
@@ -70,7 +69,7 @@ pub(super) async fn begin(
 
 /// A watch in progress.
 struct WatchBody {
-    node: StoreHandle,
+    node: Node,
     watch: TreeWatch,
     lines: Lines,
 }

@@ -17,11 +17,7 @@ use super::response::{V2Error, json_message};
 use crate::audit::{AuditEntry, Outcome, Source};
 use quorate_net::tls::ClientCertificate;
 use quorate_node::IdentifyError;
-use quorate_node::{StoreClosed, StoreHandle, Unavailable};
-
-/// Request extension: the connection proves no right to use its store.
-#[derive(Clone, Copy)]
-pub(crate) struct Untrusted;
+use quorate_node::{Node, Unavailable};
 
 /// Credentials of a request.
 #[derive(Debug, Default)]
@@ -30,8 +26,6 @@ pub(crate) struct Credentials {
     pub(crate) authorization: Option<Vec<u8>>,
     /// The client certificate of the connection.
     pub(crate) certificate: Option<ClientCertificate>,
-    /// See [`Untrusted`].
-    pub(crate) is_untrusted: bool,
 }
 
 impl Credentials {
@@ -40,7 +34,6 @@ impl Credentials {
         Self {
             authorization: header.map(|value| value.as_bytes().to_vec()),
             certificate: request.extensions().get().cloned(),
-            is_untrusted: request.extensions().get::<Untrusted>().is_some(),
         }
     }
 }
@@ -54,7 +47,7 @@ const LOGIN_FAILED: &str = "invalid user name or password";
 /// # Errors
 /// [`IdentifyError::Token`] if the credentials are wrong.
 pub(crate) async fn requester(
-    node: &StoreHandle,
+    node: &Node,
     credentials: &Credentials,
     is_local: bool,
 ) -> Result<Requester, IdentifyError> {
@@ -74,7 +67,7 @@ pub(crate) async fn requester(
 }
 
 /// Starts a log entry with the user that the client claims to be.
-fn login_entry(node: &StoreHandle, call: &'static str, credentials: &Credentials) -> AuditEntry {
+fn login_entry(node: &Node, call: &'static str, credentials: &Credentials) -> AuditEntry {
     let mut entry = AuditEntry::new(Source::V2, call).with_audit_log(node);
     if let Some((name, _)) = credentials.authorization.as_deref().and_then(basic) {
         entry.set_claimed_user(&name);
@@ -82,26 +75,8 @@ fn login_entry(node: &StoreHandle, call: &'static str, credentials: &Credentials
     entry
 }
 
-/// Refuses an untrusted client without a user, unless the store is open. A tenant may have guests.
-/// The default store may not: by filling its quota, they could stop all tenants.
 async fn identify(
-    node: &StoreHandle,
-    credentials: &Credentials,
-    is_local: bool,
-) -> Result<Requester, IdentifyError> {
-    let requester = claimed(node, credentials, is_local).await?;
-    let is_identified = match requester {
-        Requester::User { .. } | Requester::Member | Requester::Job(_) => true,
-        Requester::Guest => node.scope().tenant_id().is_some(),
-        Requester::Anonymous => false,
-    };
-    let is_served =
-        is_identified || !credentials.is_untrusted || node.logins().identities().is_open();
-    is_served.then_some(requester).ok_or(IdentifyError::Token)
-}
-
-async fn claimed(
-    node: &StoreHandle,
+    node: &Node,
     credentials: &Credentials,
     is_local: bool,
 ) -> Result<Requester, IdentifyError> {
@@ -117,7 +92,7 @@ async fn claimed(
     }
     // The certificate is only a fallback: a wrong password fails even with a valid one.
     let Some(header) = header else {
-        if let Some(user) = of_certificate(node, credentials).await? {
+        if let Some(user) = of_certificate(node, credentials).await {
             return Ok(user);
         }
         if !is_local {
@@ -125,7 +100,7 @@ async fn claimed(
             let caught_up = node.reader().read_index().await;
             caught_up.map_err(IdentifyError::Unavailable)?;
         }
-        return Ok(node.reader().view(|store| store.auth().v2_anonymous()).await?);
+        return Ok(node.reader().view(|store| store.auth().v2_anonymous()).await);
     };
     let (name, password) = basic(header).ok_or(IdentifyError::Token)?;
     node.logins().authenticate(&name, &password).await
@@ -133,14 +108,9 @@ async fn claimed(
 
 /// Returns the user that the client certificate names, if that user exists and `--client-cert-auth`
 /// is set.
-async fn of_certificate(
-    node: &StoreHandle,
-    credentials: &Credentials,
-) -> Result<Option<Requester>, StoreClosed> {
+async fn of_certificate(node: &Node, credentials: &Credentials) -> Option<Requester> {
     let user_of = |certificate| node.logins().identities().user_of(certificate);
-    let Some(name) = credentials.certificate.as_ref().and_then(user_of).cloned() else {
-        return Ok(None);
-    };
+    let name = credentials.certificate.as_ref().and_then(user_of)?.clone();
     let user = node.reader().view(|store| {
         let revision = store.auth().revision();
         let is_user = store.auth().users().contains_key(&*name);
@@ -167,7 +137,7 @@ fn basic(header: &[u8]) -> Option<(String, String)> {
 /// # Errors
 /// The response for other users.
 pub(crate) async fn root(
-    node: &StoreHandle,
+    node: &Node,
     credentials: Credentials,
 ) -> Result<Requester, Response<Body>> {
     let requester = requester(node, &credentials, false).await;
@@ -180,7 +150,7 @@ pub(crate) async fn root(
 /// # Errors
 /// The response for other users, which is logged.
 pub(crate) async fn root_change(
-    node: &StoreHandle,
+    node: &Node,
     credentials: Credentials,
     call: &'static str,
     target: &str,
@@ -208,7 +178,7 @@ pub(crate) async fn root_change(
 
 /// Logs the result of a change, and returns its response.
 pub(crate) fn finish(
-    node: &StoreHandle,
+    node: &Node,
     entry: AuditEntry,
     result: Result<Response<Body>, V2Error>,
 ) -> Response<Body> {
@@ -233,7 +203,7 @@ enum RootError {
 }
 
 impl RootError {
-    fn into_response(self, node: &StoreHandle) -> Response<Body> {
+    fn into_response(self, node: &Node) -> Response<Body> {
         match self {
             Self::Login | Self::Denied => {
                 json_message(StatusCode::UNAUTHORIZED, "Insufficient credentials")
@@ -244,7 +214,7 @@ impl RootError {
 }
 
 async fn check_root(
-    node: &StoreHandle,
+    node: &Node,
     requester: Result<Requester, IdentifyError>,
 ) -> Result<Requester, RootError> {
     let requester = requester.map_err(|error| match error {

@@ -6,7 +6,7 @@ use axum_core::body::Body;
 use axum_core::response::IntoResponse;
 use http::header::CONTENT_TYPE;
 use http::{HeaderName, Response, StatusCode};
-use quorate_node::StoreHandle;
+use quorate_node::Node;
 
 use super::json;
 
@@ -23,7 +23,7 @@ pub(crate) fn json_only(status: StatusCode, body: impl Into<Body>) -> Response<B
 
 /// Returns a JSON response whose headers contain the cluster id.
 pub(crate) fn json_response(
-    node: &StoreHandle,
+    node: &Node,
     status: StatusCode,
     body: impl Into<Body>,
 ) -> Response<Body> {
@@ -35,7 +35,7 @@ pub(crate) struct V2Error(pub(crate) u16, pub(crate) String);
 
 impl V2Error {
     /// Returns the response. Its body has no newline at the end.
-    pub(crate) fn into_response(self, node: &StoreHandle) -> Response<Body> {
+    pub(crate) fn into_response(self, node: &Node) -> Response<Body> {
         let status = StatusCode::from_u16(self.0).expect("a constant of this API");
         (cluster_id(node), json_message(status, &self.1)).into_response()
     }
@@ -52,12 +52,12 @@ impl V2Error {
 }
 
 /// Returns the header with the cluster id.
-pub(crate) fn cluster_id(node: &StoreHandle) -> [(HeaderName, String); 1] {
+pub(crate) fn cluster_id(node: &Node) -> [(HeaderName, String); 1] {
     let name = HeaderName::from_static("x-etcd-cluster-id");
     [(name, format!("{:x}", node.cluster_id()))]
 }
 
 /// The role of this member in Raft, by etcd's name.
-pub(crate) fn raft_state(node: &StoreHandle, leader: Option<u64>) -> &'static str {
+pub(crate) fn raft_state(node: &Node, leader: Option<u64>) -> &'static str {
     if leader == Some(node.member_id()) { "StateLeader" } else { "StateFollower" }
 }

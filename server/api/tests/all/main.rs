@@ -5,7 +5,7 @@ mod metrics;
 mod panic_check;
 mod reference;
 mod reflection;
-mod tenants;
+mod retired;
 mod v2_golden;
 mod v3;
 

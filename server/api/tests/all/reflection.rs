@@ -8,13 +8,9 @@ use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage};
-use quorate_api::TenantDomain;
-use quorate_daemon::config::{InitialCluster, parse_peer_urls};
 use quorate_embedded::{Member, block_on};
 use quorate_proto::authpb::Permission;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
-use quorate_store::tenant::{Change, Tenant};
-use quorate_store::{Operation, Requester};
 use quorate_testkit::{bytes, grpc};
 use serde_json::{Value, json};
 use tonic::Code;
@@ -148,33 +144,6 @@ fn both_versions_describe_every_service_without_a_login() {
             }
         }
         drop(auth);
-        member.stop().await;
-    });
-}
-
-#[test]
-fn a_tenant_lists_only_the_services_that_it_has() {
-    block_on(async {
-        let member = Member::start_with(|config| {
-            config.tenant_domain = TenantDomain::parse("etcd.test");
-            let urls = parse_peer_urls(&format!("{}=http://localhost:2380", config.member.name));
-            config.initial_cluster = InitialCluster::Static(urls.unwrap());
-        });
-        let member = member.await;
-        let create = Change::Create(Tenant { is_open: true, ..Tenant::new(1, "a") });
-        let proposer = member.node.proposer();
-        let created = proposer.propose(&Requester::Member, Operation::Tenant(create)).await;
-        created.unwrap().result.unwrap();
-        let mut services = Client::connect(&member, "localhost", "v1").await.services().await;
-        let position = services.iter().position(|name| name == "mirrorpb.Mirror");
-        services.remove(position.unwrap());
-        assert_eq!(Client::connect(&member, "a.etcd.test", "v1").await.services().await, services);
-
-        let mut connection = grpc::connect(member.client.address.port()).await.unwrap();
-        let (response, _) = open(&mut connection, "unknown.etcd.test", "v1");
-        let (_, text) = grpc::status(response).await.unwrap();
-        assert!(text.contains("no tenant is served"), "{text}");
-        drop(connection);
         member.stop().await;
     });
 }

@@ -134,9 +134,7 @@ fn compared_setting(config: &Config, cluster_id: u64) -> Option<&PeerUrls> {
 
 /// Whether nothing was ever written by clients.
 fn is_unused(state: &ReplicatedState) -> bool {
-    state.default_store().revision() == Revision::FIRST
-        && state.default_store().auth().users().is_empty()
-        && !state.has_had_tenants()
+    state.store().revision() == Revision::FIRST && state.store().auth().users().is_empty()
 }
 
 /// Whether one of these members has a peer URL of `local_member`.

@@ -14,7 +14,7 @@ use tracing::Level;
 use super::cluster::{parse_addresses, parse_peer_urls};
 use super::error::{SettingError, invalid};
 use super::settings::Settings;
-use super::syntax::{client_threads, log_level, tenant_domain, tls_version, tokens};
+use super::syntax::{client_threads, log_level, tls_version, tokens};
 use super::{
     AllowList, AutoCompaction, ClusterState, Config, Console, InitialCluster, Join, KeyRegistry,
     LogFormat, LogOutput, LoginConfig, PeerUrls, Traces, backup, security,
@@ -149,8 +149,6 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
         etcd_wal_dir: settings.optional("wal-dir"),
         cors: AllowList::new(settings.list("cors")),
         host_whitelist: AllowList::new(settings.list("host-whitelist")),
-        tenant_domain: tenant_domain(settings.text("tenant-domain"))?,
-        metrics_tenant_names: settings.get("metrics-tenant-names"),
         log_level: if settings.get("debug") {
             Level::DEBUG
         } else {

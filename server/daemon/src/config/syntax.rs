@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use http::Uri;
 use jsonwebtoken::Algorithm;
-use quorate_api::TenantDomain;
 use quorate_net::tls::TlsVersion;
 use quorate_proto::duration;
 use tracing::Level;
@@ -140,17 +139,6 @@ pub(super) fn log_level(word: &str) -> Result<Level, SettingError> {
         "warn" => Ok(Level::WARN),
         "error" | "dpanic" | "panic" | "fatal" => Ok(Level::ERROR),
         _ => invalid(format!("unknown level {word:?}")),
-    }
-}
-
-/// Reads `--tenant-domain`.
-pub(super) fn tenant_domain(text: &str) -> Result<Option<TenantDomain>, SettingError> {
-    match TenantDomain::parse(text) {
-        None if !text.is_empty() => invalid(format!(
-            "{text:?} is not a domain: specify a name such as etcd.example.com, without `*` or a \
-             port"
-        )),
-        domain => Ok(domain),
     }
 }
 

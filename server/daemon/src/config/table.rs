@@ -247,9 +247,6 @@ pub const GROUPS: [(&str, &[Flag]); 9] = [
         flag("host-whitelist", List, "",
             "Allowed Host headers in HTTP requests; * allows all. If empty, loopback listeners \
              accept only loopback names."),
-        flag("tenant-domain", Text, "",
-            "Base domain for tenant host names: NAME.DOMAIN or NAME.MEMBER.DOMAIN selects tenant \
-             NAME."),
         flag("auth-token", AUTH_TOKEN, "simple",
             "Auth token type: simple, or jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m."),
         flag("auth-token-ttl", SECONDS, "300",
@@ -337,9 +334,6 @@ pub const GROUPS: [(&str, &[Flag]); 9] = [
             "Rotate the audit log at this size (at least 1048576), keeping nine old files. 0 \
              disables rotation."),
         flag("listen-metrics-urls", Urls, "", "Additional URLs for /metrics and /health."),
-        flag("metrics-tenant-names", Bool, "false",
-            "Include the names of the largest and busiest tenants in the metrics at \
-             --listen-metrics-urls, which are served without authentication."),
         flag("warning-unary-request-duration", Duration, "300ms",
             "Log requests that take at least this long, and report which step was slow.")
             .renamed_from("experimental-warning-unary-request-duration"),

@@ -51,10 +51,6 @@ pub struct Config {
     pub cors: AllowList,
     /// Allowed host names of HTTP requests. If empty, they depend on the address of the port.
     pub host_whitelist: AllowList,
-    /// The domain below which host names select tenants.
-    pub tenant_domain: Option<quorate_api::TenantDomain>,
-    /// Whether a metrics port names tenants.
-    pub metrics_tenant_names: bool,
     /// The lowest level that is logged.
     pub log_level: Level,
     /// The format of log messages.

@@ -45,7 +45,7 @@ fn found(location: &Location, backup: Backup, cluster_id: u64, member_id: u64) -
     let identity = Identity::load(&disk).unwrap().unwrap();
     let (config, values) = (JournalConfig::default(), DiskValues(disk.clone()));
     let opened = Opened::read(disk, identity.directory, config, 0, &values, &mut |_| {}).unwrap();
-    let store = opened.state_machine.default_store();
+    let store = opened.state_machine.store();
     assert_eq!(store.oldest(), store.revision(), "it is marked compacted");
     let version = store.version_at(b"k", store.revision()).unwrap();
     let value = version.read(b"k", &values).unwrap();

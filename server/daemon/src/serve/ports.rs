@@ -78,8 +78,6 @@ impl<'a> Ports<'a> {
             .concat(),
             cors: config.cors.clone(),
             host_whitelist: config.host_whitelist.clone(),
-            tenant_domain: config.tenant_domain.clone(),
-            metrics_tenant_names: config.metrics_tenant_names,
             enable_v2: config.enable_v2,
             enable_grpc_gateway: config.enable_grpc_gateway,
             console: config.console,

@@ -54,7 +54,6 @@ const FILES: &[(&str, &[u8])] = files! {
     "rights.js"
     "search.js"
     "state.js"
-    "tenants.js"
     "text.js"
     "theme.js"
     "tree.js"

@@ -11,7 +11,6 @@ use quorate_store::Outcome;
 use quorate_store::command::RequestId;
 
 use super::EventLoop;
-use super::stopwatch::Stopwatch;
 use crate::disk;
 use crate::unlocked::Unlocked;
 
@@ -25,7 +24,6 @@ struct Applying<'a> {
     batch: Vec<Committed>,
     recipients: Recipients,
     effects: &'a mut Vec<Effect>,
-    stopwatch: &'a mut Stopwatch,
     /// `None` once the state is unlocked.
     state_machine: Option<RwLockWriteGuard<'a, StateMachine>>,
     /// `None` once the changes are published.
@@ -51,14 +49,12 @@ impl EventLoop {
             incarnation: self.base.process.incarnation(),
             counter: self.base.inbox.lock().waiters.first_counter(),
         });
-        let mut stopwatch = take(&mut self.turns.stopwatch);
         let (state_machine, values) = self.base.state.write_with_values(unlocked);
         let mut applying = Applying {
             event_loop: self,
             batch,
             recipients,
             effects,
-            stopwatch: &mut stopwatch,
             state_machine: Some(state_machine),
             values: Some(values),
             timing: (Instant::now(), Duration::ZERO),
@@ -71,8 +67,6 @@ impl EventLoop {
         let (timing, has_new_members) = (applying.timing, applying.has_new_members);
         // Ends the borrows of `self` and `unlocked`, which the steps below need.
         drop(applying);
-        stopwatch.charge(&entries, &self.base.state.scopes, &self.base.inbox);
-        self.turns.stopwatch = stopwatch;
         // Also before the responses, but it must lock the state again.
         if has_new_members {
             self.link(unlocked);
@@ -92,10 +86,7 @@ impl Applier for Applying<'_> {
         // No budget while values are loading: the paused command has to stay paused.
         let max_keys = if loader.is_running() { 0 } else { SLICE_KEYS };
         let batch = take(&mut self.batch);
-        let begin = &mut |store| self.stopwatch.switch_to(store);
-        let applied =
-            state_machine.apply_observed(batch, &values, max_keys, self.recipients, begin);
-        self.stopwatch.stop();
+        let applied = state_machine.apply_slice(batch, &values, max_keys, self.recipients);
         let cold = values.into_cold();
         let mut applied = applied.inspect_err(|_| loader.clear())?;
         applied.notice.has_loaded_values = loader.take_progress();
@@ -122,9 +113,9 @@ impl Applier for Applying<'_> {
     }
 
     fn publish(&mut self, applied: &Applied) {
-        let state = self.state_machine.as_ref().expect("DRIVER-1").state();
+        let store = self.state_machine.as_ref().expect("DRIVER-1").store();
         let values = self.values.take().expect("DRIVER-1");
-        self.event_loop.publish(state, &values, &applied.notice, self.stopwatch);
+        self.event_loop.publish(store, &values, &applied.notice);
         self.has_new_members = applied.notice.members.is_some();
     }
 

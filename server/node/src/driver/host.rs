@@ -1,6 +1,5 @@
 //! The server as the driver's [`Host`].
 
-use std::collections::BTreeMap;
 use std::panic::RefUnwindSafe;
 use std::sync::atomic::Ordering;
 
@@ -12,7 +11,7 @@ use quorate_log::ReserveState;
 use quorate_member::{
     Committed, Effect, Halt, Input, LogRequest, Member, Now, Purged, Resources, Space, StateMachine,
 };
-use quorate_store::{ReplicatedState, StoreId, ValueAt};
+use quorate_store::{ReplicatedState, ValueAt};
 
 use super::EventLoop;
 use crate::disk::FsDisk;
@@ -89,7 +88,7 @@ impl Host for Server<'_> {
             let old = current.replace(state_machine);
             // Under the write lock, so that a multi-step read notices the swap at its next step.
             parts.base.state.installs.fetch_add(1, Ordering::Relaxed);
-            parts.publish_replacement(current.state());
+            parts.publish_replacement(current.store());
             old
         };
         // Dropping an index of millions of keys takes a while.
@@ -116,7 +115,7 @@ impl Host for Server<'_> {
         self.parts.base.space.has_refused()
     }
 
-    fn take_refusals(&mut self) -> Option<(Space, BTreeMap<StoreId, u64>)> {
+    fn take_refusals(&mut self) -> Option<Space> {
         self.parts.base.space.take()
     }
 

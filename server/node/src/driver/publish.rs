@@ -3,10 +3,9 @@
 use std::task::Waker;
 
 use quorate_member::{Notice, Quarantine};
-use quorate_store::{Action, Change, KeyKind, ReplicatedState, Store, V2Event, Values, tree};
+use quorate_store::{Action, Change, KeyKind, Store, V2Event, Values, tree};
 
 use super::EventLoop;
-use super::stopwatch::Stopwatch;
 use crate::quarantine::describe;
 
 const QUARANTINED: &str = "this member's state is corrupt or incomplete; it will not serve \
@@ -15,51 +14,29 @@ const QUARANTINED: &str = "this member's state is corrupt or incomplete; it will
 
 impl EventLoop {
     /// Called before the state machine's lock is released.
-    pub(super) fn publish(
-        &self,
-        state: &ReplicatedState,
-        values: &dyn Values,
-        notice: &Notice,
-        stopwatch: &mut Stopwatch,
-    ) {
-        // First, so that a tenant created in this batch has a scope in the loop below.
-        if notice.has_changed_tenants {
-            self.base.state.scopes.follow_tenants(state);
+    pub(super) fn publish(&self, store: &Store, values: &dyn Values, notice: &Notice) {
+        let published = &self.base.published;
+        // Read this before `follow` advances the revision.
+        let changes_from = published.revision().next();
+        published.hubs.publish(store, published.follow(store), notice.has_history_gap);
+        if notice.expire_commands > 0 {
+            let changes = store.changes(changes_from);
+            let ended = changes.filter(|change| self.is_end_of_ttl(store, values, change));
+            self.base.process.metrics().tree.expired(ended.count() as u64);
         }
-        for (id, changed) in &notice.stores {
-            let Some((store, scope)) = state.get(*id).zip(self.base.state.scopes.get(*id)) else {
-                // The store was deleted later in the same batch.
-                continue;
-            };
-            stopwatch.resume(*id);
-            // Read this before `follow` advances the scope's revision.
-            let changes_from = scope.revision().next();
-            scope.hubs.publish(store, scope.follow(store), changed.has_history_gap);
-            if changed.expire_commands > 0 {
-                let changes = store.changes(changes_from);
-                let ended = changes.filter(|change| self.is_end_of_ttl(store, values, change));
-                self.base.process.metrics().tree.expired(ended.count() as u64);
-            }
-        }
-        stopwatch.stop();
     }
 
     /// The same for a state that has replaced this member's.
-    pub(super) fn publish_replacement(&self, state: &ReplicatedState) {
-        self.base.state.scopes.follow_tenants(state);
-        for scope in self.base.state.scopes.all() {
-            let before = scope.follow(scope.find(state).expect("SCOPE-1"));
-            scope.hubs.publish_replacement(before);
-        }
+    pub(super) fn publish_replacement(&self, store: &Store) {
+        let published = &self.base.published;
+        published.hubs.publish_replacement(published.follow(store));
     }
 
     /// Begins or ends a quarantine.
     pub(super) fn set_quarantine(&self, reason: Option<Quarantine>) {
         // The gate is shut whenever the hubs are paused, so streams wait instead of spinning.
         let Some(reason) = reason else {
-            for scope in self.base.state.scopes.all() {
-                scope.hubs.resume();
-            }
+            self.base.published.hubs.resume();
             if let Some(waiting) = self.base.state.gate.open() {
                 waiting.into_iter().for_each(Waker::wake);
                 self.base.process.metrics().states_rebuilt.increment();
@@ -68,9 +45,7 @@ impl EventLoop {
             return;
         };
         if self.base.state.gate.shut(reason) {
-            for scope in self.base.state.scopes.all() {
-                scope.hubs.pause(scope.revision());
-            }
+            self.base.published.hubs.pause(self.base.published.revision());
             // Waiting requests would be answered from a wrong state.
             self.base.inbox.lock().waiters.give_up();
             tracing::error!(reason = describe(reason), "{QUARANTINED}");

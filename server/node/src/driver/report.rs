@@ -39,11 +39,7 @@ impl EventLoop {
                 self.base.inbox.lock().waiters.complete(counter, Err(error));
             }
             Event::Quarantine(reason) => self.set_quarantine(reason),
-            Event::Propose(store, operation) => {
-                let scope = self.base.state.scopes.get(store).expect("SCOPE-1");
-                let identities = scope.identities.clone();
-                (self.proposer.for_scope(scope, identities, false)).propose_upkeep(operation);
-            }
+            Event::Propose(operation) => self.proposer.propose_upkeep(operation),
             Event::Diverged { members, index } => diverged(&members, index),
             Event::DiskStalled { to } => disk_stalled(&self.base.cluster, to),
             Event::PriorityTransfer { to } => {

@@ -18,10 +18,7 @@ pub(crate) enum RequestKind {
     Status = 4,
     Activity = 5,
     CloseClient = 6,
-    /// As [`Self::RenewLeases`], after the id of a store.
-    RenewTenantLeases = 7,
-    /// As [`Self::LeaseTime`], after the id of a store.
-    TenantLeaseTime = 8,
+    // 7 and 8 are retired (020), and must not be used again.
 }
 
 impl RequestKind {
@@ -34,8 +31,6 @@ impl RequestKind {
             Self::Status,
             Self::Activity,
             Self::CloseClient,
-            Self::RenewTenantLeases,
-            Self::TenantLeaseTime,
         ];
         kinds.into_iter().find(|kind| *kind as u8 == code)
     }

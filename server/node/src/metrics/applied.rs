@@ -10,7 +10,7 @@ use super::{LastLong, StepBounds, StepTimes};
 
 /// API version and name of each kind of command, by its number in docs/formats/command.md. The
 /// names are those of etcd's `etcd_server_apply_duration_seconds`, where it has such a command.
-const KINDS: [(&str, &str); 19] = [
+const KINDS: [(&str, &str); 18] = [
     ("", ""),
     ("v3", "Put"),
     ("v3", "DeleteRange"),
@@ -29,7 +29,6 @@ const KINDS: [(&str, &str); 19] = [
     ("v3", "Auth"),
     ("v3", "Mirror"),
     ("v3", "LeaseRenewBatch"),
-    ("v3", "Tenant"),
 ];
 
 /// Applied v3 commands, and expired leases.

@@ -3,7 +3,7 @@
 use std::os::unix::fs::DirBuilderExt;
 
 use quorate_log::{
-    Config as JournalConfig, Disk as _, DiskError, DiskErrorKind, Identity, LogError,
+    Config as JournalConfig, Disk as _, DiskError, DiskErrorKind, Identity, LogError, retired,
 };
 use quorate_member::handshake::PeerUrls;
 use quorate_member::{Advice, has_no_state, write_genesis};
@@ -83,6 +83,11 @@ impl MemberDir {
         made.map_err(|error| OpenError::Directory { path: path.display().to_string(), error })?;
         let disk = FsDisk::open(path).map_err(LogError::from)?;
         let lock = DirLock::take(&disk)?;
+        // Before anything changes, and before a caller can decide to replace the files. Other
+        // errors are left to the replay, which knows how to recover from them.
+        if let Err(error @ LogError::Retired { .. }) = retired::check_directory(&disk) {
+            return Err(error.into());
+        }
         // Only under the lock, because this moves and deletes files.
         aside::finish_interrupted(path)
             .map_err(|error| OpenError::Directory { path: path.display().to_string(), error })?;

@@ -14,7 +14,6 @@ use quorate_member::handshake::{Handshake, PeerUrls, Startup};
 use quorate_member::{Member, Obstacle, Opened, Settings, Sizes, StateLimits, Upkeep};
 use quorate_net::tls::Tls;
 use quorate_os::random;
-use quorate_scheduler::Ledger;
 use quorate_store::{Alarm, AlarmBy, AlarmKind};
 use tokio::sync::watch;
 
@@ -28,6 +27,7 @@ use crate::driver::{CHUNKS, EventLoop, Jobs};
 use crate::metrics::DiskTimes;
 use crate::node::Node;
 use crate::process::Process;
+use crate::published::Published;
 use crate::shortage::Shortages;
 use crate::space::Space;
 use crate::state::State;
@@ -162,7 +162,7 @@ impl ReplayedMember {
             member_id = format!("{:x}", identity.member),
             cluster_id = format!("{:x}", identity.cluster),
             incarnation = identity.incarnation,
-            revision = opened.state_machine.default_store().revision().get(),
+            revision = opened.state_machine.store().revision().get(),
             applied_index = opened.state_machine.applied().0,
             last_index = opened.recovered.last_index,
             took_ms = began.elapsed().as_millis() as u64,
@@ -205,9 +205,9 @@ impl ReplayedMember {
         network.limit_buffers(budget.queue_bytes() as u64, budget.unread_bytes());
         // The queue is created ahead of its thread, because `State` needs the sending end.
         let (queue, requests) = LogQueue::new();
-        let ledger = Ledger::new(budget.tenant_buffer_bytes());
-        let state = State::new(state_machine, identities, ledger, queue.clone(), segments.clone());
-        let base = Base::new(process, state, space, member, tls);
+        let published = Published::new(state_machine.store(), identities);
+        let state = State::new(state_machine, queue.clone(), segments.clone());
+        let base = Base::new(process, state, published, space, member, tls);
         let node = Node::new(base.clone(), self.backlog, handshake);
         let inbox = base.inbox.clone();
         let log = LogThread::start((queue, requests), journal, segments, room, move |done| {
@@ -224,7 +224,7 @@ impl ReplayedMember {
     /// The disk's reserve: as requests see it, and for the log's thread, which maintains it.
     fn space(&self) -> Result<(Space, ReserveOptions), LogError> {
         let local_alarm = Alarm { member: self.identity.member, kind: AlarmKind::NoSpace };
-        let alarms = self.opened.state_machine.default_store().alarms();
+        let alarms = self.opened.state_machine.store().alarms();
         let (reserve, reserved) = watch::channel(None);
         let (disk_size, measured) = watch::channel(None);
         let growth_bytes = u64::from(self.journal_config.current_bytes(&self.disk)? / 2);

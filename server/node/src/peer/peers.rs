@@ -8,7 +8,7 @@ use quorate_driver::NetworkInput;
 use quorate_member::LeaseQuery;
 use quorate_net::tls::Tls;
 use quorate_store::codec::{Read, Write as _};
-use quorate_store::{Revision, StoreId, UnixMs};
+use quorate_store::{Revision, UnixMs};
 
 use super::admission::Admission;
 use crate::activity::Activity;
@@ -81,7 +81,6 @@ impl Peers {
     async fn respond(&self, member: u64, frame: Bytes) -> Option<()> {
         let mut read = Read::new(frame);
         let (number, code) = (read.u64().ok()?, read.u8().ok()?);
-        let leases = |query, store, read| self.leases.respond(query, StoreId(store), read);
         let response = match RequestKind::from_code(code) {
             Some(RequestKind::Status) => self.inspector.encoded_status().await,
             Some(RequestKind::Activity) => Some(self.activity.respond(read.rest())?),
@@ -90,18 +89,10 @@ impl Peers {
             }
             Some(RequestKind::Value) => {
                 let revision = Revision::from_wire(read.u64().ok()?.try_into().ok()?)?;
-                // The store is omitted if it is the default one.
-                let (key, store) = (read.bytes().ok()?, StoreId(read.u64().unwrap_or(0)));
-                self.reader.intact_value(store, key, revision).await
+                self.reader.intact_value(read.bytes().ok()?, revision).await
             }
-            Some(RequestKind::RenewLeases) => Some(leases(LeaseQuery::Renew, 0, read)),
-            Some(RequestKind::LeaseTime) => Some(leases(LeaseQuery::TimeLeft, 0, read)),
-            Some(RequestKind::RenewTenantLeases) => {
-                Some(leases(LeaseQuery::Renew, read.u64().ok()?, read))
-            }
-            Some(RequestKind::TenantLeaseTime) => {
-                Some(leases(LeaseQuery::TimeLeft, read.u64().ok()?, read))
-            }
+            Some(RequestKind::RenewLeases) => Some(self.leases.respond(LeaseQuery::Renew, read)),
+            Some(RequestKind::LeaseTime) => Some(self.leases.respond(LeaseQuery::TimeLeft, read)),
             None => None,
         };
         let mut frame = Vec::new();

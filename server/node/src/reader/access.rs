@@ -1,168 +1,71 @@
 //! Reads the state for clients, for other members and for snapshots.
 
+use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
-use quorate_auth::Identities;
 use quorate_member::{Purged, StateMachine};
-use quorate_scheduler::{long_read_turn, response_room, thread_turn, while_room};
+use quorate_net::turns::{response_room, thread_turn, while_room};
 use quorate_store::auth::Refusal;
-use quorate_store::tenant::Tenant;
-use quorate_store::{Cost, CostLimits, ReplicatedState, Revision, Store, StoreId, Values};
+use quorate_store::{Alarm, CostLimits, Revision, Store, Values};
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
 use super::values::Waits;
 use crate::base::Base;
-use crate::error::{StoreClosed, TIMED_OUT, Unavailable};
+use crate::error::{TIMED_OUT, Unavailable};
 use crate::repair::Repairer;
-use crate::scope::Scope;
 use crate::unlocked::Unlocked;
 
-/// How often a request in a cluster with tenants checks whether its store is purged.
-pub(super) const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(5);
-
-/// Reads one store. Each `attempt` or `look` blocks writes while it runs, so it does bounded work.
-#[derive(Clone)]
+/// Reads the store. Each `attempt` or `look` blocks writes while it runs, so it does bounded work.
 pub struct Reader {
     pub(crate) base: Arc<Base>,
     pub(crate) repairer: Arc<Repairer>,
-    pub(crate) identities: Arc<Identities>,
-    pub(crate) scope: Arc<Scope>,
-    /// Whether it also reads a tenant that is not active.
-    pub(crate) is_operator: bool,
-    /// See [`Self::cost_limits`].
-    pub(crate) limits: CostLimits,
-    /// A permit for each blocking thread on which it may scan.
-    pub(crate) scans: Arc<Semaphore>,
-}
-
-/// Refuses a command whose cost exceeds the limits with which it was computed.
-pub(super) fn check_cost(cost: &Cost, limits: &CostLimits) -> Result<(), Unavailable> {
-    if cost.is_too_much_work {
-        Err(Unavailable::TooMuchWork)
-    } else if cost.response_bytes > limits.response_bytes {
-        Err(Unavailable::ResponseTooLong(limits.response_bytes))
-    } else {
-        Ok(())
-    }
 }
 
 impl Reader {
     /// The latest revision. It is set before watchers are woken, so a watcher that was registered
     /// before this call learns of all later changes, but perhaps not yet of this one.
     pub fn revision(&self) -> Revision {
-        self.scope.revision()
-    }
-
-    /// This reader's store, unless that is closed.
-    #[inline]
-    pub(crate) fn store_in<'a>(&self, state_machine: &'a StateMachine) -> Option<&'a Store> {
-        let store = self.scope.find(state_machine.state())?;
-        let is_active = store.tenant().is_none_or(Tenant::is_served);
-        (is_active || self.is_operator).then_some(store)
-    }
-
-    /// Whether it serves the clients of a tenant, and not the operator.
-    #[inline]
-    pub(crate) fn is_limited(&self) -> bool {
-        self.scope.tenant_id().is_some() && !self.is_operator
+        self.base.published.revision()
     }
 
     /// The limits on the work that one request does under the state's lock.
     pub fn cost_limits(&self) -> CostLimits {
-        let mut limits = self.limits;
+        let mut limits = CostLimits::DEFAULT;
         // A value that could be written must also be readable.
         let max_bytes = limits.response_bytes.max(2 * self.base.process.config().max_request_bytes);
         limits.response_bytes = max_bytes.min(self.base.space.shortages.budget.unread_bytes());
         limits
     }
 
-    /// Refuses new requests during a quarantine, and for a store that is closed.
+    /// Refuses new requests that read keys during a quarantine, and while some keys are missing,
+    /// because another cluster is still being copied.
     ///
     /// # Errors
-    /// [`Unavailable::Quarantined`], [`Unavailable::TenantClosed`].
-    pub fn admit(&self) -> Result<(), Unavailable> {
-        self.base.state.admit()?;
-        self.check_open()
-    }
-
-    fn check_open(&self) -> Result<(), Unavailable> {
-        let is_open = self.scope.is_active() || self.is_operator && !self.scope.is_deleted();
-        is_open.then_some(()).ok_or(Unavailable::TenantClosed)
-    }
-
-    /// The same for requests that read keys, which are also refused while some are missing, because
-    /// another cluster is still being copied.
-    ///
-    /// # Errors
-    /// [`Unavailable::Incomplete`], and those of [`Self::admit`].
+    /// [`Unavailable::Quarantined`], [`Unavailable::Incomplete`].
     pub fn admit_reader(&self) -> Result<(), Unavailable> {
-        self.admit()?;
-        if self.scope.is_incomplete() { Err(Unavailable::Incomplete) } else { Ok(()) }
+        self.base.state.admit()?;
+        if self.base.published.is_incomplete() { Err(Unavailable::Incomplete) } else { Ok(()) }
     }
 
     /// Looks at the store, without its values. Does not wait, not even during a quarantine.
-    ///
-    /// # Errors
-    /// [`StoreClosed`].
-    pub async fn view<T>(&self, look: impl FnOnce(&Store) -> T) -> Result<T, StoreClosed> {
-        let seen = self.base.state.view(|state_machine| self.store_in(state_machine).map(look));
-        seen.await.ok_or(StoreClosed)
+    pub async fn view<T>(&self, look: impl FnOnce(&Store) -> T) -> T {
+        self.base.state.view(|state_machine| look(state_machine.store())).await
     }
 
-    /// Looks at the members, the jobs and all stores. Not public (HANDLE-1).
-    pub(crate) async fn view_cluster<T>(&self, look: impl FnOnce(&ReplicatedState) -> T) -> T {
-        self.base.state.view(|state_machine| look(state_machine.state())).await
+    /// [`Self::view`] for a `poll` function.
+    pub fn view_in_poll<T>(&self, context: &mut Context<'_>, look: impl FnOnce(&Store) -> T) -> T {
+        look(self.base.state.read(Unlocked::of(context)).store())
     }
 
-    /// [`Self::view`] for a `poll` function; `None` if the store is closed.
-    pub fn view_in_poll<T>(
-        &self,
-        context: &mut Context<'_>,
-        look: impl FnOnce(&Store) -> T,
-    ) -> Option<T> {
-        self.store_in(&self.base.state.read(Unlocked::of(context))).map(look)
-    }
-
-    /// The same, also while its tenant is suspended or has moved. Nothing of its keys may reach a
-    /// client then.
-    pub fn view_inactive_in_poll(&self, context: &mut Context<'_>, look: impl FnOnce(&Store)) {
-        let state_machine = self.base.state.read(Unlocked::of(context));
-        if let Some(store) = self.scope.find(state_machine.state()) {
-            look(store);
-        }
-    }
-
-    /// Waits until the compacted versions of the store are purged. Long reads that need them fail.
-    ///
-    /// # Errors
-    /// [`StoreClosed`].
-    pub async fn purged(&self) -> Result<(), StoreClosed> {
-        // The global flag covers all stores. With tenants, poll this store instead, so that another
-        // tenant's snapshot cannot delay the response.
-        if !self.view_cluster(ReplicatedState::has_had_tenants).await {
-            self.base.state.purged().await;
-            return Ok(());
-        }
-        let _awaited = self.scope.long_reads.await_purge();
-        while !self.view(Store::is_purged).await? {
-            tokio::time::sleep(PURGE_POLL_INTERVAL).await;
-        }
-        Ok(())
-    }
-
-    /// [`Self::view`], after the other long reads of this thread have had a turn.
-    ///
-    /// # Errors
-    /// [`StoreClosed`].
-    pub async fn view_in_turn<T>(&self, look: impl FnOnce(&Store) -> T) -> Result<T, StoreClosed> {
-        long_read_turn().await;
-        self.view(look).await
+    /// The raised alarms, in order.
+    pub async fn alarms(&self) -> BTreeSet<Alarm> {
+        self.view(|store| store.alarms().keys().copied().collect()).await
     }
 
     /// The newest format of the commands that were applied.
@@ -176,7 +79,7 @@ impl Reader {
     /// [`Unavailable::TimedOut`] if there is no leader, [`Unavailable::Stopped`],
     /// [`Unavailable::TooManyRequests`], [`Unavailable::Quarantined`], [`Unavailable::Stalled`].
     pub async fn read_index(&self) -> Result<(), Unavailable> {
-        self.admit()?;
+        self.base.state.admit()?;
         if self.base.cluster.member.reads_at_once() {
             return Ok(());
         }
@@ -207,9 +110,7 @@ impl Reader {
         confirmed.map_err(|_| {
             self.base.process.metrics().reads_failed.increment();
             TIMED_OUT
-        })?;
-        // The entries that it has waited for may have closed the store.
-        self.check_open()
+        })
     }
 
     /// Checks a permission. If the local state refuses it, catches up with the cluster and checks
@@ -221,12 +122,12 @@ impl Reader {
         &self,
         may: impl Fn(&Store) -> Result<(), Refusal>,
     ) -> Result<Result<(), Refusal>, Unavailable> {
-        if !self.identities.is_enabled() || self.view(&may).await?.is_ok() {
+        if !self.base.published.identities.is_enabled() || self.view(&may).await.is_ok() {
             return Ok(Ok(()));
         }
         // The permission may have just been granted through another member.
         self.read_index().await?;
-        Ok(self.view(&may).await?)
+        Ok(self.view(&may).await)
     }
 
     /// Reads the store and its values. Waits while the state is quarantined.
@@ -236,8 +137,8 @@ impl Reader {
     /// repaired from other members first (P6).
     ///
     /// # Errors
-    /// [`StoreClosed`], and those of `attempt`. A value that is not in memory is no error.
-    pub async fn read<T, E: From<StoreClosed>>(
+    /// Those of `attempt`. A value that is not in memory is no error.
+    pub async fn read<T, E>(
         &self,
         mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
     ) -> Result<T, E> {
@@ -254,7 +155,7 @@ impl Reader {
     ///
     /// # Errors
     /// As [`Self::read`].
-    pub async fn read_in_turn<T, E: From<StoreClosed>>(
+    pub async fn read_in_turn<T, E>(
         &self,
         mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
     ) -> Result<T, E> {
@@ -267,7 +168,7 @@ impl Reader {
         }
     }
 
-    /// [`Self::read`] for a blocking thread that has entered the runtime.
+    /// [`Self::read`] of the whole state, for a blocking thread that has entered the runtime.
     pub(crate) fn read_blocking<T, E>(
         &self,
         _thread: &mut Unlocked,
@@ -279,14 +180,14 @@ impl Reader {
     }
 
     /// [`Self::read`] for a task that keeps its state between polls.
-    pub fn poll_read<T, E: From<StoreClosed>>(
+    pub fn poll_read<T, E>(
         &self,
         context: &mut Context<'_>,
         waits: &mut Waits,
         mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
     ) -> Poll<Result<T, E>> {
         self.poll_machine(context, waits, |state_machine, values| {
-            attempt(self.store_in(state_machine).ok_or(StoreClosed)?, values)
+            attempt(state_machine.store(), values)
         })
     }
 
@@ -318,19 +219,13 @@ impl Reader {
     }
 
     /// The value of a version for another member, if it is intact on this one.
-    pub(crate) async fn intact_value(
-        &self,
-        store: StoreId,
-        key: Bytes,
-        revision: Revision,
-    ) -> Option<Bytes> {
+    pub(crate) async fn intact_value(&self, key: Bytes, revision: Revision) -> Option<Bytes> {
         // Bypass `poll_machine`, which repairs: two members with the same corrupt value would wait
         // for each other.
         let mut waits = Waits::default();
         let read = poll_fn(|context| {
             waits.poll(context, &self.base.state, |state_machine, values| {
-                let store = state_machine.state().get(store);
-                let version = store.and_then(|store| store.version_written_at(&key, revision));
+                let version = state_machine.store().version_written_at(&key, revision);
                 let value = version.map(|version| version.read(&key, values)).transpose();
                 value.map(|value| value.map(|value| Bytes::copy_from_slice(&value)))
             })
@@ -343,19 +238,16 @@ impl Reader {
         let mut state_machine = self.base.state.write(unlocked);
         // Only `State::purged` subscribes.
         let is_awaited = self.base.state.is_purged.receiver_count() > 0;
-        let (now, mut scopes) = (self.base.process.started.elapsed(), Vec::new());
+        let now = self.base.process.started.elapsed();
+        let long_reads = &self.base.state.long_reads;
         // The driver tries again in each turn, so at least once per tick.
-        let purged = state_machine.purge_unless(max, |id, store| {
-            let is_urgent = is_awaited && id == StoreId::DEFAULT || self.base.space.is_low(store);
-            scopes.extend(self.base.state.scopes.get(id));
-            let scope = scopes.last().filter(|scope| scope.store() == id);
-            !is_urgent && scope.is_some_and(|scope| scope.long_reads.delays_purge(store, now))
+        let purged = state_machine.purge_unless(max, |store| {
+            let is_urgent = is_awaited || self.base.space.is_low(store);
+            !is_urgent && long_reads.delays_purge(store, now)
         });
-        // The store's next compaction gets a fresh grace period.
-        for scope in scopes {
-            if scope.find(state_machine.state()).is_some_and(Store::is_purged) {
-                scope.long_reads.purged();
-            }
+        // The next compaction gets a fresh grace period.
+        if state_machine.store().is_purged() {
+            long_reads.purged();
         }
         purged
     }

@@ -1,6 +1,6 @@
 //! Limits the bytes of keys that a call examines before other requests are served.
 
-use quorate_scheduler::long_read_turn;
+use quorate_net::turns::long_read_turn;
 
 /// Bytes of keys that are examined at once; a single key may be longer.
 const STEP_BYTES: usize = 256 << 10;

@@ -9,7 +9,8 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use quorate_scheduler::{MemoryCharge, long_read_turn, response_room, while_room};
+use quorate_net::MemoryCharge;
+use quorate_net::turns::{long_read_turn, response_room, while_room};
 use quorate_store::command::{Range, SortTarget};
 use quorate_store::{
     Key, KeyRange, KeyVersion, ReadError, Refusal, Revision, Row, Store, ValueError, Values,

@@ -5,7 +5,7 @@
 use std::future::poll_fn;
 use std::sync::Arc;
 
-use quorate_scheduler::long_read_turn;
+use quorate_net::turns::long_read_turn;
 use quorate_store::{ReadError, Refusal, Revision, Store, Values};
 
 use super::access::Reader;
@@ -29,12 +29,12 @@ impl Reader {
             let pinned = self.pin_in(store, store.resolve_revision(revision)?);
             Ok((pinned, store.revision()))
         };
-        self.view(pin).await?
+        self.view(pin).await
     }
 
-    /// Pins a revision from within a read, which has found it to be readable in its store.
+    /// Pins a revision from within a read, which has found it to be readable in the store.
     pub fn pin_in(self: &Arc<Self>, _store: &Store, revision: Revision) -> Pinned {
-        self.scope.long_reads.begin(revision);
+        self.base.state.long_reads.begin(revision);
         Pinned { reader: self.clone(), revision, state: self.base.state.state_number() }
     }
 }
@@ -106,6 +106,6 @@ impl Pinned {
 
 impl Drop for Pinned {
     fn drop(&mut self) {
-        self.reader.scope.long_reads.end(self.revision);
+        self.reader.base.state.long_reads.end(self.revision);
     }
 }

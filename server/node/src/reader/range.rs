@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use quorate_scheduler::{
+use quorate_net::turns::{
     has_response_room, long_read_turn, response_room, thread_turn, while_room,
 };
 use quorate_store::command::{Range, Txn};
@@ -20,7 +20,7 @@ use quorate_store::{
     CostLimits, ReadError, Refusal, Requester, Revision, Row, Store, TxnReply, Values,
 };
 
-use super::access::{Reader, check_cost};
+use super::access::Reader;
 use super::encoder::RangeEncoder;
 use super::pages::Pages;
 use crate::error::Unavailable;
@@ -87,7 +87,7 @@ impl Reader {
         encoder: E,
     ) -> Result<Pages<E>, ReadError> {
         let permit = |store: &Store| store.permit_read(requester, &range.range);
-        self.view(permit).await??;
+        self.view(permit).await?;
         long_read_turn().await;
         Pages::begin(self, range, encoder).await
     }
@@ -104,10 +104,12 @@ impl Reader {
         let within = |limits: CostLimits| {
             move |store: &Store, values: &dyn Values| {
                 store.permit_read_txn(requester, txn)?;
-                let cost = store.admit_read(txn, limits);
-                let cost = cost.inspect_err(|refusal| self.scope.meter.count_refusal(refusal));
-                if let Err(error) = check_cost(&cost.map_err(Refusal::from)?, &limits) {
-                    return Ok(Err(error));
+                let cost = store.txn_cost(txn, limits);
+                if cost.is_too_much_work {
+                    return Ok(Err(Unavailable::TooMuchWork));
+                }
+                if cost.response_bytes > limits.response_bytes {
+                    return Ok(Err(Unavailable::ResponseTooLong(limits.response_bytes)));
                 }
                 Ok(Ok((store.revision(), store.read_txn(txn, values)?)))
             }
@@ -115,14 +117,10 @@ impl Reader {
         // Most transactions are small, and should not queue behind long reads.
         let limits = self.cost_limits();
         let small = CostLimits { response_bytes: SMALL_BYTES as u64, ..limits };
-        let result = match self.read(within(small)).await {
+        match self.read(within(small)).await {
             Ok(Err(Unavailable::ResponseTooLong(_))) => self.read_in_turn(within(limits)).await,
             result => result,
-        };
-        if let Ok(Err(error)) = &result {
-            self.scope.meter.refuse(*error);
         }
-        result
     }
 }
 

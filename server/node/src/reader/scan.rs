@@ -6,7 +6,6 @@ use quorate_store::{ReadError, Refusal, Revision, Store, Values};
 
 use super::access::Reader;
 use super::pinned::Pinned;
-use crate::error::StoreClosed;
 use crate::unlocked::{Unlocked, spawn_blocking};
 
 /// Approximate number of value bytes that one step reads.
@@ -31,7 +30,7 @@ impl Scan<'_> {
         mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, ReadError>,
     ) -> Result<T, ReadError> {
         self.reader.read_blocking(self.thread, |state_machine, values| {
-            let store = self.reader.store_in(state_machine).ok_or(StoreClosed)?;
+            let store = state_machine.store();
             // Nobody receives this error.
             if self.caller.has_left() {
                 return Err(store.refuse_compacted(0).into());
@@ -82,15 +81,12 @@ impl Reader {
         revision: i64,
         work: impl Fn(&mut Scan<'_>, Revision, i64) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, ReadError> {
-        let (reader, permit) = (self.clone(), self.scans.clone().acquire_owned().await);
+        let reader = self.clone();
         let scanned = on_thread(move |thread, caller| {
-            // The thread holds the permit, because it can outlive a canceled request.
-            let _permit = permit;
             let version = |store: &Store| (store.compacted(), reader.base.state.state_number());
             loop {
                 let begin = |store: &Store| (store.resolve_revision(revision), version(store));
-                let begun = reader.store_in(&reader.base.state.read(thread)).map(begin);
-                let (last, first_version) = begun.ok_or(StoreClosed)?;
+                let (last, first_version) = begin(reader.base.state.read(thread).store());
                 let last = last?;
                 let check = |store: &Store| {
                     if version(store) == first_version {
@@ -116,9 +112,7 @@ impl Pinned {
         self: Arc<Self>,
         work: impl FnOnce(&mut Scan<'_>) -> T + Send + 'static,
     ) -> T {
-        let permit = self.reader.scans.clone().acquire_owned().await;
         let scanned = on_thread(move |thread, caller| {
-            let _permit = permit;
             work(&mut Scan {
                 reader: &self.reader,
                 thread,

@@ -119,17 +119,10 @@ async fn load(
 
 #[cfg(test)]
 mod tests {
-    use quorate_auth::{Identities, LoginConfig, TokenKind};
     use std::future::poll_fn;
 
     use super::*;
     use crate::disk::{FsDisk, LogQueue};
-
-    fn identities() -> Identities {
-        let logins =
-            LoginConfig { tokens: TokenKind::None, simple_ttl: Duration::MAX, bcrypt_cost: 4 };
-        Identities::load(&logins, false).unwrap()
-    }
 
     /// A sparse segment without data: pages that were never read are not in memory.
     fn cold() -> (tempfile::TempDir, State) {
@@ -139,16 +132,7 @@ mod tests {
         let disk = FsDisk::open(directory.path()).unwrap();
         let segments = Segments::open(&disk).unwrap();
         let state_machine = StateMachine::genesis([]);
-        (
-            directory,
-            State::new(
-                state_machine,
-                identities(),
-                quorate_scheduler::Ledger::new(0),
-                LogQueue::new().0,
-                segments,
-            ),
-        )
+        (directory, State::new(state_machine, LogQueue::new().0, segments))
     }
 
     fn at(offset: u32, len: u32) -> ValueAt {

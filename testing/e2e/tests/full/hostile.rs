@@ -1,8 +1,7 @@
-//! Hostile tenants hurt only themselves, and their accounts show what they really use.
+//! Hostile clients cannot exhaust a member, and those without a login cause no errors for users.
 //!
-//! In each round, every hostile tenant runs every attack. Peaks are compared with the limits. The
-//! process and the accounts cannot be read at the same instant, so they are compared between
-//! rounds, while the attacker holds its connections but starts no calls.
+//! In each round, every attacker runs every attack. The member is measured meanwhile, and again
+//! after the attackers have left.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -11,101 +10,110 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use quorate_programs::workspace;
-use quorate_testkit::hostile::{Attacker, DOMAIN_FLAG, SILENT_CONNECTIONS, Tenant};
+use quorate_testkit::hostile::Attacker;
 use quorate_testkit::{Member, Response, TIMEOUT, base64, cluster, int, os};
-use quorate_testkit::{seed_or, soak_time, try_wait_for, wait_for_rest};
+use quorate_testkit::{seed_or, soak_time, try_wait_for, wait_for_rest, wait_until};
 use serde_json::json;
 
 const MIB: u64 = 1 << 20;
-const HOSTILE: [&str; 3] = ["users", "first", "second"];
-const TENANTS: u64 = HOSTILE.len() as u64;
-const QUOTA_BYTES: u64 = 64 * MIB;
-const MAX_CONNECTIONS: u64 = 400;
-/// The defaults of these two limits follow the quota.
-const MEMORY_BYTES: u64 = QUOTA_BYTES / 4;
-const LOG_BYTES_PER_SECOND: u64 = QUOTA_BYTES / 1_024;
-/// The smallest limit on the memory of connections.
-const BUFFER_BYTES: u64 = 64 * MIB;
+const ATTACKERS: u64 = 3;
+const QUOTA_BYTES: u64 = 192 * MIB;
+const MEMORY_LIMIT_BYTES: u64 = 512 * MIB;
 /// An empty member, the buffers of its log and checkpoints, and the allocator's caches.
 const BASE_MEMORY_BYTES: u64 = 96 * MIB;
-/// Real memory for each accounted byte. The allocator rounds up, and keeps partly used pages.
-const MEMORY_FACTOR: u64 = 2;
 /// The current segment of the log, the next one, and the reserve.
 const BASE_DISK_BYTES: u64 = 3 * 64 * MIB;
+/// Live data, as much garbage in the log, and two checkpoints of a state that fills its third of
+/// the memory.
+const MAX_DISK_BYTES: u64 = BASE_DISK_BYTES + 2 * (QUOTA_BYTES + MEMORY_LIMIT_BYTES / 3);
 /// Listeners, event queues, the files of the log, and the well-behaved clients.
 const BASE_DESCRIPTORS: u64 = 64;
-const ACCOUNTS: [&str; 6] = [
-    "state_memory_bytes",
-    "buffer_memory_bytes",
-    "logged_bytes",
-    "thread_time_us",
-    "connections",
-    "watches",
-];
+/// The attackers name only lower ids.
+const LEASE: i64 = 1_000_000;
 
-/// Measurements of the process, and the sums of the hostile tenants' [`ACCOUNTS`].
+/// Measurements of the process.
 type Usage = BTreeMap<&'static str, u64>;
 
 #[test]
-fn hostile_tenants_stay_within_their_accounts_and_cause_no_errors_for_others() -> Result<()> {
-    let (seed, length) = (seed_or(56), soak_time().unwrap_or_default());
+fn hostile_clients_cannot_exhaust_a_member_without_users() -> Result<()> {
+    let member = start()?;
+    attack(&member, None, || {})?;
+    recover(&member)
+}
+
+#[test]
+fn hostile_users_and_guests_cannot_exhaust_a_member() -> Result<()> {
+    let mut member = start()?;
+    // Unlike v3, v2 also admits guests when it enables authentication.
+    let root = json!({"user": "root", "password": "secret"}).to_string();
+    for (path, body) in [("/v2/auth/users/root", &*root), ("/v2/auth/enable", "")] {
+        let response = member.http("PUT", path, &[("Content-Type", "application/json")], body);
+        assert!(response.status < 300, "{path}: {}", response.text());
+    }
+    member.log_in("root", "secret");
+    attack(&member, member.token.as_deref(), || {})?;
+    recover(&member)
+}
+
+#[test]
+fn hostile_clients_without_a_login_cause_no_errors_for_a_user() -> Result<()> {
+    let mut member = start()?;
+    member.ctl(&["user", "add", "root:secret"]).success();
+    member.ctl(&["auth", "enable"]).success();
+    member.log_in("root", "secret");
+    let mut user = User::new(&member);
+    attack(&member, None, || user.work())?;
+    user.work();
+    drop(user);
+    check_rest(&member)
+}
+
+fn start() -> Result<Member> {
     os::raise_open_files_limit()?;
-    let [member] = cluster(&[DOMAIN_FLAG, "--bcrypt-cost=6"]);
+    let quota = format!("--quota-backend-bytes={QUOTA_BYTES}");
+    let memory = format!("--memory-limit-bytes={MEMORY_LIMIT_BYTES}");
+    let [member] = cluster(&[&quota, &memory, "--bcrypt-cost=6"]);
+    Ok(member)
+}
+
+/// Runs one round, or more in a soak, and checks the peaks. Calls `work` often meanwhile.
+fn attack(member: &Member, token: Option<&str>, mut work: impl FnMut()) -> Result<()> {
+    let first_seed = seed_or(56);
     let started = Instant::now();
-    let limits = [("quota-bytes", QUOTA_BYTES), ("max-connections", MAX_CONNECTIONS)];
-    let mut tenants = HOSTILE.map(|name| Tenant::create(&member, name, &limits));
-    tenants[0].enable_users();
-    let mut neighbour = Neighbour::new(&member);
     let mut attackers = Vec::new();
-    for (tenant, seed) in tenants.iter().zip(seed..) {
-        let mut attacker = Attacker::new(tenant, seed)?;
+    for seed in first_seed..first_seed + ATTACKERS {
+        let mut attacker = Attacker::new(member, token, seed)?;
         attacker.fill(20_000)?;
         attackers.push(attacker);
     }
 
-    let usage = || measure(&member, &tenants);
-    let mut peaks = usage()?;
+    let mut peaks = measure(member)?;
     println!("start: {peaks:?}");
-    // A violated bound is reported last, so that a failed run still prints all figures.
-    let bounds = loop {
+    loop {
         run_round(&mut attackers, || {
-            neighbour.work();
-            for (name, value) in usage()? {
+            work();
+            for (name, value) in measure(member)? {
                 peaks.insert(name, value.max(peaks[name]));
             }
             Ok(())
         })?;
-        println!("peaks: {peaks:?}\nheld:  {:?}", usage()?);
-        neighbour.save_snapshot();
-        let bounds = check_limits(&peaks, started.elapsed())
-            .and_then(|()| eventually(|| check_accounts(&usage()?)));
-        if bounds.is_err() || started.elapsed() >= length {
-            break bounds;
+        println!("peaks: {peaks:?}");
+        check(&peaks, "rss_bytes", MEMORY_LIMIT_BYTES)?;
+        check(&peaks, "disk_bytes", MAX_DISK_BYTES)?;
+        if started.elapsed() >= soak_time().unwrap_or_default() {
+            return Ok(());
         }
-    };
-
-    drop(attackers);
-    for account in ["connections", "watches", "buffer_memory_bytes"] {
-        eventually(|| check(&usage()?, account, 0))?;
     }
-    println!("left:  {:?}", usage()?);
-    tenants.into_iter().for_each(Tenant::delete);
-    neighbour.work();
-    wait_for_rest([&member])?;
-    eventually(|| check(&measure(&member, &[])?, "descriptors", BASE_DESCRIPTORS))?;
-    eventually(|| check(&measure(&member, &[])?, "rss_bytes", BASE_MEMORY_BYTES))?;
-    println!("rest:  {:?}", measure(&member, &[])?);
-    bounds
 }
 
 /// Calls `observe` at least once, and until each attacker has run all attacks.
 fn run_round(attackers: &mut [Attacker], mut observe: impl FnMut() -> Result<()>) -> Result<()> {
     scope(|threads| {
         let mut runs = Vec::new();
-        for (attacker, name) in attackers.iter_mut().zip(HOSTILE) {
+        for (number, attacker) in attackers.iter_mut().enumerate() {
             runs.push(threads.spawn(move || {
-                attacker.run_mix(|| true);
-                println!("calls of {name}: {:?}", attacker.take_outcomes());
+                attacker.run_mix();
+                println!("calls of attacker {number}: {:?}", attacker.take_outcomes());
             }));
         }
         while runs.iter().any(|run| !run.is_finished()) {
@@ -116,27 +124,26 @@ fn run_round(attackers: &mut [Attacker], mut observe: impl FnMut() -> Result<()>
     })
 }
 
-fn check_limits(peaks: &Usage, elapsed: Duration) -> Result<()> {
-    let memory_bytes = MEMORY_FACTOR * TENANTS * (MEMORY_BYTES + BUFFER_BYTES);
-    check(peaks, "rss_bytes", BASE_MEMORY_BYTES + memory_bytes)?;
-    // Live data, as much garbage in the log, and two checkpoints.
-    let disk_bytes = TENANTS * 2 * (QUOTA_BYTES + MEMORY_BYTES);
-    check(peaks, "disk_bytes", BASE_DISK_BYTES + disk_bytes)?;
-    // The burst is about the quota.
-    let logged_bytes = QUOTA_BYTES * 5 / 4 + LOG_BYTES_PER_SECOND * elapsed.as_secs();
-    check(peaks, "logged_bytes", TENANTS * logged_bytes)
+/// Deletes the attackers' data. The member must then accept writes, and free what they used.
+fn recover(member: &Member) -> Result<()> {
+    let everything = json!({"key": base64("\0"), "range_end": base64("\0")});
+    wait_until("a deletion", || member.try_call("kv/deleterange", everything.clone()).is_ok());
+    // v3 does not delete directories.
+    for prefix in 0..16 {
+        member.v2("DELETE", &format!("keys/deep{prefix}?recursive=true"), "");
+    }
+    // The member may have compacted this revision itself.
+    let _ = member.try_call("kv/compaction", json!({"revision": member.revision()}));
+    wait_until("a write", || member.try_call("kv/put", json!({"key": base64("key")})).is_ok());
+    check_rest(member)
 }
 
-fn check_accounts(usage: &Usage) -> Result<()> {
-    // The guests of the tenant with users have a second account.
-    check(usage, "connections", (TENANTS + 1) * MAX_CONNECTIONS)?;
-    let connections = usage["connections"] + TENANTS * SILENT_CONNECTIONS as u64;
-    check(usage, "descriptors", BASE_DESCRIPTORS + connections)?;
-    let memory_bytes = MEMORY_FACTOR * (usage["state_memory_bytes"] + usage["buffer_memory_bytes"]);
-    check(usage, "rss_bytes", BASE_MEMORY_BYTES + memory_bytes)?;
-    // Two checkpoints may be of earlier, larger states.
-    let disk_bytes = usage["logged_bytes"] + TENANTS * 2 * MEMORY_BYTES;
-    check(usage, "disk_bytes", BASE_DISK_BYTES + disk_bytes)
+fn check_rest(member: &Member) -> Result<()> {
+    wait_for_rest([member])?;
+    eventually(|| check(&measure(member)?, "descriptors", BASE_DESCRIPTORS))?;
+    eventually(|| check(&measure(member)?, "rss_bytes", BASE_MEMORY_BYTES))?;
+    println!("rest:  {:?}", measure(member)?);
+    Ok(())
 }
 
 fn check(usage: &Usage, name: &str, max: u64) -> Result<()> {
@@ -148,56 +155,40 @@ fn eventually(check: impl Fn() -> Result<()>) -> Result<()> {
     try_wait_for("a bound", TIMEOUT, || Ok(check().ok())).or_else(|_| check())
 }
 
-fn measure(member: &Member, tenants: &[Tenant]) -> Result<Usage> {
+fn measure(member: &Member) -> Result<Usage> {
     let files = workspace::walk(&member.data_dir())?.into_iter();
     let sizes = files.filter_map(|path| Some(path.metadata().ok()?.blocks() * 512));
-    let mut usage = Usage::from([
+    Ok(Usage::from([
         ("rss_bytes", os::anonymous_kib(member.pid())? * 1_024),
         ("disk_bytes", sizes.sum()),
         ("descriptors", os::open_files(member.pid())? as u64),
-    ]);
-    for tenant in tenants.iter().map(Tenant::inspect) {
-        for account in ACCOUNTS {
-            *usage.entry(account).or_default() += u64::try_from(int(&tenant["load"][account]))?;
-        }
-    }
-    Ok(usage)
+    ]))
 }
 
-/// A well-behaved tenant, and the operator. Each call has a new connection, and must succeed.
-struct Neighbour<'a> {
+/// A well-behaved client with a token. Each call has a new connection, and must succeed.
+struct User<'a> {
     member: &'a Member,
-    tenant: Tenant<'a>,
     watch: Response,
 }
 
-impl<'a> Neighbour<'a> {
+impl<'a> User<'a> {
     fn new(member: &'a Member) -> Self {
-        let mut tenant = Tenant::create(member, "neighbour", &[]);
-        tenant.enable_users();
-        tenant.call("lease/grant", &json!({"ID": 1, "TTL": 3_600}));
+        member.call("lease/grant", json!({"ID": LEASE, "TTL": 3_600}));
         let request = json!({"create_request": {"key": base64("key")}});
-        let mut watch = tenant.send("POST", "/v3/watch", &request);
+        let mut watch = member.stream("watch", &request.to_string()).expect("a response");
         assert_eq!(watch.message().expect("a watch")["result"]["created"], true);
-        Self { member, tenant, watch }
+        Self { member, watch }
     }
 
     fn work(&mut self) {
-        self.tenant.log_in();
-        let (tenant, key) = (&self.tenant, base64("key"));
-        let put = tenant.call("kv/put", &json!({"key": key, "lease": 1}));
-        let version = &tenant.call("kv/range", &json!({"key": key}))["kvs"][0];
+        let key = base64("key");
+        let put = self.member.call("kv/put", json!({"key": key, "lease": LEASE}));
+        let version = &self.member.call("kv/range", json!({"key": key}))["kvs"][0];
         assert_eq!(version["mod_revision"], put["header"]["revision"]);
         let event = self.watch.message().expect("the watch continues");
         assert_eq!(&event["result"]["events"][0]["kv"], version, "{event}");
-        let lease = tenant.call("lease/keepalive", &json!({"ID": 1}));
+        let renewal = self.member.stream("lease/keepalive", &json!({"ID": LEASE}).to_string());
+        let lease = renewal.expect("a response").message().expect("a renewal");
         assert_eq!(int(&lease["result"]["TTL"]), 3_600, "{lease}");
-        self.member.put("operator", "value");
-    }
-
-    fn save_snapshot(&self) {
-        let path = self.member.path("snapshot").display().to_string();
-        let arguments = ["--tenant", self.tenant.name, "snapshot", "save", &path];
-        self.member.ctl(&arguments).success();
     }
 }

@@ -13,7 +13,6 @@ mod hangs;
 mod history;
 #[cfg(target_os = "linux")]
 mod hostile;
-mod jobs;
 mod large;
 mod leases;
 mod peer_connections;

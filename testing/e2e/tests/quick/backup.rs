@@ -199,3 +199,40 @@ fn the_leader_replaces_damaged_copies_unless_it_has_lost_writes() -> Result<()> 
     ensure!(member.metric("quorate_backup_newer_revision") == Some(revision as f64));
     Ok(())
 }
+
+#[test]
+fn a_lost_or_damaged_last_chunk_is_reported() {
+    let (mut member, backup) = start();
+    wait_for_output(&member, "status", "verified by a trial restore");
+    let upload = || {
+        member.put("key", "value");
+        wait_for_backup(&member);
+    };
+    let last_chunk = || walk(&backup.join("log")).unwrap().into_iter().max().unwrap();
+    // The leader also looks for lost objects, and may be first.
+    wait_until("a failed verification", || {
+        upload();
+        let chunk = last_chunk();
+        let moved = member.path("moved");
+        fs::rename(&chunk, &moved).unwrap();
+        let text = member.ctl(&["backup", "verify"]).text;
+        fs::rename(moved, chunk).unwrap();
+        text.contains("this member uploaded")
+    });
+
+    (0..3).for_each(|_| upload());
+    member.kill();
+    fs::write(last_chunk(), "damaged").unwrap();
+    let [mut restored] = Member::group();
+    let restore = |flags: &[&str]| {
+        let mut command = program("quorate");
+        command.args(["restore", "--from"]).arg(&backup);
+        run(command.args(restored.identity_flags()).args(flags))
+    };
+    let error = restore(&[]).failure();
+    let advice = error.split_whitespace().rfind(|word| word.starts_with("--at=")).unwrap();
+    restore(&[advice]).success();
+    restored.start(&[]);
+    restored.wait_ready();
+    assert_eq!(restored.get("key").as_deref(), Some("value"));
+}

@@ -39,13 +39,8 @@ fn an_export_of_a_damaged_log_saves_what_it_can_and_fails() -> Result<()> {
     let batches = batches(&member.data_dir().join(SEGMENT))?;
     let at = batches[batches.len() - KEYS / 2].offset + BATCH_HEAD;
     let damaged = copy(&member, |segment| flip(segment, at, 0))?;
-    let export = |flags: &[&str]| {
-        let mut command = program("quorate");
-        let paths = [damaged.data_dir(), damaged.path("exported")];
-        run(command.args(["util", "export"]).args(paths).args(flags)).failure()
-    };
-    names(&export(&["--tenant=later"]), None)?;
-    let text = export(&[]);
+    let paths = [damaged.data_dir(), damaged.path("exported")];
+    let text = run(program("quorate").args(["util", "export"]).args(paths)).failure();
     ensure!(text.contains("may be missing later writes"), "{text}");
     ensure!(damaged.path("exported").exists());
     names(&text, None)

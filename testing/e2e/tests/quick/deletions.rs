@@ -80,9 +80,6 @@ fn deletions_are_the_same_in_the_store_and_the_backup_which_only_root_reads() {
     create_and_delete(&member, "ipaddresses/10.0.0.1", ENCRYPTED);
     create_and_delete(&member, "configmaps/a/kube-root-ca.crt", ENCRYPTED);
     let began = uninstall(&member);
-    ctl("tenant create other");
-    ctl(&format!("--tenant=other put /registry/pods/a/b {plain}"));
-    ctl("--tenant=other del /registry/pods/a/b");
     member.put("last", "");
 
     let list = ctl("deletions");
@@ -108,10 +105,6 @@ fn deletions_are_the_same_in_the_store_and_the_backup_which_only_root_reads() {
     assert_eq!(titles(&ctl("deletions -n shop --since=1d")), expected[1..]);
     assert_eq!(titles(&ctl("deletions --until=4")), expected[2..]);
 
-    ctl("--tenant=other compaction 3");
-    assert!(titles(&ctl("--tenant=other deletions")).is_empty());
-    let tenant = ctl(&format!("--tenant=other deletions --from-backup={backup}"));
-    assert!(titles(&tenant) == ["pod/b in a"] && tenant.contains("--tenant other"));
     for line in [
         "user add root:r",
         "user add ann:a",

@@ -11,7 +11,7 @@ fn an_unreachable_advertised_url_is_not_a_missing_leader() {
         let text = member.ctl(&["doctor"]).failure();
         assert!(text.contains("m0 is running but unreachable"), "{text}");
         assert!(!text.contains("no leader") && !text.contains("rescue"));
-        member.ctl(&["upgrade", "check", "0.1.0"]).success();
+        member.ctl(&["upgrade", "check"]).success();
     }
 }
 
@@ -45,14 +45,13 @@ fn status_fails_if_a_static_cluster_has_an_alarm_or_lost_members() {
 }
 
 #[test]
-fn upgrade_check_warns_that_0_1_0_cannot_read_the_backup() {
-    let backup = tempfile::tempdir().unwrap();
-    let [member] = cluster(&[&format!("--backup-to={}", backup.path().display())]);
+fn upgrade_check_refuses_an_older_version() {
+    let [member] = cluster(&[]);
     member.put("a", "b");
-    let text = member.ctl(&["upgrade", "check", "0.1.0"]).success();
-    assert!(text.contains("warning: 0.1.0 cannot read"), "{text}");
+    let text = member.ctl(&["upgrade", "check", "0.1.0"]).failure();
+    assert!(text.contains("downgrades are not supported"), "{text}");
     let text = member.ctl(&["upgrade", "check"]).success();
-    assert!(!text.contains("warning"), "{text}");
+    assert!(text.contains("all members run"), "{text}");
 }
 
 #[test]
@@ -274,7 +273,7 @@ fn doctor_works_without_a_quorum() {
         let output = first.ctl(&["doctor"]);
         assert_eq!(output.code, Some(1), "{output:?}");
         assert_eq!(output.text.matches(" is not responding: ").count(), 2, "{output:?}");
-        output.text.contains("there is no leader") && output.text.contains("cannot check tenants")
+        output.text.contains("there is no leader")
     });
 }
 

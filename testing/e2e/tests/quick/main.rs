@@ -16,13 +16,13 @@ mod history;
 mod join;
 #[cfg(target_os = "linux")]
 mod no_fsync;
+mod prefix;
 mod recovery;
 mod rescue;
 mod rest;
+mod retired;
 mod root_password;
 mod security;
 mod shutdown;
 mod small_site;
-mod tenant_copies;
-mod tenants;
 mod websocket;

@@ -110,10 +110,8 @@ fn two_damaged_logs_complete_each_other_on_a_stale_member() {
 fn a_rescue_needs_the_names_of_silent_voters_and_is_refused_while_one_shows_life() {
     let location = tempfile::tempdir().unwrap();
     let mut servers = form::<3>(&[FAST, &format!("--backup-to={}", location.path().display())]);
-    servers[0].ctl(&["tenant", "create", "a"]).success();
     servers[0].stop();
-    let put = ["--tenant=a", "put", "key", "of a tenant"];
-    wait_until("a write", || servers[1].ctl(&put).code == Some(0));
+    wait_until("a write", || servers[1].ctl(&["put", "key", "first"]).code == Some(0));
     servers[1].put("key", "only in the backup");
     wait_for_backup(location.path(), servers[1].revision());
     servers[1].kill();
@@ -128,7 +126,6 @@ fn a_rescue_needs_the_names_of_silent_voters_and_is_refused_while_one_shows_life
     assert!(refusal.contains("Nothing was changed") && refusal.contains("--lost="), "{refusal}");
     follow_plan(&servers[0], &[]);
     assert_eq!(servers[0].get("key").as_deref(), Some("only in the backup"));
-    assert!(servers[0].ctl(&["--tenant=a", "get", "key"]).success().contains("of a tenant"));
     wait_for_backup(location.path(), servers[0].revision());
 }
 

@@ -25,8 +25,6 @@ use quorate_testkit::golden::{Normaliser, Script, Shell, Step, print_difference}
 use quorate_testkit::{Member, ProcessGroup, http, program_path, scratch, server, single, three};
 use tempfile::TempDir;
 
-use crate::tenant;
-
 /// Defines a module with one test for each script of a directory.
 macro_rules! scripts {
     ($module:ident, $dir:literal, $release:ident: $($script:ident),*) => {
@@ -52,36 +50,6 @@ scripts!(quoratectl_v3_7, "v3.7", V3_7: arguments, formats);
 scripts!(quoratectl_cluster, "cluster", V3_7: one_view, three, users);
 scripts!(quoratectl_ours, "ours", V3_7: endpoints, inspect, lost_lock, paused_holder, reboot_lock, undo);
 scripts!(quoratectl_ours_cluster, "ours/cluster", V3_7: doctor);
-
-/// A tenant may not change the members, and sees other URLs of them.
-#[test]
-fn the_scripts_that_do_not_concern_members_pass_inside_a_tenant() -> Result<()> {
-    needs([CURL, ETCD]);
-    let mut differences = 0;
-    for kind in ["v2", "v3"] {
-        let paths = workspace::files(&directory(kind), "txt")?;
-        for path in paths.iter().filter(|path| !name_of(path).starts_with("member")) {
-            let mut script = Script::parse(&fs::read_to_string(path)?)?;
-            let steps = script.steps.iter_mut();
-            // An address does not select the tenant.
-            let is_left_out = |step: &Step| {
-                let words = ["etcdctl member add", "[127.0.0.1]"];
-                Release::V3_4.skips(step) || words.iter().any(|word| step.command.contains(word))
-            };
-            let steps: Vec<_> = steps.filter(|step| !is_left_out(step)).collect();
-            let members = [single(&server(), &[tenant::DOMAIN])];
-            let play = || play(&steps, (tenant::HOST, &members), &search_path(&[]), kind == "v2");
-            for (step, output) in steps.iter().zip(tenant::run_inside(&members, play)?) {
-                if step.expected != output {
-                    differences += 1;
-                    print_difference(&name_of(path), step, &output);
-                }
-            }
-        }
-    }
-    ensure!(differences == 0, "{differences} commands differ");
-    Ok(())
-}
 
 fn name_of(script: &Path) -> String {
     script.file_stem().unwrap_or_default().to_string_lossy().into()
@@ -153,7 +121,7 @@ fn replay(kind: &str, name: &str, release: Release) -> Result<()> {
     };
     let search = search_path(&[programs.path()]);
     let mut steps: Vec<_> = script.steps.iter_mut().filter(|step| !release.skips(step)).collect();
-    let outputs = play(&steps, ("127.0.0.1", &members), &search, kind == "v2")?;
+    let outputs = play(&steps, &members, &search, kind == "v2")?;
 
     let mut differences = 0;
     for (step, output) in steps.iter_mut().zip(outputs) {
@@ -175,16 +143,11 @@ fn replay(kind: &str, name: &str, release: Release) -> Result<()> {
 }
 
 /// Runs commands with the first `etcdctl` in `search`, and returns their normalised outputs.
-fn play(
-    steps: &[&mut Step],
-    (host, members): (&str, &[Member]),
-    search: &str,
-    is_v2: bool,
-) -> Result<Vec<String>> {
+fn play(steps: &[&mut Step], members: &[Member], search: &str, is_v2: bool) -> Result<Vec<String>> {
     // Default endpoint format of each API version.
     let (api, scheme) = if is_v2 { ("2", "http://") } else { ("3", "") };
     let ports = members.iter().map(|member| member.client.number);
-    let endpoints: Vec<_> = ports.map(|port| format!("{scheme}{host}:{port}")).collect();
+    let endpoints: Vec<_> = ports.map(|port| format!("{scheme}127.0.0.1:{port}")).collect();
     let all = endpoints.join(",");
     let mut env = vec![
         ("PATH", search),

@@ -22,7 +22,6 @@ mod recipes;
 mod snapshot;
 mod swap;
 mod systems;
-mod tenant;
 mod testkit;
 mod tls;
 

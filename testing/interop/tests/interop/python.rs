@@ -13,7 +13,7 @@ use quorate_programs::workspace::root;
 use quorate_testkit::os::use_own_network;
 use quorate_testkit::{Member, cluster, scratch, server, single};
 
-use crate::{on_default_port, run_script, tenant};
+use crate::{on_default_port, run_script};
 
 /// These tests start their own servers, from the first `etcd` in `PATH`, and kill them.
 #[test]
@@ -31,26 +31,10 @@ fn the_integration_tests_of_python_etcd_pass() {
 /// A client of the JSON gateway.
 #[test]
 fn the_tests_of_etcd3gw_pass() {
-    let tests = ["-m", "unittest", "etcd3gw.tests.test_client", "etcd3gw.tests.test_etcd3gw"];
-    run_etcd3gw(&tests, &single(&server(), &[]));
-}
-
-#[test]
-fn the_tests_of_etcd3gw_pass_inside_a_tenant() {
-    let members = [single(&server(), &[tenant::DOMAIN])];
-    // The tests name only a port. One expects peer URLs, which a tenant does not get.
-    let script = format!(
-        "import functools, unittest; from etcd3gw.client import Etcd3Client as client; \
-         client.__init__ = functools.partialmethod(client.__init__, host='{}'); \
-         import etcd3gw.tests.test_etcd3gw as tests; \
-         del tests.TestEtcd3Gateway.test_client_members; unittest.main(tests)",
-        tenant::HOST
-    );
-    tenant::run_inside(&members, || run_etcd3gw(&["-c", &script], &members[0]));
-}
-
-fn run_etcd3gw(arguments: &[&str], member: &Member) {
-    let ([venv], port) = (needs([ETCD3GW]), member.client.number.to_string());
+    let [venv] = needs([ETCD3GW]);
+    let member = single(&server(), &[]);
+    let port = member.client.number.to_string();
+    let arguments = ["-m", "unittest", "etcd3gw.tests.test_client", "etcd3gw.tests.test_etcd3gw"];
     let mut tests = Command::new(venv.join("python"));
     // Unbuffered, so that the result follows what the tests print.
     tests.arg("-u").args(arguments).current_dir(member.path(""));

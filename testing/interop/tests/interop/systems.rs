@@ -132,12 +132,6 @@ fn kubernetes_with_controllers() {
 }
 
 #[test]
-fn tenants() {
-    let [kubernetes, postgres, _] = needs([KUBERNETES, POSTGRES, OPENSSL]);
-    run("tenants", &[&kubernetes, &postgres.with_file_name("")]);
-}
-
-#[test]
 fn patroni_v2() {
     run_patroni("patroni-v2");
 }

@@ -1,4 +1,4 @@
-//! Upgrades the members of a released version one by one, then downgrades them, under load.
+//! Upgrades the members of a released version one by one, under load.
 //!
 //! Each restarted member leads for a while, so that each version replicates to the other.
 
@@ -16,38 +16,34 @@ use quorate_testkit::{server, try_wait_for};
 const COMPARISONS: u32 = 3;
 
 #[test]
-fn members_are_upgraded_and_downgraded_under_load() -> Result<()> {
+fn members_are_upgraded_under_load() -> Result<()> {
     let [server] = needs([RELEASE]);
     with_cluster(Setup { server, ..Setup::new(3) }, run)
 }
 
 async fn run(cluster: &mut Cluster, rng: &mut Rng) -> Result<()> {
-    let (old, new) = (cluster.setup.server.clone(), server());
     let load = Load { calm: cluster.setup.election * COMPARISONS, ..Load::default() };
     let busy = Busy::start(cluster, Instant::now(), load, rng).await?;
-    let versions = [env!("CARGO_PKG_VERSION"), released::newest().0];
-    for (server, version) in [new, old].into_iter().zip(versions) {
-        server.clone_into(&mut cluster.setup.server);
-        for member in 0..cluster.size() {
-            // Until the version is raised after a release, all members have the same one.
-            let changed = if versions[0] == versions[1] { cluster.size() } else { member };
-            check(cluster, version, changed)?;
-            let what = format!("m{member} restarted as {}", server.display());
-            let replaced = replace(cluster, member, load).await;
-            replaced.with_context(|| what.clone())?;
-            println!("{what}");
-        }
+    cluster.setup.server = server();
+    // Until the version is raised after a release, all members have the same one.
+    let is_same_version = released::newest().0 == env!("CARGO_PKG_VERSION");
+    for member in 0..cluster.size() {
+        check(cluster, if is_same_version { cluster.size() } else { member })?;
+        let upgraded = replace(cluster, member, load).await;
+        upgraded.with_context(|| format!("upgrading m{member}"))?;
+        println!("m{member} is upgraded");
     }
+    check(cluster, cluster.size())?;
     let history = busy.finish(cluster, rng).await?;
     chaos::check_history(&history, cluster).map(drop)
 }
 
 /// Waits until `quoratectl upgrade check` allows the next restart. It must list all members except
 /// the `changed` ones.
-fn check(cluster: &Cluster, version: &str, changed: usize) -> Result<()> {
+fn check(cluster: &Cluster, changed: usize) -> Result<()> {
     let mut text = String::new();
     let allowed = try_wait_for("a successful check", Duration::from_secs(30), || {
-        let output = cluster.servers[0].ctl(&["upgrade", "check", version]);
+        let output = cluster.servers[0].ctl(&["upgrade", "check"]);
         text = output.text;
         Ok((output.code == Some(0)).then_some(()))
     });

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_store::command::{Command, Operation, RequestId};
-use quorate_store::{Action, ClusterTime, Reply, Requester, StoreId, UnixMs};
+use quorate_store::{Action, ClusterTime, Reply, Requester, UnixMs};
 
 use crate::history::{Change, Nodes, Observation, ObservedNode};
 use crate::model::{Dir, Model, Name, Times, is_below, key_value};
@@ -73,7 +73,6 @@ pub(super) fn changes(model: &Model) -> [Vec<(Name, Change)>; 2] {
 /// Applies a command and returns its response as clients see it.
 pub(super) fn perform(model: &mut Model, operation: &Operation) -> Observation {
     let command = Command {
-        store: StoreId::DEFAULT,
         id: RequestId { counter: 1, ..RequestId::default() },
         time: ClusterTime(0),
         wall: UnixMs(0),

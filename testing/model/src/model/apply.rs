@@ -2,8 +2,7 @@
 
 use quorate_store::command::{Command, DeleteRange, Op, Operation, Put};
 use quorate_store::{
-    Action, AlarmBy, AlarmKind, KeyRange, KeyValue, Outcome, Refusal, Reply, Revision, StoreId,
-    mirror, tree,
+    Action, AlarmBy, AlarmKind, KeyRange, KeyValue, Outcome, Refusal, Reply, Revision, tree,
 };
 
 use super::records::contains;
@@ -23,8 +22,7 @@ impl Apply<'_> {
     pub(super) fn perform(&mut self, operation: &Operation) -> Result<Reply, Refusal> {
         let model = &self.model;
         model.users.permit(&self.command.requester, operation, &model.files)?;
-        model.check_tenant(&self.command.requester, operation)?;
-        model.check_alarms(operation, true)?;
+        model.check_alarms(operation)?;
         Ok(match operation {
             Operation::Put(put) => {
                 self.check_put(put)?;
@@ -76,21 +74,11 @@ impl Apply<'_> {
             }
             Operation::Member { id, change } => {
                 self.model.change_member(*id, change)?;
-                if matches!(change, quorate_store::MemberChange::Alone) {
-                    self.model.suspend_held();
-                }
                 Reply::Done
             }
             Operation::Auth(change) => Reply::Auth(self.model.users.change(change)?),
-            Operation::Tenant(change) => {
-                self.model.change_tenants(change, self.command, self.times.now)?;
-                Reply::Done
-            }
             Operation::Tick => Reply::Done,
-            Operation::Mirror(change) => {
-                self.mirror(change)?;
-                Reply::Done
-            }
+            Operation::Mirror(_) => unreachable!("the model is never a mirror"),
         })
     }
 
@@ -215,21 +203,13 @@ impl Model {
     /// # Panics
     /// If a lease or TTL expires too early (P5).
     pub fn apply(&mut self, command: &Command, times: Times) -> Outcome {
-        match command.store {
-            StoreId::DEFAULT => self.apply_to_store(command, times),
-            _ => self.apply_to_tenant(command, times),
-        }
-    }
-
-    pub(super) fn apply_to_store(&mut self, command: &Command, times: Times) -> Outcome {
         let written = self.file_log.len() + self.dir_log.len();
         let mut apply = Apply { revision: self.revision + 1, command, times, written, model: self };
         let result = apply.perform(&command.operation);
         if self.file_log.len() + self.dir_log.len() > written {
             assert!(result.is_ok(), "a refused command changes nothing");
-            // A copy may be ahead of its last write.
-            let last = self.file_log.last_revision().max(self.dir_log.last_revision());
-            self.revision = self.revision.max(last);
+            // An expiry has a revision for each node.
+            self.revision = self.file_log.last_revision().max(self.dir_log.last_revision());
             self.file_log.index();
             self.dir_log.index();
         }
@@ -238,16 +218,8 @@ impl Model {
 
     /// Under an alarm, only commands that free space, expire something or clear the alarm are
     /// allowed. If members have diverged, not even deletes are allowed.
-    /// `is_same_store`: the command is for this store, and not for one of its tenants.
-    pub(super) fn check_alarms(
-        &self,
-        operation: &Operation,
-        is_same_store: bool,
-    ) -> Result<(), Refusal> {
-        let raised = |kind| {
-            let mut alarms = self.alarms.iter();
-            alarms.any(|(alarm, by)| alarm.kind == kind && (is_same_store || *by != AlarmBy::Quota))
-        };
+    fn check_alarms(&self, operation: &Operation) -> Result<(), Refusal> {
+        let raised = |kind| self.alarms.keys().any(|alarm| alarm.kind == kind);
         let only_frees = match operation {
             Operation::LeaseRevoke { .. }
             | Operation::LeaseRenew { .. }
@@ -256,7 +228,6 @@ impl Model {
             | Operation::Alarm { .. }
             | Operation::Expire
             | Operation::Tick
-            | Operation::Tenant(_)
             | Operation::Member { .. }
             | Operation::Auth(_) => return Ok(()),
             Operation::DeleteRange(_) | Operation::Compact { .. } => true,
@@ -267,10 +238,7 @@ impl Model {
                 let mut ops = txn.success.iter().chain(&txn.failure);
                 !ops.any(|op| matches!(op, Op::Put(_)))
             }
-            Operation::Mirror(change) => {
-                !matches!(change, mirror::Change::Write(_) | mirror::Change::WriteV2(_))
-            }
-            Operation::Put(_) | Operation::LeaseGrant { .. } => false,
+            Operation::Put(_) | Operation::LeaseGrant { .. } | Operation::Mirror(_) => false,
         };
         if raised(AlarmKind::Corrupt) {
             return Err(Refusal::Corrupt);

@@ -72,17 +72,6 @@ impl Lease {
     }
 }
 
-/// The state of a store that is being copied.
-#[derive(Clone, Copy, Debug)]
-pub struct Mirror {
-    /// The id of the source.
-    pub source: u64,
-    /// Before this revision, keys are missing.
-    pub complete_at: u64,
-    /// Whether v2 nodes were copied.
-    pub is_v2: bool,
-}
-
 /// Times of a command, in milliseconds of the test's clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Times {

@@ -24,17 +24,6 @@ struct Rights<'a> {
 }
 
 impl Users {
-    /// Users that are copied from another store.
-    pub(super) fn of(auth: &quorate_store::Auth) -> Self {
-        let (users, roles) = (auth.users().iter(), auth.roles().iter());
-        let permissions = |role: &quorate_store::auth::Role| role.clone().into_iter().collect();
-        Self {
-            is_enabled: auth.is_enabled(),
-            users: users.map(|(name, user)| (name.clone(), user.roles.clone())).collect(),
-            roles: roles.map(|(name, role)| (name.clone(), permissions(role))).collect(),
-        }
-    }
-
     pub(super) fn change(&mut self, change: &Change) -> Result<Reply, Refusal> {
         match change {
             Change::Enable => {
@@ -105,7 +94,7 @@ impl Users {
     ) -> Result<(), Refusal> {
         let name = match requester {
             _ if !self.is_enabled => return Ok(()),
-            Requester::Member | Requester::Job(_) => return Ok(()),
+            Requester::Member => return Ok(()),
             Requester::Anonymous => return Err(Refusal::NoUser),
             Requester::Guest => unreachable!("no generator asks as a guest"),
             Requester::User { name, .. } => &**name,

@@ -136,7 +136,7 @@ impl Site {
                 let Some(opened) = self.intact_state(&disk.survivors(Crash::Clean)) else {
                     continue;
                 };
-                let revision = opened.state_machine.default_store().revision().get();
+                let revision = opened.state_machine.store().revision().get();
                 assert!(first >= revision + REVISION_BUMP, "RESCUE-5: {first} after {revision}");
                 let identity = Identity::load(disk).ok().flatten().filter(|_| revision > 1);
                 clusters.extend(identity.map(|identity| identity.cluster));

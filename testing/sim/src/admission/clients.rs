@@ -2,7 +2,7 @@
 
 use quorate_member::admission::{Event, Queue, Rejection};
 use quorate_store::command::{Blob, Operation, Proposal, RequestId};
-use quorate_store::{AlarmKind, Outcome, Refusal, StoreId};
+use quorate_store::{AlarmKind, Outcome, Refusal};
 
 use super::host::{AdmittedWrite, Response, Write};
 use super::site::Site;
@@ -25,7 +25,7 @@ impl Site {
     /// Sends a write to a running host. Returns the key of its response in `self.responses`.
     pub(super) fn submit(&mut self, index: usize, operation: Operation) -> u64 {
         let (ticket, history) = (self.next_number(), self.hosts[index].history);
-        let waiting = WaitingWrite::new(StoreId::DEFAULT, operation);
+        let waiting = WaitingWrite::new(operation);
         let min_index = self.acknowledged.get(&history).copied().unwrap_or(0);
         self.hosts[index].process_mut().writes.push(Write { ticket, waiting, min_index });
         ticket
@@ -145,7 +145,7 @@ impl Site {
             applied >= min_index,
             "ADMISSION-3: refused at index {applied}, after a client has seen {min_index}"
         );
-        let has_alarm = member.state_machine.default_store().is_raised(AlarmKind::NoSpace);
+        let has_alarm = member.state_machine.store().is_raised(AlarmKind::NoSpace);
         let growth_bytes = write.waiting.operation.growth_bytes().expect("ADMISSION-2");
         let is_oversized = member.limits.quota_bytes.is_some_and(|quota| growth_bytes > quota);
         assert!(has_alarm || is_oversized, "ADMISSION-4: refused without an alarm");

@@ -45,7 +45,7 @@ pub(super) fn flood(seed: u64, trace: Trace) -> AdmissionStats {
     let range = KeyRange::from_parts(KIND.into(), format!("{KIND}~").into());
     site.execute(HISTORY, &Operation::DeleteRange(DeleteRange { range, prev_kv: false }));
     let deadline_ms = site.now_ms + 70_000;
-    while site.hosts[0].state().default_store().live_bytes() > QUOTA_BYTES / 8 * 7 {
+    while site.hosts[0].state().store().live_bytes() > QUOTA_BYTES / 8 * 7 {
         assert!(site.now_ms < deadline_ms, "QUOTA-2: the history does not give way");
         site.keep_working(&mut revisions);
     }
@@ -68,7 +68,7 @@ impl Site {
             assert!(self.put_anywhere(key, 100), "QUOTA-3: {key} is refused");
         }
         self.run_for(1_000);
-        let store = self.hosts[0].state().default_store();
+        let store = self.hosts[0].state().store();
         assert!(!store.is_raised(AlarmKind::NoSpace), "QUOTA-3: there is an alarm");
         revisions.push((self.now_ms, store.revision()));
         // With a margin for clocks that differ, and for a host that is behind.

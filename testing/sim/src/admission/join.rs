@@ -265,9 +265,9 @@ impl Site {
             candidates
                 .retain(|index| running.contains(index) && self.hosts[*index].history == history);
             candidates.retain(|index| self.hosts[*index].member().state_machine.applied().0 > 0);
-            let revision = self.hosts[survivor].state().default_store().revision();
+            let revision = self.hosts[survivor].state().store().revision();
             self.force(candidates[0]);
-            let rescued = self.hosts[candidates[0]].state().default_store();
+            let rescued = self.hosts[candidates[0]].state().store();
             assert!(rescued.revision() > revision, "RESCUE-5: a revision is used again");
         }
         // The data of an abandoned cluster stays until the operator deletes it.
@@ -590,7 +590,7 @@ impl Site {
     fn lose_all_disks(&mut self) {
         let (old, leader) = (self.cluster(), self.leader(self.cluster()).expect("it is complete"));
         let state = self.read_state(&self.hosts[leader].node.disk.survivors(Crash::Clean));
-        let revision = state.default_store().revision();
+        let revision = state.store().revision();
         let has_backup = !self.rng.one_in(3);
         self.deployment.backup = has_backup.then(|| (state, self.now_ms + self.rng.below(10_000)));
         (self.deployment.cluster, self.deployment.founders) = (None, self.size);
@@ -604,7 +604,7 @@ impl Site {
         self.heal();
         assert!(self.cluster() != old, "P9: a cluster that forms anew has the old id");
         let leader = self.leader(self.cluster()).expect("it is complete");
-        let is_restored = self.hosts[leader].state().default_store().revision() > revision;
+        let is_restored = self.hosts[leader].state().store().revision() > revision;
         assert!(is_restored || !has_backup, "JOIN-6: the backup was not restored");
         self.deployment.backup = None;
     }

@@ -61,7 +61,7 @@ impl Promise {
                 }
             }
         }
-        let (state, store) = (member.state_machine.state(), member.state_machine.default_store());
+        let (state, store) = (member.state_machine.state(), member.state_machine.store());
         if last.is_some() && !member.is_quarantined() {
             let from = Revision::new(store.revision().get().saturating_sub(8));
             let keys = store.changes(from).map(|change| change.key.escape_ascii().to_string());
@@ -84,7 +84,7 @@ impl Promise {
                 .flatten()
                 .map_or(0, |identity| identity.cluster);
             let highest = self.revisions.entry(cluster).or_default();
-            *highest = state.default_store().revision().get().max(*highest);
+            *highest = state.store().revision().get().max(*highest);
         }
     }
 
@@ -104,7 +104,7 @@ impl Promise {
 }
 
 pub(super) fn keys_of(state_machine: &StateMachine) -> Keys {
-    let store = state_machine.default_store();
+    let store = state_machine.store();
     let all = KeyRange { start: Default::default(), end: KeyEnd::Open };
     store.scan(&all, store.revision()).map(|row| row.key.escape_ascii().to_string()).collect()
 }

@@ -39,11 +39,10 @@ impl Site {
             cluster: ClusterId::OfState(empty_id),
             id: member,
         };
-        let state = snapshot.state();
-        let heads = (state.head_of(state.default_store()), state.tenant_heads());
+        let head = snapshot.state().head();
         let first = FirstState { members, ..FirstState::default() };
         new_member
-            .write(|journal| first.write_heads(snapshot, heads, journal))
+            .write(|journal| first.write_head(snapshot, head, journal))
             .expect("an intact disk");
         disk
     }

@@ -484,7 +484,7 @@ impl Site {
             MemberEvent::Read(id, _) => drop(process.confirmed_reads.insert(id)),
             MemberEvent::Dials(dial) => self.dial(index, dial),
             MemberEvent::Logs(event) => self.note(format_args!("host {index}: {event:?}")),
-            MemberEvent::Proposes(_, operation) => {
+            MemberEvent::Proposes(operation) => {
                 if let Operation::Alarm { alarm, raise, .. } = &operation {
                     self.note(format_args!("host {index} proposes {alarm:?}: {raise}"));
                 }
@@ -517,7 +517,7 @@ impl Site {
             let (history, fate, is_ready) = (host.history, host.fate, host.is_ready());
             let member = host.node.member.as_ref();
             let state = member.map(|member| {
-                let alarms = member.state_machine.default_store().alarms();
+                let alarms = member.state_machine.store().alarms();
                 (member.id, member.status(), member.is_low_on_space(), alarms, member.unfinished())
             });
             let server = host.server.as_ref();

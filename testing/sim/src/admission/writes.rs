@@ -65,7 +65,7 @@ impl Site {
     /// ADMISSION-3: a write right after a compaction fits, although nothing is purged yet.
     fn write_after_compaction(&mut self, quota_bytes: u64) {
         let leader = self.leader(HISTORY).expect("it has settled");
-        while self.hosts[leader].state().default_store().live_bytes() < quota_bytes - 1_000 {
+        while self.hosts[leader].state().store().live_bytes() < quota_bytes - 1_000 {
             self.execute(HISTORY, &put(0, 300));
         }
         self.compact();
@@ -81,7 +81,7 @@ impl Site {
         self.fill(max_burst);
         // One member misses that space is freed. It may be the one that has raised the alarm.
         let leader = self.leader(HISTORY).unwrap_or(0);
-        let alarms = self.hosts[leader].state().default_store().alarms();
+        let alarms = self.hosts[leader].state().store().alarms();
         let raiser = alarms.keys().next().map_or(0, |alarm| alarm.member as usize - 1);
         let absent = *self.rng.pick(&[raiser, raiser, index]);
         match self.rng.below(3) {
@@ -147,7 +147,7 @@ impl Site {
             }
             self.run_for(100);
         }
-        let store = self.hosts[index].state().default_store();
+        let store = self.hosts[index].state().store();
         let history = store.revision().get() - store.oldest().get();
         assert!(history > 30, "UPKEEP-6: only {history} revisions are left");
     }
@@ -168,14 +168,13 @@ impl Site {
             assert!(outcome.result.is_ok(), "UPKEEP-7: {outcome:?}");
         }
         self.wait("UPKEEP-7: a compaction", |site| {
-            site.hosts[index].state().default_store().history_memory_bytes()
-                < state_bytes + state_bytes / 8
+            site.hosts[index].state().store().history_memory_bytes() < state_bytes + state_bytes / 8
         });
         for key in 0..30 {
             self.call(index, put(key, 8));
         }
         self.wait("UPKEEP-7: the alarm", |site| {
-            site.hosts[0].state().default_store().is_raised(AlarmKind::NoSpace)
+            site.hosts[0].state().store().is_raised(AlarmKind::NoSpace)
         });
         self.delete_all();
         self.await_recovery();
@@ -200,7 +199,7 @@ impl Site {
                 self.await_alarm_of_full_disk();
             }
             rounds_left -=
-                u32::from(self.hosts[index].state().default_store().is_raised(AlarmKind::NoSpace));
+                u32::from(self.hosts[index].state().store().is_raised(AlarmKind::NoSpace));
             if rounds_left == 0 {
                 return self.wait("the responses", |site| {
                     let mut processes = site.hosts.iter().flat_map(|host| &host.process);
@@ -217,7 +216,7 @@ impl Site {
         self.wait("ADMISSION-4: the alarm of a full disk", |site| {
             let hosts = &site.hosts[..site.size];
             let applied = |host: &Host| host.member().state_machine.applied();
-            let has_alarm = hosts[0].state().default_store().is_raised(AlarmKind::NoSpace);
+            let has_alarm = hosts[0].state().store().is_raised(AlarmKind::NoSpace);
             hosts.iter().all(|host| {
                 host.process().proposals.is_empty()
                     && applied(host) == applied(&hosts[0])
@@ -241,8 +240,7 @@ impl Site {
         let revision = self.execute(HISTORY, &Operation::Tick).revision;
         let compact = Operation::Compact { revision: revision.to_wire() };
         self.execute(HISTORY, &compact);
-        let oldest =
-            self.leader(HISTORY).map(|leader| self.hosts[leader].state().default_store().oldest());
+        let oldest = self.leader(HISTORY).map(|leader| self.hosts[leader].state().store().oldest());
         assert!(oldest.is_none_or(|oldest| oldest == revision), "ADMISSION-2: not compacted");
     }
 

@@ -3,12 +3,10 @@
 //! A status, or a period in the list of the backup, is a *promise*. Each of its revisions and times
 //! must restore to the model's state (BACKUP-8), until it leaves the retention period (BACKUP-5).
 
-use quorate_backup::{BackupError, Catalog, RecoveryTarget, Repository, restore, restore_store};
+use quorate_backup::{BackupError, Catalog, RecoveryTarget, Repository, restore};
 use quorate_log::{Config, Identity, Journal, MemoryDisk};
-use quorate_member::{DiskValues, StateMachine};
-use quorate_store::command::Range;
-use quorate_store::tenant::Phase;
-use quorate_store::{ReplicatedState, Revision, Store, StoreId, UnixMs, Values};
+use quorate_member::DiskValues;
+use quorate_store::UnixMs;
 
 use super::bucket::Sender;
 use super::history::{EPOCH_MS, History};
@@ -16,7 +14,7 @@ use super::member::ORIGINAL_KEY;
 use super::plan::Conditions;
 use super::world::BackupWorld;
 use crate::cluster::Cluster;
-use crate::compare::{check_revision, check_state, everything};
+use crate::compare::check_revision;
 
 impl BackupWorld {
     /// Records the promise in the status of a member.
@@ -169,9 +167,6 @@ impl BackupWorld {
         for revision in chosen {
             self.restore_revision(&catalog, revision);
         }
-        if self.plan.has_tenants {
-            self.restore_one_store(&catalog);
-        }
         if self.raft.is_some() {
             // Its entries have no exact times.
             return;
@@ -257,11 +252,11 @@ impl BackupWorld {
         journal.sync()?;
         let (revision, values) = (restored.head.revision.get(), DiskValues(journal.disk().clone()));
         let (store, ledger) =
-            (restored.state_machine.default_store(), self.raft.as_ref().map(Cluster::ledger));
+            (restored.state_machine.store(), self.raft.as_ref().map(Cluster::ledger));
         let model = ledger.map_or(&self.history().model, |ledger| &ledger.model);
         check_revision(model, store, &values, revision);
         if let Some(ledger) = ledger {
-            // This covers tenants and users, too.
+            // This covers users and leases, too.
             let (index, _) = restored.state_machine.applied();
             let expected = ledger.digest_at(index);
             assert_eq!(
@@ -269,73 +264,9 @@ impl BackupWorld {
                 expected,
                 "BACKUP-8: entry {index}"
             );
-        } else if self.plan.has_tenants && !self.bucket.borrow().has_clone {
-            // The log of a clone has other commands, which need not change the revision.
-            self.check_tenants(&restored.state_machine, &values);
         }
         let warns = restored.notes.iter().any(|note| note.contains("jumped by"));
         Ok((revision, warns))
-    }
-
-    /// Restores the last state of one store alone, and compares it with that in a restore of all
-    /// stores (SELECTION-1).
-    fn restore_one_store(&mut self, catalog: &Catalog) {
-        let (repository, target) = (self.repository(), RecoveryTarget::Latest);
-        let mut journal = empty_journal();
-        // The other audits decide whether it may fail.
-        let Ok(cluster) = restore(&repository, catalog, target, &mut journal) else {
-            return;
-        };
-        let all = cluster.state_machine.state();
-        let is_served =
-            |store: &Store| store.revision() > Revision::FIRST && store.mirror().is_none();
-        let stores = all.stores(StoreId::DEFAULT);
-        let stores: Vec<_> = stores.filter(|(_, store)| is_served(store)).collect();
-        if stores.is_empty() {
-            return;
-        }
-        let (id, expected) = *self.rng.pick(&stores);
-        let name = expected.tenant().map(|tenant| tenant.name.as_str());
-        self.note(format_args!("restores the store of {name:?} alone"));
-        let restored = restore_store((&repository, catalog), name, target, &|| Ok(empty_journal()));
-        let (restored, mut store_journal) =
-            restored.unwrap_or_else(|error| panic!("SELECTION-1: {name:?}: {error}"));
-        assert_eq!(restored.store, id, "SELECTION-1: the store of {name:?}");
-        let content = |state: &ReplicatedState, journal: &mut Journal<MemoryDisk>| {
-            journal.sync().expect("memory does not fail");
-            let values = DiskValues(journal.disk().clone());
-            let store = state.get(id).expect("it was restored");
-            let keys = store.range_reply(&Range::all(everything()), &values);
-            let keys = keys.expect("SELECTION-1: its values were written").kvs;
-            (store.tenant().cloned(), state.head_of(store), keys)
-        };
-        let partial = restored.state_machine.state();
-        assert_eq!(
-            content(partial, &mut store_journal),
-            content(all, &mut journal),
-            "SELECTION-1: {name:?}"
-        );
-        for (id, store) in stores {
-            let is_stub = partial.get(id).is_some_and(|stub| stub.live_key_count() == 0);
-            self.stats.skipped_stores += u64::from(is_stub && store.live_key_count() > 0);
-        }
-    }
-
-    /// Compares each restored tenant with its model at the last entry that was replayed (TENANT-1).
-    fn check_tenants(&mut self, restored: &StateMachine, values: &dyn Values) {
-        let model = self.history().model_at(restored.applied().0);
-        assert_eq!(restored.state().tenant_count(), model.tenants.len(), "BACKUP-8: tenants");
-        for (id, model) in &model.tenants {
-            let store = restored.state().get(*id).expect("BACKUP-8: a tenant's store");
-            check_state(model, store, values, &mut self.rng);
-            self.stats.restored_tenants += 1;
-            match store.tenant().expect("it is a tenant's store").phase {
-                Phase::Filling(_) => self.stats.restored_filling += 1,
-                Phase::Prepared(_) => self.stats.restored_prepared += 1,
-                Phase::Held(_) => self.stats.restored_held += 1,
-                Phase::Serving | Phase::Moved(_) => {}
-            }
-        }
     }
 }
 

@@ -169,7 +169,7 @@ impl BackupWorld {
         let revision = history.entry(survey.index).revision;
         assert_eq!(restored.head.revision.get(), revision, "BACKUP-3");
         let values = DiskValues(journal.disk().clone());
-        let store = restored.state_machine.default_store();
+        let store = restored.state_machine.store();
         check_revision(&history.model, store, &values, revision);
         revision
     }

@@ -7,9 +7,7 @@ use quorate_log::EntryAt;
 use quorate_member::Committed;
 use quorate_model::{Model, Times};
 use quorate_store::command::{Operation, Proposal, RequestId};
-use quorate_store::{
-    BytesError, ClusterTime, Command, Requester, StoreId, UnixMs, ValueAt, Values,
-};
+use quorate_store::{BytesError, ClusterTime, Command, UnixMs, ValueAt, Values};
 
 use crate::ledger::Ledger;
 
@@ -69,7 +67,7 @@ impl History {
         history
     }
 
-    pub(super) fn model_at(&self, index: u64) -> Model {
+    fn model_at(&self, index: u64) -> Model {
         let mut model = Model::default();
         for index in FIRST_INDEX..=index {
             // An empty entry has no command.
@@ -102,20 +100,9 @@ impl History {
 
     /// Commits a command that a member has received when its wall clock showed `wall`.
     pub(super) fn commit(&mut self, operation: &Operation, now: u64, wall: UnixMs) {
-        self.commit_in((Requester::Anonymous, StoreId::DEFAULT), operation, now, wall);
-    }
-
-    /// The same for any requester and store.
-    pub(super) fn commit_in(
-        &mut self,
-        (requester, store): (Requester, StoreId),
-        operation: &Operation,
-        now: u64,
-        wall: UnixMs,
-    ) {
         // With the counter 0, the model would take a revocation for an expiry.
         let id = RequestId { counter: 1, ..RequestId::default() };
-        let proposal = Proposal::for_store(store, &requester, id, wall, operation);
+        let proposal = Proposal::new(id, wall, operation);
         let data = proposal.stamp(ClusterTime(now));
         let command = Command::decode(&data).expect("the workload is valid");
         self.model.apply(&command, Times::default());

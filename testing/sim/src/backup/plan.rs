@@ -56,7 +56,6 @@ pub(super) struct BackupPlan {
     pub(super) members: usize,
     /// Whether a second cluster has the same location.
     pub(super) has_rival: bool,
-    pub(super) has_tenants: bool,
     pub(super) backlog_entries: usize,
     /// Maximum number of versions and bytes in a frame of a full copy.
     pub(super) frame_limits: (usize, usize),
@@ -83,7 +82,6 @@ impl BackupPlan {
             rounds: 30 + rng.below(70),
             members: *rng.pick(&[1, 2, 3, 3]),
             has_rival: rng.one_in(3),
-            has_tenants: false,
             backlog_entries: if is_lossless {
                 usize::MAX
             } else {

@@ -29,7 +29,7 @@ pub fn backup_on_raft(seed: u64, trace: Trace) -> BackupStats {
     let mut plan = kinds[(seed / KINDS % 3) as usize](seed);
     let faults_ms = plan.faults_ms;
     let mut world = BackupWorld::for_raft(seed, trace.clone());
-    plan.has_tenants = seed % KINDS >= KINDS / 2;
+    plan.has_limits = seed % KINDS >= KINDS / 2;
     plan.sizes.backlog_entries = Some(world.plan.backlog_entries);
     world.raft = Some(Cluster::new(plan, trace));
     while world.now < faults_ms {

@@ -1,8 +1,7 @@
 //! The phases of a run: writes with faults, catching up without them, and then one more incident.
 
 use quorate_backup::{Input, MemberRole, RecoveryTarget, verify};
-use quorate_store::Requester;
-use quorate_store::{Operation, StoreId};
+use quorate_store::Operation;
 
 use super::audit::empty_journal;
 use super::bucket::MAX_LATE_ROUNDS;
@@ -22,20 +21,7 @@ pub(super) const MAX_CATCH_UP_ROUNDS: u64 = 1_000;
 /// # Panics
 /// If an invariant is broken; the message names it.
 pub fn backup(seed: u64, trace: Trace) -> BackupStats {
-    run(BackupWorld::draw(seed, trace))
-}
-
-/// The same with tenants, which get most of the writes.
-///
-/// # Panics
-/// As [`backup`].
-pub fn backup_with_tenants(seed: u64, trace: Trace) -> BackupStats {
     let mut world = BackupWorld::draw(seed, trace);
-    world.plan.has_tenants = true;
-    run(world)
-}
-
-fn run(mut world: BackupWorld) -> BackupStats {
     world.write_with_faults();
     world.audit(3);
     world.heal();
@@ -117,20 +103,8 @@ impl BackupWorld {
         let members: Vec<_> = members.filter(|member| member.cluster == cluster).collect();
         let (history, wall) =
             (&mut self.histories[cluster], self.rng.pick(&members).wall(self.now));
-        let (rng, model, sizes) = (&mut self.rng, &history.model, &self.plan.workload);
-        let anonymous = Requester::Anonymous;
-        let (requester, store, operation) = if !self.plan.has_tenants || rng.one_in(3) {
-            (anonymous, StoreId::DEFAULT, workload::request(rng, model, sizes))
-        } else if model.tenants.is_empty() || rng.one_in(8) {
-            let change = workload::tenant_change(rng, model);
-            (anonymous, StoreId::DEFAULT, Operation::Tenant(change))
-        } else if rng.one_in(3) {
-            workload::job_command(rng, model)
-        } else {
-            let (store, model) = *rng.pick(&model.tenants.iter().collect::<Vec<_>>());
-            (anonymous, *store, workload::request(rng, model, sizes))
-        };
-        history.commit_in((requester, store), &operation, self.now, wall);
+        let operation = workload::request(&mut self.rng, &history.model, &self.plan.workload);
+        history.commit(&operation, self.now, wall);
         for member in members {
             if !self.rng.one_in(4) {
                 member.catch_up(history, self.now);

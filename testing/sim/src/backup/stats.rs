@@ -9,16 +9,6 @@ pub struct BackupStats {
     pub tally: Tally,
     /// Restores of a revision.
     pub revision_restores: u64,
-    /// Tenants in restored states.
-    pub restored_tenants: u64,
-    /// Stores with keys that a restore of another store has left out.
-    pub skipped_stores: u64,
-    /// Those of their stores that a job was filling.
-    pub restored_filling: u64,
-    /// Those that were prepared.
-    pub restored_prepared: u64,
-    /// Those that were held.
-    pub restored_held: u64,
     /// Restores of a time that had to be exact.
     pub time_restores: u64,
     /// Restores of a time that warned of a wrong clock.

@@ -1,9 +1,7 @@
 //! NOSPACE alarms of one member that must not stop the others.
 
 use quorate_store::command::{Blob, DeleteRange, Operation};
-use quorate_store::{
-    Alarm, AlarmBy, AlarmKind, KeyRange, MemberChange, Outcome, Requester, StoreId,
-};
+use quorate_store::{Alarm, AlarmBy, AlarmKind, KeyRange, MemberChange, Outcome, Requester};
 
 use super::transfers::{NEWCOMER, with_newcomer};
 use super::{Cluster, ClusterPlan, ClusterStats};
@@ -163,14 +161,9 @@ impl Cluster {
 
     /// Sends a command to the leader until it is applied.
     pub(super) fn execute(&mut self, operation: &Operation) -> Outcome {
-        self.execute_in(StoreId::DEFAULT, operation)
-    }
-
-    /// The same for any store, with all permissions.
-    pub(super) fn execute_in(&mut self, store: StoreId, operation: &Operation) -> Outcome {
         loop {
             let leader = self.await_leader();
-            let request = self.propose_as(&Requester::Member, leader, store, operation);
+            let request = self.propose_as(&Requester::Member, leader, operation);
             let request = request.expect("it leads");
             let until_ms = self.now_ms + 5_000;
             self.wait("a response", |cluster| {

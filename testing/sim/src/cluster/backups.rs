@@ -1,7 +1,7 @@
 //! What the backup of a simulated cluster needs from it. `crate::backup::raft` runs the writers.
 
+use quorate_store::Requester;
 use quorate_store::command::{Operation, RequestId};
-use quorate_store::{Requester, StoreId};
 
 use super::{Cluster, ClusterStats};
 use crate::ledger::Ledger;
@@ -54,7 +54,7 @@ impl Cluster {
             Barrier::Read => self.start_read(id).map(Ticket::Read),
             Barrier::Write => {
                 let tick = Operation::Tick;
-                let request = self.propose_as(&Requester::Member, id, StoreId::DEFAULT, &tick);
+                let request = self.propose_as(&Requester::Member, id, &tick);
                 request.map(Ticket::Write)
             }
         }

@@ -2,7 +2,7 @@
 
 use quorate_member::Input;
 use quorate_store::command::{Operation, RequestId};
-use quorate_store::{MemberChange, Role, StorageId, StoreId};
+use quorate_store::{MemberChange, Role, StorageId};
 
 use super::Cluster;
 use super::RenewalRequest;
@@ -23,8 +23,8 @@ impl Cluster {
         self.renew_at_resumed();
         self.admit_writes();
         for _ in 0..self.plan.clients {
-            if self.plan.has_tenants && !self.rng.one_in(3) {
-                self.send_tenant_request()
+            if self.plan.has_limits && !self.rng.one_in(3) {
+                self.send_limited_request()
             } else {
                 self.send_random_request()
             }
@@ -67,16 +67,14 @@ impl Cluster {
             }
             8..=9 => drop(self.start_read(id)),
             // Rare, so that some leases expire.
-            10 if self.rng.one_in(3) || self.plan.hunts_leader => {
-                self.start_renewal(StoreId::DEFAULT)
-            }
+            10 if self.rng.one_in(3) || self.plan.hunts_leader => self.start_renewal(),
             12 if self.nodes[&id].is_sound() => {
-                self.ledger.check_reads(self.nodes[&id].running(), StoreId::DEFAULT, &mut self.rng);
+                self.ledger.check_reads(self.nodes[&id].running(), &mut self.rng);
                 self.stats.tally.operations += READS;
             }
             13 if self.rng.one_in(self.plan.change_every) => self.change_members(id),
             15..=17 => self.send_to_watcher(),
-            18 if self.plan.has_users => self.change_users(id, StoreId::DEFAULT),
+            18 if self.plan.has_users => self.change_users(id),
             14 if self.plan.transfer_every > 0 && self.rng.one_in(self.plan.transfer_every) => {
                 let to = self.pick_awake().expect("one is awake");
                 if let Some(leader) = self.leader()
@@ -119,11 +117,9 @@ impl Cluster {
     fn renew_at_resumed(&mut self) {
         for id in self.awake() {
             let was_paused = std::mem::take(&mut self.node(id).paused_ms) > 0;
-            let stores = self.ledger.model.stores().filter(|_| was_paused);
-            for store in stores.map(|(store, _)| store).collect::<Vec<_>>() {
+            if was_paused {
                 for lease in 1..=5 {
-                    let sent_ms = self.now_ms;
-                    self.renew_now(id, RenewalRequest { store, lease, sent_ms });
+                    self.renew_now(id, RenewalRequest { lease, sent_ms: self.now_ms });
                 }
             }
         }
@@ -147,14 +143,14 @@ impl Cluster {
         awake
     }
 
-    pub(super) fn start_renewal(&mut self, store: StoreId) {
+    pub(super) fn start_renewal(&mut self) {
         let leaders = self.leaders();
         if leaders.is_empty() {
             return;
         }
         let id = *self.rng.pick(&leaders);
         let (lease, sent_ms) = (1 + self.rng.below(5) as i64, self.now_ms);
-        let renewal = RenewalRequest { store, lease, sent_ms };
+        let renewal = RenewalRequest { lease, sent_ms };
         // The server sends renewals only to the leader. A linearizable read also confirms the
         // leadership.
         if self.plan.hunts_leader || self.rng.one_in(2) {

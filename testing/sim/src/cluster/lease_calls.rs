@@ -9,7 +9,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_member::{LeaseCall, LeaseQuery, LeaseRemaining, LeaseStep};
 use quorate_store::Operation;
-use quorate_store::StoreId;
 use quorate_store::command::RequestId;
 
 use super::Cluster;
@@ -113,14 +112,9 @@ impl<T> LeaseCalls<T> {
         (query, leases): (LeaseQuery, Vec<i64>),
         client: T,
     ) {
-        let is_granted = |id: &i64| cluster.granted.contains_key(&(StoreId::DEFAULT, *id));
+        let is_granted = |id: &i64| cluster.granted.contains_key(id);
         let call = Call {
-            machine: LeaseCall::new(
-                query,
-                StoreId::DEFAULT,
-                &leases,
-                Duration::from_millis(TIMEOUT_MS),
-            ),
+            machine: LeaseCall::new(query, &leases, Duration::from_millis(TIMEOUT_MS)),
             query,
             were_granted: leases.iter().map(is_granted).collect(),
             leases,
@@ -315,12 +309,7 @@ impl Links {
             match message.content {
                 Content::Request(query, leases, life) => {
                     let now = cluster.nodes[&id].now(now_ms);
-                    let response = query.respond(
-                        cluster.running(id).consensus_mut(),
-                        now,
-                        StoreId::DEFAULT,
-                        &leases,
-                    );
+                    let response = query.respond(cluster.running(id).consensus_mut(), now, &leases);
                     let response = Content::Response(response);
                     self.send(cluster, id, (from, life), number, response);
                 }

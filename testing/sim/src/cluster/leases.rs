@@ -1,7 +1,7 @@
 //! Checks of leases in a cluster (P5).
 
 use quorate_member::Renewal;
-use quorate_store::{Operation, StoreId};
+use quorate_store::Operation;
 
 use super::stalls::calm;
 use super::{Cluster, ClusterPlan, ClusterStats, RenewalRequest};
@@ -34,7 +34,7 @@ pub fn lease_at_failover(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStat
 fn delayed_frames(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     let mut cluster = calm(plan, trace);
     cluster.execute(&Operation::LeaseGrant { id: ABANDONED, ttl_s: 10 });
-    let (leader, store) = (cluster.await_leader(), StoreId::DEFAULT);
+    let leader = cluster.await_leader();
     cluster.stats.tally.add(Fault::Partition, 1);
     for step in 0..65 {
         let (to_leader_ms, from_leader_ms) =
@@ -44,7 +44,7 @@ fn delayed_frames(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
             cluster.network.lags.extend(lags);
         }
         let sent_ms = cluster.now_ms;
-        cluster.renew_now(leader, RenewalRequest { store, lease: ABANDONED, sent_ms });
+        cluster.renew_now(leader, RenewalRequest { lease: ABANDONED, sent_ms });
         cluster.rest_for(200);
     }
     cluster.network.lags.clear();
@@ -124,21 +124,20 @@ impl Cluster {
         if !member.consensus().leads_at(now) {
             return false;
         }
-        let RenewalRequest { store, lease, .. } = renewal;
-        match member.renew(now, store, lease) {
+        let lease = renewal.lease;
+        match member.renew(now, lease) {
             Renewal::Done { .. } => {}
             Renewal::ByLog => {
-                self.propose_for(id, store, &Operation::LeaseRenew { id: lease });
+                self.propose(id, &Operation::LeaseRenew { id: lease });
                 return false;
             }
             Renewal::Unknown => return false,
         }
-        self.note(format_args!("{id} renews lease {lease} of {store:?}"));
+        self.note(format_args!("{id} renews lease {lease}"));
         // A former leader may still know an older lease with this id, which has expired since.
-        let granted = self.granted.get(&(store, lease));
+        let granted = self.granted.get(&lease);
         let is_this = granted.is_some_and(|index| *index <= applied);
-        let model = self.ledger.model.get_mut(store).filter(|_| is_this);
-        if let Some(lease) = model.and_then(|model| model.leases.get_mut(&lease)) {
+        if is_this && let Some(lease) = self.ledger.model.leases.get_mut(&lease) {
             lease.renewed(renewal.sent_ms);
         }
         true
@@ -157,11 +156,8 @@ impl Cluster {
         if term < self.newest_lead || !has_all {
             return;
         }
-        let stores = self.ledger.model.stores().filter(|(_, model)| model.is_active());
-        let leases =
-            stores.flat_map(|(store, model)| model.leases.iter().map(move |lease| (store, lease)));
-        for (store, (id, lease)) in leases {
-            let left = (member.consensus()).lease_left(node.now(self.now_ms), store, *id);
+        for (id, lease) in &self.ledger.model.leases {
+            let left = member.consensus().lease_left(node.now(self.now_ms), *id);
             // A state that has diverged may have other leases than the model.
             if left.is_none() && node.is_diverging() {
                 continue;
@@ -170,7 +166,7 @@ impl Cluster {
             // Its clock may be 1 % slow.
             let ends = self.now_ms + left_ms + left_ms / 90 + 1;
             let early_ms = lease.ends.saturating_sub(ends);
-            assert!(early_ms == 0, "P5: lease {id} of {store:?} would end {early_ms} ms early");
+            assert!(early_ms == 0, "P5: lease {id} would end {early_ms} ms early");
         }
     }
 }

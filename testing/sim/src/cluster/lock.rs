@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quorate_planted::planted;
 use quorate_proto::recipes::{Contender, LockGrant, Next, Op, Txn, TxnResponse};
 use quorate_store::command::{Operation, RequestId};
-use quorate_store::{Outcome, Reply, StoreId};
+use quorate_store::{Outcome, Reply};
 
 use super::RenewalRequest;
 use super::{Cluster, ClusterPlan, ClusterStats};
@@ -115,9 +115,7 @@ impl Workers {
         let (lease, sent_ms) = (worker.lease, self.cluster.now_ms);
         if worker.ends_ms < sent_ms + TTL_MS / 2
             && let Some(leader) = self.cluster.leader()
-            && self
-                .cluster
-                .renew_now(leader, RenewalRequest { store: StoreId::DEFAULT, lease, sent_ms })
+            && self.cluster.renew_now(leader, RenewalRequest { lease, sent_ms })
         {
             worker.ends_ms = sent_ms + TTL_MS;
         }

@@ -38,8 +38,8 @@ pub struct ClusterPlan {
     pub clients: u64,
     /// Whether there are users, with changing permissions.
     pub has_users: bool,
-    /// Whether there are tenants, which get most of the requests.
-    pub has_tenants: bool,
+    /// Whether most writes pass admission, and clients take snapshots.
+    pub has_limits: bool,
     /// Whether members write to the connections of their peers, as with `--join`.
     pub is_duplex: bool,
     /// Kinds of faults that are disabled.
@@ -70,7 +70,7 @@ impl ClusterPlan {
             odd_clocks: rng.one_in(2),
             clients: *rng.pick(&[1, 1, 3, 8]),
             has_users: seed % 5 == 4,
-            has_tenants: false,
+            has_limits: false,
             is_duplex: seed % 7 == 6,
             without: Vec::new(),
         }

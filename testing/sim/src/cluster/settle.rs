@@ -22,7 +22,8 @@ impl Cluster {
         self.end_faults();
         self.wait("a leader", |cluster| cluster.sure_leader().is_some());
         self.put_something();
-        self.resume_tenants();
+        // A snapshot blocks the purge.
+        self.ids().into_iter().for_each(|id| self.end_snapshot(id));
         self.wait("rest", Self::is_at_rest);
         let (mut quiet_from, deadline_ms) = (self.now_ms, self.now_ms + REST_MS);
         let mut leader = self.leader();
@@ -30,8 +31,8 @@ impl Cluster {
             let acknowledged = self.requests.acknowledged;
             self.go_on_quietly();
             // Requests may still be queued after an outage, or behind a removal. They may grant
-            // leases, change the leader, or begin a move, which stops leases until it expires.
-            if self.requests.acknowledged != acknowledged || self.find_hold().is_some() {
+            // leases or change the leader.
+            if self.requests.acknowledged != acknowledged {
                 quiet_from = self.now_ms;
                 assert!(quiet_from < deadline_ms, "P10: the requests do not end");
             }
@@ -42,27 +43,21 @@ impl Cluster {
         }
         self.compare_members();
         // P5: there was a leader for longer than any lease or TTL lasts.
-        for (store, model) in self.ledger.model.stores().filter(|(_, model)| model.is_active()) {
-            let mut leases = model.leases.clone();
-            leases.retain(|_, lease| lease.ends < EXTREME_MS);
-            assert!(leases.is_empty(), "P5: late in {store:?}: {leases:?}");
-            let mut dues = model.dues();
-            dues.retain(|(at, ..), _| *at < EXTREME_MS);
-            assert!(dues.is_empty(), "P5: late in {store:?}: {dues:?}");
-        }
+        let mut leases = self.ledger.model.leases.clone();
+        leases.retain(|_, lease| lease.ends < EXTREME_MS);
+        assert!(leases.is_empty(), "P5: late: {leases:?}");
+        let mut dues = self.ledger.model.dues();
+        dues.retain(|(at, ..), _| *at < EXTREME_MS);
+        assert!(dues.is_empty(), "P5: late: {dues:?}");
     }
 
     /// Waits until the cluster is idle, and compares each member with the model.
     pub(super) fn compare_members(&mut self) {
-        self.wait("rest", |cluster| {
-            cluster.is_at_rest() && cluster.are_tenants_purged() && cluster.has_no_leftovers()
-        });
+        self.wait("rest", |cluster| cluster.is_at_rest() && cluster.has_no_leftovers());
         let ids: Vec<u64> = self.ledger.state().members().keys().copied().collect();
         for id in ids {
             let member = self.nodes[&id].running();
-            for (store, _) in self.ledger.model.stores() {
-                self.ledger.check_reads(member, store, &mut self.rng);
-            }
+            self.ledger.check_reads(member, &mut self.rng);
             self.ledger.check_full_state(member);
         }
         assert_eq!(self.requests.open_reads(), 0, "every read is answered");

@@ -118,7 +118,7 @@ pub fn hung_checkpoint_with_little_memory(
     cluster.run_until(3_000);
     cluster.hang_checkpoint(1);
     let used_bytes = |cluster: &mut Cluster| {
-        let store = cluster.running(1).state_machine.default_store();
+        let store = cluster.running(1).state_machine.store();
         store.live_memory_bytes() + store.history_memory_bytes()
     };
     let state_bytes = 2 * used_bytes(&mut cluster) + (32 << 10);

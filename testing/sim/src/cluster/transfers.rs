@@ -76,7 +76,7 @@ pub fn hung_receiver(mut plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStat
     cluster.running(NEWCOMER).hung_work = Some(Work::ReceiveState);
     cluster.stats.tally.add(Fault::Stall, 1);
     let leader = cluster.leader().expect("it sends");
-    let store = cluster.running(leader).state_machine.default_store();
+    let store = cluster.running(leader).state_machine.store();
     let revision = store.revision().to_wire();
     cluster.propose(leader, &Operation::Compact { revision });
     for (work, cause) in [(Work::SendState, "the receiver"), (Work::Purge, "a state transfer")] {

@@ -2,7 +2,7 @@
 
 use quorate_store::auth::{Access, Change};
 use quorate_store::command::Operation;
-use quorate_store::{KeyRange, Requester, StoreId};
+use quorate_store::{KeyRange, Requester};
 
 use super::Cluster;
 
@@ -18,7 +18,7 @@ impl Cluster {
         if !self.plan.has_users {
             return Requester::Anonymous;
         }
-        let auth = self.ledger.state().default_store().auth();
+        let auth = self.ledger.state().store().auth();
         let name = *self.rng.pick(&USERS[1..]);
         let is_theirs = !matches!(
             operation,
@@ -30,33 +30,8 @@ impl Cluster {
         Requester::User { name: name.into(), revision: auth.revision() }
     }
 
-    /// The same for a tenant. The user may exist only in other tenants, or have other roles there.
-    pub(super) fn requester_in_tenant(&mut self, operation: &Operation) -> Requester {
-        if matches!(operation, Operation::Tree(_) | Operation::Auth(_)) || self.rng.one_in(2) {
-            return Requester::Member;
-        }
-        if self.rng.one_in(8) {
-            Requester::Anonymous
-        } else {
-            // The model has no auth revisions, so the login is one that never ends.
-            Requester::User { name: (*self.rng.pick(&USERS)).into(), revision: u64::MAX }
-        }
-    }
-
-    /// Enables authentication in a new tenant, with root and one other user.
-    pub(super) fn add_first_users(&mut self, at: u64, store: StoreId) {
-        for user in [USERS[0], *self.rng.pick(&USERS[1..])].map(String::from) {
-            let (name, role, password) = (user.clone(), ROLES[0].into(), None);
-            self.propose_for(at, store, &Operation::Auth(Change::AddUser { name, password }));
-            if user == USERS[0] || self.rng.one_in(2) {
-                self.propose_for(at, store, &Operation::Auth(Change::GrantRole { user, role }));
-            }
-        }
-        self.propose_for(at, store, &Operation::Auth(Change::Enable));
-    }
-
     /// Changes users or roles at random. Eventually this enables authentication.
-    pub(super) fn change_users(&mut self, at: u64, store: StoreId) {
+    pub(super) fn change_users(&mut self, at: u64) {
         let rng = &mut self.rng;
         let mut pick = |names: &[&str]| String::from(*rng.pick(names));
         let (user, role) = (pick(&USERS), pick(&ROLES));
@@ -80,6 +55,6 @@ impl Cluster {
                 Change::GrantPermission { role, range, access }
             }
         };
-        self.propose_for(at, store, &Operation::Auth(change));
+        self.propose(at, &Operation::Auth(change));
     }
 }

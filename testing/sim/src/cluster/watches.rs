@@ -45,7 +45,7 @@ impl Cluster {
             }
         };
         let member = self.nodes[&id].running();
-        let (store, values) = (member.state_machine.default_store(), &member.values);
+        let (store, values) = (member.state_machine.store(), &member.values);
         let max_events = 1 + self.rng.below(40) as usize;
         let count = watching.watcher.poll(store, values, &self.ledger.model, max_events);
         self.stats.watched += count as u64;

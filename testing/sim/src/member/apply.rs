@@ -1,8 +1,8 @@
 //! Applies a batch in the production order, and looks at the member as the fastest client would.
 
 use quorate_member::{Applied, Applier, Committed, Effect, Halt, Input, Now, apply_batch};
+use quorate_store::Outcome;
 use quorate_store::command::RequestId;
-use quorate_store::{Outcome, StoreId};
 
 use super::{MemberEvent, SimMember};
 
@@ -45,17 +45,15 @@ impl SimMember {
 impl Applying<'_> {
     /// Checks what a client finds that has just learned of the batch through `source`.
     fn check_visible(&self, source: &str) {
-        let (consensus, state) =
-            (self.member.member.consensus(), self.member.state_machine.state());
+        let consensus = self.member.member.consensus();
         if consensus.quarantine().is_some() {
             return;
         }
-        for (id, store) in state.stores(StoreId::DEFAULT) {
-            let mut leases = consensus.leases_by_end(id);
-            leases.sort_unstable();
-            let is_current = store.running_leases().map(|lease| lease.id).eq(leases);
-            assert!(is_current, "DRIVER-1: the leases of {id:?} after {source}");
-        }
+        let mut leases = consensus.leases_by_end();
+        leases.sort_unstable();
+        let store = self.member.state_machine.store();
+        let is_current = store.running_leases().map(|lease| lease.id).eq(leases);
+        assert!(is_current, "DRIVER-1: the leases after {source}");
         let (status, applied) = (consensus.status(), self.member.state_machine.applied().0);
         assert_eq!(status.applied, applied, "DRIVER-1: the status after {source}");
     }

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use quorate_driver::Relocation;
 use quorate_log::segment_name;
 use quorate_member::{Applied, Committed, Halt, LiveValue, Recipients};
+use quorate_store::Command;
 use quorate_store::command::{Operation, Proposal};
-use quorate_store::{Command, StoreId};
 
 use super::SimMember;
 use super::cold::SliceValues;
@@ -32,12 +32,14 @@ impl SimMember {
     /// Lists the values in the member's log, with their keys and revisions.
     pub(crate) fn logged(&self) -> Vec<LiveValue> {
         let mut found = Vec::new();
-        for (id, store) in self.state_machine.state().stores(StoreId::DEFAULT) {
-            store.logged_versions(&mut None, usize::MAX, &mut |key, revision, at| {
-                found.push(LiveValue { store: id, key: key.clone(), revision, at });
+        self.state_machine.store().logged_versions(
+            &mut None,
+            usize::MAX,
+            &mut |key, revision, at| {
+                found.push(LiveValue { key: key.clone(), revision, at });
                 true
-            });
-        }
+            },
+        );
         found
     }
 
@@ -70,7 +72,7 @@ impl SimMember {
 
     /// Returns the value that the member would send to a peer for a repair.
     pub(crate) fn value(&self, of: &LiveValue) -> Option<Bytes> {
-        let store = self.state_machine.state().get(of.store)?;
+        let store = self.state_machine.store();
         let version = store.version_written_at(&of.key, of.revision)?;
         let value = version.read(&of.key, &self.values).ok()?;
         Some(Bytes::copy_from_slice(&value))

@@ -1,6 +1,5 @@
 //! A simulated member as the host of the production driver and its jobs.
 
-use std::collections::BTreeMap;
 use std::mem::take;
 use std::panic::RefUnwindSafe;
 use std::sync::mpsc::{Receiver, TryRecvError};
@@ -15,7 +14,7 @@ use quorate_member::{
     Committed, Effect, Halt, Input, LiveValue, LogRequest, Member, Now, Purged, Quarantine,
     Resources, Space, StateMachine,
 };
-use quorate_store::{ReplicatedState, StoreId, Value, ValueAt, ValueError, Values};
+use quorate_store::{ReplicatedState, Value, ValueAt, ValueError, Values};
 
 use super::sockets::OFFER;
 use super::{IMPATIENT_EVERY, MemberEvent, SimMember, StopReason};
@@ -161,15 +160,14 @@ impl Host for SimHost<'_> {
     }
 
     fn has_refusals(&self) -> bool {
-        self.member.refusals.has_refused() || !self.member.tenant_refusals.is_empty()
+        self.member.refusals.has_refused()
     }
 
-    fn take_refusals(&mut self) -> Option<(Space, BTreeMap<StoreId, u64>)> {
-        let space = Space {
+    fn take_refusals(&mut self) -> Option<Space> {
+        Some(Space {
             is_low_on_space: self.member.is_low_on_space(),
             ..take(&mut self.member.refusals)
-        };
-        Some((space, take(&mut self.member.tenant_refusals)))
+        })
     }
 
     fn is_awaited(&mut self, counter: u64) -> bool {
@@ -262,7 +260,7 @@ impl Host for SimHost<'_> {
             Event::Quarantine(Some(_)) => MemberEvent::Quarantined,
             Event::Diverged { members, index } => MemberEvent::Diverged { members, index },
             Event::DiskStalled { to } => MemberEvent::DiskStalled(to),
-            Event::Propose(store, operation) => MemberEvent::Proposes(store, operation),
+            Event::Propose(operation) => MemberEvent::Proposes(operation),
             Event::CheckpointTaken(checkpoint) => MemberEvent::CheckpointTaken(checkpoint.index),
             Event::Reclaimed => MemberEvent::Reclaimed,
             Event::Sending { peer, .. } => MemberEvent::SendsState(peer),
@@ -301,8 +299,8 @@ impl Worker for SimHost<'_> {
 
     /// Waits until the cluster has repaired the value, or it was purged.
     fn repair(&mut self, value: &LiveValue) -> Option<bool> {
-        let store = self.member.state_machine.state().get(value.store);
-        let version = store.and_then(|store| store.version_written_at(&value.key, value.revision));
+        let store = self.member.state_machine.store();
+        let version = store.version_written_at(&value.key, value.revision);
         if version.is_none_or(|version| version.value != Value::Logged(value.at)) {
             return Some(true);
         }

@@ -1,6 +1,6 @@
 //! Opens a member's disk, as the server does when it starts.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use quorate_backup::Backlog;
 use quorate_driver::{Chunks, Driver, Turn};
@@ -171,7 +171,6 @@ impl SimMember {
             resources: Default::default(),
             kinds: Default::default(),
             refusals: Space::default(),
-            tenant_refusals: BTreeMap::new(),
             kept_disks: Vec::new(),
             log: LogWriter::new(opened.journal, SimFiles::new(reserve), BATCH_BYTES),
             incarnation: identity.incarnation,

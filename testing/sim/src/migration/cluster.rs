@@ -7,21 +7,20 @@ use bytes::Bytes;
 use quorate_migrate::{Request, RequestError, Response};
 use quorate_proto::convert::mirror as convert;
 use quorate_proto::etcdserverpb::{self as pb, ResponseHeader};
-use quorate_proto::inspect::TenantsResponse;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::command::Range;
 use quorate_store::tree::View;
 use quorate_store::{
-    BytesError, Command, LogPosition, Operation, ReadError, Refusal, Reply, Store, ValueAt, Values,
+    BytesError, Command, KeyKind, LogPosition, Operation, ReadError, Refusal, Reply, Store,
+    ValueAt, Values,
 };
 use serde_json::json;
 
+use super::api::{error, hash_kv, mirror_operation, names};
 use super::etcd::command;
-use super::history::History;
+use super::history::{History, deletion, key_value};
 use super::v2::{Listing, V2Entry, respond};
 use crate::compare::everything;
-use crate::worker::api::{error, hash_kv, mirror_operation, names};
-use crate::worker::data::{Reader, key_value};
 
 /// The new cluster.
 #[derive(Default)]
@@ -92,9 +91,17 @@ impl NewCluster {
             self.lease_ends.clear();
         }
         self.has_client_writes |= !is_mirror && self.store().revision() > before;
-        let reader = Reader { store: &self.store, values: &NoLog };
-        for write in reader.changes(before.next()).expect("inline") {
-            self.history.push(write.kv.expect("each change has one"), write.sub);
+        let changes = self.store.changes(before.next());
+        let changes = changes.filter(|change| change.kind == KeyKind::Key);
+        for change in changes.filter(|change| change.revision <= self.store.revision()) {
+            let version = self.store.version_written_at(&change.key, change.revision);
+            let kv = match version.filter(|version| version.count > 0) {
+                Some(version) => {
+                    key_value(&Store::key_value(&change.key, version, &NoLog).expect("inline"))
+                }
+                None => deletion(&change.key, change.revision.get()),
+            };
+            self.history.push(kv, change.sub);
         }
         result
     }
@@ -129,7 +136,6 @@ impl NewCluster {
                 Box::new(hash_kv(&self.store, request.revision, hash_at)?)
             }
             Request::Range(request) => Box::new(self.range(request)?),
-            Request::Tenants(_) => Box::new(TenantsResponse::default()),
             Request::Names(request) => Box::new(names(self.store(), &request)),
             Request::Compact(pb::CompactionRequest { revision, .. }) => {
                 self.apply(Operation::Compact { revision }, now).map_err(error)?;

@@ -11,13 +11,12 @@ use quorate_proto::convert;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{self as pb, ResponseHeader};
 use quorate_store::command::RequestId;
-use quorate_store::{ClusterTime, Command, Operation, Refusal, Reply, Requester, StoreId, UnixMs};
+use quorate_store::{ClusterTime, Command, Operation, Refusal, Reply, Requester, UnixMs};
 use serde_json::json;
 
-use super::history::History;
+use super::api::{error, permanent};
+use super::history::{History, deletion, key_value};
 use super::v2::{CLUSTER_ID, Listing, V2Entry, respond};
-use crate::worker::api::{error, permanent};
-use crate::worker::data::{deletion, key_value};
 
 /// The size that etcd reports for its database.
 pub(super) const DATABASE_BYTES: u64 = 30_000;
@@ -264,7 +263,6 @@ impl Etcd {
 /// A command of a client.
 pub(super) fn command(operation: Operation, now: u64) -> Command {
     Command {
-        store: StoreId::DEFAULT,
         id: RequestId { counter: 1, ..RequestId::default() },
         time: ClusterTime(now),
         wall: UnixMs(now),

@@ -1,12 +1,17 @@
 //! All versions that a cluster has written, and what compaction leaves of them.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::ops::RangeInclusive;
 
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use quorate_migrate::{Chunk, Snapshot};
 use quorate_proto::mirrorpb::Write;
 use quorate_proto::mvccpb::{Event, KeyValue};
+use quorate_store::Auth;
 
-use crate::worker::data::{self, SnapshotFile};
+use super::plan::Plan;
 
 /// Versions in the order of writing, with their positions in their revisions. Never compacted.
 #[derive(Default)]
@@ -52,8 +57,10 @@ impl History {
         versions.map(write).collect()
     }
 
+    /// Replaces HashKV, and depends on the same data.
     pub(super) fn hash(&self, compacted: i64, revision: i64) -> u32 {
-        data::hash(&self.versions(compacted, revision))
+        let versions = self.versions(compacted, revision);
+        BuildHasherDefault::<DefaultHasher>::default().hash_one(versions) as u32
     }
 
     pub(super) fn events(&self, revisions: RangeInclusive<i64>) -> Vec<Event> {
@@ -63,17 +70,36 @@ impl History {
         versions.map(event).collect()
     }
 
-    /// `keeps_deletes`: it has the deletions at exactly the compacted revision.
-    pub(super) fn snapshot(
-        &self,
-        compacted: i64,
-        revision: i64,
-        keeps_deletes: bool,
-    ) -> SnapshotFile {
-        SnapshotFile::of_keys(
-            compacted,
-            revision,
-            self.retained(compacted, revision, keeps_deletes),
-        )
+    /// A snapshot without users, whose chunks have the size that `plan` has chosen.
+    pub(super) fn snapshot(&self, compacted: i64, revision: i64, plan: &Plan) -> Snapshot {
+        let versions = self.retained(compacted, revision, plan.keeps_deletes_at_compaction);
+        let chunk_versions = plan.chunk_versions;
+        let read = move || {
+            let chunks = versions.chunks(chunk_versions);
+            let chunks = chunks.map(|writes| Chunk { writes: writes.to_vec(), latest: 0 });
+            let last = Chunk { writes: Vec::new(), latest: revision };
+            stream::iter(chunks.chain([last]).map(Ok).collect::<Vec<_>>()).boxed_local()
+        };
+        Snapshot { compacted, auth: Auth::default(), read: Box::new(read) }
+    }
+}
+
+/// The message for a version that exists.
+pub(super) fn key_value(kv: &quorate_store::KeyValue) -> KeyValue {
+    KeyValue {
+        key: Bytes::copy_from_slice(&kv.key),
+        create_revision: kv.create.to_wire(),
+        mod_revision: kv.modified.to_wire(),
+        version: kv.version.cast_signed(),
+        value: kv.value.clone(),
+        lease: kv.lease,
+    }
+}
+
+pub(super) fn deletion(key: &[u8], revision: u64) -> KeyValue {
+    KeyValue {
+        key: Bytes::copy_from_slice(key),
+        mod_revision: revision.cast_signed(),
+        ..KeyValue::default()
     }
 }

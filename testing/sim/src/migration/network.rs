@@ -8,22 +8,36 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::task::Waker;
 
-use quorate_migrate::{Request, RequestError, Side};
+use quorate_migrate::{Request, RequestError, Response, Side};
 use quorate_proto::Reason;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use serde_json::json;
 
+use super::api::{check_readable, permanent};
 use super::checks::{self, Before};
 use super::plan::Data;
 use super::v2::respond;
 use super::verify;
 use super::world::{Action, Observations, World};
 use crate::tally::Fault;
-use crate::worker::api::{check_readable, permanent};
-use crate::worker::client::{Call, CallResult, ResponseSlot};
 
 /// Time that the new cluster lets a batch wait for the one before it, in milliseconds.
 const ORDER_TIMEOUT_MS: u64 = 5_000;
+
+/// Any request of `quorate migrate`.
+#[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "nearly all calls use gRPC")]
+pub(super) enum Call {
+    Grpc(Request),
+    Http(http::Request<String>),
+    Snapshot,
+    Renew(Vec<i64>),
+}
+
+pub(super) type CallResult = Result<Response, RequestError>;
+
+/// Receives the response to a call.
+type ResponseSlot = Rc<RefCell<Option<CallResult>>>;
 
 impl Call {
     fn is_read(&self) -> bool {
@@ -348,8 +362,7 @@ fn respond_to(world: &mut World, side: Side, call: Call) -> CallResult {
                 check_readable(world.new.store(), 0)?;
             }
             let (history, compacted, revision) = world.history(side);
-            let file = history.snapshot(compacted, revision, plan.keeps_deletes_at_compaction);
-            Ok(Box::new(file.open(plan.chunk_versions)))
+            Ok(Box::new(history.snapshot(compacted, revision, &plan)))
         }
     }
 }

@@ -8,15 +8,20 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
-use quorate_migrate::{Cluster, Host, Migrate, RequestError, Side, Watch, migrate};
-use quorate_proto::etcdserverpb::{ResponseHeader, WatchResponse};
+use quorate_migrate::{
+    Cluster, Host, Migrate, Request, RequestError, Side, Snapshot, Stop, Watch, migrate,
+};
+use quorate_proto::etcdserverpb::{LeaseKeepAliveResponse, ResponseHeader, WatchResponse};
 
 use super::checks;
-use super::network::{Delivery, Network};
+use super::network::{Call, CallResult, Delivery, Network};
 use crate::tally::Fault;
 use crate::wake_flag::WakeFlag;
-use crate::worker::client::{Call, CallResult, Connection, Header, REQUEST_TIMEOUT_MS, Transport};
+
+/// The client library's timeout for a request with all its attempts, in milliseconds.
+const REQUEST_TIMEOUT_MS: u64 = 30_000;
 
 /// The running command. Dropping it kills it.
 pub(super) struct Process {
@@ -115,51 +120,103 @@ impl Host for SimHost {
     }
 
     fn connect(&self, side: Side) -> LocalBoxFuture<'_, Result<Box<dyn Cluster>, String>> {
-        let (transport, endpoints) = (Rc::new(self.clone()), vec![format!("{side:?}")]);
-        let connection = Connection { transport, side, header: Header::None, endpoints };
+        let endpoints = vec![format!("{side:?}")];
+        let connection = Connection { host: self.clone(), side, endpoints };
         Box::pin(std::future::ready(connection.duplicate()))
     }
 }
 
-/// Each cluster has only one store, so headers have no effect.
-impl Transport for SimHost {
-    fn call(
-        &self,
-        side: Side,
-        _: Header,
-        call: Call,
-        is_repeatable: bool,
-    ) -> LocalBoxFuture<'_, CallResult> {
-        Box::pin(async move {
-            let deadline = self.now_ms() + REQUEST_TIMEOUT_MS;
-            loop {
-                let reachable_at = self.0.borrow().reachable_at(side);
-                self.sleep_until(reachable_at.min(deadline)).await;
-                if self.now_ms() >= deadline {
-                    break;
-                }
-                let delivery = self.0.borrow_mut().send(side, call.clone());
-                match delivery {
-                    Delivery::Response(slot) => return self.wait(|_| slot.take()).await,
-                    Delivery::Broken(time) => self.sleep_until(time).await,
-                }
-                if !is_repeatable {
-                    break;
-                }
+/// Replaces the client library.
+#[derive(Clone)]
+struct Connection {
+    host: SimHost,
+    side: Side,
+    endpoints: Vec<String>,
+}
+
+impl Connection {
+    /// Sends a call, and repeats it after a lost connection if it `is_repeatable`.
+    async fn call(&self, call: Call, is_repeatable: bool) -> CallResult {
+        let host = &self.host;
+        let deadline = host.now_ms() + REQUEST_TIMEOUT_MS;
+        loop {
+            let reachable_at = host.0.borrow().reachable_at(self.side);
+            host.sleep_until(reachable_at.min(deadline)).await;
+            if host.now_ms() >= deadline {
+                break;
             }
-            Err(RequestError { text: "no response".to_owned(), reason: None, is_temporary: true })
-        })
+            let delivery = host.0.borrow_mut().send(self.side, call.clone());
+            match delivery {
+                Delivery::Response(slot) => return host.wait(|_| slot.take()).await,
+                Delivery::Broken(time) => host.sleep_until(time).await,
+            }
+            if !is_repeatable {
+                break;
+            }
+        }
+        Err(RequestError { text: "no response".to_owned(), reason: None, is_temporary: true })
     }
 
-    fn watch(&self, side: Side, _: Header, start_revision: i64) -> Box<dyn Watch> {
+    async fn call_for<T: 'static>(&self, call: Call) -> Result<T, RequestError> {
+        let response = self.call(call, false).await?;
+        Ok(*response.downcast().expect("the type of the call"))
+    }
+}
+
+impl Cluster for Connection {
+    fn send(&self, request: Request, is_repeatable: bool) -> LocalBoxFuture<'_, CallResult> {
+        Box::pin(self.call(Call::Grpc(request), is_repeatable))
+    }
+
+    fn http<'a>(
+        &'a self,
+        _: &'a str,
+        request: http::Request<String>,
+    ) -> LocalBoxFuture<'a, Result<http::Response<Bytes>, String>> {
+        Box::pin(async { self.call_for(Call::Http(request)).await.map_err(|error| error.text) })
+    }
+
+    fn watch(&self, start_revision: i64) -> Box<dyn Watch + '_> {
         Box::new(SimWatch {
-            host: self.clone(),
-            side,
+            host: self.host.clone(),
+            side: self.side,
             start_revision,
             next_revision: start_revision,
             ready_at: None,
             wants_progress: false,
         })
+    }
+
+    fn snapshot<'a>(
+        &'a self,
+        on_progress: &'a dyn Fn(),
+    ) -> LocalBoxFuture<'a, Result<Snapshot, Stop>> {
+        Box::pin(async move {
+            let snapshot = self.call_for(Call::Snapshot).await?;
+            on_progress();
+            Ok(snapshot)
+        })
+    }
+
+    fn renew<'a>(
+        &'a self,
+        ids: &'a [i64],
+    ) -> LocalBoxFuture<'a, Option<Vec<LeaseKeepAliveResponse>>> {
+        Box::pin(async move { self.call_for(Call::Renew(ids.to_vec())).await.unwrap_or(None) })
+    }
+
+    fn disconnect(&self) {}
+
+    fn duplicate(&self) -> Result<Box<dyn Cluster>, String> {
+        Ok(Box::new(self.clone()))
+    }
+
+    fn endpoints(&self) -> &[String] {
+        &self.endpoints
+    }
+
+    fn login(&self) -> Option<(&str, &str)> {
+        None
     }
 }
 

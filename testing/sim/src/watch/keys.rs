@@ -134,7 +134,7 @@ impl KeyClient {
         self.checker.check_progress_was_reported(state);
     }
 
-    /// Ends the stream as the server does when it stops, or when the tenant is moved.
+    /// Ends the stream as the server does when it stops.
     pub(super) fn end(mut self, state: &mut State) {
         if state.is_locked {
             return;

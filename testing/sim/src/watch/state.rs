@@ -73,7 +73,7 @@ impl State {
     }
 
     pub(super) fn store(&self) -> &Store {
-        self.state_machine.default_store()
+        self.state_machine.store()
     }
 
     /// The member's revision.

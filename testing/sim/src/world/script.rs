@@ -1,7 +1,7 @@
 //! Manual control of a world, for tests of specific cases.
 
 use quorate_member::{Renewal, StateMachine};
-use quorate_store::{Operation, StoreId};
+use quorate_store::Operation;
 
 use super::World;
 
@@ -70,7 +70,7 @@ impl World {
     /// If the member is down.
     pub fn keep_alive(&mut self, lease: i64) -> bool {
         let now = self.node.now(self.now_ms);
-        let renewal = self.node.running_mut().renew(now, StoreId::DEFAULT, lease);
+        let renewal = self.node.running_mut().renew(now, lease);
         self.trace.note(format_args!("{}: renewed {lease}: {renewal:?}", self.now_ms));
         match renewal {
             Renewal::Done { .. } => self.oracle.renewed(lease, self.now_ms),

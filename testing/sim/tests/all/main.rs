@@ -4,13 +4,12 @@ mod admission;
 mod backup;
 mod cluster;
 mod disk;
-mod jobs;
+mod limits;
 mod log;
 mod member;
 mod migration;
 mod seeds;
 mod streams;
-mod tenants;
 
 /// Whether tests have their long form, as in `full.rs`.
 const IS_FULL: bool = false;

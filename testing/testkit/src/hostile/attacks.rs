@@ -12,16 +12,16 @@ use super::calls::{Burst, Call};
 use super::methods::{Generator, LEASES};
 use crate::grpc;
 
-/// The connections on which an attacker sends nothing. Without TLS, they belong to no tenant.
-pub const SILENT_CONNECTIONS: usize = 32;
-/// The default of `--max-keys-per-write`.
-const KEYS_PER_WRITE: u32 = 10_000;
+/// The connections on which an attacker sends nothing.
+const SILENT_CONNECTIONS: usize = 32;
+/// The keys that a mass deletion removes at once.
+const KEYS_PER_DELETION: u32 = 10_000;
 /// Long keys and deep directories have this many prefixes, so that one write can delete a prefix.
 const PREFIXES: u32 = 16;
 
 /// A kind of hostile traffic, with its name.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub struct Attack(pub &'static str);
+pub(super) struct Attack(&'static str);
 
 type Plan = fn(&mut Generator) -> Vec<Burst>;
 
@@ -46,8 +46,7 @@ const ATTACKS: [(&str, Option<Plan>, Plan); 16] = [
 ];
 
 impl Attack {
-    /// All attacks.
-    pub fn all() -> impl Iterator<Item = Self> {
+    fn all() -> impl Iterator<Item = Self> {
         ATTACKS.iter().map(|(name, ..)| Self(name))
     }
 
@@ -68,10 +67,10 @@ impl Generator {
     }
 
     pub(super) fn mix(&mut self) -> Vec<Attack> {
-        // Most writes of a full tenant are refused cheaply, so it makes room more often.
+        // Most writes of a full store are refused cheaply, so make room more often.
         let mut attacks: Vec<_> = Attack::all().chain([Attack("compaction"); 3]).collect();
         self.rng.shuffle(&mut attacks);
-        // End with buffers and connections that a test can compare with the accounts.
+        // End with buffers and connections that stay open while a test measures the member.
         attacks.extend([Attack("unread"), Attack("idle")]);
         attacks
     }
@@ -148,7 +147,7 @@ fn wide_txns(_: &mut Generator) -> Vec<Burst> {
 
 fn old_revisions(generator: &mut Generator) -> Vec<Burst> {
     answered((0..24).map(|_| {
-        // A range visits the keys of later revisions, too. Some ranges exceed the limits.
+        // A range visits the keys of later revisions, too.
         let end = small_key(1_000 << generator.rng.u32(..8));
         let range = message!(RangeRequest; key: small_key(0), range_end: end, count_only: true,
             revision: generator.compacted);
@@ -194,7 +193,7 @@ fn unfinished_requests(generator: &mut Generator) -> Vec<Burst> {
     calls.extend(vec![Call::Http("POST /v3/kv/put".into(), json.into()); 8]);
     calls.extend(vec![unary(grpc::put("key", value)); 32]);
     generator.rng.shuffle(&mut calls);
-    // Sometimes stay below the tenant's limit, so that its other attacks are still served.
+    // Sometimes stay below the member's limit, so that the other attacks are still served.
     calls.truncate(48 >> generator.rng.u32(..4));
     vec![Burst(Unfinished, calls)]
 }
@@ -236,13 +235,13 @@ fn sorted_ranges(generator: &mut Generator) -> Vec<Burst> {
 /// Replaces the keys that earlier deletions of a mix have removed.
 fn refill(generator: &mut Generator) -> Vec<Burst> {
     let first = generator.keys;
-    generator.keys = first.max(3 * KEYS_PER_WRITE);
+    generator.keys = first.max(3 * KEYS_PER_DELETION);
     vec![small_keys(first..generator.keys)]
 }
 
 fn mass_deletion(generator: &mut Generator) -> Vec<Burst> {
     let end = small_key(generator.keys);
-    generator.keys = generator.keys.saturating_sub(KEYS_PER_WRITE);
+    generator.keys = generator.keys.saturating_sub(KEYS_PER_DELETION);
     let delete = message!(DeleteRangeRequest; key: small_key(generator.keys), range_end: end);
     answered([unary(delete)])
 }

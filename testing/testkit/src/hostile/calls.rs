@@ -28,7 +28,7 @@ pub(super) enum Call {
 /// The last step of a call that the client performs.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Until {
-    /// It sends no request, so the connection belongs to no tenant.
+    /// It sends no request.
     Connected,
     /// It omits the last byte of the request.
     Unfinished,
@@ -56,7 +56,6 @@ impl Connections {
 #[derive(Clone)]
 pub(super) struct Target {
     pub(super) port: u16,
-    pub(super) host: String,
     pub(super) token: String,
     pub(super) outcomes: Arc<Mutex<BTreeMap<String, u64>>>,
 }
@@ -119,9 +118,10 @@ impl Target {
     ) -> Result<String> {
         let mut sender = sender.context("no connection")?.ready().await?;
         pause_if(until == Until::Connected).await;
-        let (host, service, name) = (&self.host, method.service(), method.name());
-        let mut head = grpc::request("/").uri(format!("http://{host}/{service}/{name}"));
-        // Later attacks need the tenant's users, so `AuthDisable` must fail.
+        let service = method.service();
+        let name = method.name();
+        let mut head = grpc::request("/").uri(format!("http://127.0.0.1/{service}/{name}"));
+        // Later attacks need authentication to stay enabled, so `AuthDisable` must fail.
         if !self.token.is_empty() && name != "AuthDisable" {
             head = head.header("token", &self.token);
         }
@@ -137,8 +137,8 @@ impl Target {
     async fn http(&self, line: &str, length: usize, body: Bytes, until: Until) -> Result<String> {
         let mut stream = self.connect().await?;
         pause_if(until == Until::Connected).await;
-        let host = &self.host;
-        let mut head = format!("{line} HTTP/1.1\r\nHost: {host}\r\nContent-Length: {length}\r\n");
+        let mut head =
+            format!("{line} HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: {length}\r\n");
         if line.contains(" /v2/auth/") {
             let guess = crate::base64(format!("root:{line}"));
             head += &format!("Authorization: Basic {guess}\r\n");

@@ -18,7 +18,7 @@ type Request = (&'static str, Vec<u8>);
 
 pub(super) struct Generator {
     pub(super) rng: Rng,
-    /// A recent revision of the tenant.
+    /// A recent revision of the cluster.
     pub(super) revision: i64,
     /// The revision of the latest compaction attack.
     pub(super) compacted: i64,
@@ -76,7 +76,7 @@ impl Generator {
     }
 
     fn nested_txn(&mut self) -> TxnRequest {
-        // A thousand small keys, so that most txns stay within the limits of one command.
+        // A thousand small keys, so that most txns succeed.
         let (key, end) = ("/small/", "/small/00001");
         let range = RangeRequest { key: key.into(), range_end: end.into(), ..self.range() };
         let compare = message!(Compare; key: key, range_end: end,
@@ -112,7 +112,7 @@ impl Generator {
             U::Maintenance(M::Hash) => ("maintenance/hash", Vec::new()),
             U::Maintenance(M::HashKV) => ("maintenance/hashkv", Vec::new()),
             U::Health(HealthMethod::Check | HealthMethod::List) => Request::default(),
-            // A tenant may not call these, whatever the message.
+            // Administrative calls. An empty message only reads, or is refused.
             U::Cluster(C::MemberAdd | C::MemberRemove | C::MemberUpdate | C::MemberPromote)
             | U::Maintenance(M::MoveLeader | M::Downgrade)
             | U::Mirror(R::Status | R::Begin | R::Write | R::WriteV2 | R::SetLeases | R::End)
@@ -218,10 +218,9 @@ impl Generator {
             I::Deletions => ("inspect/deletions", encode!(DeletionsRequest; with_backup: true)),
             I::Recover => ("inspect/recover", recover),
             I::Undo => ("inspect/undo", encode!(UndoRequest; revision: revision)),
-            // A tenant may not call these, whatever the message.
+            // Administrative calls. An empty message only reads, or is refused.
             I::Members | I::Resize | I::Activity | I::Backups => Request::default(),
             I::BackupPeriods | I::Clients | I::CloseClient | I::Watches => Request::default(),
-            I::Tenants | I::ChangeTenant | I::Jobs | I::ChangeJob => Request::default(),
         }
     }
 }

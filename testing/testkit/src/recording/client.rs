@@ -7,7 +7,6 @@ use crate::{Response, TIMEOUT, http};
 
 pub(super) struct Client {
     port: u16,
-    pub(super) host: String,
     /// The longest time from a request to the headers of its response.
     pub(super) max_latency: Duration,
 }
@@ -26,14 +25,13 @@ pub(super) struct Request<'a> {
 
 impl Client {
     pub(super) fn new(port: u16) -> Self {
-        Self { port, host: "127.0.0.1".to_owned(), max_latency: Duration::ZERO }
+        Self { port, max_latency: Duration::ZERO }
     }
 
     /// Sends a request on a new connection, and reads the response's headers.
     pub(super) fn send(&mut self, request: &Request) -> io::Result<Response> {
         let (method, target, port) = (request.method, &request.target, self.port);
-        let host = &self.host;
-        let mut text = format!("{method} {target} HTTP/1.1\r\nHost: {host}:{port}\r\n");
+        let mut text = format!("{method} {target} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\n");
         for (name, value) in &request.headers {
             text += &format!("{name}: {value}\r\n");
         }

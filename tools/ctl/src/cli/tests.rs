@@ -56,14 +56,14 @@ fn typo_suggestions_omit_hidden_commands_and_aliases() {
         ("snapshot svae", "'s'"),
         ("s restoer", "'restore'"),
         ("cluster rolout", "'rollout'"),
-        ("--user tenant cluster stauts", "'status'"),
+        ("--user snapshot cluster stauts", "'status'"),
     ] {
         let error = output(line);
         assert!(error.contains("unrecognized subcommand"), "{error}");
         assert!(!error.contains(hidden), "{error}");
     }
     assert!(output("stauts").contains("'status'"));
-    assert!(output("tenant restoer").contains("'restore'"));
+    assert!(output("backup stauts").contains("'status'"));
 }
 
 #[test]
@@ -107,4 +107,9 @@ fn restore_points_to_the_server_command() {
     let text = output("restore");
     assert!(text.contains("`quorate restore`"), "{text}");
     assert!(!text.contains("recover"), "{text}");
+}
+
+#[test]
+fn a_retired_flag_is_passed_on_to_the_program_of_a_lock() {
+    assert!(parse_line("lock name program --tenant other").is_ok());
 }

@@ -102,10 +102,8 @@ impl Changes {
         let print = context.print;
         match self.backup.location() {
             Some(location) => {
-                from_backup::read(context, location, move |backup| {
-                    read_backup(backup, &request, print)
-                })
-                .await
+                from_backup::read(location, move |backup| read_backup(backup, &request, print))
+                    .await
             }
             None => read_cluster(context, request).await,
         }

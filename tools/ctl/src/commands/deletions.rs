@@ -49,18 +49,14 @@ impl Deletions {
             filter: Some(self.filter.into()),
             limit: self.limit,
         };
-        let mut response = if let Some(location) = self.backup.location() {
+        let response = if let Some(location) = self.backup.location() {
             let flags = location.flags();
             let read = move |backup: &Backup| read_backup(backup, &request, &flags);
-            from_backup::read(context, location, read).await?
+            from_backup::read(location, read).await?
         } else {
             let client = with_min_timeout(&context.client, MIN_TIMEOUT).await?;
             Context { client, print: context.print }.inspect(request).await?
         };
-        if let Some(tenant) = &context.client.settings().tenant {
-            let flag = format!(" --tenant {}", quorate_proto::shell::quote(tenant));
-            (response.incidents.iter_mut()).for_each(|incident| incident.command += &flag);
-        }
         context.print.response(&response, |out| {
             (response.incidents.iter()).for_each(|incident| show(out, incident));
         })?;

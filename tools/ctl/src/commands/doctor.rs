@@ -1,9 +1,7 @@
 //! Collects the state of all members; [`checks`] finds what is wrong.
 
 pub(super) mod checks;
-mod jobs;
 mod migration;
-mod tenants;
 
 use std::time::SystemTime;
 
@@ -26,9 +24,8 @@ use checks::{Cluster, Finding, Member, NEEDS_QUORATE, finding};
 
 /// Diagnose problems and suggest fixes.
 ///
-/// Checks members, disks, clocks, certificates, quota, alarms, backups, tenants, security and
-/// configuration. Exits with 1 if there are problems. Also works on etcd clusters, with fewer
-/// checks.
+/// Checks members, disks, clocks, certificates, quota, alarms, backups, security and configuration.
+/// Exits with 1 if there are problems. Also works on etcd clusters, with fewer checks.
 #[derive(clap::Args)]
 pub(crate) struct Doctor {
     /// Checks to skip, such as `backups`.
@@ -49,15 +46,9 @@ impl Doctor {
             findings.push(finding("members", problem.replace('\n', "\n    "), action));
         }
         findings.extend(migration::check(client).await);
-        let (tenants, jobs) = tokio::join!(tenants::check(client), jobs::check(client));
-        findings.extend(tenants.into_iter().chain(jobs));
         findings.extend(client_certificates(client));
         findings.retain(|finding| !self.skip.iter().any(|check| check == finding.check));
-        let mut notes = checks::notes(&cluster);
-        if self.skip.iter().any(|check| check == "capacity") {
-            notes.clear();
-        }
-        notes.extend(cluster.moved_directories());
+        let notes: Vec<_> = cluster.moved_directories().collect();
         show(*print, &findings, &notes, skipped.as_deref())?;
         findings.is_empty().then_some(()).ok_or(Failure::exit(1))
     }

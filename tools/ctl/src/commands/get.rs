@@ -83,7 +83,7 @@ impl Get {
         };
         if let Some(location) = self.backup.location() {
             let read = move |backup: &Backup| read_backup(backup, request, self.rev);
-            return show(&from_backup::read(context, location, read).await?);
+            return show(&from_backup::read(location, read).await?);
         }
         request.revision = resolve(context, (&request.key, &request.range_end), self.rev).await?;
         if !self.stream {

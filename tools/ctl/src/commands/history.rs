@@ -53,7 +53,7 @@ impl History {
             Some(location) => {
                 let (key, before) = (Key::from(&bytes(&self.name)[..]), self.before);
                 let read = move |backup: &Backup| read_backup(backup, &key, before, limit + 1);
-                from_backup::read(context, location, read).await?
+                from_backup::read(location, read).await?
             }
             None => (self.read(context, limit + 1).await?, Vec::new()),
         };

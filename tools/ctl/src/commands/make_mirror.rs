@@ -89,7 +89,6 @@ impl MakeMirror {
         let (key, range_end) = open_range(bytes(&self.prefix), true);
         let range = RangeRequest { range_end: range_end.clone(), ..RangeRequest::of(key.clone()) };
         let rev = self.rev;
-        client.bind_tenant(0);
         let mut mirror = self.mirror(client.settings())?;
         let start_revision = match rev {
             ..=1 => mirror.copy(client, range).await? + 1,
@@ -143,7 +142,6 @@ impl MakeMirror {
             endpoints: destination.split(',').map(str::to_owned).collect(),
             server_name: None,
             token: String::new(),
-            tenant: None,
             user: self.dest_user,
             password: self.dest_password,
             cacert: self.dest_cacert,

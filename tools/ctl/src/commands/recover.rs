@@ -167,7 +167,7 @@ impl Recover {
 
     async fn find(&self, context: &Context, search: Search) -> Result<Findings, Failure> {
         if let Some(location) = self.backup.location() {
-            return from_backup::read(context, location, |backup| search.in_backup(backup)).await;
+            return from_backup::read(location, |backup| search.in_backup(backup)).await;
         }
         let client = with_min_timeout(&context.client, MIN_TIMEOUT).await?;
         let context = Context { client, print: context.print };

@@ -27,11 +27,6 @@ pub(crate) enum Snapshot {
     Save {
         /// Output file (appears only once the snapshot is complete).
         file: Option<PathBuf>,
-        /// Save only the default store.
-        ///
-        /// If the cluster has tenants, either this flag or --tenant is required.
-        #[arg(long)]
-        default_store: bool,
     },
     /// Show information about a snapshot file.
     #[command(disable_help_flag = true)]
@@ -73,9 +68,7 @@ impl Snapshot {
     }
 
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let Self::Save { file, default_store } = self else {
-            unreachable!("the other commands run locally")
-        };
+        let Self::Save { file } = self else { unreachable!("the other commands run locally") };
         let file = required(file, "snapshot save expects one argument <filename>")?;
         let part = file.with_added_extension("part");
         // A killed command may have left a partial file, perhaps with other permissions.
@@ -85,9 +78,8 @@ impl Snapshot {
         let out = out.map_err(|error| {
             Failure::interrupted(format!("could not open {} ({error})", part.display()))
         })?;
-        let saved = save(context, default_store, out)
-            .await
-            .and_then(|version| publish(&part, &file).map(|()| version));
+        let saved =
+            save(context, out).await.and_then(|version| publish(&part, &file).map(|()| version));
         if saved.is_err() {
             // An incomplete file is useless, and the error is reported below.
             let _ = std::fs::remove_file(&part);
@@ -104,15 +96,11 @@ impl Snapshot {
 
 /// Writes the snapshot to `out`, and verifies its checksum. Returns the storage version, which is
 /// empty before etcd 3.6.
-async fn save(context: &Context, default_store: bool, out: File) -> Result<String, Failure> {
+async fn save(context: &Context, out: File) -> Result<String, Failure> {
     let rpc = async |connection| {
         let client = MaintenanceClient::new(connection);
         let mut client =
             client.max_decoding_message_size(context.client.settings().receive_limit());
-        if default_store {
-            let request = SnapshotRequest::of(SnapshotRequest::DEFAULT_STORE);
-            return client.snapshot(request).await;
-        }
         client.snapshot(SnapshotRequest {}).await
     };
     let mut responses = context.client.call(rpc, true).await?;

@@ -3,30 +3,20 @@
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{TryFutureExt as _, stream};
-use quorate_client::{Client, Error, Settings, Watcher};
+use quorate_client::{Client, Error, Watcher};
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchCreateRequest, WatchResponse,
 };
 
-use super::errors::{Program, settings_error};
+use super::errors::{advice, error_text, request_error, settings_error};
 use super::snapshot::download;
 use crate::host::{Cluster, Snapshot, Watch};
 use crate::request::{Request, Response, with_requests};
 use crate::stop::{RequestError, Stop};
 
-/// A cluster that `program` has connected to.
 pub(super) struct RemoteCluster {
     pub(super) client: Client,
-    pub(super) program: Program,
-}
-
-impl RemoteCluster {
-    /// Creates another client for the same program.
-    fn with_settings(&self, settings: Settings) -> Result<Box<dyn Cluster>, String> {
-        let client = Client::new(settings).map_err(settings_error)?;
-        Ok(Box::new(Self { client, program: self.program }))
-    }
 }
 
 impl Cluster for RemoteCluster {
@@ -40,8 +30,7 @@ impl Cluster for RemoteCluster {
                 match request {
                     $(Request::$name(request) => Box::pin(async move {
                         let response = self.client.request(request, is_repeatable).await;
-                        let response = response.map_err(|error| self.program.request_error(error));
-                        Ok(Box::new(response?) as Response)
+                        Ok(Box::new(response.map_err(request_error)?) as Response)
                     }),)*
                 }
             };
@@ -55,7 +44,7 @@ impl Cluster for RemoteCluster {
         request: http::Request<String>,
     ) -> LocalBoxFuture<'a, Result<http::Response<Bytes>, String>> {
         let response = self.client.http(endpoint, request);
-        Box::pin(response.map_err(|error| self.program.error_text(&error)))
+        Box::pin(response.map_err(|error| error_text(&error)))
     }
 
     fn watch(&self, start_revision: i64) -> Box<dyn Watch + '_> {
@@ -66,14 +55,14 @@ impl Cluster for RemoteCluster {
             start_revision,
             ..WatchCreateRequest::default()
         });
-        Box::new(RemoteWatch { watcher, program: self.program })
+        Box::new(RemoteWatch { watcher })
     }
 
     fn snapshot<'a>(
         &'a self,
         on_progress: &'a dyn Fn(),
     ) -> LocalBoxFuture<'a, Result<Snapshot, Stop>> {
-        Box::pin(download(&self.client, self.program, on_progress))
+        Box::pin(download(&self.client, on_progress))
     }
 
     fn renew<'a>(
@@ -88,13 +77,8 @@ impl Cluster for RemoteCluster {
     }
 
     fn duplicate(&self) -> Result<Box<dyn Cluster>, String> {
-        self.with_settings(self.client.settings().clone())
-    }
-
-    fn select(&self, job: Option<u64>) -> Result<Box<dyn Cluster>, String> {
-        let mut settings = self.client.settings().clone();
-        (settings.tenant, settings.job) = (None, job);
-        self.with_settings(settings)
+        let client = Client::new(self.client.settings().clone()).map_err(settings_error)?;
+        Ok(Box::new(Self { client }))
     }
 
     fn endpoints(&self) -> &[String] {
@@ -109,17 +93,16 @@ impl Cluster for RemoteCluster {
 
 struct RemoteWatch {
     watcher: Watcher,
-    program: Program,
 }
 
 impl Watch for RemoteWatch {
     fn next(&mut self) -> LocalBoxFuture<'_, Result<WatchResponse, String>> {
         Box::pin(async move {
             let response = self.watcher.next().await;
-            let mut response = response.map_err(|error| self.program.error_text(&error))?;
+            let mut response = response.map_err(|error| error_text(&error))?;
             if response.canceled {
                 let error = Error::of_cancel_reason(&response.cancel_reason);
-                response.cancel_reason += self.program.advice(&error);
+                response.cancel_reason += advice(&error);
             }
             Ok(response)
         })

@@ -12,22 +12,15 @@ impl Migrate {
     /// How to connect to etcd.
     pub(super) fn source(&self) -> Settings {
         let files = [&self.from_cacert, &self.from_cert, &self.from_key];
-        Settings {
-            tenant: self.from_tenant.clone(),
-            ..self.settings(self.source_urls(), self.from_user.as_ref(), files)
-        }
+        self.settings(self.source_urls(), self.from_user.as_ref(), files)
     }
 
     /// How to connect to the new cluster.
     pub(super) fn target(&self) -> Settings {
         let files = [&self.to_cacert, &self.to_cert, &self.to_key];
-        let is_tenant = self.target_tenant().is_some();
-        let has_same_users = !self.without_auth && self.prefix.is_none() && !is_tenant;
+        let has_same_users = !self.without_auth && self.prefix.is_none();
         let copied = self.from_user.as_ref().filter(|_| has_same_users);
-        Settings {
-            tenant: self.to_tenant.clone(),
-            ..self.settings(&self.to, self.to_user.as_ref().or(copied), files)
-        }
+        self.settings(&self.to, self.to_user.as_ref().or(copied), files)
     }
 
     /// The settings of a client. `user` may contain the password.

@@ -17,8 +17,8 @@ pub(super) const MAX_FINDINGS: usize = 100;
 /// A metric of the new cluster, the metric of its limit, what it measures, and the flag.
 const CAPACITIES: [[&str; 4]; 3] = [
     [
-        "quorate_default_store_bytes",
-        "quorate_default_store_quota_bytes",
+        "etcd_mvcc_db_total_size_in_bytes",
+        "etcd_server_quota_backend_bytes",
         "the data",
         "--quota-backend-bytes",
     ],

@@ -13,7 +13,7 @@ use quorate_proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthUserGrantRoleRequest, CompactionRequest,
     LeaseRevokeRequest,
 };
-use quorate_proto::inspect::TenantsRequest;
+use quorate_proto::mirrorpb::FreezeRequest;
 use quorate_testkit::grpc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -109,8 +109,8 @@ fn errors_have_a_kind_and_a_reason() -> Result<(), Error> {
         assert_eq!(cause(guesser.put("k", "v").await), refused(Reason::LoginFailed));
 
         let root = builder(&member).user("root", PASSWORD).build()?;
-        let tenants = root.read(TenantsRequest { name: "a".into() }).await;
-        assert_eq!(cause(tenants), refused(Reason::TenantNotFound));
+        let frozen = root.write(FreezeRequest {}).await;
+        assert_eq!(cause(frozen), refused(Reason::NotMirror));
 
         let first = root.put("k", "1").await?;
         let (revision, physical) = (root.put("k", "2").await?, false);

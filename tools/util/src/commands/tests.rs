@@ -66,7 +66,7 @@ fn an_export_changes_nothing_in_the_data_directory() {
         let file = std::fs::File::options().write(true).open(file).unwrap();
         file.set_modified(UNIX_EPOCH).unwrap();
     }
-    export(&act_as_owner(&data_dir).unwrap(), None, &parent.path().join("exported")).unwrap();
+    export(&act_as_owner(&data_dir).unwrap(), &parent.path().join("exported")).unwrap();
     assert_eq!(files(), before);
     for file in before {
         let modified = file.metadata().unwrap().modified().unwrap();
@@ -144,7 +144,7 @@ fn both_restore_commands_accept_a_snapshot_and_check_its_hash() {
 /// the compacted one.
 fn restore_sample(flags: &[&str]) -> Result<(u64, u64, i64), String> {
     let (id, state_machine) = run_restore(&[&["restore", "--from", SNAPSHOT], flags].concat())?;
-    let store = state_machine.default_store();
+    let store = state_machine.store();
     Ok((id, store.revision().get(), store.compacted()))
 }
 
@@ -162,7 +162,7 @@ fn only_quorate_restore_bumps_the_revision_by_default() {
     }
     for command in [&["util", "import"][..], &["util", "snapshot", "restore"]] {
         let (_, state_machine) = run_restore(&[command, &[SNAPSHOT]].concat()).unwrap();
-        assert_eq!(state_machine.default_store().revision().get(), 6);
+        assert_eq!(state_machine.store().revision().get(), 6);
     }
 }
 
@@ -189,7 +189,7 @@ fn leased_keys_of_a_snapshot_can_be_left_out() {
     for bump in ["--bump-revision=0", "--bump-revision=1"] {
         let args = ["restore", "--from", SNAPSHOT, bump, "--without-leased-keys"];
         let (_, state_machine) = run_restore(&args).unwrap();
-        let has = |key| state_machine.default_store().live_version(key).is_some();
+        let has = |key| state_machine.store().live_version(key).is_some();
         assert_eq!([has(b"a"), has(b"c")], [true, false]);
     }
 }
@@ -214,4 +214,13 @@ fn restore_rejects_a_missing_source_and_flags_that_do_not_apply() {
 fn only_a_count_of_one_is_singular() {
     let texts = [0, 1, 2].map(|number| count(number, "key"));
     assert_eq!(texts, ["0 keys", "1 key", "2 keys"]);
+}
+
+#[test]
+fn the_retired_flag_of_an_export_is_refused() {
+    for flag in ["--tenant=a", "--tenant"] {
+        let command = Util::try_parse_from(["util", "export", "data", "file", flag]).unwrap();
+        let error = execute(&command.command, Util::command).unwrap_err();
+        assert!(error.to_string().ends_with(TENANTS_REMOVED), "{error}");
+    }
 }

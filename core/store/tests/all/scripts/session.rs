@@ -141,14 +141,9 @@ impl Session {
 
 fn counts(state: &ReplicatedState) -> (u64, usize, Vec<u32>, String) {
     let segments = (0..100).filter(|&segment| state.bytes_by_segment().contains_key(&segment));
-    let changes: Vec<_> = state.default_store().changes(Revision::ZERO).collect();
+    let changes: Vec<_> = state.store().changes(Revision::ZERO).collect();
     let changes = format!("{changes:?}");
-    (
-        state.default_store().live_bytes(),
-        state.default_store().key_count(),
-        segments.collect(),
-        changes,
-    )
+    (state.store().live_bytes(), state.store().key_count(), segments.collect(), changes)
 }
 
 fn history(world: &World, from: Revision) -> String {
@@ -204,7 +199,7 @@ fn show(world: &World, what: &str) -> Result<String, String> {
         "users" => write!(out, "{}", users::show(store.auth())),
         "alarms" => store.alarms().iter().try_for_each(|(alarm, by)| match by {
             AlarmBy::Client => writeln!(out, "{alarm:?}"),
-            AlarmBy::Member | AlarmBy::Quota => writeln!(out, "{alarm:?} by itself"),
+            AlarmBy::Member => writeln!(out, "{alarm:?} by itself"),
         }),
         _ => return Err(format!("what is {what:?}?\n")),
     };

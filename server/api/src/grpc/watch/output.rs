@@ -6,13 +6,13 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use quorate_auth::{Caller, Identities};
+use quorate_net::MemoryCharge;
 use quorate_node::IdentifyError;
 use quorate_node::metrics::{Call, Metrics};
 use quorate_proto::etcdserverpb::{ResponseHeader, WatchResponse};
-use quorate_scheduler::MemoryCharge;
 use quorate_store::auth::Refusal;
 use quorate_store::{Auth, Requester, ValueError};
-use quorate_stream::{Content, CreateError, Event, EventSource, NO_WATCHER, Output, Response};
+use quorate_stream::{Content, CreateError, Event, EventSource, Output, Response};
 use tonic::Status;
 
 use crate::grpc::event::EventCache;
@@ -21,8 +21,6 @@ use crate::grpc::{encode, status, unary};
 
 /// An event of at least this many bytes is not copied: streams share its buffer.
 const SHARED_BYTES: usize = 4 << 10;
-/// A stream of a tenant may hold this many bytes of events, however full its account is.
-const SHORT_BYTES: u64 = 64 << 10;
 
 /// The output of one step of a stream.
 pub(super) struct Encoder<'a> {
@@ -45,12 +43,10 @@ pub(super) struct Outgoing {
     added: (u64, usize, usize),
     /// The length of a message that no client accepts. Nothing is added after it.
     oversized: Option<usize>,
-    /// For a client of a tenant: `bytes` and `unsent_bytes`.
+    /// Counts `bytes` and `unsent_bytes` as memory of the connection.
     charge: MemoryCharge,
     /// Events that the stream has encoded, but not added yet.
     unsent_bytes: usize,
-    /// Why the charge could not grow.
-    refusal: Option<Status>,
 }
 
 impl Encoder<'_> {
@@ -94,16 +90,9 @@ impl Output for Encoder<'_> {
     }
 
     fn reserve(&mut self, bytes: usize) -> bool {
-        let out = &mut *self.out;
-        let total_bytes = (out.bytes + bytes) as u64;
-        // Stalled streams must not end those with short events.
-        if total_bytes <= SHORT_BYTES || out.charge.try_set(total_bytes).is_ok() {
-            out.unsent_bytes = bytes;
-        } else {
-            (out.unsent_bytes, out.refusal) =
-                (0, Some(no_room(total_bytes, out.charge.max_bytes())));
-        }
-        out.refusal.is_none()
+        self.out.unsent_bytes = bytes;
+        self.out.update_charge();
+        true
     }
 
     fn response_bytes(&self, response: Response<'_>) -> usize {
@@ -140,10 +129,8 @@ impl Outgoing {
         self.bytes == 0
     }
 
-    /// Returns Go's gRPC error if a message was longer than any client accepts, or why a
-    /// tenant has no room for more events.
-    pub(super) fn check(&mut self) -> Result<(), Status> {
-        self.refusal.take().map_or(Ok(()), Err)?;
+    /// Returns Go's gRPC error if a message was longer than any client accepts.
+    pub(super) fn check(&self) -> Result<(), Status> {
         self.oversized.map_or(Ok(()), |len| Err(too_long(len)))
     }
 
@@ -163,19 +150,6 @@ impl Outgoing {
         let (messages, bytes, events) = std::mem::take(&mut self.added);
         call.sent(messages, bytes);
         call.metrics.events_sent.add(events as u64);
-    }
-
-    /// Adds the response to a request for a watcher that was not passed to the stream.
-    pub(super) fn refuse(&mut self, header: Option<ResponseHeader>, reason: &Status) {
-        let head = WatchResponse {
-            header,
-            watch_id: NO_WATCHER,
-            created: true,
-            canceled: true,
-            cancel_reason: status::go_error_text(reason),
-            ..WatchResponse::default()
-        };
-        self.add(&head, &[]);
     }
 
     /// Adds a message: `head`, followed by `events`.
@@ -217,20 +191,6 @@ impl Outgoing {
             self.chunks.push_back(buffer.freeze());
         }
     }
-}
-
-/// The status of a stream whose tenant has no memory for `bytes` of events.
-fn no_room(bytes: u64, max_bytes: u64) -> Status {
-    // The connections use a part, so a revision near the limit would be retried in vain.
-    if bytes > max_bytes / 4 * 3 {
-        return Status::resource_exhausted(format!(
-            "the events in a single revision exceed the tenant's limit of {} MiB: watch without \
-             prev_kv, or start from a later revision",
-            max_bytes >> 20
-        ));
-    }
-    // Clients resume their watches after this code.
-    Status::unavailable("the tenant's watches have too many unread events: try again later")
 }
 
 /// etcd's `cancel_reason` for a watcher that was not created.

@@ -13,21 +13,20 @@ use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame};
 use quorate_auth::Caller;
 use quorate_metrics::Open;
-use quorate_net::PacedWaker;
+use quorate_net::{MemoryCharge, PacedWaker};
+use quorate_node::Waits;
 use quorate_node::metrics::{Call, Metrics};
-use quorate_node::{Unavailable, Waits};
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
-use quorate_scheduler::MemoryCharge;
-use quorate_store::{KeyRange, ReadError, Revision};
+use quorate_store::{KeyRange, Revision};
 use quorate_stream::{Create, Next, Request, WatchLimits, WatchStream};
 use tokio::time::{Instant, Interval, MissedTickBehavior, timeout};
 use tonic::Status;
 
 use super::output::{Encoder, Outgoing};
 use crate::grpc::messages::Messages;
-use crate::grpc::{StoreApi, limits, status, unary};
+use crate::grpc::{Api, limits, status, unary};
 
 /// Longest wait for the leader before a progress request gets the revision of this member.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(50);
@@ -36,7 +35,7 @@ type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// Response body of a Watch call.
 pub(in crate::grpc) struct WatchBody {
-    api: StoreApi,
+    api: Api,
     stream: WatchStream,
     /// For events.
     waker: PacedWaker,
@@ -61,7 +60,7 @@ pub(in crate::grpc) struct WatchBody {
 
 impl WatchBody {
     pub(super) fn new(
-        api: StoreApi,
+        api: Api,
         call: Call<Arc<Metrics>>,
         caller: Caller,
         requests: Messages<WatchRequest>,
@@ -93,18 +92,13 @@ impl WatchBody {
             let mut encoder = Encoder::new(&self.api, &self.caller, &mut self.out);
             let waker = context.waker().clone();
             // A last progress notification lets the client resume from a recent revision.
-            (self.api.node.reader()).view_inactive_in_poll(context, |store| {
+            (self.api.node.reader()).view_in_poll(context, |store| {
                 (self.stream).report_final_progress(store, &waker, &mut encoder);
             });
             return Err(status);
         }
         loop {
-            // A limit rejects only the new watch. The stream's other watches continue.
-            if let Some(refusal) = self.poll_request(context)? {
-                let header = self.api.latest_header();
-                self.out.refuse(header, &status::unavailable(refusal));
-                return Ok(Next::Yield);
-            }
+            self.poll_request(context)?;
             self.poll_timers(context);
             let next = match self.stream.poll(self.waker.get(context)) {
                 Next::Step => self.step(context)?,
@@ -116,32 +110,18 @@ impl WatchBody {
         }
     }
 
-    /// Passes the next request to the stream, or returns why a tenant may not create its watch.
-    fn poll_request(&mut self, context: &mut Context<'_>) -> Result<Option<Unavailable>, Status> {
+    /// Passes the next request to the stream.
+    fn poll_request(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
         if self.stream.accepts_request()
             && let Some(requests) = &mut self.requests
             && let Poll::Ready(message) = requests.poll_next(context)
         {
             match message.transpose()? {
-                Some(message) => match self.admit(&message) {
-                    Ok(()) => self.stream.request(request(message)),
-                    Err(refusal) => return Ok(Some(refusal)),
-                },
+                Some(message) => self.stream.request(request(message)),
                 None => self.requests = None,
             }
         }
-        Ok(None)
-    }
-
-    fn admit(&mut self, message: &WatchRequest) -> Result<(), Unavailable> {
-        match &message.request_union {
-            Some(RequestUnion::CreateRequest(create)) => {
-                let key_bytes = create.key.len() + create.range_end.len();
-                self.api.admit_watch(key_bytes)?;
-                self.api.node.scope().meter.grow(&mut self.watcher_charge, key_bytes as u64)
-            }
-            _ => Ok(()),
-        }
+        Ok(())
     }
 
     fn poll_timers(&mut self, context: &mut Context<'_>) {
@@ -179,9 +159,7 @@ impl WatchBody {
         self.out.check()?;
         match stepped {
             Poll::Ready(Ok(next)) => Ok(next),
-            Poll::Ready(Err(ReadError::Value(error))) => Err(status::value(error)),
-            // The store is closed. `over` ends the stream, after a last progress notification.
-            Poll::Ready(Err(ReadError::Refused(_))) => Ok(Next::Wait),
+            Poll::Ready(Err(error)) => Err(status::read(error)),
             // The reader wakes the task when a value is loaded, or a quarantine has ended.
             Poll::Pending => Ok(Next::Wait),
         }
@@ -189,7 +167,7 @@ impl WatchBody {
 }
 
 impl<'a> Encoder<'a> {
-    fn new(api: &'a StoreApi, caller: &'a Caller, out: &'a mut Outgoing) -> Self {
+    fn new(api: &'a Api, caller: &'a Caller, out: &'a mut Outgoing) -> Self {
         Self {
             identities: api.node.logins().identities(),
             caller,

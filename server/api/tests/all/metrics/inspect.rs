@@ -1,5 +1,6 @@
 //! The Inspect service: members, clients, watches, and the space and history of keys.
 
+use futures_util::future::join_all;
 use quorate_proto::authpb::{Permission, permission::Type};
 use quorate_proto::etcdserverpb::{
     WatchCreateRequest, auth_client::AuthClient, kv_client::KvClient, request_op,
@@ -207,6 +208,25 @@ fn names_are_listed_in_pages() {
 }
 
 #[test]
+fn calls_that_collect_their_response_wait_for_each_other() {
+    block_on(async {
+        let member = Member::start().await;
+        let channel = member.channel().await;
+        KvClient::new(channel.clone()).put(put("k", "v")).await.expect("a put");
+        // The client's library closes a connection with many small unread responses.
+        for _ in 0..20 {
+            let calls = (0..20).map(async |_| {
+                InspectClient::new(channel.clone()).names(NamesRequest::default()).await
+            });
+            for response in join_all(calls).await {
+                assert_eq!(response.expect("names").into_inner().names, ["k"]);
+            }
+        }
+        member.stop().await;
+    });
+}
+
+#[test]
 fn space_and_writes_are_summed_by_prefix() {
     block_on(async {
         let member = Member::start().await;
@@ -235,7 +255,7 @@ fn space_and_writes_are_summed_by_prefix() {
         ];
         assert_eq!(response.groups, expected);
         let total = response.total.expect("a total");
-        let quota_bytes = member.node.reader().view(|store| store.live_bytes()).await.unwrap();
+        let quota_bytes = member.node.reader().view(|store| store.live_bytes()).await;
         assert_eq!((total.keys, total.total_bytes as u64), (3_002, quota_bytes));
 
         let request = UsageRequest { prefix: "/many/".into(), limit: 7, ..UsageRequest::default() };

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::cluster::Cluster;
 use crate::metrics::client::HttpClient as _;
 use quorate_embedded::{Member, block_on};
-use quorate_store::{Operation, Requester};
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/metrics.md");
 
@@ -23,10 +22,6 @@ async fn exported() -> BTreeMap<String, String> {
     secured.fetch("GET /v2/keys/a").await;
     let put = secured.send_json("POST /v3/kv/put", r#"{"key":"YQ=="}"#).await;
     assert_eq!(put.status, 200, "{}", put.body);
-    let tenant = quorate_store::tenant::Change::Create(quorate_store::tenant::Tenant::new(1, "a"));
-    let (proposer, create) = (secured.node.proposer(), Operation::Tenant(tenant));
-    let created = proposer.propose(&Requester::Member, create).await;
-    assert!(created.is_ok_and(|outcome| outcome.result.is_ok()));
     let scrapes = [
         cluster.members[leader]
             .scrape_until(|scrape| scrape.all("etcd_network_active_peers", &[]) == [1.0, 1.0])

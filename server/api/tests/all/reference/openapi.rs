@@ -93,7 +93,7 @@ fn failure(schema: Value) -> Value {
     json!({
         "description": "An error. The HTTP status follows from its gRPC code.",
         "headers": {"quorate-reason": {"schema": {"type": "string"},
-            "description": "A stable name for some errors, such as TENANT_NOT_FOUND."}},
+            "description": "A stable name for some errors, such as INVALID_TOKEN."}},
         "content": content(schema),
     })
 }

@@ -1,7 +1,7 @@
 //! The v3 client: proposes commands to the node, and reads its store.
 
 use bytes::Bytes;
-use quorate_node::{Node, StoreClosed};
+use quorate_node::Node;
 use quorate_store::command::{Blob, DeleteRange, Op, Operation, Put, Range, Txn};
 use quorate_store::{
     KeyKind, KeyRange, KeyValue, Outcome, Reply, Requester, Revision, Store, Values,
@@ -65,8 +65,10 @@ fn txn(request: &str) -> Txn {
 
 /// The log of a test is in memory, so reading its values does not fail.
 async fn print(node: &Node, text: impl Fn(&Store, &dyn Values) -> String) -> String {
-    let read = node.reader().read(|store, values| Ok::<_, StoreClosed>(text(store, values)));
-    read.await.expect("the default store is never closed")
+    let read =
+        node.reader().read(|store, values| Ok::<_, std::convert::Infallible>(text(store, values)));
+    let Ok(text) = read.await;
+    text
 }
 
 fn get(store: &Store, values: &dyn Values, request: &str) -> String {

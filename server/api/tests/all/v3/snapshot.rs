@@ -154,7 +154,7 @@ fn a_snapshot_restored_here_loses_nothing() {
         restored.stop().await;
     });
     // An offline export must write the same bytes.
-    let export = UtilCommand::Export { data_dir, tenant: None, file: before.clone() };
+    let export = UtilCommand::Export { data_dir, file: before.clone() };
     assert!(quorate_util::execute(&export, clap::Command::default).expect("the command succeeds"));
     let read = |path: &PathBuf| std::fs::read(path).unwrap();
     assert!(read(&before) == read(&again), "export and Snapshot write alike");

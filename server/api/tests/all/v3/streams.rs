@@ -204,6 +204,22 @@ fn open_streams_fail_when_the_member_stops() {
 }
 
 #[test]
+fn idle_watcher_learns_the_last_revision_before_its_stream_ends() {
+    block_on(async {
+        let member = Member::start().await;
+        let request = WatchCreateRequest { progress_notify: true, ..creation() };
+        let (_requests, mut responses) = watch(&member, request, LONG).await;
+        assert!(next(&mut responses).await.created);
+        put(&member, "elsewhere").await;
+        member.stop().await;
+        let progress = next(&mut responses).await;
+        assert_eq!(progress.header.expect("a header").revision, 2);
+        assert!(progress.events.is_empty());
+        responses.message().await.expect_err("the end");
+    });
+}
+
+#[test]
 fn unknown_method_is_unimplemented() {
     block_on(async {
         let member = Member::start().await;

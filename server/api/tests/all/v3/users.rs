@@ -18,6 +18,7 @@ use quorate_proto::v3electionpb::LeaderRequest;
 use quorate_proto::v3lockpb::lock_client::LockClient;
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
 use quorate_testkit::grpc::{self, by, log_in};
+use quorate_testkit::http;
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
@@ -388,6 +389,29 @@ fn a_refused_stream_has_its_status_in_the_first_header_block() {
         let response = opened.expect("a stream").into_inner().message().await;
         let reason = response.expect("open").expect("a response").cancel_reason;
         assert!(reason.ends_with("invalid auth token"), "{reason}");
+        member.stop().await;
+    });
+}
+
+/// The console decides by these reasons.
+#[test]
+fn the_gateway_sends_the_reason_of_an_error_as_a_header() {
+    block_on(async {
+        let member = Member::start_with(|config| config.member.logins = cheap(TokenKind::Simple));
+        let member = member.await;
+        enable(&mut AuthClient::new(member.channel().await)).await;
+        let expired = "Authorization: expired.1\r\n";
+        let key = r#"{"key": "aw=="}"#;
+        for (headers, line, request, reason) in [
+            ("", "POST /v3/kv/range", key, "NO_USER"),
+            (expired, "POST /v3/kv/range", key, "INVALID_TOKEN"),
+            // A stream, and a service that drops the code.
+            (expired, "POST /v3/maintenance/snapshot", "{}", "INVALID_TOKEN"),
+            (expired, "POST /v3/lock/unlock", key, "INVALID_TOKEN"),
+        ] {
+            let response = http::fetch(member.client.address, line, headers, request).await;
+            assert_eq!(response.header("quorate-reason"), Some(reason), "{line}: {response}");
+        }
         member.stop().await;
     });
 }

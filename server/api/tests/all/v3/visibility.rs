@@ -95,7 +95,7 @@ fn nospace_alarm_is_raised_before_the_write_is_refused() {
         let outcome = member.node.proposer().propose(&Requester::Member, operation).await;
         assert!(outcome.unwrap().result.is_err());
         let reader = member.node.reader();
-        assert!(reader.view(|store| store.is_raised(AlarmKind::NoSpace)).await.unwrap());
+        assert!(reader.view(|store| store.is_raised(AlarmKind::NoSpace)).await);
         member.stop().await;
     });
 }

@@ -29,7 +29,7 @@ pub(crate) struct Observation {
     pub is_leader_lost: bool,
     /// The members in its state, by id.
     pub members: BTreeMap<u64, MemberInfo>,
-    /// The alarms of the default store.
+    /// The raised alarms.
     pub alarms: BTreeSet<Alarm>,
     /// Whether the link to each peer is up.
     pub links: BTreeMap<u64, bool>,

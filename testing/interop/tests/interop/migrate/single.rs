@@ -89,32 +89,12 @@ fn assert_contains(text: &str, part: &str) {
 }
 
 #[test]
-fn an_etcd_moves_into_a_tenant_and_back() {
+fn a_prefix_of_an_etcd_is_copied_and_etcd_stays_writable() {
     let pair = Pair::start(&[], &[]);
-    let in_tenant = |args: &[&str]| pair.new.ctl(&[&["--tenant=a"], args].concat()).success();
-    for name in ["a", "part"] {
-        pair.new.ctl(&["tenant", "create", name]).success();
-    }
     pair.old.put_leased("/part/leased", 7, 600);
     pair.old.put("key", "old");
-    pair.migrate("--to-tenant=part --prefix=/part/ --cut-over").success();
-    let keys = pair.new.ctl(&["--tenant=part", "get", "", "--prefix", "--keys-only"]);
+    pair.migrate("--prefix=/part/ --cut-over").success();
+    let keys = pair.new.ctl(&["get", "", "--prefix", "--keys-only"]);
     assert_eq!(keys.success().trim(), "/part/leased");
-
-    pair.migrate("--to-tenant=a --cut-over").success();
-    assert!(in_tenant(&["get", "key"]).contains("old"));
-    assert!(!is_writable(&pair.old) && pair.new.revision() == 1);
-    pair.migrate("--to-tenant=a --confirm-switch").success();
-    in_tenant(&["put", "key", "new"]);
-    pair.migrate("--to-tenant=a --back --cut-over").success();
-    assert_eq!(pair.old.get("key").as_deref(), Some("new"));
-}
-
-#[test]
-fn a_return_of_the_default_store_says_that_tenants_stay() {
-    let pair = Pair::start(&[], &[]);
-    pair.migrate("--cut-over").success();
-    pair.new.ctl(&["tenant", "create", "a"]).success();
-    let output = pair.migrate("--back --cut-over").success();
-    assert!(output.contains("still serves 1 tenant:"), "{output}");
+    assert!(is_writable(&pair.old) && is_writable(&pair.new));
 }

@@ -17,8 +17,7 @@ const EVERYTHING: &str = "auth.tls.enabled=true,auth.tls.clientCertAuth=true,\
     backup.encryptionSecret=key,migration.from=http://old:2379,migration.tlsSecret=old,\
     metrics.serviceMonitor.enabled=true,metrics.prometheusRule.enabled=true,\
     metrics.dashboard.enabled=true,podAntiAffinityPreset=hard,image.pullSecrets={registry},\
-    tenants[0].name=a,tenantDomain=example.net,networkPolicy.enabled=true,\
-    networkPolicy.allowExternal=false";
+    networkPolicy.enabled=true,networkPolicy.allowExternal=false";
 
 fn helm(arguments: &[&str]) -> Output {
     let [programs] = needs([HELM]);
@@ -41,11 +40,9 @@ fn assert_contains(text: &str, parts: &[&str]) {
 }
 
 #[test]
-fn each_tenant_is_a_line_for_quoratectl() {
-    let values = "tenants[0].name=a,tenants[1].name=b,tenants[1].open=true,\
-        tenants[1].limits.max-keys=20000000,tenants[1].limits.quota-bytes=1GiB";
-    let lines = "    a\n    b --open --max-keys=20000000 --quota-bytes=1GiB\n";
-    assert_contains(&render("tenants", values), &[lines, "tenant, apply"]);
+fn retired_tenant_values_are_an_error() {
+    let text = helm(&["template", "n", CHART, "--set=preview=true,tenants[0].name=a"]).failure();
+    assert_contains(&text, &["commit 1fee46a0"]);
 }
 
 #[test]
@@ -238,7 +235,7 @@ fn all_jobs_are_small_and_have_a_deadline_and_annotations() {
     let values = format!(
         "{EVERYTHING},migration.step=cutOver,resources.requests.memory=28Gi,jobs.podAnnotations.a=b"
     );
-    for file in ["resize", "rollout", "tenants", "migration", "test"] {
+    for file in ["resize", "rollout", "migration", "test"] {
         let job = render(file, &values);
         assert_contains(&job, &["activeDeadlineSeconds", "32Mi", r#""a":"b""#]);
         assert!(!job.contains("28Gi"), "{job}");

@@ -15,6 +15,14 @@ fn the_guide_to_kubernetes_works() {
 }
 
 #[test]
+fn two_releases_are_separate_clusters() {
+    let page = "docs/guide/many-clusters.md";
+    let text = fs::read_to_string(root().join(page)).unwrap();
+    let (_, helm_section) = text.split_once("\n## With Helm").unwrap();
+    Node::start(Dns::Uncached).check_text(page, helm_section);
+}
+
+#[test]
 fn a_parent_chart_reaches_it_by_the_names_of_bitnami() {
     let node = Node::start(Dns::Uncached);
     // The parent's hooks write through the Service and to each pod, with TLS and the password.
@@ -68,19 +76,6 @@ fn read_replicas_serve_behind_their_own_service() {
     assert!(release.ctl(1, "get key").contains("value"));
     release.upgrade("--reuse-values --set=readReplicas=3");
     assert_eq!(ctl("cluster status").matches("read replica").count(), 3);
-}
-
-#[test]
-fn tenants_are_created_and_changed_but_never_deleted() {
-    let node = Node::start(Dns::Uncached);
-    let values = "--set=auth.tls.enabled=true,tenantDomain=example.net \
-        --set='tenants[0].name=shop,tenants[1].name=ci,tenants[1].open=true'";
-    let release = Release::install(&node, values);
-    release.ctl(0, "--tenant=shop put key value");
-    release.upgrade(r#"--set-json='tenants=[{"name": "ci", "limits": {"max-keys": 7777777}}]'"#);
-    let ci = release.ctl(1, "tenant show ci");
-    assert!(ci.contains("7777777") && !ci.contains("open"), "{ci}");
-    assert!(release.ctl(2, "--tenant=shop get key").contains("value"));
 }
 
 #[test]

@@ -10,7 +10,7 @@ fn deferred_syncs_are_complete_after_the_idle_mark() {
     let (mut journal, _) = Journal::open(disk.clone(), directory, config, None).unwrap();
     journal.defer_syncs();
     for revision in 1..=500 {
-        let value = CopiedValue { store: 0, key: "k".into(), revision, data: vec![7; 99].into() };
+        let value = CopiedValue { key: "k".into(), revision, data: vec![7; 99].into() };
         journal.append_copies(&[value], &mut Vec::new()).unwrap();
         journal.sync().unwrap();
     }

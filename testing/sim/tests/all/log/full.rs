@@ -16,7 +16,7 @@ fn writes_use_up_the_reserve_although_the_disk_reports_free_space() {
     let written = (1..100).take_while(|&revision| {
         // Another program takes whatever the last write has released.
         disk.set_capacity(disk.used_bytes());
-        let value = CopiedValue { store: 0, key: "k".into(), revision, data: vec![7; 99].into() };
+        let value = CopiedValue { key: "k".into(), revision, data: vec![7; 99].into() };
         journal.append_copies(&[value], &mut Vec::new()).unwrap();
         journal.sync().is_ok()
     });

@@ -32,7 +32,6 @@ fn write_present_version() -> SimDisk {
     step(append(Some(HardState { term: 3, vote: 0, commit: 4 }), 5, 9, 3, 7));
     step(Step::Idle);
     step(Step::Move(CopiedValue {
-        store: 0,
         key: b"key".as_slice().into(),
         revision: 0x0102_0304,
         data: b"value".as_slice().into(),

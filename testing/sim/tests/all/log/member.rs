@@ -302,7 +302,6 @@ pub(crate) fn script(seed: u64, length: usize, longest_value: u64) -> Vec<Step> 
             11..=12 => steps.push(Step::Idle),
             13..=14 => steps.push(Step::Checkpoint),
             16 => steps.push(Step::Move(CopiedValue {
-                store: 0,
                 key: b"key".as_slice().into(),
                 revision: rng.below(9),
                 data: vec![b'm'; rng.below(longest_value) as usize].into(),

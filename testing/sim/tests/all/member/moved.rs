@@ -38,7 +38,6 @@ fn a_moved_value_is_read_from_its_copy_after_a_restart() {
     journal.sync().expect("it is synced");
     // An existing value, one with a revision that does not exist, and one with different content.
     let moved = |key: &'static str, revision, data: &Bytes| CopiedValue {
-        store: 0,
         key: Bytes::from_static(key.as_bytes()),
         revision,
         data: data.clone(),
@@ -56,7 +55,7 @@ fn a_moved_value_is_read_from_its_copy_after_a_restart() {
     write_genesis(disk.clone(), directory, []).expect("it is written");
     let log = DiskValues(disk.clone());
     let opened = Opened::read(disk, directory, CONFIG, 0, &log, &mut |_| {}).expect("it opens");
-    let store = opened.state_machine.default_store();
+    let store = opened.state_machine.store();
     for (key, value, segment) in
         [("a", first, to[0].segment), ("b", second, positions[1].1.segment)]
     {

@@ -38,7 +38,7 @@ fn set(ttl_s: u64) -> Operation {
 }
 
 fn lives(world: &World) -> bool {
-    world.state_machine().default_store().live_version(KEY.as_bytes()).is_some()
+    world.state_machine().store().live_version(KEY.as_bytes()).is_some()
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn a_lease_and_its_key_expire_on_time_and_not_earlier() {
     world.pass(2950);
     assert!(lives(&world), "it was kept alive");
     world.pass(1050);
-    assert!(!lives(&world) && world.state_machine().default_store().leases().is_empty());
+    assert!(!lives(&world) && world.state_machine().store().leases().is_empty());
     assert!(world.settle());
 }
 
@@ -95,14 +95,14 @@ fn a_wall_clock_jump_changes_only_the_displayed_expiry() {
     world.request(&set(5));
     world.pass(1_000);
     let displayed_expiry = |world: &World| {
-        let store = world.state_machine().default_store();
+        let store = world.state_machine().store();
         let file = store.live_version(KEY.as_bytes()).unwrap();
         file.expiry.deadline().unwrap().expiration.0
     };
     let before = displayed_expiry(&world);
     world.jump_wall(86_400_000);
     world.pass(3_500);
-    assert!(lives(&world) && world.state_machine().default_store().leases().contains_key(&1));
+    assert!(lives(&world) && world.state_machine().store().leases().contains_key(&1));
     world.request(&set(5));
     world.pass(300);
     assert!(displayed_expiry(&world) > before + 86_400_000);
@@ -110,7 +110,7 @@ fn a_wall_clock_jump_changes_only_the_displayed_expiry() {
     world.pass(4_600);
     assert!(lives(&world), "five seconds from the second write on");
     world.pass(1_200);
-    assert!(!lives(&world) && world.state_machine().default_store().leases().is_empty());
+    assert!(!lives(&world) && world.state_machine().store().leases().is_empty());
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn a_regranted_lease_outlives_the_deadline_of_its_predecessor() {
     world.request(&grant(1, 60));
     world.turn_only();
     world.pass(2_000);
-    let store = world.state_machine().default_store();
+    let store = world.state_machine().store();
     assert_eq!(store.leases()[&1].ttl_s, 60);
     assert!(world.settle());
 }

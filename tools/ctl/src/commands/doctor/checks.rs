@@ -2,7 +2,6 @@
 
 mod exposure;
 mod facts;
-mod limits;
 mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +14,6 @@ use crate::metrics::quantile;
 use crate::print::size;
 use facts::is_local;
 pub(crate) use facts::{Cluster, Finding, Member, finding};
-pub(crate) use limits::notes;
 
 /// The checks that etcd does not report enough for.
 pub(crate) const NEEDS_QUORATE: &[&str] = &[
@@ -45,7 +43,7 @@ const MAX_ENTRIES_BEHIND: u64 = 10_000;
 const MIN_CERTIFICATE_DAYS: i64 = 30;
 const MIN_FREE_BYTES: u64 = 1 << 30;
 /// Part of the quota that should be free.
-pub(super) const MIN_FREE_QUOTA: f64 = 0.2;
+const MIN_FREE_QUOTA: f64 = 0.2;
 
 impl Cluster {
     fn largest_kind(&self) -> Option<&str> {
@@ -89,7 +87,7 @@ impl Cluster {
         let all = all.chain(self.dial_failures());
         let all = all.chain(each).chain(inspected).chain(self.differences());
         let all = all.chain(self.work_problems()).chain(exposure::check(self));
-        let all = all.chain(limits::check(self));
+        let all = all.chain(self.evictions());
         all.chain(backups(&self.inspected)).collect()
     }
 
@@ -100,6 +98,21 @@ impl Cluster {
         });
         let all = [self.different_clusters(), self.no_leader()].into_iter().chain(each);
         all.flatten().chain(self.alarms()).collect()
+    }
+
+    /// Reports the members that have recently closed connections to make room for others.
+    fn evictions(&self) -> impl Iterator<Item = Finding> {
+        let statuses = self.statuses().filter(|(_, status)| status.evicted_connections > 0);
+        statuses.map(|(member, status)| {
+            let count = status.evicted_connections;
+            let problem = format!(
+                "{member} has closed {count} connections for lack of memory or open files, some \
+                 within the last hour"
+            );
+            let action = "find the client with `quoratectl clients`, or raise the limit that the \
+                          member's log names";
+            finding("connections", problem, action)
+        })
     }
 
     /// Describes the directories that servers have moved aside. They are no problem.
@@ -399,8 +412,8 @@ fn slow_disk(member: &Member) -> Option<Finding> {
     Some(finding("disk latency", problem, action))
 }
 
-/// etcd's status has the quota since 3.6, its metrics in all versions. Ours include the tenants.
-pub(crate) fn full_quota(member: &Member, largest_kind: Option<&str>) -> Option<Finding> {
+/// etcd's status has the quota since 3.6, its metrics in all versions.
+fn full_quota(member: &Member, largest_kind: Option<&str>) -> Option<Finding> {
     let status = member.status.as_ref().ok()?;
     let quota = member.metrics.total("etcd_server_quota_backend_bytes");
     let reported = (status.db_size_quota > 0).then_some(status.db_size_quota as f64);

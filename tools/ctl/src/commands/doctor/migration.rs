@@ -13,12 +13,12 @@ const MAX_IDS: usize = 20;
 pub(super) async fn check(client: &Client) -> Vec<Finding> {
     let request = client.read(StatusRequest { with_leases: true });
     match timeout(client.settings().dial_timeout, request).await {
-        Ok(Ok(status)) => findings(&status, client.settings().tenant.as_deref()),
+        Ok(Ok(status)) => findings(&status),
         Ok(Err(_)) | Err(_) => Vec::new(),
     }
 }
 
-fn findings(status: &StatusResponse, tenant: Option<&str>) -> Vec<Finding> {
+fn findings(status: &StatusResponse) -> Vec<Finding> {
     let finding = |problem: String, action: &str| finding("migration", problem, action);
     if status.is_frozen {
         let problem = "this cluster is rejecting writes because it is being migrated back to etcd";
@@ -34,11 +34,8 @@ fn findings(status: &StatusResponse, tenant: Option<&str>) -> Vec<Finding> {
             "run `quorate migrate` until it is complete; clients must keep using etcd until then";
         return (copied < needed).then(|| finding(problem, action)).into_iter().collect::<Vec<_>>();
     }
-    let to_tenant = tenant.map_or(String::new(), |name| format!(" --to-tenant {name}"));
-    let action = &format!(
-        "their holders may still be renewing them in etcd: once all clients have switched, run \
-         `quorate migrate --to URLS{to_tenant} --confirm-switch`"
-    );
+    let action = "their holders may still be renewing them in etcd: once all clients have \
+                  switched, run `quorate migrate --to URLS --confirm-switch`";
     let (leases, ttls) = (status.paused_leases.len(), status.paused_ttls);
     let ids = status.paused_leases.iter().take(MAX_IDS).map(|id| format!("{id:016x}"));
     let more = (leases > MAX_IDS).then(|| format!("and {} more", leases - MAX_IDS));
@@ -59,7 +56,7 @@ mod tests {
     fn two_thousand_paused_leases_are_counted_but_not_all_listed() {
         let status =
             StatusResponse { paused_leases: (1..=2_000).collect(), ..StatusResponse::default() };
-        let problem = &findings(&status, None)[0].problem;
+        let problem = &findings(&status)[0].problem;
         assert!(problem.starts_with("2000 leases "), "{problem}");
         assert!(problem.ends_with("0014, and 1980 more"), "{problem}");
     }

@@ -43,7 +43,6 @@ fn sample(flag: &Flag) -> &'static str {
         "initial-cluster" => "default=http://localhost:2380,b=http://b.example:2380",
         "heartbeat-interval" => "50",
         "client-threads" | "restore-at" => "3",
-        "tenant-domain" => "etcd.example",
         "log-level" => "warn",
         "log-outputs" => "stdout",
         "auto-compaction-retention" => "8",

@@ -291,16 +291,6 @@ fn a_wildcard_allows_everything() {
 }
 
 #[test]
-fn tenant_domain_is_a_dns_name() {
-    let domain = served("--tenant-domain=Etcd.Example.").tenant_domain;
-    assert_eq!(domain.unwrap().to_string(), "etcd.example");
-    assert_eq!(served("--tenant-domain=").tenant_domain, None);
-    for text in ["*.example", ".example", "a..example", "example:1", "10.0.0.1"] {
-        assert_refused(&format!("--tenant-domain={text}"), "is not a domain");
-    }
-}
-
-#[test]
 fn log_outputs_are_files_or_standard_streams() {
     use LogOutput::{File, Stderr, Stdout};
     for (value, outputs) in [

@@ -12,7 +12,7 @@ use super::site::{MAX_VOTERS, REPLICA, Site, VOTERS};
 /// Gets the number of the cycle.
 type Event = fn(&mut Site, u32) -> Result<()>;
 
-pub(super) const EVENTS: [(&str, Event); 9] = [
+pub(super) const EVENTS: [(&str, Event); 8] = [
     ("replace a member", replace),
     ("pause a member", pause),
     ("resize", resize),
@@ -20,7 +20,6 @@ pub(super) const EVENTS: [(&str, Event); 9] = [
     ("add a replica", add_replica),
     ("rotate the certificate", rotate_certificate),
     ("save a snapshot", save_snapshot),
-    ("create, restore and delete a tenant", use_tenant),
     ("verify the backup", verify_backup),
 ];
 
@@ -98,25 +97,6 @@ fn save_snapshot(site: &mut Site, cycle: u32) -> Result<()> {
     let (member, file) = (site.member(cycle as usize % VOTERS), site.path("all.db"));
     let output = member.ctl(&["snapshot", "save", &file.to_string_lossy()]);
     ensure!(output.code == Some(0), "{}", output.text);
-    Ok(fs::remove_file(file)?)
-}
-
-/// The tenant gets the keys of the default store, from a snapshot.
-fn use_tenant(site: &mut Site, cycle: u32) -> Result<()> {
-    let (name, file) = (&format!("tenant-{cycle}"), site.path("tenant.db"));
-    let (snapshot, backup) = (&file.to_string_lossy(), site.path("backup"));
-    site.ctl(&["tenant", "create", name])?;
-    site.ctl(&["snapshot", "save", "--default-store", snapshot])?;
-    site.ctl(&["tenant", "restore", name, "--from-snapshot", snapshot])?;
-    site.ctl(&["--tenant", name, "put", "marker", "last write"])?;
-    site.ctl(&["tenant", "delete", name, "--force"])?;
-    let restore = ["tenant", "restore", name, "--from-backup", &backup.to_string_lossy()];
-    // After a change of the leader, the backup may have a gap for some seconds.
-    try_wait_for("a restore", TIMEOUT, || Ok(site.ctl(&restore).ok().map(drop)))
-        .or_else(|_| site.ctl(&restore).map(drop))?;
-    let marker = site.ctl(&["--tenant", name, "get", "marker"])?;
-    ensure!(marker.contains("last write"), "the restore has lost a key");
-    site.ctl(&["tenant", "delete", name, "--force"])?;
     Ok(fs::remove_file(file)?)
 }
 

@@ -1,6 +1,6 @@
 //! Cut-overs in both directions: locks, failures and writes of stray clients.
 
-use quorate_testkit::{Member, Process, Signal, base64, int, wait_until};
+use quorate_testkit::{Member, Process, Signal, base64, cluster, int, program, run, wait_until};
 use serde_json::json;
 
 use super::{Pair, assert_contains, is_writable, set_alarm};
@@ -142,63 +142,28 @@ fn abort_never_leaves_both_clusters_writable() {
 }
 
 #[test]
-fn abort_releases_etcd_only_for_the_right_tenant() {
+fn abort_releases_etcd_only_for_the_right_cluster() {
     let pair = Pair::start(&[], &[]);
-    let ctl = |line: &str| pair.new.ctl(&line.split(' ').collect::<Vec<_>>()).success();
-    ctl("tenant create a");
-    ctl("tenant create b");
-    ctl("tenant set b --suspended");
-    ctl("tenant create rehearsal");
+    let [unrelated] = cluster(&[]);
+    let [rehearsal] = cluster(&[]);
+    let migrate_to = |target: &Member, flag: &str| {
+        let mut command = program("quorate");
+        command.args(["migrate", "--from", &pair.old.url(), "--to", &target.url(), flag]);
+        command
+    };
     pair.old.put_leased("lock", 1, 600);
-    pair.copy("--to-tenant=rehearsal");
-    let suspended = pair.migrate("--to-tenant=b --cut-over");
-    assert_contains(&suspended.failure(), "b is suspended");
-    pair.migrate("--to-tenant=a --cut-over").success();
-    ctl("--tenant=a put k new");
-    for (flags, error) in [
-        ("--cut-over", "check --to and --to-tenant"),
-        ("--abort", "no cut-over from that etcd"),
-        ("--abort --to-tenant=b", "no cut-over from that etcd"),
-        ("--abort --to-tenant=rehearsal", "no cut-over from that etcd"),
-        ("--abort --to-tenant=a", "To discard them, delete the tenant"),
-        ("--abort --to-tenant=c", "add --force"),
-    ] {
-        assert_contains(&pair.migrate(flags).failure(), error);
+    Process::spawn(&mut migrate_to(&rehearsal, "--without-v2")).wait_for_log("copy is complete");
+    pair.migrate("--cut-over").success();
+    pair.new.put("k", "new");
+
+    for target in [&unrelated, &rehearsal] {
+        let error = run(&mut migrate_to(target, "--abort")).failure();
+        assert_contains(&error, "no cut-over from that etcd");
     }
-    ctl("tenant set rehearsal --max-keys=1");
-    pair.migrate("--cut-over --to-tenant=rehearsal").failure();
+    unrelated.put("k", "its own");
+    assert_contains(&run(&mut migrate_to(&unrelated, "--cut-over")).failure(), "check --to.");
+    assert_contains(&pair.migrate("--abort").failure(), "To discard them, permanently shut down");
     assert!(!is_writable(&pair.old));
-
-    let mut back = pair.spawn("--back --to-tenant=a", "were equal");
-    let tenant = &pair.new.call("inspect/tenants", json!({"name": "a"}))["tenants"][0];
-    for action in ["START", "COMMIT"] {
-        let revision = &tenant["revision"];
-        let request = json!({
-            "action": action, "id": 7, "kind": "MOVE_OUT", "tenant": tenant, "revision": revision,
-        });
-        pair.new.call("inspect/job/change", request);
-    }
-    assert_contains(&back.wait().failure(), "moved to another cluster");
-    for action in ["--abort", "--back", "--cut-over"] {
-        let output = pair.migrate(&format!("{action} --to-tenant=a"));
-        assert_contains(&output.failure(), "moved to another cluster");
-    }
-    assert!(!is_writable(&pair.old));
-
-    let backup = pair.new.path("backup").display().to_string();
-    let unused = Pair::start(&[], &[&format!("--backup-to={backup}")]);
-    unused.new.ctl(&["tenant", "create", "a"]).success();
-    unused.migrate("--to-tenant=a --cut-over").success();
-    unused.migrate("--to-tenant=a --abort").success();
-    unused.new.ctl(&["--tenant=a", "put", "k", "v"]).failure();
-    assert!(is_writable(&unused.old));
-
-    let ctl = |line: &str| unused.new.ctl(&line.split(' ').collect::<Vec<_>>());
-    ctl("tenant delete a --force").success();
-    let restore = format!("tenant restore a --from-backup {backup}");
-    assert_contains(&ctl(&restore).failure(), "migrated back to etcd");
-    ctl(&format!("{restore} --force")).success();
-    ctl("--tenant=a put k v").success();
 }
 
 #[test]

@@ -144,17 +144,12 @@ fn verification_leaves_the_log_of_etcd_unchanged_and_reports_limits() {
 }
 
 #[test]
-fn a_tenant_without_history_is_verified() {
+fn an_etcd_without_history_is_verified() {
     let pair = Pair::start(&[], &[]);
-    pair.new.ctl(&["tenant", "create", "a"]).success();
     pair.old.put("key", "");
     compact(&pair.old);
-    let report = verify_until(&pair, "--to-tenant=a", &all_equal()[..2]).success();
+    let report = verify_until(&pair, "", &all_equal()[..2]).success();
     assert_contains(&report, "Limits: none exceeded");
-
-    pair.old.put(&"k".repeat(5_000), "");
-    let report = pair.migrate("--verify --to-tenant=a").failure();
-    assert_contains(&report, "Last error: this data cannot be stored in a tenant");
 }
 
 #[test]

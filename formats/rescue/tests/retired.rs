@@ -1,0 +1,64 @@
+//! A directory with tenant data is refused, and is not salvaged like a damaged one.
+
+use quorate_etcd_files::StoppedMember;
+use quorate_log::{
+    Config, Disk as _, Entry, EntryKind, Files, HardState, Identity, Journal, MemoryDisk,
+    segment_name,
+};
+use quorate_member::begin_restored;
+use quorate_rescue::Rebuilt;
+use quorate_store::command::{Proposal, RequestId};
+use quorate_store::retired::TENANTS_REMOVED;
+use quorate_store::{ClusterTime, Head, Operation, Revision, UnixMs};
+
+/// The first bytes of a command in format 5, and a row of kind 14.
+const COMMAND: &[u8] = b"\x05\x12\0\0";
+const ROW: &[u8] = b"\x0e\x01\0\0\0\0\0\0\0";
+/// The index at which a restored member starts.
+const CHECKPOINT_INDEX: u64 = 1_000;
+
+/// A directory whose checkpoint ends with `rows`, and whose log has a tick and then `commands`.
+fn directory(rows: &[&[u8]], commands: &[&'static [u8]], is_damaged: bool) -> MemoryDisk {
+    let disk = MemoryDisk::default();
+    let config = Config::fixed(1 << 14);
+    let directory = Identity::create(&disk, config, [1; 16], 1, 1).unwrap().directory;
+    let (mut journal, _) = Journal::open(disk.clone(), directory, config, None).unwrap();
+    let mut writer = begin_restored(&mut journal, ClusterTime(0)).unwrap();
+    let head = Head { revision: Revision::FIRST, compacted: -1, ..Head::default() };
+    head.rows(&mut |row| writer.row(row).unwrap());
+    rows.iter().for_each(|row| writer.row(row).unwrap());
+    writer.finish().unwrap();
+
+    let tick = Proposal::new(RequestId::default(), UnixMs(0), &Operation::Tick).into_bytes();
+    let commands = commands.iter().map(|command| (*command).into());
+    let mut locations = Vec::new();
+    for (index, data) in (CHECKPOINT_INDEX + 1..).zip([tick].into_iter().chain(commands)) {
+        let entry = Entry { index, term: 2, kind: EntryKind::Normal, data };
+        let hard = HardState { term: 2, vote: 1, commit: CHECKPOINT_INDEX };
+        journal.append(Some(hard), &[entry], CHECKPOINT_INDEX, &mut locations).unwrap();
+        journal.sync().unwrap();
+    }
+    if is_damaged {
+        let (_, tick_at) = locations[0];
+        disk.write_at(&segment_name(tick_at.segment), tick_at.offset.into(), &[0xff]).unwrap();
+    }
+    disk
+}
+
+#[test]
+fn tenant_data_is_refused_also_after_damage() {
+    for is_damaged in [false, true] {
+        let ordinary = Rebuilt::of_directory(Files::of(directory(&[], &[b""], is_damaged)));
+        let (_, damage) = ordinary.unwrap().unwrap();
+        assert_eq!(damage.is_some(), is_damaged);
+
+        for disk in [directory(&[ROW], &[b""], is_damaged), directory(&[], &[COMMAND], is_damaged)]
+        {
+            let error = Rebuilt::of_directory(Files::of(disk.clone())).map(drop).unwrap_err();
+            assert!(error.to_string().ends_with(TENANTS_REMOVED), "{error}");
+            let identity = Identity::load(&disk).unwrap().unwrap();
+            let error = StoppedMember::open(disk, &identity).map(drop).unwrap_err();
+            assert!(error.to_string().ends_with(TENANTS_REMOVED), "{error}");
+        }
+    }
+}
