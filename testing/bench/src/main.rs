@@ -20,6 +20,7 @@ mod faults;
 mod fill;
 mod growth;
 mod logins;
+mod many;
 mod migrate;
 mod pair;
 mod plot;
@@ -114,6 +115,9 @@ struct Bench {
     /// minutes. Needs root. --against adds a third program.
     #[arg(long, conflicts_with_all = ["save", "only", "recovery"])]
     quiet: bool,
+    /// Measure the memory, disk space and CPU time of thirty quiet clusters instead.
+    #[arg(long, conflicts_with_all = ["save", "only", "recovery", "quiet"])]
+    many: bool,
     /// Run all loads on a server that was built with counters, for profile-guided optimisation.
     #[arg(long, hide = true, requires = "server")]
     train: bool,
@@ -199,6 +203,9 @@ impl Bench {
             return faults::measure(&self.programs()?, |case| self.wants(case), rounds);
         }
         let divisor = if self.quick { 50 } else { 1 };
+        if self.many {
+            return many::measure(&self.programs()?, divisor);
+        }
         if self.recovery || self.quiet {
             self.check_names(&recovery::names().collect::<Vec<_>>())?;
             let mut programs = self.programs()?.to_vec();

@@ -59,7 +59,7 @@ pub(super) fn measure(programs: &[(&'static str, PathBuf)], divisor: u32) -> Res
                 cluster.name,
                 cluster.interval,
                 written / 3.0 * 86_400e-9,
-                cluster.disk_bytes()? as f64 / 3e6,
+                disk_bytes(&cluster.members)? as f64 / 3e6,
                 traffic * 86_400e-9,
                 wake_ups / 3.0,
             );
@@ -82,9 +82,7 @@ impl Cluster {
     fn write_for(&self, time: Duration) {
         let (began, count) = (Instant::now(), time.div_duration_f64(self.interval) as u32);
         for (number, member) in (1..=count).zip(self.members.iter().cycle()) {
-            let value: String =
-                std::iter::repeat_with(fastrand::alphanumeric).take(VALUE_BYTES).collect();
-            member.put(&format!("/leases/node-{}", number % 10), &value);
+            put_lease(member, number);
             std::thread::sleep((self.interval * number).saturating_sub(began.elapsed()));
         }
     }
@@ -108,16 +106,6 @@ impl Cluster {
         }
         Ok(totals)
     }
-
-    fn disk_bytes(&self) -> Result<u64> {
-        let mut bytes = 0;
-        for member in &self.members {
-            for file in workspace::walk(&member.data_dir())? {
-                bytes += fs::metadata(file).map_or(0, |metadata| 512 * metadata.blocks());
-            }
-        }
-        Ok(bytes)
-    }
 }
 
 impl Drop for Cluster {
@@ -126,6 +114,23 @@ impl Drop for Cluster {
         self.members.iter_mut().for_each(Member::kill);
         self.mounts.clear();
     }
+}
+
+/// Writes one of ten keys, as a kubelet renews its Lease.
+pub(super) fn put_lease(member: &Member, number: u32) {
+    let value: String = std::iter::repeat_with(fastrand::alphanumeric).take(VALUE_BYTES).collect();
+    member.put(&format!("/leases/node-{}", number % 10), &value);
+}
+
+/// The disk space that the members' files take.
+pub(super) fn disk_bytes(members: &[Member]) -> Result<u64> {
+    let mut bytes = 0;
+    for member in members {
+        for file in workspace::walk(&member.data_dir())? {
+            bytes += fs::metadata(file).map_or(0, |metadata| 512 * metadata.blocks());
+        }
+    }
+    Ok(bytes)
 }
 
 /// The sum of the numbers in all words that begin with `label`.
