@@ -80,8 +80,10 @@ m1$ sleep 5";
 /// Returns the number of commands, and how many outputs differ from the documented ones.
 pub(crate) fn run(installation: &Installation) -> Result<(usize, usize)> {
     let joined = run_pages(installation, 3, &[("cluster", Part::All, "")])?;
+    // The commands without a system's name are for Helm, and `pods::` runs them.
+    let many = run_pages(installation, 3, &[("many-clusters", Part::Cluster, "")])?;
     let others = run_pages(installation, 5, &PAGES)?;
-    Ok((joined.0 + others.0, joined.1 + others.1))
+    Ok((joined.0 + many.0 + others.0, joined.1 + many.1 + others.1))
 }
 
 /// Like [`run`], for some pages on `count` new systems.

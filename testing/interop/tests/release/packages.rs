@@ -32,9 +32,11 @@ $ readlink /proc/$(pidof quorate)/exe
 /// Runs after the commands on the page. `rpm` does not know which libraries Debian has.
 const RPM: &str = "\
 ```console
-$ systemd-analyze verify --man=no quorate.service
+$ systemd-analyze verify --man=no quorate.service quorate@shop.service
 $ systemd-analyze verify --man=no quorate-fleet-agent.service quorate-fleet-engine.service
 $ systemd-analyze security --threshold=20 quorate.service
+…
+$ systemd-analyze security --threshold=20 quorate@shop.service
 …
 $ systemctl disable --now quorate
 …

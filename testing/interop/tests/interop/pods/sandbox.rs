@@ -132,10 +132,14 @@ impl Sandbox {
     /// Types the commands of a page of the guide in the repository's root.
     #[track_caller]
     pub(super) fn check_page(&self, page: &str) {
+        self.check_text(page, &fs::read_to_string(root().join(page)).expect("the page"));
+    }
+
+    /// Like [`Self::check_page`], for a part of the page.
+    pub(super) fn check_text(&self, page: &str, text: &str) {
         let env: Vec<_> = self.env.iter().map(|(name, value)| (*name, &**value)).collect();
         let shell = Shell { group: &ProcessGroup::default(), dir: root(), env: &env, enter: &[] };
-        let text = fs::read_to_string(root().join(page)).expect("the page");
-        let (_, differences) = run_all(page, &text, &shell).expect("valid blocks");
+        let (_, differences) = run_all(page, text, &shell).expect("valid blocks");
         assert_eq!(differences, 0, "commands do not print what {page} says");
     }
 }
