@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-/// The top-level folders whose subdirectories are crates. All but the last are the product.
+/// The top-level folders whose subdirectories are crates, as layers: each uses only the ones
+/// before it. All but the last are the product.
 pub const CRATE_FOLDERS: [&str; 6] = ["core", "protocol", "formats", "server", "tools", "testing"];
 
 /// Returns the repository's root.

@@ -7,9 +7,10 @@ use regex::Regex;
 
 use quorate_programs::workspace::{has_ending, root, walk};
 
-/// The folders whose texts operators see. The demo destroys its own data on request.
-const FOLDERS: [&str; 7] =
-    ["core", "server", "features", "tools/ctl", "tools/fleet", "tools/util", "packaging/helm"];
+/// The folders whose texts operators see.
+const FOLDERS: [&str; 6] = ["core", "protocol", "formats", "server", "tools", "packaging/helm"];
+/// The demo destroys its own data on request.
+const DEMO: &str = "tools/quorate/src/demo";
 const DESTRUCTIVE: &str = concat!(
     r"(?i)\brm -r|\bwipe\b|delete (the |its |their )?(pvc|data director)|kubectl delete pvc",
     r"|\bempty (the|this|that|its|their) (\S+ )?(data )?director",
@@ -34,7 +35,8 @@ fn no_message_advises_destroying_data() -> Result<()> {
     for folder in FOLDERS {
         for file in walk(&root().join(folder))? {
             let name = file.strip_prefix(root())?.display().to_string();
-            if has_ending(&file, &["rs", "js", "yaml", "txt"]) && !name.contains("/test") {
+            let is_exempt = name.contains("/test") || name.starts_with(DEMO);
+            if has_ending(&file, &["rs", "js", "yaml", "txt"]) && !is_exempt {
                 let found = find(&read_to_string(&file)?)?;
                 violations.extend(found.iter().map(|phrase| format!("{name}: {phrase}")));
             }

@@ -1,8 +1,8 @@
-//! Checks the structure of the repository: crates depend only on what is documented, the modules of
-//! a crate do not import each other in a cycle, invariants have unique labels and are checked, and
-//! cited files exist.
+//! Checks the structure of the repository: folders are layers, crates depend only on what is
+//! documented, the modules of a crate do not import each other in a cycle, invariants have unique
+//! labels and are checked, and cited files exist.
 //!
-//! Reads `cargo metadata`, this crate's `dependencies.txt` and `budgets.txt`, and the table headed
+//! Reads `cargo metadata`, this crate's `dependencies.txt`, and the table headed
 //! `| crate | why | licence |` in `docs/decisions/dependencies.md`.
 
 mod advice;
@@ -28,6 +28,10 @@ use self::syntax::Crate;
 
 /// Crates that must not use clocks, files, threads or hash maps.
 const CORE: &[&str] = &["quorate-store", "quorate-log"];
+
+/// The most lines of Rust that the product may have, as [`size`] counts them. It is an alarm, not a
+/// target: if it is reached, remove a feature or a concept, or raise it. Never pack lines.
+const MAX_PRODUCT_LINES: usize = 103_000;
 
 /// The output of `cargo metadata`.
 #[derive(Deserialize)]
@@ -97,16 +101,8 @@ fn crates_depend_on_each_other_as_documented() -> Result<()> {
 }
 
 #[test]
-fn only_tests_use_the_crates_in_testing() -> Result<()> {
-    let packages = packages()?;
-    let mut violations = Vec::new();
-    for package in ours(&packages).into_iter().filter(|package| is_product(package)) {
-        let is_in_testing = |path: &PathBuf| path.starts_with(root().join("testing"));
-        let used = package.dependencies.iter().filter(|one| !one.is_for_tests());
-        let used = used.filter(|one| one.path.as_ref().is_some_and(is_in_testing));
-        violations.extend(used.map(|one| format!("{} uses {}", package.name, one.name)));
-    }
-    expect_none(violations)
+fn each_folder_uses_only_the_folders_below_it() -> Result<()> {
+    expect_none(upward_dependencies(&ours(&packages()?)))
 }
 
 #[test]
@@ -144,27 +140,19 @@ fn the_demo_and_the_tests_share_their_dependencies() -> Result<()> {
 }
 
 #[test]
-fn each_folder_stays_within_its_line_budget() -> Result<()> {
-    let budgets = entries(include_str!("../../budgets.txt"));
-    let mut totals = BTreeMap::<_, usize>::new();
+fn the_product_stays_below_its_line_ceiling() -> Result<()> {
+    let mut lines_by_layer = [0; CRATE_FOLDERS.len()];
     for package in ours(&packages()?).into_iter().filter(|package| is_product(package)) {
-        let folder = package.manifest_path.strip_prefix(root())?.iter().next();
-        let folder = folder.context("a crate is in a folder")?.display().to_string();
         let src = package.manifest_path.with_file_name("src");
-        *totals.entry(folder).or_default() += size::product_lines(&src)?;
+        lines_by_layer[layer(&src)] += size::product_lines(&src)?;
     }
-    let mut violations = Vec::new();
-    for (folder, lines) in totals {
-        let budget: usize = budgets.get(&folder).map_or(Ok(0), |budget| budget.parse())?;
-        println!("{folder}: {lines} of {budget} lines");
-        if lines > budget {
-            violations.push(format!(
-                "{folder}/ has {lines} product lines, and a budget of {budget}: \
-                 see testing/architecture/budgets.txt"
-            ));
-        }
+    for (folder, lines) in CRATE_FOLDERS.iter().zip(lines_by_layer) {
+        println!("{folder}: {lines}");
     }
-    expect_none(violations)
+    let total: usize = lines_by_layer.iter().sum();
+    println!("all: {total}");
+    ensure!(total <= MAX_PRODUCT_LINES, "the product has {total} lines, over {MAX_PRODUCT_LINES}");
+    Ok(())
 }
 
 #[test]
@@ -226,6 +214,29 @@ fn entries(text: &str) -> BTreeMap<String, String> {
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     let pairs = lines.filter_map(|line| line.split_once(':'));
     pairs.map(|(name, value)| (name.to_owned(), value.trim().to_owned())).collect()
+}
+
+/// The position of a path's top-level folder among the layers. `xtask` is above all of them.
+fn layer(path: &Path) -> usize {
+    let position = CRATE_FOLDERS.iter().position(|folder| path.starts_with(root().join(folder)));
+    position.unwrap_or(CRATE_FOLDERS.len())
+}
+
+/// Dependencies on a crate in a higher layer. Only tests may use the crates in `testing`.
+fn upward_dependencies(packages: &[&Package]) -> Vec<String> {
+    let mut wrong = Vec::new();
+    for package in packages {
+        for dependency in &package.dependencies {
+            let Some(path) = &dependency.path else { continue };
+            if dependency.is_for_tests() && path.starts_with(root().join("testing")) {
+                continue;
+            }
+            if layer(path) > layer(&package.manifest_path) {
+                wrong.push(format!("{} uses {}, which is above it", package.name, dependency.name));
+            }
+        }
+    }
+    wrong
 }
 
 /// Dependencies between our crates that `dependencies.txt` does not allow.
@@ -335,7 +346,8 @@ mod tests {
     use std::path::PathBuf;
 
     use super::{
-        Dependency, Package, entries, forbidden_dependencies, std_in_source, table, unexplained,
+        Dependency, Package, entries, forbidden_dependencies, root, std_in_source, table,
+        unexplained, upward_dependencies,
     };
 
     fn package(name: &str, ours: &[&str], others: &[&str]) -> Package {
@@ -366,6 +378,23 @@ mod tests {
         assert_eq!(wrong.len(), 2, "{wrong:?}");
         store.dependencies[0].kind = Some("dev".to_owned());
         assert!(forbidden_dependencies(&[&store], &rules).is_empty());
+    }
+
+    #[test]
+    fn a_dependency_on_a_higher_folder_is_reported() {
+        let is_reported = |folder: &str, kind: Option<&str>| {
+            let mut backup = package("backup", &["other"], &[]);
+            backup.manifest_path = root().join("formats/backup/Cargo.toml");
+            backup.dependencies[0].path = Some(root().join(folder).join("other"));
+            backup.dependencies[0].kind = kind.map(str::to_owned);
+            !upward_dependencies(&[&backup]).is_empty()
+        };
+        assert!(!is_reported("core", None));
+        assert!(!is_reported("formats", None));
+        assert!(is_reported("server", None));
+        assert!(is_reported("server", Some("dev")));
+        assert!(is_reported("testing", None));
+        assert!(!is_reported("testing", Some("dev")));
     }
 
     #[test]

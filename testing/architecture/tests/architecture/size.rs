@@ -1,7 +1,7 @@
 //! Counts the product's lines of Rust.
 //!
-//! A line counts if it has code on it, so blank lines and comments are free. Items with
-//! `#[cfg(test)]` are left out, and so are the files that they declare.
+//! A line counts if it has code on it, so blank lines and comments are free. So are assertions.
+//! Items with `#[cfg(test)]` are left out, and so are the files that they declare.
 
 use std::collections::BTreeMap;
 use std::fs::read_to_string;
@@ -19,13 +19,31 @@ const TOKEN: &str = concat!(
     r#"|"(?:\\.|[^"\\])*"|'(?:\\.[^']*|[^'\\])'"#,
 );
 const TEST_ONLY: &str = r"#\[cfg\((?:all\()?test\b[^\]]*\]";
+const ASSERTION: &str = r"(?m)^ *(?:\w+_)?assert(?:_eq|_ne)?!";
 const MODULE: &str = r"mod (\w+);$";
 
 /// Returns the product lines in the `src` directory of a crate.
 pub(super) fn product_lines(src: &Path) -> Result<usize> {
-    let (token, test_only) = (Regex::new(TOKEN)?, Regex::new(TEST_ONLY)?);
+    let assertion = Regex::new(ASSERTION)?;
+    let mut lines = 0;
+    for mut code in product_code(src)?.into_values() {
+        while let Some(start) = assertion.find(&code).map(|found| found.start()) {
+            let end = start + item_length(&code[start..]);
+            code.replace_range(start..end, "");
+        }
+        lines += code.lines().filter(|line| !line.trim().is_empty()).count();
+    }
+    Ok(lines)
+}
+
+/// Returns the code of each file below `src`, without tests, comments and the text of literals.
+/// Lines keep their numbers.
+pub(super) fn product_code(src: &Path) -> Result<BTreeMap<PathBuf, String>> {
+    let token = Regex::new(TOKEN)?;
+    let test_only = Regex::new(TEST_ONLY)?;
     let module = Regex::new(MODULE)?;
-    let (mut lines, mut test_modules) = (BTreeMap::new(), Vec::new());
+    let mut files = BTreeMap::new();
+    let mut test_modules = Vec::new();
     for file in walk(src)?.into_iter().filter(|file| has_ending(file, &["rs"])) {
         let mut code = token.replace_all(&read_to_string(&file)?, placeholder).into_owned();
         while let Some(attribute) = test_only.find(&code).map(|found| found.range()) {
@@ -33,13 +51,15 @@ pub(super) fn product_lines(src: &Path) -> Result<usize> {
             if let Some(declaration) = module.captures(&code[attribute.end..end]) {
                 test_modules.push(children_of(&file).join(&declaration[1]));
             }
-            code.replace_range(attribute.start..end, "");
+            let line_breaks = "\n".repeat(code[attribute.start..end].matches('\n').count());
+            code.replace_range(attribute.start..end, &line_breaks);
         }
-        let count = code.lines().filter(|line| !line.trim().is_empty()).count();
-        lines.insert(file.with_extension(""), count);
+        files.insert(file, code);
     }
-    lines.retain(|file, _| !test_modules.iter().any(|module| file.starts_with(module)));
-    Ok(lines.values().sum())
+    for module in test_modules {
+        files.retain(|file, _| !file.with_extension("").starts_with(&module));
+    }
+    Ok(files)
 }
 
 /// Replaces a comment with its line breaks, and each line of a literal with one letter.
@@ -78,17 +98,18 @@ mod tests {
     use super::product_lines;
 
     #[test]
-    fn comments_blank_lines_and_tests_are_not_counted() {
+    fn comments_blank_lines_assertions_and_tests_are_not_counted() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join("a/tests")).unwrap();
         for (name, text) in [
             ("lib.rs", "//! Header.\n\nmod a; // one\n/* two\nlines */\n#[cfg(test)]\nmod b;\n"),
             ("a.rs", "#[cfg(test)]\nfn f() {\n'}';\n}\nconst A: &str = \"\n// text\n\";\n"),
+            ("d.rs", "fn d() {\nassert!(\n    a,\n    \");\"\n);\ndebug_assert_eq!(a, b);\n}\n"),
             ("b.rs", "fn only_for_tests() {}\n"),
             ("a/c.rs", "fn g() {}\n#[cfg(all(test, unix))]\nmod tests {\nfn h() {}\n}\n"),
         ] {
             fs::write(dir.path().join(name), text).unwrap();
         }
-        assert_eq!(product_lines(dir.path()).unwrap(), 1 + 3 + 1);
+        assert_eq!(product_lines(dir.path()).unwrap(), 1 + 3 + 2 + 1);
     }
 }
