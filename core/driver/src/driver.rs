@@ -216,7 +216,8 @@ impl Driver {
             | Work::SendState
             | Work::Join => false,
         });
-        let (upkeep, resources) = (&mut self.upkeep, host.resources());
+        let upkeep = &mut self.upkeep;
+        let resources = host.resources();
         self.throttle.state_bytes = resources.state_bytes;
         let (compactions, mut operations) = host.view(|state, member, now| {
             (
@@ -225,7 +226,8 @@ impl Driver {
             )
         });
         operations.extend(compactions.iter().map(EarlyCompaction::operation));
-        let (memory, kinds) = (upkeep.memory_use(), upkeep.kinds());
+        let memory = upkeep.memory_use();
+        let kinds = upkeep.kinds();
         host.report(Event::Resources { memory, kinds, compactions });
         for operation in operations {
             host.report(Event::Propose(operation));
@@ -245,7 +247,8 @@ impl Driver {
                 return Err(Halt::Retired("the leader's state".into()));
             }
         }
-        let (done, mut effects) = (take(&mut self.done), Vec::new());
+        let done = take(&mut self.done);
+        let mut effects = Vec::new();
         self.protect_reserve(host);
         let conditions = Conditions {
             reserve: host.reserve(),
@@ -373,7 +376,8 @@ fn report_divergence(host: &mut impl Host, members: Vec<u64>, index: u64) {
     host.report(Event::Diverged { members, index });
     if is_split {
         let alarm = Alarm { member: 0, kind: AlarmKind::Corrupt };
-        let (raise, by) = (true, AlarmBy::Member);
+        let raise = true;
+        let by = AlarmBy::Member;
         let operation = Operation::Alarm { alarm, raise, by };
         host.report(Event::Propose(operation));
     }
@@ -403,7 +407,8 @@ impl Driver {
                 (self.outgoing).response(&mut peers.context(host), id, &response);
             }
             NetworkInput::Offer(member) => {
-                let (connections, purpose) = (&mut peers.connections, Purpose::ReceiveState);
+                let connections = &mut peers.connections;
+                let purpose = Purpose::ReceiveState;
                 let is_dialling =
                     (connections.with(member, purpose)).any(|(_, open)| open.peer.is_none());
                 if !is_dialling {
@@ -454,7 +459,8 @@ impl Driver {
                 }
                 // The dial after an offer has failed. The sender counts that.
                 Some(_) | None => {
-                    let (work, peer) = (Work::ReceiveState, connection.member);
+                    let work = Work::ReceiveState;
+                    let peer = connection.member;
                     host.report(Event::Failed { work, peer, reason });
                 }
             },
@@ -524,7 +530,8 @@ impl Driver {
         match outcome {
             Outcome::Checkpoint(result) => {
                 let handle = self.checkpoint.take().expect("a checkpoint ends once");
-                let (work, peer) = (Work::Checkpoint, 0);
+                let work = Work::Checkpoint;
+                let peer = 0;
                 match &result {
                     Ok(checkpoint) => {
                         self.cancelled_checkpoints = 0;

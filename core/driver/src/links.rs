@@ -148,7 +148,8 @@ impl Links {
         if link.writer.take_if(|writer| *writer == id).is_some() {
             host.set_link(member, None);
             inputs.push(Input::Unreachable { member });
-            let (peer, reason) = (member, reason.clone());
+            let peer = member;
+            let reason = reason.clone();
             host.report(Event::Disconnected { peer, reason });
         }
         let is_current = |url: &String| link.urls.contains(url) || link.urls.is_empty();

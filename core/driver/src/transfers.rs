@@ -135,7 +135,8 @@ impl Outgoing {
         let attempt = self.0.remove(&peer).expect("it has this connection");
         context.connections.close(context.host, id, None);
         context.failures.clear(Work::SendState, |other| other == peer);
-        let (member, ok) = (peer, true);
+        let member = peer;
+        let ok = true;
         context.inputs.push(Input::StateSent { member, ok });
         let took_ms = attempt.age_ticks * context.settings.tick_ms;
         context.host.report(Event::Sent { peer, took_ms });
@@ -163,7 +164,8 @@ impl Outgoing {
     }
 
     pub(crate) fn tick(&mut self, context: &mut Context<impl Host>) {
-        let (settings, mut failed) = (context.settings, Vec::new());
+        let settings = context.settings;
+        let mut failed = Vec::new();
         self.0.retain(|&member, attempt| {
             attempt.age_ticks += 1;
             match attempt.stage {

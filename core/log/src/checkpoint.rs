@@ -103,7 +103,8 @@ pub(crate) fn file_head(directory: DirectoryId, index: u64) -> [u8; FILE_HEAD] {
 
 /// The checksum of a block, which is valid only in this directory, checkpoint and order.
 pub(crate) fn block_crc(directory: DirectoryId, index: u64, number: u64, checked: &[u8]) -> u32 {
-    let (index, number) = (index.to_le_bytes(), number.to_le_bytes());
+    let index = index.to_le_bytes();
+    let number = number.to_le_bytes();
     crc32c_of(&[&directory.0, &index, &number, checked])
 }
 

@@ -103,7 +103,8 @@ impl LogError {
     }
 
     pub(crate) fn newer(file: &str, found: u32) -> Self {
-        let (file, known) = (file.into(), FORMAT_VERSION);
+        let file = file.into();
+        let known = FORMAT_VERSION;
         Self::Newer { file, found, known }
     }
 }

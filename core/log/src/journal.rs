@@ -155,7 +155,8 @@ impl<D: Disk> Journal<D> {
         // A previous run may have prepared the next segment. Reusing it saves writing its zeros.
         let next = replayed.link.at.segment + 1;
         let next_prepared = adopt_next(&disk, directory, next, config)?;
-        let (recovered, link) = (replayed.recovered, replayed.link);
+        let recovered = replayed.recovered;
+        let link = replayed.link;
         let tail = (recovered.last_index, recovered.hard);
         let journal = Self {
             disk,
@@ -271,7 +272,8 @@ impl<D: Disk> Journal<D> {
         self.check_alive()?;
         let mut locations = Vec::with_capacity(values.len());
         for value in values.into_iter().map(CopiedValue::received) {
-            let (bytes, limit) = (value.data.len() as u64, self.config.longest_entry() as u64);
+            let bytes = value.data.len() as u64;
+            let limit = self.config.longest_entry() as u64;
             if bytes > limit {
                 return Err(LogError::TooLarge { bytes, limit });
             }
@@ -574,7 +576,8 @@ impl<D: Disk> Journal<D> {
     /// Prepares the next segment, unless another thread has done that, as it normally has, and a
     /// record of `record_bytes` bytes fits. Returns its length.
     fn prepare_next(&mut self, record_bytes: usize) -> Result<u32, LogError> {
-        let (disk, next) = (&self.disk, self.link.at.segment + 1);
+        let disk = &self.disk;
+        let next = self.link.at.segment + 1;
         let prepare = || {
             let mut bytes = if self.next_prepared {
                 disk.len(&segment_name(next))? as u32

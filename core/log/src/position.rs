@@ -32,7 +32,8 @@ impl EntryAt {
     }
 
     pub(crate) fn decode(fields: &mut Fields<'_>) -> Option<Self> {
-        let (segment, offset) = (fields.u32()?, fields.u32()?);
+        let segment = fields.u32()?;
+        let offset = fields.u32()?;
         Some(Self { segment, offset })
     }
 }
@@ -52,7 +53,8 @@ impl Link {
     /// The link of a batch that follows no other one.
     pub(crate) fn first(segment: u32, offset: u32) -> Self {
         let at = EntryAt { segment, offset };
-        let (chain, synced) = (0, at);
+        let chain = 0;
+        let synced = at;
         Self { at, chain, synced }
     }
     /// Moves past a batch of `bytes` bytes with the checksum `crc`.
@@ -131,7 +133,8 @@ impl Position {
 
     pub(crate) fn encode(&self, into: &mut Vec<u8>) {
         let Link { at, chain, synced } = self.point.link;
-        let (last_index, hard) = (self.point.last_index, self.point.hard);
+        let last_index = self.point.last_index;
+        let hard = self.point.hard;
         assert!(is_batch_start(at), "{at:?} would be refused when it is read");
         for number in [at.segment, at.offset, chain, synced.segment, synced.offset] {
             into.extend_from_slice(&number.to_le_bytes());
@@ -152,7 +155,8 @@ impl Position {
             chain: fields.u32()?,
             synced: EntryAt::decode(fields)?,
         };
-        let (last_index, hard) = (fields.u64()?, HardState::decode(fields)?);
+        let last_index = fields.u64()?;
+        let hard = HardState::decode(fields)?;
         let count = fields.u32()?;
         // `count` is not trusted: nothing is allocated in advance, and reading stops at the end.
         let segments = (0..count).map(|_| fields.u32()).collect::<Option<Vec<_>>>()?;
@@ -189,7 +193,8 @@ impl ReplayPoints {
 
     /// Keeps `point` if it is far enough after the last one.
     pub(crate) fn offer(&mut self, point: ReplayPoint) {
-        let (at, last) = (point.link.at, self.last().link.at);
+        let at = point.link.at;
+        let last = self.last().link.at;
         assert!(last <= at, "points are in the order of the journal");
         // Each segment has a point, so that replay can start after the segments that are freed.
         if at.segment != last.segment || at.offset - last.offset >= Self::SPACING {

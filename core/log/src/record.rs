@@ -63,7 +63,9 @@ impl HardState {
     }
 
     pub(crate) fn decode(fields: &mut Fields<'_>) -> Option<Self> {
-        let (term, vote, commit) = (fields.u64()?, fields.u64()?, fields.u64()?);
+        let term = fields.u64()?;
+        let vote = fields.u64()?;
+        let commit = fields.u64()?;
         Some(Self { term, vote, commit })
     }
 }
@@ -228,7 +230,8 @@ fn decode_body(kind: u8, body: Bytes, end: usize) -> Option<Record> {
     let mut fields = Fields(&body);
     match kind {
         KIND_ENTRY => {
-            let (index, term) = (fields.u64()?, fields.u64()?);
+            let index = fields.u64()?;
+            let term = fields.u64()?;
             let kind = match fields.u8()? {
                 0 => EntryKind::Normal,
                 1 => EntryKind::Conf,

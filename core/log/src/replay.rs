@@ -182,7 +182,8 @@ fn check_no_later_batch<D: Disk>(
     segments: &[u32],
     is_torn: bool,
 ) -> Result<Vec<(u32, Range<u32>)>, LogError> {
-    let (last, mut bad_blocks) = (link.at.segment, Vec::new());
+    let last = link.at.segment;
+    let mut bad_blocks = Vec::new();
     for &later in segments.iter().filter(|segment| **segment > last) {
         // Only the very next segment is ever prepared in advance.
         if later > last + 1 {
@@ -213,7 +214,8 @@ fn check_no_later_batch<D: Disk>(
 /// The error for a segment that ends at `link` without a seal, although `later` has a batch at
 /// `good`.
 pub(crate) fn unsealed(link: Link, later: u32, good: u32) -> LogError {
-    let (file, later) = (segment_name(link.at.segment), segment_name(later));
+    let file = segment_name(link.at.segment);
+    let later = segment_name(later);
     let what = format!("no valid batch here, but {later} has one at offset {good}");
     Corrupt::new(file, link.at.offset.into(), what).into()
 }
@@ -308,7 +310,8 @@ impl ReplayState {
         for record in batch.records() {
             match record.map_err(|bad| batch.bad_record(file, bad))? {
                 Record::Entry(entry, data_offset) => {
-                    let (index, at) = (entry.index, at(batch.offset_of(data_offset)));
+                    let index = entry.index;
+                    let at = at(batch.offset_of(data_offset));
                     // An entry follows the last one or replaces earlier ones; the first of all may
                     // have any index.
                     if self.last_index > 0 && index > self.last_index + 1 {

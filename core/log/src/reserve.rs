@@ -134,7 +134,8 @@ impl<D: Disk> Reserve<D> {
         // While the disk is low on space, all spares are used first, and free space is left for a
         // checkpoint.
         let min_spares = if self.is_low_on_space { 0 } else { RESERVE_SEGMENTS };
-        let (disk, directory) = (&self.disk, self.directory);
+        let disk = &self.disk;
+        let directory = self.directory;
         let bytes = next_segment_bytes(disk, self.config)?;
         let prepared = prepare(disk, directory, number, bytes, batches, min_spares);
         // The flag is only set here. `fill` clears it once there is space again.

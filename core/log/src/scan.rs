@@ -95,7 +95,8 @@ pub fn scan<D: Disk>(disk: &D) -> Result<Option<Remains>, LogError> {
         checkpoints.extend(verified.map(|(head, _)| head));
     }
     let from = checkpoints.last().map_or_else(Position::beginning, |head| head.position.clone());
-    let (runs, copies) = (Vec::from([Run::default()]), Vec::new());
+    let runs = Vec::from([Run::default()]);
+    let copies = Vec::new();
     let remains = Remains { directory, identity, checkpoints, runs, copies, damage };
     let mut scanner = Scanner { disk, remains, link: from.point.link };
     let segments = list_segments(disk)?;
@@ -154,7 +155,8 @@ struct Scanner<'a, D> {
 
 impl<D: Disk> Scanner<'_, D> {
     fn read_segment(&mut self, segment: u32) -> Result<(), LogError> {
-        let (name, directory) = (segment_name(segment), self.remains.directory);
+        let name = segment_name(segment);
+        let directory = self.remains.directory;
         let length = u32::try_from(self.disk.len(&name)?).unwrap_or(u32::MAX);
         let mut is_used = self.link.at.segment == segment;
         let mut offset = if is_used { self.link.at.offset } else { SEGMENT_HEAD };
@@ -187,7 +189,8 @@ impl<D: Disk> Scanner<'_, D> {
     }
 
     fn read_batch(&mut self, batch: &Batch, segment: u32, name: &str) -> Result<(), LogError> {
-        let (end, head) = (self.link.at, batch.head);
+        let end = self.link.at;
+        let head = batch.head;
         if (head.previous, head.synced) != (self.link.chain, self.link.synced) {
             let file = segment_name(end.segment);
             self.remains.damage.push(Corrupt::new(file, end.offset.into(), "an invalid batch"));
@@ -260,13 +263,15 @@ mod tests {
     /// REMAINS-1
     #[test]
     fn a_run_ends_at_damage_and_loses_the_entries_that_were_replaced() {
-        let (disk, config) = (MemoryDisk::default(), Config::fixed(1 << 14));
+        let disk = MemoryDisk::default();
+        let config = Config::fixed(1 << 14);
         let directory = Identity::create(&disk, config, [1; 16], 1, 1).unwrap().directory;
         let (mut journal, _) = Journal::open(disk.clone(), directory, config, None).unwrap();
         let mut locations = Vec::new();
         for (index, term) in [(1, 1), (2, 1), (3, 1), (4, 1), (5, 1), (4, 2)] {
             let entry = Entry { index, term, kind: EntryKind::Normal, data: vec![7; 200].into() };
-            let (hard, mut at) = (HardState { term, vote: 0, commit: 0 }, Vec::new());
+            let hard = HardState { term, vote: 0, commit: 0 };
+            let mut at = Vec::new();
             journal.append(Some(hard), &[entry], 0, &mut at).unwrap();
             journal.sync().unwrap();
             locations.append(&mut at);

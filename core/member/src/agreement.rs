@@ -256,7 +256,8 @@ mod tests {
 
     #[test]
     fn only_the_newest_digests_are_kept() {
-        let (mut agreement, last) = (Agreement::starting_at(0, 0), 100 * MAX_DIGESTS as u64);
+        let mut agreement = Agreement::starting_at(0, 0);
+        let last = 100 * MAX_DIGESTS as u64;
         agreement.applied(last, &(1..=last).collect::<Vec<_>>());
         let oldest = last + 1 - MAX_DIGESTS as u64;
         assert_eq!(agreement.digest_at(oldest), Some(oldest));

@@ -164,7 +164,8 @@ mod tests {
     #[test]
     fn no_removal_leaves_less_than_a_quorum() {
         let member = |id| MemberInfo { id, name: "started".to_owned(), ..MemberInfo::default() };
-        let (three, four) = ([1, 2, 3].map(member), [1, 2, 3, 4].map(member));
+        let three = [1, 2, 3].map(member);
+        let four = [1, 2, 3, 4].map(member);
         let remove = |members: &[MemberInfo], active: &[u64], id| {
             let view = ClusterView {
                 local_id: 1,

@@ -163,7 +163,8 @@ impl Consensus {
 
     /// Leader, term and commit index.
     pub fn status(&self) -> Status {
-        let (leader, is_stalled) = (self.raft.leader(), self.is_stalled());
+        let leader = self.raft.leader();
+        let is_stalled = self.is_stalled();
         Status {
             leader,
             is_electing: leader.is_none() && self.last_tick < self.election_deadline,
@@ -481,7 +482,8 @@ impl Consensus {
                 let members = members.filter(move |member| (member.role == Role::Voter) == votes);
                 members.map(|member| member.id).collect::<BTreeSet<_>>()
             };
-            let (before, voters) = (self.voters().collect(), ids(true));
+            let before = self.voters().collect();
+            let voters = ids(true);
             self.raft.configure(&voters, &ids(false))?;
             // Log another entry, so that the others store this commit index before a removed member
             // stops. Otherwise they might restart with the old configuration, and request votes

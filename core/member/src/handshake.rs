@@ -234,7 +234,8 @@ impl Handshake {
     /// The peers to connect to; all other connections must be closed. Call it when the members
     /// change, and regularly while [`Self::has_unknown_peers`].
     pub fn peers(&mut self, view: MemberView<'_>) -> PeerUrls {
-        let (local_id, membership) = (self.member, view.membership());
+        let local_id = self.member;
+        let membership = view.membership();
         let members = membership.members();
         // A peer that was admitted while there was no leader is dropped if the next leader does not
         // know it either.
@@ -340,7 +341,8 @@ impl Handshake {
         if theirs.recipient != self.member {
             return Err(PeerRefusal::WrongMember { ours: self.member });
         }
-        let (peer, storage) = (theirs.member, self.check_member(view, theirs)?);
+        let peer = theirs.member;
+        let storage = self.check_member(view, theirs)?;
         self.admit_sender(view, theirs, storage)?;
         let members = view.membership().members();
         if theirs.is_duplex {
@@ -390,7 +392,8 @@ impl Handshake {
         theirs: &Hello,
         storage: StorageId,
     ) -> Result<(), PeerRefusal> {
-        let (peer, id) = (theirs.member, theirs.process);
+        let peer = theirs.member;
+        let id = theirs.process;
         let process = PeerProcess { storage, id };
         // While its hello is in flight, a known process may acknowledge entries on the other
         // connection.
@@ -504,7 +507,8 @@ impl Handshake {
     /// HANDSHAKE-2: this comes before all other checks, whose refusals would stop the peer.
     fn check_cluster(&self, view: MemberView<'_>, theirs: &Hello) -> Result<(), PeerRefusal> {
         if theirs.cluster != self.cluster {
-            let (ours, theirs) = (self.cluster, theirs.cluster);
+            let ours = self.cluster;
+            let theirs = theirs.cluster;
             return Err(PeerRefusal::Cluster { ours, theirs });
         }
         let mut ours = Lineage::of(view.membership().members().values());
@@ -520,7 +524,8 @@ impl Handshake {
 
     /// Compares the sender with the state's record of it. Returns its directory and incarnation.
     fn check_member(&self, view: MemberView<'_>, theirs: &Hello) -> Result<StorageId, PeerRefusal> {
-        let (member, membership) = (theirs.member, view.membership());
+        let member = theirs.member;
+        let membership = view.membership();
         if membership.removed().contains(&member) {
             return Err(PeerRefusal::Removed { member });
         }
@@ -577,7 +582,8 @@ impl MemberView<'_> {
 
 /// Whether this is an initial member of a cluster that has never had a leader, as far as it knows.
 pub fn has_never_had_leader(consensus: &Consensus) -> bool {
-    let (status, genesis) = (consensus.status(), StateMachine::genesis([]).applied());
+    let status = consensus.status();
+    let genesis = StateMachine::genesis([]).applied();
     status.leader.is_none() && (consensus.last_index(), status.term) == genesis
 }
 

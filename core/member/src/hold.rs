@@ -113,8 +113,8 @@ mod tests {
     #[test]
     fn a_hold_ends_with_its_last_clone_or_when_it_is_revoked() {
         let mut holds = Holds::default();
-        let (first, second) =
-            (holds.add(HoldPurpose::Checkpoint), holds.add(HoldPurpose::Transfer));
+        let first = holds.add(HoldPurpose::Checkpoint);
+        let second = holds.add(HoldPurpose::Transfer);
         let clone = first.clone();
         drop(first);
         second.revoker().revoke();

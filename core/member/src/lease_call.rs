@@ -164,7 +164,8 @@ impl LeaseCall {
                 (Some(0), _) => self.pending.push((position, false)),
                 (Some(1), LeaseQuery::Renew) => *result = Some(renewed(read.i64()?)),
                 (Some(1), LeaseQuery::TimeLeft) => {
-                    let (left_ms, ttl_s) = (read.u64()?, read.i64()?);
+                    let left_ms = read.u64()?;
+                    let ttl_s = read.i64()?;
                     *result = Some(LeaseRemaining { left_ms, ttl_s });
                 }
                 // Leases that the response omits are renewed through the log, which is always safe.

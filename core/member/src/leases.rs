@@ -296,7 +296,8 @@ impl LeaseClocks {
     /// Expired leases, whose revocation must be proposed (LEASECLOCK-2). Stops once they and their
     /// keys add up to `max`, and then returns none until these revocations are applied.
     pub(crate) fn take_expired(&mut self, now: ClusterTime, max: usize) -> Vec<i64> {
-        let (mut due, mut work) = (Vec::new(), 0);
+        let mut due = Vec::new();
+        let mut work = 0;
         for (ends, id) in &self.queues.expiring {
             if *ends > now || self.round_end.is_some() {
                 break;
@@ -394,7 +395,9 @@ mod tests {
     // LEASECLOCK-3.
     #[test]
     fn no_renewal_shortens_the_grace_period() {
-        let (mut clocks, now, grace_end) = (granted(), ClusterTime(100), ClusterTime(2_000));
+        let mut clocks = granted();
+        let now = ClusterTime(100);
+        let grace_end = ClusterTime(2_000);
         clocks.take_over(now, grace_end);
         clocks.renew(ID, now);
         assert_eq!(clocks.leases[&ID].ends, ClusterTime(62_000));
@@ -432,7 +435,8 @@ mod tests {
 
     #[test]
     fn round_of_revocations_is_limited_by_keys_and_waits_for_the_previous_one() {
-        let (mut clocks, ends) = (LeaseClocks::default(), ClusterTime(1_000));
+        let mut clocks = LeaseClocks::default();
+        let ends = ClusterTime(1_000);
         for (id, keys) in [(1, 4), (2, 4), (3, 1_000), (4, 0)] {
             let events =
                 [LeaseEvent::Granted { id, ttl_s: 1 }, LeaseEvent::Noted { id, ends, keys }];
@@ -452,7 +456,8 @@ mod tests {
 
     #[test]
     fn repeated_revocations_by_a_client_do_not_delay_the_next_round() {
-        let (mut clocks, ends) = (LeaseClocks::default(), ClusterTime(1_000));
+        let mut clocks = LeaseClocks::default();
+        let ends = ClusterTime(1_000);
         for id in [1, 2] {
             let events =
                 [LeaseEvent::Granted { id, ttl_s: 1 }, LeaseEvent::Noted { id, ends, keys: 0 }];

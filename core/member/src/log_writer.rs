@@ -151,10 +151,13 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         first: LogRequest,
         mut next: impl FnMut() -> Option<LogRequest>,
     ) -> Result<Vec<Persisted>, LogError> {
-        let (mut persisted, mut copied, mut received) = (Vec::new(), Vec::new(), Vec::new());
+        let mut persisted = Vec::new();
+        let mut copied = Vec::new();
+        let mut received = Vec::new();
         // Requests that arrived during the previous sync are all waiting now, so batches grow with
         // the load and nothing waits for a timer.
-        let (mut request, mut has_received) = (Some(first), false);
+        let mut request = Some(first);
+        let mut has_received = false;
         while let Some(taken) = request {
             has_received |= matches!(taken, LogRequest::Receive(..));
             match taken {
@@ -267,7 +270,9 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
     }
 
     fn append(&mut self, persist: Persist) -> Result<Persisted, LogError> {
-        let (ready, hard, entries) = (persist.ready, persist.hard, &persist.entries);
+        let ready = persist.ready;
+        let hard = persist.hard;
+        let entries = &persist.entries;
         let bytes = entries.iter().map(|entry| entry.data.len()).sum();
         if self.journal.may_roll(entries.len(), bytes) {
             self.await_prepared();

@@ -195,7 +195,8 @@ mod tests {
     fn entries_are_forgotten_with_their_segment() {
         let mut logged = LoggedEntries::after((0, 0));
         for index in 1..=100_000 {
-            let (segment, offset) = (1 + (index as u32 - 1) / 1_000, 0);
+            let segment = 1 + (index as u32 - 1) / 1_000;
+            let offset = 0;
             let entry = Entry { index, ..Entry::default() };
             logged.push(&entry, EntryAt { segment, offset });
         }
@@ -207,7 +208,8 @@ mod tests {
 
     #[test]
     fn oldest_entries_are_forgotten_beyond_the_limit() {
-        let (mut logged, last) = (LoggedEntries::after((0, 0)), 25_600);
+        let mut logged = LoggedEntries::after((0, 0));
+        let last = 25_600;
         let mut entry = Entry {
             term: 1,
             data: vec![0; MAX_BYTES / 256 - ENTRY_OVERHEAD_BYTES].into(),

@@ -148,7 +148,8 @@ impl Member {
     /// # Errors
     /// As [`Consensus::new`].
     pub fn new(boot: Boot, sizes: Sizes, schedule: CheckpointSchedule) -> Result<Self, Halt> {
-        let (applied, settings) = (boot.applied, boot.settings);
+        let applied = boot.applied;
+        let settings = boot.settings;
         let consensus = Consensus::new(boot)?;
         Ok(Self {
             applied,

@@ -124,7 +124,8 @@ pub fn begin_restored<D: Disk>(
 ) -> Result<CheckpointWriter<D>, LogError> {
     // A new member never starts at this index, so a directory that has lost its checkpoint is not
     // mistaken for an empty one.
-    let (index, term) = (1_000, 1);
+    let index = 1_000;
+    let term = 1;
     let entry = Entry { index, term, kind: EntryKind::Normal, data: Bytes::new() };
     let hard = committed_up_to(index, term);
     journal.append(Some(hard), &[entry], index, &mut Vec::new())?;
@@ -278,7 +279,8 @@ impl<D> Opened<D> {
     pub fn schedule(&self, min_growth: u64) -> CheckpointSchedule {
         // Replayed bytes count: otherwise a member that restarts often would never take a
         // checkpoint.
-        let (newest, replayed) = (self.checkpoint, self.replayed_bytes);
+        let newest = self.checkpoint;
+        let replayed = self.replayed_bytes;
         CheckpointSchedule::new(min_growth, newest, self.position.clone(), replayed)
     }
 

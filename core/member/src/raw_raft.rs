@@ -445,7 +445,8 @@ impl RawRaft {
         let only_commits = kind == MessageType::MsgAppend
             && message.entries.is_empty()
             && message.commit > self.committed();
-        let (commit, queued) = (message.commit, self.node.raft.msgs.len());
+        let commit = message.commit;
+        let queued = self.node.raft.msgs.len();
         match self.node.step(message) {
             // A response from a member that was just removed is no error.
             Ok(()) | Err(raft::Error::StepPeerNotFound) => {}

@@ -72,7 +72,8 @@ impl Reclaim {
         let mut sparse: Vec<_> = live.filter(|(live, _, size)| *live < size / 2).collect();
         // The emptiest segments free the most space per copied byte.
         sparse.sort_unstable();
-        let (mut left, mut freed) = (0, 0);
+        let mut left = 0;
+        let mut freed = 0;
         let mut segments = BTreeSet::new();
         for (live, segment, size) in sparse {
             if left + live > min_bytes && !segments.is_empty() {

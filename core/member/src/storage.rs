@@ -247,7 +247,8 @@ impl Storage for RaftStorage {
             return Err(StorageError::Unavailable.into());
         }
         let slot_of = |index| self.slot(index).expect("it is behind the older ones");
-        let (from, to) = (slot_of(low), slot_of(high));
+        let from = slot_of(low);
+        let to = slot_of(high);
         let max = max_size.into().unwrap_or(u64::MAX);
         let mut size = 0;
         let fitting = self.slots.range(from..to).take_while(|slot| {
@@ -292,7 +293,8 @@ mod tests {
 
     #[test]
     fn quarantined_member_keeps_a_bounded_number_of_applied_entries() {
-        let (mut storage, data) = (RaftStorage::after((0, 1), 0), Bytes::from(vec![0; 1 << 20]));
+        let mut storage = RaftStorage::after((0, 1), 0);
+        let data = Bytes::from(vec![0; 1 << 20]);
         let limit = QUARANTINE_BYTES / data.len();
         storage.keep_more_entries();
         for index in 1..=10 * limit as u64 {

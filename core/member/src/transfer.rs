@@ -87,7 +87,8 @@ impl Sending {
         loop {
             // Walk a copy of the cursor, so that a frame that is too large or fails can be tried
             // again.
-            let (mut cursor, mut rows) = (self.walk.cursor.clone(), Vec::new());
+            let mut cursor = self.walk.cursor.clone();
+            let mut rows = Vec::new();
             let mut take = |row: &[u8]| rows.push(Item::of(Bytes::copy_from_slice(row)));
             let more = state_machine.state().walk(&mut cursor, max_versions, &mut take);
             let bytes: usize = rows.iter().map(Item::value_bytes).sum();
@@ -168,8 +169,10 @@ impl Item {
 
 /// Reads a value and its checksum, after its tag.
 fn read_value(read: &mut Read) -> Result<(CopiedValue, u32), DecodeError> {
-    let (revision, crc) = (read.u64()?, read.u32()?);
-    let (key, data) = (read.bytes()?, read.bytes()?);
+    let revision = read.u64()?;
+    let crc = read.u32()?;
+    let key = read.bytes()?;
+    let data = read.bytes()?;
     let value = CopiedValue { key, revision, data };
     Ok((value, crc))
 }
@@ -198,7 +201,8 @@ impl Receiving {
         if format > FORMAT {
             return Err(DecodeError::Newer(format));
         }
-        let (index, term) = (read.u64()?, read.u64()?);
+        let index = read.u64()?;
+        let term = read.u64()?;
         // The log would refuse such numbers at the next start.
         if index.max(term) >= MAX_NUMBER {
             return Err(DecodeError::Bad("index or term of a state"));
@@ -246,7 +250,8 @@ impl Receiving {
     /// # Errors
     /// [`DecodeError`], also if a value does not match its checksum (TRANSFER-1).
     pub fn values(frame: &Bytes) -> Result<(Vec<CopiedValue>, bool), DecodeError> {
-        let (mut moved, mut is_last) = (Vec::new(), false);
+        let mut moved = Vec::new();
+        let mut is_last = false;
         let mut read = Read::new(frame.clone());
         while !read.is_empty() {
             match read.u8()? {

@@ -245,8 +245,10 @@ impl Upkeep {
         local_member: &Member,
         resources: Resources,
     ) -> Vec<EarlyCompaction> {
-        let (now, usage) = (now.monotonic, local_member.disk_use());
-        let (consensus, local_bytes) = (local_member.consensus(), resources.state_bytes);
+        let now = now.monotonic;
+        let usage = local_member.disk_use();
+        let consensus = local_member.consensus();
+        let local_bytes = resources.state_bytes;
         let leads = consensus.leads();
         let peer_bytes = consensus.min_peer_state_bytes().filter(|_| leads);
         let store = state.store();
@@ -353,7 +355,9 @@ impl Upkeep {
 
     /// UPKEEP-3. It may have raised one while it was still an ordinary learner.
     fn clear_alarm_of_replica(&mut self, now: Monotonic, store: &Store) -> Vec<Operation> {
-        let (alarm, raise, by) = (self.local_alarm, false, AlarmBy::Member);
+        let alarm = self.local_alarm;
+        let raise = false;
+        let by = AlarmBy::Member;
         if !is_automatic(store.alarms().get(&alarm)) || now < self.next_alarm {
             return Vec::new();
         }
@@ -394,8 +398,8 @@ impl Upkeep {
         space: Space,
         has_peers: bool,
     ) -> Option<Operation> {
-        let (refused, limits) =
-            (space.refused_for_quota, self.limits.raised_by(self.reserve_bytes));
+        let refused = space.refused_for_quota;
+        let limits = self.limits.raised_by(self.reserve_bytes);
         // A write that would not even fit into an empty store is its client's problem.
         let is_over = refused > 0 && limits.fits_quota(refused);
         // Other members may have accepted more than this member's quota or disk has space for.
@@ -472,7 +476,8 @@ impl Upkeep {
         else {
             return u64::MAX;
         };
-        let (latest, changes) = (store.revision(), store.history_len() as u64);
+        let latest = store.revision();
+        let changes = store.history_len() as u64;
         let quota_bytes = self.limits.quota_bytes.unwrap_or(DEFAULT_QUOTA_BYTES);
         let max_bytes =
             store.live_bytes_after_compaction(latest) + quota_bytes / CHEAP_PART_OF_QUOTA;
@@ -488,7 +493,8 @@ impl Upkeep {
 
     /// The revision to compact to because history takes too much memory.
     fn full_history(&mut self, store: &Store, leads: bool) -> Option<u64> {
-        let (bytes, changes) = (store.history_bytes(), store.history_len() as u64);
+        let bytes = store.history_bytes();
+        let changes = store.history_len() as u64;
         let limit = self.limits.history_bytes;
         if bytes <= limit {
             self.history_checks = 0;

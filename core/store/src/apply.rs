@@ -57,7 +57,8 @@ impl Store {
         budget: &mut usize,
     ) -> Result<Sliced, ValueError> {
         assert!(!self.is_paused(), "commands are applied one after another");
-        let (before, totals) = (self.summary(), self.totals());
+        let before = self.summary();
+        let totals = self.totals();
         // The batch has the next revision, but the store advances only if something is written.
         let mut batch = self.begin(command.wall, command.time, position);
         // Permissions may have changed since the command was proposed.

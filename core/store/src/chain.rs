@@ -190,7 +190,8 @@ impl KeyVersion {
             Ok(bytes) if Value::verifies(&at, &bytes) => Ok(bytes),
             Err(BytesError::NotResident) => Err(ValueError::NotResident(at)),
             Ok(_) | Err(BytesError::Missing) => {
-                let (key, revision) = (Key::from(key), self.revision);
+                let key = Key::from(key);
+                let revision = self.revision;
                 let corrupt = CorruptValue { key, revision, at };
                 // Report it, so that the owner can fetch an intact copy from another member
                 // (promise P6).

@@ -171,7 +171,8 @@ impl<'a> Walk<'a> {
         let Some(revision) = revision.filter(|_| !request.count_only && !self.is_over()) else {
             return 0;
         };
-        let (range, keys_only) = (&request.range, request.keys_only);
+        let range = &request.range;
+        let keys_only = request.keys_only;
         let limit = usize::try_from(request.limit).ok();
         let limit = limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         let filters = [request.min_mod, request.max_mod, request.min_create, request.max_create];

@@ -130,7 +130,8 @@ impl History {
         assert!(index <= self.len, "no change has index {index}");
         // All pieces but the last are full, so the index alone gives the piece.
         let index = index + self.dropped;
-        let (piece, within) = (index / PIECE, index % PIECE);
+        let piece = index / PIECE;
+        let within = index % PIECE;
         let first = self.pieces.get(piece).and_then(|piece| piece.get(within..));
         let rest = self.pieces.range((piece + 1).min(self.pieces.len())..);
         first.into_iter().chain(rest.map(Vec::as_slice)).flatten()

@@ -64,7 +64,8 @@ impl Changes {
     const MAX_GROUPS: u64 = 1 << 16;
 
     fn of(store: &Store) -> Self {
-        let (oldest, span) = (store.oldest(), store.revision.get() - store.oldest().get());
+        let oldest = store.oldest();
+        let span = store.revision.get() - store.oldest().get();
         let shift = (span / Self::MAX_GROUPS + 1).max(PIECE as u64).next_power_of_two().ilog2();
         Self { oldest, shift, ..Self::default() }
     }
@@ -136,13 +137,15 @@ impl Loader {
             CLOCK_TIMES => return self.clock_times(read),
             KEY => {
                 // A key may have several rows. It is added to the store when the next key begins.
-                let (store, last) = (&self.store, &mut self.key);
+                let store = &self.store;
+                let last = &mut self.key;
                 let history = (!self.is_digest_only).then_some(&mut self.history);
                 let done = versions(store, last, history, &mut read, KeyKind::Key, decode_key)?;
                 self.take_key(done)?;
             }
             DIR => {
-                let (store, last) = (&self.store, &mut self.dir);
+                let store = &self.store;
+                let last = &mut self.dir;
                 let history = (!self.is_digest_only).then_some(&mut self.history);
                 let done = versions(store, last, history, &mut read, KeyKind::Dir, decode_dir)?;
                 self.take_dir(done);
@@ -161,7 +164,8 @@ impl Loader {
             return Err(DecodeError::Bad("checkpoint without a head"));
         }
         // No further row will complete the last key and the last directory.
-        let (key, dir) = (self.key.take(), self.dir.take());
+        let key = self.key.take();
+        let dir = self.dir.take();
         self.take_key(key)?;
         self.take_dir(dir);
         self.store.obsolete = self.obsolete.finish();

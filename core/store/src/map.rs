@@ -201,7 +201,8 @@ impl<V: Lifetime> KeyMap<V> {
         if let Some(blocks) = group.blocks.insert(at, fence, block) {
             // The group was split, too. The row of groups has no limit, so it ends here.
             let moved = blocks.entries.iter().map(|(_, block)| block.live.keys);
-            let (live, fence) = (group.live.split_off(moved.sum()), blocks.entries[0].0.clone());
+            let live = group.live.split_off(moved.sum());
+            let fence = blocks.entries[0].0.clone();
             self.groups.add(number + 1, fence, Group { blocks, live });
         }
     }
@@ -225,7 +226,8 @@ impl<V: Lifetime> KeyMap<V> {
         entries.push((key.clone(), value));
         let block = Block { keys: SortedArray::new(entries), written: revision, live };
         if is_first {
-            let (blocks, live) = (SortedArray::new(Vec::new()), LiveCount::default());
+            let blocks = SortedArray::new(Vec::new());
+            let live = LiveCount::default();
             self.groups.add(0, key, Group { blocks, live });
         }
         self.groups.entries[end.group].1.live.add(live);
@@ -300,11 +302,14 @@ impl<V: Lifetime> KeyMap<V> {
         revision: Revision,
         max_steps: usize,
     ) -> (usize, Option<&Key>) {
-        let (mut blocks, mut count, mut steps) = (self.blocks(bounds), 0, 0);
+        let mut blocks = self.blocks(bounds);
+        let mut count = 0;
+        let mut steps = 0;
         while let Some((_, group)) = blocks.groups.get(blocks.from.group)
             && blocks.from < blocks.to
         {
-            let (from, block) = (blocks.from, self.block(blocks.from));
+            let from = blocks.from;
+            let block = self.block(blocks.from);
             // Only the first step may begin within a block.
             if steps > max_steps {
                 return (count, Some(&block.keys.entries[0].0));

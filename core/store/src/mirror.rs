@@ -62,7 +62,9 @@ impl Wire for Mirror {
     }
 
     fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        let (source, complete_at, ended_at) = (read.u64()?, read.revision()?, read.revision()?);
+        let source = read.u64()?;
+        let complete_at = read.revision()?;
+        let ended_at = read.revision()?;
         let (is_frozen, flags @ 0..4) = (read.bool()?, read.u8()?) else {
             return Err(DecodeError::Bad("mirror"));
         };

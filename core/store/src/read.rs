@@ -447,7 +447,8 @@ mod tests {
         let names = |keys: Vec<Key>| keys.iter().map(|key| key[0]).collect::<Vec<u8>>();
         let mut store = store();
         store.compacted = 5;
-        let (mut keys, mut after) = (Vec::new(), None);
+        let mut keys = Vec::new();
+        let mut after = None;
         let bounds = (Revision::new(5), Revision::new(5));
         let mut step = |store: &Store| {
             store.retained_versions(&mut after, bounds, 1, &mut |key, _, _| {
@@ -464,7 +465,8 @@ mod tests {
     #[test]
     fn walk_of_logged_values_skips_nothing_if_its_key_was_purged() {
         let mut store = store();
-        let (mut found, mut after) = (Vec::new(), Some((Key::from(&b"a"[..]), Revision::new(9))));
+        let mut found = Vec::new();
+        let mut after = Some((Key::from(&b"a"[..]), Revision::new(9)));
         store.compacted = 5;
         while store.purge(10) {}
         while store.logged_versions(&mut after, 1, &mut |key, _, _| {

@@ -37,7 +37,8 @@ impl Store {
     ) -> (impl Iterator<Item = &'a Change> + use<'a>, Revision) {
         assert!(from >= self.oldest(), "changes before {from} may be purged");
         let start = self.history.partition_point(|change| change.revision < from);
-        let (mut found, mut last) = (None, self.revision);
+        let mut found = None;
+        let mut last = self.revision;
         let mut probed = self.history.range(self.history.len().min(start + FEW)).take(PROBED);
         // A search for a single key is cheaper than the probe.
         let is_match = |change: &&Change| {
@@ -107,7 +108,8 @@ impl Search {
             for (_, chain) in block {
                 self.count()?;
                 for version in chain.between(before, self.last) {
-                    let (revision, sub) = (version.revision(), version.sub());
+                    let revision = version.revision();
+                    let sub = version.sub();
                     // `note` may have lowered `last` since this iterator was created.
                     if revision > self.last {
                         break;
@@ -175,7 +177,8 @@ mod tests {
     /// The changes that a watcher of `range` receives from `from` on, in as many steps as needed,
     /// and the cost: changes read and steps of the search.
     fn received(store: &Store, range: &KeyRange, mut from: Revision) -> (Vec<Position>, usize) {
-        let (mut received, mut cost) = (Vec::new(), 0);
+        let mut received = Vec::new();
+        let mut cost = 0;
         while let Some(bounds) = range.bounds().filter(|_| from <= store.revision()) {
             let (changes, last) = store.changes_for(bounds, from, &mut cost);
             for change in changes {
@@ -191,7 +194,8 @@ mod tests {
     }
 
     fn position_of(change: &Change) -> Position {
-        let (revision, sub) = (change.revision, change.sub);
+        let revision = change.revision;
+        let sub = change.sub;
         Position { revision, sub }
     }
 
@@ -205,7 +209,8 @@ mod tests {
     #[test]
     fn since_1_search_by_key_matches_a_scan_of_the_history() {
         for seed in 0..6 {
-            let (mut draw, mut store) = (Draw(seed), Store::default());
+            let mut draw = Draw(seed);
+            let mut store = Store::default();
             for step in 0..3_000 {
                 apply_at(&mut store, step * 100, random_operation(&mut draw));
             }
@@ -218,7 +223,8 @@ mod tests {
             for _ in 0..60 {
                 let from = store.oldest().get() + 1 + draw.below(after as usize) as u64;
                 let from = Revision::new(from);
-                let (start, end) = (random_key(&mut draw), random_key(&mut draw));
+                let start = random_key(&mut draw);
+                let end = random_key(&mut draw);
                 let end = *draw.of(&["", "\0", &end]);
                 let range = range(&start, end);
                 let walked = store
@@ -247,7 +253,8 @@ mod tests {
 
     /// The changes that a v2 watcher receives, and how many were read.
     fn scanned(store: &Store, watch: &Watch, from: Revision) -> (Vec<Position>, usize) {
-        let (mut found, mut read_count) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut read_count = 0;
         let mut at = Position::start_of(from);
         loop {
             let mut budget = 2_000;
@@ -266,7 +273,8 @@ mod tests {
 
     /// Writes the keys of 200 groups in mixed order, then random ones of the first half.
     fn busy_store() -> Store {
-        let (mut store, mut draw) = (Store::default(), Draw(1));
+        let mut store = Store::default();
+        let mut draw = Draw(1);
         for change in 0..CHANGES {
             let key = if change < KEYS { change * 7_919 % KEYS } else { draw.below(KEYS / 2) };
             put(&mut store, &format!("/{:03}/{key:05}", key % 200));
@@ -278,7 +286,8 @@ mod tests {
     fn resuming_watchers_do_not_each_scan_the_history() {
         let store = busy_store();
         let from = Revision::new(KEYS as u64 + 2);
-        let (mut events, mut cost) = (0, 0);
+        let mut events = 0;
+        let mut cost = 0;
         for key in 0..KEYS {
             let key = range(&format!("/{:03}/{key:05}", key % 200), "");
             let (received, visited) = received(&store, &key, from);
@@ -287,7 +296,8 @@ mod tests {
         assert_eq!(events, CHANGES - KEYS);
         assert!(cost <= 2 * KEYS + 2 * events, "{cost} for single keys");
 
-        let (mut events, mut cost) = (0, 0);
+        let mut events = 0;
+        let mut cost = 0;
         for group in 0..200 {
             let (received, visited) =
                 received(&store, &range(&format!("/{group:03}/"), &format!("/{group:03}0")), from);
@@ -299,7 +309,8 @@ mod tests {
 
     #[test]
     fn a_watcher_that_stops_after_each_event_does_not_search() {
-        let (store, range) = (busy_store(), range("/", "0"));
+        let store = busy_store();
+        let range = range("/", "0");
         let mut visited = 0;
         for from in 2..5_000 {
             let (mut changes, _) =
@@ -322,7 +333,8 @@ mod tests {
 
     #[test]
     fn search_that_visits_too_much_falls_back_to_the_history() {
-        let (mut store, keys) = (Store::default(), 10 * MAX_VISITED);
+        let mut store = Store::default();
+        let keys = 10 * MAX_VISITED;
         for key in (0..keys).rev() {
             put(&mut store, &format!("/{key:06}"));
         }

@@ -134,7 +134,8 @@ impl ReplicatedState {
         let store = &self.store;
         let mut digest = parts([self.digest(), store.compacted as u64]);
         let mut add = |part: u64| digest = mix(digest ^ part);
-        let (oldest, last) = (store.oldest(), store.revision);
+        let oldest = store.oldest();
+        let last = store.revision;
         for (key, chain) in store.keys.range((Unbounded, Unbounded)) {
             // Skip compacted versions, so that the result does not depend on how far the purge is.
             let versions = chain.between(chain.removed_up_to(oldest), last);

@@ -493,7 +493,8 @@ impl Store {
         (created, modified): (Revision, Revision),
         deadline: Option<Box<Deadline>>,
     ) {
-        let (revision, sub) = (batch.revision, self.record(batch, KeyKind::Dir, path));
+        let revision = batch.revision;
+        let sub = self.record(batch, KeyKind::Dir, path);
         // The previous version leaves the digest and the queue of deadlines.
         if let Some(previous) = self.dirs.get(path).and_then(Chain::live) {
             self.digest = self.digest.wrapping_sub(digest::of_dir(path, previous));
@@ -614,7 +615,8 @@ impl Store {
     }
 
     pub(crate) fn record(&mut self, batch: &mut WriteBatch, kind: KeyKind, key: &Key) -> u32 {
-        let (revision, wall) = (batch.revision, batch.wall);
+        let revision = batch.revision;
+        let wall = batch.wall;
         let sub = batch.next_sub;
         batch.next_sub += 1;
         self.history.push(Change { revision, sub, kind, key: key.clone(), wall });

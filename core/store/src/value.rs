@@ -31,7 +31,8 @@ impl LogPosition {
     /// The position of an entry that is not in the log yet. Its values stay in memory until
     /// [`crate::ReplicatedState::locate`] finds a position for the number `entry`.
     pub fn unsynced(entry: u32) -> Self {
-        let (segment, offset) = (Self::UNSYNCED, entry);
+        let segment = Self::UNSYNCED;
+        let offset = entry;
         Self { segment, offset }
     }
 

@@ -321,7 +321,8 @@ pub fn key_row(key: &Key, versions: &[&KeyVersion], row: &mut Vec<u8>) {
     begin_row(KEY, key, versions.len(), row);
     let mut before = Revision::ZERO;
     for version in versions {
-        let (value, expiry) = (&version.value, version.expiry.ends());
+        let value = &version.value;
+        let expiry = version.expiry.ends();
         let logged = u8::from(!matches!(value, Value::Inline(_)));
         let kind = match expiry {
             None => 0,

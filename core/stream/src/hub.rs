@@ -218,7 +218,8 @@ impl Entry {
 impl Inbox {
     /// Creates the inbox of a stream on the connection with the id `client`.
     pub fn new(hub: &Arc<Hub>, client: u64) -> Arc<Self> {
-        let (hub, state) = (hub.clone(), Mutex::default());
+        let hub = hub.clone();
+        let state = Mutex::default();
         Arc::new(Self { hub, client, state })
     }
 

@@ -48,7 +48,8 @@ pub struct KeepAliveStream<R, E> {
 impl<R, E> KeepAliveStream<R, E> {
     /// Creates a stream without requests.
     pub fn new(limits: KeepAliveLimits) -> Self {
-        let (leases, batches) = (1, 1);
+        let leases = 1;
+        let batches = 1;
         let one_by_one = planted!(RenewsOneByOne).then_some(KeepAliveLimits { leases, batches });
         Self {
             limits: one_by_one.unwrap_or(limits),
@@ -64,7 +65,8 @@ impl<R, E> KeepAliveStream<R, E> {
         &mut self,
         mut next_request: impl FnMut() -> Poll<Option<Result<i64, E>>>,
     ) -> Option<RenewalBatch> {
-        let (mut leases, mut error) = (Vec::new(), None);
+        let mut leases = Vec::new();
+        let mut error = None;
         let has_room = self.batches.len() < self.limits.batches;
         while has_room && !self.is_closed && leases.len() < self.limits.leases {
             match next_request() {

@@ -17,7 +17,8 @@ impl Progress {
     /// Notes a change at `revision`. Returns whether the watcher must be woken for it.
     pub(crate) fn note_change(&self, revision: Revision) -> bool {
         // Only the first change is kept: the watcher finds later ones by reading on.
-        let (first, revision) = (&self.first_change, revision.get());
+        let first = &self.first_change;
+        let revision = revision.get();
         let noted = first.compare_exchange(0, revision, Ordering::AcqRel, Ordering::Acquire);
         noted.is_ok()
     }

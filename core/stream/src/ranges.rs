@@ -218,7 +218,8 @@ mod tests {
         }
 
         fn range(&mut self) -> Span {
-            let (start, end) = (self.key(), self.key());
+            let start = self.key();
+            let end = self.key();
             let end = if start < end { KeyEnd::Before(end) } else { KeyEnd::Open };
             Span::new(&KeyRange { start, end })
         }
@@ -248,7 +249,8 @@ mod tests {
     #[test]
     fn tree_finds_the_same_ranges_as_a_linear_search() {
         let mut rng = Rng(0x5eed);
-        let (mut ranges, mut list) = (Ranges::default(), BTreeMap::new());
+        let mut ranges = Ranges::default();
+        let mut list = BTreeMap::new();
         for step in 0..6_000 {
             let range = rng.range();
             // Grows to some hundred ranges, then shrinks to none, twice.

@@ -91,7 +91,8 @@ impl TreeHub {
             // This wakes too many if the directory was only updated: each watch decides by reading.
             if change.kind == KeyKind::Dir {
                 // `0` is the byte after `/`, so these bounds enclose exactly the paths below it.
-                let (start, end) = ([key, b"/"].concat(), [key, b"0"].concat());
+                let start = [key, b"/"].concat();
+                let end = [key, b"0"].concat();
                 let below = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
                 for (_, at_path) in watchers.paths.range::<[u8], _>(below) {
                     visits += at_path.len();

@@ -138,7 +138,8 @@ impl TreeWatch {
             // Sends the position, so that a client disconnected before the first event misses none.
             TreeMode::Resumable => (from.previous(), Keepalive::Now),
         };
-        let (path, recursive) = (request.path, request.recursive);
+        let path = request.path;
+        let recursive = request.recursive;
         Ok(Self {
             registration: hubs.tree.register(&path, recursive, request.client),
             hubs,
@@ -245,7 +246,8 @@ impl TreeWatch {
         output: &mut impl TreeOutput,
     ) -> Result<Position, ValueError> {
         // A copy: after an error, the output is discarded and the same events are read again.
-        let (mut position, mut budget) = (self.position, self.limits.changes);
+        let mut position = self.position;
+        let mut budget = self.limits.changes;
         while self.end.is_none() && output.buffered_bytes() < self.limits.chunk_bytes {
             match self.watch.scan(store, &mut position, &mut budget) {
                 Scan::Match(change) => {

@@ -127,7 +127,8 @@ impl Watcher {
             return result;
         }
         // In a long history, the store searches by key, and may stop before the present.
-        let (mut batch, mut visited) = (EventBatch::default(), 0);
+        let mut batch = EventBatch::default();
+        let mut visited = 0;
         let (changes, last) =
             store.changes_for(self.registration.range().bounds(), self.next, &mut visited);
         let unread = self.collect(changes, &mut batch, reading)?;
@@ -155,7 +156,8 @@ impl Watcher {
         if long.with_previous != with_previous {
             *long = LongRevision { with_previous, ..LongRevision::default() };
         }
-        let (revision, sub) = (self.next, long.sub);
+        let revision = self.next;
+        let sub = long.sub;
         let from = quorate_store::Position { revision, sub };
         let changes = reading.store.changes_from(from);
         for change in changes.take_while(|change| change.revision == revision) {
@@ -185,7 +187,9 @@ impl Watcher {
         batch: &mut EventBatch,
         reading: &mut Reading<'_, impl Output>,
     ) -> Result<Option<Revision>, ValueError> {
-        let (mut revision, mut is_full, mut must_yield) = (Revision::ZERO, false, false);
+        let mut revision = Revision::ZERO;
+        let mut is_full = false;
+        let mut must_yield = false;
         let mut examined = 0;
         for change in changes {
             // Limits are checked only between revisions, so that none is split.
@@ -278,7 +282,8 @@ impl Watcher {
 
     /// Sends the events of `batch` as one response, in fragments if requested and necessary.
     fn send(&mut self, batch: &mut EventBatch, reading: &mut Reading<'_, impl Output>) {
-        let (output, limit) = (&mut *reading.output, reading.limits.fragment_bytes);
+        let output = &mut *reading.output;
+        let limit = reading.limits.fragment_bytes;
         let response = |events, is_fragment| Response {
             watch_id: self.registration.watcher(),
             revision: batch.header,

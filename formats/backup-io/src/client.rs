@@ -73,7 +73,8 @@ impl quorate_backup::ObjectStore for StoreClient {
 
     /// Downloads, checks and decompresses on another thread, while the caller works.
     fn get_all(&self, names: Vec<String>) -> Box<dyn Iterator<Item = StoreResult> + '_> {
-        let (connection, (sender, mut receiver)) = (self.connection.clone(), mpsc::channel(1));
+        let connection = self.connection.clone();
+        let (sender, mut receiver) = mpsc::channel(1);
         let count = names.len();
         let download = move || connection.runtime.block_on(connection.download(names, sender));
         let thread = std::thread::Builder::new().name("backup-download".into()).spawn(download);
@@ -87,7 +88,8 @@ impl Connection {
     /// Sends the objects in order, until the receiver is gone.
     async fn download(&self, names: Vec<String>, sender: mpsc::Sender<StoreResult>) {
         // The next objects are probably about as large as the last one.
-        let (requests, weight) = (Semaphore::new(REQUESTS), Cell::new(REQUESTS / DOWNLOADS));
+        let requests = Semaphore::new(REQUESTS);
+        let weight = Cell::new(REQUESTS / DOWNLOADS);
         let admit = async |name| (name, requests.acquire_many(weight.get() as u32).await);
         let request = async |(name, permit): (String, _)| (self.request(&name).await, name, permit);
         let receive = async |(object, name, _permit): (Result<Option<GetResult>, _>, String, _)| {
@@ -136,7 +138,8 @@ impl StoreClient {
             content,
             (self.may_compress)(),
         ));
-        let (path, is_conditional) = (Path::from(name), mode == PutMode::Create);
+        let path = Path::from(name);
+        let is_conditional = mode == PutMode::Create;
         match self.connection.store.put_opts(&path, payload.clone(), mode.into()).await {
             Ok(_) => Ok(Response::Done),
             Err(Error::AlreadyExists { .. }) if is_conditional => Ok(Response::AlreadyExists),
@@ -146,7 +149,8 @@ impl StoreClient {
     }
 
     async fn list(&self, folder: &str, after: String, on_progress: &dyn Fn()) -> StoreResult {
-        let (prefix, offset) = (folder.into(), after.into());
+        let prefix = folder.into();
+        let offset = after.into();
         let objects = self.connection.store.list_with_offset(Some(&prefix), &offset);
         let objects = objects.inspect_ok(|_| on_progress());
         let names = objects.map_ok(|object| String::from(object.location));
@@ -217,7 +221,8 @@ mod tests {
         connection.runtime.block_on(async {
             let stored = connection.envelope.seal("a", vec![0; bytes], false);
             connection.store.put(&"a".into(), PutPayload::from_iter(stored)).await.unwrap();
-            let (began, (sender, receiver)) = (Instant::now(), mpsc::channel(count));
+            let began = Instant::now();
+            let (sender, receiver) = mpsc::channel(count);
             connection.download(vec!["a".to_owned(); count], sender).await;
             assert_eq!(receiver.len(), count);
             began.elapsed()

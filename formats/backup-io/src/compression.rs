@@ -54,7 +54,8 @@ mod tests {
     #[test]
     fn content_longer_than_the_window_returns_unchanged() {
         let content: Vec<_> = (0..3_u32 << WINDOW_LOG).map(|at| (at / 7 % 251) as u8).collect();
-        let (frame, length) = (compress(&content).unwrap(), content.len() as u64);
+        let frame = compress(&content).unwrap();
+        let length = content.len() as u64;
         assert!(is_compressed(&frame) && frame.len() < content.len() / 10);
         assert!(decompress(&frame, length).unwrap() == content);
         assert!(decompress(&frame, length - 1).is_err());

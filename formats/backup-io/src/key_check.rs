@@ -30,7 +30,8 @@ impl KeyCheck {
         let (receiver, timeout) = match self.pending.take() {
             Some(receiver) => (receiver, Duration::ZERO),
             None => {
-                let ((sender, receiver), location) = (mpsc::channel(), location.clone());
+                let (sender, receiver) = mpsc::channel();
+                let location = location.clone();
                 let check = move || drop(sender.send(location.check_key()));
                 let _ = thread::Builder::new().spawn(check);
                 (receiver, TIMEOUT)

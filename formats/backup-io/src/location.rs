@@ -70,7 +70,8 @@ impl Location {
             .thread_keep_alive(Duration::from_secs(2))
             .max_blocking_threads(2 * DOWNLOADS)
             .build();
-        let (store, directory) = (self.store()?, self.directory()?.map(Path::to_owned));
+        let store = self.store()?;
+        let directory = self.directory()?.map(Path::to_owned);
         let connection = Arc::new(Connection {
             store,
             envelope: self.envelope()?,

@@ -41,7 +41,8 @@ fn get(repository: &Repository, name: &str) -> Result<Bytes, BackupError> {
 fn backup_1_a_changed_object_is_refused() {
     for key in [None, Some("a")] {
         let directory = TempDir::new().unwrap();
-        let (repository, path) = (open(&directory, key), directory.path().join("a"));
+        let repository = open(&directory, key);
+        let path = directory.path().join("a");
         put(&repository, "a", b"secret");
         assert_eq!(get(&repository, "a").unwrap(), "secret");
         let stored = fs::read(&path).unwrap();
@@ -66,7 +67,8 @@ fn backup_1_a_changed_object_is_refused() {
 #[test]
 fn an_object_is_compressed_only_once_all_members_can_read_that() {
     for (key, may_compress) in [(None, false), (None, true), (Some("a"), true)] {
-        let (directory, content) = (TempDir::new().unwrap(), b"a pod ".repeat(1_000));
+        let directory = TempDir::new().unwrap();
+        let content = b"a pod ".repeat(1_000);
         let writer = location(&directory, key).create_compressed(move || may_compress);
         put(&writer.unwrap(), "a", &content);
         let stored = fs::read(directory.path().join("a")).unwrap();
@@ -78,7 +80,8 @@ fn an_object_is_compressed_only_once_all_members_can_read_that() {
 #[test]
 fn backup_7_a_replaced_key_file_is_reported_and_not_used() {
     let directory = TempDir::new().unwrap();
-    let (location, path) = (location(&directory, Some("a")), directory.path().join("key"));
+    let location = location(&directory, Some("a"));
+    let path = directory.path().join("key");
     put(&location.open().unwrap(), "a", b"secret");
     fs::write(&path, "b".repeat(32)).unwrap();
     let error = location.clone().check_key().unwrap_err();
@@ -155,7 +158,8 @@ fn a_backup_of_format_1_is_restored() {
     let key_file = Some(KeyFile::new(format!("{url}/key").into()));
     let repository = Location { url, key_file }.open().unwrap();
     let segment_bytes = 1 << 16;
-    let (disk, config) = (MemoryDisk::default(), Config::fixed(segment_bytes));
+    let disk = MemoryDisk::default();
+    let config = Config::fixed(segment_bytes);
     let identity = Identity::create(&disk, config, [1; 16], 1, 1).unwrap();
     let (mut journal, _) = Journal::open(disk.clone(), identity.directory, config, None).unwrap();
     let catalog = repository.catalog().unwrap();

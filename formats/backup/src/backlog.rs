@@ -132,11 +132,14 @@ mod tests {
                 Ok(Cow::Borrowed(b"command"))
             }
         }
-        let (backlog, data) = (Backlog::new(5), Bytes::from_static(b"command"));
-        let (segment, offset) = (3, 4);
+        let backlog = Backlog::new(5);
+        let data = Bytes::from_static(b"command");
+        let segment = 3;
+        let offset = 4;
         for location in [None, Some(quorate_log::EntryAt { segment, offset })] {
             for index in [7, 8] {
-                let (term, data) = (1, data.clone());
+                let term = 1;
+                let data = data.clone();
                 backlog.add(&[Committed { index, term, data, location }]);
             }
             assert_eq!(backlog.read(7, &Log), Some((1, data[..].into())));

@@ -85,7 +85,9 @@ impl FullCopy {
     }
 
     pub(crate) fn name(&self) -> String {
-        let (point, parts, bytes) = (self.point, self.parts, self.bytes);
+        let point = self.point;
+        let parts = self.parts;
+        let bytes = self.bytes;
         let numbers = [point.index, point.revision, point.time.0, parts, bytes];
         name(FULL, &numbers)
     }
@@ -144,7 +146,8 @@ impl Catalog {
     /// The last state that can be restored without the log chunk of this name.
     pub fn before(&self, name: &str) -> Option<Point> {
         let at = self.log.iter().position(|chunk| chunk.name() == name)?;
-        let (mut copies, log) = (self.copies.clone(), self.log[..at].to_vec());
+        let mut copies = self.copies.clone();
+        let log = self.log[..at].to_vec();
         copies.retain(|copy| copy.point.index < self.log[at].end.index);
         Self { copies, log }.periods().pop().map(|(_, end)| end)
     }

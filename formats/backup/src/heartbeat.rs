@@ -25,7 +25,8 @@ impl Heartbeat {
     /// The request to the whole location, if one is due.
     pub(crate) fn request(&self, member: &MemberView<'_>) -> Option<Request> {
         // The monotonic clock makes the content differ even if the wall clock has stopped.
-        let (wall, uptime) = (member.applied.time.0, member.now.as_micros() as u64);
+        let wall = member.applied.time.0;
+        let uptime = member.now.as_micros() as u64;
         let content = [member.cluster_id, wall, uptime].map(u64::to_le_bytes);
         let is_due = member.role == MemberRole::Leader && member.now >= self.due;
         is_due.then(|| Request::Put(NAME.into(), content.concat()))

@@ -43,7 +43,8 @@ impl<F: Fn(Download) -> Result<(), BackupError>> ObjectStore for ObservedStore<F
     fn get_all(&self, names: Vec<String>) -> Box<dyn Iterator<Item = StoreResult> + '_> {
         let Self(Repository(store), observe) = self;
         let is_copy = names.iter().take(1).any(|name| name.split('/').any(|part| part == PARTS));
-        let (count, mut bytes) = (names.len() as u64, 0);
+        let count = names.len() as u64;
+        let mut bytes = 0;
         Box::new(store.get_all(names).zip(1..).map(move |(response, done)| {
             if let Ok(Response::Object(Some(content))) = &response {
                 bytes += content.len() as u64;

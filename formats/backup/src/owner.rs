@@ -155,7 +155,8 @@ impl Claim {
     /// [`BackupError::NoCopy`] if there is no owner, and the probe has failed.
     pub(crate) fn step(&mut self, response: StoreResult) -> Result<Exchange<()>, BackupError> {
         use ClaimState::*;
-        let (content, get_owner) = (self.local.0.clone(), Request::Get(NAME.into()));
+        let content = self.local.0.clone();
+        let get_owner = Request::Get(NAME.into());
         let request;
         (self.state, request) = match (self.state, response) {
             (GetOwner, Err(BackupError::Corrupt(..))) => {

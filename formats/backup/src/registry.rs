@@ -229,7 +229,8 @@ impl Repository {
 
     /// All registrations, oldest first, and the next free generation.
     fn registrations(&self) -> Result<(Vec<Registration>, Generation), BackupError> {
-        let (mut registrations, mut last) = (Vec::new(), Generation::FIRST);
+        let mut registrations = Vec::new();
+        let mut last = Generation::FIRST;
         for generation in self.generations()?.into_iter().skip(1) {
             registrations.extend(self.registration(generation)?);
             last = generation;

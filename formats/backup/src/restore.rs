@@ -90,7 +90,8 @@ pub fn restore<D: Disk>(
     let restored = restored.or_else(|| first_intact(rolled_back, &mut errors));
     match restored.unwrap_or(Err(BackupError::NoCopy)) {
         Ok(mut restored) => {
-            let (notes, revision) = (&mut restored.notes, restored.head.revision);
+            let notes = &mut restored.notes;
+            let revision = restored.head.revision;
             for error in errors.iter().filter(|error| matches!(error, Corrupt(..))) {
                 notes.push(format!("used another full copy because {error}"));
             }
@@ -122,7 +123,8 @@ pub fn replay<D: Disk, B>(
     visit: &mut dyn FnMut(&Store, &dyn Values) -> ControlFlow<B>,
 ) -> Result<ControlFlow<B>, BackupError> {
     let mut recovery = Recovery::latest(repository, catalog, journal);
-    let (copies, mut errors) = (catalog.copies.iter().take(position + 1), Vec::new());
+    let copies = catalog.copies.iter().take(position + 1);
+    let mut errors = Vec::new();
     let loaded = first_intact(copies.rev().map(|copy| recovery.load(copy)), &mut errors);
     let first_error = || Err(errors.into_iter().next().unwrap_or(BackupError::NoCopy));
     let mut state_machine = loaded.unwrap_or_else(first_error)?;
@@ -161,7 +163,8 @@ fn first_intact<T>(
 }
 
 fn clock_warning(jump: Duration, revision: Revision) -> String {
-    let (hours, minutes) = (jump.as_secs() / 3600, jump.as_secs() / 60 % 60);
+    let hours = jump.as_secs() / 3600;
+    let minutes = jump.as_secs() / 60 % 60;
     let seconds = jump.as_secs() % 60;
     format!(
         "around that time, a member's clock jumped by {hours}h {minutes}m {seconds}s, or the \
@@ -272,7 +275,8 @@ impl<'a, D: Disk> Recovery<'a, D> {
         chunk: &LogChunk,
         LogEntries { entries, digest }: LogEntries,
     ) -> Result<Option<Revision>, BackupError> {
-        let (name, applied) = (chunk.name(), state_machine.applied().0);
+        let name = chunk.name();
+        let applied = state_machine.applied().0;
         let committed = |(index, (term, data))| Committed { index, term, data, location: None };
         let mut entries: Vec<_> = (chunk.first..).zip(entries).map(committed).collect();
         entries.retain(|entry| entry.index > applied);

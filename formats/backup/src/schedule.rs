@@ -393,7 +393,9 @@ mod tests {
 
     #[test]
     fn backup_12_hung_copies_are_reported_and_replaced_up_to_a_limit() {
-        let (mut schedule, mut starts, mut jobs) = (Schedule::default(), Vec::new(), Vec::new());
+        let mut schedule = Schedule::default();
+        let mut starts = Vec::new();
+        let mut jobs = Vec::new();
         for second in 0..50_000 {
             if let Some((_, job)) = round(&mut schedule, second) {
                 starts.push(second);

@@ -39,11 +39,13 @@ pub(crate) fn locate(
     catalog: &Catalog,
     time: UnixMs,
 ) -> Result<Boundary, BackupError> {
-    let (log, chunks) = (&catalog.log[..], BTreeMap::new());
+    let log = &catalog.log[..];
+    let chunks = BTreeMap::new();
     let mut search = Search { repository, log, chunks };
     let end_time = |position: &usize| log[*position].end.time;
     let (earlier, later): (Vec<_>, Vec<_>) = (0..log.len()).partition(|at| end_time(at) <= time);
-    let (first_later, last_earlier) = (later.first().copied(), earlier.last().copied());
+    let first_later = later.first().copied();
+    let last_earlier = earlier.last().copied();
     // If a clock was set back, the closest times are elsewhere.
     let closest_earlier = earlier.into_iter().max_by_key(end_time);
     let closest_later = later.into_iter().min_by_key(end_time);
@@ -86,7 +88,8 @@ impl Search<'_> {
             match unread.get(unread.len() / 2) {
                 Some(middle) => self.read_around(*middle)?,
                 None => {
-                    let (reached, jump) = (self.end_of_log_from(last).min(next - 1), cut.jump);
+                    let reached = self.end_of_log_from(last).min(next - 1);
+                    let jump = cut.jump;
                     return Ok(Boundary { reached, next, jump });
                 }
             }

@@ -48,7 +48,8 @@ impl Progress {
     /// The status at a reading of the monotonic clock and the wall clock.
     pub fn status(&self, now: Duration, wall: UnixMs) -> WriterStatus {
         let (copy, upload) = self.restorable.unwrap_or_default();
-        let (mut end, mut error) = (upload.end, self.error.clone());
+        let mut end = upload.end;
+        let mut error = self.error.clone();
         // BACKUP-6: the age stays correct if the wall clock was wrong at the last upload.
         let age_ms = now.saturating_sub(upload.began).as_millis() as u64;
         let time = wall.0.saturating_sub(age_ms);

@@ -80,7 +80,8 @@ impl ObjectStore for MemoryStore {
 }
 
 fn journal() -> Journal<MemoryDisk> {
-    let (disk, config) = (MemoryDisk::default(), Config::fixed(1 << 16));
+    let disk = MemoryDisk::default();
+    let config = Config::fixed(1 << 16);
     let identity = Identity::create(&disk, config, [1; 16], 1, 1).unwrap();
     Journal::open(disk, identity.directory, config, None).unwrap().0
 }
@@ -122,7 +123,8 @@ impl Source {
     fn apply(&mut self, operation: &Operation, time: u64) {
         let wall = UnixMs(self.clock + time);
         let data = Proposal::new(RequestId::default(), wall, operation).stamp(ClusterTime(time));
-        let (index, term) = (self.log.0.len() as u64, 1);
+        let index = self.log.0.len() as u64;
+        let term = 1;
         let location = EntryAt { segment: index as u32, offset: 0 };
         self.log.0.push(data.clone());
         self.state_machine
@@ -145,7 +147,9 @@ impl Source {
     }
 
     fn upload(&mut self) {
-        let (first, end, mut content) = (self.uploaded + 1, self.now(), Vec::new());
+        let first = self.uploaded + 1;
+        let end = self.now();
+        let mut content = Vec::new();
         for command in &self.log.0[first as usize..] {
             LogEntries::encode(1, command, &mut content);
         }
@@ -210,7 +214,8 @@ impl Source {
 
     /// Whether a member that has applied this index, and has an empty backlog, may continue.
     fn may_continue(&self, index: u64) -> bool {
-        let (applied, backlog) = (Point { index, ..self.now() }, Backlog::new(1));
+        let applied = Point { index, ..self.now() };
+        let backlog = Backlog::new(1);
         let mut comparison = Comparison::new(self.newest(), applied);
         let step = |response| comparison.step(response, &backlog);
         self.repository.run(step).is_ok()
@@ -225,7 +230,8 @@ fn restore_checked(
     let mut journal = journal();
     let restored = restore(repository, &repository.catalog()?, target, &mut journal)?;
     journal.sync()?;
-    let (revision, values) = (restored.head.revision, DiskValues(journal.disk().clone()));
+    let revision = restored.head.revision;
+    let values = DiskValues(journal.disk().clone());
     let version = restored.state_machine.store().version_at(b"k", revision).unwrap();
     assert_eq!(version.read(b"k", &values).unwrap(), value(revision.get()).as_bytes());
     Ok(restored)
@@ -243,7 +249,8 @@ fn backup_2_a_copy_that_fails_its_trial_is_deleted() {
 #[test]
 fn backup_12_an_abandoned_copy_is_never_listed_and_a_listed_one_has_no_leftovers() {
     for is_abandoned_first in [true, false] {
-        let (mut source, job) = (Source::new(), BackupJob::default());
+        let mut source = Source::new();
+        let job = BackupJob::default();
         source.write_up_to(3, 0);
         source.repository = job.attach(source.repository);
         let upload = source.copy(0);

@@ -82,7 +82,8 @@ pub(crate) fn cut(readings: &[Reading], target: UnixMs) -> Cut {
         let earlier = readings.iter().take_while(|reading| reading.wall <= target);
         return Cut::new(earlier.count(), 0);
     }
-    let (offsets, target) = (trusted_offsets(readings), i128::from(target.0));
+    let offsets = trusted_offsets(readings);
+    let target = i128::from(target.0);
     let date = |position: usize| i128::from(readings[position].time.0) + offsets[position];
     let position = (0..readings.len()).find(|position| date(*position) > target);
     let position = match position {
@@ -134,7 +135,8 @@ fn surround(first: Reading, second: Reading, target: i128) -> bool {
 /// The position of `target` among wall-clock times without cluster times: the earliest one that the
 /// fewest of them contradict.
 pub(crate) fn majority_cut(walls: &[UnixMs], target: UnixMs) -> Cut {
-    let (mut position, mut lead) = (0, 0_i64);
+    let mut position = 0;
+    let mut lead = 0_i64;
     for (at, wall) in walls.iter().enumerate() {
         lead += if *wall <= target { 1 } else { -1 };
         if lead > 0 {
@@ -207,9 +209,11 @@ fn consistent(runs: &[Run<'_>]) -> Vec<bool> {
             node &= node - 1;
         }
         previous.push(best.3);
-        let (first, last) = (run.readings[0], run.readings[run.readings.len() - 1]);
+        let first = run.readings[0];
+        let last = run.readings[run.readings.len() - 1];
         let span = last.time.0.saturating_sub(first.time.0);
-        let (duration, count) = (best.1.saturating_add(span), best.2 + run.readings.len());
+        let duration = best.1.saturating_add(span);
+        let count = best.2 + run.readings.len();
         let score = (best.0 + 1, duration, count, Some(number));
         at_level[run.level] = score;
         let mut node = run.level + 1;

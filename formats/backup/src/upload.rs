@@ -305,7 +305,9 @@ impl Uploader {
             return Ok(Exchange::Send(Effect::Store(request)));
         }
         let position = self.position.as_mut().expect("a check has succeeded");
-        let (first, mut end, mut content) = (position.end.index + 1, position.end, Vec::new());
+        let first = position.end.index + 1;
+        let mut end = position.end;
+        let mut content = Vec::new();
         if end.index >= upload.end.index {
             self.phase = Phase::Idle;
             return Ok(Exchange::Done(upload));

@@ -188,7 +188,8 @@ impl BackupWriter {
     }
 
     fn maybe_start_job(&mut self, has_failed: bool, member: &MemberView<'_>) -> Option<Effect> {
-        let (now, base_copy) = (member.now, self.uploader.base_copy());
+        let now = member.now;
+        let base_copy = self.uploader.base_copy();
         let wall = member.applied.time;
         let is_copy_due = !has_failed && self.schedule.is_copy_due(base_copy, now, wall);
         // BACKUP-4. A write may have failed after the check, because the store is full.

@@ -146,7 +146,8 @@ impl DataDir {
     /// If the directory was opened without the v2 store, whose snapshot has the members.
     pub fn cluster(&self, database: &Database) -> Result<Option<Cluster>, ImportError> {
         assert!(self.v2.is_some(), "the last snapshot was read");
-        let (log, entries) = (&self.log, self.entries_after(self.snapshot.index));
+        let log = &self.log;
+        let entries = self.entries_after(self.snapshot.index);
         if entries.last().map_or(log.commit, |entry| entry.index) < self.applied {
             return Ok(None);
         }

@@ -149,7 +149,8 @@ impl Metadata {
             // The revision in which the key was created follows from the version before.
             (revision, 0, Expiry::NONE, Bytes::new())
         } else {
-            let (create, modified) = (number(kv.create_revision)?, number(kv.mod_revision)?);
+            let create = number(kv.create_revision)?;
+            let modified = number(kv.mod_revision)?;
             let count = number(kv.version)?;
             if create == 0 || create > revision || modified != revision {
                 return Err("the key's revisions do not match");
@@ -208,7 +209,9 @@ pub(crate) fn unknown_buckets(database: &Database) -> Result<BTreeSet<String>, I
 }
 
 fn auth(database: &Database) -> Result<Auth, ImportError> {
-    let (mut is_enabled, mut revision, mut guests_revision) = (false, 0, None);
+    let mut is_enabled = false;
+    let mut revision = 0;
+    let mut guests_revision = None;
     for_each(database, buckets::AUTH, |key, value| {
         if key == buckets::AUTH_ENABLED {
             is_enabled = value == [1];
@@ -219,7 +222,8 @@ fn auth(database: &Database) -> Result<Auth, ImportError> {
         }
         Ok(())
     })?;
-    let (mut users, mut roles) = (Vec::new(), Vec::new());
+    let mut users = Vec::new();
+    let mut roles = Vec::new();
     for_each(database, buckets::AUTH_USERS, |_, value| {
         users.push(users::user(value).map_err(|error| invalid("authUsers", error))?);
         Ok(())
@@ -228,7 +232,8 @@ fn auth(database: &Database) -> Result<Auth, ImportError> {
         roles.push(users::role(value).map_err(|error| invalid("authRoles", error))?);
         Ok(())
     })?;
-    let (roles, users) = (roles.into_iter().collect(), users.into_iter().collect());
+    let roles = roles.into_iter().collect();
+    let users = users.into_iter().collect();
     if size_bytes(&roles, &users) > MAX_AUTH_BYTES {
         let problem = format!(
             "the combined permissions of all users exceed {} MiB: revoke roles in the source",

@@ -92,7 +92,8 @@ pub fn verify(path: &Path, file: &File, check: HashCheck) -> Result<(), FileErro
     if found.as_ref() == expected {
         return Ok(());
     }
-    let (found, expected) = (hex(found.as_ref()), hex(&expected));
+    let found = hex(found.as_ref());
+    let expected = hex(&expected);
     Err(FileError::WrongHash { path: path.to_owned(), found, expected })
 }
 

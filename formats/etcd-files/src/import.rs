@@ -52,7 +52,8 @@ impl Options {
         }
         if self.without_auth {
             let auth = std::mem::take(&mut head.auth);
-            let (users, roles) = (auth.users().len(), auth.roles().len());
+            let users = auth.users().len();
+            let roles = auth.roles().len();
             if auth.is_enabled() || users + roles > 0 {
                 let was = if auth.is_enabled() { "enabled" } else { "disabled" };
                 notes.push(format!(
@@ -284,8 +285,11 @@ impl<'a, D: Disk> Import<'a, D> {
     /// Clients such as Patroni refuse a member whose term is lower than one that they have seen.
     fn raise_term(&mut self) -> Result<(), ImportError> {
         // The journal lowers this to its commit index.
-        let (term, vote, commit) = (self.term, 0, u64::MAX);
-        let (journal, hard) = (&mut *self.keys.journal, HardState { term, vote, commit });
+        let term = self.term;
+        let vote = 0;
+        let commit = u64::MAX;
+        let journal = &mut *self.keys.journal;
+        let hard = HardState { term, vote, commit };
         journal.append(Some(hard), &[], 0, &mut Vec::new())?;
         journal.sync()?;
         journal.idle_mark()?;
@@ -298,7 +302,8 @@ fn head(metadata: &mut Metadata, last: u64) -> Head {
     let quorate = metadata.quorate.map_or(0, |head| head.revision.get());
     let compacted = u64::try_from(metadata.compacted).unwrap_or(0);
     let revision = last.max(quorate).max(compacted).max(Revision::FIRST.get());
-    let (leases, alarms) = (metadata.leases.values(), metadata.alarms.iter());
+    let leases = metadata.leases.values();
+    let alarms = metadata.alarms.iter();
     Head {
         revision: Revision::new(revision),
         compacted: metadata.compacted,

@@ -57,7 +57,8 @@ impl<D: Disk + 'static> StoppedMember<D> {
         }
         // etcd never updates the remaining times, so they would be wrong at the next import.
         head.leases.iter_mut().for_each(|lease| lease.ends = None);
-        let (applied, time) = ((INDEX, TERM), opened.state_machine.time());
+        let applied = (INDEX, TERM);
+        let time = opened.state_machine.time();
         Ok(Self {
             header: SnapshotHeader { applied, time, head },
             ids: Ids { member: identity.member, cluster: identity.cluster },

@@ -32,7 +32,8 @@ pub struct SnapshotStatus {
 /// [`ReadError`] for a corrupt page.
 pub fn status(database: &Database) -> Result<SnapshotStatus, ReadError> {
     let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
-    let (mut revision, mut total_keys) = (0, 0);
+    let mut revision = 0;
+    let mut total_keys = 0;
     let mut roots = database.items(&database.root())?;
     while let Some(root) = roots.next()? {
         digest.update(root.key);
@@ -62,7 +63,8 @@ pub fn status(database: &Database) -> Result<SnapshotStatus, ReadError> {
 /// # Errors
 /// [`ImportError`] for a corrupt page or key.
 pub fn etcdutl_status(database: &Database) -> Result<SnapshotStatus, ImportError> {
-    let (mut live_keys, mut version) = (BTreeSet::<Vec<u8>>::new(), String::new());
+    let mut live_keys = BTreeSet::<Vec<u8>>::new();
+    let mut version = String::new();
     let mut roots = database.items(&database.root())?;
     while let Some(root) = roots.next()? {
         let mut items = database.items(&database.bucket_of(&root)?)?;
@@ -111,7 +113,9 @@ impl SnapshotStatus {
     /// A table with one row.
     pub fn table(&self) -> String {
         let titles = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"];
-        let (mut line, mut head, mut row) = (String::new(), String::new(), String::new());
+        let mut line = String::new();
+        let mut head = String::new();
+        let mut row = String::new();
         for (title, cell) in titles.iter().zip(self.cells()) {
             let width = title.len().max(cell.len());
             line += &format!("+{}", "-".repeat(width + 2));

@@ -50,7 +50,8 @@ impl Case {
     /// Opens the data directory as a member does.
     fn opened(&self) -> Result<(StateMachine, DiskValues<MemoryDisk>), OpenError> {
         let directory = Identity::load(&self.disk).unwrap().unwrap().directory;
-        let (disk, values) = (self.disk.clone(), DiskValues(self.disk.clone()));
+        let disk = self.disk.clone();
+        let values = DiskValues(self.disk.clone());
         let config = JournalConfig::default();
         let opened = Opened::read(disk, directory, config, 0, &values, &mut |_| {})?;
         Ok((opened.state_machine, values))
@@ -346,7 +347,9 @@ fn a_small_file_cannot_fill_the_memory_with_copies_of_a_role() {
     use quorate_store::Auth;
     use quorate_store::auth::{Access, Role, User};
 
-    let (range, read, write) = (KeyRange::point(vec![1; 1 << 20].into()), true, true);
+    let range = KeyRange::point(vec![1; 1 << 20].into());
+    let read = true;
+    let write = true;
     let role = ("r".to_owned(), Role::from([(range, Access { read, write })]));
     let user = |number| (format!("u{number:04}"), User::new(None, ["r".to_owned()]));
     let [_, roles, _] = crate::users::items(&Auth::imported(false, 1, [role], []));

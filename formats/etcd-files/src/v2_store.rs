@@ -131,7 +131,8 @@ impl V2Store {
             value: Some(request.prev_value.clone()).filter(|value| !value.is_empty()),
             index: request.prev_index,
         };
-        let (dir, recursive) = (request.dir, request.recursive);
+        let dir = request.dir;
+        let recursive = request.recursive;
         let has_condition = condition != Condition::default();
         Some(match (&*request.method, request.prev_exist) {
             ("POST", _) | ("PUT", Some(false)) => {

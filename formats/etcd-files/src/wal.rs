@@ -187,10 +187,13 @@ pub(crate) fn read(
 
 /// A log with one committed entry, and the record of a snapshot at that entry.
 pub(crate) fn first_file(ids: &Ids, entry: &Entry, conf: ConfState, last_term: u64) -> Vec<u8> {
-    let (index, term, conf) = (entry.index, entry.term, Some(conf));
+    let index = entry.index;
+    let term = entry.term;
+    let conf = Some(conf);
     let state = HardState { term: last_term.max(term), commit: index };
     let snapshot = SnapshotRecord { index, term, conf };
-    let (mut file, mut crc) = (Vec::new(), 0);
+    let mut file = Vec::new();
+    let mut crc = 0;
     for (kind, data) in [
         (CRC, Vec::new()),
         (METADATA, ids.encode_to_vec()),

@@ -89,7 +89,8 @@ impl<S: Source> SnapshotWriter<S> {
     pub fn new(mut source: S, header: SnapshotHeader) -> Self {
         let versions = versions(&mut source, &header);
         let mut content = Content { source, header, versions };
-        let (mut sizes, mut buckets) = (Vec::new(), Vec::new());
+        let mut sizes = Vec::new();
+        let mut buckets = Vec::new();
         for (name, bucket) in all_buckets(&content.header) {
             let bucket_sizes = match &bucket {
                 Bucket::InMemory(items) => BucketSizes::of(items),
@@ -141,7 +142,8 @@ impl<S: Source> Content<S> {
         let mut rest = &self.versions[..];
         while !rest.is_empty() {
             let values = self.source.read(|store, values| {
-                let (mut step, mut bytes) = (Vec::new(), 0);
+                let mut step = Vec::new();
+                let mut bytes = 0;
                 for Version { key, revision, .. } in rest.iter().take(VALUES_STEP) {
                     let version = store.version_written_at(key, *revision);
                     let version = version.expect("the source purges nothing");
@@ -156,7 +158,8 @@ impl<S: Source> Content<S> {
             })?;
             let (step, later) = rest.split_at(values.len());
             for (version, value) in step.iter().zip(values) {
-                let (revision, sub) = (version.revision, version.sub);
+                let revision = version.revision;
+                let sub = version.sub;
                 let key = buckets::revision_key(revision, sub, version.is_tombstone());
                 item(&key, &value)?;
             }

@@ -31,7 +31,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Value, Error> {
 fn count_items(mut rest: &[u8]) -> usize {
     let mut items = 0;
     while let Some(&head) = rest.split_off_first() {
-        let (is_string, info) = (matches!(head >> 5, 2 | 3), head & 31);
+        let is_string = matches!(head >> 5, 2 | 3);
+        let info = head & 31;
         let argument = match info {
             ..24 => u64::from(info),
             24..28 => (rest.split_off(..1 << (info - 24)).unwrap_or_default().iter())

@@ -126,10 +126,11 @@ fn items_by_key<'a>(lists: [Vec<&'a Value>; 2], key: &str) -> Option<Vec<(String
         let set: BTreeSet<_> = names.iter().copied().collect();
         (set.len() == names.len()).then_some((names, set))
     };
-    let ((old, old_set), (new, new_set)) = (names(&lists[0])?, names(&lists[1])?);
+    let (old, old_set) = names(&lists[0])?;
+    let (new, new_set) = names(&lists[1])?;
     let [old_items, new_items] = lists;
-    let (mut old, mut new) =
-        (old.into_iter().zip(old_items).peekable(), new.into_iter().zip(new_items).peekable());
+    let mut old = old.into_iter().zip(old_items).peekable();
+    let mut new = new.into_iter().zip(new_items).peekable();
     let mut items = Vec::new();
     loop {
         let (name, pair) = if let Some(entry) = old.next_if(|entry| !new_set.contains(entry.0)) {

@@ -68,7 +68,9 @@ impl Depth<'_> {
 
     /// Counts the items of a JSON text, before it is parsed.
     pub(crate) fn count_json(self, text: &[u8]) -> Result<(), Error> {
-        let (mut is_string, mut is_escaped, mut items) = (false, false, 0);
+        let mut is_string = false;
+        let mut is_escaped = false;
+        let mut items = 0;
         for byte in text {
             match byte {
                 _ if is_escaped => is_escaped = false,

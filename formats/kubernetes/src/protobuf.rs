@@ -37,7 +37,8 @@ fn text(bytes: &[u8]) -> String {
 }
 
 fn message(name: &str, bytes: &[u8], depth: Depth<'_>) -> Result<Map<String, Value>, Error> {
-    let (known, depth) = (schema::fields(name), depth.descend()?);
+    let known = schema::fields(name);
+    let depth = depth.descend()?;
     let mut object = Map::new();
     for (number, content) in wire::fields(bytes)? {
         depth.count(1)?;

@@ -208,7 +208,8 @@ fn quote(value: &[u8], offset: usize) -> String {
     };
     let part: String = text[start..].chars().take(QUOTED_CHARS).collect();
     let mark = |is_cut| if is_cut { "…" } else { "" };
-    let (left, right) = (mark(start > 0), mark(start + part.len() < text.len()));
+    let left = mark(start > 0);
+    let right = mark(start + part.len() < text.len());
     // Quotes stay as they are, because most values are JSON.
     let escaped = part.escape_debug().to_string().replace("\\\"", "\"");
     format!("{left}'{escaped}'{right}")

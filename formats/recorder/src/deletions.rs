@@ -239,7 +239,8 @@ impl Deletions {
 
     /// Returns a record if the write deletes an object, or makes it terminate.
     fn begin(&self, write: &Write) -> Option<Record> {
-        let (before, stamp) = (write.before.as_ref()?, Stamp::of(write));
+        let before = write.before.as_ref()?;
+        let stamp = Stamp::of(write);
         let decoded = decode(write.after.as_ref().unwrap_or(before))?;
         let object = decoded.as_ref().ok();
         let is_ending = write.after.is_none() || object.is_some_and(Object::is_terminating);

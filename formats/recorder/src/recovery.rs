@@ -181,7 +181,9 @@ impl Recovery {
         revision: Revision,
         rest: &KeyRange,
     ) -> Result<Batch, ValueError> {
-        let (mut batch, mut versions, mut bytes) = (Batch::default(), Vec::new(), 0);
+        let mut batch = Batch::default();
+        let mut versions = Vec::new();
+        let mut bytes = 0;
         // For each of `versions`, the revision that has deleted it.
         let mut deletions = Vec::new();
         for (key, version) in source.store.visit(rest, revision) {
@@ -253,7 +255,8 @@ impl Recovery {
 
     /// Adds what [`Self::read_keys`] has returned for one key.
     fn add_versions(&mut self, versions: &[Write]) {
-        let (newest, key) = (&versions[0], &versions[0].key);
+        let newest = &versions[0];
+        let key = &versions[0].key;
         if newest.after.is_none() {
             return self.follow_unprinted(newest);
         }
@@ -353,8 +356,10 @@ impl Recovery {
 
     fn keep(&mut self, key: &[u8], value: &Bytes, ended: Option<(Revision, UnixMs)>) {
         let earlier = self.forget(key).and_then(|earlier| earlier.end());
-        let (object, selection) = (object(value), &self.selection);
-        let (object, is_named) = (object.as_ref(), selection.is_named(key));
+        let object = object(value);
+        let selection = &self.selection;
+        let object = object.as_ref();
+        let is_named = selection.is_named(key);
         // An unreadable value might match, so it gets a note (RECOVER-3).
         let is_selected = is_named
             || (selection.contains(key) && object.is_none_or(|object| self.matches(key, object)));

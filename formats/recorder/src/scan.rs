@@ -82,15 +82,20 @@ impl Scan {
         wants: impl Fn(&[u8]) -> bool,
         needs_previous: impl Fn(&[u8]) -> bool,
     ) -> Result<Batch, ValueError> {
-        let (store, (start, gap)) = (source.store, self.start(source));
+        let store = source.store;
+        let (start, gap) = self.start(source);
         let last = self.until.map(|until| source.revision_at(until));
         let last = last.map(|last| last.unwrap_or(Revision::ZERO));
         let mut batch = Batch { gap, revision: store.revision(), ..Batch::default() };
-        let (mut changes, mut versions, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut changes = Vec::new();
+        let mut versions = Vec::new();
+        let mut bytes = 0;
         let end = last.map_or(store.revision(), |last| last.min(store.revision()));
         let mut next = start.max(Position::start_of(end.next()));
         for change in store.changes_from(start) {
-            let (key, revision, sub) = (&change.key, change.revision, change.sub);
+            let key = &change.key;
+            let revision = change.revision;
+            let sub = change.sub;
             if revision > end {
                 break;
             }

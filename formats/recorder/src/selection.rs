@@ -77,7 +77,8 @@ impl Selection {
     }
 
     fn patterns(&self, key: &[u8]) -> impl Iterator<Item = &ObjectPattern> {
-        let (object, patterns) = (self.parse(key), self.query.objects.iter());
+        let object = self.parse(key);
+        let patterns = self.query.objects.iter();
         patterns.filter(move |pattern| object.is_some_and(|key| pattern.matches(key, &self.scope)))
     }
 

@@ -55,7 +55,8 @@ impl<'a> Source<'a> {
             let next = self.store.changes(Revision::new(revision)).next();
             next.is_none_or(|change| change.wall > time)
         };
-        let (mut low, mut high) = (oldest.get(), self.store.revision().get() + 1);
+        let mut low = oldest.get();
+        let mut high = self.store.revision().get() + 1;
         while low < high {
             let middle = low.midpoint(high);
             (low, high) = if is_later(middle) { (low, middle) } else { (middle + 1, high) };
@@ -101,7 +102,8 @@ pub fn version(
     version: &KeyVersion,
     values: &dyn Values,
 ) -> Result<Version, ValueError> {
-    let (revision, sub) = (version.revision, version.sub);
+    let revision = version.revision;
+    let sub = version.sub;
     let change = store.changes_from(Position { revision, sub }).next();
     let change = change.filter(|change| (change.revision, change.sub) == (revision, sub));
     let value = version.read(key, values)?.into_owned().into();

@@ -41,7 +41,8 @@ impl<'a> Chain<'a> {
             let pieces = pieces.filter(|(_, entries)| !entries.is_empty());
             pieces.max_by_key(|(_, entries)| entries.last().map(rank))
         };
-        let (mut pieces, mut next) = (Vec::new(), newest_before((u64::MAX, u64::MAX)));
+        let mut pieces = Vec::new();
+        let mut next = newest_before((u64::MAX, u64::MAX));
         while let Some((source, entries)) = next {
             let first = &entries[0];
             let linked = runs.iter().find_map(|(at, run)| Some((*at, entries_before(run, first)?)));

@@ -154,7 +154,8 @@ impl FirstState {
         renew_leases(&mut head);
         options.apply(&mut head, &mut notes)?;
         let mut writer = begin_restored(journal, state_machine.time())?;
-        let (mut rows, mut has_more) = (Vec::new(), true);
+        let mut rows = Vec::new();
+        let mut has_more = true;
         head.rows(&mut |row| rows.push(row.to_vec()));
         while has_more {
             has_more = state_machine

@@ -38,7 +38,8 @@ pub(crate) fn histories(
     let is_fork = |(one, two): &(usize, usize)| contradicts(&sources[*one], &sources[*two]);
     let mut forks: BTreeSet<_> = pairs.filter(|(one, two)| one != two).filter(is_fork).collect();
     loop {
-        let (mut histories, count) = (group(sources, &forks), forks.len());
+        let mut histories = group(sources, &forks);
+        let count = forks.len();
         let are_all_optional = histories.iter().all(|history| history.is_optional);
         for history in &mut histories {
             history.is_optional &= !are_all_optional;

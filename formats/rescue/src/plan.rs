@@ -130,7 +130,8 @@ impl Planner<'_> {
         }
         self.list_losses(&mut plan, histories, history, rebuilt)?;
         plan.revision = self.first_revision(rebuilt)?;
-        let (name, summary) = (self.name(history), Summary::of(&rebuilt.state_machine));
+        let name = self.name(history);
+        let summary = Summary::of(&rebuilt.state_machine);
         plan.lines.push(format!(
             "Result: the history of {name}, up to {}.\nThe new cluster starts on {} at revision {}, \
              with compacted history. Leases get their full TTL, and logins end.",
@@ -181,7 +182,8 @@ impl Planner<'_> {
 
     /// RESCUE-3: the refusal, if Raft can recover this history by itself.
     fn works(&self, history: &History, rebuilt: &Rebuilt) -> Option<Refusal> {
-        let (voters, mut intact) = (voters(rebuilt), self.survivors(history));
+        let voters = voters(rebuilt);
+        let mut intact = self.survivors(history);
         intact.retain(|(survivor, _)| survivor.is_intact);
         let has_local = intact.iter().any(|(one, _)| std::ptr::eq(*one, &self.survey.servers[0]));
         let follower = intact.iter().find(|(one, _)| one.server.activity == Activity::Working);
@@ -262,7 +264,8 @@ impl Planner<'_> {
         silent: &[MemberInfo],
         rebuilt: &Rebuilt,
     ) -> Result<(), Refusal> {
-        let (servers, options) = (&self.survey.servers, self.options);
+        let servers = &self.survey.servers;
+        let options = self.options;
         let recorded = silent.iter().flat_map(|voter| &voter.peer_urls);
         // A silent voter may have moved to any address that the flags name.
         let urls = recorded.chain(self.settings.other_urls.iter().filter(|_| !silent.is_empty()));
@@ -310,7 +313,8 @@ impl Planner<'_> {
     ) -> Result<(), WriteError> {
         let sources = &self.survey.sources;
         let store = rebuilt.state_machine.store();
-        let (reached, committed) = (rebuilt.mark(), history.committed(sources).1);
+        let reached = rebuilt.mark();
+        let committed = history.committed(sources).1;
         let mut lost = Items::lost("no source has an intact copy of its value");
         rebuilt.lost_values.iter().for_each(|key| lost.add_key(key));
         let mut cut_off = Items::lost(format!("the log is damaged after entry {}", reached.1));
@@ -365,8 +369,8 @@ impl Planner<'_> {
         filter: impl Fn(&FoundEntry) -> bool,
     ) -> Result<(), WriteError> {
         let sources = &self.survey.sources;
-        let (replay, mut values) =
-            (Replay::new(sources, &history.sources), Segments::new(sources, 0));
+        let replay = Replay::new(sources, &history.sources);
+        let mut values = Segments::new(sources, 0);
         for (source, entry) in replay.chain.entries().filter(|(_, entry)| filter(entry)) {
             let command = values.entry(source, entry)?.map(|entry| Command::decode(&entry.data));
             command.into_iter().flatten().for_each(|command| items.add_command(&command));
@@ -388,7 +392,8 @@ impl Planner<'_> {
             sources.any(|source| source.has(entry))
         };
         for other in histories.iter().filter(|other| other.newest != history.newest) {
-            let (name, theirs) = (self.name(other), other.rebuilt.as_ref());
+            let name = self.name(other);
+            let theirs = other.rebuilt.as_ref();
             let theirs = theirs.map(|theirs| theirs.state_machine.store());
             let mut lost = Items::lost(format!("only the history of {name} has it"));
             let mut back = Items::new(format!("Comes back, but the history of {name} lacks it"));
@@ -444,7 +449,8 @@ impl Planner<'_> {
             let remark = if history.is_optional { "; used only with --history" } else { "" };
             lines.push(format!("History of {} (cluster {cluster}{remark}):", self.name(history)));
             for source in history.sources.iter().map(|at| &self.survey.sources[*at]) {
-                let ((term, index), name) = (source.tip(), &source.name);
+                let (term, index) = source.tip();
+                let name = &source.name;
                 let moment = moment(&source.summary);
                 lines.push(format!(
                     "  {name}: log up to entry {index} (term {term}), known to be committed up to {moment}"

@@ -113,7 +113,8 @@ impl<'a> Replay<'a> {
             let Some(entry) = values.entry(source, entry)? else {
                 break;
             };
-            let (index, nobody) = (entry.index, Recipients::Nobody);
+            let index = entry.index;
+            let nobody = Recipients::Nobody;
             if state_machine.apply_slice(vec![entry], &values, usize::MAX, nobody).is_err() {
                 // It needs a lost value, and may have changed the state in part.
                 values.check()?;
@@ -141,7 +142,8 @@ impl<'a> Replay<'a> {
             )?)?);
         }
         // The first state has only the founders: the members that start without having been added.
-        let (mut seen, mut founders) = (BTreeSet::new(), Vec::new());
+        let mut seen = BTreeSet::new();
+        let mut founders = Vec::new();
         for (source, entry) in self.chain.after(base) {
             let command = values.entry(source, entry)?.map(|entry| Command::decode(&entry.data));
             if let Some(Ok(Command { operation: Operation::Member { id, change }, .. })) = command
@@ -203,8 +205,8 @@ impl<'a> Replay<'a> {
                     continue;
                 };
                 for put in command.operation.puts() {
-                    let (origin, offset) =
-                        ((*source, found.at.segment), found.at.offset + put.value.at);
+                    let origin = (*source, found.at.segment);
+                    let offset = found.at.offset + put.value.at;
                     corrupt.retain(|value| {
                         value.key[..] != put.key[..] || !relocate(value, origin, offset)
                     });
@@ -284,7 +286,8 @@ impl Rebuilt {
     ) -> Result<Vec<String>, WriteError> {
         assert!(first.options.mark_compacted, "older values are not copied");
         first.omitted.append(&mut self.lost_values);
-        let (limit, mut locations) = (journal.config().longest_entry() as u64, Vec::new());
+        let limit = journal.config().longest_entry() as u64;
+        let mut locations = Vec::new();
         for value in needed_values(&self.state_machine) {
             let bytes = value.at.copy_bytes(&value.key);
             if bytes > limit {
@@ -335,7 +338,8 @@ impl Segments {
         source: usize,
         &FoundEntry { index, term, at, len, crc }: &FoundEntry,
     ) -> Result<Option<Committed>, DiskError> {
-        let (segment, offset) = (self.number(source, at.segment), at.offset);
+        let segment = self.number(source, at.segment);
+        let offset = at.offset;
         let data = self.get(&ValueAt { segment, offset, len, crc });
         self.check()?;
         let location = Some(EntryAt { segment, offset });
@@ -362,7 +366,8 @@ impl Segments {
     fn fetch(&self, at: &ValueAt, len: usize) -> Option<Bytes> {
         self.check().ok()?;
         let (source, segment) = self.origin(at.segment);
-        let (files, name) = (&self.files[source], segment_name(segment));
+        let files = &self.files[source];
+        let name = segment_name(segment);
         let read = files.len(&name).and_then(|file_len| {
             let mut bytes = vec![0; len.min(file_len.saturating_sub(at.offset.into()) as usize)];
             let count = files.read_at(&name, at.offset.into(), &mut bytes)?;

@@ -63,7 +63,8 @@ fn attempt(
     for _ in 0..MAX_SURVEYS {
         let (survey, mut histories) = Survey::take(site, (settings, options), &known_urls)?;
         let (plan, chosen) = Planner { survey: &survey, settings, options }.plan(&histories)?;
-        let (is_alone, fenced) = (survey.is_alone(), fenced_names.iter().cloned().collect());
+        let is_alone = survey.is_alone();
+        let fenced = fenced_names.iter().cloned().collect();
         let acts = options.applies && !(is_alone && options.mode == Mode::Flag);
         let Some(chosen) = chosen.filter(|_| acts && plan.refusal.is_none()) else {
             return Ok(Outcome { plan, cluster: None, fenced, is_alone });
@@ -100,7 +101,8 @@ impl Survivor {
 
     /// Fences the server, and waits until its member has stopped.
     fn stop(&self, site: &mut impl Site, fence: &Fence) -> Result<(), WriteError> {
-        let (client, name) = (&self.server.client, &self.server.name);
+        let client = &self.server.client;
+        let name = &self.server.name;
         let failed = |error| format!("cannot fence {name}: {error}");
         if !client.fence(fence.clone(), self.fence.clone()).map_err(failed)? {
             return Err(failed("another rescue has just fenced it".to_owned()).into());
@@ -124,7 +126,8 @@ fn write<S: Site>(
     history: History,
 ) -> Result<NewCluster, WriteError> {
     let mut old_ids = history.sources.iter().filter_map(|at| survey.sources[*at].cluster);
-    let (old_id, rebuilt) = (old_ids.next(), history.rebuilt.expect("the plan has a state"));
+    let old_id = old_ids.next();
+    let rebuilt = history.rebuilt.expect("the plan has a state");
     let revision = rebuilt.state_machine.store().revision().get();
     let member = new_member(settings, survey, &rebuilt.state_machine.members());
     let size = rebuilt.state_machine.membership().cluster_size().map(|size| size.voters);

@@ -117,7 +117,8 @@ impl Restoration {
 
     /// Chooses the bump for a store that is at `revision`.
     fn options(&mut self, revision: u64) -> Result<Options, WriteError> {
-        let (id, mut options) = (cluster_id(&[self.empty_id, revision]), self.settings.options);
+        let id = cluster_id(&[self.empty_id, revision]);
+        let mut options = self.settings.options;
         if self.settings.protects_clients {
             let plan = |location: Repository| {
                 location.plan_restore(id, revision).map_err(|error| error.to_string())

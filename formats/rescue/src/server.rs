@@ -268,8 +268,10 @@ impl ReadFiles for RemoteFiles {
     fn read_at(&self, name: &str, offset: u64, into: &mut [u8]) -> Result<usize, DiskError> {
         let mut done = 0;
         for part in into.chunks_mut(MAX_READ_BYTES as usize) {
-            let (directory, file) = (self.directory.clone(), name.to_owned());
-            let (offset, len) = (offset + done as u64, part.len() as u32);
+            let directory = self.directory.clone();
+            let file = name.to_owned();
+            let offset = offset + done as u64;
+            let len = part.len() as u32;
             match self.client.call(Call::Read { directory, file, offset, len }) {
                 Ok(Response::Data { len, bytes })
                     if bytes.len().max(len as usize) <= part.len() =>

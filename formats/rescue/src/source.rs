@@ -160,7 +160,8 @@ impl Source {
         };
         scratch.sync()?;
         let state_machine = restored.state_machine;
-        let ((index, term), disk) = (state_machine.applied(), scratch.disk().clone());
+        let (index, term) = state_machine.applied();
+        let disk = scratch.disk().clone();
         let position = Position::after(index, HardState::default());
         let meta = StateMachine::meta(state_machine.format(), state_machine.time());
         self.directory = scratch.directory();

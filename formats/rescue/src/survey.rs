@@ -220,7 +220,8 @@ impl Survey {
         }
         let (_, files) = server.directories.first().ok_or("a server has no data directory")?;
         let source = self.add_directory(server.name.clone(), files.clone())?;
-        let (fence, has_files) = (Fence::load(files)?, !files.list()?.is_empty());
+        let fence = Fence::load(files)?;
+        let has_files = !files.list()?.is_empty();
         let (is_sound, is_only_member) = match source {
             Some(source) => self.is_sound(source, server.activity)?,
             None => (false, false),
@@ -286,7 +287,8 @@ impl Survey {
 
     /// Replays what it has by itself, and returns its position.
     fn add_source(&mut self, source: Source) -> Result<usize, WriteError> {
-        let (position, committed) = (self.sources.len(), source.committed().1);
+        let position = self.sources.len();
+        let committed = source.committed().1;
         self.sources.push(source);
         if let Some(rebuilt) = Replay::new(&self.sources, &[position]).up_to(committed)? {
             self.sources[position].summary = Summary::of(&rebuilt.state_machine);

@@ -144,7 +144,8 @@ impl From<Status> for Error {
     fn from(status: Status) -> Self {
         use Reason as R;
         let code = status.code();
-        let (header, text) = (Reason::of_status(&status), status.message());
+        let header = Reason::of_status(&status);
+        let text = status.message();
         let reason = header.or_else(|| etcd_reason(text));
         let is_from_server = REFUSAL_PREFIXES.iter().any(|start| text.starts_with(start));
         let is_rejected =

@@ -129,7 +129,8 @@ impl Events {
 }
 
 fn event(event: mvccpb::Event) -> Event {
-    let (kind, kv) = (event.r#type(), event.kv.unwrap_or_default());
+    let kind = event.r#type();
+    let kv = event.kv.unwrap_or_default();
     match kind {
         EventType::Put => Event::Put(kv.into()),
         EventType::Delete => Event::Delete { key: kv.key, revision: kv.mod_revision },

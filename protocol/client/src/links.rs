@@ -90,7 +90,8 @@ impl Links {
         if link.is_closed() {
             self.fail_over(&link);
         }
-        let (count, mut failures) = (self.settings().endpoints.len(), Vec::new());
+        let count = self.settings().endpoints.len();
+        let mut failures = Vec::new();
         loop {
             for position in 1..=count {
                 let link = self.current();

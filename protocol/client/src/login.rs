@@ -42,7 +42,8 @@ async fn token(
         let invalid = |_| Status::invalid_argument("`token` is not ASCII");
         return Ok(Some(settings.token.parse().map_err(invalid)?));
     }
-    let (name, password) = (settings.user.clone(), settings.password.clone());
+    let name = settings.user.clone();
+    let password = settings.password.clone();
     if name.is_empty() {
         return Ok(None);
     }

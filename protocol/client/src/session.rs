@@ -61,7 +61,8 @@ impl Client {
         let ttl = i64::try_from(ttl.as_nanos().div_ceil(1_000_000_000)).unwrap_or(i64::MAX);
         let sent_at = uptime();
         let response = self.write(LeaseGrantRequest { ttl, id: 0 }).await?;
-        let (lease, ttl) = (response.id, Duration::from_secs(response.ttl.unsigned_abs()));
+        let lease = response.id;
+        let ttl = Duration::from_secs(response.ttl.unsigned_abs());
         let countdown = watch::Sender::new(Countdown::new(ttl, sent_at));
         let renewal = Task::spawn(renew(self.clone(), lease, countdown.clone()));
         Ok(Session { client: self.clone(), lease, ttl, countdown, renewal: Arc::new(renewal) })

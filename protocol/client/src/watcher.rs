@@ -97,7 +97,8 @@ impl Watcher {
                 self.open().await?;
                 continue;
             };
-            let (result, link) = (stream.responses.message().await, stream.link.clone());
+            let result = stream.responses.message().await;
+            let link = stream.link.clone();
             match result {
                 Ok(Some(response)) if self.needs_login(&response) => {
                     self.client.links.fail_over(&link);
@@ -132,7 +133,8 @@ impl Watcher {
     }
 
     async fn open(&mut self) -> Result<(), Error> {
-        let (watches, limit) = (&self.watches, self.client.settings().receive_limit());
+        let watches = &self.watches;
+        let limit = self.client.settings().receive_limit();
         let rpc = |connection| open_stream(connection, watches, limit);
         let result = self.client.call_on_link(rpc, true).await;
         match result {

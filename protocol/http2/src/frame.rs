@@ -104,13 +104,15 @@ pub fn put(to: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
 /// Appends the head of a frame whose payload has `len` bytes.
 pub(crate) fn put_head(to: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, len: usize) {
     let len = u32::try_from(len).expect("at most MAX_PAYLOAD");
-    let ([_, a, b, c], [e, f, g, h]) = (len.to_be_bytes(), stream.to_be_bytes());
+    let [_, a, b, c] = len.to_be_bytes();
+    let [e, f, g, h] = stream.to_be_bytes();
     to.extend_from_slice(&[a, b, c, kind, flags, e, f, g, h]);
 }
 
 /// Writes a header block in as many frames as necessary.
 pub(crate) fn put_headers(to: &mut Vec<u8>, stream: u32, block: &[u8], ended: bool) {
-    let (mut kind, mut flags) = (HEADERS, if ended { END_STREAM } else { 0 });
+    let mut kind = HEADERS;
+    let mut flags = if ended { END_STREAM } else { 0 };
     let mut rest = block;
     while rest.len() > MAX_PAYLOAD {
         let (piece, behind) = rest.split_at(MAX_PAYLOAD);

@@ -32,7 +32,8 @@ impl Fields {
     pub(crate) fn find(&self, name: &[u8]) -> Option<&[u8]> {
         let mut begin = 0;
         for &(middle, end) in &self.ends {
-            let (from, to) = (middle as usize, end as usize);
+            let from = middle as usize;
+            let to = end as usize;
             // Comparing the lengths first is cheaper than slicing every name.
             if from - begin == name.len() && self.text[begin..from] == *name {
                 return Some(&self.text[from..to]);

@@ -64,7 +64,8 @@ impl Decoder {
         max_bytes: usize,
         to: &mut Fields,
     ) -> Result<bool, Malformed> {
-        let (mut too_large, mut begun) = (false, false);
+        let mut too_large = false;
+        let mut begun = false;
         while let Some(&first) = block.first() {
             let (kind, bits) = match first {
                 0x80.. => (Kind::Indexed, 7),
@@ -163,7 +164,8 @@ impl Decoder {
 /// Decodes one block to names and values, for a client that allows no dynamic table. `None` if it
 /// is malformed.
 pub fn read_block(block: &[u8]) -> Option<Vec<(Vec<u8>, Vec<u8>)>> {
-    let (mut decoder, mut fields) = (Decoder::default(), Fields::default());
+    let mut decoder = Decoder::default();
+    let mut fields = Fields::default();
     decoder.read(block, usize::MAX, &mut fields).ok()?;
     let owned = |(name, value): (&[u8], &[u8])| (name.to_vec(), value.to_vec());
     Some(fields.iter().map(owned).collect())

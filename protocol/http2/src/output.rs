@@ -122,8 +122,9 @@ mod tests {
     #[test]
     fn partial_writes_send_each_byte_once_and_in_order() {
         for takes in [1, 700, 5_000, 100_000] {
-            let (mut output, mut expected, mut sent) =
-                (Output::default(), Vec::new(), Vec::<u8>::new());
+            let mut output = Output::default();
+            let mut expected = Vec::new();
+            let mut sent = Vec::<u8>::new();
             for step in 0..300_usize {
                 let len = step * 7_919 % 6_000;
                 let data: Vec<u8> = (0..len).map(|at| (at + step) as u8).collect();

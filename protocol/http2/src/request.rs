@@ -25,7 +25,8 @@ const AUTHORITY: usize = 3;
 impl Request {
     /// Creates a request from the fields of a header block. `None` if it is malformed or a CONNECT.
     pub(crate) fn new(fields: Fields) -> Option<Self> {
-        let (mut pseudo, mut content_length) = ([None; 4], None);
+        let mut pseudo = [None; 4];
+        let mut content_length = None;
         for (at, (name, value)) in fields.iter().enumerate() {
             if name.first() != Some(&b':') {
                 check(name, value)?;

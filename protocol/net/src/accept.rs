@@ -58,7 +58,9 @@ pub async fn accept<H: Handler>(
             () = shutdown(&mut stopping) => break,
             never = port.make_room(&listener) => match never {},
         };
-        let (served, scheme, stopping) = (port.clone(), listener.scheme(), stopping.clone());
+        let served = port.clone();
+        let scheme = listener.scheme();
+        let stopping = stopping.clone();
         let connection = port.connections.add(from, listener.is_loopback);
         // The task owns this guard, so the slot is released even if the task is aborted.
         let open = Registered {
@@ -165,7 +167,8 @@ impl<H: Handler> Port<H> {
         registered: &Registered,
         is_secret_only: bool,
     ) -> Option<Accepted> {
-        let (from, permit) = (registered.connection.address, registered.permit.clone());
+        let from = registered.connection.address;
+        let permit = registered.permit.clone();
         let turn = turn_of(Waiter::Network(registered.connection.network()));
         let in_progress = self.counters.handshakes.open();
         let accepted = self.tls.accept(stream, from, self.role, is_secret_only, permit, turn).await;

@@ -90,7 +90,8 @@ impl ArrivingBytes {
     /// # Errors
     /// [`OverBudget`], only if the number grows. It is then unchanged.
     pub fn set(&mut self, bytes: usize) -> Result<(), OverBudget> {
-        let (bytes, total) = (bytes as u64, &self.counters.arriving_bytes);
+        let bytes = bytes as u64;
+        let total = &self.counters.arriving_bytes;
         if bytes > self.bytes {
             let growth = bytes - self.bytes;
             let is_over = total.get().saturating_add(growth) > self.counters.max_arriving_bytes();

@@ -92,7 +92,8 @@ pub(crate) async fn serve<H: Handler>(
         tracing::warn!(remote_addr = %from, "rejected connection: TLS handshake on an http:// URL");
         return close_with(stream, TLS_TO_HTTP_PORT).await;
     }
-    let (role, counters) = (port.role, port.counters.clone());
+    let role = port.role;
+    let counters = port.counters.clone();
     let _ = stream.open.protocol.set(match protocol {
         Protocol::Http2 => "HTTP/2",
         Protocol::Http1 | Protocol::Tls => "HTTP/1.1",
@@ -122,8 +123,10 @@ impl<H: Handler> Connection<H> {
         Error = Infallible,
         Future: Send + 'static,
     > + use<H> {
-        let (port, client) = (self.port.clone(), self.client.clone());
-        let (stage, open) = (self.stage.clone(), self.stream.open.clone());
+        let port = self.port.clone();
+        let client = self.client.clone();
+        let stage = self.stage.clone();
+        let open = self.stream.open.clone();
         service_fn(move |mut request: Request<Incoming>| {
             open.add_extensions(request.extensions_mut());
             if let Some(client) = &client {
@@ -168,11 +171,13 @@ impl<H: Handler> Connection<H> {
         let mut read = Rewind::new(self.first, read, self.stage.clone());
         let (gathered, output) = output::buffer_output(write);
         let gathered = tokio::io::join(&mut read, gathered);
-        let (pace, upgrade) = (output.clone(), OnceLock::new());
+        let pace = output.clone();
+        let upgrade = OnceLock::new();
         let service = service_fn(|request| {
             // Boxed, because hyper keeps the room for this future while a watch is open.
             let answering = Box::pin(service.call(request));
-            let (pace, upgrade) = (pace.clone(), &upgrade);
+            let pace = pace.clone();
+            let upgrade = &upgrade;
             async move {
                 let mut response = answering.await?;
                 if let Some(call) = response.extensions_mut().remove::<Box<websocket::Call>>() {
@@ -237,9 +242,11 @@ impl<H: Handler> Connection<H> {
     /// the connection is still open.
     async fn serve_fast(&mut self, unread: &mut Unread) -> bool {
         let handler = &*self.port.handler;
-        let (stream, first) = (&mut self.stream, &mut self.first);
+        let stream = &mut self.stream;
+        let first = &mut self.first;
         let client = self.client.as_ref();
-        let (stage, stopping) = (&self.stage, &self.stopping);
+        let stage = &self.stage;
+        let stopping = &self.stopping;
         let served = fast_path::serve(stream, first, handler, client, stage, unread, stopping);
         let served = served.await.inspect_err(|error| {
             tracing::debug!(%error, from = %self.stream.open.address, "connection closed");

@@ -129,7 +129,8 @@ impl Resolver {
             return Ok(lookup.clone());
         }
         let (sender, result) = watch::channel(None);
-        let (began, host) = (Instant::now(), host.to_owned());
+        let began = Instant::now();
+        let host = host.to_owned();
         // Retries must not extend the deadline (DNS-3).
         entry.expires.get_or_insert(began + MAX_OUTAGE);
         let run = move || {

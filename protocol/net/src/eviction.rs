@@ -188,7 +188,8 @@ mod tests {
     /// Chooses among groups of connections: their number, owner and state. One connection was
     /// accepted each second, and the last one just now.
     fn chosen(groups: &[(usize, &str, &str)], min_age: Duration) -> Vec<usize> {
-        let (mut connections, mut now) = (Vec::new(), Instant::now());
+        let mut connections = Vec::new();
+        let mut now = Instant::now();
         for &(count, owner, state) in groups {
             for _ in 0..count {
                 now += SECOND;
@@ -258,10 +259,13 @@ mod tests {
                 is_closed: false,
             };
             let established = candidate(1, false, Instant::now());
-            let (start, backlog_len) = (established.accepted + SECOND, 1_024);
-            let (mut open, client) = (vec![established; 128], candidate(0, true, start));
+            let start = established.accepted + SECOND;
+            let backlog_len = 1_024;
+            let mut open = vec![established; 128];
+            let client = candidate(0, true, start);
             open.push(client.clone());
-            let (mut now, mut accepted) = (start, 0);
+            let mut now = start;
+            let mut accepted = 0;
             while accepted < backlog_len {
                 let Some(&index) = choose(&open, min_age(backlog_len), now).first() else {
                     now += Duration::from_millis(1);
@@ -287,12 +291,15 @@ mod tests {
 
     #[test]
     fn eviction_4_anonymous_and_large_connections_pay_first_for_memory() {
-        let (user, anonymous) = (&Owner::Name("a".into()), &Owner::Network([10, 0, 0, 1].into()));
+        let user = &Owner::Name("a".into());
+        let anonymous = &Owner::Network([10, 0, 0, 1].into());
         const CLOSED_KIB: u64 = 20_000;
         // Groups of connections: their number, owner and KiB. 48 KiB of 256 MiB are to be freed.
         let chosen = |groups: &[(usize, &Owner, u64)]| {
             let group = |&(count, owner, kib): &(usize, &Owner, u64)| {
-                let (owner, accepted, bytes) = (owner.clone(), Instant::now(), kib << 10);
+                let owner = owner.clone();
+                let accepted = Instant::now();
+                let bytes = kib << 10;
                 let is_closed = kib == CLOSED_KIB;
                 vec![
                     Candidate {

@@ -402,7 +402,8 @@ impl<H: Handler> Serving<H> {
             let (sender, body) = body::channel(&self.port.counters);
             (Some(sender), Body::new(body))
         };
-        let (handler, is_grpc) = (self.port.handler.clone(), is_grpc(head));
+        let handler = self.port.handler.clone();
+        let is_grpc = is_grpc(head);
         let mut request = convert::request(head, body);
         if let (Some(request), Some(client)) = (&mut request, &self.client) {
             request.extensions_mut().insert(client.clone());
@@ -495,7 +496,8 @@ impl<H: Handler> Serving<H> {
             self.delayed.insert(stream);
             return;
         }
-        let (http2, counters) = (&mut self.http2, &self.port.counters);
+        let http2 = &mut self.http2;
+        let counters = &self.port.counters;
         let had_room = http2.buffered() < LONG_READ_BYTES;
         let (polled, is_paused) = if may_read_long || call.is_continuous() {
             (call.poll(http2, stream, counters), false)
@@ -528,7 +530,8 @@ impl<H: Handler> Serving<H> {
 
     /// Returns the first of `streams` that may produce the next piece of a long read (CALLS-2).
     fn next_long_read(&self, streams: impl IntoIterator<Item = u32>) -> Option<u32> {
-        let (http2, mut streams) = (&self.http2, streams.into_iter());
+        let http2 = &self.http2;
+        let mut streams = streams.into_iter();
         let first = streams.next()?;
         // A client may read its responses in order, so the oldest call never waits for later ones.
         let is_oldest = || http2.oldest_counted().is_some_and(|(id, _)| id == first);

@@ -58,7 +58,8 @@ pub(crate) fn note_growth(counters: &Counters, bytes: u64) {
 /// the allocator's unused memory to the system.
 pub fn guard_memory(counters: &Arc<Counters>, limit_bytes: u64, release: fn()) {
     counters.guard.get_or_init(|| (Mutex::new(Guard { limit_bytes, floor_bytes: 0 }), release));
-    let (counters, mut aged) = (Arc::downgrade(counters), Instant::now());
+    let counters = Arc::downgrade(counters);
+    let mut aged = Instant::now();
     // Not a task: the connections that fill the memory also keep their threads busy.
     std::thread::spawn(move || {
         while let Some(counters) = counters.upgrade()

@@ -104,7 +104,8 @@ impl OpenConnection {
 
     /// The address for logs: that of an IPv4 client is not mapped to IPv6.
     pub fn address_text(&self) -> &str {
-        let (ip, port) = (self.address.ip().to_canonical(), self.address.port());
+        let ip = self.address.ip().to_canonical();
+        let port = self.address.port();
         self.address_text.get_or_init(|| SocketAddr::new(ip, port).to_string())
     }
 

@@ -57,7 +57,8 @@ impl Pacer {
             // Replace a pacer whose runtime has stopped.
             pacer.take_if(|pacer| pacer.waiting().is_none());
             let start = || {
-                let (waiting, notify) = (Mutex::new(Some(VecDeque::new())), Notify::new());
+                let waiting = Mutex::new(Some(VecDeque::new()));
+                let notify = Notify::new();
                 let pacer = Arc::new(Self { waiting, notify });
                 tokio::spawn(Running(pacer.clone()).run());
                 pacer
@@ -116,10 +117,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_later_task_overtakes_thousands_of_paced_ones_and_all_are_woken() {
-        let (wakers, served) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicUsize::new(0)));
+        let wakers = Arc::new(Mutex::new(Vec::new()));
+        let served = Arc::new(AtomicUsize::new(0));
         let mut streams = tokio::task::JoinSet::new();
         for _ in 0..100 * BATCH {
-            let (mut wakers, served) = (Some(wakers.clone()), served.clone());
+            let mut wakers = Some(wakers.clone());
+            let served = served.clone();
             streams.spawn(poll_fn(move |context| match wakers.take() {
                 Some(wakers) => {
                     let waker = PacedWaker::default().get(context).clone();

@@ -215,7 +215,8 @@ mod tests {
         let threads = ClientThreads::start(3, pending).expect("threads");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("it is bound");
-        let (mut connections, mut clients) = (JoinSet::new(), Vec::new());
+        let mut connections = JoinSet::new();
+        let mut clients = Vec::new();
         let served = Arc::new(Mutex::new(BTreeMap::<_, usize>::new()));
         for _ in 0..6 {
             let (client, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());

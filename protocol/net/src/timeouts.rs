@@ -157,7 +157,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_timeout_runs_only_while_a_request_head_is_awaited() {
-        let (stage, mut timeout) = (Stage::new(), HeadTimeout::default());
+        let stage = Stage::new();
+        let mut timeout = HeadTimeout::default();
         let mut deadline = || {
             let mut context = Context::from_waker(Waker::noop());
             assert!(timeout.poll(&stage, &mut context).is_pending());

@@ -227,7 +227,8 @@ impl ListenUrl {
         match (self.url.scheme.is_unix(), other.url.scheme.is_unix()) {
             (true, true) => self.url.host == other.url.host,
             (false, false) => {
-                let (address, other) = (self.address, other.address);
+                let address = self.address;
+                let other = other.address;
                 let are_wildcards = address.ip().is_unspecified() && other.ip().is_unspecified();
                 // Port 0 never matches, because each bind gets a different port.
                 (address.ip() == other.ip() || are_wildcards)

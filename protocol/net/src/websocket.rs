@@ -125,14 +125,17 @@ async fn receive(
     open: &OpenConnection,
     mut arriving: ArrivingBytes,
 ) -> Message {
-    let (mut sender, mut pause) = (Some(sender), HeadTimeout::default());
+    let mut sender = Some(sender);
+    let mut pause = HeadTimeout::default();
     // `pongs_end` is what `sent_bytes` reaches at least once the last pong is sent.
-    let (mut buffer, mut pongs_end) = (MemoryCharge::current(), 0);
+    let mut buffer = MemoryCharge::current();
+    let mut pongs_end = 0;
     loop {
         // The library buffers a message until it is complete, so its bytes are counted here.
         let start_bytes = open.received_bytes.get();
         let next = poll_fn(|context| {
-            let (next, end_bytes) = (messages.poll_next_unpin(context), open.received_bytes.get());
+            let next = messages.poll_next_unpin(context);
+            let end_bytes = open.received_bytes.get();
             if arriving.set((end_bytes - start_bytes) as usize).is_err() {
                 return Poll::Ready(Err(OverBudget.to_string()));
             }
@@ -149,7 +152,8 @@ async fn receive(
             Ok(None) => return Message::close(None, ""),
             Err(reason) => return close(CloseCode::POLICY_VIOLATION, &reason),
         };
-        let (len, sent_bytes) = (message.as_payload().len() as u64, open.sent_bytes.get());
+        let len = message.as_payload().len() as u64;
+        let sent_bytes = open.sent_bytes.get();
         // The library keeps the buffer of the longest message, and queues a pong for every ping.
         buffer.set(len.max(buffer.bytes()));
         pongs_end = sent_bytes.max(pongs_end) + u64::from(message.is_ping()) * (2 + len);
@@ -171,7 +175,8 @@ async fn send(
     sink: &mut (impl Sink<Message> + Unpin),
     unread: &mut Unread,
 ) -> Message {
-    let (mut line, mut has_ended) = (Vec::new(), false);
+    let mut line = Vec::new();
+    let mut has_ended = false;
     while !has_ended {
         match body.frame().await {
             Some(Ok(frame)) => line.extend_from_slice(&frame.into_data().unwrap_or_default()),

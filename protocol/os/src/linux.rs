@@ -190,7 +190,8 @@ pub fn backlog_len(listener: BorrowedFd<'_>) -> Option<u32> {
     const FIELD: usize = std::mem::offset_of!(libc::tcp_info, tcpi_unacked) / size_of::<u32>();
     let mut info = [0_u32; FIELD + 1];
     let mut len = size_of_val(&info) as libc::socklen_t;
-    let (socket, buffer) = (listener.as_raw_fd(), info.as_mut_ptr().cast());
+    let socket = listener.as_raw_fd();
+    let buffer = info.as_mut_ptr().cast();
     #[allow(unsafe_code)]
     // SAFETY: It writes at most `len` bytes to `info`, and their number to `len`.
     let status = unsafe {

@@ -101,7 +101,9 @@ pub fn unchecked_txn(request: TxnRequest) -> Result<command::Txn, Refusal> {
 
 /// One level of a txn: first its size, then its compares, then its operations.
 fn level(request: TxnRequest, budget: usize) -> Result<command::Txn, Refusal> {
-    let (compare, success, failure) = (request.compare, request.success, request.failure);
+    let compare = request.compare;
+    let success = request.success;
+    let failure = request.failure;
     let widest = compare.len().max(success.len()).max(failure.len());
     let left = budget.checked_sub(widest).ok_or(Refusal::TooManyOps)?;
     let ops = |branch: Vec<RequestOp>| -> Result<Vec<Op>, Refusal> {

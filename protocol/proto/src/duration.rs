@@ -39,7 +39,8 @@ fn unsigned_ns(text: &str) -> Option<i64> {
     if text == "0" {
         return Some(0);
     }
-    let (mut rest, mut total) = (text, 0_i64);
+    let mut rest = text;
+    let mut total = 0_i64;
     loop {
         let is_digit = |c: char| c.is_ascii_digit() || c == '.';
         let (number, tail) = rest.split_at(rest.find(|c| !is_digit(c))?);

@@ -167,7 +167,8 @@ mod tests {
     #[test]
     fn console_1_pages_of_other_origins_cannot_call() {
         let refused = |path, headers: &[_]| refused(Console::Write, "127.0.0.1", path, headers);
-        let (file, call) = ("/ui/main.js", "/ui/v3/kv/put");
+        let file = "/ui/main.js";
+        let call = "/ui/v3/kv/put";
         for path in [file, call] {
             assert_eq!(refused(path, &[("origin", "https://localhost:2379")]), None);
             for origin in ["http://page.example", "http://localhost:1", "null", ""] {

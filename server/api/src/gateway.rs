@@ -66,7 +66,8 @@ static ROUTES: LazyLock<HashMap<&str, Route>> = LazyLock::new(|| {
     let routes = Method::ALL.into_iter().flat_map(|method| {
         Policy::of(method).paths.iter().map(move |path| {
             let descriptor = descriptor(method);
-            let (input, output) = (descriptor.input(), descriptor.output());
+            let input = descriptor.input();
+            let output = descriptor.output();
             let route = Route { method, input, output };
             (*path, route)
         })

@@ -160,7 +160,8 @@ mod tests {
     #[test]
     fn a_file_that_was_moved_is_replaced_once_that_is_possible() {
         let dir = tempfile::tempdir().unwrap();
-        let (logs, moved) = (dir.path().join("logs"), dir.path().join("moved"));
+        let logs = dir.path().join("logs");
+        let moved = dir.path().join("moved");
         fs::create_dir(&logs).unwrap();
         let mut file = RotatedFile::open(logs.join("audit"), None).unwrap();
         file.append(b"a\n").unwrap();
@@ -175,7 +176,8 @@ mod tests {
     #[test]
     fn a_link_is_not_rotated() {
         let dir = tempfile::tempdir().unwrap();
-        let (link, target) = (dir.path().join("stdout"), dir.path().join("target"));
+        let link = dir.path().join("stdout");
+        let target = dir.path().join("target");
         std::os::unix::fs::symlink(&target, &link).unwrap();
         let mut file = RotatedFile::open(link, Some(20)).unwrap();
         file.append(lines(0..100).as_bytes()).unwrap();

@@ -160,7 +160,8 @@ impl PendingWrite {
     /// Logs the write with its outcome in the store.
     pub fn finish(&mut self, outcome: &Outcome) {
         self.is_finished = true;
-        let (log, write) = (&self.log, &self.write);
+        let log = &self.log;
+        let write = &self.write;
         match &outcome.result {
             Ok(_) => log.push(write, Some(outcome), Verdict::Done),
             Err(refusal) => log.push(write, None, Verdict::Refused(&refusal.to_string())),

@@ -89,7 +89,8 @@ impl Line {
             /// The last time, and its text. Formatting costs more than the rest of a line.
             static LAST: RefCell<(u64, String)> = RefCell::new((0, rfc3339(0)));
         }
-        let (mut line, now_ms) = (Self(Vec::with_capacity(320)), unix_ms(SystemTime::now()));
+        let mut line = Self(Vec::with_capacity(320));
+        let now_ms = unix_ms(SystemTime::now());
         line.raw("{\"ts\":\"");
         LAST.with_borrow_mut(|last| {
             if last.0 != now_ms {

@@ -78,7 +78,9 @@ impl Queue {
 
     /// Passes batches of lines to `append` until the queue is closed.
     pub(super) fn drain(&self, mut append: impl FnMut(&[u8]) -> Result<(), WriteError>) {
-        let (mut batch, mut gap_lines, mut is_failing) = (Batch::default(), 0, false);
+        let mut batch = Batch::default();
+        let mut gap_lines = 0;
+        let mut is_failing = false;
         loop {
             let is_last = self.take(&mut batch);
             let result = self.write(&batch, &mut gap_lines, &mut append);
@@ -171,7 +173,8 @@ mod tests {
 
     #[test]
     fn auditlog_2_lines_beyond_the_buffer_are_counted_and_reported() {
-        let (queue, line) = (Queue::default(), "x".repeat(999) + "\n");
+        let queue = Queue::default();
+        let line = "x".repeat(999) + "\n";
         let fitting = MAX_WAITING_BYTES / line.len();
         // Nothing takes the lines, as if the file blocked.
         for _ in 0..10 * fitting {
@@ -197,7 +200,9 @@ mod tests {
 
     #[test]
     fn auditlog_2_lines_that_the_file_refuses_are_counted_and_reported() {
-        let (queue, mut output, mut attempts) = (Queue::default(), Vec::new(), 0);
+        let queue = Queue::default();
+        let mut output = Vec::new();
+        let mut attempts = 0;
         for line in ["a\n", "b\n", "c\n"] {
             queue.push(line.as_bytes());
         }

@@ -399,7 +399,8 @@ mod tests {
             assert_eq!(is_logged(delete), expected, "{start} to {end}");
         }
         for (path, expected) in [("/app", true), ("/app/db", true), ("/app/d", false)] {
-            let (dir, recursive) = (true, true);
+            let dir = true;
+            let recursive = true;
             let request = tree::Request {
                 path: Path::parse(path.into()).unwrap(),
                 op: tree::Op::Delete { dir, recursive },

@@ -97,7 +97,8 @@ impl Passwords {
             if queue.running() < self.max_running
                 && let Some(next) = queue.next()
             {
-                let (queue, compared) = (self.queue.clone(), compared.clone());
+                let queue = self.queue.clone();
+                let compared = compared.clone();
                 spawn_blocking(move || compare(&queue, next, &compared));
             }
             result
@@ -158,7 +159,8 @@ mod tests {
         let compared = Arc::new(Counter::default());
         let all: Vec<_> = (0..100)
             .map(|_| {
-                let (passwords, compared) = (passwords.clone(), compared.clone());
+                let passwords = passwords.clone();
+                let compared = compared.clone();
                 let hash = Some(hash.clone());
                 tokio::spawn(async move { passwords.verify("al", hash, "right", &compared).await })
             })

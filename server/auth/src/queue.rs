@@ -122,7 +122,8 @@ impl Queue {
     /// The rank of each waiting attempt; the lowest is next. The last element is the attempt's
     /// index in the queue.
     fn ranks(&self) -> impl Iterator<Item = (usize, usize, Reverse<usize>)> {
-        let (mut of_address, mut of_user) = (HashMap::new(), HashMap::new());
+        let mut of_address = HashMap::new();
+        let mut of_user = HashMap::new();
         for Pending { attempt, .. } in &self.waiting {
             *of_address.entry(attempt.address).or_insert(0) += 1;
             *of_user.entry(&attempt.user).or_insert(0) += 1;

@@ -95,7 +95,8 @@ mod tests {
     #[test]
     fn a_token_names_its_login_until_its_time_is_over() {
         let tokens = SimpleTokens::new(Duration::from_secs(300));
-        let (one, other) = (random(), random());
+        let one = random();
+        let other = random();
         assert_ne!(one, other);
         tokens.add(&login(one.clone()));
         assert_eq!(tokens.user(&one), Some(("al".into(), 7)));

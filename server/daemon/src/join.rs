@@ -24,8 +24,11 @@ const ADVICE_AFTER_ELECTIONS: u32 = 10;
 
 /// Asks the addresses of `--join` for the peers that this member cannot reach.
 pub(crate) async fn search(node: &Node) -> Infallible {
-    let (members, config) = (node.members(), node.config());
-    let (mut pause, mut had_leader, mut has_advised) = (FIRST_PAUSE, Instant::now(), false);
+    let members = node.members();
+    let config = node.config();
+    let mut pause = FIRST_PAUSE;
+    let mut had_leader = Instant::now();
+    let mut has_advised = false;
     loop {
         if members.is_searching().await {
             // The exchange works both ways: it also tells an empty server that this cluster exists.

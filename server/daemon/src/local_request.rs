@@ -60,7 +60,8 @@ pub(crate) struct Received {
 
 impl Received {
     fn read(request: &Path) -> io::Result<Self> {
-        let (mut file, mut content) = (File::open(request)?, Vec::new());
+        let mut file = File::open(request)?;
+        let mut content = Vec::new();
         file.read_to_end(&mut content)?;
         Ok(Self { file, content })
     }
@@ -209,7 +210,8 @@ mod tests {
     #[test]
     fn a_command_gives_up_on_a_server_that_hangs_with_its_request() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, kind) = (dir.path(), LocalRequest { result_timeout: Duration::ZERO, ..RESCUE });
+        let path = dir.path();
+        let kind = LocalRequest { result_timeout: Duration::ZERO, ..RESCUE };
         let _server = DirLock::take(&FsDisk::open(path).unwrap()).unwrap();
         std::thread::scope(|scope| {
             let command = scope.spawn(|| kind.send(path, b""));

@@ -164,7 +164,8 @@ impl Queue {
         if self.state.blocked_before.load(Relaxed) == next_item {
             return;
         }
-        let (began, (written, all_written)) = (Instant::now(), channel());
+        let began = Instant::now();
+        let (written, all_written) = channel();
         let mut request = Waiting::Flush(written);
         // Poll, because a bounded std channel has no send with a timeout.
         while let Err(TrySendError::Full(returned)) = self.waiting.try_send(request) {
@@ -476,7 +477,8 @@ mod tests {
     #[test]
     fn lines_for_a_blocked_output_are_dropped_and_counted() {
         let (allow, allowed) = channel();
-        let (stuck, other) = (Captured::default(), Captured::default());
+        let stuck = Captured::default();
+        let other = Captured::default();
         let queues = [
             Queue::of(Box::new(Stuck(allowed, stuck.clone())), LogFormat::Json),
             Queue::of(Box::new(other.clone()), LogFormat::Json),

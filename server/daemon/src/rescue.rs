@@ -55,7 +55,8 @@ pub fn execute(
     task: &Task,
     read_config: impl FnOnce() -> Result<Config, WriteError>,
 ) -> Result<(bool, String), WriteError> {
-    let (path, mut request) = (layout::files(root).map_err(|error| error.to_string())?, Vec::new());
+    let path = layout::files(root).map_err(|error| error.to_string())?;
+    let mut request = Vec::new();
     task.encode(&mut request);
     if let Some(result) = RESCUE.send(&path, &request)? {
         let (status, text) = result.split_once('\n').unwrap_or_default();

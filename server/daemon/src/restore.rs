@@ -54,7 +54,9 @@ pub(crate) fn restore_founder(
     plan: &Plan,
     path: &Path,
 ) -> Result<String, RestoreError> {
-    let (location, source, mut founding) = (location.create()?, Generation(generation), None);
+    let location = location.create()?;
+    let source = Generation(generation);
+    let mut founding = None;
     let cluster = write(plan, path, |journal| {
         let restored = quorate_backup::restore_index(&location.generation(source), index, journal)?;
         let revision = restored.head.revision.get();
@@ -77,7 +79,8 @@ pub(crate) fn restore_founder(
     for note in &cluster.notes {
         tracing::warn!("{note}");
     }
-    let (summary, next) = (cluster.summary(), founding.generation);
+    let summary = cluster.summary();
+    let next = founding.generation;
     Ok(format!("{source} of the backup at {summary}; the new cluster will write {next}"))
 }
 
@@ -88,7 +91,8 @@ pub(crate) fn restore_source(
     plan: &Plan,
     path: &Path,
 ) -> Result<String, RestoreError> {
-    let (location, at) = (source.location.open()?, source.at);
+    let location = source.location.open()?;
+    let at = source.at;
     let (_, repository, catalog) = location.select(source.generation.map(Generation), at)?;
     // A founder that reads the backup a moment later could find more writes.
     if is_beyond_end(at, &catalog, UPLOAD_DELAY) {

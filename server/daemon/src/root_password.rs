@@ -180,7 +180,8 @@ fn step_after(auth: &Auth) -> Option<Change> {
     // followed its creation. Each change increases the auth revision, and disabling authentication
     // also ends all earlier logins.
     let root = auth.users().get(ROOT).filter(|_| auth.users().len() == 1)?;
-    let (created, has_role) = (root.password_revision(), root.roles.contains(ROOT));
+    let created = root.password_revision();
+    let has_role = root.roles.contains(ROOT);
     let is_half_done =
         auth.revision() == created + u64::from(has_role) && auth.is_logged_in(ROOT, created);
     is_half_done.then_some(if has_role {

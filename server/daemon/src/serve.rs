@@ -232,7 +232,8 @@ impl Server<'_> {
             listeners = Listeners::bind(&self.config)?;
         }
         if let Some(server) = waiting_server(&self.config, &dir, previous)? {
-            let (server, threads) = (Arc::new(server), self.threads.clone());
+            let server = Arc::new(server);
+            let threads = self.threads.clone();
             let ports = Ports::waiting(&self.config, &tls, threads, &local, listeners, &server);
             // A supervisor must not give up on a server that waits for the others.
             systemd::notify_ready();
@@ -323,7 +324,8 @@ impl Server<'_> {
         local: &Arc<LocalServer>,
         listeners: Listeners,
     ) -> Result<End, ServeError> {
-        let (config, node) = (&self.config, running.node.clone());
+        let config = &self.config;
+        let node = running.node.clone();
         let mut ports = Ports::new(
             config,
             node.peers().tls(),

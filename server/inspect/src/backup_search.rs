@@ -141,7 +141,8 @@ impl BackupAccess {
         let disk = FsDisk::open(&self.data_dir).map_err(BackupError::member)?;
         let free_bytes = move || disk.free_bytes().unwrap_or(u64::MAX);
         let min_free_bytes = MIN_FREE_BYTES.max(free_bytes() / 2);
-        let (max_bytes, advice) = (self.max_memory_bytes, command.clone());
+        let max_bytes = self.max_memory_bytes;
+        let advice = command.clone();
         let repository = self.location.open()?.of_cluster(self.cluster_id)?;
         // LOOKBACK-1
         let repository = repository.observed(move |download| {
@@ -254,7 +255,8 @@ impl BackupReader {
         let mut journal = ScratchDisk::journal_in(&self.access.data_dir)?;
         let restored = quorate_backup::restore(&self.repository, &catalog, target, &mut journal)?;
         journal.sync()?;
-        let (store, values) = (restored.state_machine.store(), journal.disk().clone());
+        let store = restored.state_machine.store();
+        let values = journal.disk().clone();
         read(Source::of(store, &DiskValues(values)), restored.head.revision)
     }
 

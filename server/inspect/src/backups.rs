@@ -34,7 +34,8 @@ impl InspectApi<'_> {
                 "continuous backup is off on this member: start all members with --backup-to";
             return Err(Status::failed_precondition(reason));
         };
-        let (turn, node) = (TURN.acquire().await, self.api.node.clone());
+        let turn = TURN.acquire().await;
+        let node = self.api.node.clone();
         let (sender, receiver) = tokio::sync::oneshot::channel();
         // Not a thread of the runtime, which would delay a shutdown.
         std::thread::spawn(move || {

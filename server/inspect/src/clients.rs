@@ -22,7 +22,8 @@ impl InspectApi<'_> {
     }
 
     pub(crate) async fn close_client(&self, request: CloseClientRequest) -> Result<Bytes, Status> {
-        let (id, local_id) = (request.id, self.api.node.member_id());
+        let id = request.id;
+        let local_id = self.api.node.member_id();
         let member = match request.member_id {
             0 => local_id,
             member => member,

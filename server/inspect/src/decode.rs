@@ -23,7 +23,8 @@ impl InspectApi<'_> {
 
 fn respond(request: &DecodeRequest) -> DecodeResponse {
     let view = View { secrets: request.show_secrets, managed_fields: request.show_managed_fields };
-    let (object, previous) = (decode(&request.value), decode(&request.previous));
+    let object = decode(&request.value);
+    let previous = decode(&request.previous);
     let mut objects = object.iter().chain(&previous).flatten();
     let mut response = DecodeResponse {
         is_object: object.is_some(),
@@ -52,7 +53,8 @@ fn respond(request: &DecodeRequest) -> DecodeResponse {
 
 /// Returns the changes that fit into a response, and whether others are left out.
 fn differences(changes: Vec<Change>) -> (Vec<FieldDifference>, bool) {
-    let (count, mut bytes) = (changes.len(), 0);
+    let count = changes.len();
+    let mut bytes = 0;
     let all = changes.into_iter().map(|change| FieldDifference {
         path: change.path,
         before: change.before.unwrap_or_default(),

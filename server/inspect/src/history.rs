@@ -56,7 +56,8 @@ impl InspectApi<'_> {
             --backup-to";
         let access = (self.backup.clone()).ok_or_else(|| Status::failed_precondition(reason))?;
         let before = Revision::from_wire(request.before_revision).unwrap_or(Revision::MAX_LOADED);
-        let (key, limit) = (Key::from(&request.key[..]), limit(request.limit, LIMIT).max(2));
+        let key = Key::from(&request.key[..]);
+        let limit = limit(request.limit, LIMIT).max(2);
         let page = access.run("history", move |backup| backup_page(backup, key, before, limit));
         let page = page.await.map_err(|error| Status::failed_precondition(error.to_string()))?;
         Ok(HistoryResponse { header: self.api.latest_header(), ..page })
@@ -67,7 +68,9 @@ impl InspectApi<'_> {
         let read = self.api.node.reader().read(|store, values| {
             let before = Revision::from_wire(request.before_revision);
             let before = before.unwrap_or(store.revision().next());
-            let (mut versions, mut bytes, mut more) = (Vec::new(), 0, false);
+            let mut versions = Vec::new();
+            let mut bytes = 0;
+            let mut more = false;
             for found in store.versions(&key, before) {
                 // Checked before adding, so `more` is set only if another version exists, and a
                 // single large value is still returned.

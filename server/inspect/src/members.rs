@@ -92,8 +92,8 @@ impl InspectApi<'_> {
 /// What an operator can do about a cluster with a quorum and this size; nothing if it has none.
 fn size_advice(size: u32, members: &[Member]) -> String {
     let voters = members.iter().filter(|member| !member.is_learner);
-    let (count, reachable) =
-        (voters.clone().count(), voters.filter(|one| one.is_reachable).count());
+    let count = voters.clone().count();
+    let reachable = voters.filter(|one| one.is_reachable).count();
     // The arms are ordered by urgency, and only the first problem is reported.
     match size as usize {
         0 => String::new(),

@@ -41,7 +41,9 @@ impl InspectApi<'_> {
             rest.start = request.from;
         }
         let max_names = limit(request.limit, LIMIT);
-        let (mut names, mut more, mut bytes) = (Vec::new(), true, 0);
+        let mut names = Vec::new();
+        let mut more = true;
+        let mut bytes = 0;
         while more && names.len() < max_names && bytes < MAX_LIST_BYTES {
             let count = names.len();
             long_read_turn().await;

@@ -272,7 +272,8 @@ impl Counted {
     }
 
     fn into_response(self, limit: usize) -> WritesResponse {
-        let (mut largest, has_overflowed) = (Largest::new(limit), self.counts.has_overflowed);
+        let mut largest = Largest::new(limit);
+        let has_overflowed = self.counts.has_overflowed;
         for (name, count) in self.counts.into_sorted() {
             largest.add(count, || Writes { name, count: grpc::count(count) });
         }

@@ -49,8 +49,10 @@ impl InspectApi<'_> {
         scan: fn(&S) -> Scan,
         add_all: fn(&mut S, Source<'_>) -> Result<ControlFlow<()>, BackupError>,
     ) -> Result<Searched<S>, Status> {
-        let (mut search, reader) = (begin(), self.api.node.reader().clone());
-        let (scan, access) = (scan(&search), self.backup.clone().filter(|_| with_backup));
+        let mut search = begin();
+        let reader = self.api.node.reader().clone();
+        let scan = scan(&search);
+        let access = self.backup.clone().filter(|_| with_backup);
         let start = |store: &Store, values: &dyn Values| {
             Ok(scan.compacted_start(Source::of(store, values)))
         };
@@ -186,7 +188,8 @@ impl InspectApi<'_> {
         let is_stale = !self.try_linearize().await?;
         self.api.permit_read(requester, &recovery.range()).await?;
         let permit = self.api.decoder().admit_recovery().await;
-        let (at, access) = (Moment::from_wire(request.at), self.backup.clone());
+        let at = Moment::from_wire(request.at);
+        let access = self.backup.clone();
         let ((recovery, revision), report) = match (at, access.filter(|_| request.with_backup)) {
             // The store cannot supply the rest, so the backup must be read completely.
             (Some(at), Some(access)) if self.is_compacted(at).await? => {

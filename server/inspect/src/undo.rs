@@ -100,7 +100,8 @@ impl InspectApi<'_> {
 
     /// Compares `keys`, in order, and refuses more differences than fit into a transaction.
     async fn differences(&self, scope: &Scope, keys: &[Key]) -> Result<Vec<Difference>, Status> {
-        let (mut found, mut bytes) = (Vec::new(), HEADER_BYTES);
+        let mut found = Vec::new();
+        let mut bytes = HEADER_BYTES;
         let mut max_bytes = common_command_bytes(self.api.node.config());
         let mut pace = Pace::default();
         for key in keys {
@@ -204,7 +205,8 @@ async fn preview(
     let mut ordered: Vec<_> = differences.iter().collect();
     // `false` sorts first, and the sort is stable, so each group stays in key order.
     ordered.sort_by_key(|one| (one.op.is_ok(), one.changed_again.is_none()));
-    let (mut preview, mut bytes) = (Vec::new(), 0);
+    let mut preview = Vec::new();
+    let mut bytes = 0;
     for difference in ordered.into_iter().take(limit) {
         let describe = |store: &Store, values: &dyn Values| difference.describe(store, values);
         let described = scope.read(describe).await?;

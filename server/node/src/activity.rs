@@ -213,7 +213,8 @@ impl Activity {
     }
 
     fn totals(&self, uptime: Duration) -> Totals {
-        let (metrics, log) = (self.base.process.metrics(), &self.base.process.disk_times().log);
+        let metrics = self.base.process.metrics();
+        let log = &self.base.process.disk_times().log;
         let mut totals = Totals {
             uptime,
             requests: metrics.tree.requests(),

@@ -59,7 +59,8 @@ impl Backups {
     /// The state of the backup when this member last wrote it; `None` if backups are disabled.
     pub fn backup_status(&self) -> Option<BackupStatus> {
         let location = &self.base.process.config().backup.as_ref()?.location;
-        let (now, wall) = (self.started.elapsed(), wall_clock());
+        let now = self.started.elapsed();
+        let wall = wall_clock();
         let WriterStatus { copy, end, error, newer_write, restore } =
             self.progress.lock().status(now, wall);
         Some(BackupStatus {
@@ -110,7 +111,8 @@ impl Backups {
     }
 
     fn role(&self, unlocked: &mut Unlocked) -> MemberRole {
-        let (id, state_machine) = (self.base.process.member_id(), self.base.state.read(unlocked));
+        let id = self.base.process.member_id();
+        let state_machine = self.base.state.read(unlocked);
         let local_member = state_machine.membership().members().get(&id);
         let storage = local_member.map(|member| member.storage);
         drop(state_machine);

@@ -41,7 +41,9 @@ impl Base {
         tls: Arc<Tls>,
     ) -> Arc<Self> {
         let inbox = Arc::new(Inbox::new(space.shortages.budget.queue_bytes()));
-        let (process, state, space) = (Arc::new(process), Arc::new(state), Arc::new(space));
+        let process = Arc::new(process);
+        let state = Arc::new(state);
+        let space = Arc::new(space);
         let cluster = Arc::new(Cluster {
             process: process.clone(),
             inbox: inbox.clone(),

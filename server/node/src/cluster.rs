@@ -77,7 +77,8 @@ impl Cluster {
     where
         F: Fn(Status) -> Option<E>,
     {
-        let (cluster, mut is_lost) = (self.clone(), self.leadership.is_lost.subscribe());
+        let cluster = self.clone();
+        let mut is_lost = self.leadership.is_lost.subscribe();
         async move {
             loop {
                 let is_isolated = *is_lost.borrow_and_update();

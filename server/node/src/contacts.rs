@@ -76,7 +76,8 @@ mod tests {
     /// CONTACTS-1
     #[test]
     fn claims_of_other_histories_are_bounded_and_expire() {
-        let (mut contacts, start) = (Contacts::default(), Instant::now());
+        let mut contacts = Contacts::default();
+        let start = Instant::now();
         let claim = |member_id, revision| LastWrite { member_id, revision, ..LastWrite::default() };
         (0..100 * MAX_OTHERS as u64).for_each(|id| contacts.note_other(start, claim(id, 1)));
         contacts.note_other(start + MEMORY / 2, claim(0, 2));
@@ -88,7 +89,8 @@ mod tests {
 
     #[test]
     fn a_sign_of_life_lasts_until_the_same_url_shows_none() {
-        let (mut contacts, now) = (Contacts::default(), Instant::now());
+        let mut contacts = Contacts::default();
+        let now = Instant::now();
         for (url, is_alive, expected) in
             [("a", true, true), ("b", false, true), ("a", false, false)]
         {

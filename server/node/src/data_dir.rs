@@ -164,7 +164,8 @@ pub fn create<T, E: From<CreateError>>(
     write: impl FnOnce(&Path) -> Result<T, E>,
 ) -> Result<T, E> {
     check_unused(path)?;
-    let (unfinished, is_new) = (path.join(UNFINISHED), !path.exists());
+    let unfinished = path.join(UNFINISHED);
+    let is_new = !path.exists();
     let _lock = begin(path, &unfinished)?;
     let written = write(&unfinished).and_then(|written| {
         put_in_place(&unfinished, path).map_err(failed(path))?;

@@ -132,7 +132,8 @@ impl EventLoop {
         drop((driver, self.sockets));
         self.base.published.hubs.tree.close();
         // If the disk hangs, the main thread must still start the deadline of the shutdown.
-        let (jobs, log) = (self.jobs, self.log);
+        let jobs = self.jobs;
+        let log = self.log;
         let joined = spawn_blocking(move |_| {
             // Jobs go first: they may be waiting for the log thread.
             jobs.join();

@@ -119,7 +119,8 @@ impl Inspector {
 
     /// Measures the data directory and the free space. Gives up if the disk is slow or hangs.
     pub async fn measure_disk(&self) {
-        let (space, usage) = (self.base.space.clone(), self.disk_usage.clone());
+        let space = self.base.space.clone();
+        let usage = self.disk_usage.clone();
         let path = self.base.process.config().data_dir.clone();
         let measure = move || {
             let moved = moved_sizes(&path).take(MAX_MOVED);
@@ -222,12 +223,14 @@ impl Inspector {
     }
 
     fn read_status(&self, thread: &mut Unlocked) -> MemberStatus {
-        let (raft, config) = (self.base.cluster.status(), self.base.process.config());
+        let raft = self.base.cluster.status();
+        let config = self.base.process.config();
         let now = wall_clock().0;
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let state_machine = self.base.state.read(thread);
         let store = state_machine.store();
-        let (live_bytes, last_write) = (store.live_bytes(), self.last_write_of(store));
+        let live_bytes = store.live_bytes();
+        let last_write = self.last_write_of(store);
         let lineage = Lineage::of(state_machine.membership().members().values());
         drop(state_machine);
         let long_sync = &self.base.process.disk_times().log.long_sync;

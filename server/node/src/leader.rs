@@ -102,7 +102,8 @@ mod tests {
 
     #[test]
     fn a_leader_is_lost_after_three_election_timeouts_without_one() {
-        let (leadership, start) = (Leadership::default(), Instant::now());
+        let leadership = Leadership::default();
+        let start = Instant::now();
         let look = |leader, ms| {
             let is_found =
                 leadership.note(status(leader), start + Duration::from_millis(ms), ELECTION);
@@ -120,7 +121,8 @@ mod tests {
 
     #[test]
     fn only_requests_just_before_an_election_blame_the_lost_leader() {
-        let (leadership, start) = (Leadership::default(), Instant::now());
+        let leadership = Leadership::default();
+        let start = Instant::now();
         let found = start + Duration::from_secs(10);
         leadership.note(status(Some(1)), start, ELECTION);
         leadership.note(status(None), start + Duration::from_secs(9), ELECTION);

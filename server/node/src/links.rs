@@ -206,7 +206,8 @@ mod tests {
 
     #[test]
     fn queue_is_written_in_pieces_and_breaks_the_link_when_it_is_full() {
-        let (links, member) = (Links::default(), 1);
+        let links = Links::default();
+        let member = 1;
         let outbox = Arc::new(Outbox { member, ..Outbox::default() });
         outbox.queue().up_since = Some(Instant::now());
         links.links().insert(member, outbox.clone());

@@ -9,7 +9,8 @@ pub const MAX_LIST_BYTES: usize = 2 << 20;
 
 /// Removes the items after the first [`MAX_LIST_BYTES`]. Returns whether there were any.
 pub fn truncate_list(items: &mut Vec<impl Message>) -> bool {
-    let (count, mut bytes) = (items.len(), 0);
+    let count = items.len();
+    let mut bytes = 0;
     items.retain(|item| {
         // Check before adding, so that even an oversized first item is returned.
         let has_room = bytes < MAX_LIST_BYTES;

@@ -43,7 +43,8 @@ pub struct Logins {
 
 impl Logins {
     pub(crate) fn new(proposer: &Arc<Proposer>) -> Self {
-        let (base, reader) = (proposer.base.clone(), proposer.reader.clone());
+        let base = proposer.base.clone();
+        let reader = proposer.reader.clone();
         Self { base, reader, proposer: proposer.clone() }
     }
 

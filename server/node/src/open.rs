@@ -88,7 +88,8 @@ impl Running {
     /// The cluster refuses this member, or the member has stopped.
     pub async fn publish(&self) -> Result<(), OpenError> {
         let node = &self.node;
-        let (config, admission) = (node.config(), &node.peers().admission);
+        let config = node.config();
+        let admission = &node.peers().admission;
         let refused = |refusal| {
             admission.is_expelled.store(true, Relaxed);
             OpenError::Refused(refusal, advise(Advice::Rejoin, &config.data_dir))

@@ -66,7 +66,8 @@ pub async fn accept(
         let theirs = hello::read_last_write(headers, theirs.member);
         peers.inspector.contacts.lock().note_other(Instant::now(), theirs);
     }
-    let (ours, theirs) = (result?, theirs.expect("an invalid hello is refused"));
+    let ours = result?;
+    let theirs = theirs.expect("an invalid hello is refused");
     let last_write = peers.inspector.last_write().await;
     // The paths are named from the caller's side, so the direction is reversed here.
     let purpose = match request.uri().path() {
@@ -74,7 +75,8 @@ pub async fn accept(
         PULL_STATE => Purpose::SendState,
         _ => Purpose::Link,
     };
-    let (upgraded, inbox) = (hyper::upgrade::on(&mut request), peers.base.inbox.clone());
+    let upgraded = hyper::upgrade::on(&mut request);
+    let inbox = peers.base.inbox.clone();
     // The upgrade completes only after the response is sent, so it cannot be awaited here.
     tokio::spawn(async move {
         if let Ok(upgraded) = upgraded.await {

@@ -94,7 +94,8 @@ impl admission::Host for Applicant<'_> {
 
 /// The writes in flight, for one whose turn it is.
 fn queue_of(base: &Base, inbox: &Queue) -> admission::Queue {
-    let (full, reserve) = (base.space.queue, base.space.reserve());
+    let full = base.space.queue;
+    let reserve = base.space.reserve();
     let mut limits = reserve.map_or(full, |reserve| full.within(reserve));
     limits.max_line_bytes += base.process.metrics().network.spare_bytes.get();
     admission::Queue {
@@ -383,7 +384,8 @@ impl Proposer {
     pub fn waiting(&self) -> Waiting {
         let queue = queue_of(&self.base, &self.base.inbox.lock());
         let admission::Queue { requests, bytes, bytes_in_line, limits, .. } = queue;
-        let (max_requests, max_bytes) = (limits.max_requests, queue.max_bytes());
+        let max_requests = limits.max_requests;
+        let max_bytes = queue.max_bytes();
         let writes_in_line = self.base.inbox.line.writes.get();
         Waiting { requests, bytes, max_bytes, max_requests, writes_in_line, bytes_in_line }
     }

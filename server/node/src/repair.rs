@@ -44,7 +44,8 @@ impl Repairer {
             return true;
         }
         let CorruptValue { key, revision, at } = corrupt;
-        let (file, offset) = (segment_name(at.segment), at.offset);
+        let file = segment_name(at.segment);
+        let offset = at.offset;
         let key = key.escape_ascii().to_string();
         let revision = revision.get();
         let Some(data) = self.fetch_intact(corrupt).await else {
@@ -59,7 +60,8 @@ impl Repairer {
             );
             return false;
         };
-        let (repairer, corrupt) = (self.clone(), corrupt.clone());
+        let repairer = self.clone();
+        let corrupt = corrupt.clone();
         // Storing the copy blocks until the log is synced.
         let put = spawn_blocking(move |thread| repairer.store_copy(thread, &corrupt, data)).await;
         let is_repaired = put.is_ok_and(|put| put.is_some());

@@ -65,7 +65,8 @@ impl Shortages {
 
     pub(crate) fn publish(&self, usage: MemoryUse) {
         *self.memory_use.lock() = usage;
-        let (keys_bytes, memory_limit_bytes) = (usage.keys_bytes, self.budget.bytes);
+        let keys_bytes = usage.keys_bytes;
+        let memory_limit_bytes = self.budget.bytes;
         match (self.is_memory_full.swap(usage.is_full, Relaxed), usage.is_full) {
             (false, true) => tracing::error!(
                 keys_bytes,

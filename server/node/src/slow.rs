@@ -42,7 +42,8 @@ impl SlowRequests {
             *slow = (0, Some(now));
             others
         };
-        let (took_ms, cause) = (took.as_millis(), self.cause_since(now - took, took));
+        let took_ms = took.as_millis();
+        let cause = self.cause_since(now - took, took);
         tracing::warn!(request, took_ms, others, "slow request: {cause}");
     }
 

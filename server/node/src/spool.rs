@@ -255,7 +255,9 @@ mod tests {
 
     #[test]
     fn the_file_is_used_only_for_a_purge_and_never_fills_the_disk() {
-        let (plenty, little, soon) = (100 * MIN_FREE_BYTES, MIN_FREE_BYTES, Duration::ZERO);
+        let plenty = 100 * MIN_FREE_BYTES;
+        let little = MIN_FREE_BYTES;
+        let soon = Duration::ZERO;
         let late = 100 * MAX_PURGE_DELAY;
         assert_eq!(decide(false, plenty, 0, late, false), Action::Wait);
         assert_eq!(decide(true, plenty, 1, late, false), Action::WriteToFile);
@@ -267,7 +269,9 @@ mod tests {
 
     #[test]
     fn without_disk_space_the_walk_ends_before_a_write_is_refused() {
-        let (plenty, little, delay) = (100 * MIN_FREE_BYTES, MIN_FREE_BYTES, MAX_WRITE_DELAY);
+        let plenty = 100 * MIN_FREE_BYTES;
+        let little = MIN_FREE_BYTES;
+        let delay = MAX_WRITE_DELAY;
         assert_eq!(decide(true, little, 0, delay, false), Action::Wait);
         assert_eq!(decide(true, little, 0, delay, true), Action::Abort);
         assert_eq!(decide(true, plenty, 0, delay, true), Action::WriteToFile);

@@ -122,7 +122,8 @@ impl Tracer {
 
     /// Adds the steps of a write that was proposed at `began`.
     pub(crate) fn write(&self, began: Instant, times: &WriteTimes) {
-        let (began_apply, applied) = (times.apply_began, times.applied);
+        let began_apply = times.apply_began;
+        let applied = times.applied;
         // The batch's sync time can lie outside this write's interval. Avoid negative spans.
         let synced = times.synced.unwrap_or(began).clamp(began, began_apply);
         self.steps([
@@ -138,7 +139,8 @@ impl Tracer {
             return;
         }
         // Spans need wall-clock times, so convert all instants from one reference point.
-        let (now, time) = (Instant::now(), SystemTime::now());
+        let now = Instant::now();
+        let time = SystemTime::now();
         for (name, began, ended) in steps {
             let span = SpanBuilder::from_name(name).with_start_time(time - (now - began));
             let mut span = self.0.build_with_context(span, &request);
@@ -234,10 +236,12 @@ mod tests {
         for last in [3, 9, 5] {
             times.synced(last);
         }
-        let (first, second) = (times.0[0].1, times.0[1].1);
+        let first = times.0[0].1;
+        let second = times.0[1].1;
         assert_eq!(times.0.len(), 2, "entries 6 to 9 were replaced");
         let found = [2, 3, 4, 5, 6].map(|index| times.take(index));
-        let (first, second) = (Some(first), Some(second));
+        let first = Some(first);
+        let second = Some(second);
         assert_eq!(found, [first, first, second, second, None]);
     }
 }

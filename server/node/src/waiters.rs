@@ -169,7 +169,8 @@ mod tests {
     /// RETRY-3
     #[test]
     fn a_write_is_not_awaited_if_only_the_audit_log_waits_for_it() {
-        let (mut waiters, client) = (Waiters::default(), Arc::new(()));
+        let mut waiters = Waiters::default();
+        let client = Arc::new(());
         let (responder, mut receiver) = Responder::new(Some(Arc::downgrade(&client)));
         waiters.add(responder, 1, Instant::now());
         assert!(waiters.is_awaited(1));

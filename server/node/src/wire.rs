@@ -161,7 +161,8 @@ mod tests {
     #[tokio::test]
     async fn part_of_a_frame_is_progress_but_a_keepalive_is_not() {
         for (frame, progress) in [(&b""[..], 0), (b"value", 1)] {
-            let (mut bytes, traffic) = (BytesMut::new(), Arc::<TrafficCounters>::default());
+            let mut bytes = BytesMut::new();
+            let traffic = Arc::<TrafficCounters>::default();
             put(frame, &mut bytes);
             let _ = Frames::new(&bytes[..HEAD], traffic.clone()).next().await;
             let traffic = traffic.read();

@@ -72,7 +72,8 @@ pub(crate) async fn with_min_timeout(
 
 /// A client of one member, with a short timeout, so that it does not delay the others' results.
 pub(crate) fn member_client(settings: &Settings, endpoints: &[String]) -> Result<Client, Error> {
-    let (endpoints, request_timeout) = (endpoints.to_vec(), settings.dial_timeout);
+    let endpoints = endpoints.to_vec();
+    let request_timeout = settings.dial_timeout;
     Client::new(Settings { endpoints, request_timeout, ..settings.clone() })
 }
 

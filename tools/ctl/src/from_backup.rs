@@ -156,7 +156,8 @@ impl Backup {
         &self,
         moment: Option<Moment>,
     ) -> Result<(Restored, DiskValues<ScratchDisk>), Failure> {
-        let (generation, start) = (self.generation, self.start().time);
+        let generation = self.generation;
+        let start = self.start().time;
         let target = match moment {
             None => RecoveryTarget::Latest,
             Some(Moment::Revision(revision)) => RecoveryTarget::Revision(revision.get()),
@@ -217,7 +218,8 @@ impl Backup {
         since: Moment,
         visit: &mut Visitor<'_>,
     ) -> Result<ReplayEnd, Failure> {
-        let (count, mut revision) = (self.catalog.copies.len(), Revision::ZERO);
+        let count = self.catalog.copies.len();
+        let mut revision = Revision::ZERO;
         for position in self.copy_before(since)..count {
             let mut journal = ScratchDisk::journal().map_err(failed)?;
             let mut on_state = |store: &Store, values: &dyn Values| {

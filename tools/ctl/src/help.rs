@@ -35,7 +35,8 @@ pub(crate) fn group_by_task(root: Command) -> Command {
         "Connect with --endpoints (default: 127.0.0.1:2379), --user, --cacert, --cert and --key.\n\
          Run `{name} COMMAND -h` for help on a command, or `{name} options` for global options."
     );
-    let (mut rows, mut sections) = (vec!["Commands:".to_owned()], Vec::new());
+    let mut rows = vec!["Commands:".to_owned()];
+    let mut sections = Vec::new();
     for (task, names) in GROUPS {
         rows.push(format!("  {task:<26}{}", names.join(", ")));
         let mut section = format!("{task}:");

@@ -246,11 +246,13 @@ pub(crate) fn key(key: &[u8]) -> String {
 /// `850µs`, `1.5ms`, `2m3.25s`: a duration as Go formats it.
 pub(crate) fn duration(time: Duration) -> String {
     let decimal = |nanos: u128, digits: u32| {
-        let (unit, width) = (10_u128.pow(digits), digits as usize);
+        let unit = 10_u128.pow(digits);
+        let width = digits as usize;
         let text = format!("{}.{:0width$}", nanos / unit, nanos % unit);
         text.trim_end_matches('0').trim_end_matches('.').to_owned()
     };
-    let (nanos, minutes) = (time.as_nanos(), time.as_secs() / 60);
+    let nanos = time.as_nanos();
+    let minutes = time.as_secs() / 60;
     let seconds = decimal(nanos % 60_000_000_000, 9);
     match nanos {
         1..1_000 => format!("{nanos}ns"),

@@ -280,8 +280,10 @@ impl Agent {
         job: &mut RunningInstance,
         on_running: impl AsyncFnOnce(),
     ) -> io::Result<u8> {
-        let (path, output) = (self.output(&job.instance), self.open_output(&job.instance)?);
-        let (unit, settings) = (&job.instance.unit, self.client.settings());
+        let path = self.output(&job.instance);
+        let output = self.open_output(&job.instance)?;
+        let unit = &job.instance.unit;
+        let settings = self.client.settings();
         let mut launch = self.flags.launch.launch(unit, &job.work, settings)?;
         let lock_key = String::from_utf8_lossy(&lock.grant().key).into_owned();
         let variables = [
@@ -300,7 +302,8 @@ impl Agent {
         let (alive, mut exited) = watch::channel(());
         let supervise = async {
             // The keeper kills the command when it is dropped.
-            let (mut keeper, _alive) = (keeper, alive);
+            let mut keeper = keeper;
+            let _alive = alive;
             let mut ended = spawn_blocking(move || keeper::wait(child));
             let mut is_stopped = false;
             loop {

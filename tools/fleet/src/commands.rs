@@ -127,7 +127,8 @@ async fn settle(client: &Client, names: &[String]) -> Result<(), Failure> {
 }
 
 fn describe(run: &Run) -> String {
-    let (machine, restarts) = (&run.machine, run.restarts);
+    let machine = &run.machine;
+    let restarts = run.restarts;
     let result = match &run.state {
         State::Starting => return format!("is starting on {machine}"),
         State::Running => return format!("is running on {machine} (restarts: {restarts})"),

@@ -62,7 +62,8 @@ async fn assign(client: &Client, leadership: &LockGuard) -> Result<(), Failure> 
     let mut changes = Vec::new();
     let instances: BTreeSet<_> = fleet.tokens.keys().chain(plan.keys()).collect();
     for instance in instances {
-        let (key, work) = (key("work", instance), plan.get(instance));
+        let key = key("work", instance);
+        let work = plan.get(instance);
         let token = fleet.tokens.get(instance).copied().unwrap_or(0);
         let unchanged = Compare::Modified(key.clone(), token);
         match work.map(json) {

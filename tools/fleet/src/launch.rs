@@ -156,7 +156,8 @@ impl Flags {
 fn free_id(unit: &str, ids: &RangeInclusive<u32>, is_free: impl Fn(u32) -> bool) -> Option<u32> {
     let mut hasher = DefaultHasher::new();
     unit.hash(&mut hasher);
-    let (first, last) = (*ids.start(), *ids.end());
+    let first = *ids.start();
+    let last = *ids.end();
     let start = first + hasher.finish() as u32 % (last - first + 1);
     (start..=last).chain(first..start).find(|id| is_free(*id))
 }

@@ -147,7 +147,8 @@ impl FromStr for Instance {
 
     fn from_str(text: &str) -> Result<Self, InvalidUnit> {
         let (unit, number) = text.split_once('/').unwrap_or((text, "1"));
-        let (unit, parsed) = (name(unit)?, number.parse());
+        let unit = name(unit)?;
+        let parsed = number.parse();
         let number = parsed.map_err(|_| InvalidUnit::Number(number.to_owned()))?;
         Ok(Self { unit, number })
     }

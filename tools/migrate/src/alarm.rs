@@ -27,7 +27,8 @@ pub(crate) async fn is_raised(source: &Source) -> Result<bool, Stop> {
 pub(crate) async fn check_others(source: &Source, is_only_read: bool) -> Result<(), Stop> {
     let alarms = send(source, AlarmAction::Get).await?;
     for alarm in alarms.iter().filter(|alarm| alarm.member_id != OWNER) {
-        let (member, name) = (alarm.member_id, alarm.alarm().as_str_name());
+        let member = alarm.member_id;
+        let name = alarm.alarm().as_str_name();
         let text = format!("etcd member {member:x} has a {name} alarm");
         if alarm.alarm() == AlarmType::Corrupt || !is_only_read {
             return Err(Stop::Fail(format!("{text}: repair etcd first")));

@@ -39,7 +39,8 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Runs until clients can return if it is a cut-over, and otherwise until `shutdown`.
 pub(crate) async fn run(pair: Pair<'_>, shutdown: impl Future<Output = ()>) -> Result<(), String> {
     let (source, target, command) = pair.parts();
-    let (env, mut shutdown) = (&source.env, pin!(shutdown));
+    let env = &source.env;
+    let mut shutdown = pin!(shutdown);
     let renewer = Client(source.client.duplicate()?);
     let work = async {
         let check = env.retry(async || check_pair(source, target).await);
@@ -238,8 +239,8 @@ fn check(status: &StatusResponse, revision: i64, latest: i64) -> Result<(), Stop
 /// Gives both clusters the same compaction, because their checksums depend on it.
 async fn compact(source: &Source, target: &Target, status: &StatusResponse) -> Result<(), Stop> {
     // etcd may compact automatically.
-    let (etcd_compacted, compacted) =
-        (source.compacted(target.revision()).await?, status.compacted);
+    let etcd_compacted = source.compacted(target.revision()).await?;
+    let compacted = status.compacted;
     if etcd_compacted.max(1) == compacted.max(1) {
         return Ok(());
     }

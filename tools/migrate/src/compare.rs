@@ -95,10 +95,12 @@ pub(crate) async fn visit_versions(
     revisions: &RangeInclusive<i64>,
     mut visit: impl FnMut(Vec<u8>, i64, u64),
 ) -> Result<(), Stop> {
-    let (compacted, revision) = (*revisions.start(), *revisions.end());
+    let compacted = *revisions.start();
+    let revision = *revisions.end();
     // Hashes by key: first of the state at `compacted`, then of one revision at a time.
     let mut writes = HashMap::new();
-    let (mut current, mut latest) = (compacted, 0);
+    let mut current = compacted;
+    let mut latest = 0;
     let mut flush = |writes: HashMap<Vec<u8>, (i64, u64)>| {
         for (key, (revision, hash)) in writes {
             visit(key, revision, hash);

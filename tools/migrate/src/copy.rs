@@ -89,7 +89,8 @@ async fn write(
         goal,
         progress: Progress::new(&target.env, "copied", after),
     };
-    let (mut chunks, mut latest) = ((snapshot.read)(), 0);
+    let mut chunks = (snapshot.read)();
+    let mut latest = 0;
     while let Some(chunk) = chunks.try_next().await? {
         target.env.watchdog.step();
         latest = chunk.latest;
@@ -138,7 +139,8 @@ struct Pipeline<'a> {
 
 impl Pipeline<'_> {
     async fn send(&mut self, batch: Batch) -> Result<(), Stop> {
-        let (source, target) = (self.source, self.target);
+        let source = self.source;
+        let target = self.target;
         let after = std::mem::replace(&mut self.sent, batch.revision);
         let room = target.window.get().bytes.checked_sub(batch.bytes);
         // COPY-1

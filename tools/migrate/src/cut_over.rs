@@ -182,7 +182,8 @@ enum End {
 /// Prints that the migration has ended, and what is left to do.
 async fn report_end(target: &Target, command: &Migrate, end: End) -> Result<(), Stop> {
     let status = target.status_with_leases().await?;
-    let (leases, ttls) = (status.paused_leases.len(), status.paused_ttls);
+    let leases = status.paused_leases.len();
+    let ttls = status.paused_ttls;
     if leases > 0 || ttls > 0 {
         target.env.note(format_args!(
             "{leases} leases and {ttls} v2 TTLs will not expire until they are renewed in the new \

@@ -65,7 +65,8 @@ async fn write_in_batches(
     target: &Target,
     writes: Vec<Write>,
 ) -> Result<(), Stop> {
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     let mut writes = writes.into_iter().peekable();
     while let Some(write) = writes.next() {
         let kv = write.kv.as_ref().expect("it is from an event");
@@ -105,7 +106,8 @@ fn take_ready(
     watch: &mut dyn Watch,
     target: &Target,
 ) -> Result<Vec<Write>, Stop> {
-    let (mut writes, mut bytes) = (Vec::new(), 0);
+    let mut writes = Vec::new();
+    let mut bytes = 0;
     let mut last = (target.revision(), 0);
     let mut next = Some(first);
     while let Some(response) = next {

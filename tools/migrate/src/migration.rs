@@ -59,7 +59,8 @@ async fn execute(
             reason
         }
     })?;
-    let (source, target) = (&source, &target);
+    let source = &source;
+    let target = &target;
     let pair = Pair { source, target, command };
     if command.abort {
         release::abort(pair).await
@@ -144,7 +145,8 @@ async fn confirm_switch(target: &Target) -> Result<(), Stop> {
         return Err(Stop::fail(reason));
     }
     target.send(ResumeExpiryRequest {}, true).await?;
-    let (leases, ttls) = (status.paused_leases.len(), status.paused_ttls);
+    let leases = status.paused_leases.len();
+    let ttls = status.paused_ttls;
     target
         .env
         .report(format_args!("{leases} copied leases and {ttls} copied v2 TTLs can now expire"))
@@ -211,7 +213,8 @@ async fn advance_v2(pair: Pair<'_>, backoff: &Backoff) -> Result<(), Stop> {
     if has_ended(&status, cluster_id, index)? {
         return cut_over::confirm(pair, &status).await;
     }
-    let (mut command, mut complete_at) = (command.clone(), index);
+    let mut command = command.clone();
+    let mut complete_at = index;
     if target.revision() > 1 {
         // Hidden keys that were copied must stay up to date, also if they are no longer named.
         command.v2_hidden.extend(v2::hidden_copies(target).await?);

@@ -62,7 +62,8 @@ pub(crate) async fn after_failure(pair: Pair<'_>, reason: String) -> String {
     target.client.disconnect();
     let [repeat, abort, force] =
         ["--cut-over", "--abort", "--abort --force"].map(|flags| command.with_flags(flags));
-    let (env, is_stopped) = (&source.env, async || is_stopped(source, command).await);
+    let env = &source.env;
+    let is_stopped = async || is_stopped(source, command).await;
     let stopped_by = match source.stopped_by.get() {
         Some(stopped_by) => stopped_by,
         None => match env.retry_for(FENCE_TIMEOUT, is_stopped).await {

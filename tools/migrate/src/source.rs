@@ -124,7 +124,8 @@ impl Source {
     /// The revision of the last compaction; -1 if there was none. No request of all versions
     /// returns it, so this searches for the oldest revision that can be read.
     pub(crate) async fn compacted(&self, latest: i64) -> Result<i64, Stop> {
-        let (mut low, mut high) = (self.oldest.get(), latest);
+        let mut low = self.oldest.get();
+        let mut high = latest;
         if self.is_readable(low).await? {
             high = low;
         }

@@ -87,7 +87,8 @@ impl Target {
         status: &StatusResponse,
         complete_at: i64,
     ) -> Result<(), Stop> {
-        let (source, attempt) = (status.source, status.attempt.saturating_add(1));
+        let source = status.source;
+        let attempt = status.attempt.saturating_add(1);
         self.attempt.set(attempt);
         let request = BeginRequest { source, complete_at, attempt };
         match self.send(request, true).await {
@@ -158,7 +159,8 @@ impl Target {
 
     /// Adds the v2 nodes of the request, and lets clients write.
     pub(crate) async fn end(&self, v2: EndRequest) -> Result<(), Stop> {
-        let (revision, attempt) = (self.revision(), self.attempt.get());
+        let revision = self.revision();
+        let attempt = self.attempt.get();
         self.has_sent_end.set(true);
         let request = EndRequest { revision, attempt, ..v2 };
         self.send(request, false).await?;
@@ -174,7 +176,8 @@ impl Target {
 
     /// The names of all keys.
     pub(crate) async fn names(&self) -> Result<Vec<Bytes>, Stop> {
-        let (mut names, mut from) = (Vec::new(), Bytes::new());
+        let mut names = Vec::new();
+        let mut from = Bytes::new();
         loop {
             let request = NamesRequest {
                 delimiter: NO_DELIMITER.to_owned(),
@@ -228,7 +231,8 @@ fn last_writes(env: &Env, mut writes: Vec<Write>) -> Vec<Write> {
     if writes.iter().all(|write| write.sub == 0) {
         return writes;
     }
-    let (mut seen, mut replaced) = (HashSet::new(), None);
+    let mut seen = HashSet::new();
+    let mut replaced = None;
     writes.reverse();
     writes.retain(|write| {
         let Some(kv) = &write.kv else { return true };

@@ -127,7 +127,8 @@ pub(crate) async fn follow(pair: Pair<'_>) -> Result<(), Stop> {
     ));
     let mut progress = Progress::new(&source.env, "following", target.revision());
     while is_only_api(source, command).await? {
-        let (began, (_, index)) = (source.env.host.now(), latest(source).await?);
+        let began = source.env.host.now();
+        let (_, index) = latest(source).await?;
         progress.show(target.revision(), index);
         if index > target.revision() {
             synchronize(pair).await?;

@@ -80,7 +80,8 @@ impl<'a> Verifier<'a> {
     }
 
     async fn repeat(&self, check: Check) -> Result<(), Stop> {
-        let (env, due_at) = (&self.pair.source.env, &self.due_at[check as usize]);
+        let env = &self.pair.source.env;
+        let due_at = &self.due_at[check as usize];
         let rate = self.pair.command.verify_rate;
         // Each read is charged at once, because a retry of the copy can drop this future.
         let charge = |bytes: u64| {

@@ -52,7 +52,8 @@ mod tests {
 
     #[test]
     fn long_copy_overruns_a_short_queue_only_a_few_times() {
-        let (mut window, mut overruns) = (Window::new(8 * MIB), 0);
+        let mut window = Window::new(8 * MIB);
+        let mut overruns = 0;
         for _ in 0..10_000 {
             overruns += u32::from(window.bytes > 3 * MIB);
             window =

@@ -66,7 +66,8 @@ pub async fn run(flags: &[String], stop: impl Future<Output = ()>) -> Done {
     let mut keys = keys();
     let mut stop = std::pin::pin!(stop);
     let mut ticks = tokio::time::interval(REQUEST_INTERVAL);
-    let (mut samples, mut last_status) = (Samples::new(unix_seconds()), String::new());
+    let mut samples = Samples::new(unix_seconds());
+    let mut last_status = String::new();
     let mut is_kill_pending = false;
     loop {
         let key = tokio::select! {
@@ -229,7 +230,8 @@ impl Cluster {
 
     fn introduction(&self) -> String {
         let urls = self.members.iter().map(Member::url);
-        let (first, urls) = (self.members[0].url(), urls.collect::<Vec<_>>().join(","));
+        let first = self.members[0].url();
+        let urls = urls.collect::<Vec<_>>().join(",");
         let client = &self.client;
         let speed = if cfg!(debug_assertions) { UNOPTIMISED } else { "" };
         format!(
@@ -288,7 +290,8 @@ impl Cluster {
 
     /// Deletes a key, and runs the command with which a user would get it back.
     fn show_undo(&self) -> Result<(), Box<dyn std::error::Error>> {
-        let (member, key) = (&self.members[0], samples::UNDO_KEY);
+        let member = &self.members[0];
+        let key = samples::UNDO_KEY;
         let Some(revision) = member.header_field(&samples::delete(key), "revision") else {
             return print(format!("m1 has not confirmed the deletion of {key}")).map(drop);
         };
@@ -313,7 +316,8 @@ impl Cluster {
             failover.failed_writes += 1;
             return None;
         }
-        let (pause_ms, failed) = (failover.killed_at.elapsed().as_millis(), failover.failed_writes);
+        let pause_ms = failover.killed_at.elapsed().as_millis();
+        let failed = failover.failed_writes;
         self.failover = None;
         Some(format!("writes paused for {pause_ms} ms, {failed} failed (a client of m1)"))
     }
@@ -423,7 +427,8 @@ impl Member {
 
     /// Returns the HTTP response, which is empty if the member is down or too slow.
     fn call(&self, call: &Call) -> String {
-        let (path, body) = (format!("/v3/{}", call.path), call.request.to_string());
+        let path = format!("/v3/{}", call.path);
+        let body = call.request.to_string();
         self.request("POST", &path, &body).unwrap_or_default()
     }
 

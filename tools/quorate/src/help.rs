@@ -105,7 +105,9 @@ pub(crate) fn text() -> String {
     for (group, flags) in GROUPS {
         help += &format!("\n{group}:\n\n");
         for flag in flags {
-            let (name, default, doc) = (flag.name, flag.default, flag.doc);
+            let name = flag.name;
+            let default = flag.default;
+            let doc = flag.doc;
             help += &format!("  --{name} '{default}'\n    {doc}{}\n", older_name(flag));
         }
     }

@@ -88,7 +88,8 @@ fn open_authority(dir: &Path) -> Result<Authority> {
 fn create_client(authority: &Authority, dir: &Path, name: &str) -> Result<()> {
     let [cert, key] = ["crt", "key"].map(|end| dir.join(format!("{name}.{end}")));
     authority.issue((&cert, &key), name, Holder::Client)?;
-    let (cert, key) = (cert.display(), key.display());
+    let cert = cert.display();
+    let key = key.display();
     print(format!("{name}: use quoratectl --cert={cert} --key={key}"))?;
     Ok(())
 }
@@ -113,13 +114,15 @@ fn create_member(authority: &Authority, dir: &Path, member: &Subject, cluster: &
 
 /// The settings of a running server may have its peers and its backup, so they must stay.
 fn advice(etc: &Path, Subject { name, hosts }: &Subject) -> String {
-    let (etc, host) = (etc.display(), &hosts[0]);
+    let etc = etc.display();
+    let host = &hosts[0];
     format!("{name}: copy {etc}/quorate to /etc/ on {host}. Sample settings: {etc}/default/quorate")
 }
 
 /// The content of `/etc/default/quorate`.
 fn settings(member: &Subject, cluster: &str) -> String {
-    let (name, host) = (&member.name, &member.hosts[0]);
+    let name = &member.name;
+    let host = &member.hosts[0];
     let [peers, clients] = [2380, 2379].map(|port| url(host, port));
     let any = match host.parse::<Ipv6Addr>() {
         Ok(_) => "::",
@@ -246,7 +249,8 @@ mod tests {
         let dir = dir.path();
         created(dir, &["m1=10.0.0.1", "ann"]).unwrap();
         let read = |file| fs::read_to_string(dir.join(file)).unwrap();
-        let (authority, ann) = (read("ca.crt"), read("ann.crt"));
+        let authority = read("ca.crt");
+        let ann = read("ann.crt");
         for again in ["m1=10.0.0.1", "ann"] {
             let error = created(dir, &["m2=10.0.0.2", again]).unwrap_err();
             assert!(error.contains("already exists"), "{error}");

@@ -69,7 +69,8 @@ pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Do
         }
         UtilCommand::Secret { file } => secret::create(file),
         UtilCommand::Completion { shell } => {
-            let (mut command, mut script) = (command_line(), Vec::new());
+            let mut command = command_line();
+            let mut script = Vec::new();
             clap_complete::generate(*shell, &mut command, "quorate", &mut script);
             print(String::from_utf8_lossy(&script))
         }
@@ -108,7 +109,8 @@ pub(crate) fn restore_snapshot(
 
 /// Creates a data directory from etcd's data directory or database.
 fn import(command: &Import) -> Done {
-    let (file, wal_dir) = (&command.file, command.wal_dir.as_deref());
+    let file = &command.file;
+    let wal_dir = command.wal_dir.as_deref();
     let settings = RestoreSettings { is_current: file.is_dir(), ..command.restore.settings(false) };
     let target = (&command.restore, settings);
     if file.is_dir() {
@@ -144,7 +146,8 @@ fn restore(
     etcd_dir: Option<DataDir>,
 ) -> Done {
     let config = command.config()?;
-    let (plan, directory) = (bootstrap::plan_offline(&config)?, &config.member.data_dir);
+    let plan = bootstrap::plan_offline(&config)?;
+    let directory = &config.member.data_dir;
     match (command.new_generation, command.backup_to.is_empty()) {
         (true, true) => return Err("--new-generation requires ETCD_BACKUP_TO".into()),
         (false, false) if !command.join.is_empty() => {
@@ -160,7 +163,9 @@ fn restore(
     let location = (is_needed && !command.backup_to.is_empty()).then(open);
     let first_members = (plan.cluster_id, plan.first_members().collect());
     let mut restoration = Restoration::new(settings, first_members, location);
-    let (mut keys, mut leases, mut compacted) = (0, 0, 0);
+    let mut keys = 0;
+    let mut leases = 0;
+    let mut compacted = 0;
     let cluster = layout::create(&owner.dir, |path| -> Result<_, Box<dyn Error>> {
         let written = while_verifying((file, database), check, || {
             write(&plan, path, |journal| {

@@ -33,7 +33,8 @@ pub(crate) fn export(owner: &Owner, file: &Path) -> Done {
     let exported = create_file(owner, file, |output| write(rebuilt, file, output, &mut losses));
     let exported =
         exported.map_err(|error| [&losses[..], &[error.to_string()]].concat().join("; "))?;
-    let (file, revision) = (file.display(), exported.revision);
+    let file = file.display();
+    let revision = exported.revision;
     // Keep the partial snapshot, but fail so that scripts do not take it for a complete one.
     if !losses.is_empty() {
         return Err(format!(

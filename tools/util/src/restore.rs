@@ -79,7 +79,8 @@ fn restore_backup(command: &RestoreBackup) -> Done {
     if is_beyond_end(at, &catalog, Duration::ZERO) {
         return Err(format!("{at} is in the future: check the time zone").into());
     }
-    let (name, directory) = (&config.member.name, &config.member.data_dir);
+    let name = &config.member.name;
+    let directory = &config.member.data_dir;
     let first_members = (plan.cluster_id, plan.first_members().collect());
     let mut restoration =
         Restoration::new(command.member.settings(true), first_members, Some(Ok(location)));
@@ -119,7 +120,8 @@ fn restore_backup(command: &RestoreBackup) -> Done {
 
 /// The periods of all generations, with headings if there are several.
 fn list(location: &Repository) -> Result<String, BackupError> {
-    let (generations, newest) = (location.generations()?, location.newest_generation()?);
+    let generations = location.generations()?;
+    let newest = location.newest_generation()?;
     let mut lines = Vec::new();
     for &generation in &generations {
         let catalog = location.generation(generation).catalog()?;

@@ -87,7 +87,8 @@ impl ReclaimJob {
     }
 
     fn copy_chunk(&mut self, worker: &mut impl Worker) {
-        let (mut chunk, disk) = (Vec::new(), worker.disk());
+        let mut chunk = Vec::new();
+        let disk = worker.disk();
         let bounds = (self.chunks.reclaim_versions, self.chunks.reclaim_bytes);
         self.has_more = worker.read(|state| self.round.gather(state.state(), bounds, &mut chunk));
         let mut copies = Vec::new();

@@ -43,7 +43,8 @@ impl SendJob {
         if !std::mem::replace(&mut self.has_sent_head, true) {
             return worker.send(sending.head().into(), false);
         }
-        let (length, frame) = (self.frame.len(), &mut self.frame);
+        let length = self.frame.len();
+        let frame = &mut self.frame;
         let limits = (self.chunks.frame_versions, self.chunks.frame_bytes);
         let has_more = worker.read_values(|state, values| {
             // An earlier attempt may have failed halfway.

@@ -24,7 +24,8 @@ impl Consensus {
     /// Called when this member no longer leads. Drops the commands that it created itself
     /// (FORWARD-2), and refuses those that other members forwarded (FORWARD-1).
     pub(super) fn drop_on_step_down(&mut self, out: &mut Vec<Effect>) {
-        let (member, newer) = (self.member, std::mem::take(&mut self.attempts.unsent));
+        let member = self.member;
+        let newer = std::mem::take(&mut self.attempts.unsent);
         for proposal in self.leadership.take_pending() {
             let id = proposal.id();
             if id.member != member {
@@ -100,14 +101,16 @@ impl Consensus {
         {
             // CONSENSUS-2: stamps never fall, even if the clock was set back to a leader's time.
             let time = self.clock.at(now.monotonic).max(self.leadership.last_stamp);
-            let (mut batch, mut bytes) = (Vec::new(), 0);
+            let mut batch = Vec::new();
+            let mut bytes = 0;
             let before = self.leadership.conf_index;
             while let Some(proposal) = self.leadership.pending.front() {
                 bytes += proposal.len();
                 if !batch.is_empty() && bytes > BATCH_BYTES {
                     break;
                 }
-                let (changes, is_internal) = (proposal.member_change(), proposal.id().counter == 0);
+                let changes = proposal.member_change();
+                let is_internal = proposal.id().counter == 0;
                 let waits = changes.as_ref().is_some_and(|(_, change)| !change.is_self_report())
                     && !planted!(ConcurrentChanges);
                 if waits && self.leadership.is_change_in_flight(self.applied) {
@@ -193,14 +196,16 @@ impl Consensus {
 
     /// Forwards the commands of a follower's clients to the leader, in order.
     fn forward_unsent(&mut self, out: &mut Vec<Effect>) {
-        let (term, leader) = (self.raft.term(), self.raft.leader());
+        let term = self.raft.term();
+        let leader = self.raft.leader();
         // Without a reachable leader, the commands wait here. A frame would be lost, and nobody
         // would know that before the next term.
         let Some(leader) = leader.filter(|id| self.is_reachable_peer(*id)) else {
             return;
         };
         while !self.attempts.unsent.is_empty() {
-            let (mut commands, mut bytes) = (Vec::new(), 0);
+            let mut commands = Vec::new();
+            let mut bytes = 0;
             while let Some(proposal) = self.attempts.unsent.front() {
                 bytes += proposal.len();
                 if !commands.is_empty() && bytes > FORWARD_BYTES {

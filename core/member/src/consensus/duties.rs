@@ -69,7 +69,8 @@ impl Consensus {
                 && peer.matched >= self.leadership.committed_before
         });
         if let Some(peer) = ready {
-            let (id, change) = (peer.member, MemberChange::Promote);
+            let id = peer.member;
+            let change = MemberChange::Promote;
             self.leadership.propose_internal(now, &Operation::Member { id, change });
         }
     }

@@ -72,7 +72,8 @@ impl Consensus {
             self.delay_next_transfer(now);
             self.raft.transfer(*member, TransferReason::Override);
         }
-        let (role, delivered) = (self.role(), self.raft.delivered());
+        let role = self.role();
+        let delivered = self.raft.delivered();
         let is_current = match role {
             Some(Role::Replica) => {
                 // It never campaigns, but its clients must learn that it is cut off.

@@ -93,7 +93,8 @@ impl Consensus {
             && self.size.is_some()
             && self.may_change_members()
         {
-            let (id, change) = (gone.id, MemberChange::Remove);
+            let id = gone.id;
+            let change = MemberChange::Remove;
             self.leadership.propose_internal(now, &Operation::Member { id, change });
         }
     }
@@ -122,7 +123,8 @@ impl Consensus {
             return self.leadership.propose_internal(now, &Operation::Member { id, change });
         }
         // The successor removes this member, so clients do not wait for an election.
-        let (mut successors, progress) = (self.successors(now), self.raft.progress());
+        let mut successors = self.successors(now);
+        let progress = self.raft.progress();
         let lagging =
             progress.iter().filter(|peer| peer.matched < self.leadership.committed_before);
         lagging.for_each(|peer| successors.retain(|id| *id != peer.member));

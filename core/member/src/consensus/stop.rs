@@ -121,7 +121,9 @@ impl Consensus {
         };
         let is_recent = |at: Monotonic| now.monotonic.0 < at.0 + self.election_ms;
         // This member is stopping, and is alive.
-        let (mut staying, mut stopping, mut alive) = (0, 1, 1);
+        let mut staying = 0;
+        let mut stopping = 1;
+        let mut alive = 1;
         for id in self.voters().filter(|id| *id != self.member && !self.down.contains(id)) {
             let presence = stop.peers.get(&id).filter(|(_, at)| is_recent(*at));
             match presence.map(|(presence, _)| *presence) {

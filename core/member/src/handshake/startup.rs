@@ -47,7 +47,8 @@ impl Startup {
     /// The command to propose until it is applied; if it is refused, call [`Self::refused`]. `None`
     /// while the member waits for another one's state, because it joins or has lost its log.
     pub fn command(&self, state_machine: &StateMachine, is_quarantined: bool) -> Option<Operation> {
-        let (id, change) = (self.member, self.changes.last()?.clone());
+        let id = self.member;
+        let change = self.changes.last()?.clone();
         (state_machine.applied().0 > 0 && !is_quarantined)
             .then_some(Operation::Member { id, change })
     }

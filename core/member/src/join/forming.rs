@@ -130,7 +130,8 @@ impl Agreement {
     }
 
     fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        let (token, forming) = (read.u64()?, Forming::decode(read)?);
+        let token = read.u64()?;
+        let forming = Forming::decode(read)?;
         let is_intact = read.u64()? == forming.member_id(token);
         is_intact.then_some(Self { token, forming }).ok_or(DecodeError::Bad("checksum"))
     }

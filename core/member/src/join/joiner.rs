@@ -154,7 +154,8 @@ impl Directory {
     /// # Errors
     /// Those of the disk.
     pub fn read(disk: &impl Disk, is_refused: bool) -> Result<Option<Self>, LogError> {
-        let (identity, is_refused) = (Identity::load(disk)?, is_refused || is_outdated(disk)?);
+        let identity = Identity::load(disk)?;
+        let is_refused = is_refused || is_outdated(disk)?;
         let retired = |has_state: bool| {
             identity.as_ref().map(|identity| Self::Retired {
                 cluster: Some(identity.cluster),
@@ -207,7 +208,8 @@ impl Joiner {
 
     /// This server's status, for requests and responses.
     pub fn status(&self) -> ServerStatus {
-        let (token, size) = (self.token, self.settings.size);
+        let token = self.token;
+        let size = self.settings.size;
         let forming = self.agreement().map(|agreement| agreement.forming.id());
         ServerStatus {
             name: self.settings.name.clone(),
@@ -292,7 +294,8 @@ impl Joiner {
     /// If that was not the last step.
     pub fn surveyed(&mut self, now: Monotonic, result: Result<Option<Backup>, String>) -> JoinStep {
         let (founders, began) = self.survey.take().expect("a survey was requested");
-        let (previous, outdated_since) = (self.backup.take(), self.outdated_since.take());
+        let previous = self.backup.take();
+        let outdated_since = self.outdated_since.take();
         let restore = match (result, self.settings.backup) {
             // JOIN-6: a location that cannot be read is not an empty one.
             (Err(error), _) => return JoinStep::Wait(WaitReason::BackupUnreadable(error)),
@@ -351,7 +354,8 @@ impl Joiner {
 
     /// The next step, if any member has responded.
     fn approach_members(&mut self, now: Monotonic, probes: &[Probe]) -> Option<JoinStep> {
-        let (mut reason, mut candidates) = (None, Vec::new());
+        let mut reason = None;
+        let mut candidates = Vec::new();
         for Probe { url, status, .. } in probes {
             let Standing::Member { cluster, members, has_leader, .. } = &status.standing else {
                 continue;
@@ -365,7 +369,8 @@ impl Joiner {
                 Directory::Retired { cluster: Some(ours), .. }
                     if ours != cluster && !planted!(MovesForeignData) =>
                 {
-                    let (ours, theirs) = (*ours, *cluster);
+                    let ours = *ours;
+                    let theirs = *cluster;
                     reason.get_or_insert(WaitReason::OtherCluster { ours, theirs });
                 }
                 _ if *has_leader => {
@@ -408,8 +413,10 @@ impl Joiner {
 
     /// The statuses of all founders, if they are empty, and this server is one of them.
     fn founders(&self, probes: &[Probe]) -> Result<Vec<ServerStatus>, WaitReason> {
-        let (size, local_status) = (self.settings.size, self.status());
-        let (mut founders, mut missing) = (Vec::<ServerStatus>::new(), Vec::new());
+        let size = self.settings.size;
+        let local_status = self.status();
+        let mut founders = Vec::<ServerStatus>::new();
+        let mut missing = Vec::new();
         for seat in 0..size as usize {
             match self.founder(seat, probes, &local_status) {
                 Ok(status) => founders.push(status.clone()),

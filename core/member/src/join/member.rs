@@ -12,7 +12,8 @@ pub fn member_status(
     (name, peer_urls): (String, Vec<String>),
     caller: Option<&ServerStatus>,
 ) -> ServerStatus {
-    let ((cluster, member), membership) = (handshake.ids(), view.state_machine.membership());
+    let (cluster, member) = handshake.ids();
+    let membership = view.state_machine.membership();
     let caller = caller.and_then(|caller| member_id(cluster, caller));
     // A learner remembers its last leader until another one contacts it.
     let is_voter = membership.voters().any(|voter| voter == member);
@@ -104,7 +105,8 @@ pub fn consider(
     // Checked here, too, so that a server that waits for days does not fill the log.
     let advice = match membership.check_join(name, *is_replica) {
         Ok(_) => {
-            let (name, peer_urls) = (name.clone(), peer_urls.clone());
+            let name = name.clone();
+            let peer_urls = peer_urls.clone();
             let change = MemberChange::Join { is_replica: *is_replica, name, peer_urls };
             return Err(Box::new(Operation::Member { id: *token, change }));
         }

@@ -27,7 +27,8 @@ impl RawRaft {
     /// peers have acknowledged an entry that is newer than the last tick. Never does so twice in a
     /// row, so that the times above stay recent.
     pub(super) fn skip_heartbeats(&mut self, queued: usize) {
-        let (raft, last) = (&self.node.raft, self.last_index());
+        let raft = &self.node.raft;
+        let last = self.last_index();
         let skips = self.heartbeat_index.is_some_and(|index| index < last)
             && raft.election_timeout() >= MIN_TICKS_TO_SKIP
             && raft.prs().conf().learners().is_empty()

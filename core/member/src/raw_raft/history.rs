@@ -60,15 +60,19 @@ impl RawRaft {
         if !kinds.contains(&message.get_msg_type()) || message.term < self.term() {
             return Ok(false);
         }
-        let (last_index, fingerprint) = (message.commit_term, message.reject_hint);
+        let last_index = message.commit_term;
+        let fingerprint = message.reject_hint;
         if last_index == 0 || planted!(TrustsEqualTerms) {
             return Ok(true);
         }
-        let (storage, committed) = (self.node.store(), self.committed());
-        let (index, term) = (message.index, message.log_term);
+        let storage = self.node.store();
+        let committed = self.committed();
+        let index = message.index;
+        let term = message.log_term;
         let is_new_term = message.term > self.term();
         let min_last_index = if is_new_term { committed } else { self.history.min_last_index };
-        let (local_term, local_fingerprint) = (storage.term(index), self.fingerprint(index, term));
+        let local_term = storage.term(index);
+        let local_fingerprint = self.fingerprint(index, term);
         let has_other_term =
             index <= committed && local_term.as_ref().is_ok_and(|local| *local != term);
         let has_other_data =

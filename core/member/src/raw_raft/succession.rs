@@ -61,7 +61,9 @@ impl RawRaft {
         if !is_contest || self.installing || self.is_lone_voter() || planted!(SplitsVotes) {
             return Ok(false);
         }
-        let (id, from, priorities) = (self.node.raft.id, message.from, &self.priorities);
+        let id = self.node.raft.id;
+        let from = message.from;
+        let priorities = &self.priorities;
         let local_rank = (self.last_term(), self.last_index(), priorities.local, Reverse(id));
         if local_rank < (message.log_term, message.index, priorities.of(from), Reverse(from)) {
             self.node.raft.become_follower(self.term(), 0);

@@ -46,7 +46,8 @@ impl Window {
 impl RawRaft {
     /// Resumes the followers that the library has paused although their windows have room.
     pub(super) fn widen_windows(&mut self) {
-        let (is_leader, last) = (self.is_leader(), self.last_index());
+        let is_leader = self.is_leader();
+        let last = self.last_index();
         let raft = &mut self.node.raft;
         self.windows.retain(|&member, window| {
             let progress = raft.mut_prs().get_mut(member).filter(|_| is_leader);

@@ -108,7 +108,8 @@ impl Kinds {
         store: &Store,
         write: &Operation,
     ) -> Option<Refusal> {
-        let (growth_bytes, reserve_bytes) = (write.growth_bytes()?, quota.bytes / 4);
+        let growth_bytes = write.growth_bytes()?;
+        let reserve_bytes = quota.bytes / 4;
         // QUOTA-1
         let used_bytes =
             (store.live_bytes_after_purge() + growth_bytes).checked_sub(quota.bytes)?;
@@ -217,7 +218,8 @@ impl Scan {
     fn advance(&mut self, store: &Store) -> bool {
         let Kinds { sizes, other_bytes, .. } = &mut self.kinds;
         let mut add = |key: &Key, version: &KeyVersion, is_newest: bool| {
-            let (bytes, kind) = (version.quota_bytes(key), kind_of(key));
+            let bytes = version.quota_bytes(key);
+            let kind = kind_of(key);
             // The keys of a kind are consecutive.
             if let Some(mut newest) =
                 sizes.last_entry().filter(|last| Some(&last.key()[..]) == kind)

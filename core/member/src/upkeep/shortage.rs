@@ -65,7 +65,8 @@ pub(super) fn previous(revision: Revision) -> Revision {
 /// The lowest revision up to `last` at which a compaction leaves at most `max_bytes` in the quota;
 /// `last` if there is none.
 pub(super) fn revision_for(store: &Store, last: Revision, max_bytes: u64) -> Revision {
-    let (mut low, mut high) = (store.oldest().min(last).get(), last.get());
+    let mut low = store.oldest().min(last).get();
+    let mut high = last.get();
     while low < high {
         let middle = low.midpoint(high);
         if store.live_bytes_after_compaction(Revision::new(middle)) <= max_bytes {

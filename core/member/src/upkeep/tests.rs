@@ -48,7 +48,8 @@ fn periodic_compaction_runs_hourly_if_the_retention_is_longer() {
 fn default_compaction_keeps_history_that_costs_little() {
     let state = logged((0..10_000).map(|_| 0));
     let store = state.store();
-    let (bytes, memory_bytes) = (store.live_bytes(), store.history_memory_bytes());
+    let bytes = store.live_bytes();
+    let memory_bytes = store.history_memory_bytes();
     let oldest = |keeps_cheap_history, quota_bytes, history_bytes| {
         let mut upkeep = upkeep(MINUTE);
         let compaction = AutoCompaction::Periodic { retention: MINUTE, keeps_cheap_history };
@@ -67,8 +68,8 @@ fn default_compaction_keeps_history_that_costs_little() {
 fn upkeep_1_member_neither_clears_a_clients_alarm_nor_undoes_its_clearing() {
     let mut upkeep = upkeep(MINUTE);
     let mut state = ReplicatedState::default();
-    let (alarm, low_on_space) =
-        (upkeep.local_alarm, Space { is_low_on_space: true, ..Space::default() });
+    let alarm = upkeep.local_alarm;
+    let low_on_space = Space { is_low_on_space: true, ..Space::default() };
     let raised = |raise| Some(Operation::Alarm { alarm, raise, by: AlarmBy::Member });
     assert_eq!(upkeep.alarm(at(0), state.store(), low_on_space, true), raised(true));
     assert_eq!(upkeep.alarm(at(0), state.store(), low_on_space, true), None, "it is proposed");
@@ -94,7 +95,8 @@ fn no_space(member: u64, raise: bool, by: AlarmBy) -> Option<Operation> {
 // UPKEEP-2.
 #[test]
 fn leader_clears_only_automatic_alarms_of_silent_members_and_only_with_space() {
-    let (mut upkeep, mut state) = (upkeep(MINUTE), ReplicatedState::default());
+    let mut upkeep = upkeep(MINUTE);
+    let mut state = ReplicatedState::default();
     apply(&mut state, Some(Operation::LeaseGrant { id: 1, ttl_s: 9 }));
     for member in 1..=3 {
         apply(&mut state, no_space(member, true, AlarmBy::Member));
@@ -115,8 +117,8 @@ fn leader_clears_only_automatic_alarms_of_silent_members_and_only_with_space() {
 #[test]
 fn member_with_a_full_disk_raises_its_alarm_again_when_others_write() {
     let member = |id| quorate_store::MemberInfo { id, ..Default::default() };
-    let (mut upkeep, mut state) =
-        (upkeep(MINUTE), ReplicatedState::with_members([1, 2].map(member)));
+    let mut upkeep = upkeep(MINUTE);
+    let mut state = ReplicatedState::with_members([1, 2].map(member));
     let full = Space { is_low_on_space: true, ..Space::default() };
     let raise = no_space(1, true, AlarmBy::Member);
     assert_eq!(upkeep.alarm(at(0), state.store(), full, true), raise);
@@ -169,10 +171,12 @@ fn write(operation: &Operation) -> Write<'_> {
 // UPKEEP-5, ADMISSION-3.
 #[test]
 fn a_member_that_cannot_purge_raises_no_alarm_and_admits_writes() {
-    let (mut upkeep, mut state) = (upkeep(MINUTE), ReplicatedState::default());
+    let mut upkeep = upkeep(MINUTE);
+    let mut state = ReplicatedState::default();
     upkeep.limits.quota_bytes = Some(100_000);
     let admit = |state: &ReplicatedState, limits: &StateLimits| {
-        let (mut admission, operation) = (Admission::default(), put("key", 5_000).unwrap());
+        let mut admission = Admission::default();
+        let operation = put("key", 5_000).unwrap();
         let mut steps = (0..4).map(|minutes| {
             let host =
                 Member1 { limits: *limits, kinds: Arc::default(), elapsed: minutes * MINUTE };
@@ -214,7 +218,8 @@ impl Kubernetes {
         let limits = upkeep(MINUTE).limits;
         let limits =
             StateLimits { quota_bytes: Some(QUOTA_BYTES), compacts_for_quota: true, ..limits };
-        let (state, now) = (ReplicatedState::default(), Monotonic(0));
+        let state = ReplicatedState::default();
+        let now = Monotonic(0);
         Self { state, upkeep: Upkeep::new(1, limits, now), now }
     }
 
@@ -228,9 +233,11 @@ impl Kubernetes {
     }
 
     fn put(&mut self, key: &str, value_bytes: usize) -> Result<(), Refusal> {
-        let (mut admission, operation) = (Admission::default(), put(key, value_bytes).unwrap());
+        let mut admission = Admission::default();
+        let operation = put(key, value_bytes).unwrap();
         for minutes in 0.. {
-            let (limits, kinds) = (self.upkeep.limits, self.upkeep.kinds());
+            let limits = self.upkeep.limits;
+            let kinds = self.upkeep.kinds();
             let host = Member1 { limits, kinds, elapsed: minutes * MINUTE };
             match admission.step(&write(&operation), &self.state, &host) {
                 Step::Admit => break,
@@ -288,7 +295,8 @@ fn kinds_stop_one_by_one_and_leases_are_refused_last() {
 // QUOTA-3.
 #[test]
 fn a_kind_that_fills_the_quota_with_history_stops_only_itself() {
-    let (mut cluster, kind) = (Kubernetes::new(), "/registry/example.com/widgets/");
+    let mut cluster = Kubernetes::new();
+    let kind = "/registry/example.com/widgets/";
     let refusal = cluster.flood(|_| format!("{kind}default/one"));
     assert_eq!(refusal, Refusal::KindFull(kind.to_owned()));
     assert!((45..60).contains(&cluster.reserve_percent()), "{}", cluster.reserve_percent());
@@ -373,7 +381,9 @@ fn upkeep_6_history_is_compacted_only_as_far_as_the_disk_needs() {
 #[test]
 fn no_compaction_is_proposed_that_a_corrupt_alarm_would_refuse() {
     let mut state = logged((0..100_000).map(|_| 0));
-    let (member, kind, by) = (1, AlarmKind::Corrupt, AlarmBy::Client);
+    let member = 1;
+    let kind = AlarmKind::Corrupt;
+    let by = AlarmBy::Client;
     for (raise, expected) in [(true, None), (false, Some(2_002))] {
         let alarm = Alarm { member, kind };
         apply(&mut state, Some(Operation::Alarm { alarm, raise, by }));
@@ -419,7 +429,8 @@ fn write_within_memory(
 
 #[test]
 fn upkeep_7_history_takes_the_memory_that_the_keys_leave() {
-    let (mut state, mut upkeep) = (ReplicatedState::default(), MemoryUpkeep::default());
+    let mut state = ReplicatedState::default();
+    let mut upkeep = MemoryUpkeep::default();
     for keys in [1, 100, 500] {
         write_within_memory(&mut state, &mut upkeep, (0..50_000).map(|number| number % keys));
         let bytes = state.store().live_memory_bytes() + state.store().history_memory_bytes();
@@ -430,7 +441,8 @@ fn upkeep_7_history_takes_the_memory_that_the_keys_leave() {
 
 #[test]
 fn upkeep_7_the_memory_is_full_only_while_the_live_keys_do_not_fit() {
-    let (mut state, mut upkeep) = (ReplicatedState::default(), MemoryUpkeep::default());
+    let mut state = ReplicatedState::default();
+    let mut upkeep = MemoryUpkeep::default();
     write_within_memory(&mut state, &mut upkeep, 1_000..1_600);
     assert!(upkeep.usage.is_full);
     // Without a purge.

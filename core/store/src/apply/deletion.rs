@@ -24,7 +24,8 @@ pub(crate) struct Deletion {
 
 impl Deletion {
     pub(crate) fn new(rest: DeleteRange, v2_event: V2Event) -> Self {
-        let (count, prev) = (0, Vec::new());
+        let count = 0;
+        let prev = Vec::new();
         Self { rest, v2_event, count, prev }
     }
 }
@@ -40,7 +41,8 @@ impl Store {
         budget: &mut usize,
     ) -> Result<Option<Reply>, ValueError> {
         // Collect first: the map cannot change while it is scanned.
-        let (mut keys, mut rest) = (Vec::new(), None);
+        let mut keys = Vec::new();
+        let mut rest = None;
         let chains = deletion.rest.range.bounds().map(|bounds| self.keys.range(bounds));
         for (key, chain) in chains.into_iter().flatten() {
             if *budget == 0 || (deletion.rest.prev_kv && must_wait_for(chain.live(), values)) {
@@ -71,7 +73,8 @@ impl Store {
             deletion.rest.range = rest;
             return Ok(None);
         }
-        let (count, prev) = (deletion.count, core::mem::take(&mut deletion.prev));
+        let count = deletion.count;
+        let prev = core::mem::take(&mut deletion.prev);
         Ok(Some(Reply::Deleted { count, prev }))
     }
 

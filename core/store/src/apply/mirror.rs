@@ -112,7 +112,8 @@ impl Store {
         let Some(mirror) = self.mirror.filter(|mirror| mirror.has_paused_ttls) else {
             return;
         };
-        let (keys, dirs) = (&self.keys, &self.dirs);
+        let keys = &self.keys;
+        let dirs = &self.dirs;
         let written_at = |key: &Key, kind: KeyKind| match kind {
             KeyKind::Key => Some(keys.get(key)?.live()?.revision),
             KeyKind::Dir => Some(dirs.get(key)?.live()?.revision),

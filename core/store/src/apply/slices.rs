@@ -83,7 +83,8 @@ impl Store {
         let reply = self.advance(&mut remainder, &mut batch, values, budget);
         if let Ok(Some(reply)) = reply {
             self.finish(&batch);
-            let (revision, result) = (self.revision, Ok(reply));
+            let revision = self.revision;
+            let result = Ok(reply);
             return Ok(Sliced::Done(Outcome { revision, result }));
         }
         // SLICE-1. A command that has failed stays hidden, too.

@@ -366,7 +366,8 @@ mod tests {
         use crate::auth::{Change, Requester};
         let root = User::new(Some("hash".into()), [ROOT.into()]);
         let imported = |is_enabled| {
-            let (roles, users) = ([(GUEST.into(), Role::new())], [(ROOT.into(), root.clone())]);
+            let roles = [(GUEST.into(), Role::new())];
+            let users = [(ROOT.into(), root.clone())];
             Auth::imported(is_enabled, 1, roles, users)
         };
         assert_eq!(imported(true).v2_anonymous(), Requester::Anonymous);

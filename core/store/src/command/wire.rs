@@ -307,7 +307,8 @@ impl Wire for Txn {
         }
         read.depth += 1;
         let compare = Vec::decode(read)?;
-        let (success, failure) = (Vec::decode(read)?, Vec::decode(read)?);
+        let success = Vec::decode(read)?;
+        let failure = Vec::decode(read)?;
         read.depth -= 1;
         Ok(Self { compare, success, failure })
     }

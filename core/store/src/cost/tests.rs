@@ -77,7 +77,9 @@ fn the_work_of_a_future_revision_is_measured() {
 fn ranges_see_the_puts_of_their_own_txn() {
     let mut ops = vec![put_op("c", 999), put_op("a", 999), put_op("b", 999)];
     ops.extend(vec![Op::Range(Range::all(range("b", "z"))); 100]);
-    let (store, txn, row) = (Store::default(), txn(ops), ROW_BYTES + 1_000);
+    let store = Store::default();
+    let txn = txn(ops);
+    let row = ROW_BYTES + 1_000;
     let writes = Writes::of(&txn);
     let ranges = [("a", ""), ("b", "\0"), ("a", "c"), ("c", "a"), ("d", "")];
     let rows = ranges.map(|(start, end)| writes.bytes_in(&range(start, end)) / row);

@@ -98,7 +98,8 @@ fn map_matches_a_btree_under_random_inserts_and_removals() {
     let small = (0..20).map(|seed| (seed, [20, 300, 5000][seed as usize % 3], 6000));
     for (seed, keys, steps) in small.chain([(20, 60_000, 180_000)]) {
         let mut rng = Rng(seed);
-        let (mut map, mut model) = (KeyMap::default(), BTreeMap::new());
+        let mut map = KeyMap::default();
+        let mut model = BTreeMap::new();
         for step in 0..steps {
             let key = rng.key(keys);
             // The map grows, shrinks, and grows again.
@@ -114,7 +115,8 @@ fn map_matches_a_btree_under_random_inserts_and_removals() {
             let target = rng.key(keys);
             assert_eq!(map.get(&target), model.get(&target));
             if step % (steps / 120) == 0 {
-                let (a, b) = (rng.key(keys), rng.key(keys));
+                let a = rng.key(keys);
+                let b = rng.key(keys);
                 let (a, b) = if a < b { (a, b) } else { (b, a) };
                 let range = (bounds(rng.below(3), &a), bounds(rng.below(3), &b));
                 if a < b {
@@ -177,7 +179,8 @@ fn count_all<'a>(
     revision: u64,
     max_steps: usize,
 ) -> (usize, usize) {
-    let (mut total, mut calls) = (0, 0);
+    let mut total = 0;
+    let mut calls = 0;
     loop {
         let (count, rest) = map.count((start, end), Revision::new(revision), max_steps);
         (total, calls) = (total + count, calls + 1);
@@ -193,9 +196,12 @@ fn count_all<'a>(
 fn counts_match_a_scan_at_every_unpurged_revision() {
     // The last run has several groups.
     for (seed, keys, steps) in [(1, 20, 2_000), (2, 3_000, 20_000), (3, 60_000, 150_000)] {
-        let (mut rng, mut map, mut oldest) = (Rng(seed), KeyMap::<Vec<u64>>::default(), 0);
+        let mut rng = Rng(seed);
+        let mut map = KeyMap::<Vec<u64>>::default();
+        let mut oldest = 0;
         for step in 1..steps {
-            let (key, revision) = (rng.key(keys), Revision::new(step));
+            let key = rng.key(keys);
+            let revision = Revision::new(step);
             match map.find(&key) {
                 Ok(slot) => map.update(slot, revision, |revisions| revisions.push(step)),
                 Err(slot) => map.insert(slot, key, std::vec![step], revision),
@@ -214,7 +220,8 @@ fn counts_match_a_scan_at_every_unpurged_revision() {
                 }
             }
             if step % (steps / 100) == 0 && step >= oldest {
-                let (a, b) = (rng.key(keys), rng.key(keys));
+                let a = rng.key(keys);
+                let b = rng.key(keys);
                 let (a, b) = if a <= b { (a, b) } else { (b, a) };
                 let range = (bounds(rng.below(2), &a), bounds(rng.below(3), &b));
                 let age = [0, 3, 300, steps][rng.below(4) as usize];
@@ -234,13 +241,15 @@ fn counts_match_a_scan_at_every_unpurged_revision() {
 
 #[test]
 fn a_count_skips_keys_that_were_only_overwritten() {
-    let (mut map, keys) = (KeyMap::default(), 300_000);
+    let mut map = KeyMap::default();
+    let keys = 300_000;
     let key = |number: usize| Key::from(std::format!("{number:06}").as_bytes());
     (0..keys).for_each(|number| map.push(key(number), std::vec![1], Revision::FIRST));
     for number in 0..keys {
         map.update(map.find(&key(number)).unwrap(), Revision::new(2), |_| {});
     }
-    let (start, end) = (key(77), key(keys - 77));
+    let start = key(77);
+    let end = key(keys - 77);
     let counted = count_all(&map, (Included(&start), Excluded(&end)), 1, 5 * MAX_ENTRIES);
     assert_eq!(counted, (keys - 2 * 77, 1));
 }

@@ -37,7 +37,8 @@ impl Store {
     pub(crate) fn take_lease(&mut self, id: i64) -> Option<Lease> {
         let lease = self.leases.remove(&id)?;
         self.subtract_bytes(LEASE_BYTES);
-        let (ttl_s, ends) = (lease.ttl_s, lease.ends);
+        let ttl_s = lease.ttl_s;
+        let ends = lease.ends;
         let digest = LeaseTime { id, ttl_s, ends }.digest();
         self.digest = self.digest.wrapping_sub(digest);
         Some(lease)

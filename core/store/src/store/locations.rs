@@ -19,7 +19,8 @@ impl Store {
     }
 
     pub(crate) fn locate(&mut self, position: &impl Fn(u32) -> Option<LogPosition>) {
-        let (keys, segment_bytes) = (&mut self.keys, &mut self.segment_bytes);
+        let keys = &mut self.keys;
+        let segment_bytes = &mut self.segment_bytes;
         self.unsynced.retain(|(key, revision)| {
             let chain = keys.get_mut(key);
             let Some(version) = chain.and_then(|chain| chain.written_at_mut(*revision)) else {

@@ -72,11 +72,13 @@ fn event_from(store: &Store, first: usize, values: &dyn Values) -> Result<Event,
 /// If a request deletes a directory recursively: its path, and the keys below it. The caller
 /// deletes those, and then calls [`end_deletion`].
 pub(crate) fn recursive_deletion(store: &Store, request: &Request) -> Option<(Key, DeleteRange)> {
-    let (path, view) = (&request.path, View::new(store, store.revision()));
+    let path = &request.path;
+    let view = View::new(store, store.revision());
     let is_recursive = matches!(request.op, Op::Delete { recursive, .. } if recursive);
     let is_dir = || !path.is_root() && matches!(view.find(path), Ok(FileOrDir::Dir(_)));
     (is_recursive && is_dir()).then(|| {
-        let (range, prev_kv) = (crate::auth::tree::below(path.as_bytes()), false);
+        let range = crate::auth::tree::below(path.as_bytes());
+        let prev_kv = false;
         (Key::from(path.as_bytes()), DeleteRange { range, prev_kv })
     })
 }
@@ -99,7 +101,9 @@ pub(crate) fn end_deletion(
 /// Expires the nodes that are due at the entry's cluster time, in the order of deadline and path,
 /// each at its own revision.
 pub(crate) fn expire(store: &mut Store, batch: &mut WriteBatch) {
-    let (time, wall, position) = (batch.time, batch.wall, batch.position);
+    let time = batch.time;
+    let wall = batch.wall;
+    let position = batch.position;
     let first = store.history.len();
     // The limit keeps one command short. The leader proposes another if nodes are left.
     while store.history.len() - first < EXPIRE_MAX {
@@ -244,7 +248,8 @@ impl Tree<'_> {
                 return Err(Refusal::NotFile(key));
             }
             FileOrDir::Dir(image) => {
-                let (v2_event, times) = (event(write, Action::Update), image.times());
+                let v2_event = event(write, Action::Update);
+                let times = image.times();
                 let deadline = self.deadline(write.ttl_s);
                 self.store.put_dir(self.batch, &key, v2_event, times, deadline);
                 // If only keys implied the directory, it has just got its first entry (TREE-1).
@@ -324,7 +329,8 @@ impl Tree<'_> {
             return;
         }
         let key = Key::from(node.path.as_bytes());
-        let (deadline, v2_event) = (self.deadline(node.ttl_s), V2Event::visible(Action::Set));
+        let deadline = self.deadline(node.ttl_s);
+        let v2_event = V2Event::visible(Action::Set);
         if node.is_dir {
             if self.view().file(&key).is_some() {
                 self.store.delete_key(self.batch, &key, V2Event::covered(Action::Set));

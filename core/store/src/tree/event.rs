@@ -74,7 +74,8 @@ impl Event {
         let Some(v2_event) = v2_event(store, change).filter(|v2_event| !v2_event.covered) else {
             return Ok(None);
         };
-        let (key, revision) = (&change.key, change.revision);
+        let key = &change.key;
+        let revision = change.revision;
         // The previous node is not stored with the event. It is read from the revision before.
         let before = View::new(store, revision.previous());
         let (node, previous) = match change.kind {
@@ -136,7 +137,8 @@ impl EventNode {
 
 /// How v2 reports a change; `None` if the key is not a valid path.
 fn v2_event(store: &Store, change: &Change) -> Option<V2Event> {
-    let (key, revision) = (&change.key, change.revision);
+    let key = &change.key;
+    let revision = change.revision;
     match change.kind {
         KeyKind::Key if !path::is_path(key) => None,
         KeyKind::Key => Some(store.version_written_at(key, revision)?.v2_event),
@@ -248,7 +250,8 @@ impl Watch {
         if v2_event.covered || v2_event.refresh {
             return false;
         }
-        let (watched, key) = (self.path.as_bytes(), &change.key[..]);
+        let watched = self.path.as_bytes();
+        let key = &change.key[..];
         // A watch of the node itself gets all its events, even if it is hidden.
         if watched == key {
             return true;
@@ -291,7 +294,8 @@ mod tests {
             created: Revision::ZERO,
         };
         // Set for 100 s by a member whose clock is an hour ahead, and 40 s later by another one.
-        let (first, second) = (node(100_000, 3_700_000), node(140_000, 140_000));
+        let first = node(100_000, 3_700_000);
+        let second = node(140_000, 140_000);
         let left_ms =
             |event: &Event, node: &EventNode| node.deadline.as_ref().map(|at| event.left_ms(at));
         let event = Event {

@@ -197,7 +197,8 @@ impl<'a> Walk<'_, 'a> {
         prefix: &[u8],
     ) -> Option<(&'a Key, Option<&'a KeyVersion>, Option<&'a DirVersion>)> {
         assert!(from.starts_with(prefix));
-        let (at, store) = (self.lister.at, self.store);
+        let at = self.lister.at;
+        let store = self.store;
         self.keys.seek(&store.keys, from);
         self.dirs.seek(&store.dirs, from);
         // Keys and directory entries are in separate maps. Both advance together: a search of one
@@ -205,7 +206,8 @@ impl<'a> Walk<'_, 'a> {
         loop {
             let next = [self.keys.peek(prefix), self.dirs.peek(prefix)];
             let key = next.into_iter().flatten().min()?;
-            let (file, dir) = (self.keys.live(key, at), self.dirs.live(key, at));
+            let file = self.keys.live(key, at);
+            let dir = self.dirs.live(key, at);
             if file.is_some() || dir.is_some() {
                 return Some((key, file, dir));
             }

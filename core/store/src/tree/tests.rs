@@ -42,7 +42,8 @@ impl Draw {
 
 pub(crate) fn apply_at(store: &mut Store, time_ms: u64, operation: Operation) -> Outcome {
     let id = RequestId::default();
-    let (time, wall) = (ClusterTime(time_ms), UnixMs(1_000_000 + time_ms));
+    let time = ClusterTime(time_ms);
+    let wall = UnixMs(1_000_000 + time_ms);
     store
         .apply(
             Command { requester: crate::Requester::Anonymous, id, time, wall, operation },
@@ -127,7 +128,8 @@ fn a_listing_passes_each_deleted_key_once() {
     let prev_kv = false;
     apply_at(&mut store, 0, Operation::DeleteRange(DeleteRange { range, prev_kv }));
     let mut lister = Lister::new(b"/d", store.revision(), true);
-    let (mut walk, mut steps) = (lister.resume(&store), 0);
+    let mut walk = lister.resume(&store);
+    let mut steps = 0;
     while !matches!(walk.step(), WalkStep::End) {
         steps += 1;
     }

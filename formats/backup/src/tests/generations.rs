@@ -76,7 +76,8 @@ fn a_repeated_manual_restore_gets_a_generation_and_revisions_of_its_own() {
 fn founders_restore_the_surveyed_index_despite_gaps_and_later_uploads() {
     assert_eq!(Source::new().repository.survey().unwrap(), None);
     let mut source = Source::filled();
-    let (index, before) = (source.now().index, source.repository.survey().unwrap());
+    let index = source.now().index;
+    let before = source.repository.survey().unwrap();
     source.write_up_to(32, 0);
     source.uploaded = source.now().index;
     source.write_up_to(34, 0);

@@ -27,7 +27,8 @@ fn a_copy_of_a_thousand_parts_is_restored() {
 
 #[test]
 fn a_time_is_found_among_thousands_of_misdated_chunks() {
-    let (mut source, last) = (Source::new(), 100 * SEARCH_CHUNKS as u64 + 10);
+    let mut source = Source::new();
+    let last = 100 * SEARCH_CHUNKS as u64 + 10;
     for revision in 2..=last {
         source.clock = if (5..last - 5).contains(&revision) { 3_600_000 } else { 0 };
         source.write_up_to(revision, 0);

@@ -39,7 +39,8 @@ fn round(source: &Source, writer: &mut BackupWriter, second: u64, directories: &
 /// BACKUP-4
 #[test]
 fn a_cluster_that_replaces_all_members_between_two_checks_keeps_its_backup() {
-    let (mut source, new_writer) = (Source::new(), || BackupWriter::new(WriterConfig::default()));
+    let mut source = Source::new();
+    let new_writer = || BackupWriter::new(WriterConfig::default());
     source.write_up_to(2, 0);
     let mut first_leader = new_writer();
     for (second, directories) in (0..).zip([[1, 2, 3], [1, 2, 4], [1, 5, 4]]) {

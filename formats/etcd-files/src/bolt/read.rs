@@ -231,7 +231,8 @@ impl Items<'_> {
             if page.flags == LEAF {
                 break;
             }
-            let (parent, child) = (page.id, page.child(page.next - 1)?);
+            let parent = page.id;
+            let child = page.child(page.next - 1)?;
             let corrupt = |what| ReadError::Page { page: parent, what };
             if depth == MAX_DEPTH {
                 return Err(corrupt("the tree is too deep"));
@@ -299,7 +300,10 @@ impl Page {
         let element = HEADER_BYTES + number * ELEMENT_BYTES;
         let found = || {
             let field = |at| u32_at(&self.bytes, element + at);
-            let (flags, at, key_bytes, value_bytes) = (field(0)?, field(4)?, field(8)?, field(12)?);
+            let flags = field(0)?;
+            let at = field(4)?;
+            let key_bytes = field(8)?;
+            let value_bytes = field(12)?;
             let rest = self.bytes.get(element..)?.get(at as usize..)?;
             let (key, rest) = rest.split_at_checked(key_bytes as usize)?;
             Some(Item {

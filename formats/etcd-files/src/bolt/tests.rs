@@ -75,7 +75,8 @@ fn random_items(rng: &mut Rng, count: u64, longest: u64) -> KeyValues {
 fn written_items_are_read_back() {
     let mut rng = Rng(7);
     for round in 0..40 {
-        let (count, longest) = (rng.below(3_000), 1 + rng.below(120));
+        let count = rng.below(3_000);
+        let longest = 1 + rng.below(120);
         let buckets = [
             (&b"empty"[..], Vec::new()),
             (b"large values", random_items(&mut rng, round % 7, 20_000)),
@@ -166,7 +167,8 @@ fn errors_name_the_page_and_the_kind_of_corruption() {
     let items: KeyValues = (0..500_u32).map(|n| (n.to_be_bytes().to_vec(), vec![3; 50])).collect();
     let intact = written(&[(b"a", items)]);
     let pages = intact.len() / 4096;
-    let (bucket_root, root) = (pages - 2, pages - 1);
+    let bucket_root = pages - 2;
+    let root = pages - 1;
     let read_changed = |change: &dyn Fn(&mut Vec<u8>)| {
         let mut bytes = intact.clone();
         change(&mut bytes);

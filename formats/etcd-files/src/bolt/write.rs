@@ -109,7 +109,8 @@ impl<W: Write> PageWriter<W> {
             // Counts from the element itself.
             let offset = (page.elements.len() - number) * ELEMENT_BYTES + element.offset;
             let offset = u32::try_from(offset).expect("a page is below 4 GiB");
-            let (key, value) = (element.key_bytes, element.value_bytes);
+            let key = element.key_bytes;
+            let value = element.value_bytes;
             let fields = match element.child {
                 Some(child) => [offset, key, child as u32, (child >> 32) as u32],
                 None => [element.flags, offset, key, value],

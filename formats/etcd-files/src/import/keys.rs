@@ -31,7 +31,8 @@ impl<'a, D: Disk> Keys<'a, D> {
         let bytes = row.key.len() + row.value.len();
         let limit = self.journal.config().longest_entry();
         if bytes + RECORD_BYTES > limit {
-            let (bytes, limit) = (row.value.len() as u64, limit as u64);
+            let bytes = row.value.len() as u64;
+            let limit = limit as u64;
             return Err(LogError::TooLarge { bytes, limit });
         }
         self.buffered_bytes += bytes;

@@ -83,7 +83,8 @@ impl Pending<'_> {
     fn put(&mut self, put: &Put) -> Result<bool, ValueError> {
         let previous =
             self.store.live_version(&put.key).filter(|_| !self.writes.contains_key(&put.key));
-        let (mut value, mut lease) = (put.value.clone(), put.lease);
+        let mut value = put.value.clone();
+        let mut lease = put.lease;
         match previous {
             _ if lease != 0 && !self.store.leases().contains_key(&lease) => return Ok(false),
             None if put.ignore_value || put.ignore_lease => return Ok(false),

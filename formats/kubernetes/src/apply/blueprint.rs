@@ -39,7 +39,8 @@ impl Blueprint {
     /// [`Omission`].
     pub fn new(key: ObjectKey<'_>, old: Object) -> Result<Self, Omission> {
         let (mut body, _) = old.without_server_fields()?;
-        let (metadata, spec) = (&old.fields["metadata"], &old.fields["spec"]);
+        let metadata = &old.fields["metadata"];
+        let spec = &old.fields["spec"];
         // The plan shows the key, so the value must not create something else.
         if metadata["name"] != key.name || metadata["namespace"].as_str() != key.namespace {
             return Err(Error::damaged("object", "its name differs from its key").into());

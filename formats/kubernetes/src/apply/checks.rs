@@ -72,7 +72,8 @@ impl<'a> Target<'a> {
                 return Ok(Some(format!("namespace/{name} is terminating: wait until it is gone")));
             }
         }
-        let (version, resource) = (text(&object.body["apiVersion"]), &object.resource);
+        let version = text(&object.body["apiVersion"]);
+        let resource = &object.resource;
         let group = version.split('/').next().unwrap_or_default();
         let has_resource = |list: &Value| {
             list.is_null() || items(&list["resources"]).iter().any(|item| item["name"] == *resource)
@@ -88,7 +89,8 @@ impl<'a> Target<'a> {
 
     /// Says how an object will differ from the deleted one.
     pub(super) fn warning(&mut self, object: &Blueprint) -> Result<Option<String>, ApiError> {
-        let (old, spec) = (&object.old.fields, &object.body["spec"]);
+        let old = &object.old.fields;
+        let spec = &object.body["spec"];
         let warning = match object.kind() {
             "Service" => return self.service_warning(spec),
             "PersistentVolumeClaim" => return self.claim_warning(object),
@@ -169,7 +171,8 @@ impl<'a> Target<'a> {
             for configuration in &configurations {
                 for webhook in items(&configuration["webhooks"]) {
                     let service = &webhook["clientConfig"]["service"];
-                    let (namespace, name) = (text(&service["namespace"]), text(&service["name"]));
+                    let namespace = text(&service["namespace"]);
+                    let name = text(&service["name"]);
                     let path = format!("/api/v1/namespaces/{namespace}/services/{name}");
                     let is_required = service.is_object() && webhook["failurePolicy"] != "Ignore";
                     if is_required && self.read(&path)?.is_none() {

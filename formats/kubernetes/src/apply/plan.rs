@@ -50,7 +50,8 @@ impl Plan {
     /// # Errors
     /// [`ApiErrorKind::Unreachable`].
     pub fn new(objects: Vec<Blueprint>, server: &mut dyn ApiServer) -> Result<Self, ApiError> {
-        let (mut target, mut steps) = (Target::new(server), Vec::new());
+        let mut target = Target::new(server);
+        let mut steps = Vec::new();
         for object in objects {
             let (action, note) = match get(target.server, &object.path()) {
                 Ok(Some(current)) => classify(&object, &current),
@@ -177,7 +178,8 @@ impl Plan {
         object: &Blueprint,
         server: &mut dyn ApiServer,
     ) -> Result<(Vec<OwnerUids>, Vec<String>), ApiError> {
-        let (mut owners, mut notes) = (Vec::new(), Vec::new());
+        let mut owners = Vec::new();
+        let mut notes = Vec::new();
         for reference in object.old.owners() {
             let [old_uid, kind, name] =
                 ["uid", "kind", "name"].map(|field| text(&reference[field]));
@@ -256,7 +258,8 @@ fn create(
     server: &mut dyn ApiServer,
 ) -> Result<(Action, Option<String>), ApiError> {
     // Without `Strict`, a server drops the fields that it does not know (MANIFEST-2).
-    let (collection, manager) = (object.collection_path(), escape(&object.manager()));
+    let collection = object.collection_path();
+    let manager = escape(&object.manager());
     let path = format!("{collection}?fieldValidation=Strict&fieldManager={manager}");
     let mut invalid = None;
     for body in object.creations() {
@@ -281,7 +284,8 @@ fn finish(
     owners: &[OwnerUids],
     server: &mut dyn ApiServer,
 ) -> Result<Option<Value>, ApiError> {
-    let (path, manager) = (object.path(), escape(&object.manager()));
+    let path = object.path();
+    let manager = escape(&object.manager());
     for _ in 0..MAX_UPDATES {
         let current = get(server, &path)?.filter(|current| uid(current) == created_uid);
         let Some(current) = current else {

@@ -40,7 +40,8 @@ pub(super) fn incident(
         words.extend(["--etcd-prefix".into(), format!("{}/", filter.root)]);
     }
     words.extend_from_slice(flags);
-    let (moment, mut notes) = (moment(group, is_in_past), notes(group));
+    let moment = moment(group, is_in_past);
+    let mut notes = notes(group);
     let is_definition = |record: &&Record| is_definition(record.name(filter));
     if matches!((&group.cause, &moment), (Cause::Release(..), Some([flag, _])) if flag == "--at")
         && group.records.iter().any(is_definition)
@@ -99,7 +100,8 @@ fn subject<'a>(
 
 /// `--since` finds the last deletion of each object, so an earlier one needs `--at`.
 fn moment(group: &Group<'_>, is_in_past: bool) -> Option<[String; 2]> {
-    let (records, revision) = (&group.records, group.began.revision);
+    let records = &group.records;
+    let revision = group.began.revision;
     if records.iter().any(|record| record.began_earlier) {
         None
     } else if is_in_past || records.iter().any(|record| record.is_deleted_again) {

@@ -48,7 +48,8 @@ pub(super) fn incidents<'a>(
     is_pruned: impl Fn(&Record) -> bool,
 ) -> Vec<Group<'a>> {
     let parents = Parents::of(records, filter);
-    let (mut groups, mut open) = (Vec::<Group<'a>>::new(), BTreeMap::<_, usize>::new());
+    let mut groups = Vec::<Group<'a>>::new();
+    let mut open = BTreeMap::<_, usize>::new();
     for record in records {
         let parent = parents.find(record);
         if parent.is_none() && is_pruned(record) {

@@ -30,7 +30,8 @@ impl Recovery {
     pub fn finish_with_blueprints(self) -> Result<(RecoverResponse, Vec<Blueprint>), TooLarge> {
         let mut response =
             RecoverResponse { gaps: self.relevant_gaps(), ..RecoverResponse::default() };
-        let (mut printed, mut blueprints) = (BTreeSet::new(), Vec::new());
+        let mut printed = BTreeSet::new();
+        let mut blueprints = Vec::new();
         let keys = self.selected(&mut response);
         response.notes.extend(self.note_on_period(&keys));
         for key in keys {
@@ -69,7 +70,8 @@ impl Recovery {
             let (_, time) = self.candidates[key].ended?;
             Some((time.0, key))
         });
-        let ((first, key), (last, _)) = (times.clone().min()?, times.max()?);
+        let (first, key) = times.clone().min()?;
+        let (last, _) = times.max()?;
         let text = format!(
             "the selected objects were deleted between {} and {}, starting with this one. To \
              exclude intentional deletions, use --since",
@@ -222,7 +224,8 @@ impl Recovery {
     /// RECOVER-2, RECOVER-5: returns the selected namespace, definition or release that the object
     /// had left before. An object without an end was terminating before the scan began.
     fn deleted_before(&self, key: &[u8]) -> Option<Bytes> {
-        let (selection, end) = (&self.selection, self.end_of(key));
+        let selection = &self.selection;
+        let end = self.end_of(key);
         if let Some(name) = &selection.query.release {
             return (end < self.release_changed).then(|| format!("release/{name}").into());
         }
@@ -233,7 +236,8 @@ impl Recovery {
 
     /// Returns the keys to recover, in order: the selected ones, and deleted ones that they need.
     fn selected(&self, response: &mut RecoverResponse) -> Vec<Bytes> {
-        let (mut keys, mut generated) = (BTreeSet::new(), Vec::new());
+        let mut keys = BTreeSet::new();
+        let mut generated = Vec::new();
         let mut earlier = BTreeMap::<Bytes, usize>::new();
         for (key, candidate) in
             self.candidates.iter().filter(|(_, candidate)| candidate.is_selected)
@@ -331,8 +335,8 @@ impl Recovery {
         object: &Object,
         response: &mut RecoverResponse,
     ) -> Result<(), Omission> {
-        let (candidate, mut manifest) =
-            (&self.candidates[key], object.manifest(self.with_secrets)?);
+        let candidate = &self.candidates[key];
+        let mut manifest = object.manifest(self.with_secrets)?;
         if candidate.exists_again {
             let text = "it was recreated, so this manifest will modify the new object";
             manifest.warnings.push(text.into());

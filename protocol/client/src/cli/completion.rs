@@ -13,7 +13,8 @@ pub struct Completion {
 impl Completion {
     /// Returns the script for a program with this command line.
     pub fn script(&self, mut command: Command) -> Vec<u8> {
-        let (name, mut script) = (command.get_name().to_owned(), Vec::new());
+        let name = command.get_name().to_owned();
+        let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut command, name, &mut script);
         script
     }

@@ -82,7 +82,8 @@ impl Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        let (text, reason) = (with_flags(&error.to_string(), &[]), error.reason());
+        let text = with_flags(&error.to_string(), &[]);
+        let reason = error.reason();
         let failure = if matches!(reason, Some(Reason::LoginFailed | Reason::NoEndpoints)) {
             Self::connection(text)
         } else if error.kind() == ErrorKind::InvalidSettings {

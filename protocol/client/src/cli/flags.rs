@@ -111,7 +111,8 @@ impl ConnectionFlags {
         }
         self.discovery_srv.take_if(|domain| domain.is_empty());
         if let Some(domain) = &self.discovery_srv {
-            let (cluster, insecure) = (&self.discovery_srv_name, self.insecure_discovery);
+            let cluster = &self.discovery_srv_name;
+            let insecure = self.insecure_discovery;
             self.endpoints = discovery::endpoints(domain, cluster, insecure).await?;
         }
         with_password(self.into_settings())

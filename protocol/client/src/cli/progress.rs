@@ -23,7 +23,8 @@ pub struct Progress {
 impl Progress {
     /// Shows a first text on a terminal, unless it is empty.
     pub fn new(text: &str) -> Self {
-        let (is_terminal, now) = (stderr().is_terminal(), Instant::now());
+        let is_terminal = stderr().is_terminal();
+        let now = Instant::now();
         let is_visible = is_terminal && !text.is_empty();
         if is_visible {
             let _ = write!(stderr(), "{text}");

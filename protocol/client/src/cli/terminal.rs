@@ -11,7 +11,8 @@ use crate::cli::failure::Failure;
 /// # Errors
 /// If standard input cannot be read.
 pub fn read_password(prompt: &str) -> Result<String, Failure> {
-    let (stdin, mut stdout) = (stdin(), stdout());
+    let stdin = stdin();
+    let mut stdout = stdout();
     write!(stdout, "{prompt}")?;
     stdout.flush()?;
     let visible = tcgetattr(&stdin).ok();

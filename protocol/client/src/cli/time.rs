@@ -57,7 +57,9 @@ mod tests {
             assert_eq!(moment(text), Ok(Moment { revision: 0, time: 1_500 }));
         }
         let five_minutes_ago = || unix_ms(SystemTime::now()) - 300_000;
-        let (min, parsed, max) = (five_minutes_ago(), moment("5m").unwrap(), five_minutes_ago());
+        let min = five_minutes_ago();
+        let parsed = moment("5m").unwrap();
+        let max = five_minutes_ago();
         assert!(parsed.revision == 0 && (min..=max).contains(&parsed.time), "{parsed:?}");
         for text in ["0", "-1", "-5m", "5x", "2026-12-24T18:30:00", "1969-01-01T00:00:00Z", ""] {
             assert_eq!(moment(text), Err(EXPECTED_MOMENT), "{text}");

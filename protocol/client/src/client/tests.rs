@@ -172,7 +172,8 @@ async fn an_endpoint_that_does_not_respond_is_skipped() {
 /// So a session renews its lease at another member, although an ordinary request hangs.
 #[tokio::test]
 async fn a_short_timeout_fails_over_while_another_request_hangs() {
-    let ((listener, silent), server) = (silent().await, Server::healthy().await);
+    let (listener, silent) = silent().await;
+    let server = Server::healthy().await;
     let client = client(&[&silent, &server.address], LONG * 100).with_timeout(Duration::MAX);
     let clone = client.clone();
     let hanging = tokio::spawn(async move { clone.get("k").await });
@@ -231,7 +232,8 @@ async fn a_write_is_not_sent_on_a_connection_that_was_closed_while_idle() {
 #[tokio::test]
 async fn the_last_error_remembers_that_an_earlier_attempt_may_have_been_executed() {
     let client = Server::healthy().await.client();
-    let (timed_out, no_leader) = ("etcdserver: request timed out", "etcdserver: no leader");
+    let timed_out = "etcdserver: request timed out";
+    let no_leader = "etcdserver: no leader";
     let refusal = Status::not_found("etcdserver: requested lease not found");
     let overload = Status::resource_exhausted("etcdserver: too many requests");
     for (first, last, kind) in [

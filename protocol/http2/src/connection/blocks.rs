@@ -69,7 +69,8 @@ impl Blocks {
 
 impl Connection {
     pub(super) fn take_headers<'a>(&mut self, head: Head, payload: &'a [u8]) -> Taken<'a> {
-        let (id, ended) = (head.stream, head.has(frame::END_STREAM));
+        let id = head.stream;
+        let ended = head.has(frame::END_STREAM);
         let mut block = frame::unpadded(head, payload).ok_or(LONG_PADDING)?;
         if head.has(frame::WITH_PRIORITY) {
             let (priority, rest) = block
@@ -112,7 +113,8 @@ impl Connection {
             self.last = id;
             return self.open(id, ended, Some(request));
         }
-        let (mut fields, before) = (Fields::default(), self.blocks.decoder.changes());
+        let mut fields = Fields::default();
+        let before = self.blocks.decoder.changes();
         let max_bytes = self.limits.header_bytes as usize;
         let read = self.blocks.decoder.read(block, max_bytes, &mut fields);
         let malformed = Fault::new(Reason::Compression, "a header block cannot be decoded");

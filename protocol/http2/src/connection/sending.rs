@@ -199,7 +199,8 @@ impl Connection {
     fn write(&mut self, id: u32) {
         let stream = self.streams.get_mut(&id).expect("the caller has found it");
         let sending = &mut self.sending;
-        let (mut left, mut ended) = (TURN_BYTES, false);
+        let mut left = TURN_BYTES;
+        let mut ended = false;
         while !stream.body.is_empty() {
             if stream.sendable <= 0 {
                 return;
@@ -328,7 +329,8 @@ impl Connection {
     }
 
     pub(crate) fn put_goaway(&mut self, last: u32, reason: Reason, detail: &str) {
-        let (last, reason) = (last.to_be_bytes(), (reason as u32).to_be_bytes());
+        let last = last.to_be_bytes();
+        let reason = (reason as u32).to_be_bytes();
         let payload = [&last[..], &reason, detail.as_bytes()].concat();
         self.put(frame::GOAWAY, 0, 0, &payload);
     }

@@ -56,10 +56,14 @@ const fn code() -> Code {
         characters: [0; BITS.len()],
         lookup: [(0, 0); 1 << LOOKUP_BITS],
     };
-    let (mut next, mut at, mut bits) = (0, 0, 1);
+    let mut next = 0;
+    let mut at = 0;
+    let mut bits = 1;
     while bits <= LONGEST {
         next <<= 1;
-        let (first, begin, mut character) = (next, at, 0);
+        let first = next;
+        let begin = at;
+        let mut character = 0;
         while character < BITS.len() {
             if BITS[character] as usize == bits {
                 code.characters[at as usize] = character as u16;
@@ -85,7 +89,9 @@ const fn code() -> Code {
 /// Appends the decoded string. `None` if `coded` is invalid.
 pub(super) fn decode(coded: &[u8], to: &mut Vec<u8>) -> Option<()> {
     // The next `count` bits, in the highest bits of `word`.
-    let (mut word, mut count, mut rest) = (0_u64, 0_u32, coded);
+    let mut word = 0_u64;
+    let mut count = 0_u32;
+    let mut rest = coded;
     loop {
         while count <= 56
             && let Some((&byte, behind)) = rest.split_first()

@@ -119,7 +119,8 @@ async fn only_idle_clients_and_open_requests_have_no_deadline() {
     });
     let http1 = |pieces: &[&[u8]]| pieces.iter().map(|piece| piece.to_vec()).collect();
     let http2 = |pieces: &[Vec<u8>]| [&[[PREFACE, SETTINGS].concat()], pieces].concat();
-    let (half, ping) = (b"GET / HT", frame(6, 0, 0, &[0; 8]));
+    let half = b"GET / HT";
+    let ping = frame(6, 0, 0, &[0; 8]);
     let pieces = b"GET /pieces HTTP/1.1\r\n\r\n";
     let block = frame(1, 1, 1, &[0x82, 0x86, 0x84]);
     let mut slow_block = vec![frame(9, 0, 1, &[]); 50];
@@ -162,7 +163,8 @@ async fn only_idle_clients_and_open_requests_have_no_deadline() {
 
 /// Sends a request over HTTP/1.1, and returns whether the head of a response arrives.
 async fn is_served(stream: &mut TcpStream, request: &[u8]) -> bool {
-    let (mut head, mut is_open) = (Vec::new(), stream.write_all(request).await.is_ok());
+    let mut head = Vec::new();
+    let mut is_open = stream.write_all(request).await.is_ok();
     while is_open && !head.ends_with(b"\r\n\r\n") {
         is_open = stream.read_u8().await.map(|byte| head.push(byte)).is_ok();
     }
@@ -182,7 +184,8 @@ async fn a_full_port_serves_a_new_client_and_keeps_its_established_ones() {
     let test = async |role, flood: Vec<u8>| {
         let (port, address) = small_port(role, LIMIT);
         let connect = async || TcpStream::connect(address).await.unwrap();
-        let (mut idle, mut watch) = (connect().await, connect().await);
+        let mut idle = connect().await;
+        let mut watch = connect().await;
         assert!(is_served(&mut idle, GET).await && is_served(&mut watch, WATCH).await);
         let mut others = Vec::new();
         for _ in 0..3 * LIMIT {

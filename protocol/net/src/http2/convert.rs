@@ -30,7 +30,8 @@ pub(super) fn request(head: &quorate_http2::Request, body: Body) -> Option<Reque
 /// The header block of a response. Unless it is a gRPC response, it has a date, and its length if
 /// that is known.
 pub(super) fn head(parts: &response::Parts, length: Option<u64>, is_grpc: bool) -> Vec<u8> {
-    let (status, headers) = (parts.status.as_u16(), &parts.headers);
+    let status = parts.status.as_u16();
+    let headers = &parts.headers;
     let mut head = Vec::with_capacity(256);
     put_status(&mut head, status);
     head.extend(fields(headers));

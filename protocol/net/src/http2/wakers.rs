@@ -101,7 +101,8 @@ mod tests {
 
     #[test]
     fn a_woken_call_is_queued_once_until_it_is_polled() {
-        let (mut wakers, mut woken) = (Wakers::default(), Vec::new());
+        let mut wakers = Wakers::default();
+        let mut woken = Vec::new();
         let context = Context::from_waker(Waker::noop());
         let [first, second] = [1, 3].map(|stream| wakers.get(stream));
         let waker = Waker::from(first.clone());

@@ -60,7 +60,8 @@ async fn has_address(names: &[String], address: IpAddr) -> bool {
         return true;
     }
     // The lookups run concurrently, because the peer's timeout for connecting has begun.
-    let (mut lookups, patterns) = (JoinSet::new(), names.to_vec());
+    let mut lookups = JoinSet::new();
+    let patterns = names.to_vec();
     lookups.spawn(async move {
         let hosts = host_names(resolver, address).await;
         hosts.iter().any(|host| names_host(&patterns, host))

@@ -188,7 +188,8 @@ impl Endpoint {
             reloaders.push(reloader);
         } else if !reloaders.is_empty() {
             // The file of the system is opened only when a handshake needs it.
-            let (endpoint, name) = (self.clone(), "system CA bundle".to_owned());
+            let endpoint = self.clone();
+            let name = "system CA bundle".to_owned();
             reloaders.push(Reloader::start(name, move || endpoint.refresh(authorities))?);
         }
         Ok(reloaders)

@@ -47,7 +47,8 @@ impl Authority {
     /// If a file is invalid, the two do not match, or the authority has expired.
     pub fn read(cert: &Path, key: &Path) -> Result<(Self, Option<String>)> {
         let read = |file: &Path| fs::read_to_string(file).map_err(|error| named(file, error));
-        let (certificate, pair) = (read(cert)?, read(key)?);
+        let certificate = read(cert)?;
+        let pair = read(key)?;
         let pair = KeyPair::from_pem(&pair).map_err(|error| named(key, error))?;
         let der = CertificateDer::from_pem_slice(certificate.as_bytes());
         let der = der.map_err(|error| named(cert, error))?;

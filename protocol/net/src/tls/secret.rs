@@ -102,7 +102,8 @@ impl JoinSecrets {
         let before = state.ids();
         state.authorities = authorities;
         if state.ids() != before {
-            let (secrets, closed_connections) = (state.ids().len(), state.revoke_connections());
+            let secrets = state.ids().len();
+            let closed_connections = state.revoke_connections();
             tracing::info!(secrets, closed_connections, "the join secrets changed");
         }
     }
@@ -145,7 +146,8 @@ impl State {
 
     /// Ends the connections whose secrets are all gone (JOINSECRET-3), and returns their number.
     fn revoke_connections(&mut self) -> usize {
-        let (ids, mut revoked) = (self.ids(), 0);
+        let ids = self.ids();
+        let mut revoked = 0;
         self.connections.retain(|connection| {
             let Some(proof) = connection.upgrade() else {
                 return false;

@@ -28,7 +28,8 @@ pub(super) fn ensure(
     years: u64,
 ) -> Result<(PathBuf, PathBuf), TlsError> {
     let failed = |reason: String| TlsError::SelfSigned { directory: directory.to_owned(), reason };
-    let (cert, key) = (directory.join("cert.pem"), directory.join("key.pem"));
+    let cert = directory.join("cert.pem");
+    let key = directory.join("key.pem");
     if cert.exists() && key.exists() {
         return Ok((cert, key));
     }

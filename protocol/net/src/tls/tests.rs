@@ -210,7 +210,8 @@ async fn the_certificate_of_a_tenant_is_refused_on_every_port_and_by_clients() {
 /// TLS-1
 #[tokio::test]
 async fn untrusted_certificates_are_refused_on_either_side() {
-    let (ours, theirs) = (Authority::new("ours"), Authority::new("theirs"));
+    let ours = Authority::new("ours");
+    let theirs = Authority::new("theirs");
     let server = member(ours.sign("m1", &["127.0.0.1"], 1));
     let trusting = |transport: Transport| Transport {
         trusted_ca_file: Some(ours.path("ca.pem")),
@@ -236,7 +237,8 @@ async fn untrusted_certificates_are_refused_on_either_side() {
 /// TLS-3
 #[tokio::test]
 async fn an_authority_is_trusted_only_while_it_is_valid() {
-    let (ours, other) = (Authority::new("ours"), Authority::new("other"));
+    let ours = Authority::new("ours");
+    let other = Authority::new("other");
     let file = ours.path("trusted.pem");
     std::fs::write(&file, &ours.pem).unwrap();
     let strict = member(Transport {
@@ -303,10 +305,8 @@ async fn a_certificate_must_have_an_allowed_name() {
             ..transport.clone()
         })
     };
-    let (good, bad) = (
-        member(ours.sign("m2", &["127.0.0.1", "etcd.example"], 2)),
-        member(ours.sign("m3", &["127.0.0.1", "web.example"], 3)),
-    );
+    let good = member(ours.sign("m2", &["127.0.0.1", "etcd.example"], 2));
+    let bad = member(ours.sign("m3", &["127.0.0.1", "web.example"], 3));
     for server in [allowing(&["x", "m2"], &[]), allowing(&[], &["y", "etcd.example"])] {
         assert_eq!(handshake(&server, &good).await.0, Ok("m2".to_owned()));
         assert_refused(&server, &bad, "ApplicationVerificationFailure").await;
@@ -332,7 +332,8 @@ async fn a_peer_is_refused_if_its_certificate_lacks_its_address() {
 /// CERTFILE-1, CERTFILE-2
 #[tokio::test]
 async fn changed_files_are_reloaded_unless_they_are_invalid() {
-    let (ours, next) = (Authority::new("ours"), Authority::new("next"));
+    let ours = Authority::new("ours");
+    let next = Authority::new("next");
     let server = member(ours.sign("m1", &["127.0.0.1"], 1));
     let old = member(ours.sign("m2", &["127.0.0.1"], 2));
     let new = member(Transport {
@@ -433,7 +434,8 @@ async fn members_with_self_signed_certificates_connect() {
         let settings = settings(Transport { auto: true, ..Transport::default() });
         Tls::load(&settings, &directory.path().join(name), [&[], &urls]).expect("loaded")
     };
-    let (one, two) = (start("one"), start("two"));
+    let one = start("one");
+    let two = start("two");
     let made = |name: &str| std::fs::read(directory.path().join(name)).unwrap();
     let first = made("one/fixtures/peer/cert.pem");
     let (served, connected) = handshake(&one, &two).await;
@@ -455,7 +457,9 @@ async fn versions_out_of_bounds_are_refused() {
         Tls::load(&settings, Path::new(""), [&[], &[]]).expect("loaded")
     };
     use TlsVersion::{Tls12, Tls13};
-    let (old, new, any) = (of(Tls12, Tls12), of(Tls13, Tls13), of(Tls12, Tls13));
+    let old = of(Tls12, Tls12);
+    let new = of(Tls13, Tls13);
+    let any = of(Tls12, Tls13);
     for server in [&old, &new] {
         assert_eq!(handshake(server, &any).await.0, Ok("m1".to_owned()));
     }

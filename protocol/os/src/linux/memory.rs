@@ -9,7 +9,8 @@ use super::usage::{memory, read};
 /// `u64::MAX` if they are unknown.
 pub fn memory_limit_bytes() -> u64 {
     let machine = memory(&read("/proc/meminfo"), "MemTotal:");
-    let (root, groups) = (Path::new("/sys/fs/cgroup"), read("/proc/self/cgroup"));
+    let root = Path::new("/sys/fs/cgroup");
+    let groups = read("/proc/self/cgroup");
     let limits = groups.lines().flat_map(|line| limits(root, line));
     limits.chain(machine).min().unwrap_or(u64::MAX)
 }

@@ -41,7 +41,9 @@ fn cpu_and_start(stat: &str) -> Option<(f64, f64)> {
     let (_, rest) = stat.rsplit_once(") ")?;
     let fields: Vec<&str> = rest.split(' ').collect();
     let ticks = |field: usize| fields.get(field - 3)?.parse::<f64>().ok();
-    let (user, system, started) = (ticks(14)?, ticks(15)?, ticks(22)?);
+    let user = ticks(14)?;
+    let system = ticks(15)?;
+    let started = ticks(22)?;
     Some(((user + system) / TICKS_PER_S, started / TICKS_PER_S))
 }
 

@@ -17,7 +17,8 @@ use crate::mirrorpb::{
 
 /// The response to every call. The revision of `header` is replaced by that of `store`.
 pub fn status(store: &Store, header: ResponseHeader, with_leases: bool) -> StatusResponse {
-    let (mirror, revision) = (store.last_mirror(), store.revision().to_wire());
+    let mirror = store.last_mirror();
+    let revision = store.revision().to_wire();
     let leases = || store.lease_times().take_while(|_| with_leases);
     let paused = leases().filter(LeaseTime::is_paused);
     StatusResponse {

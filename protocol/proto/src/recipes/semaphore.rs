@@ -184,7 +184,8 @@ impl Default for Document {
 impl Document {
     fn parse(json: &[u8]) -> serde_json::Result<Self> {
         let document: Self = serde_json::from_slice(json)?;
-        let (free, max) = (document.free, document.max);
+        let free = document.free;
+        let max = document.max;
         let count = document.holders.as_ref().map_or(0, BTreeSet::len);
         if max.checked_sub(count as i64) != Some(free) {
             let text = format!("{free} of {max} slots are free, but there are {count} holders");

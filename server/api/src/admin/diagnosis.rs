@@ -15,7 +15,8 @@ pub(super) async fn respond(node: &Node, method: &Method) -> Response<Body> {
     if method != Method::GET {
         return method_not_allowed("GET");
     }
-    let (inspector, leader) = (node.inspector(), node.cluster().status().leader);
+    let inspector = node.inspector();
+    let leader = node.cluster().status().leader;
     let mut ids: Vec<_> = node.view_cluster(|state| state.membership().voters().collect()).await;
     let is_learner = !ids.contains(&node.member_id());
     ids.retain(|id| *id != node.member_id());
@@ -24,7 +25,8 @@ pub(super) async fn respond(node: &Node, method: &Method) -> Response<Body> {
         let failure = inspector.dial_failure(id).filter(|_| !is_reachable);
         Member { id, is_reachable, failure, ..Member::default() }
     });
-    let (id, status) = (node.member_id(), Some(inspector.local_status().await));
+    let id = node.member_id();
+    let status = Some(inspector.local_status().await);
     let local = Member { id, is_learner, is_reachable: true, status, ..Member::default() };
     let mut members: Vec<_> = peers.chain([local]).collect();
     members.iter_mut().for_each(|member| member.is_leader = leader == Some(member.id));
@@ -32,7 +34,8 @@ pub(super) async fn respond(node: &Node, method: &Method) -> Response<Body> {
     let advice = diagnosis::quorum_advice(&members);
     let mut text = String::new();
     let voters = || members.iter().filter(|member| !member.is_learner);
-    let (count, up) = (voters().count(), voters().filter(|voter| voter.is_reachable).count());
+    let count = voters().count();
+    let up = voters().filter(|voter| voter.is_reachable).count();
     if advice.is_some() && up <= count / 2 {
         text += &format!("no quorum: this member reaches {up} of {count} voters\n");
     }

@@ -110,7 +110,8 @@ pub(super) async fn probe(node: &Node, line: RequestLine<'_>) -> Response<Body> 
     // A check that the path selects cannot be excluded.
     let excludes = |check: &str| only.is_none() && form.has("exclude", check);
     let reader = node.reader();
-    let (mut report, mut is_well) = (String::new(), true);
+    let mut report = String::new();
+    let mut is_well = true;
     for (at, known) in CHECKS.iter().enumerate() {
         let (_, check) = *known;
         if !is_known(known) || excludes(check) {

@@ -65,7 +65,8 @@ fn render(mut out: Text, node: &Node) -> String {
 }
 
 fn member(out: &mut Text, node: &Node) {
-    let (status, metrics) = (node.cluster().status(), node.metrics());
+    let status = node.cluster().status();
+    let metrics = node.metrics();
     let is_leader = status.leader == Some(node.member_id());
     out.gauge("etcd_server_has_leader", u8::from(status.leader.is_some()));
     out.gauge("etcd_server_is_leader", u8::from(is_leader));
@@ -86,7 +87,8 @@ fn member(out: &mut Text, node: &Node) {
 }
 
 async fn split_brain(out: &mut Text, node: &Node) {
-    let (ours, others) = (node.inspector().last_write().await, node.inspector().other_histories());
+    let ours = node.inspector().last_write().await;
+    let others = node.inspector().other_histories();
     out.gauge("quorate_split_brain_peers", others.len());
     let theirs = others.into_iter().max_by_key(|write| write.revision).unwrap_or_default();
     let sides = [("local", ours), ("other", theirs)];
@@ -199,7 +201,8 @@ fn peers(out: &mut Text, node: &Node) {
 }
 
 fn requests(out: &mut Text, node: &Node) {
-    let (status, metrics) = (node.cluster().status(), node.metrics());
+    let status = node.cluster().status();
+    let metrics = node.metrics();
     out.gauge("etcd_server_proposals_committed_total", status.committed);
     out.gauge("etcd_server_proposals_applied_total", status.applied);
     let waiting = node.proposer().waiting();
@@ -225,8 +228,10 @@ fn range_times(out: &mut Text, metrics: &Metrics) {
 }
 
 fn disk(out: &mut Text, node: &Node) {
-    let (times, metrics) = (node.process().disk_times(), node.metrics());
-    let (log, checkpoints) = (&times.log, &times.checkpoints.syncs);
+    let times = node.process().disk_times();
+    let metrics = node.metrics();
+    let log = &times.log;
+    let checkpoints = &times.checkpoints.syncs;
     out.histogram("etcd_disk_wal_fsync_duration_seconds", &log.syncs);
     out.histogram("etcd_disk_wal_write_duration_seconds", &log.writes);
     out.gauge("etcd_disk_wal_write_bytes_total", log.bytes.load(Relaxed));
@@ -261,13 +266,15 @@ fn shortages(out: &mut Text, node: &Node) {
 }
 
 fn state(out: &mut Text, node: &Node, state: &ReplicatedState) {
-    let (store, membership) = (state.store(), state.membership());
+    let store = state.store();
+    let membership = state.membership();
     let is_voter = membership.voters().any(|id| id == node.member_id());
     out.gauge("etcd_server_is_learner", u8::from(!is_voter));
     let size = membership.cluster_size().map_or(0, |size| size.voters);
     out.gauge("quorate_cluster_size", size);
     out.gauge("quorate_cluster_voters", membership.voters().count());
-    let (config, metrics) = (node.config(), node.metrics());
+    let config = node.config();
+    let metrics = node.metrics();
     let live = EMPTY_BYTES + store.live_bytes();
     out.gauge("etcd_mvcc_db_total_size_in_bytes", live);
     out.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", live);
@@ -299,7 +306,8 @@ fn watches_and_leases(out: &mut Text, node: &Node) {
     out.gauge("etcd_debugging_mvcc_slow_watcher_total", hub.slow_watchers());
     // A watcher is a position in the history, and has no queue.
     out.gauge("etcd_debugging_mvcc_pending_events_total", 0);
-    let (applied, events) = (&metrics.applied, metrics.events_sent.get());
+    let applied = &metrics.applied;
+    let events = metrics.events_sent.get();
     out.counter("etcd_debugging_mvcc_events_total", events);
     out.counter("etcd_debugging_lease_granted_total", applied.granted.get());
     out.counter("etcd_debugging_lease_revoked_total", applied.revoked.get());
@@ -309,7 +317,8 @@ fn watches_and_leases(out: &mut Text, node: &Node) {
 
 /// Everything that can accumulate, each with its limit (P8).
 fn limits(out: &mut Text, node: &Node) {
-    let (waiting, config) = (node.proposer().waiting(), node.config());
+    let waiting = node.proposer().waiting();
+    let config = node.config();
     let network = &node.metrics().network;
     out.gauge("quorate_waiting_requests", waiting.requests);
     out.gauge("quorate_waiting_requests_bound", waiting.max_requests);

@@ -73,7 +73,8 @@ mod tests {
 
     #[test]
     fn audit_2_refusals_are_limited_for_each_client_and_in_total() {
-        let (mut limiter, start) = (Limiter::new(), Instant::now());
+        let mut limiter = Limiter::new();
+        let start = Instant::now();
         let mut logged = |addresses: Vec<u32>, now| {
             let keys = addresses.into_iter().map(|address| {
                 let address = IpAddr::from(address.to_be_bytes());

@@ -147,7 +147,8 @@ impl<'a> Decoder<'a> {
         if !oneof.fields().any(|other| message.has_field(&other)) {
             return Ok(());
         }
-        let (raw, full) = (name.raw, oneof.full_name());
+        let raw = name.raw;
+        let full = oneof.full_name();
         Err(self.wrong(name, &format!("error parsing {raw}, oneof {full} is already set")))
     }
 
@@ -202,14 +203,16 @@ impl<'a> Decoder<'a> {
                     Kind::Enum(_) => "enum".to_owned(),
                     scalar => format!("{scalar:?}"),
                 };
-                let (name, raw) = (field.json_name(), token.raw);
+                let name = field.json_name();
+                let raw = token.raw;
                 Err(self.wrong(token, &format!("invalid value for {kind} field {name}: {raw}")))
             }
         }
     }
 
     fn unexpected(&self, token: Token<'_>) -> Status {
-        let (position, raw) = (position(self.text, token.at), token.raw);
+        let position = position(self.text, token.at);
+        let raw = token.raw;
         invalid(&format!("syntax error {position}: unexpected token {raw}"))
     }
 

@@ -98,7 +98,8 @@ mod tests {
     fn read(text: &str, size: usize) -> (Vec<String>, Option<&'static str>) {
         let mut reader = Reader::default();
         let mut pieces = text.as_bytes().chunks(size);
-        let (mut values, mut ended) = (Vec::new(), false);
+        let mut values = Vec::new();
+        let mut ended = false;
         loop {
             match reader.next(ended) {
                 Ok(Next::Value(value)) => {

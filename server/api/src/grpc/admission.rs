@@ -37,7 +37,8 @@ impl Api {
         header: impl Fn(&str) -> Option<&'a [u8]>,
         certificate: Option<&ClientCertificate>,
     ) -> Result<Admitted, Status> {
-        let (node, policy) = (&self.node, Policy::of(method));
+        let node = &self.node;
+        let policy = Policy::of(method);
         if !policy.on_learner && node.state().is_learner() {
             return Err(status::not_for_learner());
         }

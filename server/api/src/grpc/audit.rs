@@ -106,7 +106,8 @@ impl Api {
 
     /// Logs a call that was refused before its message was read.
     pub(super) async fn audit_unread(&self, method: Method, caller: &Caller, status: &Status) {
-        let (policy, entry) = (Policy::of(method), || AuditEntry::new(self.source, method.name()));
+        let policy = Policy::of(method);
+        let entry = || AuditEntry::new(self.source, method.name());
         let is_change = policy.effect != Effect::Read;
         let mut entry = if self.is_audited(method) {
             entry().with_audit_log(&self.node)
@@ -127,7 +128,8 @@ impl Api {
         message: Bytes,
         status: &Status,
     ) {
-        let (policy, log) = (Policy::of(method), self.node.process().audit_log());
+        let policy = Policy::of(method);
+        let log = self.node.process().audit_log();
         // A security event has its entry already.
         if log.is_some() && policy.effect != Effect::Read && !policy.is_audited {
             let mut entry = AuditEntry::new(self.source, method.name()).only_audit_log(&self.node);

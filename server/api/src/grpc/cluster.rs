@@ -96,7 +96,8 @@ impl ClusterApi<'_> {
         let change = self.api.node.members().addition(&urls, request.is_learner);
         self.api.change_members(requester, id, change).await?;
         let list = self.members().await;
-        let (header, mut members) = (list.header, list.members);
+        let header = list.header;
+        let mut members = list.members;
         let added = members.iter_mut().find(|member| member.id == id);
         let member = added.map(|added| {
             // A new voter starts as a learner. It is reported as a voter, because scripts look for

@@ -56,7 +56,9 @@ impl EventCache {
     /// # Errors
     /// If a value of the change cannot be read from the log.
     pub(super) fn event(&self, source: EventSource<'_>) -> Result<Event, ValueError> {
-        let (change, store, has_prev) = (source.change, source.store, source.with_previous);
+        let change = source.change;
+        let store = source.store;
+        let has_prev = source.with_previous;
         let before = change.revision.previous();
         let event_key = EventKey { revision: change.revision, sub: change.sub, has_prev };
         // Neighbouring changes get different slots, also within one revision.

@@ -72,8 +72,10 @@ pub(super) async fn state(node: &Node) -> Result<u32, Status> {
 
 async fn digest(reader: &Arc<Reader>, revision: i64) -> Result<(KeysDigest, KeysHash), Status> {
     let scanned = reader.scan_history(revision, |scan, revision, compacted| {
-        let (oldest, mut after) = (Revision::oldest_after(compacted), None);
-        let (mut versions, mut digest) = (HashedVersions::default(), KeysDigest::default());
+        let oldest = Revision::oldest_after(compacted);
+        let mut after = None;
+        let mut versions = HashedVersions::default();
+        let mut digest = KeysDigest::default();
         while scan.step(|store, _| {
             Ok(store.retained_versions(
                 &mut after,

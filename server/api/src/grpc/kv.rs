@@ -88,7 +88,8 @@ impl Api {
         let began = Instant::now();
         // The encoder fills in the revision that was current during the read.
         let header = self.header(Revision::ZERO);
-        let (encoder, reader) = (rows::Encoder::new(header, &range), self.node.reader());
+        let encoder = rows::Encoder::new(header, &range);
+        let reader = self.node.reader();
         let read = reader.range(&requester, &range, self.range_limits, encoder);
         let response = match read.await {
             Ok(RangeOutput::Buffered(message)) => Ok(UnaryResponse::Buffered(message)),

@@ -82,7 +82,8 @@ impl Api {
         if alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
             return Err(status::refused(Refusal::Corrupt));
         }
-        let (id, bytes) = (request.id, request.encoded_len());
+        let id = request.id;
+        let bytes = request.encoded_len();
         let operation = Operation::LeaseRevoke { id };
         let (header, _) = self.propose(requester, bytes, operation).await?;
         Ok(LeaseRevokeResponse { header: Some(header) })

@@ -78,7 +78,8 @@ impl MaintenanceApi<'_> {
 
     async fn status(&self) -> StatusResponse {
         let node = &self.api.node;
-        let (alarms, is_learner) = (node.reader().alarms().await, !node.members().is_voter().await);
+        let alarms = node.reader().alarms().await;
+        let is_learner = !node.members().is_voter().await;
         self.api.view(|store| self.status_in(store, &alarms, is_learner)).await
     }
 

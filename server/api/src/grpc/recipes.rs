@@ -199,9 +199,11 @@ impl RecipeApi {
         lease: i64,
         contender: impl FnOnce(i64) -> Contender,
     ) -> Result<(i64, Option<(ResponseHeader, LockGrant)>), Status> {
-        let (is_new, caller) = (lease == 0, self.identified(caller).await?);
+        let is_new = lease == 0;
+        let caller = self.identified(caller).await?;
         let lease = self.lease_or_new(&caller, lease).await?;
-        let (new, mut contender) = (is_new.then_some(lease), contender(lease));
+        let new = is_new.then_some(lease);
+        let mut contender = contender(lease);
         let (mut sender, receiver) = oneshot::channel();
         let recipes = self.clone();
         // A disconnect drops this future. The task survives that, and can remove the key.
@@ -273,7 +275,8 @@ impl RecipeApi {
                     Next::Send(txn) => txn,
                     Next::Wait { key, from } => {
                         // Its own key may be deleted first: with the lease, or by a client.
-                        let (before, contender_key) = (point(&key), point(contender.key()));
+                        let before = point(&key);
+                        let contender_key = point(contender.key());
                         tokio::select! {
                             _ = self.changed(&before, from) => {}
                             _ = self.changed(&contender_key, from) => {}
@@ -365,7 +368,8 @@ impl RecipeApi {
         let mut from = Revision::from_wire(from)?;
         let bounds = range.bounds().expect("a recipe watches a key or a prefix");
         let inbox = Inbox::new(&self.api.node.watches().keys, quorate_net::connection_id());
-        let (registration, mut notifications) = (inbox.register(range, 0), Vec::new());
+        let registration = inbox.register(range, 0);
+        let mut notifications = Vec::new();
         loop {
             // Listen before searching, so that a write between the search and the wait is not
             // missed.

@@ -67,7 +67,8 @@ impl Api {
         let header = |name: &str| request.headers().get(name).map(HeaderValue::as_bytes);
         let admitted = self.admit(HEALTH_CHECK, header, request.extensions().get())?;
         let call = Call::begin(UNREPORTED.clone(), HEALTH_CHECK, admitted.span);
-        let (body, network) = (request.into_body(), &self.node.metrics().network);
+        let body = request.into_body();
+        let network = &self.node.metrics().network;
         // No request is long enough to need a login.
         let admit_long = Box::new(|_: &mut std::task::Context<'_>| Ok(()));
         let mut requests = Messages::new(body, MAX_REQUEST_BYTES, &call, network, admit_long);

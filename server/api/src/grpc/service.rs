@@ -118,7 +118,8 @@ impl Api {
         admitted: Admitted,
         payload: Payload,
     ) -> CallResponse {
-        let (metrics, caller) = (self.node.metrics(), &admitted.caller);
+        let metrics = self.node.metrics();
+        let caller = &admitted.caller;
         let call = Call::begin(&**metrics, Method::Unary(method), admitted.span);
         let result = match self.receive(call.method, caller, payload).await {
             Ok(message) => {
@@ -248,7 +249,8 @@ impl Api {
         let call = Call::begin(metrics, Method::Stream(method), admitted.span);
         let needs_apply = Policy::of(Method::Stream(method)).needs_apply;
         let over = self.over(admitted.needs_leader, needs_apply);
-        let (caller, mut over) = (admitted.caller, Box::pin(over));
+        let caller = admitted.caller;
+        let mut over = Box::pin(over);
         // Watches and keep-alives check permissions per message. The other streams have a single
         // request, which `request` receives first.
         let responses = match method {
@@ -291,7 +293,8 @@ impl Api {
         body: Body,
         call: &Call<Arc<Metrics>>,
     ) -> Messages<Q> {
-        let (api, caller) = (self.clone(), caller.clone());
+        let api = self.clone();
+        let caller = caller.clone();
         let admit_long =
             Box::new(move |context: &mut Context<'_>| api.check_login(context, &caller));
         let limit = self.max_request_bytes(call.method);

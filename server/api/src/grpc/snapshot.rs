@@ -56,7 +56,8 @@ pub(super) fn stream(
     };
     let (sender, mut blobs) = mpsc::channel(WAITING);
     let (end, ended) = oneshot::channel();
-    let (node, file_bytes) = (api.node.clone(), Arc::new(OnceLock::<u64>::new()));
+    let node = api.node.clone();
+    let file_bytes = Arc::new(OnceLock::<u64>::new());
     let size = file_bytes.clone();
     // Read before the hold begins, so that `make` notices any replacement of the state.
     let state = node.state().state_number();

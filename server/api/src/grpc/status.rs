@@ -89,7 +89,8 @@ pub fn refused(refusal: Refusal) -> Status {
 
 /// Formats a status as a text inside a message. As in etcd, that is how Go prints a gRPC error.
 pub(super) fn go_error_text(status: &Status) -> String {
-    let (code, text) = (status.code(), status.message());
+    let code = status.code();
+    let text = status.message();
     format!("rpc error: code = {code:?} desc = {text}")
 }
 

@@ -154,7 +154,8 @@ impl AuthApi<'_> {
     }
 
     async fn user(&self, caller: &Caller, request: AuthUserGetRequest) -> Result<Bytes, Status> {
-        let (requester, name) = (self.current_requester(caller).await?, request.name);
+        let requester = self.current_requester(caller).await?;
+        let name = request.name;
         let is_caller = matches!(&requester, Requester::User { name: user, .. } if **user == name);
         // Check before the lookup, so that other users cannot probe which names exist.
         self.api.permit(&requester, |_, rights| is_caller || rights.is_root()).await?;
@@ -168,7 +169,8 @@ impl AuthApi<'_> {
     }
 
     async fn role(&self, caller: &Caller, request: AuthRoleGetRequest) -> Result<Bytes, Status> {
-        let (requester, name) = (self.current_requester(caller).await?, request.role);
+        let requester = self.current_requester(caller).await?;
+        let name = request.role;
         self.api
             .permit(&requester, |store, rights| {
                 let Requester::User { name: caller_name, .. } = &requester else {

@@ -129,10 +129,13 @@ impl<'a> Head<'a> {
         let path = path::unescape(escaped.as_bytes(), false).ok()?;
         let is_v2 = Route::of(config, &method, &path) == Route::V2;
         let key = below(&path, b"/v2/keys").filter(|_| is_v2)?;
-        let (mut host, mut kind, mut body_bytes) = (None, None, None);
+        let mut host = None;
+        let mut kind = None;
+        let mut body_bytes = None;
         let mut authorization = None;
         for header in &*request.headers {
-            let (name, value) = (header.name, header.value);
+            let name = header.name;
+            let value = header.value;
             let is = |known: &str| name.eq_ignore_ascii_case(known);
             // The first Content-Type or Authorization wins, as with `HeaderMap::get`. A second Host
             // or Content-Length is ambiguous, and goes to hyper.

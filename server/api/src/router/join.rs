@@ -66,7 +66,8 @@ pub(super) fn is_trusted(request: &Request<Body>) -> bool {
 
 /// Responds as a running member.
 pub(super) async fn respond(node: &Node, request: Request<Body>) -> Response<Body> {
-    let (is_status, members) = (request.uri().path() == STATUS, node.members());
+    let is_status = request.uri().path() == STATUS;
+    let members = node.members();
     let body = read(request).await;
     if is_status && let Ok(caller) = ServerStatus::decode(body.clone()) {
         members.note_status(&caller, None).await;

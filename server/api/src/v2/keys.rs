@@ -115,7 +115,8 @@ pub(crate) struct KeysRequest {
 
 /// Executes a request.
 pub(crate) async fn execute(node: &Node, request: KeysRequest) -> KeysResponse {
-    let (counts, method) = (&node.metrics().tree, request.method.clone());
+    let counts = &node.metrics().tree;
+    let method = request.method.clone();
     counts.received(method.as_str());
     let began = Instant::now();
     let response = perform(node, request).await;
@@ -127,7 +128,8 @@ pub(crate) async fn execute(node: &Node, request: KeysRequest) -> KeysResponse {
 }
 
 async fn perform(node: &Node, request: KeysRequest) -> Result<KeysResponse, Error> {
-    let (method, key) = (&request.method, &request.key[..]);
+    let method = &request.method;
+    let key = &request.key[..];
     let form = request.form.map_err(Error::invalid_form)?;
     let params = Params::parse(form, method)?;
     // Unlike in v3, reads are served from the local state by default.
@@ -192,7 +194,8 @@ fn operation(method: &Method, params: &Params) -> Option<Op> {
         ttl_s: params.ttl_s,
         refresh: params.refresh,
     };
-    let (dir, recursive) = (params.dir, params.recursive);
+    let dir = params.dir;
+    let recursive = params.recursive;
     let in_order = *method == Method::POST;
     // The order of the arms matters: `prevExist=false` wins over a comparison, which wins over
     // `prevExist=true`.

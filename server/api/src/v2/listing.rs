@@ -86,7 +86,8 @@ impl Listing {
         store: &Store,
         values: &dyn Values,
     ) -> Result<(), ValueError> {
-        let (mut walk, mut skipped_bytes) = (self.lister.resume(store), 0);
+        let mut walk = self.lister.resume(store);
+        let mut skipped_bytes = 0;
         // Skipped keys count too, so that a step without output also releases the lock in time.
         while !self.done && out.len() + skipped_bytes + walk.examined() < PIECE_BYTES {
             match walk.step() {
@@ -127,8 +128,8 @@ impl Listing {
             }
             let written = pinned.read_in_turn(|store, values| {
                 // A copy, because a failed attempt is repeated.
-                let (mut next, mut piece) =
-                    (listing.clone(), Vec::with_capacity(PIECE_BYTES + 4096));
+                let mut next = listing.clone();
+                let mut piece = Vec::with_capacity(PIECE_BYTES + 4096);
                 next.write(&mut piece, store, values).map(|()| (next, piece))
             });
             let (next, piece) = written.await?;

@@ -33,8 +33,10 @@ pub(super) async fn machines(node: &Node, method: &Method) -> Response<Body> {
 }
 
 fn member(member: &MemberInfo) -> String {
-    let (id, name) = (member.id, encode(&member.name));
-    let (peers, clients) = (encode(&member.peer_urls), encode(&member.client_urls));
+    let id = member.id;
+    let name = encode(&member.name);
+    let peers = encode(&member.peer_urls);
+    let clients = encode(&member.client_urls);
     format!(r#"{{"id":"{id:x}","name":{name},"peerURLs":{peers},"clientURLs":{clients}}}"#)
 }
 
@@ -89,7 +91,8 @@ async fn audited_change(node: &Node, name: &[u8], request: &mut Request<Body>) -
         Method::PUT => "MemberUpdate",
         _ => "MemberRemove",
     };
-    let (credentials, id) = (Credentials::of(request), String::from_utf8_lossy(name));
+    let credentials = Credentials::of(request);
+    let id = String::from_utf8_lossy(name);
     match login::root_change(node, credentials, call, &id).await {
         Ok((root, mut entry)) => {
             let result = change(node, &root, name, request, &mut entry).await;

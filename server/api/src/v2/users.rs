@@ -186,7 +186,8 @@ async fn put_user(
     };
     // `null` for a new user without a list of roles.
     let roles = (!created || !roles.is_empty() || are_roles_given).then_some(roles);
-    let (name, roles) = (encode(name), encode(roles));
+    let name = encode(name);
+    let roles = encode(roles);
     let body = format!("{{\"user\":{name},\"roles\":{roles}}}\n");
     // A request with roles gets 200 even if it created the user.
     let status = if created && !gives_roles { StatusCode::CREATED } else { StatusCode::OK };
@@ -248,7 +249,8 @@ async fn put_role(
         accept_list(entry, &format!("{field}.read"), &patterns.read)?;
         accept_list(entry, &format!("{field}.write"), &patterns.write)?;
     }
-    let (none, name) = (Patterns::default(), name.to_owned());
+    let none = Patterns::default();
+    let name = name.to_owned();
     // The same PUT creates or updates a role, depending on which fields it has.
     if grant == none && revoke == none {
         let body = role_with(&name, &given) + "\n";
@@ -370,11 +372,14 @@ fn role(auth: &Auth, name: &str) -> String {
 }
 
 fn role_of(name: &str, Patterns { read, write }: Patterns) -> String {
-    let (read, write) = (Some(read), Some(write));
+    let read = Some(read);
+    let write = Some(write);
     role_with(name, &Paths { read, write })
 }
 
 fn role_with(name: &str, Paths { read, write }: &Paths) -> String {
-    let (name, read, write) = (encode(name), encode(read), encode(write));
+    let name = encode(name);
+    let read = encode(read);
+    let write = encode(write);
     format!(r#"{{"role":{name},"permissions":{{"kv":{{"read":{read},"write":{write}}}}}}}"#)
 }

@@ -125,7 +125,8 @@ impl WatchBody {
 
     /// Performs the tasks of the watch until there is output. Loses none if it is cancelled.
     async fn run(&mut self) -> Result<Option<Bytes>, axum_core::BoxError> {
-        let (mut is_behind, mut waker) = (false, quorate_net::PacedWaker::default());
+        let mut is_behind = false;
+        let mut waker = quorate_net::PacedWaker::default();
         loop {
             let next = match poll_fn(|context| self.watch.poll(waker.get(context))).await {
                 TreeTask::Step => self.step(is_behind).await?,

@@ -123,7 +123,8 @@ mod tests {
     #[test]
     fn an_escape_is_decoded_at_any_position_of_a_long_value() {
         for len in 0..300 {
-            let (before, after) = ("a".repeat(len), "b".repeat(300 - len));
+            let before = "a".repeat(len);
+            let after = "b".repeat(300 - len);
             let decoded = unescape(format!("{before}%41{after}+").as_bytes(), true);
             assert_eq!(decoded, Ok(format!("{before}A{after} ").into_bytes()));
         }

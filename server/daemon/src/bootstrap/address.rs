@@ -34,7 +34,8 @@ pub(super) async fn compare(
     if one.len() != other.len() {
         return Err(Difference::Length(one.to_vec(), other.to_vec()));
     }
-    let (one, other) = (resolve(one, deadline).await?, resolve(other, deadline).await?);
+    let one = resolve(one, deadline).await?;
+    let other = resolve(other, deadline).await?;
     if one == other { Ok(()) } else { Err(Difference::Addresses(one, other)) }
 }
 

@@ -53,7 +53,8 @@ fn check_only_member(
     else {
         return Ok(None);
     };
-    let (directory, setting) = (flag_value(&config.member.data_dir), peer_urls_text(named));
+    let directory = flag_value(&config.member.data_dir);
+    let setting = peer_urls_text(named);
     let member = member_text(local_member);
     // The flags may have been updated ahead of `member add`.
     let may_grow =
@@ -109,7 +110,8 @@ pub async fn check_first_settings(config: &Config, node: &Node) -> Option<String
         |state: &ReplicatedState| state.members().values().map(member_text).collect::<Vec<_>>();
     let members = node.view_cluster(members).await;
     (has_never_had_leader && members.len() > 1).then(|| {
-        let (directory, setting) = (flag_value(&config.member.data_dir), peer_urls_text(named));
+        let directory = flag_value(&config.member.data_dir);
+        let setting = peer_urls_text(named);
         format!(
             "--initial-cluster={setting} is ignored: the data in {directory} was created with \
              different settings, for a cluster ({}) that has never elected a leader. If those \

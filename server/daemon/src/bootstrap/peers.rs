@@ -84,7 +84,8 @@ fn refuse_etcd(plan: &Plan, info: &ClusterInfo) -> Result<(), BootError> {
 }
 
 fn check_running(new: &Plan, info: &ClusterInfo) -> Result<(), BootError> {
-    let (id, url) = (new.member_id, info.url.clone());
+    let id = new.member_id;
+    let url = info.url.clone();
     let local_member = info.members.iter().find(|one| one.id == id);
     match local_member {
         Some(local_member) if is_started(local_member) => Err(BootError::Bootstrapped { id, url }),
@@ -162,7 +163,8 @@ async fn match_members(
             super::local_member(listed).peer_urls.join(",")
         ),
     };
-    let (here, there) = (entries.len(), info.members.len());
+    let here = entries.len();
+    let there = info.members.len();
     if here != there {
         return Err(BootError::Mismatch(format!(
             "member count is unequal: --initial-cluster has {here}, the cluster at {url} has \
@@ -183,7 +185,8 @@ pub(super) fn joining_plan(
     local_member: &MemberInfo,
     members: Vec<MemberInfo>,
 ) -> Result<Plan, BootError> {
-    let (cluster_id, member_id) = (info.cluster_id, local_member.id);
+    let cluster_id = info.cluster_id;
+    let member_id = local_member.id;
     // The member has run before, but its data is not here. Reusing its ID could let it vote twice
     // in one term.
     if is_started(local_member) {

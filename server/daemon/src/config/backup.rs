@@ -57,7 +57,8 @@ pub(super) fn read(settings: &mut Settings) -> Result<Option<BackupConfig>, Sett
         Ok(ns) => Ok(Duration::from_nanos(ns)),
         Err(_) => invalid(format!("--{name} must not be negative")),
     };
-    let (interval, retention) = (duration("backup-interval")?, duration("backup-retention")?);
+    let interval = duration("backup-interval")?;
+    let retention = duration("backup-retention")?;
     if interval < Duration::from_secs(1) {
         return invalid("--backup-interval must be at least 1s");
     }

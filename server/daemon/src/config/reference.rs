@@ -56,9 +56,11 @@ fn text() -> String {
             "\n## {group}\n\n| setting | type | default | description |\n|---|---|---|---|\n"
         );
         for flag in flags {
-            let (name, variable) = (flag.name, flag.variable());
-            let (kind, default, meaning) =
-                (kind(flag.kind), code(flag.default), marked_up(flag.doc));
+            let name = flag.name;
+            let variable = flag.variable();
+            let kind = kind(flag.kind);
+            let default = code(flag.default);
+            let meaning = marked_up(flag.doc);
             out += &format!("| `--{name}`<br>`{variable}` | {kind} | {default} | {meaning}");
             if let Some(older) = flag.older_name {
                 out += &format!(" Formerly `--{older}`.");

@@ -180,8 +180,8 @@ fn join(settings: &mut Settings, urls: &[Url]) -> Result<Option<Join>, SettingEr
              base64 > FILE`, and copy it to all servers",
         );
     }
-    let (size, restore_if_empty) =
-        (settings.get::<u32>("cluster-size"), settings.get("restore-if-empty"));
+    let size = settings.get::<u32>("cluster-size");
+    let restore_if_empty = settings.get("restore-if-empty");
     let addresses: Vec<_> = urls.iter().map(Url::authority).collect();
     if !(1..=MAX_CLUSTER_SIZE).contains(&size) {
         return invalid(format!("--cluster-size must be between 1 and {MAX_CLUSTER_SIZE}"));

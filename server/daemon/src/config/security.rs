@@ -128,7 +128,8 @@ fn check_transport(prefix: &str, transport: &Transport) -> Result<(), SettingErr
 /// supports.
 fn check_suites(config: &mut Config, settings: &mut Settings) -> Result<(), SettingError> {
     let choice = &mut config.tls;
-    let (min, max) = (choice.min_version, choice.max_version);
+    let min = choice.min_version;
+    let max = choice.max_version;
     if min > max {
         return invalid(format!("min version ({min}) is greater than max version ({max})"));
     }

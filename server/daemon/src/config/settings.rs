@@ -179,7 +179,8 @@ impl Settings {
     /// container image can set them.
     pub(super) fn read_defaults(&mut self, env: &[(OsString, OsString)]) -> Result<(), UsageError> {
         for (written, value) in env.iter().filter(|(_, value)| !value.is_empty()) {
-            let (written, value) = (written.to_string_lossy(), value.to_string_lossy());
+            let written = written.to_string_lossy();
+            let value = value.to_string_lossy();
             let Some(name) = written.strip_prefix("QUORATE_DEFAULT_") else {
                 continue;
             };

@@ -86,7 +86,9 @@ pub(super) fn tokens(text: &str) -> Result<TokenKind, SettingError> {
             _ => invalid("invalid auth options: must be simple, or jwt with its options"),
         };
     }
-    let (mut method, mut public, mut private) = (None, None, None);
+    let mut method = None;
+    let mut public = None;
+    let mut private = None;
     let mut ttl = DEFAULT_JWT_TTL;
     for option in parts {
         let (name, value) = option.split_once('=').unwrap_or((option, ""));

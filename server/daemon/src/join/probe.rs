@@ -74,7 +74,8 @@ impl Round {
         for (entry, url) in join_urls.iter().enumerate() {
             if is_dns_name {
                 // One name stands for all servers, so each of its addresses is probed separately.
-                let (host, port) = (url.host.clone(), url.port);
+                let host = url.host.clone();
+                let port = url.port;
                 round
                     .tasks
                     .spawn(async move { Event::Resolved(port, resolve(host, TIMEOUT).await) });
@@ -110,7 +111,8 @@ impl Round {
     }
 
     fn request(&mut self, entry: Option<usize>, url: String) {
-        let (client, local_status) = (self.client.clone(), self.local_status.clone());
+        let client = self.client.clone();
+        let local_status = self.local_status.clone();
         self.tasks.spawn(async move {
             // The limit of `post` does not include the lookup.
             let body = timeout(TIMEOUT, post(&client, &url, STATUS, local_status, TIMEOUT)).await;

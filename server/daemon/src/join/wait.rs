@@ -86,7 +86,8 @@ impl WaitingServer {
         obstacle: Option<String>,
     ) -> Self {
         let joiner = config.join.as_ref().zip(directory).map(|(join, directory)| {
-            let (settings, seed) = (Self::settings(config, join), u64::from_le_bytes(random()));
+            let settings = Self::settings(config, join);
+            let seed = u64::from_le_bytes(random());
             Mutex::new(Joiner::new(settings, directory, seed))
         });
         let reason = Mutex::new(WaitReason::Starting);
@@ -126,8 +127,8 @@ impl WaitingServer {
     async fn round(&self, config: &Config, tls: &Arc<Tls>) -> (JoinStep, String) {
         let local_status = self.joiner().status();
         let learned = self.joiner().learned_urls();
-        let (mut round, mut probes) =
-            (Round::begin(tls, &config.member.join_urls, learned, &local_status), Vec::new());
+        let mut round = Round::begin(tls, &config.member.join_urls, learned, &local_status);
+        let mut probes = Vec::new();
         while let Some(probe) = round.next().await {
             probes.push(probe);
         }
@@ -334,7 +335,8 @@ async fn report_if_slow<T>(
     interval: Duration,
     step: impl Future<Output = T>,
 ) -> T {
-    let (began, mut step) = (Instant::now(), pin!(step));
+    let began = Instant::now();
+    let mut step = pin!(step);
     loop {
         // The timeout only borrows the step, so expiring does not cancel it.
         if let Ok(result) = tokio::time::timeout(interval, &mut step).await {
@@ -365,7 +367,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_slow_step_is_reported_and_continues() {
-        let (reason, interval) = (Mutex::new(WaitReason::Starting), Duration::from_millis(1));
+        let reason = Mutex::new(WaitReason::Starting);
+        let interval = Duration::from_millis(1);
         let step = async {
             while *reason.lock().unwrap() == WaitReason::Starting {
                 tokio::time::sleep(interval).await;

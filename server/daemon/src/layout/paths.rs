@@ -31,7 +31,8 @@ pub(super) const EXPORTED: &str = "revert.exported";
 /// `prefers_nested` only matters if there are no such files yet.
 pub(super) fn inspect(root: &Path, prefers_nested: bool) -> Result<(PathBuf, Contents), Cause> {
     let nested = root.join(NESTED);
-    let (has_note, has_database) = (root.join(NOTE).exists(), root.join(DATABASE).exists());
+    let has_note = root.join(NOTE).exists();
+    let has_database = root.join(DATABASE).exists();
     let has_etcd_log = !logs(root)?.is_empty();
     // The marker includes an empty database file, which is not etcd's.
     let has_etcd_database = has_database && !has_note;

@@ -98,7 +98,8 @@ impl LockedDir {
     }
 
     fn perform(&mut self, step: SwapStep) -> Result<(), Cause> {
-        let (original, export) = (self.path(ORIGINAL), self.path(EXPORT));
+        let original = self.path(ORIGINAL);
+        let export = self.path(EXPORT);
         match step {
             SwapStep::Import => self.import()?,
             SwapStep::DiscardImport => self.discard_import()?,
@@ -136,7 +137,8 @@ impl LockedDir {
         self.lock_etcd()?;
         let cluster = etcd_dir.cluster(&database).map_err(|error| Cause::Import(error.into()))?;
         let cluster = cluster.ok_or(Conflict::NoLog)?;
-        let (id, members) = (cluster.member_id, &cluster.members);
+        let id = cluster.member_id;
+        let members = &cluster.members;
         if members.len() > 1 {
             return Err(Cause::SeveralMembers(members.len()));
         }
@@ -161,7 +163,8 @@ impl LockedDir {
             },
             id,
         };
-        let (mut keys, mut leases) = (0, 0);
+        let mut keys = 0;
+        let mut leases = 0;
         let written = new_member.write(|journal| {
             let import = Import::read(&database, Some(etcd_dir), journal, false)?;
             let imported = import.write(vec![member], Options::default())?;

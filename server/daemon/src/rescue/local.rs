@@ -49,8 +49,10 @@ impl LocalServer {
         tls: Arc<Tls>,
         restarts: Option<watch::Sender<()>>,
     ) -> Arc<Self> {
-        let (runtime, process) = (Handle::current(), u64::from_le_bytes(random()));
-        let (member, fencing) = (Mutex::new(MemberState::Changing), Mutex::new(()));
+        let runtime = Handle::current();
+        let process = u64::from_le_bytes(random());
+        let member = Mutex::new(MemberState::Changing);
+        let fencing = Mutex::new(());
         Arc::new(Self { config, tls, runtime, process, member, fencing, restarts })
     }
 

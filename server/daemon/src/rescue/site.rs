@@ -56,7 +56,8 @@ impl ServerSite {
     }
 
     pub(super) fn settings(&self, data_dir: String) -> Result<Settings, WriteError> {
-        let (config, disk) = (&self.server.config, self.server.open("")?);
+        let config = &self.server.config;
+        let disk = self.server.open("")?;
         let segment_bytes = u64::from(journal_config(&disk, &config.member)?.segment_bytes);
         let free_bytes = disk.free_bytes().unwrap_or(u64::MAX);
         let peer_urls: Vec<_> =
@@ -102,10 +103,12 @@ impl Site for ServerSite {
     }
 
     fn remote(&mut self, url: &str) -> Transport {
-        let (server, known_urls, url) =
-            (self.server.clone(), self.known_urls.clone(), url.to_owned());
+        let server = self.server.clone();
+        let known_urls = self.known_urls.clone();
+        let url = url.to_owned();
         Rc::new(move |request| {
-            let (client, request) = (Client(server.tls.clone()), Bytes::from(request));
+            let client = Client(server.tls.clone());
+            let request = Bytes::from(request);
             let limit =
                 if known_urls.borrow().contains(&url) { RESTART_TIMEOUT } else { 3 * PAUSE };
             let began = Instant::now();
@@ -146,7 +149,8 @@ impl Site for ServerSite {
     }
 
     fn open(&mut self, from: &str) -> Result<Given, WriteError> {
-        let (path, backup) = (Path::new(from), self.server.config.member.backup.as_ref());
+        let path = Path::new(from);
+        let backup = self.server.config.member.backup.as_ref();
         let open = || {
             if path.is_file() {
                 let database = quorate_etcd_files::open(path, HashCheck::Required)?;
@@ -181,10 +185,13 @@ impl Site for ServerSite {
         member: u64,
         write: &mut dyn FnMut(NewMember<FsDisk>) -> Result<NewCluster, WriteError>,
     ) -> Result<NewCluster, WriteError> {
-        let (server, path) = (&*self.server, self.server.path());
-        let (old_disk, new_path) = (server.open("")?, aside::begin_replacement(path)?);
+        let server = &*self.server;
+        let path = self.server.path();
+        let old_disk = server.open("")?;
+        let new_path = aside::begin_replacement(path)?;
         let mut attempt = || {
-            let (disk, config) = (FsDisk::open(&new_path)?, &server.config.member);
+            let disk = FsDisk::open(&new_path)?;
+            let config = &server.config.member;
             let cluster = write(NewMember {
                 disk: disk.clone(),
                 journal: journal_config(&old_disk, config)?,

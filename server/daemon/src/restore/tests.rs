@@ -43,7 +43,8 @@ fn found(location: &Location, backup: Backup, cluster_id: u64, member_id: u64) -
     restore_founder(location, backup.end, &plan, directory.path()).unwrap();
     let disk = FsDisk::open(directory.path()).unwrap();
     let identity = Identity::load(&disk).unwrap().unwrap();
-    let (config, values) = (JournalConfig::default(), DiskValues(disk.clone()));
+    let config = JournalConfig::default();
+    let values = DiskValues(disk.clone());
     let opened = Opened::read(disk, identity.directory, config, 0, &values, &mut |_| {}).unwrap();
     let store = opened.state_machine.store();
     assert_eq!(store.oldest(), store.revision(), "it is marked compacted");

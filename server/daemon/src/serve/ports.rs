@@ -114,7 +114,8 @@ impl<'a> Ports<'a> {
         for (role, listeners) in
             [(Role::Client, clients), (Role::Peer, peers), (Role::Metrics, metrics)]
         {
-            let (server, survivor) = (server.clone(), ports.survivor.clone());
+            let server = server.clone();
+            let survivor = ports.survivor.clone();
             let port = ports.port(role, WaitingRouter { role, server, survivor });
             for listener in listeners {
                 let stopping = ports.stopping.subscribe();

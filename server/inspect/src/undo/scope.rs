@@ -101,7 +101,8 @@ impl Scope {
         undone: Revision,
         requester: &Requester,
     ) -> Result<Vec<Key>, Refusal> {
-        let (mut keys, mut next) = (Vec::new(), Position::start_of(undone));
+        let mut keys = Vec::new();
+        let mut next = Position::start_of(undone);
         let scanned = self.pinned.scan(|store| {
             let mut pace = Pace::default();
             for change in store.changes_from(next).take_while(|change| change.revision == undone) {
@@ -130,7 +131,8 @@ impl Scope {
     async fn changed_in(&self, mut rest: KeyRange) -> Result<Vec<Key>, Refusal> {
         let mut keys = Vec::new();
         let scanned = self.pinned.scan(|store| {
-            let (mut pace, mut last) = (Pace::default(), None);
+            let mut pace = Pace::default();
+            let mut last = None;
             let visited = store.visit(&rest, self.pinned.revision());
             for (key, before) in visited.take_while(|(key, _)| pace.admit(key)) {
                 let written = |version: Option<&KeyVersion>| version.map(|one| one.revision);
@@ -240,7 +242,8 @@ impl Scope {
 
 /// The range that a request names, if any.
 pub(super) fn range(request: &UndoRequest) -> Option<KeyRange> {
-    let (key, end) = (request.key.clone(), request.range_end.clone());
+    let key = request.key.clone();
+    let end = request.range_end.clone();
     (!key.is_empty()).then(|| KeyRange::from_parts(key, end))
 }
 

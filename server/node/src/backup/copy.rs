@@ -44,7 +44,8 @@ pub(super) fn take_full_copy(
     let mut upload = CopyUpload::new(repository, point, digest, part_bytes);
     let (sender, mut frames) = mpsc::channel(QUEUED_FRAMES);
     // Another thread reads the state, so that a slow store does not block purging.
-    let (source, runtime) = (backups.clone(), runtime.clone());
+    let source = backups.clone();
+    let runtime = runtime.clone();
     let timeout = job.timeout();
     let reader = spawn_thread("backup-read", move |unlocked| {
         let _runtime = runtime.enter();

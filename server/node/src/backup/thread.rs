@@ -48,7 +48,8 @@ impl BackupThread {
     /// Returns `None` if backups are disabled.
     pub(crate) fn start(backups: &Arc<Backups>) -> Option<Self> {
         let config = backups.base.process.config().backup.clone()?;
-        let ((sender, inputs), (end, ended)) = (mpsc::channel(), oneshot::channel());
+        let (sender, inputs) = mpsc::channel();
+        let (end, ended) = oneshot::channel();
         backups.inputs.get_or_init(|| sender);
         let driver = BackupDriver {
             backups: backups.clone(),
@@ -98,9 +99,11 @@ impl Drop for BackupThread {
 
 impl BackupDriver {
     fn run(&self, inputs: &Receiver<Input>, unlocked: &mut Unlocked) {
-        let (mut writer, mut repository) = (BackupWriter::new(self.config), None);
+        let mut writer = BackupWriter::new(self.config);
+        let mut repository = None;
         let respond = |result: Result<(), _>| Input::Response(result.map(|()| Response::Done));
-        let (mut input, mut key_check) = (Input::Tick, KeyCheck::default());
+        let mut input = Input::Tick;
+        let mut key_check = KeyCheck::default();
         loop {
             let effect = self.step(&mut writer, input, unlocked);
             // Publish before performing the effect, which may hang on the object store.
@@ -123,12 +126,14 @@ impl BackupDriver {
     }
 
     fn step(&self, writer: &mut BackupWriter, input: Input, unlocked: &mut Unlocked) -> Effect {
-        let (backups, state_machine) = (&*self.backups, self.backups.base.state.read(unlocked));
+        let backups = &*self.backups;
+        let state_machine = self.backups.base.state.read(unlocked);
         let applied = Point::of(&state_machine, wall_clock());
         let digest = state_machine.state().digest();
         let members = state_machine.membership().members().values();
         let directories = members.map(|member| member.storage.directory).collect();
-        let (now, cluster_time) = (backups.started.elapsed(), state_machine.time());
+        let now = backups.started.elapsed();
+        let cluster_time = state_machine.time();
         // `role` locks the state again (LOCKS-1).
         drop(state_machine);
         let member = MemberView {

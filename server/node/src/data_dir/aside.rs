@@ -160,7 +160,8 @@ fn move_files(path: &Path, moving: &Path) -> io::Result<()> {
 
 /// Keeps the files of a running member as they are now. Those that never change are only linked.
 pub(crate) fn keep_copy(path: &Path) -> io::Result<PathBuf> {
-    let (copy, files) = (create_empty(path.join(COPY))?, files(path)?);
+    let copy = create_empty(path.join(COPY))?;
+    let files = files(path)?;
     let copied = files.iter().filter(|file| is_data_file(file)).try_for_each(|file| {
         let target = copy.join(file.file_name().unwrap_or_default());
         let may_change = open_segments(&files).any(|segment| segment == file);
@@ -183,7 +184,8 @@ fn open_segments(files: &[PathBuf]) -> impl Iterator<Item = &PathBuf> {
 /// Leaves holes in place of zeros and bad blocks.
 fn copy_readable(from: &Path, to: &Path) -> io::Result<()> {
     const ZEROS: [u8; 4096] = [0; 4096];
-    let (source, target) = (File::open(from)?, File::create_new(to)?);
+    let source = File::open(from)?;
+    let target = File::create_new(to)?;
     let metadata = source.metadata()?;
     target.set_permissions(metadata.permissions())?;
     for offset in (0..metadata.len()).step_by(ZEROS.len()) {
@@ -209,7 +211,8 @@ fn release_zeros(path: &Path) -> io::Result<()> {
 /// The length of a file without the blocks of zeros at its end, in bytes.
 fn used_bytes(file: &File) -> io::Result<u64> {
     const ZEROS: &[u8] = &[0; 1 << 16];
-    let (mut end, mut block) = (file.metadata()?.len(), ZEROS.to_vec());
+    let mut end = file.metadata()?.len();
+    let mut block = ZEROS.to_vec();
     while end > 0 {
         let len = end.min(ZEROS.len() as u64) as usize;
         file.read_exact_at(&mut block[..len], end - len as u64)?;
@@ -308,7 +311,8 @@ mod tests {
     #[test]
     fn moved_files_keep_their_contents_but_not_their_spare_space() {
         let parent = tempfile::tempdir().unwrap();
-        let (path, segment) = (parent.path(), format!("data{}", "\0".repeat(4 << 20)));
+        let path = parent.path();
+        let segment = format!("data{}", "\0".repeat(4 << 20));
         write(path, &[("1.segment", &segment), ("1.spare", "x"), ("rescue.new/1.segment", "x")]);
         let moved = begin_move(path).unwrap().unwrap();
         finish_interrupted(path).unwrap();
@@ -321,9 +325,11 @@ mod tests {
     #[test]
     fn a_kept_copy_does_not_change_with_the_log() {
         let parent = tempfile::tempdir().unwrap();
-        let (path, names) = (parent.path(), [1, 2, 3].map(segment_name));
+        let path = parent.path();
+        let names = [1, 2, 3].map(segment_name);
         write(path, &names.each_ref().map(|name| (&name[..], "old")));
-        let (copy, disk) = (keep_copy(path).unwrap(), FsDisk::open(path).unwrap());
+        let copy = keep_copy(path).unwrap();
+        let disk = FsDisk::open(path).unwrap();
         Reserve::new(disk.clone(), DirectoryId([0; 16]), quorate_log::Config::fixed(3), 0, false)
             .recycle(&[1])
             .unwrap();
@@ -334,7 +340,8 @@ mod tests {
     #[test]
     fn a_copy_has_the_same_bytes_but_no_blocks_of_zeros() {
         let parent = tempfile::tempdir().unwrap();
-        let (path, segment) = (parent.path(), format!("a{}b", "\0".repeat(4 << 20)));
+        let path = parent.path();
+        let segment = format!("a{}b", "\0".repeat(4 << 20));
         write(path, &[("1.segment", &segment)]);
         let copy = keep_copy(path).unwrap().join("1.segment");
         assert!(fs::read_to_string(&copy).unwrap() == segment);

@@ -79,7 +79,8 @@ impl FsDisk {
 
     /// The same directory through a handle that measures its writes and syncs.
     pub fn timed(&self) -> (Self, Arc<WriteStats>) {
-        let (mut disk, stats) = (self.clone(), Arc::<WriteStats>::default());
+        let mut disk = self.clone();
+        let stats = Arc::<WriteStats>::default();
         disk.stats = Some(stats.clone());
         (disk, stats)
     }
@@ -435,7 +436,8 @@ mod tests {
     #[test]
     fn a_directory_that_is_moved_is_gone_on_with_where_it_is() {
         let parent = tempfile::tempdir().unwrap();
-        let (old, new) = (parent.path().join("data"), parent.path().join("old"));
+        let old = parent.path().join("data");
+        let new = parent.path().join("old");
         std::fs::create_dir(&old).unwrap();
         let disk = FsDisk::open(&old).unwrap();
         disk.create("a").unwrap();

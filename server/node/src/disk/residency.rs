@@ -51,7 +51,8 @@ impl Residency {
         let mut page = offset >> self.page_shift;
         let last = (offset + len - 1) >> self.page_shift;
         while page <= last {
-            let (index, first) = (page / GROUP_PAGES, page % GROUP_PAGES);
+            let index = page / GROUP_PAGES;
+            let first = page % GROUP_PAGES;
             let count = (last + 1 - page).min(GROUP_PAGES - first);
             // A mask of `count` bits, starting at bit `first`.
             let needed = (u64::MAX >> (GROUP_PAGES - count)) << first;
@@ -105,14 +106,16 @@ mod tests {
     /// RESIDENCY-1
     #[test]
     fn a_page_is_checked_again_once_its_trust_has_expired() {
-        let (file, page) = (tempfile::tempfile().unwrap(), page_size());
+        let file = tempfile::tempfile().unwrap();
+        let page = page_size();
         let len = 4 * GROUP_PAGES * page;
         // The pages of a hole are not in memory until they are read.
         file.set_len(len as u64).unwrap();
         let map = MmapOptions::new().map_raw_read_only(&file).unwrap();
         let residency = Residency::new(len);
         // It begins in the first group, and ends in the third.
-        let (offset, count) = (60 * page + 1, 70 * page);
+        let offset = 60 * page + 1;
+        let count = 70 * page;
         let is_resident = |now_ms| residency.contains(&map, offset, count, now_ms);
         assert!(!is_resident(0));
         file.write_all_at(&vec![1; count], offset as u64).unwrap();

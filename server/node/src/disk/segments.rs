@@ -143,7 +143,8 @@ impl Segments {
             for span in unqueued.by_ref().take(count) {
                 if let Some(map) = self.mapping_if_cold(*span) {
                     // It is only a hint.
-                    let (offset, len) = (span.offset as usize, span.len as usize);
+                    let offset = span.offset as usize;
+                    let len = span.len as usize;
                     let _ = map.advise_range(Advice::WillNeed, offset, len);
                 }
             }
@@ -169,7 +170,8 @@ impl Segments {
     fn mapping_if_cold(&self, span: ValueAt) -> Option<Arc<MmapRaw>> {
         let table = self.table();
         let Mapping { map, residency, .. } = &table.mappings[table.find(span.segment).ok()?];
-        let (offset, len) = (span.offset as usize, span.len as usize);
+        let offset = span.offset as usize;
+        let len = span.len as usize;
         let now_ms = self.opened.elapsed().as_millis() as u64;
         let is_cold = offset + len <= map.len() && !residency.contains(map, offset, len, now_ms);
         is_cold.then(|| map.clone())
@@ -187,7 +189,8 @@ impl Segments {
     }
 
     fn read(&self, cold: ValueAt, min_bytes: usize) -> Vec<u8> {
-        let (name, len) = (segment_name(cold.segment), cold.len as usize);
+        let name = segment_name(cold.segment);
+        let len = cold.len as usize;
         let mut bytes = vec![0; min_bytes.max(len)];
         let mut read = self.disk.read_at(&name, cold.offset.into(), &mut bytes);
         if read.is_err() && len < min_bytes {
@@ -330,7 +333,8 @@ impl Reader<'_> {
         let at = self.table.find(span.segment);
         let Mapping { map, residency, .. } =
             &self.table.mappings[at.or(Err(BytesError::Missing))?];
-        let (offset, len) = (span.offset as usize, span.len as usize);
+        let offset = span.offset as usize;
+        let len = span.len as usize;
         if offset + len > map.len() {
             return Err(BytesError::Missing);
         }

@@ -63,8 +63,10 @@ impl EventLoop {
             outcomes: Vec::new(),
         };
         let result = apply_batch(&mut applying);
-        let (entries, outcomes) = (take(&mut applying.entries), take(&mut applying.outcomes));
-        let (timing, has_new_members) = (applying.timing, applying.has_new_members);
+        let entries = take(&mut applying.entries);
+        let outcomes = take(&mut applying.outcomes);
+        let timing = applying.timing;
+        let has_new_members = applying.has_new_members;
         // Ends the borrows of `self` and `unlocked`, which the steps below need.
         drop(applying);
         // Also before the responses, but it must lock the state again.
@@ -120,7 +122,8 @@ impl Applier for Applying<'_> {
     }
 
     fn step(&mut self, input: Input) -> Result<(), Halt> {
-        let (event_loop, effects) = (self.event_loop, &mut *self.effects);
+        let event_loop = self.event_loop;
+        let effects = &mut *self.effects;
         let (stepped, is_purged) = event_loop
             .base
             .cluster

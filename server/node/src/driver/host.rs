@@ -82,7 +82,8 @@ impl Host for Server<'_> {
     }
 
     fn replace_state(&mut self, state_machine: StateMachine) {
-        let (parts, (index, _)) = (&mut *self.parts, state_machine.applied());
+        let parts = &mut *self.parts;
+        let (index, _) = state_machine.applied();
         let old = {
             let mut current = parts.base.state.write(self.unlocked);
             let old = current.replace(state_machine);
@@ -124,8 +125,8 @@ impl Host for Server<'_> {
     }
 
     fn fetch(&mut self, first: u64, locations: Vec<ValueAt>) {
-        let (segments, inbox) =
-            (self.parts.base.state.segments.clone(), self.parts.base.inbox.clone());
+        let segments = self.parts.base.state.segments.clone();
+        let inbox = self.parts.base.inbox.clone();
         // Old entries may not be in the page cache, and the event loop must not wait for the disk.
         spawn_blocking(move |thread| {
             let read = |at| segments.copy(thread, at).ok().map(Bytes::from);

@@ -48,9 +48,12 @@ impl Jobs {
 
     /// `pipe` is the job's connection, if it has one.
     pub(super) fn spawn(&mut self, job: BackgroundJob<FsDisk>, pipe: Option<Pipe>) {
-        let (work, has_pipe) = (job.work(), pipe.is_some());
+        let work = job.work();
+        let has_pipe = pipe.is_some();
         let disk = if work == Work::Reclaim { &self.disk } else { &self.checkpoints };
-        let (reader, disk, runtime) = (self.reader.clone(), disk.clone(), Handle::current());
+        let reader = self.reader.clone();
+        let disk = disk.clone();
+        let runtime = Handle::current();
         let run = move |thread: &mut Unlocked| {
             // Jobs spawn tasks and block on futures, both of which need a runtime context.
             let _runtime = runtime.enter();
@@ -107,7 +110,8 @@ impl<'a> JobThread<'a> {
 
     fn run(mut self, mut job: BackgroundJob<FsDisk>) -> Finished {
         let throttle = RequestThrottle::new(self.reader.base.process.metrics());
-        let (work, mut reported) = (job.work(), Instant::now());
+        let work = job.work();
+        let mut reported = Instant::now();
         loop {
             let began = Instant::now();
             match (job.step(&mut self), work) {
@@ -180,9 +184,11 @@ impl Worker for JobThread<'_> {
     fn repair(&mut self, value: &LiveValue) -> Option<bool> {
         // The job calls this until it gets a result. Only the first call starts the repair.
         let result = self.repair.take().unwrap_or_else(|| {
-            let (key, revision, at) = (value.key.clone(), value.revision, value.at);
-            let (corrupt, repairer) =
-                (CorruptValue { key, revision, at }, self.reader.repairer.clone());
+            let key = value.key.clone();
+            let revision = value.revision;
+            let at = value.at;
+            let corrupt = CorruptValue { key, revision, at };
+            let repairer = self.reader.repairer.clone();
             let (sender, result) = channel();
             // Do not block on the runtime: when the member stops, it waits for this thread.
             tokio::spawn(async move { sender.send(repairer.repair_value(&corrupt).await) });

@@ -62,7 +62,8 @@ impl Loader {
     ) {
         self.is_running.store(true, Ordering::Release);
         tokio::spawn(async move {
-            let (count, loader) = (spans.len(), self.clone());
+            let count = spans.len();
+            let loader = self.clone();
             // After a panic, the command reads the values itself.
             spawn_load("a write", count, move || loader.load(&segments, &spans)).await;
             self.has_loaded.store(true, Ordering::Relaxed);
@@ -78,7 +79,8 @@ impl Loader {
     }
 
     fn load(&self, segments: &Segments, spans: &[ValueAt]) {
-        let (mut fetched, mut free_bytes) = (Fetched::new(), MAX_FETCHED_BYTES);
+        let mut fetched = Fetched::new();
+        let mut free_bytes = MAX_FETCHED_BYTES;
         for (span, bytes) in spans.iter().zip(segments.read_all(spans)) {
             // A slow disk counts as progress, but a failed read does not.
             if bytes.len() == span.len as usize {
@@ -157,7 +159,8 @@ mod tests {
     async fn a_command_waits_only_once_for_a_value_that_cannot_be_loaded() {
         let (_directory, file, segments) = cold_segment();
         file.set_len(0).unwrap();
-        let (loader, at) = (Arc::new(Loader::default()), ValueAt::of(1, 0, b"value"));
+        let loader = Arc::new(Loader::default());
+        let at = ValueAt::of(1, 0, b"value");
         let ask = || {
             let reader = segments.reader(Unlocked::for_test());
             let values = loader.values(&reader);

@@ -55,7 +55,8 @@ impl EventLoop {
     /// Whether a change is the expiry of a v2 node's TTL. Keys that expire with their lease have no
     /// TTL.
     fn is_end_of_ttl(&self, store: &Store, values: &dyn Values, change: &Change) -> bool {
-        let (key, revision) = (&change.key, change.revision);
+        let key = &change.key;
+        let revision = change.revision;
         match change.kind {
             KeyKind::Key => {
                 let file = store.version_written_at(key, revision);

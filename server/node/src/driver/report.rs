@@ -24,7 +24,8 @@ pub(super) fn late_tick(cluster: &Cluster, links: &Links, since: Duration) {
 pub(super) fn applied(process: &Process, entries: &[Committed], took: Duration) {
     if took > process.config().slow_apply {
         process.metrics().applied.slow.increment();
-        let (entries, took_ms) = (entries.len(), took.as_millis());
+        let entries = entries.len();
+        let took_ms = took.as_millis();
         tracing::warn!(entries, took_ms, "applying log entries took too long");
     }
 }

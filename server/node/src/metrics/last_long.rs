@@ -31,7 +31,8 @@ mod tests {
 
     #[test]
     fn only_the_part_of_a_step_during_the_request_counts() {
-        let (start, ms) = (Instant::now(), Duration::from_millis);
+        let start = Instant::now();
+        let ms = Duration::from_millis;
         let sync = LastLong::default();
         sync.ended(start, ms(10));
         assert_eq!(sync.share_since(start), ms(0), "not long");

@@ -106,7 +106,8 @@ impl TreeCounts {
         let pair = |name: &str, successes: u64, failures: u64| {
             format!("\"{name}Success\":{successes},\"{name}Fail\":{failures},")
         };
-        let (gets, all) = (&self.gets, &self.recursive_gets);
+        let gets = &self.gets;
+        let all = &self.recursive_gets;
         let successes = gets.successes.get() + all.successes.get();
         let mut fields = pair("gets", successes, gets.failures.get() + all.failures.get());
         for ((name, _), counts) in WRITES.iter().zip(&self.writes) {

@@ -158,7 +158,8 @@ impl MemberDir {
         let needed = u64::from(self.journal.segment_bytes) * SEGMENTS_NEEDED;
         let free = room_bytes(&self.disk).map_err(LogError::from)?;
         if free < needed {
-            let (needed, free) = (needed >> 20, free >> 20);
+            let needed = needed >> 20;
+            let free = free >> 20;
             let reason = format!("{needed} MiB required, {free} MiB available");
             return Err(OpenError::NoRoom(config.data_dir.display().to_string(), reason));
         }
@@ -178,7 +179,8 @@ impl MemberDir {
             other => other.into(),
         };
         self.check_room(config)?;
-        let (cluster, member) = (plan.cluster_id, plan.member_id);
+        let cluster = plan.cluster_id;
+        let member = plan.member_id;
         let identity = match self.identity.take() {
             Some(identity) if (identity.cluster, identity.member) != (cluster, member) => {
                 return Err(OpenError::OtherMember {

@@ -172,7 +172,8 @@ impl ReplayedMember {
 
     /// Creates the `Member`, and the driver that performs its effects.
     pub(super) fn boot(&mut self) -> Result<(Member, Driver), OpenError> {
-        let (sizes, opened) = (self.sizes(), &mut self.opened);
+        let sizes = self.sizes();
+        let opened = &mut self.opened;
         let schedule = opened.schedule(sizes.segment_bytes.into());
         let settings = settings(&self.config, &self.identity, self.budget);
         let boot = opened.boot(settings);
@@ -235,7 +236,8 @@ impl ReplayedMember {
             reserve_state: reserve,
             disk_size,
         };
-        let (disk, shortages) = (self.disk.clone(), Shortages::new(measured, self.budget));
+        let disk = self.disk.clone();
+        let shortages = Shortages::new(measured, self.budget);
         Ok((Space::new(disk, self.limits(), self.journal_config, reserved, shortages), room))
     }
 

@@ -58,7 +58,8 @@ impl Admission {
         unlocked: &mut Unlocked,
         decide: impl FnOnce(&mut Handshake, MemberView<'_>) -> T + RefUnwindSafe,
     ) -> T {
-        let (state_machine, handshake) = (&*self.base.state.read(unlocked), &self.handshake);
+        let state_machine = &*self.base.state.read(unlocked);
+        let handshake = &self.handshake;
         self.base.cluster.with_member(|member, now| {
             let view = MemberView { state_machine, consensus: member.consensus(), now };
             decide(&mut handshake.lock().unwrap_or_else(PoisonError::into_inner), view)

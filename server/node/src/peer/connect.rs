@@ -212,7 +212,8 @@ async fn exchange_hellos(
     url: &Url,
     path: &'static str,
 ) -> Result<(Connected, Hello), LinkError> {
-    let (admission, mut sender) = (&peers.admission, open(peers.tls(), url).await?);
+    let admission = &peers.admission;
+    let mut sender = open(peers.tls(), url).await?;
     let mut request = Request::get(path)
         .header(HOST, url.authority())
         .header(CONNECTION, "upgrade")

@@ -77,7 +77,8 @@ impl Connection {
     }
 
     async fn read(&self, read: ReadHalf<Connected>, member: u64) -> io::Result<()> {
-        let (peers, mut frames) = (&self.peers, Frames::new(read, self.traffic.clone()));
+        let peers = &self.peers;
+        let mut frames = Frames::new(read, self.traffic.clone());
         while let Some(frame) = frames.next().await? {
             match self.purpose {
                 // A keepalive. `Frames` has already counted it as traffic.
@@ -137,7 +138,8 @@ impl Writer {
     }
 
     async fn write_link(&mut self, outbox: &Outbox) -> io::Result<()> {
-        let (process, mut ping_at) = (self.peers.base.process.clone(), Instant::now());
+        let process = self.peers.base.process.clone();
+        let mut ping_at = Instant::now();
         let mut written_at = ping_at;
         loop {
             let now = Instant::now();
@@ -176,7 +178,8 @@ impl Writer {
         mut frames: Receiver<Bytes>,
         may_compress: bool,
     ) -> io::Result<()> {
-        let (mut bytes, mut waited) = (0, Duration::ZERO);
+        let mut bytes = 0;
+        let mut waited = Duration::ZERO;
         loop {
             let frame = tokio::select! {
                 frame = frames.recv() => match frame {

@@ -67,13 +67,15 @@ impl Peers {
         let (status, reason) = match error {
             LinkError::Refused { status, text } => (*status, text.clone()),
             LinkError::NotQuorate => {
-                let (url, flags) = (url.to_owned(), config.import_flags.clone());
+                let url = url.to_owned();
+                let flags = config.import_flags.clone();
                 (PeerRefusal::UNKNOWN, EtcdMember { url, flags }.to_string())
             }
             // Network errors and unexpected peers never stop this member.
             _ => return None,
         };
-        let (admission, mut probe) = (&self.admission, None);
+        let admission = &self.admission;
+        let mut probe = None;
         loop {
             let reaction =
                 admission.decide(|handshake, view| handshake.refused(view, dial, status, probe));

@@ -80,7 +80,8 @@ impl Peers {
     /// the leader, has no such value, or does not know the kind of request.
     async fn respond(&self, member: u64, frame: Bytes) -> Option<()> {
         let mut read = Read::new(frame);
-        let (number, code) = (read.u64().ok()?, read.u8().ok()?);
+        let number = read.u64().ok()?;
+        let code = read.u8().ok()?;
         let response = match RequestKind::from_code(code) {
             Some(RequestKind::Status) => self.inspector.encoded_status().await,
             Some(RequestKind::Activity) => Some(self.activity.respond(read.rest())?),
@@ -145,7 +146,8 @@ fn clock_drift(theirs: UnixMs, ours: UnixMs, took: Duration) -> Option<i64> {
     let is_high = |drift_ms: i64| drift_ms.unsigned_abs() > MAX_DRIFT.as_millis() as u64;
     // The true offset lies between these bounds. Report it only if the whole interval is out of
     // tolerance, so that a slow network raises no false alarm.
-    let (min, max) = (ahead_ms, ahead_ms.saturating_add(took_ms));
+    let min = ahead_ms;
+    let max = ahead_ms.saturating_add(took_ms);
     let is_sure = is_high(min) && is_high(max) && (min > 0) == (max > 0);
     is_sure.then_some(ahead_ms.saturating_add(took_ms / 2))
 }

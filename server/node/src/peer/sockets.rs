@@ -49,7 +49,8 @@ impl Sockets {
 
     pub(crate) fn dial(&mut self, member: u64, url: String, purpose: Purpose) -> ConnectionId {
         self.spawn(purpose, |connection, orders| async move {
-            let (id, peers) = (connection.id, connection.peers.clone());
+            let id = connection.id;
+            let peers = connection.peers.clone();
             match peers.dial(member, &url, purpose).await {
                 Ok((connected, peer)) => {
                     peers.base.inbox.network(NetworkInput::Connected(id, peer));
@@ -142,7 +143,8 @@ impl Sockets {
         F: Future<Output = ()> + Send + 'static,
     {
         self.last_id += 1;
-        let (id, traffic) = (ConnectionId(self.last_id), Arc::<TrafficCounters>::default());
+        let id = ConnectionId(self.last_id);
+        let traffic = Arc::<TrafficCounters>::default();
         let (orders, received_orders) = channel(MAX_ORDERS);
         let (sender, frames) = channel(QUEUED_FRAMES);
         let connection = Connection {

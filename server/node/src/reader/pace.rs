@@ -39,7 +39,8 @@ mod tests {
         for (key_bytes, expected) in
             [(1, 2_048), (1 << 10, STEP_BYTES >> 10), (100 * STEP_BYTES, 1)]
         {
-            let (mut pace, key) = (Pace::default(), vec![0; key_bytes]);
+            let mut pace = Pace::default();
+            let key = vec![0; key_bytes];
             let admitted = (0..STEP_BYTES).take_while(|_| pace.admit(&key));
             assert_eq!(admitted.count(), expected);
         }

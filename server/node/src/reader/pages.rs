@@ -81,7 +81,8 @@ impl<E: RangeEncoder> Pages<E> {
             pages.sorted_keys = MemoryCharge::current();
             pages.sorted_keys.set(pages.remaining_rows * size_of::<Key>() as u64);
             // The limit now selects other rows, but as many.
-            let (pinned, summary) = (pages.pinned.clone(), &mut pages.summary);
+            let pinned = pages.pinned.clone();
+            let summary = &mut pages.summary;
             let (keys, bytes) = sorted::keys(pinned, range.clone(), encoder, summary.count).await?;
             assert_eq!(keys.len() as u64, pages.remaining_rows, "PAGES-1");
             summary.bytes = bytes;
@@ -160,7 +161,8 @@ impl<E: RangeEncoder> Pages<E> {
                 (key, Some(version.expect("PAGES-1")))
             }),
         };
-        let (mut rows, mut last) = (0, None);
+        let mut rows = 0;
+        let mut last = None;
         let mut candidates = candidates.take(PAGE_KEYS);
         while let Some((key, version)) = candidates.next() {
             if let Some(version) = version.filter(|version| self.range.admits(version)) {
@@ -193,9 +195,11 @@ impl<E: RangeEncoder> Pages<E> {
 
     /// Counts the keys, and the rows and their bytes in the order of the keys.
     async fn measure(&mut self) -> Result<(), Refusal> {
-        let (range, summary) = (&self.range, &mut self.summary);
+        let range = &self.range;
+        let summary = &mut self.summary;
         let limit = u64::try_from(range.limit).ok().filter(|limit| *limit > 0);
-        let (mut rest, revision) = (range.range.clone(), self.pinned.revision());
+        let mut rest = range.range.clone();
+        let revision = self.pinned.revision();
         let measured = self.pinned.scan(|store| {
             // `count` covers the whole range, so keep counting after the limit is reached.
             if range.count_only || summary.more {

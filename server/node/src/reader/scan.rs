@@ -53,7 +53,8 @@ impl Scan<'_> {
     ) -> Result<(), ReadError> {
         while !items.is_empty() {
             let count = self.step(|store, values| {
-                let (mut count, mut bytes) = (0, 0);
+                let mut count = 0;
+                let mut bytes = 0;
                 while count < items.len().min(max_items) && bytes < STEP_BYTES {
                     match read(&mut items[count], store, values) {
                         // A failed step is repeated, so end this one. The next loads the value.

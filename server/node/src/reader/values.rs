@@ -89,7 +89,8 @@ impl Waits {
                 self.fetched.extend(cold.into_iter().zip(values));
                 continue;
             }
-            let (segments, permits) = (state.segments.clone(), state.load_permits.clone());
+            let segments = state.segments.clone();
+            let permits = state.load_permits.clone();
             self.fetching = Some(Box::pin(load(segments, permits, cold.clone())));
             self.cold = cold;
         }
@@ -173,7 +174,8 @@ mod tests {
     fn announced_values_are_loaded_together() {
         let (_directory, state) = cold();
         let spans: Vec<_> = (0..2_000).map(|number| at(number * 500, 10)).collect();
-        let (mut tries, mut waits) = (0, Waits::default());
+        let mut tries = 0;
+        let mut waits = Waits::default();
         let reading = poll_fn(|context| {
             waits.poll(context, &state, |_, values| {
                 tries += 1;

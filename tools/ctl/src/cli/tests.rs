@@ -74,7 +74,8 @@ fn every_command_is_in_exactly_one_group() {
     names.sort_unstable();
     grouped.sort_unstable();
     assert_eq!(grouped, names);
-    let (short, long) = (output("-h"), output("--help"));
+    let short = output("-h");
+    let long = output("--help");
     for name in names {
         assert!(short.contains(name), "{name}: {short}");
         assert!(long.contains(&format!("\n  {name}  ")), "{name}: {long}");
@@ -84,7 +85,8 @@ fn every_command_is_in_exactly_one_group() {
 #[test]
 fn short_help_fits_on_one_screen() {
     let root = command();
-    let (mut pending, mut oversized) = (vec![(String::new(), &root)], String::new());
+    let mut pending = vec![(String::new(), &root)];
+    let mut oversized = String::new();
     while let Some((path, command)) = pending.pop() {
         // These commands pass `-h` on to the server binary.
         if command.is_disable_help_flag_set() {

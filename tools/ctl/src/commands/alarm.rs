@@ -32,7 +32,8 @@ impl Alarm {
         }
         context.print.response(&response, |out| {
             for alarm in &response.alarms {
-                let (member, alarm) = (alarm.member_id, alarm.alarm().as_str_name());
+                let member = alarm.member_id;
+                let alarm = alarm.alarm().as_str_name();
                 match member {
                     0 => out.line(format_args!("alarm:{alarm}")),
                     _ => out.line(format_args!("memberID:{member}  alarm:{alarm}")),

@@ -47,7 +47,8 @@ async fn enable(Context { client, .. }: &Context) -> Result<(), Failure> {
         Err(error) if error.reason() == Some(Reason::RootLacksRole) => {}
         done => return Ok(done.map(drop)?),
     }
-    let (user, role) = ("root".to_owned(), "root".to_owned());
+    let user = "root".to_owned();
+    let role = "root".to_owned();
     match client.write(AuthRoleAddRequest { name: role.clone() }).await {
         Err(error) if error.reason() != Some(Reason::RoleExists) => return Err(error.into()),
         _ => {}

@@ -108,7 +108,8 @@ fn status(
         out.line(format_args!("{name} is backing up to {}, {not}encrypted", backup.url));
         if backup.complete_at > 0 {
             let age_s = status.clock.saturating_sub(backup.complete_at) / 1_000;
-            let (revision, copied_at) = (backup.revision, rfc3339(backup.copied_at));
+            let revision = backup.revision;
+            let copied_at = rfc3339(backup.copied_at);
             out.line(format_args!("complete up to revision {revision}, {age_s} s ago"));
             out.line(format_args!("last full copy: {copied_at}, verified by a trial restore"));
         }
@@ -127,8 +128,10 @@ fn status(
 fn show(response: &BackupsResponse, out: &mut Text) {
     out.line(columns(&response.copies, row).trim_end());
     for period in &response.periods {
-        let (first, last) = (period.first_revision, period.last_revision);
-        let (from, to) = (rfc3339(period.first_at), rfc3339(period.last_at));
+        let first = period.first_revision;
+        let last = period.last_revision;
+        let from = rfc3339(period.first_at);
+        let to = rfc3339(period.last_at);
         out.line(format_args!("restorable: revision {first} ({from}) to revision {last} ({to})"));
     }
 }

@@ -112,7 +112,8 @@ impl Changes {
 
 async fn read_cluster(context: &Context, mut request: ChangesRequest) -> Result<(), Failure> {
     let mut output = Output::new(context.print, COMPACTED);
-    let (mut last, mut stale) = (None, None);
+    let mut last = None;
+    let mut stale = None;
     loop {
         let page = context.inspect(request.clone()).await?;
         if (request.filter.is_some() || request.only_deletions) && !page.is_filtered {
@@ -244,7 +245,8 @@ pub(super) fn check_current(stale: Option<ResponseHeader>) -> Result<(), Failure
 }
 
 pub(super) fn note_gap(gap: &Gap, reason: &str) {
-    let (first, last) = (gap.first_revision, gap.last_revision);
+    let first = gap.first_revision;
+    let last = gap.last_revision;
     match first {
         0 => note(format_args!("revisions up to {last} are {reason}")),
         _ => note(format_args!("revisions {first} to {last} are {reason}")),
@@ -281,9 +283,11 @@ impl Output {
 }
 
 fn line(change: &Change) -> String {
-    let (time, name) = (rfc3339(change.written_at), key(&change.key));
+    let time = rfc3339(change.written_at);
+    let name = key(&change.key);
     let size = if change.is_deletion { "-".into() } else { size(change.bytes) };
-    let (revision, summary) = (change.revision, &change.summary);
+    let revision = change.revision;
+    let summary = &change.summary;
     let line = format!("{time}  {revision}  {size:>6}  {name}  {summary}");
     if change.manager.is_empty() { line } else { format!("{line}  [{}]", change.manager) }
 }

@@ -152,7 +152,8 @@ impl Load {
         let clients = (0..self.clients).map(|_| Client::new(settings.clone()));
         let clients = clients.collect::<Result<Vec<_>, _>>()?;
         let progress = RefCell::new(Progress::new("starting"));
-        let (latencies, errors) = (RefCell::new(Vec::new()), RefCell::new(Vec::new()));
+        let latencies = RefCell::new(Vec::new());
+        let errors = RefCell::new(Vec::new());
         let started = Instant::now();
         let next = Cell::new(0);
         let writers = clients.iter().map(async |client| {
@@ -168,7 +169,8 @@ impl Load {
                 progress.borrow_mut().update(text);
             }
         });
-        let (mut writers, mut signals) = (pin!(join_all(writers)), Signals::new()?);
+        let mut writers = pin!(join_all(writers));
+        let mut signals = Signals::new()?;
         tokio::select! {
             _ = &mut writers => {}
             _ = signals.next() => {

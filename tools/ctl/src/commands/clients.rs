@@ -71,7 +71,8 @@ async fn close(context: &Context, id: &str, member: Option<&str>) -> Result<(), 
         return Err(Failure::arguments(text));
     };
     let response = context.inspect(CloseClientRequest { id, member_id: member.id });
-    let (response, text) = (response.await?, format!("Client {id} closed"));
+    let response = response.await?;
+    let text = format!("Client {id} closed");
     context.print.response(&response, |out| out.line(text))
 }
 

@@ -75,7 +75,8 @@ pub(super) async fn status(context: &Context) -> Result<(), Failure> {
         Err(failure) => return Err(diagnosis::explain_login(client, failure).await),
     };
     if let Some(cause) = split {
-        let (name, action) = ("Split brain".to_owned(), SPLIT_BRAIN_ADVICE.to_owned());
+        let name = "Split brain".to_owned();
+        let action = SPLIT_BRAIN_ADVICE.to_owned();
         status.problems.push(Problem { name, cause, action, is_conflict: true });
     }
     context.print.response(&status, |out| out.line(describe(&status)))?;
@@ -187,7 +188,8 @@ fn describe(status: &MembersResponse) -> String {
 
 /// Everything that needs the operator's attention, with what to do about it.
 fn problems(status: &MembersResponse) -> Vec<String> {
-    let (count, up) = (voters(status), responding_voters(status));
+    let count = voters(status);
+    let up = responding_voters(status);
     let mut lines = Vec::new();
     if up <= count / 2 {
         lines.push("No quorum: the cluster cannot accept writes.".to_owned());
@@ -225,6 +227,7 @@ fn line(member: &Member) -> String {
         Member { .. } => "is a follower",
     };
     let cause = member.failure.as_ref().map(|failure| format!(": {}", failure.cause));
-    let (urls, cause) = (member.peer_urls.join(","), cause.unwrap_or_default());
+    let urls = member.peer_urls.join(",");
+    let cause = cause.unwrap_or_default();
     format!("  {} ({:x}, {urls}) {role}{cause}", member.name, member.id)
 }

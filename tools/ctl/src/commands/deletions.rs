@@ -83,7 +83,8 @@ fn read_backup(
 fn show(out: &mut Text, incident: &Incident) {
     // Names come from keys, which may have control characters.
     let mut line = |text: String| out.line(text.replace(char::is_control, "\u{fffd}"));
-    let (time, title) = (rfc3339(incident.deleted_at), &incident.title);
+    let time = rfc3339(incident.deleted_at);
+    let title = &incident.title;
     let namespace = match &incident.namespace[..] {
         "" => String::new(),
         name => format!(" in {name}"),

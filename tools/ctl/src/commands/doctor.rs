@@ -174,7 +174,8 @@ async fn query_member(
         let metrics = client.http_get("/metrics").await.unwrap_or_default();
         Ok((status, Metrics::parse(&metrics)))
     };
-    let (mut result, mut url_error) = (query(&member.client_ur_ls).await, None);
+    let mut result = query(&member.client_ur_ls).await;
+    let mut url_error = None;
     if let Err(failure) = &result
         && let Some((endpoint, _)) = endpoints.iter().find(|(_, header)| is_expected_member(header))
         && let Ok(report) = query(std::slice::from_ref(endpoint)).await
@@ -198,7 +199,9 @@ fn show(
     match print.format {
         Format::Json => {
             let problems = findings.iter().map(|finding| {
-                let (check, problem, action) = (finding.check, &finding.problem, &finding.action);
+                let check = finding.check;
+                let problem = &finding.problem;
+                let action = &finding.action;
                 json!({"check": check, "problem": problem, "action": action})
             });
             let problems: Vec<_> = problems.collect();
@@ -212,7 +215,9 @@ fn show(
         }
         Format::Simple => {
             for found in findings {
-                let (check, problem, action) = (found.check, &found.problem, &found.action);
+                let check = found.check;
+                let problem = &found.problem;
+                let action = &found.action;
                 print.line(format_args!("{check}: {problem}\n    {action}"))?;
             }
             for note in notes {

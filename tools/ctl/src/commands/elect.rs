@@ -43,7 +43,8 @@ impl Elect {
         let text = match (&self.name, &self.proposal) {
             (None, _) => "elect takes one election name argument and an optional proposal argument",
             (Some(name), None) if self.listen => {
-                let (name, mut signals) = (bytes(name), work::Signals::new()?);
+                let name = bytes(name);
+                let mut signals = work::Signals::new()?;
                 return tokio::select! {
                     result = observe(context, &name) => result,
                     _ = signals.next() => Ok(()),

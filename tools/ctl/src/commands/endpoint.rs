@@ -112,7 +112,8 @@ async fn health(Context { client, print }: &Context, which: Targets) -> Result<(
     let checks = join_all(checks).await;
     if print.format == Format::Simple {
         for check in &checks {
-            let (endpoint, took) = (&check.endpoint, &check.took);
+            let endpoint = &check.endpoint;
+            let took = &check.took;
             match &check.error[..] {
                 "" => print.line(format_args!(
                     "{endpoint} is healthy: successfully committed proposal: took = {took}"
@@ -135,13 +136,16 @@ async fn health(Context { client, print }: &Context, which: Targets) -> Result<(
                 "" => String::new(),
                 error => format!(r#","error":{}"#, string(error)),
             };
-            let (endpoint, health, took) =
-                (string(&check.endpoint), is_healthy(check), &check.took);
+            let endpoint = string(&check.endpoint);
+            let health = is_healthy(check);
+            let took = &check.took;
             format!(r#"{{"endpoint":{endpoint},"health":{health},"took":"{took}"{error}}}"#)
         };
         let fields = |check: &Health| {
             let endpoint = quoted(check.endpoint.as_bytes());
-            let (health, took, error) = (is_healthy(check), &check.took, &check.error);
+            let health = is_healthy(check);
+            let took = &check.took;
+            let error = &check.error;
             format!(
                 "\"Endpoint\" : {endpoint}\n\"Health\" : {health}\n\"Took\" : {took}\n\"Error\" : \
                  {error}\n"
@@ -169,7 +173,8 @@ pub(super) fn different_clusters<'a>(
     (clusters.len() > 1).then(|| {
         let each = clusters.iter();
         let each = each.map(|(id, endpoints)| format!("{id:x}: {}", endpoints.join(", ")));
-        let (count, each) = (clusters.len(), each.collect::<Vec<_>>().join("; "));
+        let count = clusters.len();
+        let each = each.collect::<Vec<_>>().join("; ");
         format!("the endpoints belong to {count} different clusters, with separate data ({each})")
     })
 }
@@ -208,7 +213,8 @@ async fn each<R: Unary>(
     what: &str,
     show: impl FnOnce(&[(String, R::Response)]) -> Result<(), Failure>,
 ) -> Result<Option<Failure>, Failure> {
-    let (mut responses, mut last_failure) = (Vec::new(), None);
+    let mut responses = Vec::new();
+    let mut last_failure = None;
     for endpoint in which.endpoints(client).await? {
         let result = client.member(&endpoint)?.read(request.clone()).await;
         match result.map_err(Failure::from) {
@@ -227,7 +233,8 @@ async fn each<R: Unary>(
 /// Formats an endpoint and its response, whose field has `name`.
 fn json_of<M: prost::Name>(name: &str) -> impl Fn(&(String, M)) -> String {
     move |(endpoint, response)| {
-        let (endpoint, response) = (string(endpoint), json(response));
+        let endpoint = string(endpoint);
+        let response = json(response);
         format!(r#"{{"Endpoint":{endpoint},"{name}":{response}}}"#)
     }
 }
@@ -308,7 +315,8 @@ async fn hash(
     };
     let fields = |(endpoint, response): &(String, HashKvResponse)| {
         let header = print.fields(&response.header.unwrap_or_default());
-        let (endpoint, hash) = (quoted(endpoint.as_bytes()), response.hash);
+        let endpoint = quoted(endpoint.as_bytes());
+        let hash = response.hash;
         let revision = response.hash_revision;
         format!(
             "{header}\"Endpoint\" : {endpoint}\n\"Hash\" : {hash}\n\

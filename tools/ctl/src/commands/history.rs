@@ -51,7 +51,8 @@ impl History {
         // The last version is compared with the one before it.
         let (mut response, gaps) = match self.backup.location() {
             Some(location) => {
-                let (key, before) = (Key::from(&bytes(&self.name)[..]), self.before);
+                let key = Key::from(&bytes(&self.name)[..]);
+                let before = self.before;
                 let read = move |backup: &Backup| read_backup(backup, &key, before, limit + 1);
                 from_backup::read(location, read).await?
             }
@@ -118,7 +119,8 @@ fn read_backup(
     };
     let versions = Versions::new(key.clone(), before, limit, usize::MAX);
     let mut search = Search { key, before, versions, periods: BTreeMap::new() };
-    let (mut last, mut last_gap) = (before.previous(), None);
+    let mut last = before.previous();
+    let mut last_gap = None;
     loop {
         let end = backup.replay(Moment::Revision(last), &mut |source| {
             search.add(source)?;
@@ -170,7 +172,8 @@ impl Search<'_> {
     /// The revisions between the periods, unless they are older than all requested versions.
     fn gaps(&self) -> Vec<Gap> {
         let oldest = self.versions.oldest().filter(|_| self.versions.is_full());
-        let (mut gaps, mut end) = (Vec::new(), None::<Revision>);
+        let mut gaps = Vec::new();
+        let mut end = None::<Revision>;
         for (&first, &last) in &self.periods {
             let missing = end.map(Revision::next).filter(|next| *next < first.min(self.before));
             if let Some(missing) = missing.filter(|_| oldest.is_none_or(|oldest| oldest < first)) {
@@ -336,7 +339,8 @@ mod tests {
     /// DECODE-3.
     #[test]
     fn a_secret_is_not_printed_as_text_whatever_it_is_compared_with() {
-        let (old, new) = (secret(r#""a":"old""#), secret(r#""a":"new""#));
+        let old = secret(r#""a":"old""#);
+        let new = secret(r#""a":"new""#);
         assert_eq!(object_lines(&old, &new), ["  data.a (hidden) → (hidden, changed)"]);
         for other in ["", "text", "k8s:enc:aescbc:v1:key:", &old[..old.len() - 1]] {
             for lines in [object_lines(&new, other), object_lines(other, &new)] {

@@ -82,7 +82,9 @@ impl Lease {
 async fn grant(Context { client, print }: &Context, ttl: i64) -> Result<(), Failure> {
     let lease = client.write(LeaseGrantRequest { ttl, id: 0 }).await;
     let lease = lease.map_err(|error| Failure::from(error).context("failed to grant lease"))?;
-    let (id, hex, ttl) = (lease.id, lease_hex(lease.id), lease.ttl);
+    let id = lease.id;
+    let hex = lease_hex(lease.id);
+    let ttl = lease.ttl;
     match print.format {
         Format::Json => {
             let rest = format!(r#""ID":{id},"TTL":{ttl},"Error":"""#);
@@ -99,7 +101,9 @@ async fn time_to_live(
     request: LeaseTimeToLiveRequest,
 ) -> Result<(), Failure> {
     let lease = client.read(request).await.map_err(bad_connection)?;
-    let (id, ttl, granted) = (lease.id, lease.ttl, lease.granted_ttl);
+    let id = lease.id;
+    let ttl = lease.ttl;
+    let granted = lease.granted_ttl;
     if print.format == Format::Json {
         let keys: Vec<_> = lease.keys.iter().map(|key| base64(key)).collect();
         let keys =

@@ -71,7 +71,8 @@ impl Member {
                 print.response(&response, |out| out.line(text))
             }
             Self::Update { member, peer_urls } => {
-                let (member, peer_ur_ls) = (required(member, NO_MEMBER)?, check_urls(&peer_urls)?);
+                let member = required(member, NO_MEMBER)?;
+                let peer_ur_ls = check_urls(&peer_urls)?;
                 let id = find(client, &member, parse).await?;
                 let response = client.write(MemberUpdateRequest { id, peer_ur_ls }).await?;
                 let text = summary(id, "updated in", response.header);

@@ -88,7 +88,8 @@ impl RebootLock {
 
 async fn status(Context { print, .. }: &Context, group: &Group<'_>) -> Result<(), Failure> {
     let semaphore = group.read().await?;
-    let (free, max) = (semaphore.free(), semaphore.max());
+    let free = semaphore.free();
+    let max = semaphore.max();
     print.line(format_args!("Available: {free}\nMax: {max}"))?;
     let holders = semaphore.holders();
     if !holders.is_empty() {

@@ -187,7 +187,8 @@ impl Recover {
                 None => note(format_args!("{}: {}", key(&remark.key), remark.text)),
             }
         }
-        let (objects, generated) = (response.objects, response.generated);
+        let objects = response.objects;
+        let generated = response.generated;
         if objects + generated > 0 {
             note(format_args!(
                 "objects found: {objects}; skipped because Kubernetes recreates them: {generated}"

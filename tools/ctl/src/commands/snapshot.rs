@@ -105,7 +105,8 @@ async fn save(context: &Context, out: File) -> Result<String, Failure> {
     };
     let mut responses = context.client.call(rpc, true).await?;
     let mut progress = Progress::new("saving");
-    let (mut download, mut written) = (Download::new(out.try_clone()?), 0_u64);
+    let mut download = Download::new(out.try_clone()?);
+    let mut written = 0_u64;
     let mut version = None;
     while let Some(response) = responses.message().await? {
         version.get_or_insert(response.version);

@@ -325,7 +325,8 @@ mod tests {
     fn a_member_without_two_samples_of_one_run_has_no_rates() {
         let down =
             MemberActivity { error: "did not respond".to_owned(), ..MemberActivity::default() };
-        let (older, now) = (member(9_000, 1, 0), member(1_000, 50, 0));
+        let older = member(9_000, 1, 0);
+        let now = member(1_000, 50, 0);
         let mut rates = Rates::default();
         for before in [None, Some(&down), Some(&older)] {
             rates.add(before, &now);

@@ -70,7 +70,8 @@ pub(crate) struct Undo {
 
 impl Undo {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let (is_text, print) = (context.print.format == Format::Simple, context.print);
+        let is_text = context.print.format == Format::Simple;
+        let print = context.print;
         if !is_text && !self.dry_run && !self.yes {
             return Err(Failure::arguments("this output format requires --yes or --dry-run"));
         }
@@ -187,7 +188,8 @@ fn summary(found: &UndoResponse, [restore, delete]: [&str; 2]) -> String {
 }
 
 fn left_out_line(difference: &KeyDifference) -> Option<String> {
-    let (name, reason) = (key(&difference.key), &difference.left_out);
+    let name = key(&difference.key);
+    let reason = &difference.left_out;
     (!reason.is_empty()).then(|| format!("{name}: skipped, {reason}"))
 }
 
@@ -208,7 +210,8 @@ pub(super) fn confirm(verb: &str) -> Result<(), Failure> {
 
 /// Prints what happens to a key.
 fn show(out: &mut Text, difference: &KeyDifference) {
-    let (before, now) = (&difference.before, &difference.now);
+    let before = &difference.before;
+    let now = &difference.now;
     let name = key(&difference.key);
     if let Some(line) = left_out_line(difference) {
         return out.line(line);

@@ -119,7 +119,8 @@ async fn renew(client: &Client, ids: &[i64]) -> Option<Vec<LeaseKeepAliveRespons
         let mut client = LeaseClient::new(connection);
         client.lease_keep_alive(stream::iter(requests)).await
     };
-    let (mut responses, mut leases) = (client.call(rpc, true).await.ok()?, Vec::new());
+    let mut responses = client.call(rpc, true).await.ok()?;
+    let mut leases = Vec::new();
     for _ in ids {
         leases.push(responses.message().await.ok()??);
     }

@@ -42,7 +42,8 @@ impl Tree {
             let path = utf8_percent_encode(path.trim_start_matches('/'), ESCAPED);
             api.get(&format!("/v2/keys/{path}?quorum=true&recursive={is_recursive}")).await
         };
-        let (mut tree, root) = (Self::default(), get("", is_recursive).await?);
+        let mut tree = Self::default();
+        let root = get("", is_recursive).await?;
         tree.add(&root.json()?["node"]);
         tree.index = root.number("x-etcd-index", 10)?.cast_signed();
         let above = paths.iter().flat_map(|path| hidden_prefixes(path));
@@ -212,8 +213,8 @@ mod tests {
 
     fn changes(source: &Tree, copy: &Tree) -> String {
         let writes = source.changes(copy, copy.index).into_iter().map(|write| {
-            let (verb, node) =
-                (if write.create_revision == 0 { "delete" } else { "set" }, write.node);
+            let verb = if write.create_revision == 0 { "delete" } else { "set" };
+            let node = write.node;
             format!("{} {verb} {}", write.revision, node.expect("a node").path.escape_ascii())
         });
         writes.collect::<Vec<_>>().join(", ")
@@ -241,7 +242,8 @@ mod tests {
     #[test]
     fn only_expiry_excuses_a_difference() {
         let empty = Tree::default();
-        let (due, timed) = (tree(9, &[("/a/", 3, 1), ("/a/b", 4, 0)]), tree(9, &[("/a", 3, 60)]));
+        let due = tree(9, &[("/a/", 3, 1), ("/a/b", 4, 0)]);
+        let timed = tree(9, &[("/a", 3, 60)]);
         assert_eq!((due.first_missing(&empty), timed.first_extra(&empty, 0..=9, 60)), (None, None));
         assert!(timed.first_missing(&empty).is_some());
         assert!(timed.first_extra(&empty, 0..=9, 59).is_some());

@@ -190,7 +190,8 @@ impl Comparison<'_> {
     async fn replay(&self, side: Side, after: i64) -> Result<Vec<Event>, Interruption> {
         let (source, target, _) = self.pair.parts();
         let mut watch = [&source.client, &target.client][side as usize].watch(after + 1);
-        let (mut events, mut reached) = (Vec::new(), after);
+        let mut events = Vec::new();
+        let mut reached = after;
         while reached < self.revision {
             let Some(response) = source.env.timeout(PROGRESS_INTERVAL, watch.next()).await else {
                 // A wrong copy may lack the last event. etcd's progress can overtake its events.

@@ -40,7 +40,9 @@ pub(super) fn of_ranges(
     let mut differences = of_lists(kvs, |kv| (request.revision, kv.key.clone()), show_values);
     if differences.is_empty() {
         let [old, new] = responses.map(|response| {
-            let (keys, count, more) = (response.kvs.len(), response.count, response.more);
+            let keys = response.kvs.len();
+            let count = response.count;
+            let more = response.more;
             format!("{keys} of {count} keys (more: {more})")
         });
         differences.push(Difference {

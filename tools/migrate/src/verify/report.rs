@@ -209,7 +209,8 @@ impl Report {
 
     pub(super) fn text(&self, now: Duration) -> String {
         let minutes = now.saturating_sub(self.started_at).as_secs() / 60;
-        let (hours, minutes) = (minutes / 60, minutes % 60);
+        let hours = minutes / 60;
+        let minutes = minutes % 60;
         let verdict = self.verdict().err().unwrap_or("no differences");
         let row = |name: &str, cells: [String; 4]| format!("  {name:8}{}", cells.concat());
         let mut lines = vec![
@@ -235,7 +236,9 @@ impl Report {
         let etcd_bytes = self.etcd.as_ref().map(|etcd| etcd.db_size.unsigned_abs());
         let [memory, disk, etcd] = [self.memory_bytes, self.disk_bytes, etcd_bytes]
             .map(|bytes| bytes.map_or("unknown".to_owned(), size));
-        let (revision, behind, passes) = (self.revision, self.behind, self.passes);
+        let revision = self.revision;
+        let behind = self.behind;
+        let passes = self.passes;
         let mut lines = vec![
             format!("Copy: revision {revision}, {behind} behind; passes over all keys: {passes}"),
             format!("Peak usage per member: memory {memory}, disk {disk}"),

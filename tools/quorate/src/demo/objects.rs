@@ -81,7 +81,8 @@ impl Identity {
     fn metadata(&self, created_at: u64) -> Message {
         let mut hasher = DefaultHasher::new();
         self.key().hash(&mut hasher);
-        let (high, low) = (hasher.finish() >> 32, hasher.finish() as u32);
+        let high = hasher.finish() >> 32;
+        let low = hasher.finish() as u32;
         let uid = format!("{high:08x}-7c1e-4b52-9d3a-51f0{low:08x}");
         let metadata = field(1, self.name).field(5, uid);
         let metadata = metadata.field(8, int(1, created_at));

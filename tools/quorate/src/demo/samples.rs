@@ -80,7 +80,8 @@ impl Samples {
     }
 
     fn begin_round(&mut self, now: u64) {
-        let (round, calls) = (self.round, &mut self.pending);
+        let round = self.round;
+        let calls = &mut self.pending;
         self.round += 1;
         let sensor = format!("/sensors/{}", round % 7);
         calls.push_back(put(&sensor, round.to_string(), 0));
@@ -131,9 +132,11 @@ fn services() -> Vec<Call> {
 
 /// A user and a role. Authentication stays disabled, and the user has no password.
 fn users() -> [Call; 4] {
-    let (key, range_end) = (base64("/config/"), base64("/config0"));
+    let key = base64("/config/");
+    let range_end = base64("/config0");
     let permission = json!({"permType": "READ", "key": key, "range_end": range_end});
-    let (user, role) = ("checkout", "config-reader");
+    let user = "checkout";
+    let role = "config-reader";
     let options = json!({"no_password": true});
     [
         call("auth/role/add", json!({"name": role})),

@@ -30,7 +30,8 @@ fn import_sample(data_dir: &Path, flags: &[&str]) -> Result<(), String> {
 fn open(data_dir: &Path) -> (u64, StateMachine) {
     let disk = FsDisk::open(data_dir).unwrap();
     let identity = quorate_log::Identity::load(&disk).unwrap().unwrap();
-    let (config, values) = (JournalConfig::default(), quorate_member::DiskValues(disk.clone()));
+    let config = JournalConfig::default();
+    let values = quorate_member::DiskValues(disk.clone());
     let opened = Opened::read(disk, identity.directory, config, 0, &values, &mut |_| {});
     (identity.cluster, opened.unwrap().state_machine)
 }

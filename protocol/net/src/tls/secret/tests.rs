@@ -313,7 +313,8 @@ async fn certificates_from_files_are_still_verified() {
             ..Transport::default()
         }
     };
-    let (ours, elsewhere) = (files("ours", "127.0.0.1"), files("elsewhere", "10.0.0.1"));
+    let ours = files("ours", "127.0.0.1");
+    let elsewhere = files("elsewhere", "10.0.0.1");
     let pem = |name| fs::read_to_string(directory.path().join(name)).unwrap();
     let trusted = pem("ours.crt") + &pem("elsewhere.crt");
     fs::write(directory.path().join("trusted"), trusted).unwrap();
@@ -371,7 +372,8 @@ async fn members_connect_if_they_share_any_secret() {
 
 #[tokio::test]
 async fn a_mismatch_is_explained_on_both_sides_and_logged_once() {
-    let (client, server) = (Member::new(&[OLD]), Member::new(&[NEW]));
+    let client = Member::new(&[OLD]);
+    let server = Member::new(&[NEW]);
     for _ in 0..5 {
         let error = client.ask(&server).await.unwrap_err();
         assert!(error.starts_with("the join secrets differ"), "{error}");
@@ -456,8 +458,11 @@ fn the_derivation_of_the_authority_never_changes() {
 /// JOINSECRET-3
 #[tokio::test]
 async fn rotation_ends_only_the_links_that_proved_nothing_but_the_old_secret() {
-    let (a, b, left) = (Member::new(&[OLD]), Member::new(&[OLD]), Member::new(&[OLD]));
-    let (mut outgoing, mut incoming) = (a.link(&left).await, left.link(&a).await);
+    let a = Member::new(&[OLD]);
+    let b = Member::new(&[OLD]);
+    let left = Member::new(&[OLD]);
+    let mut outgoing = a.link(&left).await;
+    let mut incoming = left.link(&a).await;
 
     a.set_secrets(&[OLD, NEW]);
     assert_eq!(a.ask(&b).await, Ok(true));
@@ -486,7 +491,8 @@ async fn a_secret_that_is_removed_during_the_handshake_proves_nothing() {
 
     let member = Member::new(&[OLD]);
     let handshake = member.secrets().handshake();
-    let (key, now) = (KeyPair::generate().unwrap(), UnixTime::now());
+    let key = KeyPair::generate().unwrap();
+    let now = UnixTime::now();
     let certificate = Authority::derive(OLD).issue(&key).unwrap();
     handshake.verify_client_cert(&certificate, &[], now).unwrap();
     let socket = dial(&member.url).await.unwrap().into_std().unwrap();
@@ -498,7 +504,8 @@ async fn a_secret_that_is_removed_during_the_handshake_proves_nothing() {
 
 #[tokio::test]
 async fn dropping_a_connection_closes_both_of_its_descriptors() {
-    let (client, server) = (Member::new(&[OLD]), Member::new(&[OLD]));
+    let client = Member::new(&[OLD]);
+    let server = Member::new(&[OLD]);
     drop(client.link(&server).await);
     let is_open = |proof: &Weak<Proof>| proof.strong_count() > 0;
     assert_eq!(server.secrets().state().connections.len(), 1);
@@ -515,7 +522,8 @@ async fn dropping_a_connection_closes_both_of_its_descriptors() {
 /// CERTFILE-1, JOINSECRET-4
 #[tokio::test]
 async fn an_invalid_file_keeps_the_secrets_and_is_logged_once() {
-    let (client, server) = (Member::new(&[OLD]), Member::new(&[OLD]));
+    let client = Member::new(&[OLD]);
+    let server = Member::new(&[OLD]);
     let mut link = client.link(&server).await;
     let path = server.file().display().to_string();
     let cases: [(Option<&[&str]>, _); 3] = [

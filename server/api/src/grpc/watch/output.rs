@@ -240,7 +240,8 @@ mod tests {
         let chunks: Vec<Bytes> = std::iter::from_fn(|| out.take()).collect();
         assert_eq!((out.bytes, out.take()), (0, None));
         assert!(chunks.iter().all(|chunk| !chunk.is_empty()));
-        let (mut rest, mut responses) = (Bytes::from(chunks.concat()), Vec::new());
+        let mut rest = Bytes::from(chunks.concat());
+        let mut responses = Vec::new();
         while !rest.is_empty() {
             let len = unary::announced(&rest, usize::MAX).expect("it is not compressed");
             let message = rest.split_to(unary::PREFIX_BYTES + len);

@@ -151,7 +151,8 @@ impl WatchBody {
 
     fn step(&mut self, context: &mut Context<'_>) -> Result<Next, Status> {
         let mut encoder = Encoder::new(&self.api, &self.caller, &mut self.out);
-        let (reader, waker) = (self.api.node.reader(), self.waker.get(context));
+        let reader = self.api.node.reader();
+        let waker = self.waker.get(context);
         let stepped = reader.poll_read(context, &mut self.waits, |store, values| {
             Ok(self.stream.step(store, values, waker, &mut encoder)?)
         });
@@ -190,7 +191,8 @@ impl HttpBody for WatchBody {
         if this.call.is_none() {
             return Poll::Ready(None);
         }
-        let (mut is_idle, mut has_worked) = (false, false);
+        let mut is_idle = false;
+        let mut has_worked = false;
         // Backpressure: produce nothing new until the previous output has been taken.
         if this.end.is_none() && this.out.is_empty() {
             match this.work(context) {

@@ -68,7 +68,8 @@ impl<'a> Keys<'a> {
         if !token.is_empty() {
             request = request.header(AUTHORIZATION, token);
         }
-        let (path, body) = (format!("/v3/{path}"), body.to_string());
+        let path = format!("/v3/{path}");
+        let body = body.to_string();
         let response = self.client.send(url, &path, request, body, REQUEST_TIMEOUT).await?;
         let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let message = body["message"].as_str();
@@ -85,7 +86,8 @@ impl<'a> Keys<'a> {
 
     /// An auth token. Empty if there is no user, or if authentication is not enabled.
     async fn token(&self, url: &str) -> Result<String, Failure> {
-        let (name, password) = (&self.settings.user, &self.settings.password);
+        let name = &self.settings.user;
+        let password = &self.settings.password;
         if name.is_empty() {
             return Ok(String::new());
         }

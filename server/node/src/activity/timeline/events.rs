@@ -219,7 +219,8 @@ fn leadership(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
 }
 
 fn repairs(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
-    let (local_id, mut found) = (now.member, Vec::new());
+    let local_id = now.member;
+    let mut found = Vec::new();
     if let (None, Some(reason)) = (&last.quarantine, &now.quarantine) {
         found.push(problem("repair", local_id, &format!("stopped serving clients: {reason}")));
     }
@@ -238,8 +239,10 @@ fn repairs(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
 }
 
 fn backup(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
-    let (local_id, mut found) = (now.member, Vec::new());
-    let (before, backup) = (&last.backup, &now.backup);
+    let local_id = now.member;
+    let mut found = Vec::new();
+    let before = &last.backup;
+    let backup = &now.backup;
     // A member that no longer leads forgets its error.
     let leads = now.leader.is_some_and(|(leader, _)| leader == local_id);
     if before.error.is_empty() && !backup.error.is_empty() {

@@ -79,7 +79,8 @@ mod tests {
             ..MemberActivity::default()
         });
         let events = take_events(&mut members, limit).into_iter().map(|event| {
-            let (seconds, seen_by) = (event.at / 1_000, event.seen_by.concat());
+            let seconds = event.at / 1_000;
+            let seen_by = event.seen_by.concat();
             format!("{seconds} {} {} {seen_by}", event.member_name, event.text)
         });
         events.collect()
@@ -87,7 +88,8 @@ mod tests {
 
     #[test]
     fn events_2_a_unique_event_appears_once_at_its_earliest_time() {
-        let (early, late) = ([(2, "elected")], [(3, "elected"), (900, "elected")]);
+        let early = [(2, "elected")];
+        let late = [(3, "elected"), (900, "elected")];
         assert_eq!(merge([&late, &early, &[]], 9), ["2 b elected ab"]);
     }
 

@@ -81,7 +81,8 @@ fn p99_us(before: &[Bucket], now: &[Bucket]) -> u32 {
     // `before` is empty until the first request.
     let gained = |at: usize| now[at].count - before.get(at).map_or(0, |bucket| bucket.count);
     let rank = 0.99 * (0..now.len()).map(gained).sum::<u64>() as f64;
-    let (mut lower_us, mut below) = (0.0, 0.0);
+    let mut lower_us = 0.0;
+    let mut below = 0.0;
     for (at, bucket) in now.iter().enumerate() {
         let count = gained(at) as f64;
         // The last bucket has no upper bound.

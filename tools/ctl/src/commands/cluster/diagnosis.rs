@@ -29,7 +29,8 @@ impl<'a> Side<'a> {
     fn of(endpoint: &'a str, response: MembersResponse) -> Option<Self> {
         let id = response.header?.member_id;
         let status = response.members.into_iter().find(|member| member.id == id)?.status?;
-        let (last_write, lineage) = (status.last_write?, Lineage::decode(&status.lineage)?);
+        let last_write = status.last_write?;
+        let lineage = Lineage::decode(&status.lineage)?;
         Some(Self { endpoints: vec![endpoint], last_write, lineage })
     }
 
@@ -51,10 +52,12 @@ fn describe<'a>(members: impl Iterator<Item = Side<'a>>) -> Option<String> {
         }
     }
     let each = sides.iter().map(|Side { endpoints, last_write, .. }| {
-        let (id, endpoints) = (last_write.cluster_id, endpoints.join(", "));
+        let id = last_write.cluster_id;
+        let endpoints = endpoints.join(", ");
         format!("{id:x}: {endpoints}, whose last write is {last_write}")
     });
-    let (count, each) = (sides.len(), each.collect::<Vec<_>>().join("; "));
+    let count = sides.len();
+    let each = each.collect::<Vec<_>>().join("; ");
     (count > 1).then(|| {
         format!("the endpoints belong to {count} different clusters, with separate data ({each})")
     })

@@ -77,7 +77,8 @@ impl KubeApi {
         let request = request.bearer_auth(read_account("token")?).body(body);
         let failed = |error: reqwest::Error| failure("Kubernetes", &error);
         let response = request.send().await.map_err(failed)?;
-        let (status, body) = (response.status(), response.text().await.map_err(failed)?);
+        let status = response.status();
+        let body = response.text().await.map_err(failed)?;
         if status == StatusCode::NOT_FOUND {
             Ok(Value::Null)
         } else if status.is_success() {

@@ -59,7 +59,8 @@ async fn guard(api: &KubeApi, target: &Target, checksum: &str) -> Result<(), Fai
     let Some((unready, stopped)) = find_conflict(&pods, checksum) else {
         return Ok(());
     };
-    let (unready, stopped) = (&unready.name, &stopped.name);
+    let unready = &unready.name;
+    let stopped = &stopped.name;
     Err(Failure::error(format!(
         "{unready} is not ready, and the rollout would also stop {stopped}. Repair {unready} \
          first. If this upgrade is the repair, set updateStrategy.type=OnDelete to replace only \
@@ -88,7 +89,8 @@ async fn retry(
     timeout: Duration,
     mut attempt: impl AsyncFnMut() -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let (began, mut reason) = (Instant::now(), String::new());
+    let began = Instant::now();
+    let mut reason = String::new();
     while let Err(failure) = attempt().await {
         if began.elapsed() >= timeout {
             return Err(failure);

@@ -119,7 +119,8 @@ impl Cluster {
     pub(crate) fn moved_directories(&self) -> impl Iterator<Item = String> {
         self.statuses().flat_map(|(name, status)| {
             status.moved_directories.iter().map(move |moved| {
-                let (path, size) = (&moved.path, size(moved.bytes));
+                let path = &moved.path;
+                let size = size(moved.bytes);
                 format!(
                     "{name} keeps {path} ({size}): its files from before a rejoin, a repair or a \
                      rescue. They may have writes that the cluster lacks; `quorate rescue` reads \
@@ -133,7 +134,8 @@ impl Cluster {
     fn dial_failures(&self) -> impl Iterator<Item = Finding> {
         let queried = self.name(self.inspected.header.map_or(0, |header| header.member_id));
         self.inspected.members.iter().filter_map(move |member| {
-            let (name, failure) = (self.name(member.id), member.failure.as_ref()?);
+            let name = self.name(member.id);
+            let failure = member.failure.as_ref()?;
             let problem =
                 format!("the queried member, {queried}, cannot reach {name}: {}", failure.cause);
             let action = if failure.is_alive {
@@ -250,7 +252,8 @@ impl Cluster {
     }
 
     fn wrong_size(&self) -> Option<Finding> {
-        let (count, size) = (self.voters(), self.inspected.size as usize);
+        let count = self.voters();
+        let size = self.inspected.size as usize;
         (size > 0 && count != size).then(|| {
             let problem =
                 format!("the cluster's voter count is {count}, but its configured size is {size}");
@@ -261,7 +264,8 @@ impl Cluster {
     fn even_voters(&self) -> Option<Finding> {
         let count = self.voters();
         (count > 0 && count.is_multiple_of(2)).then(|| {
-            let (tolerated, less) = ((count - 1) / 2, count - 1);
+            let tolerated = (count - 1) / 2;
+            let less = count - 1;
             let problem =
                 format!("{count} voters tolerate no more failures than {less} would ({tolerated})");
             finding("members", problem, "add or remove a voter to get an odd number")
@@ -379,7 +383,8 @@ fn difference<S>(
 /// A member that has no name has not published its URLs either.
 fn unreachable_url(member: &Member, error: &str) -> Option<Finding> {
     (!member.member.name.is_empty()).then(|| {
-        let (name, urls) = (member.name(), member.member.client_ur_ls.join(", "));
+        let name = member.name();
+        let urls = member.member.client_ur_ls.join(", ");
         let problem = format!("{name} is running but unreachable from here at {urls}: {error}");
         let action = "unless you are using port forwarding or a proxy, set its \
                       --advertise-client-urls to an address that clients can reach";
@@ -398,7 +403,8 @@ fn slow_disk(member: &Member) -> Option<Finding> {
         return None;
     }
     let p99_s = quantile(&syncs, 0.99).filter(|p99_s| *p99_s > MAX_SYNC_S)?;
-    let (percent, bound_ms) = (100.0 * slower_than(MAX_SYNC_S) / count, MAX_SYNC_S * 1e3);
+    let percent = 100.0 * slower_than(MAX_SYNC_S) / count;
+    let bound_ms = MAX_SYNC_S * 1e3;
     let problem = format!(
         "{percent:.0}% of disk writes on {} took longer than {bound_ms} ms (p99: {})",
         member.name(),
@@ -420,7 +426,8 @@ fn full_quota(member: &Member, largest_kind: Option<&str>) -> Option<Finding> {
     let quota = reported.or(quota).filter(|quota| *quota > 0.0)?;
     let used = status.db_size as f64;
     (used > (1.0 - MIN_FREE_QUOTA) * quota).then(|| {
-        let (name, percent) = (member.name(), 100.0 * used / quota);
+        let name = member.name();
+        let percent = 100.0 * used / quota;
         let mut problem =
             format!("{name} is using {percent:.0}% of its {} quota", size(quota as u64));
         problem.extend(largest_kind.map(|kind| {
@@ -441,7 +448,8 @@ fn full_memory(member: &Member) -> Option<Finding> {
     let max = member.metrics.total("quorate_keys_memory_bytes_bound")?;
     let limit = size(member.metrics.total("quorate_memory_limit_bytes")? as u64);
     (used > (1.0 - MIN_FREE_QUOTA) * max).then(|| {
-        let (name, percent) = (member.name(), 100.0 * used / max);
+        let name = member.name();
+        let percent = 100.0 * used / max;
         let problem = format!(
             "{name} is using {percent:.0}% of the memory available for keys \
                                (memory limit: {limit})"
@@ -510,7 +518,8 @@ fn of_status(name: &str, status: &MemberStatus) -> Vec<Finding> {
 
 /// Checks a file of certificates that `owner` presents or trusts.
 pub(crate) fn expiry(owner: &str, certificate: &Certificate) -> Option<Finding> {
-    let (file, flag) = (&certificate.file, &certificate.flag);
+    let file = &certificate.file;
+    let flag = &certificate.flag;
     let when = match certificate.days_left {
         ..0 => "has expired".to_owned(),
         days @ 0..MIN_CERTIFICATE_DAYS => format!("expires in {days} days"),

@@ -36,7 +36,8 @@ fn findings(status: &StatusResponse) -> Vec<Finding> {
     }
     let action = "their holders may still be renewing them in etcd: once all clients have \
                   switched, run `quorate migrate --to URLS --confirm-switch`";
-    let (leases, ttls) = (status.paused_leases.len(), status.paused_ttls);
+    let leases = status.paused_leases.len();
+    let ttls = status.paused_ttls;
     let ids = status.paused_leases.iter().take(MAX_IDS).map(|id| format!("{id:016x}"));
     let more = (leases > MAX_IDS).then(|| format!("and {} more", leases - MAX_IDS));
     let ids = ids.chain(more).collect::<Vec<_>>().join(", ");

@@ -100,7 +100,8 @@ fn aes_cbc(secret: &[u8], _: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
     let key = UnboundCipherKey::new(algorithm, secret).ok()?;
     let key = PaddedBlockDecryptingKey::cbc_pkcs7(key).ok()?;
     let (iv, ciphertext) = sealed.split_first_chunk::<16>()?;
-    let (mut buffer, context) = (ciphertext.to_vec(), DecryptionContext::Iv128(iv.into()));
+    let mut buffer = ciphertext.to_vec();
+    let context = DecryptionContext::Iv128(iv.into());
     Some(key.decrypt(&mut buffer, context).ok()?.to_vec())
 }
 
@@ -112,7 +113,8 @@ fn aes_gcm(secret: &[u8], storage_key: &[u8], sealed: &[u8]) -> Option<Vec<u8>> 
     };
     let key = LessSafeKey::new(UnboundKey::new(algorithm, secret).ok()?);
     let (nonce, ciphertext) = sealed.split_first_chunk::<12>()?;
-    let (mut buffer, nonce) = (ciphertext.to_vec(), Nonce::assume_unique_for_key(*nonce));
+    let mut buffer = ciphertext.to_vec();
+    let nonce = Nonce::assume_unique_for_key(*nonce);
     Some(key.open_in_place(nonce, Aad::from(storage_key), &mut buffer).ok()?.to_vec())
 }
 

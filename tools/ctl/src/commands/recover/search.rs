@@ -118,7 +118,8 @@ impl Search {
             return self.finish(recovery);
         }
         let mut page = context.inspect(request.clone()).await?;
-        let (header, mut is_stale) = (page.header, false);
+        let header = page.header;
+        let mut is_stale = false;
         // New writes must not prolong the search.
         request.until = header.map(|header| inspect::Moment { revision: header.revision, time: 0 });
         loop {
