@@ -15,6 +15,21 @@ macro_rules! planted {
     };
 }
 
+/// Like `assert!`, but only in the tests and the simulator.
+///
+/// It is for costly checks, and for those in apply and replay: there, a wrong assertion would stop
+/// every member at the same entry. `debug_assert!` would not do, because the simulator's crates are
+/// built without it. The check is off while a bug is planted, so that it cannot hide a gap in the
+/// simulator's own checks.
+#[macro_export]
+macro_rules! test_assert {
+    ($($arguments:tt)*) => {
+        if $crate::checks_test_assertions() {
+            assert!($($arguments)*);
+        }
+    };
+}
+
 macro_rules! bugs {
     ($($(#[$about:meta])* $name:ident,)*) => {
         /// A bug that can be planted.
@@ -370,6 +385,13 @@ pub const fn has(_: Bug) -> bool {
     false
 }
 
+/// Always `false`: this program was built for real use.
+#[cfg(not(any(feature = "planted", debug_assertions)))]
+#[must_use]
+pub const fn checks_test_assertions() -> bool {
+    false
+}
+
 /// Does nothing: this program was built without planted bugs.
 #[cfg(not(any(feature = "planted", debug_assertions)))]
 pub const fn plant(_: Option<Bug>) {}
@@ -391,6 +413,14 @@ thread_local! {
 #[must_use]
 pub fn has(bug: Bug) -> bool {
     PLANTED.get() == Some(bug)
+}
+
+/// Whether [`test_assert!`] is checked on this thread.
+#[cfg(any(feature = "planted", debug_assertions))]
+#[inline]
+#[must_use]
+pub fn checks_test_assertions() -> bool {
+    PLANTED.get().is_none()
 }
 
 /// Plants a bug in this thread's runs, and removes the previous one.
