@@ -60,8 +60,9 @@ impl BatchChecksum {
         // that the disk wrote to a wrong offset, therefore fails the check.
         let mut seed = [0; 24];
         seed[..16].copy_from_slice(&self.directory.0);
-        if !planted!(AcceptsOldBatches) {
-            seed[16..20].copy_from_slice(&self.segment.to_le_bytes());
+        seed[16..20].copy_from_slice(&self.segment.to_le_bytes());
+        if planted!(AcceptsOldBatches) {
+            seed[16..20].fill(0);
         }
         seed[20..].copy_from_slice(&offset.to_le_bytes());
         crc32c_of(&[&seed, checked])

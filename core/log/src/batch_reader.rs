@@ -111,9 +111,12 @@ impl<'a, D: Disk> BatchReader<'a, D> {
         };
         // The batch was written at this offset, but it may belong to another history, for example
         // if the file is from an older copy of the directory.
-        let follows =
+        let mut follows =
             batch.head.previous == self.link.chain && batch.head.synced == self.link.synced;
-        if !follows && !planted!(AcceptsOldBatches) {
+        if planted!(AcceptsOldBatches) {
+            follows = true;
+        }
+        if !follows {
             return Err(self.corrupt("the batch does not continue the previous one"));
         }
         self.link.advance(batch.bytes.len(), batch.head.crc);
@@ -157,18 +160,19 @@ impl<'a, D: Disk> BatchReader<'a, D> {
     fn tail(&mut self) -> Result<NextBatch, LogError> {
         // A batch is written only after the previous one is durable. So a valid batch further on
         // proves that this one was complete once, and may have been acknowledged (LOG-3).
-        let found = self.scan(self.link.at.offset)?;
-        if let Some(good) = found.batch
-            && !planted!(CorruptTreatedAsTorn)
-        {
+        let mut found = self.scan(self.link.at.offset)?;
+        if planted!(CorruptTreatedAsTorn) {
+            found.batch = None;
+        }
+        if let Some(good) = found.batch {
             let what = format!("an invalid batch, followed by a valid one at offset {good}");
             return Err(self.corrupt(&what));
         }
-        if found.nonzero_end.is_some() && planted!(TornTreatedAsCorrupt) {
+        if planted!(TornTreatedAsCorrupt) && found.nonzero_end.is_some() {
             return Err(self.corrupt("an invalid batch"));
         }
-        // LOG-6. Zeros in place of a header show that no batch begins here. Anything else may be
-        // a corrupt batch, and the bad block may hide the valid one after it.
+        // Zeros in place of a header show that no batch begins here. Anything else may be a corrupt
+        // batch, and the bad block may hide the valid one after it (LOG-6).
         if let Some(block) = found.bad_blocks.first()
             && (found.nonzero_end.is_some()
                 || block.start < self.link.at.offset + BATCH_HEAD as u32)

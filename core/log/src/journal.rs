@@ -46,6 +46,13 @@ const LARGE_BATCH: usize = 256 << 10;
 const VOTE_BYTES: usize = 512;
 const ZEROS_PER_WRITE: u32 = 1 << 20;
 
+/// The member's Raft state after some of the journal's records.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+struct RaftState {
+    last_index: u64,
+    hard: HardState,
+}
+
 /// The write-ahead log of one member.
 #[derive(Debug)]
 pub struct Journal<D> {
@@ -59,10 +66,10 @@ pub struct Journal<D> {
     segment_bytes: u32,
     /// Where the buffered batch will be written: the end of the durable part.
     link: Link,
-    /// Last index and hard state: `durable` excludes the buffered records, `buffered` includes
-    /// them.
-    durable: (u64, HardState),
-    buffered: (u64, HardState),
+    /// The state without the buffered records.
+    durable: RaftState,
+    /// The state with them.
+    buffered: RaftState,
     /// The highest known commit index.
     commit: u64,
     /// Space for the batch's header, then the buffered records.
@@ -157,7 +164,7 @@ impl<D: Disk> Journal<D> {
         let next_prepared = adopt_next(&disk, directory, next, config)?;
         let recovered = replayed.recovered;
         let link = replayed.link;
-        let tail = (recovered.last_index, recovered.hard);
+        let state = RaftState { last_index: recovered.last_index, hard: recovered.hard };
         let journal = Self {
             disk,
             directory,
@@ -166,8 +173,8 @@ impl<D: Disk> Journal<D> {
             name: segment_name(link.at.segment),
             segment_bytes: replayed.segment_bytes,
             link,
-            durable: tail,
-            buffered: tail,
+            durable: state,
+            buffered: state,
             commit: recovered.hard.commit,
             batch: vec![0; BATCH_HEAD],
             last_empty: replayed.last_empty,
@@ -209,22 +216,22 @@ impl<D: Disk> Journal<D> {
         // The hard state comes first: if the entries are split over several batches, none becomes
         // durable before its term.
         if let Some(mut hard) = hard {
-            let previous = self.buffered.1;
+            let previous = self.buffered.hard;
             assert!(hard.may_follow(previous), "{hard:?} after {previous:?}");
             // See the comment on `self.commit` below.
             hard.commit = hard.commit.min(self.commit);
             self.make_room(HARD_STATE_BYTES)?;
             encode_hard_state(hard, &mut self.batch);
-            self.buffered.1 = hard;
+            self.buffered.hard = hard;
         }
         for entry in entries {
-            let last = self.buffered.0;
+            let last = self.buffered.last_index;
             // An index below `last + 1` is valid: it replaces entries of an earlier leader (LOG-2).
             assert!(entry.index > 0, "replay refuses an entry 0");
             assert!(last == 0 || entry.index <= last + 1, "entry {} after {last}", entry.index);
             self.make_room(ENTRY_HEAD + entry.data.len())?;
             encode_entry(entry, &mut self.batch);
-            self.buffered.0 = entry.index;
+            self.buffered.last_index = entry.index;
             // `make_room` may write a batch, which contains the commit index. Update the index
             // after the call for this entry: the batch must not mark entries as committed that this
             // one replaces. Update it before the next call, which may write this entry: if this is
@@ -249,14 +256,14 @@ impl<D: Disk> Journal<D> {
     /// bug.
     pub fn append_copies(
         &mut self,
-        moved: &[CopiedValue],
+        copies: &[CopiedValue],
         locations: &mut Vec<EntryAt>,
     ) -> Result<(), LogError> {
         self.check_alive()?;
-        for moved in moved {
-            self.make_room(moved.record_bytes())?;
-            encode_moved(moved, &mut self.batch);
-            locations.push(self.location_of_last(moved.data.len()));
+        for copy in copies {
+            self.make_room(copy.record_bytes())?;
+            encode_moved(copy, &mut self.batch);
+            locations.push(self.location_of_last(copy.data.len()));
             self.tail.last_needed = self.link.at.segment;
         }
         Ok(())
@@ -307,8 +314,10 @@ impl<D: Disk> Journal<D> {
     pub fn discard_received(&mut self) -> Result<Option<u32>, LogError> {
         self.sync()?;
         let first = self.tail.last_needed + 1;
-        let point = self.points.first_in(first);
-        let Some(point) = point.filter(|_| self.tail.last_received >= first) else {
+        if self.tail.last_received < first {
+            return Ok(None);
+        }
+        let Some(point) = self.points.first_in(first) else {
             return Ok(None);
         };
         let (content, link) = self.short_segment(point.link);
@@ -321,8 +330,11 @@ impl<D: Disk> Journal<D> {
         self.poisoned = false;
         self.segments.retain(|segment| *segment <= first);
         self.points.end_at(point);
-        (self.name, self.segment_bytes) = (segment_name(first), SHORT_SEGMENT);
-        (self.link, self.last_empty, self.next_prepared) = (link, true, false);
+        self.name = segment_name(first);
+        self.segment_bytes = SHORT_SEGMENT;
+        self.link = link;
+        self.last_empty = true;
+        self.next_prepared = false;
         self.tail.last_received = 0;
         Ok(Some(first))
     }
@@ -333,7 +345,7 @@ impl<D: Disk> Journal<D> {
         let segment = link.at.segment;
         let mut content = vec![0; SHORT_SEGMENT as usize];
         encode_header(&mut content, self.directory, segment, SHORT_SEGMENT);
-        let (last_index, hard) = self.durable;
+        let RaftState { last_index, hard } = self.durable;
         let mut with_hard_state = vec![0; BATCH_HEAD];
         encode_hard_state(hard, &mut with_hard_state);
         for mut batch in [with_hard_state, vec![0; BATCH_HEAD]] {
@@ -384,8 +396,9 @@ impl<D: Disk> Journal<D> {
     pub fn idle_mark(&mut self) -> Result<(), LogError> {
         self.sync()?;
         if self.last_empty {
-            Ok(())
-        } else if self.fits(0) {
+            return Ok(());
+        }
+        if self.fits(0) {
             // The header alone is the mark: replay needs only a valid batch after the records.
             self.write_batch(true)
         } else {
@@ -462,7 +475,7 @@ impl<D: Disk> Journal<D> {
     /// decrease between calls. Replay also reads about `recent_bytes` of the journal before that,
     /// if available: entries that other members may need.
     pub fn position_for(&mut self, applied: u64, recent_bytes: u64) -> Position {
-        let end = ReplayPoint::new(self.link, self.durable);
+        let end = self.durable_point();
         // Replay can start at the end only if the state has every entry and no peer needs older
         // ones.
         let point = if recent_bytes == 0 && end.last_index <= applied {
@@ -494,14 +507,14 @@ impl<D: Disk> Journal<D> {
     pub fn install(&mut self, index: u64, hard: HardState) -> Result<Position, LogError> {
         self.idle_mark()?;
         assert!(self.buffered_bytes() == 0, "buffered records belong before the received state");
-        let previous = self.durable.1;
+        let previous = self.durable.hard;
         assert!(hard.may_follow(previous), "{hard:?} after {previous:?}");
         // The log jumps to `index` without a record. Only the returned position, which the
         // checkpoint stores, says so.
-        self.durable = (index, hard);
+        self.durable = RaftState { last_index: index, hard };
         self.buffered = self.durable;
         self.commit = self.commit.max(hard.commit);
-        let point = ReplayPoint::new(self.link, self.durable);
+        let point = self.durable_point();
         // Replay from an earlier point would lead to the old state.
         self.points = ReplayPoints::new(point);
         self.keep_received(point.link.at.segment);
@@ -515,11 +528,12 @@ impl<D: Disk> Journal<D> {
     /// `checkpoints` are the positions of the kept checkpoints. With fewer than two, nothing is
     /// freed: if the only checkpoint is corrupt, the whole journal is replayed.
     pub fn free(&mut self, checkpoints: &[Position]) -> Vec<u32> {
+        if checkpoints.len() < 2 {
+            return Vec::new();
+        }
         // Replay must also work from the older checkpoint, in case the newer one is corrupt.
         let oldest = checkpoints.iter().min_by_key(|position| position.point.link.at);
-        let Some(oldest) = oldest.filter(|_| checkpoints.len() > 1) else {
-            return Vec::new();
-        };
+        let oldest = oldest.expect("there are two checkpoints");
         assert!(oldest.point.link.at <= self.link.at, "the segment being written is not freed");
         self.points.begin_at(oldest.point);
         let is_needed = |segment: &u32| {
@@ -527,6 +541,12 @@ impl<D: Disk> Journal<D> {
                 || checkpoints.iter().any(|position| position.segments.contains(segment))
         };
         self.segments.extract_if(.., |segment| !is_needed(segment)).collect()
+    }
+
+    /// The replay point after the last durable batch.
+    fn durable_point(&self) -> ReplayPoint {
+        let RaftState { last_index, hard } = self.durable;
+        ReplayPoint { link: self.link, last_index, hard }
     }
 
     fn check_alive(&self) -> Result<(), LogError> {
@@ -557,7 +577,7 @@ impl<D: Disk> Journal<D> {
     /// Seals this segment durably, and continues in the next one, which has room for a record of
     /// `record_bytes` bytes (LOG-4).
     fn roll(&mut self, record_bytes: usize) -> Result<(), LogError> {
-        assert!(self.buffered_bytes() == 0, "what is gathered belongs to the old segment");
+        assert!(self.buffered_bytes() == 0, "buffered records belong to the old segment");
         assert!(self.segments.last() == Some(&self.link.at.segment), "segments are used in order");
         let next = self.link.at.segment + 1;
         // The seal must not refer to a missing segment.
@@ -587,7 +607,8 @@ impl<D: Disk> Journal<D> {
             let mut is_prepared = self.next_prepared;
             // Another member may accept longer requests than this one.
             while longest_batch(bytes) < record_bytes && bytes < self.config.segment_bytes {
-                (bytes, is_prepared) = (self.config.longer(bytes), false);
+                bytes = self.config.longer(bytes);
+                is_prepared = false;
             }
             if !is_prepared {
                 prepare_segment(disk, self.directory, next, bytes, self.batches())?;
@@ -600,15 +621,26 @@ impl<D: Disk> Journal<D> {
         prepared
     }
 
+    /// Writes the buffered batch, with space from the reserve if the disk is full (JOURNAL-2).
+    fn write_buffer(&self) -> Result<(), DiskError> {
+        let offset = u64::from(self.link.at.offset);
+        let write = || self.disk.write_at(&self.name, offset, &self.batch);
+        if planted!(TrustsAllocatedBlocks) {
+            return write();
+        }
+        // The free space that btrfs reports may not include recent allocations.
+        with_reserve(&self.disk, 0, write)
+    }
+
     /// Writes and syncs the buffered batch; `empty` becomes `last_empty`.
     fn write_batch(&mut self, empty: bool) -> Result<(), LogError> {
         assert!(!self.poisoned, "JOURNAL-2: nothing is written after a failure");
         // A replay point describes the journal before this batch, hence `durable`.
-        self.points.offer(ReplayPoint::new(self.link, self.durable));
+        self.points.offer(self.durable_point());
         let Link { at, chain, synced } = self.link;
         let checksum = BatchChecksum::new(self.directory, at.segment);
         // The commit index may refer to entries that are not buffered yet.
-        let commit = self.commit.min(self.buffered.0);
+        let commit = self.commit.min(self.buffered.last_index);
         let crc = checksum.close(&mut self.batch, at.offset, chain, commit, synced);
         assert!(
             at.offset as usize + self.batch.len() <= self.segment_bytes as usize,
@@ -624,9 +656,7 @@ impl<D: Disk> Journal<D> {
         // JOURNAL-2: an early return leaves the flag set. A failed sync is never retried, because
         // the kernel may have dropped the pages and would then report success.
         self.poisoned = true;
-        // The free space that btrfs reports may not include recent allocations.
-        let write = || self.disk.write_at(&self.name, u64::from(at.offset), &self.batch);
-        if planted!(TrustsAllocatedBlocks) { write() } else { with_reserve(&self.disk, 0, write) }?;
+        self.write_buffer()?;
         // A seal is always synced, so only one segment is in flight.
         if empty || !self.defers_syncs {
             self.disk.sync(&self.name)?;

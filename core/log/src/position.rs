@@ -53,9 +53,7 @@ impl Link {
     /// The link of a batch that follows no other one.
     pub(crate) fn first(segment: u32, offset: u32) -> Self {
         let at = EntryAt { segment, offset };
-        let chain = 0;
-        let synced = at;
-        Self { at, chain, synced }
+        Self { at, chain: 0, synced: at }
     }
     /// Moves past a batch of `bytes` bytes with the checksum `crc`.
     pub(crate) fn advance(&mut self, bytes: usize, crc: u32) {
@@ -82,12 +80,6 @@ pub(crate) struct ReplayPoint {
     pub(crate) hard: HardState,
 }
 
-impl ReplayPoint {
-    pub(crate) fn new(link: Link, (last_index, hard): (u64, HardState)) -> Self {
-        Self { link, last_index, hard }
-    }
-}
-
 /// A boundary between two batches from which the journal can be replayed.
 ///
 /// Returned by [`crate::Journal::position_for`], stored in a checkpoint, and passed to
@@ -108,7 +100,7 @@ impl Position {
     /// The start of an empty journal whose first entry follows a state at `index`.
     pub fn after(index: u64, hard: HardState) -> Self {
         Self {
-            point: ReplayPoint::new(Link::first(1, SEGMENT_HEAD), (index, hard)),
+            point: ReplayPoint { link: Link::first(1, SEGMENT_HEAD), last_index: index, hard },
             segments: Vec::new(),
         }
     }
@@ -160,7 +152,7 @@ impl Position {
         let count = fields.u32()?;
         // `count` is not trusted: nothing is allocated in advance, and reading stops at the end.
         let segments = (0..count).map(|_| fields.u32()).collect::<Option<Vec<_>>>()?;
-        let point = ReplayPoint::new(link, (last_index, hard));
+        let point = ReplayPoint { link, last_index, hard };
         // Replay asserts the alignment, and adds to these numbers without further checks.
         let is_good = is_batch_start(link.at)
             && link.at.segment < MAX_SEGMENT

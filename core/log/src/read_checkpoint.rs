@@ -202,21 +202,21 @@ impl<D: Disk> CheckpointReader<D> {
     fn next_block(&mut self) -> Result<(BlockKind, Bytes), LogError> {
         let start = self.next_bytes(BLOCK_HEAD)?;
         let mut fields = Fields(&start);
-        let (Some(crc), Some(length), Some(kind)) = (fields.u32(), fields.u32(), fields.u32())
-        else {
-            return Err(self.corrupt("the file ends before its footer"));
-        };
+        let truncated = || self.corrupt("the file ends before its footer");
+        let crc = fields.u32().ok_or_else(truncated)?;
+        let length = fields.u32().ok_or_else(truncated)?;
+        let kind = fields.u32().ok_or_else(truncated)?;
         let bytes = BLOCK_HEAD + length as usize;
         // The length is not verified yet. Check it before it decides how much is read.
         if self.offset + bytes as u64 > self.length {
             return Err(self.corrupt("a block is longer than the file"));
         }
         let block = self.next_bytes(bytes)?;
-        let kind = BlockKind::decode(kind);
-        let good = block.len() == bytes
+        let is_intact = block.len() == bytes
             && block_crc(self.directory, self.head.index, self.blocks, &block[4..]) == crc;
-        let Some(kind) = kind.filter(|_| good) else {
-            return Err(self.corrupt("block checksum mismatch"));
+        let kind = match BlockKind::decode(kind) {
+            Some(kind) if is_intact => kind,
+            _ => return Err(self.corrupt("block checksum mismatch")),
         };
         self.offset += bytes as u64;
         self.blocks += 1;

@@ -194,13 +194,14 @@ fn check_no_later_batch<D: Disk>(
         // Its header is not checked: the file may be unfinished.
         let length = u32::try_from(disk.len(&name)?).unwrap_or(u32::MAX);
         let next = Link::first(later, SEGMENT_HEAD);
-        let scan = BatchReader::new(disk, &name, directory, length, next).scan(SEGMENT_HEAD)?;
-        if let Some(good) = scan.batch
-            && !planted!(CorruptTreatedAsTorn)
-        {
+        let mut scan = BatchReader::new(disk, &name, directory, length, next).scan(SEGMENT_HEAD)?;
+        if planted!(CorruptTreatedAsTorn) {
+            scan.batch = None;
+        }
+        if let Some(good) = scan.batch {
             return Err(unsealed(link, later, good));
         }
-        // LOG-6. What looks like a torn batch may be a corrupt seal.
+        // What looks like a torn batch may be a corrupt seal (LOG-6).
         if let Some(block) = scan.bad_blocks.first()
             && (is_torn || scan.nonzero_end.is_some())
         {
@@ -277,7 +278,8 @@ impl ReplayState {
         let mut batches = BatchReader::new(disk, &name, directory, segment_bytes, *link);
         loop {
             // Capture the state before the batch: a later replay may start here.
-            let point = ReplayPoint::new(batches.link, (self.last_index, self.hard));
+            let point =
+                ReplayPoint { link: batches.link, last_index: self.last_index, hard: self.hard };
             match batches.step()? {
                 NextBatch::Batch(batch) => {
                     self.points.offer(point);

@@ -286,16 +286,16 @@ fn prepare<D: Disk>(
 ) -> Result<bool, DiskError> {
     let mut spare_files = spares(disk, segment_bytes)?;
     // In this order: a spare beyond the minimum, free space, and only then the reserve (RESERVE-2).
-    let extra = (spare_files.len() > min_spares).then(|| spare_files.pop()).flatten();
+    let extra = if spare_files.len() > min_spares { spare_files.pop() } else { None };
     let is_recycled = extra.is_some();
     let (spare, had_room) = match extra {
         Some(spare) => (spare, true),
         None => match add_spare(disk, segment_bytes) {
             Ok(spare) => (spare, true),
-            Err(error) => match spare_files.pop().filter(|_| error.kind == DiskErrorKind::Full) {
-                Some(spare) => (spare, false),
-                None => return Err(error),
-            },
+            Err(error) if error.kind == DiskErrorKind::Full => {
+                (spare_files.pop().ok_or(error)?, false)
+            }
+            Err(error) => return Err(error),
         },
     };
     // The file gets a segment's name only when it is complete and durable (LOG-4).
@@ -342,7 +342,10 @@ pub(crate) fn with_reserve<D: Disk, T>(
 /// Fails with [`DiskErrorKind::Full`] if less than `bytes` is free, and the journal or the spares
 /// are copy-on-write.
 pub(crate) fn check_overwrite<D: Disk>(disk: &D, bytes: u64) -> Result<(), DiskError> {
-    if disk.free_bytes().is_none_or(|free| free >= bytes) || planted!(TrustsAllocatedBlocks) {
+    if disk.free_bytes().is_none_or(|free| free >= bytes) {
+        return Ok(());
+    }
+    if planted!(TrustsAllocatedBlocks) {
         return Ok(());
     }
     let newest = list_segments(disk)?.into_iter().rev().take(2).map(segment_name);

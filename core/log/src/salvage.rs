@@ -50,7 +50,7 @@ pub(crate) fn salvage<D: Disk>(
             return Ok(None);
         };
         // SALVAGE-1: forget what was read so far. The corrupt part may have a newer term or vote.
-        from.point = ReplayPoint::new(link, (0, HardState::default()));
+        from.point = ReplayPoint { link, last_index: 0, hard: HardState::default() };
     }
 }
 

@@ -96,8 +96,7 @@ pub fn scan<D: Disk>(disk: &D) -> Result<Option<Remains>, LogError> {
     }
     let from = checkpoints.last().map_or_else(Position::beginning, |head| head.position.clone());
     let runs = Vec::from([Run::default()]);
-    let copies = Vec::new();
-    let remains = Remains { directory, identity, checkpoints, runs, copies, damage };
+    let remains = Remains { directory, identity, checkpoints, runs, copies: Vec::new(), damage };
     let mut scanner = Scanner { disk, remains, link: from.point.link };
     let segments = list_segments(disk)?;
     for segment in segments.iter().filter(|segment| **segment >= from.segment()) {
@@ -127,8 +126,10 @@ pub fn directory_id<D: Disk>(disk: &D) -> Result<Option<DirectoryId>, DiskError>
         let mut header = [0; SEGMENT_HEAD as usize];
         if if_readable(disk.read_at(&name, 0, &mut header))?.is_some()
             && header[crc_at..].starts_with(&crc32c(&header[..crc_at]).to_le_bytes())
-            && !planted!(NeedsIdentityFile)
         {
+            if planted!(NeedsIdentityFile) {
+                continue;
+            }
             return Ok(header[id_at..].first_chunk().copied().map(DirectoryId));
         }
     }
@@ -166,7 +167,8 @@ impl<D: Disk> Scanner<'_, D> {
         while self.link.at.segment <= segment {
             if let Some(batch) = if_readable(reader.batch_at(offset))?.flatten() {
                 self.read_batch(&batch, segment, &name)?;
-                (offset, is_used) = (offset + batch.bytes.len() as u32, true);
+                offset += batch.bytes.len() as u32;
+                is_used = true;
                 continue;
             }
             let rest = reader.scan(offset)?;
@@ -175,8 +177,9 @@ impl<D: Disk> Scanner<'_, D> {
                 let hides_batch = rest.bad_blocks.first().is_some_and(|block| {
                     rest.nonzero_end.is_some() || block.start < offset + seal_bytes()
                 });
-                let corrupt = Corrupt::unreadable(&name[..], offset.into());
-                self.remains.damage.extend((hides_batch && is_used).then_some(corrupt));
+                if hides_batch && is_used {
+                    self.remains.damage.push(Corrupt::unreadable(&name[..], offset.into()));
+                }
                 break;
             };
             offset = next.max(offset + BATCH_ALIGN as u32);
@@ -194,7 +197,8 @@ impl<D: Disk> Scanner<'_, D> {
         if (head.previous, head.synced) != (self.link.chain, self.link.synced) {
             let file = segment_name(end.segment);
             self.remains.damage.push(Corrupt::new(file, end.offset.into(), "an invalid batch"));
-            // REMAINS-1. An idle mark or a seal is too short for an entry.
+            // A gap may hide entries, so it ends the run (REMAINS-1), unless it is as short as an
+            // idle mark or a seal.
             let gap = head.synced.offset.checked_sub(end.offset);
             if head.synced.segment != end.segment || gap.is_none_or(|gap| gap > seal_bytes()) {
                 self.begin_run();
@@ -231,7 +235,7 @@ impl<D: Disk> Scanner<'_, D> {
         let previous = self.run().entries.last().map(|last| last.index);
         let is_next = previous.is_some_and(|previous| previous + 1 == entry.index);
         if !is_next {
-            // LOG-2.
+            // This entry replaces all earlier ones from its index on (LOG-2).
             for run in &mut self.remains.runs {
                 run.entries.truncate(run.entries.partition_point(|old| old.index < entry.index));
             }

@@ -115,15 +115,18 @@ pub(crate) fn fill_segment<D: Disk>(
     directory: DirectoryId,
     number: u32,
     segment_bytes: u32,
-    writes_zeros: bool,
+    mut writes_zeros: bool,
 ) -> Result<(), DiskError> {
     assert!(number > 0, "a segment 0 would not be listed");
     assert!(longest_batch(segment_bytes) > 0, "a segment has space for a batch");
+    if planted!(AcceptsOldBatches) {
+        writes_zeros = false;
+    }
     // Replay relies on zeros after the last batch, and a recycled file still has old batches.
     // Writing all blocks now also means that later syncs need not update the file's metadata.
     let mut zeros = vec![0; ZEROS.min(segment_bytes) as usize];
     let mut offset = 0;
-    while writes_zeros && offset < segment_bytes && !planted!(AcceptsOldBatches) {
+    while writes_zeros && offset < segment_bytes {
         let count = zeros.len().min((segment_bytes - offset) as usize);
         disk.write_at(name, u64::from(offset), &zeros[..count])?;
         offset += u32::try_from(count).expect("no longer than the segment");

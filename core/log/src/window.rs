@@ -65,7 +65,8 @@ impl<D: Disk> Window<D> {
         let mut chunk = vec![0; count.min(left)];
         let read = self.disk.read_at(&self.name, offset, &mut chunk)?;
         chunk.truncate(read);
-        (self.start, self.chunk) = (offset, chunk.into());
+        self.start = offset;
+        self.chunk = chunk.into();
         Ok(())
     }
 

@@ -62,9 +62,13 @@ impl Store {
         // The batch has the next revision, but the store advances only if something is written.
         let mut batch = self.begin(command.wall, command.time, position);
         // Permissions may have changed since the command was proposed.
-        let step = match self.permit(&command.requester, &command.operation) {
-            Err(refusal) if !planted!(SkipsPermissionCheck) => Err(refusal.into()),
-            _ => self.perform(command.operation, &mut batch, values)?,
+        let mut permission = self.permit(&command.requester, &command.operation);
+        if planted!(SkipsPermissionCheck) {
+            permission = Ok(());
+        }
+        let step = match permission {
+            Ok(()) => self.perform(command.operation, &mut batch, values)?,
+            Err(refusal) => Err(refusal.into()),
         };
         let result = match step {
             Ok(Execution::Run(remainder)) => {
@@ -241,8 +245,7 @@ impl Store {
 
     fn grant(&mut self, id: i64, ttl_s: i64) -> Result<Reply, Refusal> {
         // The lease's time runs on the leader. The store learns of its end only if that is logged.
-        let ends = None;
-        if !self.add_lease(LeaseTime { id, ttl_s, ends }) {
+        if !self.add_lease(LeaseTime { id, ttl_s, ends: None }) {
             return Err(Refusal::LeaseExists { id });
         }
         Ok(Reply::LeaseGranted { id, ttl_s })

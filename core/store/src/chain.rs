@@ -288,8 +288,7 @@ impl<V: Versioned> Chain<V> {
     }
 
     pub(crate) fn push(&mut self, version: V) {
-        // CHAIN-1
-        assert!(self.newest.revision() < version.revision(), "versions of a key rise");
+        assert!(self.newest.revision() < version.revision(), "CHAIN-1: versions of a key rise");
         let previous = core::mem::replace(&mut self.newest, version);
         let older = self.older.get_or_insert_default();
         if older.len() == older.capacity() {
@@ -361,7 +360,7 @@ impl<V: Versioned> Chain<V> {
             let start = older.partition_point(|version| version.revision() <= after);
             older.range(start..)
         });
-        let newest = core::iter::once(&self.newest).filter(move |v| v.revision() > after);
+        let newest = core::iter::once(&self.newest).filter(move |newest| newest.revision() > after);
         let rest = older.into_iter().flatten().chain(newest);
         rest.take_while(move |version| version.revision() <= last)
     }
@@ -384,19 +383,17 @@ impl<V: Versioned> Chain<V> {
     /// may still start there.
     pub(crate) fn compact(&mut self, compacted: Revision, mut dropped: impl FnMut(&V)) -> bool {
         if let Some(older) = self.older.as_deref_mut() {
-            // If the newest version is at or before `compacted`, it is the one that stays, and all
-            // older ones go.
-            let newest_counts = usize::from(self.newest.revision() <= compacted);
             let visible = older.partition_point(|version| version.revision() <= compacted);
-            // The last version at or before `compacted` stays, in `older` or as the newest.
-            let mut removed_count = (visible + newest_counts).saturating_sub(1).min(visible);
-            let oldest_visible =
-                older.get(removed_count).filter(|_| newest_counts == 0 && removed_count < visible);
-            // Unless it is an old tombstone: reads find nothing with or without it.
-            removed_count += usize::from(
-                oldest_visible
-                    .is_some_and(|last| last.is_tombstone() && last.revision() < compacted),
-            );
+            let mut removed_count = visible;
+            // The last version at or before `compacted` stays. It may be the newest one.
+            if self.newest.revision() > compacted && visible > 0 {
+                let last = &older[visible - 1];
+                // An old tombstone is not needed: reads find nothing with or without it.
+                let is_old_tombstone = last.is_tombstone() && last.revision() < compacted;
+                if !is_old_tombstone {
+                    removed_count -= 1;
+                }
+            }
             assert!(removed_count <= visible, "newer versions than `compacted` stay");
             older.drain(..removed_count).for_each(|version| dropped(&version));
             if older.is_empty() {

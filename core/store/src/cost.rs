@@ -167,10 +167,12 @@ impl<'a> Walk<'a> {
     fn range(&mut self, request: &Range) -> u64 {
         self.access(&Access::of_range(request));
         // A refused range and a count return no keys.
-        let revision = self.store.resolve_revision(request.revision).ok();
-        let Some(revision) = revision.filter(|_| !request.count_only && !self.is_over()) else {
+        let Ok(revision) = self.store.resolve_revision(request.revision) else {
             return 0;
         };
+        if request.count_only || self.is_over() {
+            return 0;
+        }
         let range = &request.range;
         let keys_only = request.keys_only;
         let limit = usize::try_from(request.limit).ok();
@@ -230,8 +232,10 @@ impl<'a> Walk<'a> {
         self.steps += put_bytes / ROW_BYTES;
         // No value is read here: the index has their lengths.
         for (_, version) in self.store.visit(access.range, revision) {
-            let version = version.filter(|_| access.reads_values);
-            let value_bytes = version.map_or(0, |version| version.value.len());
+            let value_bytes = match version {
+                Some(version) if access.reads_values => version.value.len(),
+                _ => 0,
+            };
             self.steps += 1 + (value_bytes / VALUE_BYTES_PER_STEP) as u64;
         }
         // One pass over the whole store is always allowed: a single range may need that.

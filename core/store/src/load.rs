@@ -187,8 +187,8 @@ impl Loader {
         if planted!(RevisionOfKeys) {
             let keys = &self.store.keys;
             let changes = self.store.history.range(0);
-            let alive =
-                changes.filter(|change| keys.get(&change.key).is_some_and(|c| c.live().is_some()));
+            let alive = changes
+                .filter(|change| keys.get(&change.key).is_some_and(|chain| chain.live().is_some()));
             let newest = alive.map(|change| change.revision).max();
             self.store.revision = newest.unwrap_or(Revision::FIRST);
         }
@@ -222,9 +222,9 @@ impl Loader {
         for version in chain.iter() {
             store.count(&key, version);
         }
-        let bounds = (store.oldest(), store.revision);
+        let oldest = store.oldest();
         for (version, revision) in chain.obsolete() {
-            self.obsolete.add(revision, version.quota_bytes(&key), bounds);
+            self.obsolete.add(revision, version.quota_bytes(&key), oldest, store.revision);
         }
         if let Some(live) = chain.live() {
             store.live_memory += live.memory_bytes(&key);
@@ -252,9 +252,9 @@ impl Loader {
         let versions = chain.iter().count() as u64;
         store.live_bytes += versions * dir_bytes(&path);
         store.memory += versions * node_memory_bytes(&path);
-        let bounds = (store.oldest(), store.revision);
+        let oldest = store.oldest();
         for (_, revision) in chain.obsolete() {
-            self.obsolete.add(revision, dir_bytes(&path), bounds);
+            self.obsolete.add(revision, dir_bytes(&path), oldest, store.revision);
         }
         if let Some(live) = chain.live() {
             store.live_memory += node_memory_bytes(&path);
@@ -275,12 +275,14 @@ impl Loader {
         if !(-1..=revision.to_wire()).contains(&compacted) {
             return Err(DecodeError::Bad("compacted revision"));
         }
-        (self.store.revision, self.store.compacted) = (revision, compacted);
+        self.store.revision = revision;
+        self.store.compacted = compacted;
         // The loader drops compacted versions, so nothing older can be read.
         self.store.unpurged = self.store.oldest();
         // Checkpoints of older clusters lack this field.
         self.store.written = last_number(read)?;
-        (self.history, self.has_head) = (Changes::of(&self.store), true);
+        self.history = Changes::of(&self.store);
+        self.has_head = true;
         Ok(())
     }
 
@@ -296,7 +298,9 @@ impl Loader {
             }
             self.timed = at;
         }
-        self.clock_times.extend((!self.is_digest_only).then_some(row));
+        if !self.is_digest_only {
+            self.clock_times.push(row);
+        }
         Ok(())
     }
 
@@ -371,7 +375,8 @@ fn versions<V: Versioned>(
         if revision > head.revision {
             return Err(DecodeError::Bad("revision of a version"));
         }
-        // CHANGE-2. A version from before the compaction can be read, but not watched.
+        // Only versions since the compaction get a change (CHANGE-2). An older one can be read, but
+        // not watched.
         if let Some(history) = &mut history
             && revision >= head.oldest()
         {
@@ -497,5 +502,8 @@ fn decode_deadline(read: &mut Read) -> Result<Deadline, DecodeError> {
 
 /// The number at the end of a row, which may be missing.
 fn last_number(read: &mut Read) -> Result<Option<u64>, DecodeError> {
-    (!read.is_empty()).then(|| read.u64()).transpose()
+    if read.is_empty() {
+        return Ok(None);
+    }
+    read.u64().map(Some)
 }

@@ -65,7 +65,8 @@ impl LiveCount {
     }
 
     fn add(&mut self, other: Self) {
-        (self.keys, self.since) = (self.keys + other.keys, self.since.max(other.since));
+        self.keys += other.keys;
+        self.since = self.since.max(other.since);
     }
 
     /// Takes the keys of the second part of a split, and returns their count.
@@ -75,7 +76,10 @@ impl LiveCount {
     }
 
     fn at(self, revision: Revision) -> Option<usize> {
-        (self.since <= revision || planted!(CountsLatestKeys)).then_some(self.keys)
+        if planted!(CountsLatestKeys) {
+            return Some(self.keys);
+        }
+        (self.since <= revision).then_some(self.keys)
     }
 }
 
@@ -275,7 +279,8 @@ impl<V: Lifetime> KeyMap<V> {
     }
 
     /// As [`Self::range`], but block by block, each with its revision (MAP-2).
-    pub(crate) fn blocks(&self, (start, end): Bounds<'_>) -> Blocks<'_, V> {
+    pub(crate) fn blocks(&self, bounds: Bounds<'_>) -> Blocks<'_, V> {
+        let (start, end) = bounds;
         // `find` returns where a missing key would be, which is a valid bound, too.
         let before = |key| self.find(key).unwrap_or_else(|slot| slot);
         let after = |key| self.find(key).map_or_else(|slot| slot, Slot::successor);
@@ -316,16 +321,19 @@ impl<V: Lifetime> KeyMap<V> {
             }
             steps += 1;
             let covers_group = (from.block, from.at) == (0, 0) && from.group < blocks.to.group;
-            if let Some(keys) = group.live.at(revision).filter(|_| covers_group) {
-                (count, blocks.from.group) = (count + keys, from.group + 1);
+            if covers_group && let Some(keys) = group.live.at(revision) {
+                count += keys;
+                blocks.from.group = from.group + 1;
                 continue;
             }
             let (entries, _) = blocks.next().expect("the range has not ended");
             let covers_block = entries.len() == block.keys.entries.len();
-            count += block.live.at(revision).filter(|_| covers_block).unwrap_or_else(|| {
-                steps += entries.len();
-                entries.iter().filter(|(_, value)| value.was_live(revision)).count()
-            });
+            if covers_block && let Some(keys) = block.live.at(revision) {
+                count += keys;
+                continue;
+            }
+            steps += entries.len();
+            count += entries.iter().filter(|(_, value)| value.was_live(revision)).count();
         }
         (count, None)
     }

@@ -31,13 +31,13 @@ impl Membership {
 
     /// Ids of the voting members.
     pub fn voters(&self) -> impl Iterator<Item = u64> + '_ {
-        let voting = self.members.values().filter(|m| m.role == Role::Voter);
+        let voting = self.members.values().filter(|member| member.role == Role::Voter);
         voting.map(|member| member.id)
     }
 
     /// Ids of the members that do not vote.
     pub fn learners(&self) -> impl Iterator<Item = u64> + '_ {
-        let learners = self.members.values().filter(|m| m.role != Role::Voter);
+        let learners = self.members.values().filter(|member| member.role != Role::Voter);
         learners.map(|member| member.id)
     }
 
@@ -70,7 +70,11 @@ impl Membership {
         if let Some(voter) = namesake.filter(|member| member.role.is_voting()) {
             return Ok(Some(voter.id));
         }
-        if size.removed_names.contains(name) && !planted!(ReadmitsRemovedName) {
+        let mut is_removed = size.removed_names.contains(name);
+        if planted!(ReadmitsRemovedName) {
+            is_removed = false;
+        }
+        if is_removed {
             return Err(Refusal::NameRemoved);
         }
         if self.count_voting() < size.voters {
@@ -98,7 +102,7 @@ impl Membership {
             MemberChange::Remove => {
                 let MemberInfo { name, role, .. } = self.remove_member(id, alarms)?;
                 let is_barred = !name.is_empty() && role != Role::Replica;
-                if let Some(size) = self.size.as_mut().filter(|_| is_barred) {
+                if is_barred && let Some(size) = &mut self.size {
                     size.removed_names.insert(name);
                 }
                 Ok(())
@@ -112,7 +116,10 @@ impl Membership {
             }
             MemberChange::Promote => {
                 let member = self.known_member(id)?;
-                let is_replica = member.role == Role::Replica && !planted!(PromotesReplica);
+                let mut is_replica = member.role == Role::Replica;
+                if planted!(PromotesReplica) {
+                    is_replica = false;
+                }
                 if member.role == Role::Voter || is_replica {
                     return Err(Refusal::NotLearner);
                 }
@@ -137,7 +144,9 @@ impl Membership {
                 // Refuse a start from another directory, or from an older copy of this one (promise
                 // P7).
                 member.storage.check(&storage)?;
-                (member.name, member.client_urls, member.storage) = (name, client_urls, storage);
+                member.name = name;
+                member.client_urls = client_urls;
+                member.storage = storage;
                 Ok(())
             }
             MemberChange::Announce { peer_urls } => self.announce(id, peer_urls),
@@ -177,7 +186,8 @@ impl Membership {
 
     fn announce(&mut self, id: u64, peer_urls: Vec<String>) -> Result<(), Refusal> {
         self.known_member(id)?;
-        // MEMBERSHIP-2. A refusal would block two members that have swapped their addresses.
+        // Other members lose these URLs (MEMBERSHIP-2). A refusal would block two members that have
+        // swapped their addresses.
         for member in self.members.values_mut() {
             member.peer_urls.retain(|url| !peer_urls.contains(url));
         }
@@ -225,7 +235,7 @@ impl Membership {
 
     /// Number of members that vote, or will once they have caught up.
     fn count_voting(&self) -> u32 {
-        let voting = self.members.values().filter(|m| m.role.is_voting());
+        let voting = self.members.values().filter(|member| member.role.is_voting());
         u32::try_from(voting.count()).unwrap_or(u32::MAX)
     }
 
@@ -241,7 +251,7 @@ impl Membership {
         }
         self.check_peer_urls(id, &peer_urls)?;
         // Joining members do not count: they are learners only until they have caught up.
-        let learners = self.members.values().filter(|m| m.role == Role::Learner);
+        let learners = self.members.values().filter(|member| member.role == Role::Learner);
         if role == Role::Learner && learners.count() >= max_learners as usize {
             return Err(Refusal::TooManyLearners);
         }

@@ -65,9 +65,11 @@ impl Wire for Mirror {
         let source = read.u64()?;
         let complete_at = read.revision()?;
         let ended_at = read.revision()?;
-        let (is_frozen, flags @ 0..4) = (read.bool()?, read.u8()?) else {
+        let is_frozen = read.bool()?;
+        let flags = read.u8()?;
+        if flags > 0b11 {
             return Err(DecodeError::Bad("mirror"));
-        };
+        }
         // Rows without an attempt end here.
         let (attempt, copied_to, has_paused_ttls) = if read.is_empty() {
             (0, Revision::ZERO, false)

@@ -71,7 +71,8 @@ impl LoadedObsolete {
         &mut self,
         revision: Revision,
         bytes: u64,
-        (oldest, latest): (Revision, Revision),
+        oldest: Revision,
+        latest: Revision,
     ) {
         let period = 1 + (latest.get() - oldest.get()) / LOADED_MARKS;
         let number = revision.get().div_ceil(period);
@@ -80,7 +81,8 @@ impl LoadedObsolete {
             self.0.resize(position + 1, (Revision::ZERO, 0));
         }
         let (end, sum) = &mut self.0[position];
-        (*end, *sum) = (Revision::new(number * period).min(latest).max(*end), *sum + bytes);
+        *end = Revision::new(number * period).min(latest).max(*end);
+        *sum += bytes;
     }
 
     pub(crate) fn finish(self) -> Obsolete {

@@ -18,7 +18,7 @@ impl Rights {
     fn may_txn(&self, txn: &Txn) -> bool {
         // Both branches, so that the result does not depend on what the comparisons find.
         let mut ops = txn.success.iter().chain(&txn.failure);
-        txn.compare.iter().all(|c| self.may_read(&c.range))
+        txn.compare.iter().all(|compare| self.may_read(&compare.range))
             && ops.all(|op| match op {
                 Op::Range(range) => self.may_read(&range.range),
                 Op::Put(put) => self.may_put(put),
@@ -48,8 +48,10 @@ impl Store {
         requester: &Requester,
         range: &KeyRange,
     ) -> Result<(), crate::Refusal> {
-        let may = self.auth.rights(requester)?.may_read(range);
-        may.then_some(()).ok_or(Refusal::Denied.into())
+        if !self.auth.rights(requester)?.may_read(range) {
+            return Err(Refusal::Denied.into());
+        }
+        Ok(())
     }
 
     /// Checks whether `requester` may run a read-only txn.
@@ -57,8 +59,10 @@ impl Store {
     /// # Errors
     /// As [`Self::permit`].
     pub fn permit_read_txn(&self, requester: &Requester, txn: &Txn) -> Result<(), crate::Refusal> {
-        let may = self.auth.rights(requester)?.may_txn(txn);
-        may.then_some(()).ok_or(Refusal::Denied.into())
+        if !self.auth.rights(requester)?.may_txn(txn) {
+            return Err(Refusal::Denied.into());
+        }
+        Ok(())
     }
 
     /// Checks whether `requester` may run a command.

@@ -147,7 +147,8 @@ impl Store {
     pub fn retained_versions(
         &self,
         after: &mut Option<(Key, Revision)>,
-        (oldest, last): (Revision, Revision),
+        oldest: Revision,
+        last: Revision,
         max: usize,
         out: &mut dyn FnMut(&Key, &KeyVersion, bool),
     ) -> bool {
@@ -449,9 +450,9 @@ mod tests {
         store.compacted = 5;
         let mut keys = Vec::new();
         let mut after = None;
-        let bounds = (Revision::new(5), Revision::new(5));
+        let revision = Revision::new(5);
         let mut step = |store: &Store| {
-            store.retained_versions(&mut after, bounds, 1, &mut |key, _, _| {
+            store.retained_versions(&mut after, revision, revision, 1, &mut |key, _, _| {
                 keys.push(key.clone());
             })
         };

@@ -291,7 +291,8 @@ mod tests {
         for key in 0..KEYS {
             let key = range(&format!("/{:03}/{key:05}", key % 200), "");
             let (received, visited) = received(&store, &key, from);
-            (events, cost) = (events + received.len(), cost + visited);
+            events += received.len();
+            cost += visited;
         }
         assert_eq!(events, CHANGES - KEYS);
         assert!(cost <= 2 * KEYS + 2 * events, "{cost} for single keys");
@@ -301,7 +302,8 @@ mod tests {
         for group in 0..200 {
             let (received, visited) =
                 received(&store, &range(&format!("/{group:03}/"), &format!("/{group:03}0")), from);
-            (events, cost) = (events + received.len(), cost + visited);
+            events += received.len();
+            cost += visited;
         }
         assert_eq!(events, CHANGES - KEYS);
         assert!(cost <= 4 * CHANGES, "{cost} for prefixes");

@@ -107,9 +107,11 @@ impl ReplicatedState {
 
     /// Neither an alarm nor a mirror refuses a change of the members.
     fn change_members(&mut self, command: Command) -> Result<(), Refusal> {
-        if !planted!(SkipsPermissionCheck) {
-            self.store.permit(&command.requester, &command.operation)?;
+        let mut permission = self.store.permit(&command.requester, &command.operation);
+        if planted!(SkipsPermissionCheck) {
+            permission = Ok(());
         }
+        permission?;
         let Operation::Member { id, change } = command.operation else {
             unreachable!("the store applies all other commands");
         };

@@ -132,6 +132,20 @@ impl Default for Store {
     }
 }
 
+/// The `createdIndex` and `modifiedIndex` of a v2 directory.
+#[derive(Clone, Copy)]
+pub(crate) struct DirIndexes {
+    pub(crate) created: Revision,
+    pub(crate) modified: Revision,
+}
+
+impl DirIndexes {
+    /// For a directory that has not changed since its creation.
+    pub(crate) fn created_at(revision: Revision) -> Self {
+        Self { created: revision, modified: revision }
+    }
+}
+
 /// The writes of one command. They share a revision and are ordered by `sub`.
 #[derive(Debug)]
 pub(crate) struct WriteBatch {
@@ -260,8 +274,10 @@ impl Store {
 
     /// The earliest v2 deadline, if [`Self::is_time_running`].
     pub fn next_deadline(&self) -> Option<ClusterTime> {
-        let first = self.deadlines.first().filter(|_| self.is_time_running());
-        first.map(|(at, ..)| *at)
+        if !self.is_time_running() {
+            return None;
+        }
+        self.deadlines.first().map(|(at, ..)| *at)
     }
 
     /// Number of keys, including deleted ones still in history.
@@ -354,7 +370,9 @@ impl Store {
 
     pub(crate) fn replace_totals(&mut self, new: Totals) -> Totals {
         let old = self.totals();
-        (self.revision, self.digest, self.written) = (new.revision, new.digest, new.written);
+        self.revision = new.revision;
+        self.digest = new.digest;
+        self.written = new.written;
         old
     }
 
@@ -392,7 +410,8 @@ impl Store {
         };
         self.write_key(key, version, |version, previous| {
             if !new.resets_creation {
-                (version.create, version.count) = (previous.create, previous.count + 1);
+                version.create = previous.create;
+                version.count = previous.count + 1;
             }
         });
     }
@@ -466,12 +485,20 @@ impl Store {
         batch: &mut WriteBatch,
         path: &Key,
         v2_event: V2Event,
-        times: (Revision, Revision),
+        indexes: DirIndexes,
         deadline: Option<Deadline>,
     ) {
         assert!(!path.is_empty(), "the root has no entry");
-        let deadline = deadline.map(Box::new);
-        self.write_dir(batch, path, (v2_event, false), times, deadline);
+        let version = DirVersion {
+            revision: batch.revision,
+            sub: self.record(batch, KeyKind::Dir, path),
+            v2_event,
+            tombstone: false,
+            created: indexes.created,
+            modified: indexes.modified,
+            deadline: deadline.map(Box::new),
+        };
+        self.write_dir(path, version);
     }
 
     /// Writes a tombstone, even if the directory had no entry.
@@ -480,21 +507,22 @@ impl Store {
         batch: &mut WriteBatch,
         path: &Key,
         v2_event: V2Event,
-        times: (Revision, Revision),
+        indexes: DirIndexes,
     ) {
-        self.write_dir(batch, path, (v2_event, true), times, None);
+        let version = DirVersion {
+            revision: batch.revision,
+            sub: self.record(batch, KeyKind::Dir, path),
+            v2_event,
+            tombstone: true,
+            created: indexes.created,
+            modified: indexes.modified,
+            deadline: None,
+        };
+        self.write_dir(path, version);
     }
 
-    fn write_dir(
-        &mut self,
-        batch: &mut WriteBatch,
-        path: &Key,
-        (v2_event, tombstone): (V2Event, bool),
-        (created, modified): (Revision, Revision),
-        deadline: Option<Box<Deadline>>,
-    ) {
-        let revision = batch.revision;
-        let sub = self.record(batch, KeyKind::Dir, path);
+    fn write_dir(&mut self, path: &Key, version: DirVersion) {
+        let revision = version.revision;
         // The previous version leaves the digest and the queue of deadlines.
         if let Some(previous) = self.dirs.get(path).and_then(Chain::live) {
             self.digest = self.digest.wrapping_sub(digest::of_dir(path, previous));
@@ -504,18 +532,16 @@ impl Store {
                 self.unqueue(&(due.at, path.clone(), KeyKind::Dir));
             }
         }
-        if let Some(due) = &deadline {
+        if let Some(due) = &version.deadline {
             let is_new = self.deadlines.insert((due.at, path.clone(), KeyKind::Dir));
             assert!(is_new, "a directory has one deadline");
         }
-        let version =
-            DirVersion { revision, sub, v2_event, tombstone, created, modified, deadline };
         // Directories count against the quota like keys.
         self.live_bytes += dir_bytes(path);
         self.memory += node_memory_bytes(path);
         let digest = digest::of_dir(path, &version);
         self.written = self.written.map(|sum| sum.wrapping_add(digest));
-        if tombstone {
+        if version.tombstone {
             self.obsolete.add(revision, dir_bytes(path));
         } else {
             self.live_memory += node_memory_bytes(path);
@@ -541,10 +567,13 @@ impl Store {
         if core::mem::replace(&mut self.unpurged, oldest) != oldest {
             self.purged_changes = 0;
         }
-        let watched = if planted!(CompactsWatched) { oldest.next() } else { oldest };
+        let mut history_start = oldest;
+        if planted!(CompactsWatched) {
+            history_start = oldest.next();
+        }
         // The history lists the keys that have old versions, so unchanged keys are never visited.
         for done in 0..max {
-            let Some(change) = self.history.pop_before(watched) else {
+            let Some(change) = self.history.pop_before(history_start) else {
                 return self.purge_at(oldest, max - done);
             };
             // Remove only the versions before this change. Its own version is removed with the
@@ -627,7 +656,7 @@ impl Store {
         match expiry.ends() {
             None => {}
             Some(ExpiresBy::Lease(id)) => {
-                // STORE-4
+                // Each lease lists the keys that are attached to it (STORE-4).
                 let lease = self.leases.get_mut(id).expect("a put's lease was checked");
                 let is_new = lease.keys.insert(key.clone());
                 assert!(is_new, "a key is detached before it is attached again");

@@ -131,8 +131,6 @@ impl Store {
         max: usize,
         out: &mut dyn FnMut(&[u8]),
     ) -> Stage {
-        // The bounds are those of the walk's start. Later writes and compactions do not affect it.
-        let bounds = (Revision::oldest_after(head.compacted), head.revision);
         match stage {
             Stage::Head => {
                 // Leases, members and users have no versions, so they come from the copy in the
@@ -144,11 +142,11 @@ impl Store {
                 Some(last) => Stage::ClockTimes(last),
                 None => Stage::Keys(None),
             },
-            Stage::Keys(after) => match walk_map(&self.keys, after, bounds, max, out, key_row) {
+            Stage::Keys(after) => match walk_map(&self.keys, after, head, max, out, key_row) {
                 Some(last) => Stage::Keys(Some(last)),
                 None => Stage::Dirs(None),
             },
-            Stage::Dirs(after) => match walk_map(&self.dirs, after, bounds, max, out, dir_row) {
+            Stage::Dirs(after) => match walk_map(&self.dirs, after, head, max, out, dir_row) {
                 Some(last) => Stage::Dirs(Some(last)),
                 None => Stage::Done,
             },
@@ -202,11 +200,13 @@ const KEY_BYTES_PER_VERSION: usize = 1 << 10;
 fn walk_map<V: Versioned>(
     map: &KeyMap<Chain<V>>,
     after: Option<(Key, Revision)>,
-    (oldest, revision): (Revision, Revision),
+    head: &Head,
     max: usize,
     out: &mut dyn FnMut(&[u8]),
     encode: impl Fn(&Key, &[&V], &mut Vec<u8>),
 ) -> Option<(Key, Revision)> {
+    // The bounds are those of the walk's start. Later writes and compactions do not affect it.
+    let oldest = Revision::oldest_after(head.compacted);
     let (start, mut resume_after) = match &after {
         None => (Bound::Unbounded, Revision::ZERO),
         Some((key, resume_after)) => (Bound::Included(&key[..]), *resume_after),
@@ -218,7 +218,7 @@ fn walk_map<V: Versioned>(
         let is_resumed = resume_after > Revision::ZERO;
         // Versions that were written after the walk began are left out.
         let versions: Vec<&V> = chain
-            .between(resume_after.max(chain.removed_up_to(oldest)), revision)
+            .between(resume_after.max(chain.removed_up_to(oldest)), head.revision)
             .take(left)
             .collect();
         resume_after = Revision::ZERO;
@@ -232,7 +232,7 @@ fn walk_map<V: Versioned>(
         left = left.saturating_sub(versions.len().max(1) + key.len() / KEY_BYTES_PER_VERSION);
         if left == 0 {
             // If the key had no versions to emit, continue after all of them.
-            let last = versions.last().map_or(revision, |last| last.revision());
+            let last = versions.last().map_or(head.revision, |last| last.revision());
             return Some((key.clone(), last));
         }
     }

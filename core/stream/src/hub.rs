@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
 
+use quorate_planted::test_assert;
 use quorate_store::{Change, Key, KeyKind, KeyRange, Revision};
 
 use crate::progress::Progress;
@@ -298,7 +299,8 @@ impl Drop for Registration {
         let entries = index.entries(self.range()).expect("it is among them");
         // `swap_remove` is fast even among 10,000 watchers of a key.
         let position = self.entry.position.load(Ordering::Relaxed);
-        entries.swap_remove(position);
+        let removed = entries.swap_remove(position);
+        test_assert!(Arc::ptr_eq(&removed, &self.entry), "HUB-1: no other watcher is removed");
         // The last entry has taken its place, and must find itself there when it is dropped.
         if let Some(moved) = entries.get(position) {
             moved.position.store(position, Ordering::Relaxed);

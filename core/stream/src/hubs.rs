@@ -46,12 +46,15 @@ impl Mark {
 impl Hubs {
     /// Publishes the changes since `before`. `has_gap`: a mirror has applied revisions without all
     /// of their events.
-    pub fn publish(&self, store: &Store, before: Mark, has_gap: bool) {
+    pub fn publish(&self, store: &Store, before: Mark, mut has_gap: bool) {
         if self.is_paused() {
             return;
         }
+        if planted!(IgnoresHistoryGap) {
+            has_gap = false;
+        }
         // A watcher keeps only its first notification, so these are in the order of revisions.
-        if has_gap && !planted!(IgnoresHistoryGap) {
+        if has_gap {
             // A watcher without a matching change may have missed one, so it must be cancelled.
             self.publish_all(before.next);
         }
@@ -68,8 +71,10 @@ impl Hubs {
         } else {
             self.tree.publish(changes());
         }
-        let has_new_rights = before.rights_version != store.auth().rights_version();
-        if has_new_rights && !planted!(IgnoresRightsChange) {
+        if planted!(IgnoresRightsChange) {
+            return;
+        }
+        if before.rights_version != store.auth().rights_version() {
             // Watches that lost their permission end now, not at their next event.
             self.publish_all(store.revision().next());
         }
@@ -78,7 +83,10 @@ impl Hubs {
     /// Publishes that another member's state has replaced the one at `before`. Any key may have
     /// changed, and the new history may not reach back that far.
     pub fn publish_replacement(&self, before: Mark) {
-        if !self.is_paused() && !planted!(IgnoresReplacedState) {
+        if planted!(IgnoresReplacedState) {
+            return;
+        }
+        if !self.is_paused() {
             self.publish_all(before.next);
         }
     }
@@ -104,7 +112,10 @@ impl Hubs {
 
     /// Whether a stream that has locked the store can rely on HUBS-1.
     pub(crate) fn has_published_all(&self) -> bool {
-        !self.is_paused() || planted!(ReadsUnpublishedState)
+        if planted!(ReadsUnpublishedState) {
+            return true;
+        }
+        !self.is_paused()
     }
 
     fn is_paused(&self) -> bool {

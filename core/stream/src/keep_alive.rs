@@ -14,7 +14,7 @@
 use std::collections::VecDeque;
 use std::task::Poll;
 
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 
 /// Bounds of a keep-alive stream. None may be 0.
 #[derive(Clone, Copy, Debug)]
@@ -47,16 +47,11 @@ pub struct KeepAliveStream<R, E> {
 
 impl<R, E> KeepAliveStream<R, E> {
     /// Creates a stream without requests.
-    pub fn new(limits: KeepAliveLimits) -> Self {
-        let leases = 1;
-        let batches = 1;
-        let one_by_one = planted!(RenewsOneByOne).then_some(KeepAliveLimits { leases, batches });
-        Self {
-            limits: one_by_one.unwrap_or(limits),
-            batches: VecDeque::new(),
-            first: 0,
-            is_closed: false,
+    pub fn new(mut limits: KeepAliveLimits) -> Self {
+        if planted!(RenewsOneByOne) {
+            limits = KeepAliveLimits { leases: 1, batches: 1 };
         }
+        Self { limits, batches: VecDeque::new(), first: 0, is_closed: false }
     }
 
     /// Reads the requests that have arrived, without waiting for more. Call it until it returns
@@ -72,17 +67,28 @@ impl<R, E> KeepAliveStream<R, E> {
             match next_request() {
                 Poll::Ready(Some(Ok(lease))) => leases.push(lease),
                 // The end of the requests, or an invalid one: either is the last that is read.
-                Poll::Ready(last) => (self.is_closed, error) = (true, last.and_then(Result::err)),
+                Poll::Ready(last) => {
+                    self.is_closed = true;
+                    error = last.and_then(Result::err);
+                }
                 Poll::Pending => break,
             }
         }
         let number = self.first + self.batches.len() as u64;
         let batch = (!leases.is_empty()).then_some(RenewalBatch { number, leases });
-        // Its place is reserved now, so that responses keep the order of the requests.
-        self.batches.extend(batch.as_ref().map(|_| None));
-        // The requests before an invalid one still get their responses.
-        let error = error.map(|error| Some([Err(error)].into()));
-        self.batches.extend(error);
+        if batch.is_some() {
+            // Its slot is reserved now, so that responses keep the order of the requests.
+            self.batches.push_back(None);
+        }
+        if let Some(error) = error {
+            // The requests before an invalid one still get their responses.
+            self.batches.push_back(Some([Err(error)].into()));
+        }
+        // The error, which is the last response, may need one more slot.
+        test_assert!(
+            self.batches.len() <= self.limits.batches.saturating_add(1),
+            "KEEPALIVE-2: unsent responses are bounded"
+        );
         batch
     }
 
@@ -91,6 +97,7 @@ impl<R, E> KeepAliveStream<R, E> {
         assert!(!responses.is_empty(), "KEEPALIVE-1: a batch has a response");
         // An error of an earlier batch has removed it, if it is not there.
         if let Some(batch) = self.batches.get_mut((number - self.first) as usize) {
+            test_assert!(batch.is_none(), "KEEPALIVE-1: a batch finishes once");
             *batch = Some(responses);
         }
     }

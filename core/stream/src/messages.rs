@@ -141,11 +141,8 @@ pub trait Output {
     /// If a value cannot be read from the log.
     fn encode(&self, source: EventSource<'_>) -> Result<Event, ValueError>;
 
-    /// Whether the stream may keep `bytes` of encoded events that it has not sent yet. If not, it
-    /// drops those of the current revision and yields. A later step would read them again.
-    fn reserve(&mut self, _bytes: usize) -> bool {
-        true
-    }
+    /// Reports that the stream keeps `bytes` of encoded events that it has not sent yet.
+    fn set_unsent_bytes(&mut self, _bytes: usize) {}
 
     /// The encoded length of a response.
     fn response_bytes(&self, response: Response<'_>) -> usize;

@@ -76,7 +76,7 @@ impl TreeHub {
         let mut visits = 0;
         for change in changes {
             if visits > MAX_VISITS_PER_WATCHER * watchers.open {
-                return watchers.all().for_each(|w| w.wake_for(change.revision));
+                return watchers.all().for_each(|watcher| watcher.wake_for(change.revision));
             }
             let key = &change.key[..];
             // A key that v3 has written is visible in v2 only if it is a valid path.
@@ -96,7 +96,7 @@ impl TreeHub {
                 let below = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
                 for (_, at_path) in watchers.paths.range::<[u8], _>(below) {
                     visits += at_path.len();
-                    at_path.values().for_each(|w| w.wake_for(change.revision));
+                    at_path.values().for_each(|watcher| watcher.wake_for(change.revision));
                 }
             }
         }
@@ -104,7 +104,7 @@ impl TreeHub {
 
     /// Makes every watcher read history from `from` on.
     pub(crate) fn publish_all(&self, from: Revision) {
-        self.lock().all().for_each(|w| w.wake_for(from));
+        self.lock().all().for_each(|watcher| watcher.wake_for(from));
     }
 
     /// Wakes every watcher, so that its request ends with an error. A normal end would look like a
@@ -112,7 +112,7 @@ impl TreeHub {
     pub fn close(&self) {
         // Set first: a watcher that stores its waker too late to be woken then sees the flag.
         self.closed.store(true, Ordering::Release);
-        self.lock().all().for_each(|w| w.wake());
+        self.lock().all().for_each(|watcher| watcher.wake());
     }
 
     /// The number of watchers.

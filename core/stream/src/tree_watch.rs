@@ -181,11 +181,10 @@ impl TreeWatch {
     /// Notes that a keepalive is due (TREEWATCH-3).
     pub fn tick(&mut self) {
         let can_step = self.hubs.has_published_all() && self.keepalive == Keepalive::NotDue;
-        self.keepalive = if can_step || planted!(SilentInQuarantine) {
-            Keepalive::AfterStep
-        } else {
-            Keepalive::Now
-        };
+        self.keepalive = if can_step { Keepalive::AfterStep } else { Keepalive::Now };
+        if planted!(SilentInQuarantine) {
+            self.keepalive = Keepalive::AfterStep;
+        }
     }
 
     /// Sends a bounded number of events, while the caller holds the store's read lock.
@@ -216,9 +215,12 @@ impl TreeWatch {
         } else {
             self.position = self.read(store, values, output)?;
         }
-        self.keepalive = match (self.keepalive, output.buffered_bytes(), self.end) {
-            (Keepalive::AfterStep, 0, None) => Keepalive::Now,
-            _ => Keepalive::NotDue,
+        // An event or the end of the body makes the keepalive unnecessary (TREEWATCH-3).
+        let is_silent = output.buffered_bytes() == 0 && self.end.is_none();
+        self.keepalive = if self.keepalive == Keepalive::AfterStep && is_silent {
+            Keepalive::Now
+        } else {
+            Keepalive::NotDue
         };
         let next = (!self.has_caught_up).then_some(self.position.revision);
         self.registration.progress().set_next(next);

@@ -21,7 +21,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::task::Waker;
 
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 use quorate_store::{Requester, Revision, Store, ValueError, Values};
 
 use crate::hub::{Inbox, Notification};
@@ -166,10 +166,13 @@ impl WatchStream {
             return Ok(Next::Yield);
         }
         // HUBS-1, WATCH-2: from here on, the queue has every watcher with unsent events.
-        let may_report_progress = self.tick_cursor.is_some()
+        let mut may_report_progress = self.tick_cursor.is_some()
             || self.progress_requests > 0
             || matches!(self.request, Some(Request::Progress));
-        if may_report_progress && !planted!(ProgressBeforeEvents) {
+        if planted!(ProgressBeforeEvents) {
+            may_report_progress = false;
+        }
+        if may_report_progress {
             self.take_notifications(waker);
         }
         self.notify_progress(store.revision(), output);
@@ -181,15 +184,12 @@ impl WatchStream {
         // A step without events also counts, so that a flood of requests cannot hold the thread.
         self.budget = budget.min(self.budget.saturating_sub(STEP_COST));
         // The connection may have another request, for which it would not wake the task.
-        let next = if !had_request && !self.has_work() {
-            Next::Wait
-        } else if self.budget > 0 && !self.is_full(output) {
+        let is_idle = !had_request && !self.has_work();
+        if !is_idle && self.budget > 0 && !self.is_full(output) {
             return Ok(Next::Step);
-        } else {
-            Next::Yield
-        };
+        }
         self.budget = self.limits.changes;
-        Ok(next)
+        Ok(if is_idle { Next::Wait } else { Next::Yield })
     }
 
     /// Sends a last progress notification to each watcher that wants them and has caught up, while
@@ -204,7 +204,7 @@ impl WatchStream {
         if !self.hubs.has_published_all() {
             return;
         }
-        // HUBS-1, WATCH-2
+        // Afterwards, every watcher with unsent events is queued (HUBS-1, WATCH-2).
         self.take_notifications(waker);
         let present = store.revision();
         for (&id, watcher) in &self.watchers {
@@ -234,10 +234,11 @@ impl WatchStream {
             let Some(watcher) = self.watchers.get_mut(&id) else {
                 continue;
             };
-            // Before the store is read: a change is then found there, or causes a notification.
-            if !planted!(ForgetsToListen) || watcher.ticket.is_none() {
-                watcher.registration.listen();
+            if planted!(ForgetsToListen) && watcher.ticket.is_some() {
+                continue;
             }
+            // Before the store is read: a change is then found there, or causes a notification.
+            watcher.registration.listen();
             // A queued watcher reads on from its position. Any other has no event before `from`.
             if watcher.ticket.is_none() {
                 watcher.next = watcher.next.max(from);
@@ -311,6 +312,10 @@ impl WatchStream {
         if let Some(mut watcher) = self.watchers.remove(&id) {
             self.memory_bytes -= watcher.memory_bytes();
             self.queue.remove(&mut watcher);
+            test_assert!(
+                !self.watchers.is_empty() || self.memory_bytes == 0,
+                "only watchers count towards the memory"
+            );
             send(output, id, header, reason);
         }
     }
@@ -417,7 +422,8 @@ impl Queue {
 
     fn remove(&mut self, watcher: &mut Watcher) {
         if let Some(ticket) = watcher.ticket {
-            self.ids.remove(&ticket.get());
+            let id = self.ids.remove(&ticket.get());
+            test_assert!(id.is_some(), "a watcher with a ticket is queued");
             watcher.set_ticket(None);
         }
     }

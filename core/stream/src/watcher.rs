@@ -8,7 +8,7 @@
 
 use std::num::NonZeroU64;
 
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 use quorate_store::{Change, KeyKind, Revision, Store, ValueError, Values};
 
 use crate::hub::Registration;
@@ -135,7 +135,10 @@ impl Watcher {
         // Finding nothing also takes time.
         reading.budget = reading.budget.saturating_sub(1 + visited);
         let has_caught_up = unread.is_none() && last == store.revision();
-        if self.is_replaying && (has_caught_up || planted!(HeaderRunsAhead)) {
+        if planted!(HeaderRunsAhead) && self.is_replaying {
+            batch.header = store.revision();
+        }
+        if self.is_replaying && has_caught_up {
             // As in etcd, the response that ends a replay has the latest revision.
             batch.header = store.revision();
         }
@@ -163,15 +166,14 @@ impl Watcher {
         for change in changes.take_while(|change| change.revision == revision) {
             long.sub = change.sub;
             if reading.budget == 0 {
-                long.sub += u32::from(planted!(SkipsChangeOfLongRevision));
+                if planted!(SkipsChangeOfLongRevision) {
+                    long.sub += 1;
+                }
                 return Ok(Position::WithinRevision);
             }
             reading.budget = reading.budget.saturating_sub(1);
             long.batch.extend(self.event(change, reading)?);
-            if !long.batch.reserve(reading) {
-                *long = LongRevision::default();
-                return Ok(Position::WithinRevision);
-            }
+            reading.output.set_unsent_bytes(long.batch.bytes);
         }
         long.batch.end_revision(revision);
         self.send(&mut long.batch, reading);
@@ -200,10 +202,11 @@ impl Watcher {
                 }
                 revision = change.revision;
                 is_full = batch.is_full(reading);
-                (must_yield, examined) = (reading.budget == 0, 0);
+                must_yield = reading.budget == 0;
+                examined = 0;
             }
             // A full batch waits for a watched key: if none follows, this batch ends the replay.
-            if must_yield || is_full && self.watches(change) {
+            if must_yield || (is_full && self.watches(change)) {
                 return Ok(Some(revision));
             }
             if examined == reading.limits.changes {
@@ -222,10 +225,7 @@ impl Watcher {
                     return Ok(Some(revision));
                 }
             }
-            if !batch.reserve(reading) {
-                batch.events.truncate(batch.complete);
-                return Ok(Some(revision));
-            }
+            reading.output.set_unsent_bytes(batch.bytes);
         }
         batch.end_revision(revision);
         Ok(None)
@@ -248,12 +248,12 @@ impl Watcher {
     }
 
     fn passes_filter(&self, change: &Change, store: &Store) -> bool {
-        let version = || store.version_written_at(&change.key, change.revision);
-        match (self.puts, self.deletes) {
-            (true, true) => true,
-            (_, deletes) if version().is_some_and(|version| version.count == 0) => deletes,
-            (puts, _) => puts,
+        if self.puts && self.deletes {
+            return true;
         }
+        let version = store.version_written_at(&change.key, change.revision);
+        let is_deletion = version.is_some_and(|version| version.count == 0);
+        if is_deletion { self.deletes } else { self.puts }
     }
 
     /// As in etcd, a previous pair that was compacted is left out.
@@ -282,6 +282,10 @@ impl Watcher {
 
     /// Sends the events of `batch` as one response, in fragments if requested and necessary.
     fn send(&mut self, batch: &mut EventBatch, reading: &mut Reading<'_, impl Output>) {
+        test_assert!(
+            batch.complete == batch.events.len(),
+            "WATCHER-2: a response has only complete revisions"
+        );
         let output = &mut *reading.output;
         let limit = reading.limits.fragment_bytes;
         let response = |events, is_fragment| Response {
@@ -306,7 +310,9 @@ impl Watcher {
         self.is_quiet &= batch.events.is_empty();
         batch.events.clear();
         // The header stays: `collect` sees from it that earlier revisions had events.
-        (batch.bytes, batch.complete, batch.revisions) = (0, 0, 0);
+        batch.bytes = 0;
+        batch.complete = 0;
+        batch.revisions = 0;
     }
 
     /// Whether it has sent all events up to `present`, provided that it has its notifications.
@@ -328,15 +334,6 @@ impl EventBatch {
             self.header = revision;
         }
         self.complete = self.events.len();
-    }
-
-    /// Ends the step unless the output has room for the batch.
-    fn reserve(&self, reading: &mut Reading<'_, impl Output>) -> bool {
-        let has_room = reading.output.reserve(self.bytes);
-        if !has_room {
-            reading.budget = 0;
-        }
-        has_room
     }
 
     fn is_full(&self, reading: &Reading<'_, impl Output>) -> bool {

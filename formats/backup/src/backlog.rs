@@ -43,7 +43,8 @@ impl Backlog {
                 let position = entry.index.checked_sub(*first);
                 let known = position.and_then(|position| locations.get_mut(position as usize));
                 if let Some((_, at)) = known {
-                    (at.segment, at.offset) = (location.segment, location.offset);
+                    at.segment = location.segment;
+                    at.offset = location.offset;
                 }
                 continue;
             }

@@ -85,9 +85,7 @@ impl FullCopy {
     }
 
     pub(crate) fn name(&self) -> String {
-        let point = self.point;
-        let parts = self.parts;
-        let bytes = self.bytes;
+        let Self { point, parts, bytes } = *self;
         let numbers = [point.index, point.revision, point.time.0, parts, bytes];
         name(FULL, &numbers)
     }

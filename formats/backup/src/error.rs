@@ -31,7 +31,7 @@ pub enum BackupError {
          the object {0} if that cluster is no longer running; it contains no data"
     )]
     Contested(String),
-    /// BACKUP-7.
+    /// The key file no longer has the key that this process encrypts with (BACKUP-7).
     #[error(
         "the key file {} {}, but a restore needs the key this server started with: put that key \
          back, or restart all members with the new key and a new --backup-to location. Keep the \
@@ -56,7 +56,7 @@ pub enum BackupError {
     /// This object has data of a retired feature. It is not corrupt, so no other one replaces it.
     #[error("backup object {0} has tenant data: {TENANTS_REMOVED}")]
     Retired(String),
-    /// BACKUP-4.
+    /// Another cluster owns the location (BACKUP-4).
     #[error(
         "this location contains backups of another cluster, or of this one from before a restore \
          or data loss. Keep them: `quorate rescue --data-dir=DIR` compares them with this \

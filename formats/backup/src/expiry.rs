@@ -10,7 +10,7 @@
 //! tried to list the copy, the parts are deleted first. Otherwise the copy is listed last, when
 //! there is space again: its parts could never expire while they keep the store full.
 
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 use quorate_store::ClusterTime;
 
 use crate::catalog::{FullCopy, LogChunk};
@@ -107,13 +107,7 @@ impl Expiry {
                 return Ok(self.get_copy(0));
             }
             (ExpiryState::DeleteCopies(base), _) => {
-                let is_abandoned = |index| {
-                    let is_listed = self.copies.iter().any(|copy| copy.point.index == index);
-                    !is_listed && self.copies.iter().any(|copy| copy.point.index > index)
-                };
-                let parts = self.parts.iter().filter(|[index, ..]| {
-                    *index < base || (planted!(DeletesPartsOfLateCopy) && is_abandoned(*index))
-                });
+                let parts = self.parts.iter().filter(|[index, ..]| self.is_expired(*index, base));
                 let names = parts.map(|numbers| name(PARTS, numbers)).collect();
                 (ExpiryState::DeleteParts(base), Request::Delete(names))
             }
@@ -131,6 +125,17 @@ impl Expiry {
             (ExpiryState::DeleteLog, _) => return Ok(Exchange::Done(())),
         };
         Ok(Exchange::Send(request))
+    }
+
+    /// Whether the parts with this log index are no longer needed. `base` is the index of the base.
+    fn is_expired(&self, index: u64, base: u64) -> bool {
+        if planted!(DeletesPartsOfLateCopy) {
+            let is_listed = self.copies.iter().any(|copy| copy.point.index == index);
+            if !is_listed && self.copies.iter().any(|copy| copy.point.index > index) {
+                return true;
+            }
+        }
+        index < base
     }
 
     /// Reads the age of the first complete copy from a position on.
@@ -155,16 +160,19 @@ impl Expiry {
         // BACKUP-6: the time in the name of the copy is from a wall clock, so it is not used.
         let name = self.copies[position].part_name(0);
         let time = response.and_then(|response| cluster_time_of(&name, response.content(&name)?));
-        match if_readable(time)? {
-            Some(time) if Some(time) <= self.oldest => self.base = Some(position),
-            Some(_) if planted!(ExpiresBaseCopy) => {
-                self.base = Some(position);
-                return Ok(self.delete_copies());
-            }
-            Some(_) => return Ok(self.delete_copies()),
-            None => {}
+        let Some(time) = if_readable(time)? else {
+            // An unreadable copy cannot be the base.
+            return Ok(self.get_copy(position + 1));
+        };
+        if Some(time) <= self.oldest {
+            self.base = Some(position);
+            return Ok(self.get_copy(position + 1));
         }
-        Ok(self.get_copy(position + 1))
+        // This copy is within the retention period, so the search for the base ends.
+        if planted!(ExpiresBaseCopy) {
+            self.base = Some(position);
+        }
+        Ok(self.delete_copies())
     }
 
     /// The copies go first, so that none is listed without its parts.
@@ -172,6 +180,8 @@ impl Expiry {
         let Some(base) = self.base else {
             return Exchange::Done(());
         };
+        assert!(self.oldest.is_some(), "BACKUP-5: without a retention period, no copy expires");
+        test_assert!(self.copies[base].is_complete(&self.parts), "BACKUP-5: the base is complete");
         self.state = ExpiryState::DeleteCopies(self.copies[base].point.index);
         let names = self.copies[..base].iter().map(FullCopy::name);
         Exchange::Send(Request::Delete(names.collect()))

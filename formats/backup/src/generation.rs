@@ -128,32 +128,31 @@ impl Repository {
     ) -> Result<(Generation, Self, Catalog), BackupError> {
         let open = |generation| {
             let repository = self.generation(generation);
-            repository.catalog().map(|catalog| (generation, repository, catalog))
+            repository.catalog().map(|catalog| (repository, catalog))
         };
         let generations = self.generations()?;
         let chosen = generation.map_or_else(|| self.newest_generation(), Ok)?;
         if !generations.contains(&chosen) {
             return Err(BackupError::NoGeneration(chosen.0));
         }
-        let opened = open(chosen)?;
-        let start = opened.2.copies.first().ok_or(BackupError::NoCopy)?.point.time;
+        let (repository, catalog) = open(chosen)?;
+        let start = catalog.copies.first().ok_or(BackupError::NoCopy)?.point.time;
         let time = match at {
             RecoveryTarget::Time(time) if generation.is_none() && time < start => time,
-            _ => return Ok(opened),
+            _ => return Ok((chosen, repository, catalog)),
         };
         for earlier in generations.into_iter().rev().filter(|earlier| *earlier < chosen) {
-            let opened = open(earlier)?;
-            if opened
-                .2
-                .periods()
-                .iter()
-                .any(|(first, last)| (first.time..=last.time).contains(&time))
-            {
-                return Ok(opened);
+            let (repository, catalog) = open(earlier)?;
+            let periods = catalog.periods();
+            if periods.iter().any(|(first, last)| (first.time..=last.time).contains(&time)) {
+                return Ok((earlier, repository, catalog));
             }
         }
+        if chosen != Generation::FIRST {
+            return Err(BackupError::NoGenerationAt(at));
+        }
         // The history in the first copy of the first generation may reach further back.
-        if chosen == Generation::FIRST { Ok(opened) } else { Err(BackupError::NoGenerationAt(at)) }
+        Ok((chosen, repository, catalog))
     }
 
     /// The objects of [`Self::newest_generation`].

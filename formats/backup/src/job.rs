@@ -53,7 +53,9 @@ impl BackupJob {
     /// Reports progress. The pause before a retry grows with the time up to the last progress.
     pub fn advance(&self) {
         let mut state = self.lock();
-        state.steps += u64::from(!state.has_failed);
+        if !state.has_failed {
+            state.steps += 1;
+        }
     }
 
     /// Ends this hold on the state when the job is abandoned, so that a job that hangs does not

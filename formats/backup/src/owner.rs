@@ -109,8 +109,7 @@ impl Probe {
 pub(crate) struct Claim {
     state: ClaimState,
     local: Owner,
-    /// `None`: unknown.
-    is_conditional: Option<bool>,
+    writes: ConditionalWrites,
     /// The numbers of the claims that are left to read, highest first.
     unread_claims: Vec<[u64; 1]>,
     /// The names of this cluster's earlier claims, which it made with other members.
@@ -129,7 +128,7 @@ enum ClaimState {
     PutClaim,
     ListClaims,
     GetClaim(u64),
-    /// Deletes the own claim in favour of the one with this number.
+    /// Deletes this cluster's claim in favour of the one with this number.
     Yield(u64),
     GetOwnerAgain,
     PutOwner,
@@ -137,13 +136,14 @@ enum ClaimState {
 }
 
 impl Claim {
-    pub(crate) fn new(local: Owner, writes: ConditionalWrites) -> Self {
-        let is_conditional = writes == ConditionalWrites::Supported
-            || (planted!(TrustsIgnoredConditions) && writes == ConditionalWrites::Ignored);
+    pub(crate) fn new(local: Owner, mut writes: ConditionalWrites) -> Self {
+        if planted!(TrustsIgnoredConditions) && writes == ConditionalWrites::Ignored {
+            writes = ConditionalWrites::Supported;
+        }
         Self {
             state: ClaimState::Start,
             local,
-            is_conditional: (writes != ConditionalWrites::Unknown).then_some(is_conditional),
+            writes,
             unread_claims: Vec::new(),
             earlier_claims: Vec::new(),
         }
@@ -170,10 +170,14 @@ impl Claim {
             (DeleteClaim, _) => (GetWinner, get_owner),
             (_, Err(error)) => return Err(error),
             (Start, _) => (GetOwner, get_owner),
-            (GetOwner, Ok(Response::Object(None))) => match self.is_conditional {
-                None => return Err(BackupError::NoCopy),
-                Some(true) => (CreateOwner, Request::PutIfAbsent(NAME.into(), content)),
-                Some(false) => (PutClaim, Request::Put(self.claim_name(), content)),
+            (GetOwner, Ok(Response::Object(None))) => match self.writes {
+                ConditionalWrites::Unknown => return Err(BackupError::NoCopy),
+                ConditionalWrites::Supported => {
+                    (CreateOwner, Request::PutIfAbsent(NAME.into(), content))
+                }
+                ConditionalWrites::Ignored | ConditionalWrites::Disabled => {
+                    (PutClaim, Request::Put(self.claim_name(), content))
+                }
             },
             (CreateOwner, _) => (GetWinner, get_owner),
             (GetOwner | GetWinner, Ok(response)) => match response.content(NAME)? {

@@ -126,9 +126,10 @@ impl Repository {
         mut highest: u64,
     ) -> Result<u64, BackupError> {
         for Registration { founding, .. } in registrations {
-            if !planted!(ForgetsGenerationWithoutCopy) {
-                highest = highest.max(founding.revision);
+            if planted!(ForgetsGenerationWithoutCopy) {
+                continue;
             }
+            highest = highest.max(founding.revision);
         }
         for earlier in self.generations()? {
             // A later one is that of a founder that has registered it in the meantime.
@@ -179,7 +180,8 @@ impl Repository {
     pub fn register_restored(
         &self,
         cluster_id: u64,
-        (id, revision): (u64, u64),
+        id: u64,
+        revision: u64,
     ) -> Result<Generation, BackupError> {
         let (registrations, generation) = self.registrations()?;
         if let Some(last) = self.unused(&registrations)?

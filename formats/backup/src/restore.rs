@@ -81,9 +81,11 @@ pub fn restore<D: Disk>(
         ..Recovery::latest(repository, catalog, journal)
     };
     let mut errors = Vec::new();
+    // First, replay the log from the newest intact copy before the target.
     let loaded = before.iter().rev().map(|copy| recovery.load(copy));
     let loaded = first_intact(loaded, &mut errors);
     let mut restored = loaded.map(|state_machine| recovery.roll_forward(state_machine?));
+    // If that log is corrupt or has a gap, use the history in a later copy instead.
     let is_gap = |result: &mut Result<_, _>| matches!(result, Err(Corrupt(..) | NotCovered(_)));
     errors.extend(restored.take_if(is_gap).and_then(Result::err));
     let rolled_back = after.iter().map(|copy| recovery.roll_back(copy));

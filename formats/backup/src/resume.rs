@@ -77,7 +77,9 @@ impl TailListing {
             }
             ListingState::GetCopy => {
                 let content = if_readable(response)?.and_then(|response| response.object());
-                copies.retain(|_| content.is_some());
+                if content.is_none() {
+                    copies.clear();
+                }
                 return Ok(Exchange::Done(mem::take(&mut self.catalog)));
             }
         };
@@ -115,7 +117,10 @@ impl Comparison {
     pub(crate) fn new(catalog: Catalog, applied: Point) -> Self {
         let copied = catalog.copies.last().map_or(0, |copy| copy.point.index);
         let overlaps = |pair: &&[LogChunk]| {
-            pair[1].first.max(copied) <= pair[0].end.index && !planted!(IgnoresChunksOfClone)
+            if planted!(IgnoresChunksOfClone) {
+                return false;
+            }
+            pair[1].first.max(copied) <= pair[0].end.index
         };
         let overlapping = catalog.log.windows(2).filter(overlaps).flatten();
         let mut pending: Vec<_> = overlapping.chain(catalog.log.last()).rev().copied().collect();
@@ -134,7 +139,11 @@ impl Comparison {
             ComparisonState::GetChunk(chunk) => {
                 let matches_log = matches_log(&chunk, response, backlog)?;
                 self.distrusts_log |= matches_log == Some(false);
-                match matches_log.filter(|_| self.pending.is_empty()) {
+                // Only the last chunk decides whether the log continues.
+                if !self.pending.is_empty() {
+                    return self.get_next_chunk(backlog);
+                }
+                match matches_log {
                     Some(false) => self.get_conflict(true),
                     Some(true) => self.continue_after(chunk.end),
                     None => self.get_next_chunk(backlog),
@@ -184,10 +193,13 @@ impl Comparison {
     }
 
     fn start_new_log(&mut self) -> ComparisonStep {
+        if planted!(GapAfterFirstCopy) {
+            return self.continue_after(self.applied);
+        }
         // BACKUP-10: a new log includes the current entry. Otherwise it could stay empty, and the
         // next check would start it anew, after the first full copy.
         let mut end = self.applied;
-        end.index -= u64::from(!planted!(GapAfterFirstCopy));
+        end.index -= 1;
         self.continue_after(end)
     }
 

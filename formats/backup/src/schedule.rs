@@ -98,7 +98,8 @@ impl Schedule {
     ) -> bool {
         // A copy is due if there is no usable one, or if that is older than `--backup-interval`.
         if base_copy.is_some_and(|copy| !self.is_too_old(copy, now, wall)) {
-            (self.copy_failure, self.leftovers.listing) = (None, None);
+            self.copy_failure = None;
+            self.leftovers.listing = None;
             return false;
         }
         let failure = self.copy_failure.as_ref();
@@ -108,8 +109,11 @@ impl Schedule {
     /// Returns whether an expiry may start now. One follows each copy, and each start of the
     /// process, whose retention may be shorter. While writes fail, it is repeated (BACKUP-13).
     pub(crate) fn is_expiry_due(&self, has_upload_failed: bool, now: Duration) -> bool {
-        let needs_space = has_upload_failed || self.copy_failure.is_some();
-        let is_useful = !self.has_expired || (needs_space && !planted!(ExpiresOnlyAfterCopy));
+        let mut needs_space = has_upload_failed || self.copy_failure.is_some();
+        if planted!(ExpiresOnlyAfterCopy) {
+            needs_space = false;
+        }
+        let is_useful = !self.has_expired || needs_space;
         let is_due = self.retention().is_some() && is_useful && now >= self.next_expiry;
         is_due || !self.leftovers.parts.is_empty()
     }
@@ -121,12 +125,15 @@ impl Schedule {
         is_expiry_due: bool,
         now: Duration,
     ) -> Option<(JobKind, BackupJob)> {
-        let kind = match (is_copy_due, is_expiry_due, self.last_kind) {
-            _ if self.running.is_some() || self.hung_jobs >= MAX_HUNG_JOBS => return None,
-            (false, false, _) => return None,
+        if self.running.is_some() || self.hung_jobs >= MAX_HUNG_JOBS {
+            return None;
+        }
+        let kind = match (is_copy_due, is_expiry_due) {
+            (false, false) => return None,
+            (false, true) => JobKind::Expiry,
             // They take turns, so that neither can starve the other.
-            (false, true, _) | (true, true, Some(JobKind::Copy)) => JobKind::Expiry,
-            (true, ..) => JobKind::Copy,
+            (true, true) if self.last_kind == Some(JobKind::Copy) => JobKind::Expiry,
+            (true, _) => JobKind::Copy,
         };
         let job = BackupJob::new(self.config.stall_timeout * (ABANDON_FACTOR << self.doublings));
         self.last_kind = Some(kind);
@@ -161,13 +168,15 @@ impl Schedule {
             running.advanced = now;
         }
         let timeout = running.job.timeout();
-        let has_stalled = |running: &mut RunningJob| {
-            now - running.advanced >= timeout && !planted!(WaitsForHungCopy)
-        };
+        if planted!(WaitsForHungCopy) {
+            return;
+        }
+        let has_stalled = |running: &mut RunningJob| now - running.advanced >= timeout;
         if let Some(running) = self.running.take_if(has_stalled) {
             let error = running.stall_error(now);
             tracing::warn!(%error, "abandoning backup job");
             self.hung_jobs += 1;
+            assert!(self.hung_jobs <= MAX_HUNG_JOBS, "no job starts while too many hang");
             self.doublings = MAX_DOUBLINGS.min(self.doublings + 1);
             self.fail(&running, error, now);
         }
@@ -186,8 +195,10 @@ impl Schedule {
             (Some(running), Ok(index)) => {
                 self.newest =
                     Some(KnownCopy { index, since: running.began, ..KnownCopy::default() });
-                (self.copy_failure, self.is_damaged) = (None, false);
-                (self.has_expired, self.next_expiry) = (false, now);
+                self.copy_failure = None;
+                self.is_damaged = false;
+                self.has_expired = false;
+                self.next_expiry = now;
             }
         }
     }
@@ -202,7 +213,8 @@ impl Schedule {
             (None, _) => {}
             (Some(running), Err(error)) => self.fail(&running, error, now),
             (Some(running), Ok(())) => {
-                (self.has_expired, self.expiry_failure) = (true, None);
+                self.has_expired = true;
+                self.expiry_failure = None;
                 self.next_expiry = now + self.backoff(&running).max(self.config.retry_pause.0);
             }
         }
@@ -227,13 +239,15 @@ impl Schedule {
     }
 
     fn retention(&self) -> Option<Duration> {
-        self.config.retention.filter(|_| !self.is_damaged)
+        if self.is_damaged { None } else { self.config.retention }
     }
 
     /// Returns `None` if the job was abandoned.
     fn end(&mut self, job: &BackupJob) -> Option<RunningJob> {
         let running = self.running.take_if(|running| running.job == *job);
-        self.hung_jobs -= usize::from(running.is_none());
+        if running.is_none() {
+            self.hung_jobs -= 1;
+        }
         running
     }
 

@@ -14,19 +14,22 @@ pub(crate) struct Sizes {
     /// The number of objects in the log after that copy.
     pub(crate) chunks: u64,
     /// The entries that this process has uploaded, and their bytes. A listing has no sizes.
-    uploaded: (u64, u64),
+    uploaded_entries: u64,
+    uploaded_bytes: u64,
 }
 
 impl Sizes {
     pub(crate) fn add_chunk(&mut self, entries: u64, bytes: u64) {
         self.chunks += 1;
-        self.uploaded = (self.uploaded.0 + entries, self.uploaded.1 + bytes);
+        self.uploaded_entries += entries;
+        self.uploaded_bytes += bytes;
     }
 
     /// Estimates the bytes and the duration of a restore with this many entries after the copy.
     pub(crate) fn estimate(self, entries: u64) -> (u64, Duration) {
+        let bytes_per_entry = self.uploaded_bytes / self.uploaded_entries.max(1);
         // A few entries say nothing about the many that an earlier leader has uploaded.
-        let log_bytes = entries.min(self.uploaded.0) * (self.uploaded.1 / self.uploaded.0.max(1));
+        let log_bytes = entries.min(self.uploaded_entries) * bytes_per_entry;
         let bytes = self.copy_bytes.saturating_add(log_bytes);
         let ms =
             bytes / RESTORE_BYTES_PER_MS + entries / ENTRIES_PER_MS + self.chunks / CHUNKS_PER_MS;

@@ -60,14 +60,10 @@ impl Progress {
         if error.is_empty() && busy > STALL_TIMEOUT {
             error = format!("no upload has finished for {} s", busy.as_secs());
         }
-        let restore =
-            self.restorable.map(|_| self.sizes.estimate(end.index.saturating_sub(copy.index)));
-        WriterStatus {
-            copy,
-            end,
-            error,
-            newer_write: self.newer_write,
-            restore: restore.unwrap_or_default(),
-        }
+        let restore = match self.restorable {
+            Some(_) => self.sizes.estimate(end.index.saturating_sub(copy.index)),
+            None => (0, Duration::ZERO),
+        };
+        WriterStatus { copy, end, error, newer_write: self.newer_write, restore }
     }
 }

@@ -164,7 +164,7 @@ impl Source {
         let digest = self.state_machine.state().digest() ^ digest_error;
         let mut upload = CopyUpload::new(self.repository.clone(), self.now(), digest, 1 << 16);
         let mut frames = Vec::new();
-        while sending.frame(&self.state_machine, &self.log, (2, 100), &mut frames).unwrap() {}
+        while sending.frame(&self.state_machine, &self.log, 2, 100, &mut frames).unwrap() {}
         for frame in [sending.head(), frames, sending.end().unwrap()] {
             upload.add(&frame).unwrap();
         }

@@ -85,8 +85,8 @@ pub(crate) fn cut(readings: &[Reading], target: UnixMs) -> Cut {
     let offsets = trusted_offsets(readings);
     let target = i128::from(target.0);
     let date = |position: usize| i128::from(readings[position].time.0) + offsets[position];
-    let position = (0..readings.len()).find(|position| date(*position) > target);
-    let position = match position {
+    let first_later = (0..readings.len()).find(|position| date(*position) > target);
+    let position = match first_later {
         // The trusted clock has no such time, but two consecutive readings of another one have.
         Some(0) => (1..readings.len())
             .filter(|at| readings[*at].offset() != offsets[*at])
@@ -98,11 +98,11 @@ pub(crate) fn cut(readings: &[Reading], target: UnixMs) -> Cut {
     // Timestamps that put their entry on the other side of the cut.
     let errors = readings.iter().enumerate().map(|(at, reading)| {
         let wall = i128::from(reading.wall.0);
-        match (at < position, wall <= target) {
-            (true, true) | (false, false) => 0,
-            (true, false) | (false, true) if wall == date(at) => target - wall,
-            (true, false) | (false, true) => wall - date(at),
+        let is_on_its_side = (at < position) == (wall <= target);
+        if is_on_its_side {
+            return 0;
         }
+        if wall == date(at) { target - wall } else { wall - date(at) }
     });
     // Without a jump at the cut, one of its neighbours would be on the other side.
     let step = (1..readings.len()).contains(&position).then(|| {
@@ -120,10 +120,9 @@ pub(crate) fn cut(readings: &[Reading], target: UnixMs) -> Cut {
         let is_before = i128::from(readings[neighbour].time.0) + reading.offset() <= target;
         if is_before == (at < position) { 0 } else { reading.offset() - offsets[at] }
     });
-    let jump = errors.chain(step).chain(doubts);
-    let jump = jump.map(i128::unsigned_abs).max();
-    let jump = jump.map_or(0, |jump| u64::try_from(jump).unwrap_or(u64::MAX));
-    Cut::new(position, jump)
+    let largest = errors.chain(step).chain(doubts).map(i128::unsigned_abs).max();
+    let jump_ms = largest.map_or(0, |jump| u64::try_from(jump).unwrap_or(u64::MAX));
+    Cut::new(position, jump_ms)
 }
 
 /// Whether two readings agree on the offset, and `target` is between them.
@@ -140,7 +139,8 @@ pub(crate) fn majority_cut(walls: &[UnixMs], target: UnixMs) -> Cut {
     for (at, wall) in walls.iter().enumerate() {
         lead += if *wall <= target { 1 } else { -1 };
         if lead > 0 {
-            (position, lead) = (at + 1, 0);
+            position = at + 1;
+            lead = 0;
         }
     }
     let (before, after) = walls.split_at(position);
@@ -190,10 +190,19 @@ fn runs(readings: &[Reading]) -> Vec<Run<'_>> {
     runs.map(|readings| Run { readings, level: level(&readings[0]) }).collect()
 }
 
+/// The quality of a sequence of runs. Its fields are compared in this order.
+#[derive(Clone, Copy, Default, Eq, Ord, PartialEq, PartialOrd)]
+struct Score {
+    /// One for each run, and one for each return to an earlier offset.
+    points: u64,
+    duration_ms: u64,
+    readings: usize,
+    /// `None` for the empty sequence.
+    last_run: Option<usize>,
+}
+
 /// Which runs belong to the best sequence whose offsets never shrink.
 fn consistent(runs: &[Run<'_>]) -> Vec<bool> {
-    /// Points, duration, number of readings, and the last run of a sequence.
-    type Score = (u64, u64, usize, Option<usize>);
     let levels = runs.iter().map(|run| run.level + 1).max().unwrap_or(0);
     // The best sequence that ends at each level, and a Fenwick tree for the best below a level.
     let mut at_level = vec![Score::default(); levels];
@@ -202,19 +211,24 @@ fn consistent(runs: &[Run<'_>]) -> Vec<bool> {
     for (number, run) in runs.iter().enumerate() {
         let mut best = at_level[run.level];
         // A clock that returns to an earlier offset confirms it, which earns another point.
-        best.0 += u64::from(best.3.is_some());
+        if best.last_run.is_some() {
+            best.points += 1;
+        }
         let mut node = run.level;
         while node > 0 {
             best = best.max(below[node]);
             node &= node - 1;
         }
-        previous.push(best.3);
+        previous.push(best.last_run);
         let first = run.readings[0];
         let last = run.readings[run.readings.len() - 1];
         let span = last.time.0.saturating_sub(first.time.0);
-        let duration = best.1.saturating_add(span);
-        let count = best.2 + run.readings.len();
-        let score = (best.0 + 1, duration, count, Some(number));
+        let score = Score {
+            points: best.points + 1,
+            duration_ms: best.duration_ms.saturating_add(span),
+            readings: best.readings + run.readings.len(),
+            last_run: Some(number),
+        };
         at_level[run.level] = score;
         let mut node = run.level + 1;
         while node <= levels {
@@ -223,7 +237,7 @@ fn consistent(runs: &[Run<'_>]) -> Vec<bool> {
         }
     }
     let mut is_trusted = vec![false; runs.len()];
-    let last = at_level.into_iter().max().and_then(|score| score.3);
+    let last = at_level.into_iter().max().and_then(|score| score.last_run);
     for number in std::iter::successors(last, |number| previous[*number]) {
         is_trusted[number] = true;
     }

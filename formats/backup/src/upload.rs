@@ -11,7 +11,7 @@
 use std::mem;
 use std::time::Duration;
 
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 
 use crate::catalog::{Catalog, LogChunk, Point};
 use crate::config::WriterConfig;
@@ -130,7 +130,8 @@ impl Uploader {
 
     /// Makes the next round start from scratch. Must be called after an error.
     pub(crate) fn forget_position(&mut self) {
-        (self.phase, self.position) = (Phase::Idle, None);
+        self.phase = Phase::Idle;
+        self.position = None;
     }
 
     /// Advances the current round, or begins one.
@@ -180,12 +181,12 @@ impl Uploader {
             },
             Phase::Listing(listing) => match listing.step(response)? {
                 Exchange::Send(request) => return send(request),
-                Exchange::Done(catalog) if planted!(ComparesBackupWhileBehind) => {
-                    Phase::CatchingUp(catalog)
-                }
-                // Afterwards, this member has applied all that other leaders had uploaded.
                 Exchange::Done(catalog) => {
                     self.phase = Phase::CatchingUp(catalog);
+                    if planted!(ComparesBackupWhileBehind) {
+                        return self.advance(Ok(Response::Done), member);
+                    }
+                    // Afterwards, this member has applied all that other leaders had uploaded.
                     return Ok(Exchange::Send(Effect::ReadIndex));
                 }
             },
@@ -279,12 +280,18 @@ impl Uploader {
         end: Point,
         member: &MemberView<'_>,
     ) -> Result<Phase, BackupError> {
-        (self.has_passed_check, self.newer_write) = (true, None);
-        self.write_error.take().map_or(Ok(()), Err)?;
-        // BACKUP-8: after a gap, the copy no longer leads to the entries that are uploaded next.
-        let reaches_end = |last: Point| end.index <= last.index || planted!(IgnoresGapInBackup);
-        let period = catalog.periods().pop();
-        let copy = period.and_then(|(copy, last)| reaches_end(last).then_some(copy));
+        self.has_passed_check = true;
+        self.newer_write = None;
+        if let Some(error) = self.write_error.take() {
+            return Err(error);
+        }
+        let copy = catalog.periods().pop().and_then(|(copy, last)| {
+            if planted!(IgnoresGapInBackup) {
+                return Some(copy);
+            }
+            // After a gap, the copy no longer leads to the next entries (BACKUP-8).
+            (end.index <= last.index).then_some(copy)
+        });
         self.position = Some(UploadPosition { end, copy });
         self.sizes.copy_bytes = catalog.copies.last().map_or(0, |copy| copy.bytes);
         self.sizes.chunks = catalog.log.len() as u64;
@@ -305,13 +312,13 @@ impl Uploader {
             return Ok(Exchange::Send(Effect::Store(request)));
         }
         let position = self.position.as_mut().expect("a check has succeeded");
-        let first = position.end.index + 1;
-        let mut end = position.end;
-        let mut content = Vec::new();
-        if end.index >= upload.end.index {
+        if position.end.index >= upload.end.index {
             self.phase = Phase::Idle;
             return Ok(Exchange::Done(upload));
         }
+        let first = position.end.index + 1;
+        let mut end = position.end;
+        let mut content = Vec::new();
         while end.index < upload.end.index && content.len() < self.config.object_bytes {
             end.index += 1;
             // If the entry is gone, the next check finds that it cannot continue the log.
@@ -322,6 +329,7 @@ impl Uploader {
         // Only the state after the last chunk is known. The others keep the previous revision.
         let is_last = end.index == upload.end.index;
         let end = if is_last { upload.end } else { end };
+        test_assert!(first <= end.index, "BACKUP-9: each chunk advances the log");
         let chunk = LogChunk { first, end };
         position.end = end;
         self.sizes.add_chunk(end.index + 1 - first, content.len() as u64);

@@ -192,7 +192,8 @@ impl BackupWriter {
         let base_copy = self.uploader.base_copy();
         let wall = member.applied.time;
         let is_copy_due = !has_failed && self.schedule.is_copy_due(base_copy, now, wall);
-        // BACKUP-4. A write may have failed after the check, because the store is full.
+        // Only the owner deletes objects (BACKUP-4). A write may have failed after the check,
+        // because the store is full.
         let may_expire = self.uploader.has_passed_check() && member.role == MemberRole::Leader;
         let is_expiry_due = may_expire && self.schedule.is_expiry_due(has_failed, now);
         let (kind, job) = self.schedule.maybe_start(is_copy_due, is_expiry_due, now)?;

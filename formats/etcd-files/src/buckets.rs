@@ -80,7 +80,7 @@ impl LeaseRow {
     /// `lease` at the cluster time `time`, rounded up to seconds.
     pub(crate) fn of(lease: &LeaseTime, time: ClusterTime) -> Self {
         // etcd cannot pause a lease, so it gets its full TTL.
-        let ends = lease.ends.filter(|_| !lease.is_paused());
+        let ends = if lease.is_paused() { None } else { lease.ends };
         let remaining = ends.map_or(0, |ends| {
             let left_ms = ends.0.saturating_sub(time.0);
             left_ms.div_ceil(1000).max(1)

@@ -37,7 +37,8 @@ pub(crate) fn members(
     database: &Database,
     conf: &ConfState,
     entries: &[Entry],
-    (applied, commit): (u64, u64),
+    applied: u64,
+    commit: u64,
 ) -> Result<Members, ImportError> {
     let mut recorded = Members::new();
     for_each(database, buckets::MEMBERS, |key, value| {

@@ -151,11 +151,12 @@ impl DataDir {
         if entries.last().map_or(log.commit, |entry| entry.index) < self.applied {
             return Ok(None);
         }
-        let progress = (self.applied, log.commit);
+        let members =
+            cluster::members(database, &self.snapshot.conf, entries, self.applied, log.commit)?;
         Ok(Some(Cluster {
             id: log.ids.cluster,
             member_id: log.ids.member,
-            members: cluster::members(database, &self.snapshot.conf, entries, progress)?,
+            members,
             is_restored: log.term <= 1,
         }))
     }
@@ -198,7 +199,9 @@ impl DataDir {
                     .to_owned(),
             );
         }
-        if let Some(last) = self.log.entries.last().filter(|_| members > 1) {
+        if members > 1
+            && let Some(last) = self.log.entries.last()
+        {
             let uncommitted = last.index.saturating_sub(self.log.commit);
             notes.push(format!(
                 "this etcd was one of {members} members. Its log ends at term {}, index {}; the \

@@ -130,7 +130,7 @@ impl Metadata {
                 KeyValue::decode(item.shared_value()).map_err(|error| wrong(&error.to_string()))?;
             // An item without a key only raises the revision, as `etcdutl --bump-revision` does.
             if !kv.key.is_empty() {
-                let row = self.row((revision, sub), is_tombstone, kv);
+                let row = self.row(revision, sub, is_tombstone, kv);
                 out(row.map_err(wrong)?)?;
             }
         }
@@ -139,7 +139,8 @@ impl Metadata {
 
     fn row(
         &mut self,
-        (revision, sub): (u64, u32),
+        revision: u64,
+        sub: u32,
         is_tombstone: bool,
         kv: KeyValue,
     ) -> Result<Row, &'static str> {

@@ -284,12 +284,9 @@ impl<'a, D: Disk> Import<'a, D> {
 
     /// Clients such as Patroni refuse a member whose term is lower than one that they have seen.
     fn raise_term(&mut self) -> Result<(), ImportError> {
-        // The journal lowers this to its commit index.
-        let term = self.term;
-        let vote = 0;
-        let commit = u64::MAX;
+        // The journal lowers `commit` to its own commit index.
+        let hard = HardState { term: self.term, vote: 0, commit: u64::MAX };
         let journal = &mut *self.keys.journal;
-        let hard = HardState { term, vote, commit };
         journal.append(Some(hard), &[], 0, &mut Vec::new())?;
         journal.sync()?;
         journal.idle_mark()?;

@@ -125,7 +125,7 @@ impl<'a> Replay<'a> {
                     self.apply_as_etcd(txn, time)?;
                 }
             }
-            _ => drop(self.apply(&requester, &operation, (time, UnixMs(0)))?),
+            _ => drop(self.apply(&requester, &operation, time, UnixMs(0))?),
         }
         Ok(())
     }
@@ -136,7 +136,7 @@ impl<'a> Replay<'a> {
         if writes.is_empty() {
             return Ok(());
         }
-        let body = Operation::Mirror(Change::Write(Batch {
+        let operation = Operation::Mirror(Change::Write(Batch {
             after: self.store.revision(),
             revision: self.store.revision().next(),
             compacted: -1,
@@ -144,7 +144,7 @@ impl<'a> Replay<'a> {
             writes,
         }));
         // The store refers to long values by their positions in an encoded command.
-        let bytes = Proposal::new(RequestId::default(), UnixMs(0), &body).stamp(time);
+        let bytes = Proposal::new(RequestId::default(), UnixMs(0), &operation).stamp(time);
         let command = Command::decode(&bytes).expect("each key is written once");
         let Operation::Mirror(Change::Write(batch)) = command.operation else {
             unreachable!("a command is decoded as it was encoded");
@@ -158,7 +158,8 @@ impl<'a> Replay<'a> {
         &mut self,
         requester: &Requester,
         operation: &Operation,
-        (time, wall): (ClusterTime, UnixMs),
+        time: ClusterTime,
+        wall: UnixMs,
     ) -> Result<Option<Reply>, ValueError> {
         let proposal = Proposal::requested_by(requester, RequestId::default(), wall, operation);
         let bytes = proposal.stamp(time);
@@ -176,8 +177,8 @@ impl<'a> Replay<'a> {
         revision: Revision,
     ) -> impl Iterator<Item = Result<Row, ValueError>> {
         let changes = self.store.changes(revision.next());
-        let files = changes.filter(|change| matches!(change.kind, KeyKind::Key));
-        files.filter_map(|change| {
+        let key_changes = changes.filter(|change| matches!(change.kind, KeyKind::Key));
+        key_changes.filter_map(|change| {
             let version = self.store.version_written_at(&change.key, change.revision)?;
             Some(self.row(&change.key, version))
         })

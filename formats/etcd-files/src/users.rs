@@ -44,7 +44,10 @@ pub(crate) fn items(auth: &Auth) -> [KeyValues; 3] {
     let roles = auth.roles().iter().map(|(name, role)| {
         let row = RoleRow {
             name: name.clone(),
-            permissions: role.iter().map(convert::permission).collect(),
+            permissions: role
+                .iter()
+                .map(|(range, access)| convert::permission(range, access))
+                .collect(),
         };
         (name.clone().into_bytes(), row.encode_to_vec())
     });

@@ -118,7 +118,7 @@ impl V2Store {
         };
         let time = ClusterTime(expiration_ns - 1_000);
         let wall = UnixMs(expiration_ns / MS_NS - 1_000);
-        self.apply(&request.path, op, (time, wall)).map(drop)
+        self.apply(&request.path, op, time, wall).map(drop)
     }
 
     fn operation(&self, request: &V2Request) -> Option<Op> {
@@ -150,10 +150,11 @@ impl V2Store {
 
     /// Expires nodes up to the time `now_ns`. Each one increments the index.
     fn expire(&mut self, now_ns: u64) -> Result<(), ImportError> {
-        let time = (ClusterTime(now_ns), UnixMs(now_ns / MS_NS));
-        let is_due = |due| due <= time.0;
+        let time = ClusterTime(now_ns);
+        let wall = UnixMs(now_ns / MS_NS);
+        let is_due = |due| due <= time;
         while self.replay.store.next_deadline().is_some_and(is_due) {
-            self.replay.apply(&Requester::Member, &Operation::Expire, time)?;
+            self.replay.apply(&Requester::Member, &Operation::Expire, time, wall)?;
         }
         Ok(())
     }
@@ -167,23 +168,25 @@ impl V2Store {
         let context: Json = serde_json::from_slice(&change.context).unwrap_or_default();
         let write = Write { value: Blob::new(Bytes::new()), ttl_s: None, refresh: false };
         let create = Op::Create { dir: false, in_order: false, write: write.clone() };
-        let now = (ClusterTime(0), UnixMs(0));
+        // These nodes have no TTL, so the time does not matter.
+        let time = ClusterTime(0);
+        let wall = UnixMs(0);
         if change.kind == REMOVE {
             let delete = Op::Delete { dir: true, recursive: true };
-            if self.apply(member.as_bytes(), delete, now)? {
-                self.apply(removed.as_bytes(), create, now)?;
+            if self.apply(member.as_bytes(), delete, time, wall)? {
+                self.apply(removed.as_bytes(), create, time, wall)?;
             }
         } else if change.kind == UPDATE || context["isPromote"] == true {
-            self.apply(attributes.as_bytes(), Op::Update { write }, now)?;
+            self.apply(attributes.as_bytes(), Op::Update { write }, time, wall)?;
         } else if self.is_empty() {
             // The first index is 1, which is the revision of an empty store here.
             let mut nodes = Nodes::default();
             let first = Revision::FIRST;
             let path = path(attributes.as_bytes())?;
-            nodes.add_key(path, (first, first), None, Value::empty());
+            nodes.add_key(path, first, first, None, Value::empty());
             self.replay.store = nodes.store(1)?;
         } else if self.key(removed.as_bytes()).is_none() {
-            self.apply(attributes.as_bytes(), create, now)?;
+            self.apply(attributes.as_bytes(), create, time, wall)?;
         }
         Ok(())
     }
@@ -217,10 +220,11 @@ impl V2Store {
         &mut self,
         path: &[u8],
         op: Op,
-        time: (ClusterTime, UnixMs),
+        time: ClusterTime,
+        wall: UnixMs,
     ) -> Result<bool, ImportError> {
         let operation = Operation::Tree(tree::Request { path: self::path(path)?, op });
-        Ok(self.replay.apply(&Requester::Member, &operation, time)?.is_some())
+        Ok(self.replay.apply(&Requester::Member, &operation, time, wall)?.is_some())
     }
 
     /// Returns the keys below `prefix`, for a state with the cluster time `time`, which is `now_ns`
@@ -258,12 +262,12 @@ impl V2Store {
         let prefix = path(prefix.as_bytes())?;
         let above = tree::ancestors(prefix.as_bytes()).chain([prefix.as_bytes()]);
         for path in above.filter(|path| !path.is_empty()) {
-            directories.push((Key::from(path), directory((index, index), None)));
+            directories.push((Key::from(path), directory(index, index, None)));
         }
         for (path, version) in View::new(store, index).entries_below(KEYS.as_bytes()) {
             let deadline = version.deadline.as_deref().map(deadline);
-            let indexes = (version.created, version.modified);
-            directories.push((moved(path)?, directory(indexes, deadline)));
+            directories
+                .push((moved(path)?, directory(version.created, version.modified, deadline)));
         }
         for (_, version) in &mut directories {
             version.sub = subs.next().expect("fewer than 2^31 keys");
@@ -277,8 +281,7 @@ impl V2Store {
         let mut replay = Replay::default();
         let mut change = |write| {
             let operation = Operation::Auth(Change::Tree(write));
-            let time = (ClusterTime(0), UnixMs(0));
-            replay.apply(&Requester::Member, &operation, time)
+            replay.apply(&Requester::Member, &operation, ClusterTime(0), UnixMs(0))
         };
         let strings = |list: &Json| -> Vec<String> {
             let list = list.as_array().into_iter().flatten();

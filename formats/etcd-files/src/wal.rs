@@ -278,7 +278,8 @@ impl Reading<'_> {
             ENTRY => self.push(Entry::decode(record.data).map_err(unreadable)?),
             STATE => {
                 let state = HardState::decode(record.data).map_err(unreadable)?;
-                (self.log.term, self.log.commit) = (state.term, state.commit);
+                self.log.term = state.term;
+                self.log.commit = state.commit;
                 Ok(())
             }
             METADATA => self.log.ids.merge(record.data).map_err(unreadable),

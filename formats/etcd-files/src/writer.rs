@@ -266,13 +266,13 @@ type WriteItem<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<()> + 'a;
 /// their revisions.
 fn versions(source: &mut impl Source, header: &SnapshotHeader) -> Vec<Version> {
     let oldest = Revision::oldest_after(header.head.compacted);
-    let bounds = (oldest, header.head.revision);
+    let last = header.head.revision;
     // A list that grows would need twice its memory while it is moved.
     let capacity = source.with_store(|store| store.version_count());
     let mut versions: Vec<Version> = Vec::with_capacity(capacity);
     let mut after = None;
     while source.with_store(|store| {
-        store.retained_versions(&mut after, bounds, STEP, &mut |key, version, _| {
+        store.retained_versions(&mut after, oldest, last, STEP, &mut |key, version, _| {
             versions.push(Version::of(key, version));
         })
     }) {}

@@ -25,8 +25,8 @@ pub struct Change {
 
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [before, after] = [&self.before, &self.after].map(|value| value.as_deref());
-        let [before, after] = [before, after].map(|value| value.unwrap_or("(none)"));
+        let before = self.before.as_deref().unwrap_or("(none)");
+        let after = self.after.as_deref().unwrap_or("(none)");
         write!(f, "{} {before} → {after}", self.path)
     }
 }

@@ -19,7 +19,7 @@ impl Object {
     pub fn helm_status(&self) -> Option<&str> {
         let labels = &self.fields["metadata"]["labels"];
         let is_record = labels["owner"] == "helm" && ["Secret", "ConfigMap"].contains(&self.kind());
-        labels["status"].as_str().filter(|_| is_record)
+        if is_record { labels["status"].as_str() } else { None }
     }
 
     /// Whether `helm uninstall` has marked this record, which it does before it deletes anything.

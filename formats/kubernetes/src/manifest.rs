@@ -77,7 +77,7 @@ pub enum Omission {
     /// It is a Secret, and Secrets were not requested.
     #[error("Secrets are omitted by default (use --show-secrets)")]
     Secret,
-    /// MANIFEST-2.
+    /// The manifest would lack the field at this path (MANIFEST-2).
     #[error("it has a field unknown to Kubernetes 1.34 ({0}): see `get --decode --rev`")]
     UnknownField(String),
     /// It cannot be read, or its manifest is too large.
@@ -136,7 +136,8 @@ impl Object {
             }
         }
         warnings.extend(self.owners().map(|owner| {
-            let [kind, name] = ["kind", "name"].map(|field| yaml::scalar(&owner[field]));
+            let kind = yaml::scalar(&owner["kind"]);
+            let name = yaml::scalar(&owner["name"]);
             format!(
                 "the ownerReference to {kind} {name} was removed because the owner's UID may \
                 have changed"
@@ -158,11 +159,14 @@ impl Object {
         clean_metadata(&mut object);
         let warning = clean_spec(self.built_in_kind(), &mut object);
         // Only protobuf has fields without names. In JSON, `#1` is a name like any other.
-        if let Some(path) = unknown_field(&object).filter(|_| self.is_protobuf) {
+        if self.is_protobuf
+            && let Some(path) = unknown_field(&object)
+        {
             return Err(Omission::UnknownField(path));
         }
         let version = self.fields["apiVersion"].as_str().unwrap_or_default();
-        if let (true, Some((group, _))) = (STORED_BETAS.contains(&version), version.split_once('/'))
+        if STORED_BETAS.contains(&version)
+            && let Some((group, _)) = version.split_once('/')
         {
             object["apiVersion"] = format!("{group}/v1").into();
         } else if version == "apiextensions.k8s.io/v1beta1" {
@@ -178,10 +182,12 @@ impl Object {
 
     /// If this is a revision for `kubectl rollout undo`, returns the UID of its workload.
     pub fn rollout_owner(&self) -> Option<&str> {
-        let is_revision = ["ReplicaSet", "ControllerRevision"].contains(&self.built_in_kind());
+        if !["ReplicaSet", "ControllerRevision"].contains(&self.built_in_kind()) {
+            return None;
+        }
         let owner =
             self.owners().find(|owner| WORKLOADS.iter().any(|kind| owner["kind"] == *kind))?;
-        owner["uid"].as_str().filter(|_| is_revision)
+        owner["uid"].as_str()
     }
 
     /// Returns the field managers, except for those of subresources.

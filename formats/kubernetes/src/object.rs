@@ -152,8 +152,8 @@ impl Object {
                 }
             }
         }
-        if let (false, Some(Value::Object(metadata))) =
-            (view.managed_fields, object.get_mut("metadata"))
+        if !view.managed_fields
+            && let Some(Value::Object(metadata)) = object.get_mut("metadata")
         {
             metadata.remove("managedFields");
         }

@@ -13,7 +13,8 @@ use crate::wire::{self, Content, damaged};
 pub(crate) fn decode(envelope: &[u8]) -> Result<Map<String, Value>, Error> {
     let envelope = wire::fields(envelope)?;
     let names = wire::fields(bytes_of(&envelope, 1))?;
-    let [api_version, kind] = [1, 2].map(|number| text(bytes_of(&names, number)));
+    let api_version = text(bytes_of(&names, 1));
+    let kind = text(bytes_of(&names, 2));
     if kind.is_empty() {
         return Err(damaged("it has no kind"));
     }
@@ -184,8 +185,9 @@ fn special(type_name: &str, object: &mut Map<String, Value>, depth: Depth<'_>) -
 }
 
 fn time(object: &Map<String, Value>, format: SecondsFormat) -> Option<Value> {
-    let [seconds, nanos] = ["seconds", "nanos"].map(|name| object.get(name)?.as_i64());
-    let time = DateTime::from_timestamp(seconds?, nanos.unwrap_or(0).try_into().ok()?)?;
+    let seconds = object.get("seconds")?.as_i64()?;
+    let nanos = object.get("nanos").and_then(Value::as_i64).unwrap_or(0);
+    let time = DateTime::from_timestamp(seconds, nanos.try_into().ok()?)?;
     Some(time.to_rfc3339_opts(format, true).into())
 }
 

@@ -98,11 +98,13 @@ impl Changes {
         self.work += if batch.writes.is_empty() { 1 } else { EMPTY_STEPS };
         self.page.gaps.extend(batch.gap);
         self.scan.advance(&batch);
-        (self.page.more, self.is_done) = (batch.has_more, batch.is_last);
+        self.page.more = batch.has_more;
+        self.is_done = batch.is_last;
         for write in batch.writes {
             if self.is_full() {
-                (self.scan.next, self.page.more, self.is_done) =
-                    (Some(write.position), true, false);
+                self.scan.next = Some(write.position);
+                self.page.more = true;
+                self.is_done = false;
                 return false;
             }
             let change = describe(&write);
@@ -123,7 +125,8 @@ impl Changes {
 
     /// Returns the page, without a header, and begins the next one.
     pub fn take_page(&mut self) -> ChangesResponse {
-        (self.work, self.key_bytes) = (0, 0);
+        self.work = 0;
+        self.key_bytes = 0;
         ChangesResponse {
             next_revision: self.scan.next.map_or(0, |next| next.revision.to_wire()),
             next_sub: self.scan.next.map_or(0, |next| next.sub),
@@ -151,17 +154,18 @@ pub fn summarize(versions: &mut [Version]) {
 }
 
 fn describe(write: &Write) -> Change {
-    let [before, after] = [&write.before, &write.after].map(|value| value.as_deref());
+    let before = write.before.as_deref();
+    let after = write.after.as_deref();
     let objects = [before, after].map(|value| decode(value?));
     let is_object = objects.iter().any(Option::is_some);
-    let plain = |text| Summary { text, ..Summary::default() };
+    let text_only = |text| Summary { text, ..Summary::default() };
     let summary = match (before, after, objects) {
-        (_, None, _) => plain("deleted".into()),
+        (_, None, _) => text_only("deleted".into()),
         (None, _, [_, Some(Ok(new))]) => Summary::of(None, &new),
         (_, _, [Some(Ok(old)), Some(Ok(new))]) => Summary::of(Some(&old), &new),
         // The text of one side could be a Secret.
-        (_, _, [_, new]) if is_object => plain(undecoded(before.is_none(), new)),
-        (_, Some(after), _) => plain(compare(before, after)),
+        (_, _, [_, new]) if is_object => text_only(undecoded(before.is_none(), new)),
+        (_, Some(after), _) => text_only(compare(before, after)),
     };
     Change {
         revision: write.position.revision.to_wire(),

@@ -87,7 +87,9 @@ impl Deletions {
 
     /// All keys that may be read.
     pub fn range(&self) -> KeyRange {
-        let [start, end] = ['/', '0'].map(|last| format!("{}{last}", self.filter.root));
+        // `0` is the byte after `/`.
+        let start = format!("{}/", self.filter.root);
+        let end = format!("{}0", self.filter.root);
         KeyRange::from_parts(start.into(), end.into())
     }
 
@@ -260,7 +262,7 @@ impl Deletions {
             (highest == number && is_marked).then_some(*written)
         });
         let previous = decode(before).and_then(Result::ok);
-        let updates = self.updates.get(&write.key).filter(|_| object.is_none());
+        let updates = if object.is_none() { self.updates.get(&write.key) } else { None };
         Some(Record {
             key: write.key.clone(),
             began: updates.map_or(stamp, |(first, _)| *first),
@@ -280,8 +282,8 @@ impl Deletions {
         self.filter.parse(key).is_some_and(|key| is_namespace(key) || is_definition(key))
     }
 
-    /// DELETIONS-2. First forgets the objects in other namespaces that only count towards the
-    /// incident of a CRD, and then the older half of everything.
+    /// Frees memory (DELETIONS-2). First forgets the objects in other namespaces that only count
+    /// towards the incident of a CRD, and then the older half of everything.
     fn make_room(&mut self, now: Stamp) {
         let mut records = std::mem::take(&mut self.records);
         records.retain(|record| {
@@ -322,7 +324,8 @@ fn record_bytes(record: &Record) -> usize {
     RECORD_BYTES + record.key.len() + record.release.as_ref().map_or(0, release_bytes)
 }
 
-fn release_bytes((namespace, name): &Release) -> usize {
+fn release_bytes(release: &Release) -> usize {
+    let (namespace, name) = release;
     namespace.len() + name.len()
 }
 

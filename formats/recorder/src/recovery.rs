@@ -125,7 +125,9 @@ impl Recovery {
 
     /// All keys that may be read.
     pub fn range(&self) -> KeyRange {
-        let [start, end] = ['/', '0'].map(|last| format!("{}{last}", self.selection.root));
+        // `0` is the byte after `/`.
+        let start = format!("{}/", self.selection.root);
+        let end = format!("{}0", self.selection.root);
         KeyRange::from_parts(start.into(), end.into())
     }
 
@@ -142,12 +144,14 @@ impl Recovery {
     /// The request that lists the writes to search, for a client that builds its own batches.
     pub fn changes_request(&self) -> ChangesRequest {
         let since = self.scan.since.map(|since| match since {
-            Moment::Revision(revision) => (revision.to_wire().max(1), 0),
-            Moment::Time(time) => (0, time.0),
+            Moment::Revision(revision) => {
+                inspect::Moment { revision: revision.to_wire().max(1), time: 0 }
+            }
+            Moment::Time(time) => inspect::Moment { revision: 0, time: time.0 },
         });
         ChangesRequest {
             prefix: format!("{}/", self.selection.root).into(),
-            since: since.map(|(revision, time)| inspect::Moment { revision, time }),
+            since,
             ..ChangesRequest::default()
         }
     }
@@ -250,7 +254,10 @@ impl Recovery {
             self.gaps.extend(batch.gap);
             batch.writes.iter().for_each(|write| self.follow(write));
         }
-        (self.bytes + self.cascade.bytes <= MAX_BYTES).then_some(batch.has_more).ok_or(TooLarge)
+        if self.bytes + self.cascade.bytes > MAX_BYTES {
+            return Err(TooLarge);
+        }
+        Ok(batch.has_more)
     }
 
     /// Adds what [`Self::read_keys`] has returned for one key.
@@ -269,7 +276,7 @@ impl Recovery {
         }
         let value = versions[count.min(versions.len() - 1)].after.as_ref();
         let is_needed = self.selection.contains(key) || self.selection.query.is_for_apply;
-        if let Some(value) = value.filter(|_| is_needed) {
+        if is_needed && let Some(value) = value {
             self.keep(key, value, None);
         }
     }
@@ -299,10 +306,16 @@ impl Recovery {
             return;
         }
         match (&write.before, &write.after) {
-            (None, _) => candidate.into_iter().for_each(|candidate| candidate.exists_again = true),
+            (None, _) => {
+                if let Some(candidate) = candidate {
+                    candidate.exists_again = true;
+                }
+            }
             // Only a rollback of an uninstalled release makes a candidate live again.
             (Some(_), Some(after)) if !is_terminating(after) => {
-                candidate.into_iter().for_each(|record| record.exists_again = true);
+                if let Some(candidate) = candidate {
+                    candidate.exists_again = true;
+                }
             }
             (Some(before), _) if !is_terminating(before) => {
                 let ended = (write.position.revision, write.time);
@@ -374,7 +387,10 @@ impl Recovery {
         }
         let is_generated = !is_named && object.is_some_and(Object::is_generated);
         let key = Bytes::copy_from_slice(key);
-        if let Some(object) = object.filter(|_| selection.query.is_for_apply && !is_generated) {
+        if selection.query.is_for_apply
+            && !is_generated
+            && let Some(object) = object
+        {
             self.bytes += object.uid().len();
             self.keys_by_uid.insert(object.uid().into(), key.clone());
         }

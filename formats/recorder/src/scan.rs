@@ -63,15 +63,16 @@ impl Scan {
 
     /// Continues after a batch.
     pub(crate) fn advance(&mut self, batch: &Batch) {
-        (self.next, self.passed) = (batch.next, Some(batch.revision));
+        self.next = batch.next;
+        self.passed = Some(batch.revision);
     }
 
     /// Returns where the scan continues, if the source has lost the writes there.
     pub fn compacted_start(&self, source: Source<'_>) -> Option<Moment> {
+        let (_, gap) = self.start(source);
         let next = self.next.map(|next| Moment::Revision(next.revision));
-        self.start(source)
-            .1
-            .map(|_| next.or(self.since).unwrap_or(Moment::Revision(Revision::ZERO)))
+        let start = next.or(self.since).unwrap_or(Moment::Revision(Revision::ZERO));
+        gap.is_some().then_some(start)
     }
 
     /// Copies the next writes of the keys that `wants` accepts. The value before an update is empty
@@ -84,8 +85,7 @@ impl Scan {
     ) -> Result<Batch, ValueError> {
         let store = source.store;
         let (start, gap) = self.start(source);
-        let last = self.until.map(|until| source.revision_at(until));
-        let last = last.map(|last| last.unwrap_or(Revision::ZERO));
+        let last = self.until.map(|until| source.revision_at(until).unwrap_or(Revision::ZERO));
         let mut batch = Batch { gap, revision: store.revision(), ..Batch::default() };
         let mut changes = Vec::new();
         let mut versions = Vec::new();
@@ -100,20 +100,23 @@ impl Scan {
                 break;
             }
             if bytes >= STEP_BYTES {
-                (next, batch.has_more) = (Position { revision, sub }, true);
+                next = Position { revision, sub };
+                batch.has_more = true;
                 break;
             }
             bytes += key.len().max(MIN_KEY_BYTES);
             if change.kind == KeyKind::Key && wants(key) {
-                let [before, after] =
-                    [revision.previous(), revision].map(|at| store.version_at(key, at));
-                for version in [before.filter(|_| after.is_none() || needs_previous(key)), after] {
+                let before = store.version_at(key, revision.previous());
+                let after = store.version_at(key, revision);
+                let reads_before = before.is_some() && (after.is_none() || needs_previous(key));
+                for version in [if reads_before { before } else { None }, after] {
                     bytes += version.map_or(0, |version| version.value.len());
                     versions.push((key, version));
                 }
                 changes.push((change, before.is_some()));
             }
         }
+        debug_assert_eq!(versions.len(), 2 * changes.len(), "each write has a before and an after");
         let mut values = source.read_all(&versions)?.into_iter();
         batch.writes.extend(changes.into_iter().map(|(change, existed)| Write {
             key: change.key.clone(),
@@ -125,12 +128,12 @@ impl Scan {
         // The next store of a backup may have further writes before the time `since`.
         let has_begun = self.next.is_some() || start.revision <= store.revision();
         batch.next = (has_begun || gap.is_some()).then_some(next);
-        batch.is_last = !batch.has_more
-            && match self.until {
-                Some(Moment::Revision(until)) => until <= store.revision(),
-                Some(Moment::Time(_)) => end < store.revision(),
-                None => false,
-            };
+        let has_period_ended = match self.until {
+            Some(Moment::Revision(until)) => until <= store.revision(),
+            Some(Moment::Time(_)) => end < store.revision(),
+            None => false,
+        };
+        batch.is_last = has_period_ended && !batch.has_more;
         Ok(batch)
     }
 
@@ -149,22 +152,22 @@ impl Scan {
                 before.map(|before| Position::start_of(before.next()))
             }
         };
-        match requested {
-            Some(requested) if requested >= first => (requested, None),
-            _ => {
-                // Without a first revision, a gap only means that the history begins later.
-                let lost = requested.map(|requested| requested.revision);
-                let lost = lost.or(self.passed.map(Revision::next));
-                if lost >= Some(first.revision) {
-                    return (first, None);
-                }
-                let gap = Gap {
-                    first_revision: lost.map_or(0, Revision::to_wire),
-                    last_revision: first.revision.previous().to_wire(),
-                };
-                (first, Some(gap))
-            }
+        if let Some(requested) = requested
+            && requested >= first
+        {
+            return (requested, None);
         }
+        // Without a first revision, a gap only means that the history begins later.
+        let lost = requested.map(|requested| requested.revision);
+        let lost = lost.or(self.passed.map(Revision::next));
+        if lost >= Some(first.revision) {
+            return (first, None);
+        }
+        let gap = Gap {
+            first_revision: lost.map_or(0, Revision::to_wire),
+            last_revision: first.revision.previous().to_wire(),
+        };
+        (first, Some(gap))
     }
 }
 

@@ -48,7 +48,7 @@ impl Selection {
         let namespace = Some(request.namespace.clone()).filter(|name| !name.is_empty());
         let scope = namespace.clone().unwrap_or("default".into());
         let has_names = !query.objects.is_empty() || query.release.is_some();
-        let namespace = namespace.filter(|_| !has_names);
+        let namespace = if has_names { None } else { namespace };
         if request.keys.is_empty() && namespace.is_none() && !has_names {
             return Err(InvalidSelection::Empty);
         }
@@ -110,21 +110,20 @@ impl Selection {
     /// Whether the operator has asked for this key, by name or with others. Labels or a release
     /// may still rule out its value.
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
-        self.is_named(key)
-            || self.parse(key).is_some_and(|object| {
-                let namespace =
-                    if is_namespace(object) { Some(object.name) } else { object.namespace };
-                let before =
-                    &self.prefixes[..self.prefixes.partition_point(|prefix| prefix[..] <= *key)];
-                let has_prefix = before.last().is_some_and(|prefix| key.starts_with(prefix));
-                let is_selected = match self.namespace.as_deref() {
-                    Some(name) => {
-                        namespace == Some(name) && (has_prefix || self.prefixes.is_empty())
-                    }
-                    None => has_prefix,
-                };
-                !is_transient(object) && (is_selected || self.is_queried(key))
-            })
+        if self.is_named(key) {
+            return true;
+        }
+        let Some(object) = self.parse(key) else {
+            return false;
+        };
+        let namespace = if is_namespace(object) { Some(object.name) } else { object.namespace };
+        let before = &self.prefixes[..self.prefixes.partition_point(|prefix| prefix[..] <= *key)];
+        let has_prefix = before.last().is_some_and(|prefix| key.starts_with(prefix));
+        let is_selected = match self.namespace.as_deref() {
+            Some(name) => namespace == Some(name) && (has_prefix || self.prefixes.is_empty()),
+            None => has_prefix,
+        };
+        !is_transient(object) && (is_selected || self.is_queried(key))
     }
 
     /// Whether other objects can depend on the one with this key.

@@ -45,7 +45,8 @@ impl Versions {
             while self.versions.len() > if self.bytes > self.max_bytes { 2 } else { self.limit }
                 && let Some((revision, oldest)) = self.versions.pop_first()
             {
-                (self.omitted, self.bytes) = (Some(revision), self.bytes - oldest.value.len());
+                self.omitted = Some(revision);
+                self.bytes -= oldest.value.len();
             }
         }
         Ok(())

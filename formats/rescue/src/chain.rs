@@ -79,7 +79,10 @@ impl<'a> Chain<'a> {
 }
 
 fn rank(entry: &FoundEntry) -> Mark {
-    if planted!(ComparesOnlyIndexes) { (0, entry.index) } else { (entry.term, entry.index) }
+    if planted!(ComparesOnlyIndexes) {
+        return (0, entry.index);
+    }
+    (entry.term, entry.index)
 }
 
 /// The entries of `run` before `next`, if they certainly precede it.

@@ -83,11 +83,13 @@ impl History {
         let Some(Rebuilt { state_machine, values, .. }) = &self.rebuilt else {
             return Vec::new();
         };
+        if planted!(MergesForks) {
+            return Vec::new();
+        }
         let foreign = self.sources.iter().copied().filter(|at| {
             let summary = &sources[*at].summary;
             summary.applied <= state_machine.applied().0
                 && summary.writes.are_missing_from(state_machine.store())
-                && !planted!(MergesForks)
         });
         let pairs =
             foreign.map(|at| (at, if at == values.base { self.newest } else { values.base }));
@@ -102,8 +104,11 @@ impl History {
     /// The part of a directory of another history that precedes the fork. It ends with the last
     /// command that both have: commands have a request id and a time, so none arises twice.
     pub(crate) fn common_past(&self, sources: &[Source], other: &Source) -> Option<Source> {
+        if other.backup.is_some() {
+            return None;
+        }
         let is_shared = |entry: &&FoundEntry| self.sources.iter().any(|at| sources[*at].has(entry));
-        let last = other.commands().filter(is_shared).last().filter(|_| other.backup.is_none())?;
+        let last = other.commands().filter(is_shared).last()?;
         Some(other.up_to(last.index))
     }
 
@@ -119,11 +124,14 @@ impl History {
 fn contradicts(one: &Source, other: &Source) -> bool {
     let is_same_cluster = match (one.cluster, other.cluster) {
         (Some(one), Some(other)) => one == other,
-        // Logs of different clusters need not contradict each other.
-        _ => one.is_related(other) || planted!(GuessesCluster),
+        _ => seems_same_cluster(one, other),
     };
+
     if !is_same_cluster {
         return true;
+    }
+    if planted!(MergesForks) {
+        return false;
     }
     // A cluster never changes its record of a member's directory.
     let has_other_directory = one.summary.members.iter().any(|member| {
@@ -141,8 +149,16 @@ fn contradicts(one: &Source, other: &Source) -> bool {
     let lacks_committed = excludes(other.committed())
         || other.tip() > one.tip()
             && (excludes(other.tip()) || at_index.is_some_and(|entry| entry.term != term));
-    let is_fork = has_other_directory || has_other_entry || index > 0 && lacks_committed;
-    is_fork && !planted!(MergesForks)
+    has_other_directory || has_other_entry || (index > 0 && lacks_committed)
+}
+
+/// Whether two sources, of which one has lost its cluster id, belong to the same cluster.
+fn seems_same_cluster(one: &Source, other: &Source) -> bool {
+    if planted!(GuessesCluster) {
+        return true;
+    }
+    // Logs of different clusters need not contradict each other.
+    one.is_related(other)
 }
 
 /// Whether two runs have different entries with one term, or different committed ones.

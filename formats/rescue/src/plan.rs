@@ -205,8 +205,13 @@ impl Planner<'_> {
         let leaves_learners = self.options.mode == Mode::Flag
             && (has_local && voters.len() == 1 && ids.len() == 1)
             && !self.survey.is_alone();
+        if leaves_learners {
+            return None;
+        }
+        if planted!(ForcesDespiteLeader) {
+            return None;
+        }
         let reason = match follower {
-            _ if leaves_learners || planted!(ForcesDespiteLeader) => return None,
             Some(name) => format!("{name} has a leader"),
             None if ids.len() > voters.len() / 2 && has_all && can_elect => {
                 format!("{} of its {} voters have intact data", ids.len(), voters.len())
@@ -266,12 +271,13 @@ impl Planner<'_> {
     ) -> Result<(), Refusal> {
         let servers = &self.survey.servers;
         let options = self.options;
-        let recorded = silent.iter().flat_map(|voter| &voter.peer_urls);
-        // A silent voter may have moved to any address that the flags name.
-        let urls = recorded.chain(self.settings.other_urls.iter().filter(|_| !silent.is_empty()));
-        for url in urls.filter(|_| !options.accepts_split_brain) {
-            if let Some(Contact::Alive(reason)) = self.survey.contacts.get(url) {
-                return Err(Refusal::Alive { url: url.clone(), reason: reason.clone() });
+        if !silent.is_empty() && !options.accepts_split_brain {
+            let recorded = silent.iter().flat_map(|voter| &voter.peer_urls);
+            // A silent voter may have moved to any address that the flags name.
+            for url in recorded.chain(&self.settings.other_urls) {
+                if let Some(Contact::Alive(reason)) = self.survey.contacts.get(url) {
+                    return Err(Refusal::Alive { url: url.clone(), reason: reason.clone() });
+                }
             }
         }
         let rescuers = servers.iter().filter_map(|one| Some(&one.fence.as_ref()?.server));
@@ -303,7 +309,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// RESCUE-1.
+    /// Lists the writes that a source shows, but the new cluster will lack (RESCUE-1).
     fn list_losses(
         &self,
         plan: &mut Plan,
@@ -403,7 +409,11 @@ impl Planner<'_> {
                 lost.add_surplus(theirs, store, true);
                 back.add_surplus(store, theirs, false);
             }
-            if (theirs.is_some() || !other.is_optional) && !planted!(ForgetsOtherLog) {
+            let mut lists_log = theirs.is_some() || !other.is_optional;
+            if planted!(ForgetsOtherLog) {
+                lists_log = false;
+            }
+            if lists_log {
                 self.add_cut_off(&mut cut_off, other, |one| !is_kept(one))?;
             }
             items.extend([lost, cut_off, back]);
@@ -431,7 +441,10 @@ impl Planner<'_> {
         for (location, _) in &self.survey.locations {
             first = first.max(location.plan_founding(self.settings.random, highest)?.revision);
         }
-        Ok(if planted!(RescueKeepsRevisions) { revision } else { first })
+        if planted!(RescueKeepsRevisions) {
+            return Ok(revision);
+        }
+        Ok(first)
     }
 
     /// The fences of other rescues.

@@ -104,7 +104,7 @@ impl<'a> Replay<'a> {
         checks_values: bool,
     ) -> Result<Rebuilt, WriteError> {
         let mut values = Segments::new(self.sources, base.0);
-        let mut state_machine = self.load(base, &mut values)?;
+        let mut state_machine = self.load(base.0, base.1, &mut values)?;
         let mut lost = Vec::new();
         if checks_values {
             lost = self.repair(base, &mut state_machine, &mut values)?;
@@ -130,7 +130,8 @@ impl<'a> Replay<'a> {
 
     fn load(
         &self,
-        (source, base): (usize, Mark),
+        source: usize,
+        base: Mark,
         values: &mut Segments,
     ) -> Result<StateMachine, WriteError> {
         let Source { files, directory, checkpoints, .. } = &self.sources[source];
@@ -258,8 +259,11 @@ impl Rebuilt {
         // A segment that is missing or cut off may have had the newest entries.
         let is_short = rebuilt.mark() < source.tip();
         let mut of_log = source.damage.iter().filter(|damage| damage.file.ends_with(".segment"));
-        let damage = of_log.find(|damage| is_short || source.may_hide_entries(damage));
-        Ok(Some((rebuilt, damage.or(source.damage.last().filter(|_| is_short)).cloned())))
+        let mut damage = of_log.find(|damage| is_short || source.may_hide_entries(damage));
+        if damage.is_none() && is_short {
+            damage = source.damage.last();
+        }
+        Ok(Some((rebuilt, damage.cloned())))
     }
 
     /// The term and index of its last entry.
@@ -348,7 +352,8 @@ impl Segments {
 
     /// Reads a value; `None` if it is corrupt, or after a failure that [`Self::check`] reports.
     fn get(&self, at: &ValueAt) -> Option<Bytes> {
-        let (mut window, len) = (self.window.borrow_mut(), at.len as usize);
+        let mut window = self.window.borrow_mut();
+        let len = at.len as usize;
         let within = |(segment, offset, bytes): &(u32, u32, Bytes)| {
             let start = at.offset.checked_sub(*offset)? as usize;
             (*segment == at.segment && start + len <= bytes.len()).then_some(start)

@@ -12,7 +12,7 @@ use quorate_store::{ClusterSize, MemberInfo};
 use crate::history::History;
 use crate::plan::{Plan, Planner, Refusal};
 use crate::server::Activity;
-use crate::survey::{Contact, Mode, Options, Settings, Site, Survey, Survivor};
+use crate::survey::{Contact, LocationUse, Mode, Options, Settings, Site, Survey, Survivor};
 use crate::{ClusterId, FirstState, NewCluster, NewMember, WriteError};
 
 /// Surveys after which a rescue gives up if it still finds servers that are not fenced.
@@ -45,7 +45,7 @@ pub fn rescue(
     options: &Options,
 ) -> Result<Outcome, WriteError> {
     let mut fenced = BTreeSet::new();
-    attempt(site, (settings, options), &mut fenced).map_err(|error| {
+    attempt(site, settings, options, &mut fenced).map_err(|error| {
         let names = fenced.into_iter().collect::<Vec<_>>().join(", ");
         if names.is_empty() {
             return error;
@@ -56,27 +56,32 @@ pub fn rescue(
 
 fn attempt(
     site: &mut impl Site,
-    (settings, options): (&Settings, &Options),
+    settings: &Settings,
+    options: &Options,
     fenced_names: &mut BTreeSet<String>,
 ) -> Result<Outcome, WriteError> {
     let mut known_urls = BTreeSet::new();
     for _ in 0..MAX_SURVEYS {
-        let (survey, mut histories) = Survey::take(site, (settings, options), &known_urls)?;
+        let (survey, mut histories) = Survey::take(site, settings, options, &known_urls)?;
         let (plan, chosen) = Planner { survey: &survey, settings, options }.plan(&histories)?;
         let is_alone = survey.is_alone();
         let fenced = fenced_names.iter().cloned().collect();
         let acts = options.applies && !(is_alone && options.mode == Mode::Flag);
-        let Some(chosen) = chosen.filter(|_| acts && plan.refusal.is_none()) else {
-            return Ok(Outcome { plan, cluster: None, fenced, is_alone });
+        let chosen = match chosen {
+            Some(chosen) if acts && plan.refusal.is_none() => chosen,
+            _ => return Ok(Outcome { plan, cluster: None, fenced, is_alone }),
         };
         let server = survey.servers[0].server.name.clone();
         let fence = Fence { successor: settings.random, server, revision: plan.revision };
         let servers = survey.servers.iter().take(if plan.splits { 1 } else { usize::MAX });
         let mut unfenced: Vec<_> = servers.filter(|one| one.needs(&fence)).collect();
-        if unfenced.is_empty() || planted!(SkipsFence) {
+        if planted!(SkipsFence) {
+            unfenced.clear();
+        }
+        if unfenced.is_empty() {
             let history = histories.swap_remove(chosen);
             drop(histories);
-            let cluster = write(site, (settings, &fence), &survey, &plan, history)?;
+            let cluster = write(site, settings, &fence, &survey, &plan, history)?;
             return Ok(Outcome { plan, cluster: Some(cluster), fenced, is_alone });
         }
         // Of two rescues at once, only the one that fences the first server continues.
@@ -93,7 +98,7 @@ fn attempt(
 }
 
 impl Survivor {
-    /// RESCUE-4.
+    /// Whether the server must still be fenced before the new cluster serves (RESCUE-4).
     fn needs(&self, fence: &Fence) -> bool {
         let is_stopped = self.server.activity == Activity::Stopped;
         self.has_files && (self.fence.as_ref() != Some(fence) || !is_stopped)
@@ -120,7 +125,8 @@ impl Survivor {
 /// Writes the only member of the new cluster.
 fn write<S: Site>(
     site: &mut S,
-    (settings, fence): (&Settings, &Fence),
+    settings: &Settings,
+    fence: &Fence,
     survey: &Survey,
     plan: &Plan,
     history: History,
@@ -145,8 +151,12 @@ fn write<S: Site>(
     let mut parts = Some((rebuilt, first));
     site.install(fence, member.id, &mut |new_member: NewMember<S::Disk>| {
         let (rebuilt, first) = parts.take().expect("the directory is written once");
-        let id = if planted!(ForceKeepsClusterId) { old_id } else { None };
-        let cluster = ClusterId::Given(id.unwrap_or(fence.successor));
+        let mut cluster = ClusterId::Given(fence.successor);
+        if planted!(ForceKeepsClusterId)
+            && let Some(old_id) = old_id
+        {
+            cluster = ClusterId::Given(old_id);
+        }
         let mut cluster =
             NewMember { cluster, ..new_member }.write(|journal| rebuilt.write(first, journal))?;
         let failed = |error| {
@@ -156,18 +166,20 @@ fn write<S: Site>(
             )
         };
         // Before the cluster serves, so that the next restore starts above its revisions.
-        for (location, owner) in &survey.locations {
-            match owner {
-                Some(owner) if owner.zip(old_id).is_none_or(|(owner, id)| owner == id) => {
+        for (location, usage) in &survey.locations {
+            match usage {
+                LocationUse::Configured { owner }
+                    if owner.zip(old_id).is_none_or(|(owner, id)| owner == id) =>
+                {
                     let planned = location.plan_founding(cluster.id, revision).map_err(failed)?;
                     let founding = Founding { revision: plan.revision, ..planned };
                     location.register(founding, cluster.id).map_err(failed)?;
                     cluster.notes.push(format!("the backup continues in {}", planned.generation));
                 }
-                Some(_) => cluster.notes.push(
+                LocationUse::Configured { .. } => cluster.notes.push(
                     "the backup location belongs to another cluster: change --backup-to".to_owned(),
                 ),
-                None => {}
+                LocationUse::SourceOnly => {}
             }
         }
         Ok(cluster)

@@ -54,7 +54,8 @@ impl Restoration {
     #[must_use]
     pub fn new(
         settings: RestoreSettings,
-        (empty_id, members): (u64, Vec<MemberInfo>),
+        empty_id: u64,
+        members: Vec<MemberInfo>,
         location: Option<Result<Repository, String>>,
     ) -> Self {
         Self { settings, empty_id, members, location, start: (0, 0), notes: Vec::new() }
@@ -112,7 +113,8 @@ impl Restoration {
     pub fn register(&self, cluster: &NewCluster) -> Result<Generation, WriteError> {
         let location =
             self.location.clone().ok_or("--new-generation requires ETCD_BACKUP_TO")??;
-        Ok(location.register_restored(cluster.id, self.start)?)
+        let (id, revision) = self.start;
+        Ok(location.register_restored(cluster.id, id, revision)?)
     }
 
     /// Chooses the bump for a store that is at `revision`.

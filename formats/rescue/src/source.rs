@@ -83,15 +83,18 @@ impl Source {
             damage: remains.damage,
             ..Self::new(name, files, remains.directory)
         };
-        let is_skipped = planted!(SkipsDamagedSource) && !source.damage.is_empty();
-        Ok(Some(source).filter(|source| source.tip() > (0, 0) && !is_skipped))
+        if planted!(SkipsDamagedSource) && !source.damage.is_empty() {
+            return Ok(None);
+        }
+        Ok((source.tip() > (0, 0)).then_some(source))
     }
 
     /// Reads the end of a backup's log, and the chunks with these indexes, so that other sources
     /// can be compared with it. Returns `None` if the backup is empty.
     pub(crate) fn of_backup(
         name: String,
-        (repository, cluster): (Repository, Option<u64>),
+        repository: Repository,
+        cluster: Option<u64>,
         indexes: &[u64],
     ) -> Result<Option<Self>, BackupError> {
         let catalog = repository.catalog()?;
@@ -117,7 +120,8 @@ impl Source {
         };
         source.summary.revision = end.revision;
         source.summary.last_write = Some(end.time);
-        (source.cluster, source.backup) = (cluster, Some((repository, catalog)));
+        source.cluster = cluster;
+        source.backup = Some((repository, catalog));
         Ok(Some(source))
     }
 
@@ -169,7 +173,8 @@ impl Source {
             CheckpointWriter::begin(disk.clone(), self.directory, index, term, &position, &meta)?;
         let versions = Cursor::of_versions(&restored.head);
         write_rows(writer, &restored.head, state_machine.state(), versions)?;
-        (self.files, self.checkpoints) = (Files::of(disk), vec![(term, index)]);
+        self.files = Files::of(disk);
+        self.checkpoints = vec![(term, index)];
         self.summary = Summary::of(&state_machine);
         Ok(())
     }

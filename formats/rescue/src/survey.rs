@@ -162,6 +162,14 @@ pub(crate) struct Survivor {
     is_only_member: bool,
 }
 
+/// What a rescue does with a backup location.
+pub(crate) enum LocationUse {
+    /// The operator has named it, and the rescue only reads it.
+    SourceOnly,
+    /// The server backs up to it. `owner` is the id of its last cluster, if that is known.
+    Configured { owner: Option<u64> },
+}
+
 #[derive(Default)]
 pub(crate) struct Survey {
     /// This server comes first.
@@ -170,15 +178,16 @@ pub(crate) struct Survey {
     /// The fences of all directories, with their positions among the sources if they have data.
     pub(crate) fences: Vec<(Option<usize>, Fence)>,
     pub(crate) contacts: BTreeMap<String, Contact>,
-    /// All backup locations. The server's own one is marked, and has the id of its last cluster.
-    pub(crate) locations: Vec<(Repository, Option<Option<u64>>)>,
+    /// All backup locations.
+    pub(crate) locations: Vec<(Repository, LocationUse)>,
 }
 
 impl Survey {
     /// `known_urls` have responded a moment ago, and must do so again.
     pub(crate) fn take(
         site: &mut impl Site,
-        (settings, options): (&Settings, &Options),
+        settings: &Settings,
+        options: &Options,
         known_urls: &BTreeSet<String>,
     ) -> Result<(Self, Vec<History>), WriteError> {
         let mut survey = Self::default();
@@ -193,7 +202,9 @@ impl Survey {
                 }
             }
             survey.add_peers(site, settings, known_urls)?;
-            if let Some(location) = site.backup().filter(|_| !options.ignores_backup) {
+            if let Some(location) = site.backup()
+                && !options.ignores_backup
+            {
                 let added = location.map_err(Into::into);
                 let added = added.and_then(|location| survey.add_backup(site, None, location));
                 added.map_err(unreadable_backup)?;
@@ -319,7 +330,7 @@ impl Survey {
                     Err(error) if !is_known => Contact::Silent(error),
                     _ => self.add_peer(site, &url)?,
                 };
-                if let (Contact::Alive(error), true) = (&contact, is_known) {
+                if is_known && let Contact::Alive(error) = &contact {
                     return Err(format!("{url} has stopped responding: {error}").into());
                 }
                 self.contacts.insert(url, contact);
@@ -339,10 +350,13 @@ impl Survey {
         for id in ids.into_iter().rev() {
             match (Client { transport: site.remote(url), proof: proof(id) }).describe() {
                 Ok(server) => return self.add_server(server).map(|()| Contact::Surveyed),
-                Err(error) if planted!(TakesFailedHandshakeForLoss) => {
-                    contact = Contact::Silent(error)
+                Err(error) => {
+                    if planted!(TakesFailedHandshakeForLoss) {
+                        contact = Contact::Silent(error);
+                        continue;
+                    }
+                    contact = Contact::Alive(error);
                 }
-                Err(error) => contact = Contact::Alive(error),
             }
         }
         Ok(contact)
@@ -359,18 +373,23 @@ impl Survey {
         let generations = location.generations()?.into_iter().filter(|one| *one >= newest);
         let clusters = generations.map(|generation| location.cluster_of(generation));
         let clusters = clusters.collect::<Result<Vec<_>, _>>()?;
-        self.locations.push((location.clone(), name.is_none().then_some(clusters[0])));
+        let usage = match name {
+            Some(_) => LocationUse::SourceOnly,
+            None => LocationUse::Configured { owner: clusters[0] },
+        };
+        self.locations.push((location.clone(), usage));
         let indexes: Vec<_> = self.sources.iter().map(|source| source.committed().1).collect();
-        let backup = (location.generation(newest), clusters[0]);
+        let repository = location.generation(newest);
         let name = name.unwrap_or_else(|| "backup".to_owned());
-        let Some(mut backup) = Source::of_backup(name, backup, &indexes)? else {
+        let Some(mut backup) = Source::of_backup(name, repository, clusters[0], &indexes)? else {
             return Ok(());
         };
         // Its successor exists, but has not taken a full copy yet.
         let is_successor = |id: &Option<u64>| self.sources.iter().any(|one| one.cluster == *id);
         backup.is_optional = clusters[1..].iter().any(is_successor);
         if backup.is_optional {
-            self.locations.last_mut().expect("it was just added").1 = Some(None);
+            self.locations.last_mut().expect("it was just added").1 =
+                LocationUse::Configured { owner: None };
         }
         let last = backup.runs.last().and_then(|run| run.entries.last());
         let last = last.filter(|last| Some(last.index) == backup.last_backed_up());

@@ -24,9 +24,7 @@ pub(crate) struct Deletion {
 
 impl Deletion {
     pub(crate) fn new(rest: DeleteRange, v2_event: V2Event) -> Self {
-        let count = 0;
-        let prev = Vec::new();
-        Self { rest, v2_event, count, prev }
+        Self { rest, v2_event, count: 0, prev: Vec::new() }
     }
 }
 

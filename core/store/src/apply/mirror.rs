@@ -76,7 +76,7 @@ impl Store {
         first: &WriteBatch,
     ) -> Result<(), Refusal> {
         let mirror = self.current_mirror()?;
-        // MIRROR-4
+        // A newer attempt fences this one (MIRROR-4).
         if attempt != mirror.attempt {
             return Err(Refusal::OtherAttempt);
         }
@@ -86,11 +86,15 @@ impl Store {
         // This is the last step that can refuse, and it checks before it writes (STORE-5).
         tree::import(self, v2, first)
             .map_err(|path| Refusal::V2Conflict(String::from_utf8_lossy(path.as_bytes()).into()))?;
-        // MIRROR-3. A cancelled return pauses nothing new: its clients have never left.
+        // The source may still renew the copied leases, so they are paused (MIRROR-3). A cancelled
+        // return pauses nothing new: its clients have never left.
         let pauses = attempt > 0 && !mirror.is_frozen;
         for lease in self.lease_times().collect::<Vec<_>>() {
+            let mut is_paused = pauses || lease.is_paused();
+            if planted!(CopiedLeasesExpire) {
+                is_paused = lease.is_paused();
+            }
             // Without a logged end, a lease starts again with its full TTL.
-            let is_paused = pauses && !planted!(CopiedLeasesExpire) || lease.is_paused();
             let ends = is_paused.then_some(ClusterTime::NEVER);
             self.set_lease_end(lease.id, ends);
         }
@@ -100,7 +104,8 @@ impl Store {
             ended.ended_at = revision;
         }
         if pauses {
-            (ended.copied_to, ended.has_paused_ttls) = (self.revision, true);
+            ended.copied_to = self.revision;
+            ended.has_paused_ttls = true;
         }
         self.mirror = Some(ended);
         self.pause_copied_ttls();
@@ -166,10 +171,10 @@ impl Store {
         if self.revision == revision { Ok(()) } else { Err(Refusal::OtherRevision(self.revision)) }
     }
 
-    /// MIRROR-1.
+    /// Applies a batch of the source's writes, with their revisions and leases (MIRROR-1).
     fn repeat(&mut self, batch: Batch, first: &WriteBatch) -> Result<(), Refusal> {
         let mirror = self.current_mirror()?;
-        // MIRROR-2
+        // This refuses a batch that was already applied (MIRROR-2).
         self.check_latest(batch.after)?;
         // Check all leases before the first write, so that a refused batch changes nothing
         // (STORE-5).
@@ -209,7 +214,7 @@ impl Store {
 
     fn repeat_v2(&mut self, batch: V2Batch, first: &WriteBatch) -> Result<(), Refusal> {
         let mirror = self.current_mirror()?;
-        // MIRROR-2
+        // This refuses a batch that was already applied (MIRROR-2).
         self.check_latest(batch.after)?;
         self.mirror = Some(Mirror { is_v2: true, ..mirror });
         tree::repeat(self, &batch.writes, first);
@@ -224,7 +229,7 @@ impl Store {
         // MIRROR-1: revision and order are the source's, not the next ones of this store.
         let mut batch = WriteBatch::of(write.revision, write.sub, wall, position);
         // Only an update or a deletion can share the name with a live key.
-        let found = (write.version != 1).then(|| self.keys.get_key_value(&write.key[..])).flatten();
+        let found = if write.version == 1 { None } else { self.keys.get_key_value(&write.key[..]) };
         let key: Key = found.map_or_else(|| Key::from(&write.key[..]), |(key, _)| key.clone());
         let is_deletion = write.version == 0;
         let version = KeyVersion {
@@ -262,14 +267,13 @@ impl Store {
 
     /// Adds a lease, or changes its TTL.
     fn set_lease(&mut self, id: i64, ttl_s: i64) {
-        let ends = None;
         let keys = match self.leases.get(&id) {
             Some(lease) if lease.ttl_s == ttl_s => return,
             // Remove and add it, so that the digest follows. Its keys stay attached.
             Some(_) => self.take_lease(id).map(|lease| lease.keys),
             None => None,
         };
-        self.add_lease(LeaseTime { id, ttl_s, ends });
+        self.add_lease(LeaseTime { id, ttl_s, ends: None });
         let lease = self.leases.get_mut(&id).expect("it was just added");
         lease.keys = keys.unwrap_or_default();
     }

@@ -66,7 +66,8 @@ impl Store {
         budget: &mut usize,
     ) -> Result<Sliced, ValueError> {
         let Paused { remainder, batch, totals } = paused;
-        assert!(core::mem::take(&mut self.is_paused), "a command is paused");
+        assert!(self.is_paused, "a command is paused");
+        self.is_paused = false;
         let before = self.replace_totals(totals);
         self.run(remainder, batch, before, values, budget)
     }
@@ -87,7 +88,7 @@ impl Store {
             let result = Ok(reply);
             return Ok(Sliced::Done(Outcome { revision, result }));
         }
-        // SLICE-1. A command that has failed stays hidden, too.
+        // Hide the writes so far (SLICE-1). A command that has failed stays hidden, too.
         let mut totals = self.replace_totals(before);
         if planted!(ShowsPausedCommand) && matches!(remainder, Remainder::Delete(_)) {
             self.finish(&batch);

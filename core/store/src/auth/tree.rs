@@ -86,8 +86,10 @@ impl Auth {
                 Reply::Done
             }
             Write::Disable => {
-                let disabled = self.disable();
-                disabled.then_some(Reply::Done).ok_or(Refusal::Disabled)?
+                if !self.disable() {
+                    return Err(Refusal::Disabled.into());
+                }
+                Reply::Done
             }
             Write::PutUser { name, password, roles, grant, revoke } => {
                 // v2 has one request for creating and updating. The fields tell which one is meant.
@@ -156,7 +158,8 @@ impl Auth {
             let guest = Role::from([(range_of("/*"), everything)]);
             self.set_role(GUEST, Some(guest));
         }
-        (self.enabled, self.has_guests) = (true, true);
+        self.enabled = true;
+        self.has_guests = true;
         Ok(!has_guest)
     }
 
@@ -178,8 +181,7 @@ impl Auth {
             roles.push(ROOT.into());
         }
         self.set_password(&name, User::new(password, roles.clone()));
-        let created = true;
-        Ok(Reply::User { created, roles })
+        Ok(Reply::User { created: true, roles })
     }
 
     fn update_user(
@@ -214,8 +216,7 @@ impl Auth {
             Some(_) => self.set_password(&name, User { password, ..user }),
             None => self.set_user(&name, Some(user)),
         };
-        let created = false;
-        Ok(Reply::User { created, roles })
+        Ok(Reply::User { created: false, roles })
     }
 
     fn create_role(&mut self, name: String, permissions: &Patterns) -> Result<Reply, Refusal> {

@@ -18,7 +18,8 @@ impl Store {
 
     /// The leases whose time runs: see [`Self::is_time_running`].
     pub fn running_leases(&self) -> impl Iterator<Item = LeaseTime> {
-        self.lease_times().filter(|_| self.is_time_running())
+        let count = if self.is_time_running() { self.leases.len() } else { 0 };
+        self.lease_times().take(count)
     }
 
     /// Adds a lease. Returns false if the id is taken.

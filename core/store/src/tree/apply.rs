@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use crate::command::DeleteRange;
 use crate::command::mirror::{V2Node, V2Tree, V2Write};
 use crate::path;
-use crate::store::{NewVersion, WriteBatch};
+use crate::store::{DirIndexes, NewVersion, WriteBatch};
 use crate::{
     Action, ClusterTime, Deadline, Expiry, Key, KeyVersion, Revision, Store, UnixMs, V2Event,
     Value, ValueError, Values,
@@ -78,8 +78,7 @@ pub(crate) fn recursive_deletion(store: &Store, request: &Request) -> Option<(Ke
     let is_dir = || !path.is_root() && matches!(view.find(path), Ok(FileOrDir::Dir(_)));
     (is_recursive && is_dir()).then(|| {
         let range = crate::auth::tree::below(path.as_bytes());
-        let prev_kv = false;
-        (Key::from(path.as_bytes()), DeleteRange { range, prev_kv })
+        (Key::from(path.as_bytes()), DeleteRange { range, prev_kv: false })
     })
 }
 
@@ -91,10 +90,10 @@ pub(crate) fn end_deletion(
     values: &dyn Values,
 ) -> Result<Reply, ValueError> {
     let mut tree = Tree { store, batch };
-    let times = tree.view().dir(path).expect("it was found").times();
+    let indexes = tree.view().dir(path).expect("it was found").indexes();
     tree.delete_dirs_below(path, Action::Delete);
     let first = store.history.len();
-    store.delete_dir(batch, path, V2Event::visible(Action::Delete), times);
+    store.delete_dir(batch, path, V2Event::visible(Action::Delete), indexes);
     event_from(store, first, values)
 }
 
@@ -119,9 +118,9 @@ pub(crate) fn expire(store: &mut Store, batch: &mut WriteBatch) {
                 let mut tree = Tree { store, batch };
                 let image = tree.view().dir(&key).expect("a deadline's directory");
                 // The tombstone keeps the directory's indexes, which its event reports.
-                let ends = image.times();
+                let indexes = image.indexes();
                 tree.delete_below(&key, Action::Expire);
-                store.delete_dir(batch, &key, v2_event, ends);
+                store.delete_dir(batch, &key, v2_event, indexes);
             }
         }
         // Each expiration is an event of its own, so it needs its own revision.
@@ -249,9 +248,9 @@ impl Tree<'_> {
             }
             FileOrDir::Dir(image) => {
                 let v2_event = event(write, Action::Update);
-                let times = image.times();
+                let indexes = image.indexes();
                 let deadline = self.deadline(write.ttl_s);
-                self.store.put_dir(self.batch, &key, v2_event, times, deadline);
+                self.store.put_dir(self.batch, &key, v2_event, indexes, deadline);
                 // If only keys implied the directory, it has just got its first entry (TREE-1).
                 self.make_ancestors(&key);
             }
@@ -297,13 +296,13 @@ impl Tree<'_> {
             FileOrDir::File(_) => {
                 // v3 can write keys below a key, which the file hides (one-store.md M2). A
                 // recursive delete removes them, too.
-                let below = self.view().dir(&key).filter(|_| recursive);
-                let below = below.map(DirImage::times);
+                let below = if recursive { self.view().dir(&key) } else { None };
+                let below = below.map(DirImage::indexes);
                 self.store.delete_key(self.batch, &key, v2_event);
-                if let Some(image) = below {
+                if let Some(indexes) = below {
                     self.delete_below(&key, Action::Delete);
                     let v2_event = V2Event::covered(Action::Delete);
-                    self.store.delete_dir(self.batch, &key, v2_event, image);
+                    self.store.delete_dir(self.batch, &key, v2_event, indexes);
                 }
             }
             FileOrDir::Dir(_) if !dir && !recursive => return Err(Refusal::NotFile(key)),
@@ -313,9 +312,9 @@ impl Tree<'_> {
             }
             FileOrDir::Dir(image) => {
                 // Watchers get one event for the directory, and none for what was below it.
-                let times = image.times();
+                let indexes = image.indexes();
                 self.delete_below(&key, Action::Delete);
-                self.store.delete_dir(self.batch, &key, v2_event, times);
+                self.store.delete_dir(self.batch, &key, v2_event, indexes);
             }
         }
         Ok(())
@@ -335,7 +334,8 @@ impl Tree<'_> {
             if self.view().file(&key).is_some() {
                 self.store.delete_key(self.batch, &key, V2Event::covered(Action::Set));
             }
-            self.store.put_dir(self.batch, &key, v2_event, (*create, *create), deadline);
+            let indexes = DirIndexes::created_at(*create);
+            self.store.put_dir(self.batch, &key, v2_event, indexes, deadline);
         } else {
             let version = KeyVersion {
                 revision: self.batch.revision,
@@ -369,8 +369,8 @@ impl Tree<'_> {
                 // The directory replaces the file. Watchers get one event, that of the directory.
                 self.store.delete_key(self.batch, &key, V2Event::covered(v2_event.action));
             }
-            let revision = self.batch.revision;
-            self.store.put_dir(self.batch, &key, v2_event, (revision, revision), deadline);
+            let indexes = DirIndexes::created_at(self.batch.revision);
+            self.store.put_dir(self.batch, &key, v2_event, indexes, deadline);
         } else {
             let value = self.value(write, old);
             let expiry = Expiry::from_deadline(deadline);
@@ -411,7 +411,7 @@ impl Tree<'_> {
         for ancestor in ancestors.drain(known..) {
             let v2_event = V2Event::covered(Action::Create);
             let path = Key::from(ancestor);
-            self.store.put_dir(self.batch, &path, v2_event, (revision, revision), None);
+            self.store.put_dir(self.batch, &path, v2_event, DirIndexes::created_at(revision), None);
         }
     }
 
@@ -429,10 +429,10 @@ impl Tree<'_> {
     fn delete_dirs_below(&mut self, path: &[u8], action: Action) {
         let dirs = self.view().entries_below(path);
         let dirs: Vec<_> =
-            dirs.map(|(key, dir)| (key.clone(), DirImage::of(dir).times())).collect();
+            dirs.map(|(key, dir)| (key.clone(), DirImage::of(dir).indexes())).collect();
         let v2_event = V2Event::covered(action);
-        for (key, times) in &dirs {
-            self.store.delete_dir(self.batch, key, v2_event, *times);
+        for (key, indexes) in &dirs {
+            self.store.delete_dir(self.batch, key, v2_event, *indexes);
         }
     }
 

@@ -149,12 +149,12 @@ impl<'a> Walk<'_, 'a> {
         let Open { prefix, last } = open;
         // Find the first key whose child's name comes after `last`.
         let mut from = [&prefix[..], last].concat();
-        let (key, file, dir) = loop {
-            let met = self.first_from(&from, prefix)?;
-            let relative = &met.0[prefix.len()..];
+        let LiveEntry { key, file, dir } = loop {
+            let entry = self.first_from(&from, prefix)?;
+            let relative = &entry.key[prefix.len()..];
             let name = first_element(relative);
             if name > &last[..] {
-                break met;
+                break entry;
             }
             // `name` is `last` or a prefix of it: skip this key, or everything below it.
             // A zero byte gives the next key. `0` is the byte after `/`, so it ends the keys below.
@@ -190,12 +190,7 @@ impl<'a> Walk<'_, 'a> {
     }
 
     /// The first live key or entry at or after `from` that begins with `prefix`.
-    #[allow(clippy::type_complexity)]
-    fn first_from(
-        &mut self,
-        from: &[u8],
-        prefix: &[u8],
-    ) -> Option<(&'a Key, Option<&'a KeyVersion>, Option<&'a DirVersion>)> {
+    fn first_from(&mut self, from: &[u8], prefix: &[u8]) -> Option<LiveEntry<'a>> {
         assert!(from.starts_with(prefix));
         let at = self.lister.at;
         let store = self.store;
@@ -209,11 +204,18 @@ impl<'a> Walk<'_, 'a> {
             let file = self.keys.live(key, at);
             let dir = self.dirs.live(key, at);
             if file.is_some() || dir.is_some() {
-                return Some((key, file, dir));
+                return Some(LiveEntry { key, file, dir });
             }
             self.examined += 1;
         }
     }
+}
+
+/// A path with a live key, a live directory entry, or both.
+struct LiveEntry<'a> {
+    key: &'a Key,
+    file: Option<&'a KeyVersion>,
+    dir: Option<&'a DirVersion>,
 }
 
 fn first_element(relative: &[u8]) -> &[u8] {

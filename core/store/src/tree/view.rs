@@ -3,6 +3,7 @@
 use core::ops::Bound;
 
 use crate::path;
+use crate::store::DirIndexes;
 use crate::{Deadline, DirVersion, Key, KeyVersion, Revision, Store};
 
 use super::{Path, Refusal};
@@ -50,8 +51,8 @@ impl<'a> DirImage<'a> {
     }
 
     /// The revisions of its creation and of its last change.
-    pub(super) fn times(self) -> (Revision, Revision) {
-        (self.created, self.modified)
+    pub(super) fn indexes(self) -> DirIndexes {
+        DirIndexes { created: self.created, modified: self.modified }
     }
 }
 

@@ -62,7 +62,7 @@ fn a_repeated_manual_restore_gets_a_generation_and_revisions_of_its_own() {
     let mut source = Source::filled();
     let register = |source: &Source| {
         let revision = source.repository.plan_restore(5, 30).unwrap();
-        let generation = source.repository.register_restored(8, (5, revision)).unwrap();
+        let generation = source.repository.register_restored(8, 5, revision).unwrap();
         (generation.0, revision / REVISION_BUMP)
     };
     assert_eq!([register(&source), register(&source)], [(2, 2); 2]);
@@ -98,7 +98,7 @@ fn a_time_before_the_newest_generation_selects_the_one_that_covers_it() {
     let location = &source.repository;
     let (first, last) = source.catalog().periods()[0];
     let start = last.time.0 + 1_000;
-    let generation = location.register_restored(8, (8, 0)).unwrap();
+    let generation = location.register_restored(8, 8, 0).unwrap();
     let copy = FullCopy { point: Point { time: UnixMs(start), ..last }, parts: 1, bytes: 1 };
     location.generation(generation).put(&copy.name(), Vec::new()).unwrap();
     let select = |generation: Option<u64>, time| {

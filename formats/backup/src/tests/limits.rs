@@ -16,7 +16,7 @@ fn a_copy_of_a_thousand_parts_is_restored() {
     let mut more = true;
     while more {
         let mut frame = Vec::new();
-        let next = sending.frame(&source.state_machine, &source.log, (512, 1), &mut frame);
+        let next = sending.frame(&source.state_machine, &source.log, 512, 1, &mut frame);
         more = next.unwrap();
         upload.add(&frame).unwrap();
     }

@@ -140,12 +140,14 @@ impl Database {
     /// [`ReadError::Page`] if the value is not a bucket.
     pub fn bucket_of(&self, item: &Item<'_>) -> Result<Bucket, ReadError> {
         let page = item.page.id;
-        let corrupt = |what| ReadError::Page { page, what };
-        let root = u64_at(item.value, 0).filter(|_| item.is_bucket);
-        match (root, item.value.get(BUCKET_BYTES..)) {
+        let not_a_bucket = ReadError::Page { page, what: "an item is not a bucket" };
+        if !item.is_bucket {
+            return Err(not_a_bucket);
+        }
+        match (u64_at(item.value, 0), item.value.get(BUCKET_BYTES..)) {
             (Some(0), Some(inline)) => Ok(Bucket::Inline(page, inline.to_vec())),
             (Some(root), Some(_)) => Ok(Bucket::Root(root)),
-            _ => Err(corrupt("an item is not a bucket")),
+            _ => Err(not_a_bucket),
         }
     }
 
@@ -189,7 +191,7 @@ impl Database {
         if pages > self.meta.pages - id || pages * page_bytes > limit {
             return Err(corrupt("it is too long"));
         }
-        // BOLT-1.
+        // The check above bounds this allocation by the file's length (BOLT-1).
         bytes.resize((pages * page_bytes) as usize, 0);
         let overflow = &mut bytes[page_bytes as usize..];
         self.source.read_exact_at(overflow, (id + 1) * page_bytes)?;

@@ -81,12 +81,14 @@ impl Pending<'_> {
     /// Returns false if the put is refused. etcd never lets a transaction put a key twice, so an
     /// earlier write of the key is a deletion.
     fn put(&mut self, put: &Put) -> Result<bool, ValueError> {
-        let previous =
-            self.store.live_version(&put.key).filter(|_| !self.writes.contains_key(&put.key));
+        if put.lease != 0 && !self.store.leases().contains_key(&put.lease) {
+            return Ok(false);
+        }
+        let is_deleted = self.writes.contains_key(&put.key);
+        let previous = if is_deleted { None } else { self.store.live_version(&put.key) };
         let mut value = put.value.clone();
         let mut lease = put.lease;
         match previous {
-            _ if lease != 0 && !self.store.leases().contains_key(&lease) => return Ok(false),
             None if put.ignore_value || put.ignore_lease => return Ok(false),
             None => {}
             Some(previous) => {

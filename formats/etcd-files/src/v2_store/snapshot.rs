@@ -54,13 +54,14 @@ impl Nodes {
         let deadline = deadline.map_err(|error| invalid(format!("{}: {error}", node.path)))?;
         // Only the directories that always exist have index 0.
         let index = |index: u64| Revision::new(index.clamp(1, LAST_INDEX));
-        let indexes = (index(node.created_index), index(node.modified_index));
+        let created = index(node.created_index);
+        let modified = index(node.modified_index);
         let Some(children) = node.children else {
-            self.add_key(path, indexes, deadline, replay.add_value(node.value.into()));
+            self.add_key(path, created, modified, deadline, replay.add_value(node.value.into()));
             return Ok(());
         };
         if !path.is_root() {
-            let version = directory(indexes, deadline);
+            let version = directory(created, modified, deadline);
             self.directories.insert(Key::from(path.as_bytes()), version);
         }
         let mut children = children.into_values();
@@ -70,7 +71,8 @@ impl Nodes {
     pub(super) fn add_key(
         &mut self,
         path: Path,
-        (created, modified): (Revision, Revision),
+        created: Revision,
+        modified: Revision,
         deadline: Option<Deadline>,
         value: Value,
     ) {
@@ -119,7 +121,8 @@ impl Nodes {
 }
 
 pub(super) fn directory(
-    (created, modified): (Revision, Revision),
+    created: Revision,
+    modified: Revision,
     deadline: Option<Deadline>,
 ) -> DirVersion {
     DirVersion {

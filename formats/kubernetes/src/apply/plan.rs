@@ -70,7 +70,10 @@ impl Plan {
         let existing = steps.iter().filter(|step| step.action != Action::Create);
         let existing: Vec<_> = existing.map(|step| step.object.old.uid().to_owned()).collect();
         steps.retain(|step| {
-            let owner = step.object.old.rollout_owner().filter(|_| step.action == Action::Create);
+            if step.action != Action::Create {
+                return true;
+            }
+            let owner = step.object.old.rollout_owner();
             owner.is_none_or(|owner| existing.iter().all(|uid| uid != owner))
         });
         let warnings = target.webhook_warnings()?.into_iter().chain(target.skipped).collect();
@@ -181,8 +184,9 @@ impl Plan {
         let mut owners = Vec::new();
         let mut notes = Vec::new();
         for reference in object.old.owners() {
-            let [old_uid, kind, name] =
-                ["uid", "kind", "name"].map(|field| text(&reference[field]));
+            let old_uid = text(&reference["uid"]);
+            let kind = text(&reference["kind"]);
+            let name = text(&reference["name"]);
             let owner = match self.steps.iter().find(|step| step.object.old.uid() == old_uid) {
                 Some(step) if matches!(step.action, Action::Create | Action::Blocked) => {
                     return Err(step.as_obstacle());
@@ -322,7 +326,7 @@ fn find_owner(
     let Some(resource) = items(&list["resources"]).iter().find(has_kind) else {
         return Ok(None);
     };
-    let namespace = namespace.filter(|_| resource["namespaced"] == true);
+    let namespace = if resource["namespaced"] == true { namespace } else { None };
     let collection = collection_path(version, namespace, text(&resource["name"]));
     get(server, &format!("{collection}/{}", escape(text(&reference["name"]))))
 }

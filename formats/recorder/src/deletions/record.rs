@@ -51,8 +51,10 @@ impl Record {
 
 /// The release whose revision a Secret stores, and the number of that revision.
 pub(super) fn release_secret(key: ObjectKey<'_>) -> Option<(Release, u64)> {
-    let name = key.name.strip_prefix("sh.helm.release.v1.");
-    let (name, number) = name.filter(|_| key.resource == "secrets")?.rsplit_once(".v")?;
+    if key.resource != "secrets" {
+        return None;
+    }
+    let (name, number) = key.name.strip_prefix("sh.helm.release.v1.")?.rsplit_once(".v")?;
     Some(((key.namespace?.into(), name.into()), number.parse().ok()?))
 }
 

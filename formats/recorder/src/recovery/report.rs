@@ -164,10 +164,13 @@ impl Recovery {
         notes
     }
 
-    /// RECOVER-4, for objects that are not selected.
+    /// Lists the unselected objects that were deleted along with a selected one (RECOVER-4).
     fn notes_on_dependents(&self) -> Vec<RecoveryNote> {
         let lists = self.cascade.lists(&self.selection, |key| {
-            let candidate = self.candidates.get(key).filter(|_| self.selection.contains(key))?;
+            let candidate = self.candidates.get(key)?;
+            if !self.selection.contains(key) {
+                return None;
+            }
             Some(candidate.ended.map_or(Revision::ZERO, |(revision, _)| revision))
         });
         let notes = lists.iter().filter_map(|(key, list)| {
@@ -182,7 +185,7 @@ impl Recovery {
         notes.collect()
     }
 
-    /// RECOVER-4, for a moment within a deletion.
+    /// Warns that dependents are missing if the moment is within a deletion (RECOVER-4).
     fn notes_on_running_deletions(&self) -> Vec<RecoveryNote> {
         let lists = self.cascade.lists(&self.selection, |key| self.terminating.get(key).copied());
         let needed = self
@@ -305,16 +308,23 @@ impl Recovery {
     fn decode_candidate(&self, key: &Bytes, notes: &mut Vec<RecoveryNote>) -> Option<Object> {
         let candidate = &self.candidates[key];
         let is_replaced = !self.may_be_missing(candidate) && !self.selection.is_named(key);
-        let decoded = match decode(candidate.value.as_ref()?) {
-            _ if is_replaced => Err(note(
-                key,
-                "skipped because it was recreated. To replace it, select it by name",
-                false,
-            )),
-            Some(decoded) => decoded.map_err(|error| note_on_omission(key, &error.into())),
-            None => Err(note(key, "cannot be recovered: it is not a Kubernetes object", true)),
+        let value = candidate.value.as_ref()?;
+        if is_replaced {
+            let text = "skipped because it was recreated. To replace it, select it by name";
+            notes.push(note(key, text, false));
+            return None;
+        }
+        let object = match decode(value) {
+            Some(Ok(object)) => object,
+            Some(Err(error)) => {
+                notes.push(note_on_omission(key, &error.into()));
+                return None;
+            }
+            None => {
+                notes.push(note(key, "cannot be recovered: it is not a Kubernetes object", true));
+                return None;
+            }
         };
-        let object = decoded.map_err(|note| notes.push(note)).ok()?;
         if let Some(end) = candidate.earlier_end {
             let text = format!(
                 "an earlier object with this name was deleted at revision {end}: for that one, use \

@@ -22,8 +22,6 @@ pub(super) struct Checker {
     pub(super) has_token: bool,
     /// Length of the responses that it has not read.
     pub(super) buffered_bytes: usize,
-    /// The most bytes of events that the stream may keep in the next step.
-    pub(super) room_bytes: usize,
     watchers: BTreeMap<i64, Expectation>,
     /// The request that the stream is handling.
     request: Option<Request>,
@@ -60,7 +58,6 @@ impl Default for Checker {
         Self {
             has_token: true,
             buffered_bytes: 0,
-            room_bytes: usize::MAX,
             watchers: BTreeMap::new(),
             request: None,
             progress: (0, 0),
@@ -293,12 +290,6 @@ impl Output for Connection<'_> {
         });
         assert!(is_wanted, "an event is encoded that all filters drop");
         store_event(source)
-    }
-
-    fn reserve(&mut self, bytes: usize) -> bool {
-        let has_room = bytes <= self.checker.room_bytes;
-        self.stats.refused_reservations += u64::from(!has_room);
-        has_room
     }
 
     fn response_bytes(&self, response: Response<'_>) -> usize {

@@ -197,9 +197,6 @@ impl KeyClient {
     }
 
     fn step(&mut self, state: &mut State) {
-        let is_scarce = state.plan.has_scarce_room && state.rng.one_in(4);
-        self.checker.room_bytes =
-            if is_scarce && self.has_faults { state.rng.below(200) as usize } else { usize::MAX };
         let mut connection = Connection::new(&mut self.checker, state);
         let (store, values) = (state.store(), state.values(&self.loaded));
         let stepped = self.stream.step(store, &values, &self.waker, &mut connection);

@@ -20,8 +20,6 @@ pub(super) struct WatchPlan {
     pub(super) is_mirror: bool,
     /// Whether the state is quarantined and replaced.
     pub(super) replaces_state: bool,
-    /// Whether outputs often have no room for events.
-    pub(super) has_scarce_room: bool,
 }
 
 impl WatchPlan {
@@ -42,7 +40,6 @@ impl WatchPlan {
             is_mirror,
             replaces_state: rng.one_in(2),
             slice_keys: *rng.pick(&[1, 3, 2_048]),
-            has_scarce_room: seed % 4 == 2,
         }
     }
 }
@@ -60,8 +57,6 @@ pub struct WatchStats {
     pub progress: u64,
     /// Those that a stream has sent at its end.
     pub final_progress: u64,
-    /// Times that an output had no room for events.
-    pub refused_reservations: u64,
     /// Watchers of v3 that were not created.
     pub refused: u64,
     /// Watchers of v3 that were cancelled as compacted.

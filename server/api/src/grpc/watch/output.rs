@@ -39,14 +39,22 @@ pub(super) struct Outgoing {
     chunks: VecDeque<Bytes>,
     buffer: BytesMut,
     bytes: usize,
-    /// Messages added since the last [`Self::count`], their length, and their events.
-    added: (u64, usize, usize),
+    /// What was added since the last [`Self::count`].
+    added: Counts,
     /// The length of a message that no client accepts. Nothing is added after it.
     oversized: Option<usize>,
     /// Counts `bytes` and `unsent_bytes` as memory of the connection.
     charge: MemoryCharge,
     /// Events that the stream has encoded, but not added yet.
     unsent_bytes: usize,
+}
+
+/// Output for the metrics.
+#[derive(Default)]
+struct Counts {
+    messages: u64,
+    bytes: usize,
+    events: usize,
 }
 
 impl Encoder<'_> {
@@ -67,14 +75,19 @@ impl Encoder<'_> {
             // etcd reports a rejected watch as both created and canceled, and keeps the stream
             // open.
             Content::Refused(error) => {
-                (head.created, head.canceled, head.cancel_reason) = (true, true, reason(error));
+                head.created = true;
+                head.canceled = true;
+                head.cancel_reason = reason(error);
             }
             Content::Canceled => head.canceled = true,
             Content::Denied => {
                 head.canceled = true;
                 head.cancel_reason = status::go_error_text(&status::auth(Refusal::Denied));
             }
-            Content::Compacted(at) => (head.canceled, head.compact_revision) = (true, at),
+            Content::Compacted(at) => {
+                head.canceled = true;
+                head.compact_revision = at;
+            }
         }
         (head, &[])
     }
@@ -89,10 +102,9 @@ impl Output for Encoder<'_> {
         self.cache.event(source)
     }
 
-    fn reserve(&mut self, bytes: usize) -> bool {
+    fn set_unsent_bytes(&mut self, bytes: usize) {
         self.out.unsent_bytes = bytes;
         self.out.update_charge();
-        true
     }
 
     fn response_bytes(&self, response: Response<'_>) -> usize {
@@ -147,7 +159,7 @@ impl Outgoing {
 
     /// Adds the new messages to the metrics.
     pub(super) fn count(&mut self, call: &Call<Arc<Metrics>>) {
-        let (messages, bytes, events) = std::mem::take(&mut self.added);
+        let Counts { messages, bytes, events } = std::mem::take(&mut self.added);
         call.sent(messages, bytes);
         call.metrics.events_sent.add(events as u64);
     }
@@ -161,8 +173,9 @@ impl Outgoing {
             self.oversized.get_or_insert(len);
             return;
         }
-        let (messages, bytes, count) = self.added;
-        self.added = (messages + 1, bytes + len, count + events.len());
+        self.added.messages += 1;
+        self.added.bytes += len;
+        self.added.events += events.len();
         self.bytes += unary::PREFIX_BYTES + len;
         // The events now count in `bytes`, and must not be charged twice.
         self.unsent_bytes = self.unsent_bytes.saturating_sub(len - head_len);
