@@ -26,7 +26,8 @@ impl Client {
 impl Builder {
     /// Logs in with this password, again whenever the token expires.
     pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
-        (self.0.user, self.0.password) = (name.into(), password.into());
+        self.0.user = name.into();
+        self.0.password = password.into();
         self
     }
 
@@ -38,7 +39,8 @@ impl Builder {
 
     /// Presents the client certificate in these files.
     pub fn identity(mut self, cert: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
-        (self.0.cert, self.0.key) = (Some(cert.into()), Some(key.into()));
+        self.0.cert = Some(cert.into());
+        self.0.key = Some(key.into());
         self
     }
 

@@ -87,17 +87,18 @@ impl Client {
 
     /// Watches a key from `revision` on. 0 means from the first call of [`Events::next`] on.
     pub fn watch(&self, key: impl AsRef<[u8]>, revision: i64) -> Events {
-        Events::new(self, (bytes(key), Bytes::new()), revision)
+        Events::new(self, bytes(key), Bytes::new(), revision)
     }
 
     /// The same for all keys with this prefix.
     pub fn watch_prefix(&self, prefix: impl AsRef<[u8]>, revision: i64) -> Events {
-        Events::new(self, prefix_range(prefix.as_ref()), revision)
+        let (key, range_end) = prefix_range(prefix.as_ref());
+        Events::new(self, key, range_end, revision)
     }
 }
 
 impl Events {
-    fn new(client: &Client, (key, range_end): (Bytes, Bytes), start_revision: i64) -> Self {
+    fn new(client: &Client, key: Bytes, range_end: Bytes, start_revision: i64) -> Self {
         let mut watcher = Watcher::new(client);
         watcher.add(WatchCreateRequest {
             key,

@@ -173,7 +173,10 @@ impl Transport {
         tls: Option<Arc<ClientConfig>>,
     ) -> io::Result<Either<TcpStream, TlsStream<TcpStream>>> {
         let stream = dial(url).await?;
-        let Some(config) = tls.filter(|_| url.scheme.is_secure()) else {
+        if !url.scheme.is_secure() {
+            return Ok(Either::Left(stream));
+        }
+        let Some(config) = tls else {
             return Ok(Either::Left(stream));
         };
         let name = self.server_name(url).to_owned();

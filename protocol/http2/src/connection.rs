@@ -80,7 +80,7 @@ impl Fault {
     }
 }
 
-/// What came of a frame: an event for the owner, nothing, or the end of the connection.
+/// The result of a frame: an event for the caller, nothing, or the end of the connection.
 type Taken<'a> = Result<Option<Event<'a>>, Fault>;
 
 const LONG_PADDING: Fault = protocol("the padding is longer than the payload");
@@ -128,7 +128,7 @@ enum Stage {
 }
 
 /// HTTP/2's initial window of a connection.
-const FIRST_WINDOW: u32 = 65_535;
+const INITIAL_WINDOW: u32 = 65_535;
 /// Limit for `Connection::resets`, against clients that open and cancel requests in a loop.
 const MAX_RESETS: u32 = 1_000;
 /// Maximum length of `Connection::closed_early`.
@@ -152,6 +152,7 @@ impl Connection {
             sending: Sending::default(),
         };
         let mut settings = Vec::new();
+        // MAX_CONCURRENT_STREAMS, INITIAL_WINDOW_SIZE and MAX_HEADER_LIST_SIZE.
         for (name, value) in
             [(3_u16, limits.streams), (4, limits.stream_window), (6, limits.header_bytes)]
         {
@@ -159,7 +160,7 @@ impl Connection {
             settings.extend_from_slice(&value.to_be_bytes());
         }
         connection.put(frame::SETTINGS, 0, 0, &settings);
-        connection.put_window(0, limits.connection_window.saturating_sub(FIRST_WINDOW));
+        connection.put_window(0, limits.connection_window.saturating_sub(INITIAL_WINDOW));
         connection
     }
 
@@ -174,7 +175,8 @@ impl Connection {
                 Stage::Preface => match input.split_at_checked(PREFACE.len()) {
                     None => return Ok(None),
                     Some((preface, rest)) if preface == PREFACE => {
-                        (self.stage, *input) = (Stage::Settings, rest);
+                        self.stage = Stage::Settings;
+                        *input = rest;
                         continue;
                     }
                     Some(_) => Err(protocol("missing HTTP/2 preface")),
@@ -264,9 +266,13 @@ impl Connection {
             }
             self.stage = Stage::Open;
         }
-        let continues = self.blocks.unfinished_on();
-        let is_next = head.kind == frame::CONTINUATION && continues == Some(head.stream);
-        if continues.is_some() != is_next || (head.kind == frame::CONTINUATION) != is_next {
+        // An unfinished header block admits only its CONTINUATION, and no other stream has one.
+        let is_continuation = head.kind == frame::CONTINUATION;
+        let is_in_sequence = match self.blocks.unfinished_on() {
+            Some(stream) => is_continuation && head.stream == stream,
+            None => !is_continuation,
+        };
+        if !is_in_sequence {
             return Err(protocol("a header block was not continued"));
         }
         let on_stream = head.stream != 0;
@@ -307,7 +313,7 @@ impl Connection {
             Some(missing) => missing.checked_sub(data.len() as u64),
             None => Some(0),
         };
-        let wrong = if stream.is_half_closed {
+        let violation = if stream.is_half_closed {
             Some(Reason::StreamClosed)
         } else if len > stream.receivable {
             Some(Reason::FlowControl)
@@ -317,7 +323,7 @@ impl Connection {
             None
         };
         stream.unreleased += len;
-        if let Some(reason) = wrong {
+        if let Some(reason) = violation {
             return self.refuse(id, reason);
         }
         stream.missing = stream.missing.and(missing);
@@ -357,7 +363,7 @@ impl Connection {
                 4 if value > MAX_31_BITS => {
                     return Err(flow_control("INITIAL_WINDOW_SIZE is too large"));
                 }
-                4 => self.set_first_window(value)?,
+                4 => self.set_initial_window(value)?,
                 5 if !(MAX_PAYLOAD as u32..1 << 24).contains(&value) => {
                     return Err(protocol("MAX_FRAME_SIZE is out of range"));
                 }

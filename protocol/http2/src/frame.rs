@@ -117,7 +117,9 @@ pub(crate) fn put_headers(to: &mut Vec<u8>, stream: u32, block: &[u8], ended: bo
     while rest.len() > MAX_PAYLOAD {
         let (piece, behind) = rest.split_at(MAX_PAYLOAD);
         put(to, kind, flags, stream, piece);
-        (kind, flags, rest) = (CONTINUATION, 0, behind);
+        kind = CONTINUATION;
+        flags = 0;
+        rest = behind;
     }
     put(to, kind, flags | END_HEADERS, stream, rest);
 }

@@ -65,7 +65,7 @@ impl Decoder {
         to: &mut Fields,
     ) -> Result<bool, Malformed> {
         let mut too_large = false;
-        let mut begun = false;
+        let mut has_field = false;
         while let Some(&first) = block.first() {
             let (kind, bits) = match first {
                 0x80.. => (Kind::Indexed, 7),
@@ -76,7 +76,7 @@ impl Decoder {
             let number = read_integer(&mut block, bits)?;
             match kind {
                 // A size update must be at the start of a block.
-                Kind::TableSize if begun || number > TABLE_BYTES => return Err(Malformed),
+                Kind::TableSize if has_field || number > TABLE_BYTES => return Err(Malformed),
                 Kind::TableSize => self.resize(number),
                 Kind::Indexed => {
                     let (name, value) = self.get(number).ok_or(Malformed)?;
@@ -100,7 +100,7 @@ impl Decoder {
                     }
                 }
             }
-            begun |= !matches!(kind, Kind::TableSize);
+            has_field |= !matches!(kind, Kind::TableSize);
             if to.bytes() > max_bytes {
                 too_large = true;
                 to.drop_last();
@@ -144,6 +144,7 @@ impl Decoder {
                 .push_front(Entry { name_len: name.len(), text: [name, value].concat().into() });
             self.bytes += len;
         }
+        debug_assert!(self.bytes <= TABLE_BYTES, "HPACK-2: the table is bounded");
         self.changes += 1;
     }
 

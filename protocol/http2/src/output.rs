@@ -11,7 +11,7 @@ use bytes::{Buf, Bytes};
 /// Data of at least this many bytes is not copied.
 const SHARED_BYTES: usize = 2 << 10;
 /// Sent bytes are removed from the buffer once there are this many, even if others still wait.
-const SPENT_BYTES: usize = 32 << 10;
+const MAX_SENT_BYTES: usize = 32 << 10;
 
 /// A buffer with more capacity than this is not reused.
 const MAX_REUSED_BYTES: usize = 256 << 10;
@@ -21,7 +21,7 @@ const MAX_REUSED_BYTES: usize = 256 << 10;
 pub struct Output {
     pub(crate) buffer: Vec<u8>,
     /// How much of the buffer has been sent.
-    spent: usize,
+    sent: usize,
     /// Uncopied data, each with its position in the buffer.
     shared: VecDeque<(usize, Bytes)>,
     shared_bytes: usize,
@@ -30,7 +30,7 @@ pub struct Output {
 impl Output {
     /// Number of bytes that are waiting.
     pub fn len(&self) -> usize {
-        self.buffer.len() - self.spent + self.shared_bytes
+        self.buffer.len() - self.sent + self.shared_bytes
     }
 
     /// Whether everything has been sent.
@@ -40,18 +40,18 @@ impl Output {
 
     /// All waiting bytes, if they are in one slice.
     pub fn single(&self) -> Option<&[u8]> {
-        let all = &self.buffer[self.spent..];
+        let all = &self.buffer[self.sent..];
         self.shared.is_empty().then_some(all)
     }
 
     /// Fills `to` with the next bytes to send, and returns the number of slices used.
     pub fn slices<'a>(&'a self, to: &mut [IoSlice<'a>]) -> usize {
-        let begins = std::iter::once(self.spent).chain(self.shared.iter().map(|(at, _)| *at));
+        let begins = std::iter::once(self.sent).chain(self.shared.iter().map(|(at, _)| *at));
         let between = begins.zip(&self.shared).flat_map(|(begin, (end, data))| {
             let small = &self.buffer[begin..*end];
             [small, data]
         });
-        let behind = self.shared.back().map_or(self.spent, |(at, _)| *at);
+        let behind = self.shared.back().map_or(self.sent, |(at, _)| *at);
         let all = between.chain(std::iter::once(&self.buffer[behind..]));
         let mut count = 0;
         for (slot, slice) in to.iter_mut().zip(all.filter(|slice| !slice.is_empty())) {
@@ -64,9 +64,9 @@ impl Output {
     /// Removes `count` bytes that have been sent.
     pub fn advance(&mut self, mut count: usize) {
         while let Some((before, data)) = self.shared.front_mut() {
-            let small = count.min(*before - self.spent);
+            let small = count.min(*before - self.sent);
             let large = (count - small).min(data.len());
-            self.spent += small;
+            self.sent += small;
             data.advance(large);
             self.shared_bytes -= large;
             count -= small + large;
@@ -75,15 +75,15 @@ impl Output {
             }
             self.shared.pop_front();
         }
-        self.spent += count;
-        assert!(self.spent <= self.buffer.len(), "more left than waited");
+        self.sent += count;
+        assert!(self.sent <= self.buffer.len(), "OUTPUT-1: no more bytes are sent than were added");
         if self.is_empty() {
             self.buffer.clear();
-            self.spent = 0;
-        } else if self.spent >= SPENT_BYTES {
-            self.buffer.drain(..self.spent);
-            self.shared.iter_mut().for_each(|(before, _)| *before -= self.spent);
-            self.spent = 0;
+            self.sent = 0;
+        } else if self.sent >= MAX_SENT_BYTES {
+            self.buffer.drain(..self.sent);
+            self.shared.iter_mut().for_each(|(before, _)| *before -= self.sent);
+            self.sent = 0;
         }
     }
 
@@ -141,7 +141,7 @@ mod tests {
                 output.advance(takes - left);
                 assert_eq!(output.len(), expected.len() - sent.len());
             }
-            assert!(output.buffer.len() < 2 * SPENT_BYTES + expected.len() - sent.len());
+            assert!(output.buffer.len() < 2 * MAX_SENT_BYTES + expected.len() - sent.len());
             while !output.is_empty() {
                 let mut slices = [IoSlice::new(&[]); 2];
                 let count = output.slices(&mut slices);

@@ -136,9 +136,9 @@ impl<H: Handler> Port<H> {
         let is_secret_only = self.role == Role::Peer
             && self.tls.has_secret()
             && scheme.is_some_and(|scheme| !scheme.is_secure());
-        let scheme = match scheme.filter(|_| !is_secret_only) {
-            Some(scheme) => scheme,
-            None => tokio::select! {
+        let scheme = match scheme {
+            Some(scheme) if !is_secret_only => scheme,
+            _ => tokio::select! {
                 scheme = detect_scheme(&stream) => scheme,
                 () = shutdown(&mut stopping) => return,
             },

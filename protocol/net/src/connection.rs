@@ -169,17 +169,17 @@ impl<H: Handler> Connection<H> {
         let (read, write) = self.stream.split();
         // hyper must also see the bytes that protocol detection and the fast path left unconsumed.
         let mut read = Rewind::new(self.first, read, self.stage.clone());
-        let (gathered, output) = output::buffer_output(write);
-        let gathered = tokio::io::join(&mut read, gathered);
+        let (buffered, output) = output::buffer_output(write);
+        let buffered = tokio::io::join(&mut read, buffered);
         let pace = output.clone();
         let upgrade = OnceLock::new();
         let service = service_fn(|request| {
             // Boxed, because hyper keeps the room for this future while a watch is open.
-            let answering = Box::pin(service.call(request));
+            let handling = Box::pin(service.call(request));
             let pace = pace.clone();
             let upgrade = &upgrade;
             async move {
-                let mut response = answering.await?;
+                let mut response = handling.await?;
                 if let Some(call) = response.extensions_mut().remove::<Box<websocket::Call>>() {
                     let _ = upgrade.set(call);
                 }
@@ -191,7 +191,7 @@ impl<H: Handler> Connection<H> {
         });
         let served = {
             let mut serving =
-                pin!(http1_builder().serve_connection(TokioIo::new(gathered), service));
+                pin!(http1_builder().serve_connection(TokioIo::new(buffered), service));
             // Fused, because it is still polled after it completes, while the last response drains.
             let mut shutdown = pin!(shutdown(&mut self.stopping).fuse());
             let served = poll_fn(|context| {
@@ -219,7 +219,9 @@ impl<H: Handler> Connection<H> {
             served.await
         };
         drop(pace);
-        if let (Ok(()), Some(call)) = (&served, upgrade.into_inner()) {
+        if let Some(call) = upgrade.into_inner()
+            && served.is_ok()
+        {
             let (mut write, head) = Arc::into_inner(output).expect("hyper has ended").into_parts();
             if write.write_all(&head).await.and(write.flush().await).is_ok() {
                 self.stage.request_received();

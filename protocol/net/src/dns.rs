@@ -124,6 +124,10 @@ impl Resolver {
                 return Err(io::Error::other("too many DNS lookups are in flight"));
             }
         }
+        debug_assert!(
+            names.len() < MAX_NAMES || names.contains_key(host),
+            "DNS-1: the number of names is bounded"
+        );
         let entry = names.entry(host.to_owned()).or_default();
         if let Some(lookup) = &entry.in_flight {
             return Ok(lookup.clone());
@@ -166,7 +170,7 @@ impl Resolver {
 impl Entry {
     fn unexpired_addresses(&self) -> Option<(Addresses, Instant)> {
         let is_valid = self.expires.is_none_or(|expires| Instant::now() < expires);
-        self.addresses.clone().filter(|_| is_valid)
+        if is_valid { self.addresses.clone() } else { None }
     }
 }
 

@@ -106,6 +106,10 @@ pub(crate) fn choose(connections: &[Candidate], min_age: Duration, now: Instant)
     chosen.truncate(connections.len().div_ceil(CLOSED_ONE_IN));
     // Filter by age last, so that a flood of new connections cannot push out established ones.
     chosen.retain(|index| now.duration_since(connections[*index].accepted) >= min_age);
+    debug_assert!(
+        chosen.iter().all(|index| *index < unprotected),
+        "EVICTION-1: the newest connections stay open"
+    );
     chosen
 }
 
@@ -129,10 +133,13 @@ impl Guard {
     pub(crate) fn excess(&mut self, used_bytes: u64) -> Option<u64> {
         self.floor_bytes = self.floor_bytes.min(used_bytes);
         let excess_bytes = used_bytes.checked_sub(self.threshold_bytes())?;
-        (used_bytes - self.floor_bytes > self.limit_bytes / 256).then(|| {
-            self.floor_bytes = used_bytes;
-            excess_bytes + self.limit_bytes / 64
-        })
+        let growth_bytes = used_bytes - self.floor_bytes;
+        // Closing more connections helps only while the memory grows (PRESSURE-1).
+        if growth_bytes <= self.limit_bytes / 256 {
+            return None;
+        }
+        self.floor_bytes = used_bytes;
+        Some(excess_bytes + self.limit_bytes / 64)
     }
 }
 
@@ -151,17 +158,19 @@ pub(crate) fn choose_for_memory(
     connections.iter().for_each(|open| *owner_bytes.entry(&open.owner).or_default() += open.bytes);
     // Otherwise the store has taken the memory, and closing quiet clients would not help.
     let is_significant = owner_bytes.values().sum::<u64>() >= limit_bytes / 16;
-    let mut chosen: Vec<usize> = (0..connections.len()).collect();
-    chosen.retain(|&index| {
+    let is_eligible = |index: &usize| {
         let is_new = index + PROTECTED >= connections.len();
-        connections[index].bytes >= LARGE_BYTES || is_significant && !is_new
-    });
+        connections[*index].bytes >= LARGE_BYTES || is_significant && !is_new
+    };
+    let eligible: Vec<usize> = (0..connections.len()).filter(is_eligible).collect();
     let is_anonymous = |index: &usize| matches!(connections[*index].owner, Owner::Network(_));
-    let anonymous = chosen.iter().filter(|index| is_anonymous(index));
+    let anonymous = eligible.iter().filter(|index| is_anonymous(index));
     let anonymous_first =
         anonymous.map(|index| connections[*index].bytes).sum::<u64>() >= limit_bytes / 64;
     let spares_users = anonymous_first && bytes < limit_bytes / 10;
-    chosen.retain(|index| !connections[*index].is_closed && (is_anonymous(index) || !spares_users));
+    let may_close =
+        |index: &usize| !connections[*index].is_closed && (is_anonymous(index) || !spares_users);
+    let mut chosen: Vec<usize> = eligible.into_iter().filter(may_close).collect();
     chosen.sort_by_cached_key(|index| {
         let open = &connections[*index];
         Reverse((
@@ -173,9 +182,14 @@ pub(crate) fn choose_for_memory(
     });
     let mut freed_bytes = 0;
     chosen.retain(|&index| {
+        let is_needed = freed_bytes < bytes;
         freed_bytes += connections[index].bytes;
-        freed_bytes - connections[index].bytes < bytes
+        is_needed
     });
+    debug_assert!(
+        is_significant || chosen.iter().all(|index| connections[*index].bytes >= LARGE_BYTES),
+        "EVICTION-4: small connections stay open while connections hold little memory"
+    );
     chosen
 }
 

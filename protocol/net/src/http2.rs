@@ -45,7 +45,7 @@ use crate::unread::Unread;
 use crate::{memory, panics};
 use body::BodySender;
 use buffered::{LONG_READ_BYTES, Reserve, Writes};
-use call::{Answering, Call, Encoded};
+use call::{Call, Encoded, ResponseFuture};
 pub use call::{Continuous, WakesItself};
 use wakers::{CallWaker, Wakers};
 
@@ -182,17 +182,20 @@ impl<H: Handler> Serving<H> {
         // Borrow the thread's buffers for this poll, so that idle connections need none.
         let mut buffers = BUFFERS.take();
         self.http2.output().lend(&mut buffers.output);
-        let over = self.turn(context, &mut buffers.input);
+        let ended = self.turn(context, &mut buffers.input);
         self.http2.output().give_back(&mut buffers.output);
         BUFFERS.set(buffers);
         self.unread.set(self.http2.buffered());
         if self.calls.is_empty() && self.http2.buffered() == 0 {
             self.stream.open.stage.response_sent();
         }
-        if let (Poll::Pending, Poll::Ready(error)) = (&over, self.unread.poll_stalled(context)) {
+        let stalled = self.unread.poll_stalled(context);
+        if ended.is_pending()
+            && let Poll::Ready(error) = stalled
+        {
             return Poll::Ready(Err(error));
         }
-        over
+        ended
     }
 
     /// Whether calls must wait until the client has read responses.
@@ -214,8 +217,8 @@ impl<H: Handler> Serving<H> {
         // Protocol detection has consumed the preface, and the client may send nothing more until
         // it gets our settings.
         if !self.http2.is_open() {
-            let read = std::mem::take(&mut self.partial);
-            self.take(&read);
+            let preface = std::mem::take(&mut self.partial);
+            self.process_input(&preface);
         }
         for _ in 0..READS {
             self.poll_woken(context);
@@ -245,7 +248,7 @@ impl<H: Handler> Serving<H> {
             if buffer.filled().len() == partial {
                 return Poll::Ready(Ok(()));
             }
-            self.take(buffer.filled());
+            self.process_input(buffer.filled());
         }
         // The socket may have more input and has no waker registered, so reschedule explicitly.
         context.waker().wake_by_ref();
@@ -307,7 +310,7 @@ impl<H: Handler> Serving<H> {
     }
 
     /// Processes input, and keeps an incomplete frame.
-    fn take(&mut self, mut input: &[u8]) {
+    fn process_input(&mut self, mut input: &[u8]) {
         let length = input.len();
         // `turn` ends the connection after a protocol error, once the client has been informed.
         while let Ok(Some(event)) = self.http2.read(&mut input) {
@@ -378,7 +381,7 @@ impl<H: Handler> Serving<H> {
         // `message` points into the thread's shared read buffer, which the call will outlive.
         let message = Bytes::copy_from_slice(message);
         let handler = &self.port.handler;
-        let call = || -> Answering {
+        let call = || -> ResponseFuture {
             let called = handler.call(method, request, self.client.as_ref(), message);
             // Not an `async` block, which would have room for the large future twice.
             Box::pin(called.map(|response| match response {
@@ -386,12 +389,12 @@ impl<H: Handler> Serving<H> {
                 CallResponse::Http(response) => Encoded::new(response, true, false),
             }))
         };
-        let Ok(answering) = panics::catch(&self.port.counters, call) else {
+        let Ok(handling) = panics::catch(&self.port.counters, call) else {
             let failed = Encoded::new(panics::response(true), true, false);
             return self.start(stream, Box::pin(std::future::ready(failed)), true, None);
         };
-        let answering = self.in_turn(Some(method), answering);
-        self.start(stream, answering, true, None);
+        let handling = self.in_turn(Some(method), handling);
+        self.start(stream, handling, true, None);
     }
 
     /// Starts any other request.
@@ -405,10 +408,10 @@ impl<H: Handler> Serving<H> {
         let handler = self.port.handler.clone();
         let is_grpc = is_grpc(head);
         let mut request = convert::request(head, body);
-        if let (Some(request), Some(client)) = (&mut request, &self.client) {
-            request.extensions_mut().insert(client.clone());
-        }
         if let Some(request) = &mut request {
+            if let Some(client) = &self.client {
+                request.extensions_mut().insert(client.clone());
+            }
             self.stream.open.add_extensions(request.extensions_mut());
         }
         // A few compressed bytes can expand to a long head, and the call may not be polled yet.
@@ -416,7 +419,7 @@ impl<H: Handler> Serving<H> {
         let fields = head.fields().map(|(name, value)| FIELD_BYTES + name.len() + value.len());
         charge.set((head.path().len() + fields.sum::<usize>()) as u64);
         memory::note_growth(&self.port.counters, STREAM_BYTES + charge.bytes());
-        let answering = async move {
+        let handling = async move {
             let _charge = charge;
             let Some(request) = request else {
                 let mut bad = Response::new(Body::empty());
@@ -426,12 +429,12 @@ impl<H: Handler> Serving<H> {
             let is_head = request.method() == Method::HEAD;
             Encoded::new(handler.respond(request).await, is_grpc, is_head)
         };
-        let answering = self.in_turn(H::method(head.path()), Box::pin(answering));
-        self.start(stream, answering, is_grpc, sender);
+        let handling = self.in_turn(H::method(head.path()), Box::pin(handling));
+        self.start(stream, handling, is_grpc, sender);
     }
 
     /// Delays a write until there is room for its response.
-    fn in_turn(&self, method: Option<H::Method>, handling: Answering) -> Answering {
+    fn in_turn(&self, method: Option<H::Method>, handling: ResponseFuture) -> ResponseFuture {
         if !method.is_some_and(H::is_write) {
             return handling;
         }
@@ -442,7 +445,7 @@ impl<H: Handler> Serving<H> {
     fn start(
         &mut self,
         stream: u32,
-        answering: Answering,
+        handling: ResponseFuture,
         is_grpc: bool,
         body: Option<BodySender>,
     ) {
@@ -451,7 +454,7 @@ impl<H: Handler> Serving<H> {
             // REFUSED_STREAM tells the client that nothing was processed, so it can safely retry.
             return self.http2.reset(stream, Reason::Refused);
         }
-        let call = Call::new(answering, is_grpc, self.wakers.get(stream), body);
+        let call = Call::new(handling, is_grpc, self.wakers.get(stream), body);
         self.calls.insert(stream, call);
         self.stream.open.streams.set(self.calls.len() as u64);
         // Poll immediately: many reads complete without ever waiting.

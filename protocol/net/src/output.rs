@@ -30,7 +30,7 @@ pub(crate) struct Buffered<W>(pub(crate) Arc<Output<W>>);
 
 /// The buffer.
 pub(crate) struct Output<W> {
-    waiting: Mutex<OutputState<W>>,
+    state: Mutex<OutputState<W>>,
 }
 
 struct OutputState<W> {
@@ -47,7 +47,7 @@ struct OutputState<W> {
 
 /// Buffers what is written to a connection.
 pub(crate) fn buffer_output<W>(write: W) -> (Buffered<W>, Arc<Output<W>>) {
-    let waiting = OutputState {
+    let state = OutputState {
         write,
         buffer: BytesMut::new(),
         unflushed: false,
@@ -55,56 +55,56 @@ pub(crate) fn buffer_output<W>(write: W) -> (Buffered<W>, Arc<Output<W>>) {
         awaited: false,
         failed: None,
     };
-    let output = Arc::new(Output { waiting: Mutex::new(waiting) });
+    let output = Arc::new(Output { state: Mutex::new(state) });
     (Buffered(output.clone()), output)
 }
 
 impl<W: AsyncWrite + Unpin> Output<W> {
     /// Writes the buffer. The connection's task calls this after each poll.
     pub(crate) fn write_out(&self, context: &mut Context<'_>) {
-        let mut waiting = self.waiting();
-        if waiting.is_empty() {
+        let mut state = self.state();
+        if state.is_empty() {
             return;
         }
         // Keep the error for hyper's next write or flush, and poll again so that hyper sees it.
-        if let Poll::Ready(Err(error)) = waiting.flush(context) {
-            waiting.buffer.clear();
-            waiting.failed = Some(error);
+        if let Poll::Ready(Err(error)) = state.flush(context) {
+            state.buffer.clear();
+            state.failed = Some(error);
             context.waker().wake_by_ref();
         }
         // A blocked writer or body registers no waker, so both are woken from here.
-        if waiting.refused > 0 && waiting.buffer.len() < MAX_BYTES {
-            waiting.refused = 0;
+        if state.refused > 0 && state.buffer.len() < MAX_BYTES {
+            state.refused = 0;
             context.waker().wake_by_ref();
         }
-        if waiting.awaited && waiting.is_empty() {
-            waiting.awaited = false;
+        if state.awaited && state.is_empty() {
+            state.awaited = false;
             context.waker().wake_by_ref();
         }
     }
 
     /// Bytes that were not sent yet.
     pub(crate) fn len(&self) -> usize {
-        let waiting = self.waiting();
-        waiting.buffer.len() + waiting.refused
+        let state = self.state();
+        state.buffer.len() + state.refused
     }
 
     /// The connection's writing half, and the bytes that were not sent yet.
     pub(crate) fn into_parts(self) -> (W, BytesMut) {
-        let state = self.waiting.into_inner().expect("nothing panics while it holds the output");
+        let state = self.state.into_inner().expect("nothing panics while it holds the output");
         (state.write, state.buffer)
     }
 
     /// Adds `bytes` unless other output is buffered.
     pub(crate) fn write_if_empty(&self, bytes: &[u8]) {
-        let mut waiting = self.waiting();
-        if waiting.buffer.is_empty() {
-            waiting.buffer.extend_from_slice(bytes);
+        let mut state = self.state();
+        if state.buffer.is_empty() {
+            state.buffer.extend_from_slice(bytes);
         }
     }
 
-    fn waiting(&self) -> MutexGuard<'_, OutputState<W>> {
-        self.waiting.lock().expect("nothing panics while it holds the output")
+    fn state(&self) -> MutexGuard<'_, OutputState<W>> {
+        self.state.lock().expect("nothing panics while it holds the output")
     }
 }
 
@@ -114,12 +114,12 @@ pub(crate) struct Paced<B, W> {
     body: B,
     output: Arc<Output<W>>,
     /// hyper has a piece that is not in the buffer yet.
-    is_given: bool,
+    has_piece_in_flight: bool,
 }
 
 impl<B, W> Paced<B, W> {
     pub(crate) fn new(body: B, output: Arc<Output<W>>) -> Self {
-        Self { body, output, is_given: false }
+        Self { body, output, has_piece_in_flight: false }
     }
 }
 
@@ -136,18 +136,18 @@ where
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
         // Yield once, so that hyper moves the last piece into the buffer before we check it.
-        if std::mem::take(&mut self.is_given) {
+        if std::mem::take(&mut self.has_piece_in_flight) {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let mut waiting = self.output.waiting();
-        if !waiting.is_empty() {
-            waiting.awaited = true;
+        let mut state = self.output.state();
+        if !state.is_empty() {
+            state.awaited = true;
             return Poll::Pending;
         }
-        drop(waiting);
+        drop(state);
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-        self.is_given = true;
+        self.has_piece_in_flight = true;
         Poll::Ready(frame)
     }
 
@@ -205,7 +205,7 @@ impl<W: AsyncWrite + Unpin> OutputState<W> {
         {
             return Poll::Ready(written);
         }
-        // PACING-1.
+        // A full buffer takes no more bytes (PACING-1).
         if self.buffer.len() >= MAX_BYTES {
             // The task is woken by `write_out`, which follows.
             self.refused = len;
@@ -217,6 +217,7 @@ impl<W: AsyncWrite + Unpin> OutputState<W> {
             self.buffer.reserve(len);
         }
         slices.iter().for_each(|slice| self.buffer.extend_from_slice(slice));
+        debug_assert!(self.buffer.len() < MAX_BYTES + len, "PACING-1: the buffer is bounded");
         Poll::Ready(Ok(len))
     }
 
@@ -226,15 +227,15 @@ impl<W: AsyncWrite + Unpin> OutputState<W> {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let waited = self.buffer.len();
+        let buffered_bytes = self.buffer.len();
         let all: Vec<io::IoSlice<'_>> = std::iter::once(io::IoSlice::new(&self.buffer))
             .chain(slices.iter().map(|slice| io::IoSlice::new(slice)))
             .collect();
         self.unflushed = true;
         let written = ready!(Pin::new(&mut self.write).poll_write_vectored(context, &all))?;
         // The socket consumed the buffered bytes first. Only the remainder came from `slices`.
-        self.buffer.advance(written.min(waited));
-        Poll::Ready(Ok(written.saturating_sub(waited)))
+        self.buffer.advance(written.min(buffered_bytes));
+        Poll::Ready(Ok(written.saturating_sub(buffered_bytes)))
     }
 }
 
@@ -244,7 +245,7 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for Buffered<W> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.0.waiting().take(context, &[io::IoSlice::new(bytes)])
+        self.0.state().take(context, &[io::IoSlice::new(bytes)])
     }
 
     fn poll_write_vectored(
@@ -252,7 +253,7 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for Buffered<W> {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.0.waiting().take(context, slices)
+        self.0.state().take(context, slices)
     }
 
     /// Returns true, because vectored writes save hyper a copy.
@@ -262,13 +263,13 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for Buffered<W> {
 
     /// Writes nothing: `write_out` does so after the poll (PACING-2).
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(self.0.waiting().failed.take().map_or(Ok(()), Err))
+        Poll::Ready(self.0.state().failed.take().map_or(Ok(()), Err))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut waiting = self.0.waiting();
-        ready!(waiting.write_buffer(context))?;
-        Pin::new(&mut waiting.write).poll_shutdown(context)
+        let mut state = self.0.state();
+        ready!(state.write_buffer(context))?;
+        Pin::new(&mut state.write).poll_shutdown(context)
     }
 }
 
@@ -325,9 +326,9 @@ mod tests {
             assert!(put(&mut connection, word.as_bytes()).is_ready());
             assert!(Pin::new(&mut connection).poll_flush(&mut context).is_ready());
         }
-        assert!(output.waiting().write.taken.is_empty());
+        assert!(output.state().write.taken.is_empty());
         output.write_out(&mut context);
-        let waiting = output.waiting();
+        let waiting = output.state();
         assert_eq!(
             (waiting.write.taken.as_slice(), waiting.write.writes),
             (&b"one two three"[..], 1)
@@ -348,7 +349,7 @@ mod tests {
                     left = &left[taken.expect("no error")..];
                     continue;
                 }
-                let mut waiting = output.waiting();
+                let mut waiting = output.state();
                 assert!(waiting.buffer.len() < MAX_BYTES + piece.len(), "O2");
                 waiting.write.room = 77_777;
                 drop(waiting);
@@ -356,9 +357,9 @@ mod tests {
             }
             sent.extend_from_slice(&piece[..len]);
         }
-        output.waiting().write.room = usize::MAX;
+        output.state().write.room = usize::MAX;
         assert!(Pin::new(&mut connection).poll_shutdown(&mut context).is_ready());
-        assert!(output.waiting().write.taken == sent, "O1");
+        assert!(output.state().write.taken == sent, "O1");
     }
 
     /// PACING-3
@@ -379,10 +380,10 @@ mod tests {
             assert!(put(&mut connection, &piece).is_ready());
             output.write_out(&mut context);
             assert!(Pin::new(&mut body).poll_frame(&mut context).is_pending());
-            output.waiting().write.room = usize::MAX;
+            output.state().write.room = usize::MAX;
             output.write_out(&mut context);
-            assert!(!output.waiting().awaited, "woken");
-            output.waiting().write.room = 0;
+            assert!(!output.state().awaited, "woken");
+            output.state().write.room = 0;
         }
     }
 

@@ -22,7 +22,7 @@ pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// What a connection waits for.
 #[derive(Debug)]
 pub struct Stage {
-    now: AtomicU8,
+    state: AtomicU8,
     /// Number of requests read so far.
     pub(crate) requests: Counter,
     pub(crate) accepted: Instant,
@@ -41,7 +41,7 @@ impl Stage {
     /// A new connection waits for the head of a request.
     pub fn new() -> Arc<Self> {
         Arc::new(Self {
-            now: AtomicU8::new(HEAD),
+            state: AtomicU8::new(HEAD),
             requests: Counter::default(),
             accepted: Instant::now(),
             last_response_us: Counter::default(),
@@ -51,20 +51,20 @@ impl Stage {
     /// Bytes arrived.
     pub(crate) fn received(&self) {
         // Only from `IDLE`: bytes that arrive during a request must not start the header timeout.
-        let _ = self.now.compare_exchange(IDLE, HEAD, Relaxed, Relaxed);
+        let _ = self.state.compare_exchange(IDLE, HEAD, Relaxed, Relaxed);
     }
 
     /// A request's head is complete.
     pub(crate) fn request_received(&self) {
         self.requests.add_unshared(1);
         // Also from `IDLE`: a pipelined request has arrived before the previous response.
-        self.now.store(RESPONSE, Relaxed);
+        self.state.store(RESPONSE, Relaxed);
     }
 
     /// A response is complete.
     pub(crate) fn response_sent(&self) {
-        if self.now.load(Relaxed) == RESPONSE {
-            self.now.store(IDLE, Relaxed);
+        if self.state.load(Relaxed) == RESPONSE {
+            self.state.store(IDLE, Relaxed);
             let elapsed = self.accepted.elapsed();
             self.last_response_us.set(elapsed.as_micros() as u64);
         }
@@ -73,12 +73,12 @@ impl Stage {
     /// Since when no request has been open; `None` while one is.
     pub(crate) fn idle_since(&self) -> Option<Instant> {
         let elapsed = Duration::from_micros(self.last_response_us.get());
-        (self.now.load(Relaxed) != RESPONSE).then(|| self.accepted + elapsed)
+        (self.state.load(Relaxed) != RESPONSE).then(|| self.accepted + elapsed)
     }
 
     /// Whether every request is answered.
     pub(crate) fn is_idle(&self) -> bool {
-        self.now.load(Relaxed) == IDLE
+        self.state.load(Relaxed) == IDLE
     }
 }
 
@@ -108,7 +108,7 @@ impl HeadTimeout {
 
     /// Ready once the limit is exceeded. Call it after each poll of the connection.
     pub fn poll(&mut self, stage: &Stage, context: &mut Context<'_>) -> Poll<()> {
-        let waits = match stage.now.load(Relaxed) {
+        let waits = match stage.state.load(Relaxed) {
             HEAD => true,
             IDLE => self.limits_silence,
             _ => false,

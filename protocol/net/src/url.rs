@@ -172,7 +172,9 @@ fn split_host_port(authority: &str) -> Option<(&str, u16)> {
     let is_host_char = |c: char| c.is_ascii_alphanumeric() || "-._:%".contains(c);
     // `parse` alone would accept a leading `+`.
     let port_is_digits = port.bytes().all(|byte| byte.is_ascii_digit());
-    (bare.chars().all(is_host_char) && port_is_digits).then_some(())?;
+    if !bare.chars().all(is_host_char) || !port_is_digits {
+        return None;
+    }
     Some((host, port.parse().ok()?))
 }
 

@@ -32,7 +32,7 @@ use crate::{OpenConnection, Unread};
 
 /// Hashed together with the client's key.
 const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
-/// The most bytes of pongs that may wait for the client.
+/// Maximum bytes of pongs that may wait for the client.
 const MAX_PONG_BYTES: u64 = 4 << 10;
 
 /// The request that a WebSocket carries.
@@ -50,7 +50,8 @@ pub struct Call {
 pub fn is_upgrade<B>(request: &Request<B>) -> bool {
     let protocol = request.headers().get(header::UPGRADE);
     protocol.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
-        && (request.method(), request.version()) == (&Method::GET, Version::HTTP_11)
+        && request.method() == Method::GET
+        && request.version() == Version::HTTP_11
 }
 
 /// Answers the handshake in the head of `call`. After status 101, the connection serves the call as
@@ -59,7 +60,8 @@ pub fn accept(mut call: Call) -> Response<Body> {
     let headers = call.head.headers();
     let is_supported =
         headers.get(header::SEC_WEBSOCKET_VERSION).is_some_and(|version| version == "13");
-    let Some(key) = headers.get(header::SEC_WEBSOCKET_KEY).filter(|_| is_supported) else {
+    let key = if is_supported { headers.get(header::SEC_WEBSOCKET_KEY) } else { None };
+    let Some(key) = key else {
         let text = "a WebSocket needs Sec-WebSocket-Key and Sec-WebSocket-Version: 13\n";
         let version = [(header::SEC_WEBSOCKET_VERSION, "13")];
         return (StatusCode::BAD_REQUEST, version, text).into_response();
@@ -127,8 +129,8 @@ async fn receive(
 ) -> Message {
     let mut sender = Some(sender);
     let mut pause = HeadTimeout::default();
-    // `pongs_end` is what `sent_bytes` reaches at least once the last pong is sent.
     let mut buffer = MemoryCharge::current();
+    // What `sent_bytes` reaches at least once the last pong is sent.
     let mut pongs_end = 0;
     loop {
         // The library buffers a message until it is complete, so its bytes are counted here.
@@ -156,14 +158,22 @@ async fn receive(
         let sent_bytes = open.sent_bytes.get();
         // The library keeps the buffer of the longest message, and queues a pong for every ping.
         buffer.set(len.max(buffer.bytes()));
-        pongs_end = sent_bytes.max(pongs_end) + u64::from(message.is_ping()) * (2 + len);
+        pongs_end = pongs_end.max(sent_bytes);
+        if message.is_ping() {
+            // A pong repeats the payload after a header of 2 bytes.
+            pongs_end += 2 + len;
+        }
         if pongs_end - sent_bytes > MAX_PONG_BYTES {
             return close(CloseCode::POLICY_VIOLATION, "too many pongs are unread");
         }
-        if let Some(lines) = sender.as_ref().filter(|_| message.is_text() || message.is_binary()) {
+        if let Some(lines) = &sender
+            && (message.is_text() || message.is_binary())
+        {
             // If the handler has dropped the body, its response ends the connection.
             let _ = lines.send([&message.as_payload()[..], b"\n"].concat().into()).await;
-            sender = sender.filter(|_| has_many_messages);
+            if !has_many_messages {
+                sender = None;
+            }
         }
         arriving.shrink(0);
     }

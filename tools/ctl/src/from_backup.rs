@@ -240,8 +240,10 @@ impl Backup {
                         note(format_args!("the latest writes are missing because {error}"));
                         return Ok(ReplayEnd { gap: Some(self.gap_after(revision)) });
                     }
-                    (self.first_damaged)
-                        .update(|first| first.into_iter().chain([revision.next()]).min());
+                    let damaged = revision.next();
+                    let first =
+                        self.first_damaged.get().map_or(damaged, |first| first.min(damaged));
+                    self.first_damaged.set(Some(first));
                     note(format_args!("continuing with the next full copy because {error}"));
                 }
                 Err(error) => return Err(self.explain(error)),

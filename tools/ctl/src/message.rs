@@ -37,7 +37,7 @@ fn object(message: &DynamicMessage, hex: bool) -> String {
     let descriptor = message.descriptor();
     let fields = descriptor.fields().filter(|field| message.has_field(field)).map(|field| {
         let value = message.get_field(&field);
-        let id = hex_id(&field, &value).filter(|_| hex);
+        let id = if hex { hex_id(&field, &value) } else { None };
         let text = id.map_or_else(|| item(&value, hex), |id| string(&id));
         // Go wraps a variant in an object that has the name of the oneof.
         match field.containing_oneof() {
@@ -156,7 +156,7 @@ impl FieldLines {
             (Value::Bytes(bytes), _) => quoted(bytes),
             (Value::String(text), _) => quoted(text.as_bytes()),
             (other, _) => {
-                let id = hex_id(field, other).filter(|_| self.hex);
+                let id = if self.hex { hex_id(field, other) } else { None };
                 id.unwrap_or_else(|| number(other))
             }
         };

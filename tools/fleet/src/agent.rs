@@ -77,6 +77,13 @@ pub(crate) struct Agent {
     flags: Flags,
 }
 
+/// What the agent keeps of a [`RunningInstance`].
+struct JobHandle {
+    token: i64,
+    /// Dropping it stops the instance.
+    stop: Option<watch::Sender<()>>,
+}
+
 /// An instance that this machine runs until the sender of `stopped` is dropped.
 struct RunningInstance {
     instance: Instance,
@@ -153,7 +160,7 @@ impl Agent {
         let mut changes = pin!(changes);
         let mut fleet = Fleet::default();
         let mut running = FuturesUnordered::new();
-        let mut jobs: BTreeMap<Instance, (i64, Option<watch::Sender<()>>)> = BTreeMap::new();
+        let mut jobs: BTreeMap<Instance, JobHandle> = BTreeMap::new();
         let mut is_ending = false;
         while !is_ending || !jobs.is_empty() {
             tokio::select! {
@@ -163,16 +170,17 @@ impl Agent {
             }
             let mine = fleet.plan.iter().filter(|(_, work)| work.machine == self.id && !is_ending);
             let mine: BTreeMap<_, _> = mine.collect();
-            for (instance, (token, stop)) in &mut jobs {
-                if !mine.contains_key(instance) || fleet.tokens[instance] != *token {
-                    *stop = None;
+            // Stop the instances whose assignment has changed. They stay in `jobs` until they end.
+            for (instance, handle) in &mut jobs {
+                if !mine.contains_key(instance) || fleet.tokens[instance] != handle.token {
+                    handle.stop = None;
                 }
             }
             for (instance, work) in mine {
                 if !jobs.contains_key(instance) {
                     let (stop, stopped) = watch::channel(());
                     let token = fleet.tokens[instance];
-                    jobs.insert(instance.clone(), (token, Some(stop)));
+                    jobs.insert(instance.clone(), JobHandle { token, stop: Some(stop) });
                     let job = RunningInstance {
                         instance: instance.clone(),
                         token,

@@ -98,7 +98,7 @@ async fn change(
     }
 }
 
-/// Waits until all units are in the wanted state, and prints their status.
+/// Waits until all units are in the desired state, and prints their status.
 async fn settle(client: &Client, names: &[String]) -> Result<(), Failure> {
     let mut fleet = Fleet::read(client).await?;
     let settled = async {
@@ -146,21 +146,19 @@ fn describe(run: &Run) -> String {
 
 impl Fleet {
     /// Whether enough instances run or have ended, all with their current assignments, or none if
-    /// none is wanted.
+    /// none is desired.
     fn is_settled(&self, name: &str) -> bool {
         let runs: Vec<_> = self.runs.iter().filter(|(instance, _)| instance.unit == name).collect();
-        match self.desired(name) {
-            0 => runs.is_empty(),
-            desired => {
-                let mut runs = runs.into_iter();
-                runs.len() >= desired
-                    && runs.all(|(instance, run)| {
-                        self.tokens.get(instance) == Some(&run.token)
-                            && self.is_current(instance)
-                            && run.state != State::Starting
-                    })
-            }
+        let desired = self.desired(name);
+        if desired == 0 {
+            return runs.is_empty();
         }
+        runs.len() >= desired
+            && runs.into_iter().all(|(instance, run)| {
+                self.tokens.get(instance) == Some(&run.token)
+                    && self.is_current(instance)
+                    && run.state != State::Starting
+            })
     }
 
     /// Whether the engine has assigned the instance according to the latest version of its unit.

@@ -124,8 +124,9 @@ impl Fleet {
                 }
             }
             ["runs", unit, number, _] => {
-                let run = serde_json::from_slice(&kv.value).ok();
-                if let (Some(instance), Some(run)) = (instance(unit, number), run) {
+                if let Some(instance) = instance(unit, number)
+                    && let Ok(run) = serde_json::from_slice(&kv.value)
+                {
                     self.runs.entry(instance).or_insert(run);
                 }
             }

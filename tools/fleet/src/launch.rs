@@ -84,7 +84,7 @@ impl Flags {
         let home = absolute(self.units().join(unit))?;
         let user = work.user.as_ref().map(|name| self.allowed_user(name));
         let user = user.transpose()?;
-        // LAUNCH-2.
+        // Under root, each unit gets its own user id, or that of an allowed user (LAUNCH-2).
         let ids = match &user {
             _ if !geteuid().is_root() => None,
             Some(user) => Some((user.uid.as_raw(), user.gid.as_raw())),
@@ -95,7 +95,7 @@ impl Flags {
         let owned = created.and_then(|()| chown(&home, uid, gid));
         owned.map_err(|error| at(&home, &error))?;
 
-        // LAUNCH-1.
+        // The command inherits no variable of the agent (LAUNCH-1).
         let mut environment = Environment::new();
         environment.insert("PATH".to_owned(), PATH.to_owned());
         environment.insert("HOME".to_owned(), home.display().to_string());

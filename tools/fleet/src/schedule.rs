@@ -32,16 +32,18 @@ pub(crate) type Units = BTreeMap<String, Option<Unit>>;
 pub(crate) type Plan = BTreeMap<Instance, Work>;
 
 /// Returns the new plan. It omits instances that are not wanted or that no machine can run.
-pub(crate) fn schedule(units: &Units, machines: &BTreeMap<String, Labels>, now: &Plan) -> Plan {
+pub(crate) fn schedule(units: &Units, machines: &BTreeMap<String, Labels>, current: &Plan) -> Plan {
     let machine = |(id, labels)| (id, Machine { labels, units: Vec::new() });
     let mut machines: BTreeMap<&String, Machine<'_>> = machines.iter().map(machine).collect();
     let mut plan = Plan::new();
     let mut unassigned = Vec::new();
+    // First keep each instance where it runs, if it is still allowed there (SCHEDULE-1).
     for (name, unit) in units {
-        for instance in instances(name, unit.as_ref(), machines.len(), now) {
-            let work = now.get(&instance);
+        for instance in instances(name, unit.as_ref(), machines.len(), current) {
+            let work = current.get(&instance);
             let machine = work.and_then(|work| machines.get_mut(&work.machine));
             match (unit, work, machine) {
+                // The unit is invalid, so its instance keeps running (SCHEDULE-3).
                 (None, Some(work), machine) => {
                     machine.into_iter().for_each(|machine| machine.units.push(name));
                     plan.insert(instance, work.clone());
@@ -55,19 +57,26 @@ pub(crate) fn schedule(units: &Units, machines: &BTreeMap<String, Labels>, now: 
             }
         }
     }
+    // Then give each other instance to the least loaded machine that allows it (SCHEDULE-2).
     for (instance, name, unit) in unassigned {
-        let allowed = machines.iter_mut().filter(|(_, m)| m.allows(name, unit, units));
+        let allowed = machines.iter_mut().filter(|(_, machine)| machine.allows(name, unit, units));
         if let Some((id, machine)) = allowed.min_by_key(|(_, machine)| machine.units.len()) {
             machine.units.push(name);
-            plan.insert(instance, unit.on(id));
+            let replaced = plan.insert(instance, unit.on(id));
+            assert!(replaced.is_none(), "SCHEDULE-1: an instance that stays is not moved");
         }
     }
     plan
 }
 
 /// The instances that a unit should have; for an invalid unit, the current ones.
-fn instances(name: &str, unit: Option<&Unit>, machines: usize, now: &Plan) -> BTreeSet<Instance> {
-    let present = now.keys().filter(|instance| instance.unit == name).cloned();
+fn instances(
+    name: &str,
+    unit: Option<&Unit>,
+    machines: usize,
+    current: &Plan,
+) -> BTreeSet<Instance> {
+    let present = current.keys().filter(|instance| instance.unit == name).cloned();
     let first = |count| Instance::first(name, count);
     match unit {
         None => present.collect(),

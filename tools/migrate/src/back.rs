@@ -114,7 +114,8 @@ async fn cancel(pair: Pair<'_>, may_have_returned: bool) -> String {
         }
         Ok(status.ended_at > 0)
     };
-    let [back, cut_over] = ["--back", "--back --cut-over"].map(|flags| command.with_flags(flags));
+    let back = command.with_flags("--back");
+    let cut_over = command.with_flags("--back --cut-over");
     let is_writable = source.env.retry_for(RELEASE_TIMEOUT, unfreeze).await;
     if !is_writable.unwrap_or(!may_have_returned) {
         return format!("the new cluster may be read-only: when it responds, run {cut_over}");
@@ -163,9 +164,12 @@ async fn advance(pair: Pair<'_>) -> Result<(), Stop> {
             );
         }
         check(&status, revision, latest)?;
-        // BACK-1
-        if let Some(copied) = copied.filter(|copied| *copied != revision)
-            && !planted!(BackSkipsStrayWrite)
+        if planted!(BackSkipsStrayWrite) && copied.is_some() {
+            copied = Some(revision);
+        }
+        // This process has not written any other revision, so it does not count as copied (BACK-1).
+        if let Some(copied) = copied
+            && copied != revision
         {
             return Err(Stop::Fail(replay::diverged_at(revision.min(copied + 1))));
         }
@@ -207,10 +211,14 @@ async fn complete_return(
     // The replay may have granted leases that have ended.
     let old_leases = source.client.lease_ids().await?;
     leases::revoke_ended(source, &old_leases, &status.leases).await?;
-    // BACK-2
+    // No lease may end earlier than the new cluster has promised (BACK-2).
     leases::revive(source).await?;
+    let mut revision = source.latest().await?.revision;
+    if planted!(ReturnsWithExpiredLease) {
+        revision = latest;
+    }
     // A lease that has expired since the comparison was not renewed, and its keys are gone.
-    if source.latest().await?.revision != latest && !planted!(ReturnsWithExpiredLease) {
+    if revision != latest {
         return Err(Stop::Fail(replay::diverged_at(latest + 1)));
     }
     target.begin_attempt(status, latest).await?;
@@ -222,18 +230,21 @@ async fn complete_return(
 /// repeated.
 fn check(status: &StatusResponse, revision: i64, latest: i64) -> Result<(), Stop> {
     let compacted = status.compacted;
-    Err(Stop::Fail(if status.has_v2_nodes {
-        "the new cluster has v2 directories or TTLs, which cannot be copied back".to_owned()
-    } else if revision > latest {
-        replay::diverged_at(revision)
-    } else if revision < compacted {
-        format!(
+    if status.has_v2_nodes {
+        return Err(Stop::fail(
+            "the new cluster has v2 directories or TTLs, which cannot be copied back",
+        ));
+    }
+    if revision > latest {
+        return Err(Stop::Fail(replay::diverged_at(revision)));
+    }
+    if revision < compacted {
+        return Err(Stop::Fail(format!(
             "etcd is at revision {revision}, but the new cluster has compacted its history up to \
              {compacted}"
-        )
-    } else {
-        return Ok(());
-    }))
+        )));
+    }
+    Ok(())
 }
 
 /// Gives both clusters the same compaction, because their checksums depend on it.

@@ -152,7 +152,8 @@ impl Migrate {
 
     /// The same without backticks.
     pub(crate) fn line(&self, flags: &str) -> String {
-        let [from, to] = [self.source_urls(), &self.to].map(without_logins);
+        let from = without_logins(self.source_urls());
+        let to = without_logins(&self.to);
         let mut line = format!("quorate migrate --from {from} --to {to}");
         let with_v2 = self.with_v2 && !flags.contains("--back");
         for (flag, is_set) in [

@@ -35,7 +35,8 @@ pub(crate) async fn run(source: &Source, target: &Target, revision: i64) -> Resu
         new => (old?, new?),
     };
     // A compaction up to the first revision removes nothing.
-    let [old_compacted, new_compacted] = [&old, &new].map(|hash| hash.compact_revision.max(1));
+    let old_compacted = old.compact_revision.max(1);
+    let new_compacted = new.compact_revision.max(1);
     if old.header.unwrap_or_default().revision != revision
         || new.hash_revision != revision
         || old_compacted != new_compacted
@@ -126,6 +127,9 @@ pub(crate) async fn visit_versions(
             writes.insert(kv.key.to_vec(), (kv.mod_revision, hasher.finish()));
         }
     }
-    let has_revisions = (compacted..=latest).contains(&revision);
-    has_revisions.then(|| flush(writes)).ok_or_else(changed)
+    if !(compacted..=latest).contains(&revision) {
+        return Err(changed());
+    }
+    flush(writes);
+    Ok(())
 }

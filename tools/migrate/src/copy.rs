@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesOrdered;
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::mirrorpb::{StatusResponse, Write};
 use quorate_proto::mvccpb::KeyValue;
@@ -51,9 +51,13 @@ pub(crate) async fn run(
     if !command.without_auth {
         users::copy(&snapshot.auth, target).await?;
     }
-    if snapshot.compacted > latest.revision && !planted!(CompleteBeforeCompaction) {
+    let mut complete_at = snapshot.compacted;
+    if planted!(CompleteBeforeCompaction) {
+        complete_at = latest.revision;
+    }
+    if complete_at > latest.revision {
         // etcd has compacted during the download, so the gap in its history ends later.
-        target.begin(latest.cluster_id, snapshot.compacted).await?;
+        target.begin(latest.cluster_id, complete_at).await?;
     }
     target.compacted.set(snapshot.compacted);
     write(source, target, &snapshot, latest.revision, is_repeated).await?;
@@ -75,17 +79,17 @@ async fn write(
         batch: Batch::default(),
         max_bytes: target.env.limits.batch_bytes,
     };
+    let mut serial_until = if is_repeated { snapshot.compacted } else { 0 };
+    if planted!(PipelinesAcrossCompaction) {
+        serial_until = 0;
+    }
     let mut pipeline = Pipeline {
         source,
         target,
         in_flight: FuturesOrdered::new(),
         in_flight_bytes: 0,
         sent: after,
-        serial_until: if is_repeated && !planted!(PipelinesAcrossCompaction) {
-            snapshot.compacted
-        } else {
-            0
-        },
+        serial_until,
         goal,
         progress: Progress::new(&target.env, "copied", after),
     };
@@ -142,9 +146,14 @@ impl Pipeline<'_> {
         let source = self.source;
         let target = self.target;
         let after = std::mem::replace(&mut self.sent, batch.revision);
-        let room = target.window.get().bytes.checked_sub(batch.bytes);
-        // COPY-1
-        self.wait_until(room.filter(|_| after >= self.serial_until)).await?;
+        if after < self.serial_until {
+            // Up to the source's compaction, a repeated copy sends one batch at a time (COPY-1).
+            self.wait_until(None).await?;
+            test_assert!(self.in_flight.is_empty(), "COPY-1: no other batch is in flight");
+        } else {
+            let room = target.window.get().bytes.checked_sub(batch.bytes);
+            self.wait_until(room).await?;
+        }
         self.in_flight_bytes += batch.bytes;
         self.in_flight.push_back(Box::pin(async move {
             let response = target.write_after(source, after, batch.writes, batch.revision);

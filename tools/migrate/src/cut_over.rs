@@ -122,11 +122,9 @@ async fn stop_writes(pair: Pair<'_>) -> Result<(), Stop> {
                  switched there, this copy is missing their writes",
             );
         }
-        source.stopped_by.set(Some(if is_stopped {
-            StoppedBy::EarlierProcess
-        } else {
-            StoppedBy::ThisProcess
-        }));
+        let stopped_by =
+            if is_stopped { StoppedBy::EarlierProcess } else { StoppedBy::ThisProcess };
+        source.stopped_by.set(Some(stopped_by));
     }
     if command.with_v2 {
         v2::read_only::begin(source).await?;
@@ -208,9 +206,7 @@ async fn finish(pair: Pair<'_>) -> Result<i64, Stop> {
     let latest = source.latest().await?.revision;
     follow::run(source, target, Some(latest)).await?;
     follow::synchronize(source, target, latest, true).await?;
-    if !planted!(CutsOverWithoutComparison) {
-        compare::run(source, target, latest).await?;
-    }
+    check_equal(source, target, latest).await?;
     assert_eq!(latest, target.revision(), "CUTOVER-1");
     if command.with_v2 {
         v2::copy_and_end(pair).await?;
@@ -218,4 +214,12 @@ async fn finish(pair: Pair<'_>) -> Result<i64, Stop> {
         target.end(EndRequest::default()).await?;
     }
     Ok(latest)
+}
+
+/// Fails unless both clusters have the same versions up to `revision` (CUTOVER-1).
+async fn check_equal(source: &Source, target: &Target, revision: i64) -> Result<(), Stop> {
+    if planted!(CutsOverWithoutComparison) {
+        return Ok(());
+    }
+    compare::run(source, target, revision).await
 }

@@ -108,7 +108,9 @@ fn take_ready(
 ) -> Result<Vec<Write>, Stop> {
     let mut writes = Vec::new();
     let mut bytes = 0;
-    let mut last = (target.revision(), 0);
+    // The position of the last write.
+    let mut revision = target.revision();
+    let mut sub = 0;
     let mut next = Some(first);
     while let Some(response) = next {
         let response = response.map_err(Stop::Fail)?;
@@ -119,17 +121,18 @@ fn take_ready(
             });
         }
         // etcd 3.3 ignores the id of a watch, which therefore resumes at its first revision.
-        let copied = last.0;
+        let copied = revision;
         let kvs = response.events.into_iter().filter_map(|event| event.kv);
         for kv in kvs.filter(|kv| kv.mod_revision > copied) {
-            last = match kv.mod_revision - last.0 {
-                0 => (last.0, last.1 + 1),
-                1 => (kv.mod_revision, 0),
+            sub = match kv.mod_revision - revision {
+                0 => sub + 1,
+                1 => 0,
                 // Each revision has an event, so at least one was lost.
                 _ => return Err(Stop::CopyAgain),
             };
+            revision = kv.mod_revision;
             bytes += write_bytes(&kv);
-            writes.push(Write { kv: Some(kv), sub: last.1 });
+            writes.push(Write { kv: Some(kv), sub });
         }
         next =
             if bytes < target.env.limits.batch_bytes { watch.next().now_or_never() } else { None };

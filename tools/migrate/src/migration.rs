@@ -33,8 +33,10 @@ pub fn migrate<'a>(
     shutdown: LocalBoxFuture<'a, ()>,
 ) -> LocalBoxFuture<'a, Result<(), String>> {
     // The users and the v2 store of a shared etcd also belong to other prefixes.
-    command.without_auth |= command.prefix.is_some();
-    command.without_v2 |= command.prefix.is_some();
+    if command.prefix.is_some() {
+        command.without_auth = true;
+        command.without_v2 = true;
+    }
     Box::pin(async move { execute(&command, &Env::new(host, limits), shutdown).await })
 }
 
@@ -254,27 +256,33 @@ async fn check_alarms(source: &Source, command: &Migrate) -> Result<(), Stop> {
 /// mirror.
 fn has_ended(status: &StatusResponse, cluster_id: u64, latest: i64) -> Result<bool, Stop> {
     let copied = status.header.unwrap_or_default().revision;
-    Err(Stop::Fail(if status.is_frozen {
-        "etcd has accepted writes again because of --abort or an interrupted --back: finish moving \
-         back with --back --cut-over, or migrate to a new, empty cluster"
-            .to_owned()
-    } else if status.is_mirror && status.source != cluster_id {
+    if status.is_frozen {
+        return Err(Stop::fail(
+            "etcd has accepted writes again because of --abort or an interrupted --back: finish \
+             moving back with --back --cut-over, or migrate to a new, empty cluster",
+        ));
+    }
+    if status.is_mirror && status.source != cluster_id {
         let refusal = Refusal::OtherSource(status.source);
-        format!("{refusal}. To continue an earlier copy, pass the same --from and --prefix")
-    } else if status.is_mirror && copied > latest {
-        format!(
+        return Err(Stop::Fail(format!(
+            "{refusal}. To continue an earlier copy, pass the same --from and --prefix"
+        )));
+    }
+    if status.is_mirror && copied > latest {
+        return Err(Stop::Fail(format!(
             "etcd is at revision {latest}, but revision {copied} was already copied from it: it \
              was restored from a backup or is a different cluster. Migrate it to a new, empty \
              cluster"
-        )
-    } else if status.ended_at > 0 && status.source == cluster_id {
+        )));
+    }
+    if status.ended_at > 0 && status.source == cluster_id {
         return Ok(true);
-    } else if !status.is_mirror && copied > 1 {
-        format!(
+    }
+    if !status.is_mirror && copied > 1 {
+        return Err(Stop::Fail(format!(
             "the new cluster has data of its own, at revision {copied}: migrate to an empty \
              cluster"
-        )
-    } else {
-        return Ok(false);
-    }))
+        )));
+    }
+    Ok(false)
 }

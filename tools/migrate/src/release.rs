@@ -35,7 +35,7 @@ enum TargetState {
     Unknown,
 }
 
-/// CUTOVER-2.
+/// Whether a failed cut-over may let etcd accept writes again (CUTOVER-2).
 fn may_release(stopped_by: StoppedBy, has_sent_end: bool, target: TargetState) -> bool {
     let refuses_writes = match target {
         TargetState::Fenced => true,
@@ -60,8 +60,9 @@ pub(crate) async fn after_failure(pair: Pair<'_>, reason: String) -> String {
     // The current members may be the ones that do not respond.
     source.client.disconnect();
     target.client.disconnect();
-    let [repeat, abort, force] =
-        ["--cut-over", "--abort", "--abort --force"].map(|flags| command.with_flags(flags));
+    let repeat = command.with_flags("--cut-over");
+    let abort = command.with_flags("--abort");
+    let force = command.with_flags("--abort --force");
     let env = &source.env;
     let is_stopped = async || is_stopped(source, command).await;
     let stopped_by = match source.stopped_by.get() {
@@ -77,6 +78,7 @@ pub(crate) async fn after_failure(pair: Pair<'_>, reason: String) -> String {
     let state = state.unwrap_or(TargetState::Unknown);
     let has_sent_end = target.has_sent_end();
     if may_release(stopped_by, has_sent_end, state) {
+        assert_ne!(state, TargetState::Writable, "MIGRATE-3: only one cluster accepts writes");
         let release = async || allow_writes(source, command).await;
         return match source.env.retry_for(RELEASE_TIMEOUT, release).await {
             Some(()) => format!("{reason}. etcd accepts writes again"),
@@ -119,18 +121,19 @@ async fn fence(target: &Target, source: u64) -> Result<TargetState, Stop> {
         // `Begin` would complete a return.
         return Ok(TargetState::Frozen);
     }
-    if !planted!(ReleasesWithoutFence) {
-        target.begin_attempt(&status, status.complete_at).await?;
+    if planted!(ReleasesWithoutFence) {
+        return Ok(TargetState::Fenced);
     }
+    target.begin_attempt(&status, status.complete_at).await?;
     Ok(TargetState::Fenced)
 }
 
 async fn cluster_id(source: &Source) -> Result<u64, Stop> {
-    Ok(if source.is_etcd_2 {
-        v2::latest(source).await?.0
-    } else {
-        source.latest().await?.cluster_id
-    })
+    if source.is_etcd_2 {
+        let (cluster_id, _) = v2::latest(source).await?;
+        return Ok(cluster_id);
+    }
+    Ok(source.latest().await?.cluster_id)
 }
 
 /// `--abort`: makes the target refuse writes, and then releases etcd.
@@ -157,9 +160,12 @@ async fn stop_writes_of_target(pair: Pair<'_>) -> Result<(), String> {
     let source_id = env.retry(async || cluster_id(source).await).await?;
     let fencing = env.retry(async || fence(target, source_id).await);
     let state = env.timeout(RELEASE_TIMEOUT, fencing).await;
-    let reason = match state.unwrap_or(Ok(TargetState::Unknown)) {
+    let state = state.unwrap_or(Ok(TargetState::Unknown));
+    if planted!(AbortLeavesTargetWritable) && state == Ok(TargetState::Writable) {
+        return Ok(());
+    }
+    let reason = match state {
         Ok(TargetState::Fenced) => return Ok(()),
-        Ok(TargetState::Writable) if planted!(AbortLeavesTargetWritable) => return Ok(()),
         // After an interrupted return, a frozen cluster may have writes that etcd lacks.
         Ok(TargetState::Writable | TargetState::Frozen) => {
             let freeze = async || freeze_unused(target, command).await;

@@ -111,7 +111,9 @@ impl Source {
         let prefix = self.prefix.clone().unwrap_or_default();
         let mut end = prefix.to_vec();
         // The prefix is UTF-8, so its last byte is not the highest one.
-        end.last_mut().into_iter().for_each(|last| *last += 1);
+        if let Some(last) = end.last_mut() {
+            *last += 1;
+        }
         RangeRequest { range_end: end.into(), ..RangeRequest::of(prefix) }
     }
 
@@ -202,11 +204,11 @@ impl Source {
         while let Some((id, ttl)) = responses.next().await.transpose()? {
             let mut ttls = self.ttls.borrow_mut();
             let known = ttls.entry(id).or_default();
+            // An expired lease has no TTL, so the last known one stays.
             if ttl > 0 {
                 self.env.watchdog.step();
+                *known = Some(ttl);
             }
-            // An expired lease has none.
-            *known = Some(ttl).filter(|ttl| *ttl > 0).or(*known);
         }
         Ok(())
     }

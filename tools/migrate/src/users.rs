@@ -49,7 +49,10 @@ fn request(auth: &Auth) -> SetUsersRequest {
     });
     let roles = auth.roles().iter().map(|(name, role)| Role {
         name: name.clone(),
-        permissions: role.iter().map(convert::permission).collect(),
+        permissions: role
+            .iter()
+            .map(|(range, access)| convert::permission(range, access))
+            .collect(),
     });
     SetUsersRequest {
         is_enabled: auth.is_enabled(),

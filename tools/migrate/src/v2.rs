@@ -204,8 +204,10 @@ pub(crate) async fn compare_ended(pair: Pair<'_>, delay_s: u64) -> Result<(), St
     let status = target.status().await?;
     // v2 also lists v3 keys, which are older than the copied v2 nodes, or were written later.
     let copied = if status.is_v2 { 0..=i64::MAX } else { status.ended_at + 1..=status.copied_to };
-    let extra = copy.first_extra(&tree, copied, delay_s);
-    let extra = extra.filter(|_| !planted!(RepeatMissesV2Delete));
+    let mut extra = copy.first_extra(&tree, copied, delay_s);
+    if planted!(RepeatMissesV2Delete) {
+        extra = None;
+    }
     if let Some(path) = tree.first_missing(&copy).or(extra) {
         return Err(Stop::Fail(format!(
             "{}. The new cluster already accepts writes: unless clients have switched, correct the \

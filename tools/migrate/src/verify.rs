@@ -117,7 +117,8 @@ impl<'a> Verifier<'a> {
             report.is_interrupted = false;
             self.backoff.reset();
         }
-        (report.revision, report.behind) = (revision, latest.revision - revision);
+        report.revision = revision;
+        report.behind = latest.revision - revision;
         Ok(Comparison {
             pair: self.pair,
             report: &self.report,
@@ -130,7 +131,8 @@ impl<'a> Verifier<'a> {
 
     /// Counts a comparison, and prints what is new.
     fn record(&self, check: Check, result: checks::Compared) -> Result<(), Stop> {
-        let (env, mut report) = (&self.pair.source.env, self.report.borrow_mut());
+        let env = &self.pair.source.env;
+        let mut report = self.report.borrow_mut();
         let outcome = match result {
             Ok(differences) if differences.is_empty() => Outcome::Equal,
             Ok(differences) => {

@@ -52,7 +52,8 @@ impl Watchdog {
     /// Records that an attempt has failed, and that the next one begins.
     pub(crate) fn retry(&self, error: String) {
         let mut state = self.state.borrow_mut();
-        (state.marks.steps, state.error) = (0, Some(error));
+        state.marks.steps = 0;
+        state.error = Some(error);
     }
 
     /// Waits until the cut-over has made no progress for `timeout`. Returns the text of the error.
@@ -61,7 +62,8 @@ impl Watchdog {
         while self.host.now() < deadline() {
             self.host.sleep(deadline().saturating_sub(self.host.now())).await;
         }
-        let (seconds, error) = (timeout.as_secs(), self.state.borrow().error.clone());
+        let seconds = timeout.as_secs();
+        let error = self.state.borrow().error.clone();
         let cause = error.as_deref().unwrap_or(
             "a cluster is not responding or needs a longer --stall-timeout for its checksum",
         );
@@ -71,7 +73,8 @@ impl Watchdog {
     fn record(&self, is_progress: impl FnOnce(&mut Marks) -> bool) {
         let mut state = self.state.borrow_mut();
         if is_progress(&mut state.marks) {
-            (state.progress_at, state.error) = (self.host.now(), None);
+            state.progress_at = self.host.now();
+            state.error = None;
         }
     }
 }

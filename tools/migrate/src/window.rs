@@ -22,9 +22,11 @@ impl Window {
     }
 
     pub(crate) fn halved(self) -> Self {
-        let bytes = self.bytes / if planted!(KeepsWindow) { 1 } else { 2 };
         let divisor = self.divisor.saturating_mul(8);
-        Self { bytes, divisor }
+        if planted!(KeepsWindow) {
+            return Self { divisor, ..self };
+        }
+        Self { bytes: self.bytes / 2, divisor }
     }
 
     pub(crate) fn grown(self, copied_bytes: usize, max_bytes: usize) -> Self {

@@ -205,8 +205,8 @@ impl Cluster {
         let secret = u128::from_le_bytes(quorate_node::random());
         fs::write(cluster.dir.join(SECRET), format!("{secret:032x}\n"))?;
         fs::create_dir(cluster.dir.join(BACKUP))?;
-        for (name, ports) in named {
-            let member = Member::start(name, ports, &all, &cluster.dir, flags)?;
+        for (name, (port, peer_port)) in named {
+            let member = Member::start(name, port, peer_port, &all, &cluster.dir, flags)?;
             cluster.members.push(member);
         }
         Ok(cluster)
@@ -269,9 +269,12 @@ impl Cluster {
     /// Returns false if there is no leader that DEMO-1 allows to kill yet.
     fn kill_leader(&mut self) -> io::Result<bool> {
         let find = |role| self.members.iter().rposition(|member| member.role() == role);
-        let Some(leader) = find("leader").filter(|_| self.has_formed) else {
+        let Some(leader) = find("leader") else {
             return Ok(false);
         };
+        if !self.has_formed {
+            return Ok(false);
+        }
         if leader == 0 {
             // Its priority may take a minute to move the leadership, if it has just done so.
             let id =
@@ -328,12 +331,13 @@ impl Cluster {
         let voters: Vec<_> = self.members.iter().map(Member::is_ready).collect();
         let missing = voters.iter().position(|is_ready| !is_ready);
         let follower = || self.members.iter().rposition(|member| member.role() == "follower");
-        let index = missing.or_else(follower);
-        let Some(index) =
-            index.filter(|_| voters.iter().filter(|is_ready| **is_ready).count() >= 2)
-        else {
+        let Some(index) = missing.or_else(follower) else {
             return Ok(false);
         };
+        let ready_voters = voters.iter().filter(|is_ready| **is_ready).count();
+        if ready_voters < 2 {
+            return Ok(false);
+        }
         let member = &mut self.members[index];
         member.process.kill()?;
         member.process.wait()?;
@@ -370,7 +374,8 @@ impl Drop for Cluster {
 impl Member {
     fn start(
         name: String,
-        (port, peer): (u16, u16),
+        port: u16,
+        peer_port: u16,
         all: &str,
         dir: &Path,
         flags: &[String],
@@ -398,7 +403,7 @@ impl Member {
             .arg(format!("--join-secret-file={}", dir.join(SECRET).display()))
             .arg("--shutdown-wait=0s")
             .arg(format!("--listen-client-urls={}", url(port)))
-            .arg(format!("--listen-peer-urls=https://127.0.0.1:{peer}"))
+            .arg(format!("--listen-peer-urls=https://127.0.0.1:{peer_port}"))
             .env(MEMBER, "1")
             .stdin(Stdio::null())
             .stdout(Stdio::null())

@@ -197,7 +197,7 @@ impl FromStr for Subject {
         }
         let is_host = |(position, host): (usize, &String)| {
             // The first host is also used in URLs.
-            let name = host.strip_prefix("*.").filter(|_| position > 0).unwrap_or(host);
+            let name = if position > 0 { host.strip_prefix("*.").unwrap_or(host) } else { host };
             host.parse::<IpAddr>().is_ok() || !name.is_empty() && all(name, "-.")
         };
         if !hosts.iter().enumerate().all(is_host) {

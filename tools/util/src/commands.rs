@@ -45,7 +45,7 @@ pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Do
             file,
             restore: target,
             skip_hash_check,
-        }) => restore_snapshot(file, (target, target.settings(false)), *skip_hash_check),
+        }) => restore_snapshot(file, target, target.settings(false), *skip_hash_check),
         UtilCommand::ForceNewCluster { data_dir, ignore_backup } => {
             let options = Options { ignores_backup: *ignore_backup, ..Options::default() };
             perform(
@@ -100,11 +100,13 @@ fn status(file: &Path, write_out: WriteOut) -> Done {
 /// Creates a data directory from a snapshot file.
 pub(crate) fn restore_snapshot(
     file: &Path,
-    target: (&Restore, RestoreSettings),
+    command: &Restore,
+    settings: RestoreSettings,
     skip_hash_check: bool,
 ) -> Done {
     let check = if skip_hash_check { HashCheck::Skipped } else { HashCheck::Required };
-    restore(file, target, (&etcd_files::open_unverified(file, check)?, check), None)
+    let database = etcd_files::open_unverified(file, check)?;
+    restore(file, command, settings, &database, check, None)
 }
 
 /// Creates a data directory from etcd's data directory or database.
@@ -112,7 +114,7 @@ fn import(command: &Import) -> Done {
     let file = &command.file;
     let wal_dir = command.wal_dir.as_deref();
     let settings = RestoreSettings { is_current: file.is_dir(), ..command.restore.settings(false) };
-    let target = (&command.restore, settings);
+
     if file.is_dir() {
         if layout::is_ours(file)? {
             let error = "this is already a Quorate data directory: start the server on it";
@@ -120,7 +122,14 @@ fn import(command: &Import) -> Done {
         }
         let prefix = (!command.without_v2).then_some(&*command.v2_prefix);
         let (database, etcd_dir) = DataDir::open(file, wal_dir, prefix)?;
-        return restore(file, target, (&database, HashCheck::Skipped), Some(etcd_dir));
+        return restore(
+            file,
+            &command.restore,
+            settings,
+            &database,
+            HashCheck::Skipped,
+            Some(etcd_dir),
+        );
     }
     if wal_dir.is_some() || !command.v2_prefix.is_empty() {
         let error = "--wal-dir and --v2-prefix require an etcd data directory, not a file";
@@ -136,43 +145,47 @@ fn import(command: &Import) -> Done {
                 directory (the one that contains member/)",
         ));
     }
-    restore(file, target, (&database, HashCheck::IfPresent), None)
+    restore(file, &command.restore, settings, &database, HashCheck::IfPresent, None)
 }
 
 fn restore(
     file: &Path,
-    (command, settings): (&Restore, RestoreSettings),
-    (database, check): (&Database, HashCheck),
+    command: &Restore,
+    settings: RestoreSettings,
+    database: &Database,
+    check: HashCheck,
     etcd_dir: Option<DataDir>,
 ) -> Done {
     let config = command.config()?;
     let plan = bootstrap::plan_offline(&config)?;
     let directory = &config.member.data_dir;
-    match (command.new_generation, command.backup_to.is_empty()) {
-        (true, true) => return Err("--new-generation requires ETCD_BACKUP_TO".into()),
-        (false, false) if !command.join.is_empty() => {
-            return Err(ABANDONS_BACKUP.into());
-        }
-        _ => {}
+    let has_backup = !command.backup_to.is_empty();
+    if command.new_generation && !has_backup {
+        return Err("--new-generation requires ETCD_BACKUP_TO".into());
+    }
+    if has_backup && !command.new_generation && !command.join.is_empty() {
+        return Err(ABANDONS_BACKUP.into());
     }
     // The source is open already, so root's rights are no longer needed for it.
     let owner = act_as_owner(directory)?;
     let open =
         || owner.open(&command.location(&command.backup_to)).map_err(|error| error.to_string());
     let is_needed = settings.protects_clients || command.new_generation;
-    let location = (is_needed && !command.backup_to.is_empty()).then(open);
-    let first_members = (plan.cluster_id, plan.first_members().collect());
-    let mut restoration = Restoration::new(settings, first_members, location);
+    let location = (is_needed && has_backup).then(open);
+    let first_members = plan.first_members().collect();
+    let mut restoration = Restoration::new(settings, plan.cluster_id, first_members, location);
     let mut keys = 0;
     let mut leases = 0;
     let mut compacted = 0;
     let cluster = layout::create(&owner.dir, |path| -> Result<_, Box<dyn Error>> {
-        let written = while_verifying((file, database), check, || {
+        let written = while_verifying(file, database, check, || {
             write(&plan, path, |journal| {
                 let import =
                     etcd_files::Import::read(database, etcd_dir, journal, command.without_auth);
                 let imported = restoration.write_import(import?)?;
-                (keys, leases, compacted) = (imported.keys, imported.leases, imported.compacted);
+                keys = imported.keys;
+                leases = imported.leases;
+                compacted = imported.compacted;
                 Ok(imported.notes)
             })
         })?;
@@ -201,7 +214,8 @@ fn restore(
 
 /// Runs `work`, which reads a database, while other threads check its hash and show the progress.
 fn while_verifying<T>(
-    (file, database): (&Path, &Database),
+    file: &Path,
+    database: &Database,
     check: HashCheck,
     work: impl FnOnce() -> T,
 ) -> Result<T, FileError> {

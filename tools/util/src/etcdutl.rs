@@ -35,7 +35,7 @@ pub fn run() -> ExitCode {
         }) => {
             warn_if_set("--wal-dir", wal_dir.is_some());
             warn_if_set("--initial-memory-map-size", initial_memory_map_size.is_some());
-            finish(restore_snapshot(&file, (&target, target.settings(false)), skip_hash_check))
+            finish(restore_snapshot(&file, &target, target.settings(false), skip_hash_check))
         }
     }
 }

@@ -48,7 +48,8 @@ pub(crate) fn act_as_owner(data_dir: &Path) -> Result<Owner, Box<dyn Error>> {
     if data_dir.try_exists().is_err() {
         let origin = current_dir()?;
         owner.as_root(|| set_current_dir(data_dir)).map_err(|error| named(data_dir, &error))?;
-        (owner.dir, owner.origin) = (".".into(), Some(origin));
+        owner.dir = ".".into();
+        owner.origin = Some(origin);
     }
     Ok(owner)
 }

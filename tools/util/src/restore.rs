@@ -39,11 +39,7 @@ pub fn restore(command: &RestoreBackup) -> Done {
         )
         .into());
     }
-    restore_snapshot(
-        file,
-        (&command.member, command.member.settings(true)),
-        command.skip_hash_check,
-    )
+    restore_snapshot(file, &command.member, command.member.settings(true), command.skip_hash_check)
 }
 
 /// Returns the snapshot file in `--from`, or `None` for a continuous backup.
@@ -81,9 +77,13 @@ fn restore_backup(command: &RestoreBackup) -> Done {
     }
     let name = &config.member.name;
     let directory = &config.member.data_dir;
-    let first_members = (plan.cluster_id, plan.first_members().collect());
-    let mut restoration =
-        Restoration::new(command.member.settings(true), first_members, Some(Ok(location)));
+    let first_members = plan.first_members().collect();
+    let mut restoration = Restoration::new(
+        command.member.settings(true),
+        plan.cluster_id,
+        first_members,
+        Some(Ok(location)),
+    );
     let restore = |restoration: &mut Restoration, journal: &mut Journal<FsDisk>| {
         let progress = RefCell::new(Progress::new(""));
         let repository = repository.clone().observed(move |download| {

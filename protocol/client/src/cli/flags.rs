@@ -120,7 +120,7 @@ impl ConnectionFlags {
 
     fn into_settings(self) -> Settings {
         // SRV records can be forged, so secure discovery requires the domain, not their host.
-        let domain = self.discovery_srv.filter(|_| !self.insecure_discovery);
+        let domain = if self.insecure_discovery { None } else { self.discovery_srv };
         Settings {
             endpoints: self.endpoints,
             dial_timeout: self.dial_timeout,
@@ -151,7 +151,8 @@ pub fn with_password(mut settings: Settings) -> Result<Settings, Failure> {
     if !settings.user.is_empty() && settings.password.is_empty() && settings.token.is_empty() {
         match settings.user.split_once(':') {
             Some((name, password)) => {
-                (settings.user, settings.password) = (name.to_owned(), password.to_owned());
+                settings.password = password.to_owned();
+                settings.user = name.to_owned();
             }
             None => settings.password = read_password("Password: ")?,
         }

@@ -35,7 +35,8 @@ impl Progress {
     /// Replaces the text on a terminal, at most five times per second. Prints nothing elsewhere.
     pub fn update(&mut self, text: impl FnOnce() -> String) {
         if self.is_terminal && self.updated.elapsed() >= TERMINAL_INTERVAL {
-            (self.updated, self.is_visible) = (Instant::now(), true);
+            self.updated = Instant::now();
+            self.is_visible = true;
             let _ = write!(stderr(), "\r\x1b[K{}", text());
         }
     }

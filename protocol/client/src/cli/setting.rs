@@ -19,6 +19,9 @@ const FLAGS: [Flag; 9] = [
 /// Names flags instead of settings in a message of the client library. `overrides` has those that
 /// differ from the flags of `quoratectl`.
 pub fn with_flags(message: &str, overrides: &[Flag]) -> String {
-    let replace = |text: String, (setting, flag): &Flag| text.replace(setting, flag);
-    overrides.iter().chain(&FLAGS).fold(message.to_owned(), replace)
+    let mut message = message.to_owned();
+    for (setting, flag) in overrides.iter().chain(&FLAGS) {
+        message = message.replace(setting, flag);
+    }
+    message
 }

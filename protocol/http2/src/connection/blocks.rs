@@ -17,14 +17,14 @@ use crate::stream::Stream;
 #[derive(Debug, Default)]
 pub(super) struct Blocks {
     decoder: Decoder,
-    known: VecDeque<Known>,
+    cached: VecDeque<CachedBlock>,
     /// A block whose frames have not all arrived.
     unfinished: Option<Unfinished>,
 }
 
 /// A recently decoded header block and its request.
 #[derive(Debug)]
-struct Known {
+struct CachedBlock {
     block: Box<[u8]>,
     /// `Decoder::changes` when it was decoded.
     changes: u64,
@@ -39,9 +39,10 @@ struct Unfinished {
     block: Vec<u8>,
 }
 
-/// Size limit for blocks that are remembered, and how many are.
-const KNOWN_BYTES: usize = 128;
-const KNOWN: usize = 8;
+/// Maximum size of a cached block.
+const MAX_CACHED_BYTES: usize = 128;
+/// Maximum number of cached blocks.
+const MAX_CACHED: usize = 8;
 /// Maximum number of frames of a block. Normal clients fill each frame.
 const MAX_FRAMES: u32 = 64;
 
@@ -52,14 +53,14 @@ impl Blocks {
 
     fn find(&self, block: &[u8]) -> Option<Arc<Request>> {
         let changes = self.decoder.changes();
-        let mut known = self.known.iter();
-        let found = known.find(|known| known.changes == changes && *known.block == *block)?;
+        let mut cached = self.cached.iter();
+        let found = cached.find(|cached| cached.changes == changes && *cached.block == *block)?;
         Some(found.request.clone())
     }
 
     fn remember(&mut self, block: &[u8], request: &Arc<Request>) {
-        self.known.truncate(KNOWN - 1);
-        self.known.push_front(Known {
+        self.cached.truncate(MAX_CACHED - 1);
+        self.cached.push_front(CachedBlock {
             block: block.into(),
             changes: self.decoder.changes(),
             request: request.clone(),
@@ -129,7 +130,7 @@ impl Connection {
         let request = Request::new(fields).map(Arc::new);
         if let Some(request) = &request
             && self.blocks.decoder.changes() == before
-            && block.len() <= KNOWN_BYTES
+            && block.len() <= MAX_CACHED_BYTES
         {
             self.blocks.remember(block, request);
         }
@@ -138,8 +139,9 @@ impl Connection {
 
     /// Opens a stream for a new request; `None` if the request is malformed.
     fn open<'a>(&mut self, id: u32, ended: bool, request: Option<Arc<Request>>) -> Taken<'a> {
+        debug_assert!(!self.streams.contains_key(&id), "a stream id is used only once");
         let missing = request.as_ref().and_then(|request| request.content_length());
-        let wrong =
+        let refusal =
             if self.stage == Stage::Stopped || self.streams.len() >= self.limits.streams as usize {
                 Some(Reason::Refused)
             } else if request.is_none() || ended && missing.is_some_and(|missing| missing > 0) {
@@ -147,7 +149,7 @@ impl Connection {
             } else {
                 None
             };
-        if let Some(reason) = wrong {
+        if let Some(reason) = refusal {
             self.put_reset(id, reason);
             self.closed_early(id, ended);
             return Ok(None);
@@ -162,7 +164,7 @@ impl Connection {
             opened: self.turn,
             missing,
             receivable: self.limits.stream_window,
-            sendable: self.sending.first_window,
+            sendable: self.sending.initial_window,
             counts: true,
             ..Stream::default()
         }

@@ -31,14 +31,14 @@ pub(crate) struct Sending {
     /// The connection's remaining send window, in bytes.
     window: i64,
     /// The initial send window of a stream, in bytes.
-    pub(crate) first_window: i64,
+    pub(crate) initial_window: i64,
     changes: u32,
     /// Buffered data of all streams that count, in bytes.
     pub(crate) waiting: usize,
     /// Streams with data and an open window.
     queue: VecDeque<u32>,
     /// Streams whose callers wait until the output has room.
-    roomy: VecDeque<u32>,
+    awaiting_room: VecDeque<u32>,
 }
 
 impl Default for Sending {
@@ -46,11 +46,11 @@ impl Default for Sending {
         Self {
             output: Output::default(),
             window: 65_535,
-            first_window: 65_535,
+            initial_window: 65_535,
             changes: 0,
             waiting: 0,
             queue: VecDeque::new(),
-            roomy: VecDeque::new(),
+            awaiting_room: VecDeque::new(),
         }
     }
 }
@@ -101,7 +101,8 @@ impl Connection {
             return;
         };
         self.sending.waiting += data.len();
-        (found.body, found.end) = (data, BodyEnd::Trailers(trailers));
+        found.body = data;
+        found.end = BodyEnd::Trailers(trailers);
         self.count_response();
         frame::put_headers(&mut self.sending.output.buffer, stream, head, false);
         self.write(stream);
@@ -130,7 +131,7 @@ impl Connection {
         if self.sending.output.len() >= ROOM_BYTES {
             if found.room != Room::Listed {
                 found.room = Room::Listed;
-                self.sending.roomy.push_back(stream);
+                self.sending.awaiting_room.push_back(stream);
             }
             return false;
         }
@@ -140,7 +141,7 @@ impl Connection {
     /// Returns a stream that was refused by [`Self::has_room`] and has room now.
     pub fn next_with_room(&mut self) -> Option<u32> {
         while self.sending.output.len() < ROOM_BYTES {
-            let stream = self.sending.roomy.pop_front()?;
+            let stream = self.sending.awaiting_room.pop_front()?;
             if let Some(found) = self.streams.get_mut(&stream) {
                 found.room = Room::NotAwaited;
                 return Some(stream);
@@ -165,10 +166,10 @@ impl Connection {
         !self.sending.output.is_empty()
     }
 
-    /// Excludes this stream from [`Self::buffered`]: its answer is produced in small pieces.
+    /// Excludes this stream from [`Self::buffered`]: its response is produced in small pieces.
     pub fn set_uncounted(&mut self, stream: u32) {
         if let Some(found) = self.streams.get_mut(&stream) {
-            assert!(found.body.is_empty(), "said before there is data");
+            assert!(found.body.is_empty(), "a stream is excluded before it has data");
             found.counts = false;
         }
     }
@@ -224,6 +225,10 @@ impl Connection {
             sending.output.add(data);
             stream.sendable -= len as i64;
             sending.window -= len as i64;
+            debug_assert!(
+                stream.sendable >= 0 && sending.window >= 0,
+                "SENDING-1: data stays within the windows"
+            );
             left -= len;
         }
         let buffer = &mut sending.output.buffer;
@@ -231,7 +236,7 @@ impl Connection {
             BodyEnd::Open => {
                 if stream.room == Room::Awaited {
                     stream.room = Room::Listed;
-                    sending.roomy.push_back(id);
+                    sending.awaiting_room.push_back(id);
                 }
                 return;
             }
@@ -281,12 +286,12 @@ impl Connection {
     }
 
     /// Changes the initial send window, and the windows of all open streams by the same amount.
-    pub(crate) fn set_first_window(&mut self, bytes: u32) -> Result<(), Fault> {
-        let more = i64::from(bytes) - self.sending.first_window;
+    pub(crate) fn set_initial_window(&mut self, bytes: u32) -> Result<(), Fault> {
+        let more = i64::from(bytes) - self.sending.initial_window;
         if more == 0 {
             return Ok(());
         }
-        self.sending.first_window = bytes.into();
+        self.sending.initial_window = bytes.into();
         self.sending.changes += 1;
         if self.sending.changes > MAX_CHANGES {
             return Err(limit_exceeded("INITIAL_WINDOW_SIZE was changed too often"));

@@ -77,10 +77,10 @@ impl Writes {
         let response = response.await;
         drop(room);
         // Cap the estimate at the semaphore's size, or the next write could never start.
-        let took = (response.len() / KIB).clamp(1, MAX_BYTES / KIB) as u32;
+        let actual = (response.len() / KIB).clamp(1, MAX_BYTES / KIB) as u32;
         // The expected length falls slowly after a long response.
         let expected = self.expected.load(Relaxed);
-        let expected = took.max(expected - expected.div_ceil(8));
+        let expected = actual.max(expected - expected.div_ceil(8));
         self.expected.store(expected.max(1), Relaxed);
         response
     }

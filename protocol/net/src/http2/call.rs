@@ -44,7 +44,7 @@ pub(super) struct Call {
 }
 
 enum Work {
-    Answering(Answering),
+    Handling(ResponseFuture),
     Sending(Sending),
 }
 
@@ -60,7 +60,8 @@ pub(super) struct Sending {
     has_begun: bool,
 }
 
-pub(super) type Answering = Pin<Box<dyn Future<Output = Encoded> + Send>>;
+/// The handler's work until the head of the response is known.
+pub(super) type ResponseFuture = Pin<Box<dyn Future<Output = Encoded> + Send>>;
 
 /// The beginning of a response.
 pub(super) enum Encoded {
@@ -98,12 +99,12 @@ impl Encoded {
 
 impl Call {
     pub(super) fn new(
-        answering: Answering,
+        handling: ResponseFuture,
         is_grpc: bool,
         waker: Arc<CallWaker>,
         body: Option<BodySender>,
     ) -> Self {
-        Self { work: Work::Answering(answering), is_grpc, waker, body }
+        Self { work: Work::Handling(handling), is_grpc, waker, body }
     }
 
     /// See [`Continuous`].
@@ -123,7 +124,7 @@ impl Call {
             Err(panic) => panic,
         };
         let failed = Encoded::new(panics::response(self.is_grpc), self.is_grpc, false);
-        let failed = Work::Answering(Box::pin(std::future::ready(failed)));
+        let failed = Work::Handling(Box::pin(std::future::ready(failed)));
         let work = std::mem::replace(&mut self.work, failed);
         let has_begun = matches!(work, Work::Sending(_));
         panics::drop_unwinding(work, panic);
@@ -140,8 +141,8 @@ impl Call {
         let waker = Waker::from(self.waker.clone());
         let mut context = Context::from_waker(&waker);
         let mut polled = Poll::Pending;
-        if let Work::Answering(answering) = &mut self.work {
-            match answering.as_mut().poll(&mut context) {
+        if let Work::Handling(handling) = &mut self.work {
+            match handling.as_mut().poll(&mut context) {
                 Poll::Pending => {}
                 Poll::Ready(Encoded::Message(message)) => {
                     http2.respond(stream, GRPC_HEAD, message, Bytes::from_static(GRPC_OK));
@@ -149,17 +150,15 @@ impl Call {
                 }
                 Poll::Ready(Encoded::Head(head, body)) => {
                     http2.head(stream, &head, body.is_none());
-                    match body {
-                        Some(sending) => {
-                            // A watch may never end, so it must not hold the oldest call's
-                            // exemption (CALLS-2).
-                            if sending.is_continuous {
-                                http2.set_uncounted(stream);
-                            }
-                            self.work = Work::Sending(sending);
-                        }
-                        None => return Poll::Ready(()),
+                    let Some(sending) = body else {
+                        return Poll::Ready(());
+                    };
+                    // A watch may never end, so it must not hold the oldest call's exemption
+                    // (CALLS-2).
+                    if sending.is_continuous {
+                        http2.set_uncounted(stream);
                     }
+                    self.work = Work::Sending(sending);
                 }
             }
         }

@@ -8,7 +8,7 @@
 //! JOINSECRET-1: a handshake succeeds only if the key that signed it has a certificate from the
 //!     authority of one of this member's secrets.
 //! JOINSECRET-2: certificates contain no name, address or id.
-//! JOINSECRET-5: no clock has a say. A key lives for one handshake, so dates would protect nothing.
+//! JOINSECRET-5: clocks are ignored. A key lives for one handshake, so dates would protect nothing.
 //!
 //! Source: docs/decisions/017-join-secret.md; HKDF is RFC 5869.
 

@@ -132,8 +132,8 @@ impl Endpoint {
         let identities = identities.flatten();
         let identities = identities.map(|one| one.first_file().describe_chain(&one.value().cert));
         // Without the flag they are the system's, of which some have always expired.
-        let authorities = state.authorities.iter();
-        let authorities = authorities.filter(|_| self.transport.trusted_ca_file.is_some());
+        let has_ca_file = self.transport.trusted_ca_file.is_some();
+        let authorities = if has_ca_file { state.authorities.as_ref() } else { None };
         let authorities = authorities.map(|all| all.first_file().describe_authorities(all.value()));
         identities.chain(authorities).flatten().collect()
     }
@@ -242,7 +242,7 @@ impl Endpoint {
         let mut config = builder.with_cert_resolver(Arc::new(identity));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         if verifies_clients {
-            // TLS-2.
+            // A resumed session would skip the newest authorities and revocations (TLS-2).
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
         }

@@ -138,7 +138,7 @@ impl<T> Reloading<T> {
                 }
                 true
             }
-            // CERTFILE-1.
+            // The last valid content stays in use, and each error is logged once (CERTFILE-1).
             Err(error) => {
                 let error = error.to_string();
                 if self.error.as_ref() != Some(&error) {

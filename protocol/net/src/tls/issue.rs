@@ -102,7 +102,8 @@ impl Authority {
     /// If a file exists or cannot be written, or a host is invalid.
     pub fn issue(
         &self,
-        (cert, key): (&Path, &Path),
+        cert: &Path,
+        key: &Path,
         common_name: &str,
         holder: Holder<'_>,
     ) -> Result<()> {

@@ -79,12 +79,12 @@ impl Rules {
                 }
             }
         }
-        let named = self.allowed_cns.is_empty()
+        let is_name_allowed = self.allowed_cns.is_empty()
             || self.allowed_cns.contains(&certificate::common_name(cert));
         let mut hosts = self.allowed_hostnames.iter();
-        let hosted =
+        let is_host_allowed =
             self.allowed_hostnames.is_empty() || hosts.any(|host| certificate::is_for(cert, host));
-        if named && hosted {
+        if is_name_allowed && is_host_allowed {
             return Ok(());
         }
         // The error cannot contain a text, so the reason is logged here.

@@ -35,6 +35,7 @@ impl<K: Copy + Ord, T> FairQueue<K, T> {
             self.owners.push_back(owner);
         }
         items.push_back(item);
+        debug_assert_eq!(self.owners.len(), self.items.len(), "each owner has exactly one turn");
     }
 
     /// Takes the first item of the owner that has waited longest.

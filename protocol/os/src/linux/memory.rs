@@ -18,7 +18,10 @@ pub fn memory_limit_bytes() -> u64 {
 /// The limits of one group of `/proc/self/cgroup` and of its parents.
 fn limits(root: &Path, line: &str) -> Vec<u64> {
     let mut fields = line.splitn(3, ':').skip(1);
-    let (Some(controllers), Some(path)) = (fields.next(), fields.next()) else {
+    let Some(controllers) = fields.next() else {
+        return Vec::new();
+    };
+    let Some(path) = fields.next() else {
         return Vec::new();
     };
     let (root, file) = if controllers.is_empty() {

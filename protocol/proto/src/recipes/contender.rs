@@ -72,7 +72,7 @@ impl Contender {
         Self { prefix: prefix.into(), key: key.into(), lease, proposal, created: 0 }
     }
 
-    /// The first request: joins the queue, or finds this lease's place in it.
+    /// The first request: joins the queue, or finds this lease's position in it.
     pub fn enter(&self) -> Txn {
         let proposal = self.proposal.clone().unwrap_or_default();
         let put = Op::put(&self.key, proposal, self.lease);
@@ -96,8 +96,10 @@ impl Contender {
         if self.created == 0 {
             return self.entered(response);
         }
+        if !response.succeeded {
+            return Next::Lost;
+        }
         match response.rows.last() {
-            _ if !response.succeeded => Next::Lost,
             Some(Some(before)) => {
                 Next::Wait { key: before.key.clone(), from: response.revision + 1 }
             }
@@ -113,7 +115,9 @@ impl Contender {
             None => response.revision,
             Some(existing) => existing.created,
         };
-        if let (Some(existing), Some(proposal)) = (existing, &self.proposal)
+        // A candidate that campaigns again with the same lease replaces its value.
+        if let Some(existing) = existing
+            && let Some(proposal) = &self.proposal
             && existing.value != proposal
         {
             let mut txn = self.check();

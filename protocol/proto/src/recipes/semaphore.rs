@@ -1,10 +1,10 @@
 //! The reboot semaphore of CoreOS's locksmith: it limits how many machines reboot at the same time.
 //!
 //! It is a JSON document under one key, changed by compare-and-swap. The format is locksmith's, so
-//! its clients and ours can share a semaphore. There is no lease: a machine keeps its place while
+//! its clients and ours can share a semaphore. There is no lease: a machine keeps its slot while
 //! it reboots, and must release it.
 //!
-//! The additional field `since` contains the time at which each holder took its place. Locksmith
+//! The additional field `since` contains the time at which each holder took its slot. Locksmith
 //! omits it when it writes the document, so a time may be missing, but is never wrong.
 //!
 //! Source: docs/spec/v2-api.md §5.1.
@@ -33,27 +33,27 @@ pub struct Semaphore {
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct Document {
-    /// Places left. Negative after [`Semaphore::set_max`] to fewer than there are holders.
+    /// Slots left. Negative after [`Semaphore::set_max`] to fewer than there are holders.
     #[serde(rename = "semaphore")]
     free: i64,
     max: i64,
     /// `None` if there are none.
     holders: Option<BTreeSet<String>>,
-    /// When holders took their places, in seconds of Unix time.
+    /// When holders took their slots, in seconds of Unix time.
     #[serde(default)]
     since: BTreeMap<String, u64>,
 }
 
-/// Why a place was not taken or released.
+/// Why a slot was not taken or released.
 #[derive(Debug, Eq, PartialEq, thiserror::Error)]
 pub enum SemaphoreError {
     /// All slots are taken: try again later.
     #[error("semaphore is at 0: all slots are taken")]
     NoneFree,
-    /// This holder already has a place.
+    /// This holder already has a slot.
     #[error("holder exists")]
     AlreadyHeld,
-    /// This holder has no place.
+    /// This holder has no slot.
     #[error("holder does not exist")]
     NotHeld,
 }
@@ -82,7 +82,7 @@ impl Semaphore {
     }
 
     /// Parses the response to [`Self::get`], or to a [`Self::write`] that failed because the
-    /// document had changed. If there is no document, the semaphore has one place and no holders.
+    /// document had changed. If there is no document, the semaphore has one slot and no holders.
     ///
     /// # Errors
     /// [`InvalidSemaphore`]: the document must not be overwritten.
@@ -99,7 +99,7 @@ impl Semaphore {
         })
     }
 
-    /// Places left; negative if there are more holders than places.
+    /// Slots left; negative if there are more holders than slots.
     pub fn free(&self) -> i64 {
         self.document.free
     }
@@ -109,14 +109,14 @@ impl Semaphore {
         self.document.max
     }
 
-    /// The holders, and when they took their places, in seconds of Unix time; `None` if unknown.
+    /// The holders, and when they took their slots, in seconds of Unix time; `None` if unknown.
     pub fn holders(&self) -> BTreeMap<&String, Option<u64>> {
         let since = |holder| self.document.since.get(holder).copied();
         let holders = self.document.holders.iter().flatten();
         holders.map(|holder| (holder, since(holder))).collect()
     }
 
-    /// Takes a place. `now_s` is in seconds of Unix time.
+    /// Takes a slot. `now_s` is in seconds of Unix time.
     ///
     /// # Errors
     /// [`SemaphoreError::AlreadyHeld`], [`SemaphoreError::NoneFree`].
@@ -135,7 +135,7 @@ impl Semaphore {
         Ok(())
     }
 
-    /// Releases a place.
+    /// Releases a slot.
     ///
     /// # Errors
     /// [`SemaphoreError::NotHeld`].
@@ -151,7 +151,7 @@ impl Semaphore {
         Ok(())
     }
 
-    /// Changes the maximum number of holders. Current holders keep their places.
+    /// Changes the maximum number of holders. Current holders keep their slots.
     pub fn set_max(&mut self, max: u32) {
         let max = i64::from(max);
         // Any client can write these numbers.

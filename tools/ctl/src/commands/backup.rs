@@ -59,7 +59,7 @@ impl Backup {
                 }
             }
         }
-        problems.is_empty().then_some(()).ok_or_else(|| Failure::error(problems.join("\n")))
+        if problems.is_empty() { Ok(()) } else { Err(Failure::error(problems.join("\n"))) }
     }
 }
 
@@ -141,7 +141,7 @@ fn row(copy: &BackupCopy) -> Row {
         ("FULL COPY", rfc3339(copy.taken_at)),
         ("REVISION", copy.revision.to_string()),
         ("SIZE", size(copy.bytes)),
-        // BACKUP-2
+        // A full copy is listed only after its trial restore has passed (BACKUP-2).
         ("TRIAL RESTORE", "passed when taken".to_owned()),
     ]
 }

@@ -122,15 +122,18 @@ async fn read_cluster(context: &Context, mut request: ChangesRequest) -> Result<
             ));
         }
         output.page(&page)?;
-        stale = stale.or(page.header.filter(|_| page.is_stale));
+        if page.is_stale {
+            stale = stale.or(page.header);
+        }
         // New writes must not prolong the period.
         let last = *last.get_or_insert(page.header.map_or(0, |header| header.revision));
         if !page.more || page.next_revision > last {
-            check_current(stale)?;
+            refuse_stale(stale)?;
             output.finish();
             return Ok(());
         }
-        (request.next_revision, request.next_sub) = (page.next_revision, page.next_sub);
+        request.next_revision = page.next_revision;
+        request.next_sub = page.next_sub;
     }
 }
 
@@ -164,7 +167,8 @@ fn read_backup(backup: &Backup, request: &ChangesRequest, print: Printer) -> Res
 /// Returns the number in `at`, or the revision of a range of keys at the time in `at`.
 pub(super) async fn resolve(
     context: &Context,
-    (key, range_end): (&Bytes, &[u8]),
+    key: &Bytes,
+    range_end: &[u8],
     at: Moment,
 ) -> Result<i64, Failure> {
     if at.time == 0 {
@@ -190,15 +194,26 @@ pub(super) async fn revision_at(
     let mut previous_header = None;
     loop {
         let page = context.inspect(request.clone()).await?;
-        match (page.changes.first(), previous_header) {
-            _ if !page.gaps.is_empty() => return Err(failed(HISTORY_COMPACTED)),
-            _ if at.revision > 0 => return Ok(at.revision),
-            (Some(change), _) => return Ok(change.revision - 1),
-            // The header of this page may include a write that its search has not seen.
-            (None, Some(ResponseHeader { revision, .. })) if !page.more => return Ok(revision),
-            (None, _) => check_current(page.header.filter(|_| page.is_stale))?,
+        if !page.gaps.is_empty() {
+            return Err(failed(HISTORY_COMPACTED));
         }
-        (request.next_revision, request.next_sub) = (page.next_revision, page.next_sub);
+        if at.revision > 0 {
+            return Ok(at.revision);
+        }
+        if let Some(change) = page.changes.first() {
+            return Ok(change.revision - 1);
+        }
+        // The header of this page may include a write that its search has not seen.
+        if let Some(ResponseHeader { revision, .. }) = previous_header
+            && !page.more
+        {
+            return Ok(revision);
+        }
+        if page.is_stale {
+            refuse_stale(page.header)?;
+        }
+        request.next_revision = page.next_revision;
+        request.next_sub = page.next_sub;
         previous_header = page.header;
     }
 }
@@ -234,8 +249,8 @@ pub(super) fn check_complete(gaps: &[Gap]) -> Result<(), Failure> {
     }
 }
 
-/// Fails if there is the header of a stale response.
-pub(super) fn check_current(stale: Option<ResponseHeader>) -> Result<(), Failure> {
+/// Fails if `stale` has the header of a stale response.
+pub(super) fn refuse_stale(stale: Option<ResponseHeader>) -> Result<(), Failure> {
     stale.map_or(Ok(()), |ResponseHeader { member_id, revision, .. }| {
         Err(Failure::error(format!(
             "writes after revision {revision} may be missing because member {member_id:x} has not \

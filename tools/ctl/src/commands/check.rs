@@ -69,7 +69,7 @@ struct Load {
 }
 
 struct Outcome {
-    took: Duration,
+    elapsed: Duration,
     latencies: Vec<Duration>,
     errors: Vec<String>,
 }
@@ -179,7 +179,11 @@ impl Load {
                 writers.await;
             }
         }
-        Ok(Outcome { took: started.elapsed(), latencies: latencies.take(), errors: errors.take() })
+        Ok(Outcome {
+            elapsed: started.elapsed(),
+            latencies: latencies.take(),
+            errors: errors.take(),
+        })
     }
 
     fn request(&self) -> PutRequest {
@@ -250,7 +254,7 @@ impl Outcome {
         let mean = seconds.clone().sum::<f64>() / count;
         let stddev = (seconds.clone().map(|s| (s - mean).powi(2)).sum::<f64>() / count).sqrt();
         let slowest = seconds.fold(0.0, f64::max);
-        let throughput = self.latencies.len() as f64 / self.took.as_secs_f64();
+        let throughput = self.latencies.len() as f64 / self.elapsed.as_secs_f64();
         let writes = throughput.floor() + 1.0;
         let results = [
             if throughput > 0.9 * rate as f64 {
@@ -259,9 +263,9 @@ impl Outcome {
                 format!("FAIL: Throughput too low: {writes} writes/s")
             },
             if slowest <= MAX_LATENCY_S {
-                format!("PASS: Slowest request took {slowest:.6}s")
+                format!("PASS: Slowest request elapsed {slowest:.6}s")
             } else {
-                format!("Slowest request took too long: {slowest:.6}s")
+                format!("Slowest request elapsed too long: {slowest:.6}s")
             },
             if stddev <= MAX_STDDEV_S {
                 format!("PASS: Stddev is {stddev:.6}s")

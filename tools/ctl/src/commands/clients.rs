@@ -47,7 +47,7 @@ impl Clients {
             clients.extend(connections.map(|client| (member.name.clone(), client)));
         }
         clients.sort_by_key(|(_, client)| Reverse(client.requests));
-        context.print.columns(&response, &clients, row)?;
+        context.print.columns(&response, &clients, |(member, client)| row(member, client))?;
         for member in response.members.iter().filter(|one| !one.error.is_empty()) {
             note!("{} {}: its clients are not listed", member.name, member.error);
         }
@@ -76,10 +76,10 @@ async fn close(context: &Context, id: &str, member: Option<&str>) -> Result<(), 
     context.print.response(&response, |out| out.line(text))
 }
 
-fn row((member, client): &(String, Client)) -> Row {
+fn row(member: &str, client: &Client) -> Row {
     let tls = if client.is_tls { " TLS" } else { "" };
     vec![
-        ("MEMBER", member.clone()),
+        ("MEMBER", member.to_owned()),
         ("ID", client.id.to_string()),
         ("ADDRESS", address(client)),
         ("USER", user(client)),

@@ -80,7 +80,7 @@ pub(super) async fn status(context: &Context) -> Result<(), Failure> {
         status.problems.push(Problem { name, cause, action, is_conflict: true });
     }
     context.print.response(&status, |out| out.line(describe(&status)))?;
-    problems(&status).is_empty().then_some(()).ok_or(Failure::exit(1))
+    if problems(&status).is_empty() { Ok(()) } else { Err(Failure::exit(1)) }
 }
 
 /// Sets the size. With a timeout, also waits until the cluster has it.
@@ -97,8 +97,11 @@ async fn resize(context: &Context, size: u32, timeout: Option<Duration>) -> Resu
     let urls: BTreeSet<_> = urls.collect();
     let is_local = urls.iter().all(|url| url.contains("//localhost:"));
     // If all members advertise one local URL, it leads to no other member.
-    let urls = urls.iter().filter(|_| !is_local || urls.len() > 1);
-    let others: Vec<_> = urls.filter_map(|url| context.client.member(url).ok()).collect();
+    let others: Vec<_> = if is_local && urls.len() <= 1 {
+        Vec::new()
+    } else {
+        urls.iter().filter_map(|url| context.client.member(url).ok()).collect()
+    };
     let began = Instant::now();
     loop {
         let mut status = context.inspect(MembersRequest {}).await;

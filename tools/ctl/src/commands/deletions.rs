@@ -6,7 +6,7 @@ use quorate_proto::inspect::{DeletionsRequest, DeletionsResponse, Incident, Mome
 use quorate_proto::time::rfc3339;
 
 use super::changes::{
-    COMPACTED, Filter, NOT_IN_BACKUP, check_complete, check_current, check_period, note_gap,
+    COMPACTED, Filter, NOT_IN_BACKUP, check_complete, check_period, note_gap, refuse_stale,
 };
 use crate::context::{Context, with_min_timeout};
 use crate::from_backup::{self, Backup, FromBackup, failed};
@@ -58,7 +58,7 @@ impl Deletions {
             Context { client, print: context.print }.inspect(request).await?
         };
         context.print.response(&response, |out| {
-            (response.incidents.iter()).for_each(|incident| show(out, incident));
+            response.incidents.iter().for_each(|incident| show(out, incident));
         })?;
         report(&response)
     }
@@ -95,7 +95,7 @@ fn show(out: &mut Text, incident: &Incident) {
     };
     line(format!("{time}  {title}{namespace}{count}"));
     line(format!("  {}", incident.command));
-    (incident.notes.iter()).for_each(|text| line(format!("  # {text}")));
+    incident.notes.iter().for_each(|text| line(format!("  # {text}")));
 }
 
 /// Says what the list may lack.
@@ -121,6 +121,8 @@ fn report(response: &DeletionsResponse) -> Result<(), Failure> {
         let problems = problems.join("; ");
         return Err(failed(format!("the list may be incomplete: {problems}")));
     }
-    check_current(response.header.filter(|_| response.is_stale))?;
+    if response.is_stale {
+        refuse_stale(response.header)?;
+    }
     coverage
 }

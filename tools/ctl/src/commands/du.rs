@@ -121,8 +121,12 @@ impl Du {
 }
 
 fn check_grouping(actual: Grouping, requested: Grouping) -> Result<(), Failure> {
-    let text = "this member can only group by prefix: upgrade it, or omit --by";
-    (actual == requested).then_some(()).ok_or_else(|| Failure::feature(text))
+    if actual != requested {
+        return Err(Failure::feature(
+            "this member can only group by prefix: upgrade it, or omit --by",
+        ));
+    }
+    Ok(())
 }
 
 fn print_usage(context: &Context, response: &UsageResponse) -> Result<(), Failure> {

@@ -40,24 +40,26 @@ pub(crate) struct Elect {
 
 impl Elect {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let text = match (&self.name, &self.proposal) {
-            (None, _) => "elect takes one election name argument and an optional proposal argument",
-            (Some(name), None) if self.listen => {
-                let name = bytes(name);
-                let mut signals = work::Signals::new()?;
-                return tokio::select! {
-                    result = observe(context, &name) => result,
-                    _ = signals.next() => Ok(()),
-                };
-            }
-            (_, Some(_)) if self.listen => "proposal given but -l is set",
-            (_, None) => "no proposal argument but -l not set",
-            (Some(name), Some(proposal)) => {
-                let contender = |lease| Contender::campaign(&bytes(name), lease, bytes(proposal));
-                return work::hold(context, self.ttl, contender, &self.command).await;
-            }
+        let Some(name) = &self.name else {
+            let text = "elect takes one election name argument and an optional proposal argument";
+            return Err(Failure::arguments(text));
         };
-        Err(Failure::arguments(text))
+        let name = bytes(name);
+        if self.listen {
+            if self.proposal.is_some() {
+                return Err(Failure::arguments("proposal given but -l is set"));
+            }
+            let mut signals = work::Signals::new()?;
+            return tokio::select! {
+                result = observe(context, &name) => result,
+                _ = signals.next() => Ok(()),
+            };
+        }
+        let Some(proposal) = &self.proposal else {
+            return Err(Failure::arguments("no proposal argument but -l not set"));
+        };
+        let contender = |lease| Contender::campaign(&name, lease, bytes(proposal));
+        work::hold(context, self.ttl, contender, &self.command).await
     }
 }
 
@@ -72,11 +74,13 @@ async fn observe(context: &Context, name: &[u8]) -> Result<(), Failure> {
             LeaderStatus::Leader { row, from } => {
                 let current = context.client.read(RangeRequest::of(row.key.clone())).await?;
                 show(context, current.header, current.kvs.into_iter().next())?;
-                (request.key, request.start_revision) = (row.key, from);
+                request.key = row.key;
+                request.start_revision = from;
             }
             LeaderStatus::NoLeader { prefix, from } => {
                 request.range_end = prefix_end(&prefix);
-                (request.key, request.start_revision) = (prefix, from);
+                request.key = prefix;
+                request.start_revision = from;
             }
         }
         let mut watcher = Watcher::new(&context.client);

@@ -241,8 +241,13 @@ fn json_of<M: prost::Name>(name: &str) -> impl Fn(&(String, M)) -> String {
 
 async fn status(Context { client, print }: &Context, which: Targets) -> Result<(), Failure> {
     let show = |responses: &[(String, StatusResponse)]| {
-        let fields = |result: &_| status_fields(*print, result);
-        show(*print, responses, status_row, json_of("Status"), fields)?;
+        show(
+            *print,
+            responses,
+            |(endpoint, status)| status_row(endpoint, status),
+            json_of("Status"),
+            |(endpoint, status)| status_fields(*print, endpoint, status),
+        )?;
         let clusters = responses.iter().map(|(endpoint, status)| {
             let header = status.header.unwrap_or_default();
             (endpoint, header.cluster_id)
@@ -253,13 +258,13 @@ async fn status(Context { client, print }: &Context, which: Targets) -> Result<(
     failure.map_or(Ok(()), |_| Err(Failure::exit(1)))
 }
 
-fn status_row((endpoint, status): &(String, StatusResponse)) -> Row {
+fn status_row(endpoint: &str, status: &StatusResponse) -> Row {
     let id = status.header.map_or(0, |header| header.member_id);
     let percent_in_use = status.db_size_in_use.saturating_mul(100).checked_div(status.db_size);
     let percent_unused = 100_i64.saturating_sub(percent_in_use.unwrap_or(100));
     let downgrade = status.downgrade_info.clone().unwrap_or_default();
     vec![
-        ("ENDPOINT", endpoint.clone()),
+        ("ENDPOINT", endpoint.to_owned()),
         ("ID", format!("{id:x}")),
         ("VERSION", status.version.clone()),
         ("STORAGE VERSION", status.storage_version.clone()),
@@ -278,7 +283,7 @@ fn status_row((endpoint, status): &(String, StatusResponse)) -> Row {
     ]
 }
 
-fn status_fields(print: Printer, (endpoint, status): &(String, StatusResponse)) -> String {
+fn status_fields(print: Printer, endpoint: &str, status: &StatusResponse) -> String {
     let header = print.fields(&status.header.unwrap_or_default());
     let downgrade = status.downgrade_info.clone().unwrap_or_default();
     let lines = [

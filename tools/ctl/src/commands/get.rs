@@ -85,7 +85,7 @@ impl Get {
             let read = move |backup: &Backup| read_backup(backup, request, self.rev);
             return show(&from_backup::read(location, read).await?);
         }
-        request.revision = resolve(context, (&request.key, &request.range_end), self.rev).await?;
+        request.revision = resolve(context, &request.key, &request.range_end, self.rev).await?;
         if !self.stream {
             return show(&client.read(request).await?);
         }

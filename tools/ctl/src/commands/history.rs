@@ -80,7 +80,7 @@ impl History {
     /// Reads up to `limit` versions. A response ends earlier if the values are long.
     async fn read(&self, context: &Context, limit: usize) -> Result<HistoryResponse, Failure> {
         let mut all = HistoryResponse::default();
-        let revision = resolve(context, (&bytes(&self.name), b""), self.before).await?;
+        let revision = resolve(context, &bytes(&self.name), b"", self.before).await?;
         // The revision of a time was written before that time.
         let mut before_revision = revision + i64::from(self.before.time > 0);
         loop {
@@ -124,22 +124,23 @@ fn read_backup(
     loop {
         let end = backup.replay(Moment::Revision(last), &mut |source| {
             search.add(source)?;
-            Ok(if source.store.revision() < last {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            })
+            if source.store.revision() < last {
+                return Ok(ControlFlow::Continue(()));
+            }
+            Ok(ControlFlow::Break(()))
         })?;
         last_gap = last_gap.or(end.gap);
-        let start = backup.replay_start(Moment::Revision(last));
-        let Some(start) = start.filter(|_| !search.versions.is_full()) else {
+        let Some(start) = backup.replay_start(Moment::Revision(last)) else {
             break;
         };
+        if search.versions.is_full() {
+            break;
+        }
         // The key was not written between its oldest known version and this period.
         last = search.versions.oldest().map_or(start, |oldest| start.min(oldest));
     }
     // Damage before the first period may hide older versions.
-    let oldest = search.periods.keys().next().filter(|_| !search.versions.is_full());
+    let oldest = if search.versions.is_full() { None } else { search.periods.keys().next() };
     let first_gap = backup.first_damaged().zip(oldest);
     let first_gap = first_gap.filter(|(first, oldest)| first < oldest).map(|(first, oldest)| Gap {
         first_revision: first.to_wire(),
@@ -171,12 +172,14 @@ impl Search<'_> {
 
     /// The revisions between the periods, unless they are older than all requested versions.
     fn gaps(&self) -> Vec<Gap> {
-        let oldest = self.versions.oldest().filter(|_| self.versions.is_full());
+        let oldest = if self.versions.is_full() { self.versions.oldest() } else { None };
         let mut gaps = Vec::new();
         let mut end = None::<Revision>;
         for (&first, &last) in &self.periods {
             let missing = end.map(Revision::next).filter(|next| *next < first.min(self.before));
-            if let Some(missing) = missing.filter(|_| oldest.is_none_or(|oldest| oldest < first)) {
+            if let Some(missing) = missing
+                && oldest.is_none_or(|oldest| oldest < first)
+            {
                 gaps.push(Gap {
                     first_revision: missing.to_wire(),
                     last_revision: first.previous().to_wire(),
@@ -281,7 +284,10 @@ fn changes(before: &[u8], after: &[u8]) -> Vec<String> {
         return vec![SAME.to_owned()];
     }
     let summary = |reason: &str| vec![format!("  ({reason}, {})", size(after.len() as u64))];
-    let (Ok(old), Ok(new)) = (str::from_utf8(before), str::from_utf8(after)) else {
+    let Ok(old) = str::from_utf8(before) else {
+        return summary("not text");
+    };
+    let Ok(new) = str::from_utf8(after) else {
         return summary("not text");
     };
     if before.len().max(after.len()) > MAX_COMPARED {

@@ -116,13 +116,13 @@ async fn run(
     let mut signals = Signals::new()?;
     let mut job = Command::new(&command[0]);
     job.args(&command[1..]);
-    let done = work::run(job, std::future::pending(), &mut signals).await;
-    if is_ours && (stays_up || done.is_err() && !signals.is_interrupted) {
+    let outcome = work::run(job, std::future::pending(), &mut signals).await;
+    if is_ours && (stays_up || outcome.is_err() && !signals.is_interrupted) {
         let released = group.unlock(machine).await;
-        return done.and(released);
+        return outcome.and(released);
     }
     note!("{machine} still holds its slot: run `quoratectl reboot-lock unlock` after the reboot");
-    done
+    outcome
 }
 
 /// Takes a lock on this machine, so that `reboot-lock unlock` fails while a command runs with the

@@ -16,7 +16,7 @@ use quorate_recorder::{ObjectPattern, Query};
 use self::encryption::Keyring;
 use self::kubectl::Kubectl;
 use self::search::{Findings, Search};
-use super::changes::{COMPACTED, NOT_IN_BACKUP, check_complete, check_current, note_gap};
+use super::changes::{COMPACTED, NOT_IN_BACKUP, check_complete, note_gap, refuse_stale};
 use super::undo::confirm;
 use crate::arguments::bytes;
 use crate::context::{Context, with_min_timeout};
@@ -118,19 +118,20 @@ impl Recover {
         let search = self.search(print)?;
         search.begin()?;
         let cluster = self.apply.then(|| self.kubectl.connect()).transpose()?;
-        let (response, blueprints, origin) = self.find(context, search).await?;
+        let Findings { response, blueprints, origin } = self.find(context, search).await?;
         if !self.apply {
             print.response(&response, |out| out.text(&response.manifests))?;
         }
         self.print_notes(&response);
         let completeness = self.check(&response);
-        match cluster.filter(|_| !blueprints.is_empty()) {
-            Some(cluster) => {
-                self.check_cluster(&cluster, origin.as_deref())?;
-                self.create(print, &cluster, blueprints, completeness)
-            }
-            None => completeness,
+        let Some(cluster) = cluster else {
+            return completeness;
+        };
+        if blueprints.is_empty() {
+            return completeness;
         }
+        self.check_cluster(&cluster, origin.as_deref())?;
+        self.create(print, &cluster, blueprints, completeness)
     }
 
     fn search(&self, print: Printer) -> Result<Search, Failure> {
@@ -173,7 +174,8 @@ impl Recover {
         let context = Context { client, print: context.print };
         // If the request says it all, the member searches without sending its history.
         if search.query.is_empty() && self.encryption_provider_config.is_none() {
-            return Ok((context.inspect(search.request).await?, Vec::new(), None));
+            let response = context.inspect(search.request).await?;
+            return Ok(Findings { response, blueprints: Vec::new(), origin: None });
         }
         search.in_cluster(&context).await
     }
@@ -204,7 +206,9 @@ impl Recover {
 
     /// Fails unless the search has found objects, and all of them can be recovered.
     fn check(&self, response: &RecoverResponse) -> Result<(), Failure> {
-        check_current(response.header.filter(|_| response.is_stale))?;
+        if response.is_stale {
+            refuse_stale(response.header)?;
+        }
         let advice = match (self.at, self.backup.location()) {
             (Some(_), _) => "check --at and --etcd-prefix",
             (None, Some(_)) => "to search more of the backup, use --since",
@@ -262,7 +266,9 @@ impl Recover {
             return completeness;
         }
         // An operator that starts without its Secret may create another, which would then stay.
-        if let (Err(failure), false) = (&completeness, self.allow_partial) {
+        if let Err(failure) = &completeness
+            && !self.allow_partial
+        {
             return Err(failed(format!(
                 "{}\nnothing was written: to recover the other objects, use --allow-partial",
                 failure.text

@@ -61,7 +61,7 @@ impl Role {
                 })
             }
             Self::GrantPermission { role, kind, keys } => {
-                let arguments = role.zip(kind).filter(|_| !keys.keys.is_empty());
+                let arguments = if keys.keys.is_empty() { None } else { role.zip(kind) };
                 let error = "role grant command requires role name, permission type, and key \
                              [endkey] as its argument";
                 let (name, kind) = required(arguments, error)?;
@@ -71,7 +71,7 @@ impl Role {
                 context.write(request, &text).await
             }
             Self::RevokePermission { role, keys } => {
-                let role = role.filter(|_| !keys.keys.is_empty());
+                let role = if keys.keys.is_empty() { None } else { role };
                 let error = "role revoke-permission command requires role name and key [endkey] as \
                              its argument";
                 let role = required(role, error)?;

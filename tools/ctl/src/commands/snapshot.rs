@@ -55,8 +55,11 @@ impl Snapshot {
             let path = std::env::current_exe().ok()?.with_file_name(name);
             path.is_file().then_some(path)
         };
+        let mut program = sibling("quorate");
         // Kubespray copies only etcdctl and etcdutl to the host.
-        let program = sibling("quorate").or_else(|| sibling("etcdutl").filter(|_| is_etcdctl));
+        if program.is_none() && is_etcdctl {
+            program = sibling("etcdutl");
+        }
         let program = program.unwrap_or_else(|| "quorate".into());
         let mut command = Command::new(&program);
         if is_etcdctl {

@@ -186,14 +186,14 @@ impl Rates {
     }
 
     fn add(&mut self, before: Option<&MemberActivity>, now: &MemberActivity) {
+        if !now.error.is_empty() {
+            self.missing.push((now.name.clone(), now.error.clone()));
+            return;
+        }
         // The counters of a member that has restarted began at zero again.
         let before = before.filter(|past| past.error.is_empty() && past.uptime_ms <= now.uptime_ms);
-        let Some(before) = before.filter(|_| now.error.is_empty()) else {
-            let reason = match &now.error[..] {
-                "" => "just came online",
-                error => error,
-            };
-            self.missing.push((now.name.clone(), reason.to_owned()));
+        let Some(before) = before else {
+            self.missing.push((now.name.clone(), "just came online".to_owned()));
             return;
         };
         let elapsed_s = (now.uptime_ms - before.uptime_ms).max(1) as f64 / 1e3;

@@ -77,8 +77,9 @@ fn compare(bytes: &[u8]) -> Result<Compare, Failure> {
         let rest = rest.trim_ascii_start().strip_prefix(b")")?;
         let (op, value) = rest.split_at(rest.iter().position(|byte| b"\"`".contains(byte))?);
         let (value, rest) = words::quoted(value)?;
-        let [target, op] = [target, op].map(|word| std::str::from_utf8(word).ok());
-        rest.is_empty().then_some((target?.trim(), key, op?.trim(), value))
+        let target = str::from_utf8(target).ok()?;
+        let op = str::from_utf8(op).ok()?;
+        rest.is_empty().then_some((target.trim(), key, op.trim(), value))
     };
     let (target, key, op, value) = split().ok_or_else(|| malformed(""))?;
     let result = match op {

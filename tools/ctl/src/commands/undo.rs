@@ -76,36 +76,36 @@ impl Undo {
             return Err(Failure::arguments("this output format requires --yes or --dry-run"));
         }
         let mut request = self.request(context).await?;
-        let found = context.inspect(request.clone()).await?;
-        let versions = found.keys.iter().flat_map(|key| [&key.before, &key.now]);
+        let preview = context.inspect(request.clone()).await?;
+        let versions = preview.keys.iter().flat_map(|key| [&key.before, &key.now]);
         check_secrets(print, versions.flatten())?;
         if is_text || self.dry_run {
-            print.response(&found, |out| self.show(out, &found))?;
+            print.response(&preview, |out| self.show(out, &preview))?;
         }
-        if self.dry_run || is_text && found.restored + found.deleted == 0 {
+        if self.dry_run || is_text && preview.restored + preview.deleted == 0 {
             return Ok(());
         }
-        self.check_overrides(&found)?;
+        self.check_overrides(&preview)?;
         if !self.yes {
             confirm("undo")?;
         }
-        request.shown_revision = found.header.map_or(0, |header| header.revision);
-        let done = context.client.write(request).await?;
-        if !done.is_done && found.restored + found.deleted > 0 {
-            let left_out = done.keys.iter().filter_map(left_out_line);
+        request.shown_revision = preview.header.map_or(0, |header| header.revision);
+        let outcome = context.client.write(request).await?;
+        if !outcome.is_done && preview.restored + preview.deleted > 0 {
+            let left_out = outcome.keys.iter().filter_map(left_out_line);
             let reasons = left_out.collect::<Vec<_>>().join("\n");
             return Err(Failure::error(format!(
                 "nothing was written because the keys can no longer be restored:\n{reasons}"
             )));
         }
-        print.response(&done, |out| {
+        print.response(&outcome, |out| {
             // A lease may have ended since the difference was printed.
-            if done.left_out != found.left_out {
-                let left_out = done.keys.iter().filter_map(left_out_line);
+            if outcome.left_out != preview.left_out {
+                let left_out = outcome.keys.iter().filter_map(left_out_line);
                 left_out.for_each(|line| out.line(line));
-                out.line(summary(&done, ["restored", "deleted"]));
+                out.line(summary(&outcome, ["restored", "deleted"]));
             }
-            let revision = done.header.map_or(0, |header| header.revision);
+            let revision = outcome.header.map_or(0, |header| header.revision);
             out.line(format_args!(
                 "done at revision {revision}; to revert this: undo --revision {revision}"
             ));
@@ -113,18 +113,18 @@ impl Undo {
     }
 
     /// Fails if the difference needs a flag that is missing.
-    fn check_overrides(&self, found: &UndoResponse) -> Result<(), Failure> {
-        if found.kubernetes_objects > 0 && !self.bypass_kubernetes {
+    fn check_overrides(&self, preview: &UndoResponse) -> Result<(), Failure> {
+        if preview.kubernetes_objects > 0 && !self.bypass_kubernetes {
             return Err(Failure::error(format!(
                 "nothing was written because {} to Kubernetes: use `quoratectl recover`, or accept \
                  the risks with --bypass-kubernetes",
-                count(found.kubernetes_objects, "key belongs", "keys belong"),
+                count(preview.kubernetes_objects, "key belongs", "keys belong"),
             )));
         }
-        if found.changed_again > 0 && !self.overwrite {
+        if preview.changed_again > 0 && !self.overwrite {
             return Err(Failure::error(format!(
                 "{} changed again after revision {}: use --overwrite to also undo those changes",
-                count(found.changed_again, "key was", "keys were"),
+                count(preview.changed_again, "key was", "keys were"),
                 self.revision.unwrap_or(0)
             )));
         }
@@ -141,7 +141,7 @@ impl Undo {
         };
         Ok(UndoRequest {
             revision: self.revision.unwrap_or(0),
-            to_revision: resolve(context, (&key, &range_end), self.to.unwrap_or_default()).await?,
+            to_revision: resolve(context, &key, &range_end, self.to.unwrap_or_default()).await?,
             key,
             range_end,
             overwrite: self.overwrite,
@@ -152,16 +152,16 @@ impl Undo {
         })
     }
 
-    fn show(&self, out: &mut Text, found: &UndoResponse) {
-        found.keys.iter().for_each(|difference| show(out, difference));
-        let all = found.restored + found.deleted + found.left_out;
-        let more = all - found.keys.len() as i64;
+    fn show(&self, out: &mut Text, preview: &UndoResponse) {
+        preview.keys.iter().for_each(|difference| show(out, difference));
+        let all = preview.restored + preview.deleted + preview.left_out;
+        let more = all - preview.keys.len() as i64;
         if more > 0 {
             out.line(format_args!("and {}", count(more, "more key", "more keys")));
         }
-        out.line(summary(found, ["to restore", "to delete"]));
-        if found.kubernetes_objects > 0 {
-            let keys = count(found.kubernetes_objects, "key belongs", "keys belong");
+        out.line(summary(preview, ["to restore", "to delete"]));
+        if preview.kubernetes_objects > 0 {
+            let keys = count(preview.kubernetes_objects, "key belongs", "keys belong");
             out.line(format_args!(
                 "{keys} to Kubernetes: use `quoratectl recover` to bring objects back \
                  safely.\n{RISKS}"
@@ -171,17 +171,17 @@ impl Undo {
 }
 
 /// The numbers of keys by what happens to them.
-fn summary(found: &UndoResponse, [restore, delete]: [&str; 2]) -> String {
+fn summary(preview: &UndoResponse, [restore, delete]: [&str; 2]) -> String {
     let mut parts = Vec::new();
     let mut add = |number, what: &str| {
         if number > 0 {
             parts.push(format!("{} {what}", count(number, "key", "keys")));
         }
     };
-    add(found.restored, restore);
-    add(found.deleted, delete);
-    add(found.left_out, "skipped");
-    if found.restored + found.deleted == 0 {
+    add(preview.restored, restore);
+    add(preview.deleted, delete);
+    add(preview.left_out, "skipped");
+    if preview.restored + preview.deleted == 0 {
         parts.push("nothing to undo".to_owned());
     }
     parts.join(", ")

@@ -72,7 +72,7 @@ impl Upgrade {
             ),
             Format::Fields | Format::Table | Format::Protobuf => return Err(print.unsupported()),
         })?;
-        obstacles.is_empty().then_some(()).ok_or(Failure::exit(1))
+        if obstacles.is_empty() { Ok(()) } else { Err(Failure::exit(1)) }
     }
 }
 

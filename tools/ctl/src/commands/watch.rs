@@ -93,7 +93,9 @@ impl Watch {
             let text = "bad number of arguments (found conflicting environment key)";
             return Err(Failure::arguments(text));
         }
-        if let (None, Some(end)) = (&key, &end) {
+        if key.is_none()
+            && let Some(end) = &end
+        {
             let text =
                 format!("ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={end:?}");
             return Err(Failure::arguments(text));
@@ -109,7 +111,7 @@ impl Watch {
             [key] => (bytes(key), bytes::Bytes::new()),
             [key, end, ..] => (bytes(key), bytes(end)),
         };
-        let revision = resolve(context, (&key, &range_end), self.rev).await?;
+        let revision = resolve(context, &key, &range_end, self.rev).await?;
         Ok(WatchCreateRequest {
             key,
             range_end,

@@ -43,9 +43,9 @@ pub(crate) async fn hold(
         lock = session.acquire(contender) => lock.map_err(Failure::from),
         _ = signals.next() => Err(Failure::error("context canceled")),
     };
-    let done = match lock {
+    let outcome = match lock {
         Ok(lock) if command.is_empty() => tokio::select! {
-            done = wait_for_signal(context, &lock, &mut signals) => done,
+            outcome = wait_for_signal(context, &lock, &mut signals) => outcome,
             // The exit is the only sign of the loss, so it must not wait for a revocation.
             _ = lock.lost() => return Err(Failure::error(LOST)),
         },
@@ -65,7 +65,7 @@ pub(crate) async fn hold(
         Err(failure) => Err(failure),
     };
     let closed = session.close().await;
-    done.and(closed.map_err(Failure::from))
+    outcome.and(closed.map_err(Failure::from))
 }
 
 /// Prints the held key, and holds it until a signal arrives.

@@ -19,7 +19,7 @@ impl Migrate {
     pub(super) fn target(&self) -> Settings {
         let files = [&self.to_cacert, &self.to_cert, &self.to_key];
         let has_same_users = !self.without_auth && self.prefix.is_none();
-        let copied = self.from_user.as_ref().filter(|_| has_same_users);
+        let copied = if has_same_users { self.from_user.as_ref() } else { None };
         self.settings(&self.to, self.to_user.as_ref().or(copied), files)
     }
 

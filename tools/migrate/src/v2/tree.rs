@@ -75,8 +75,8 @@ impl Tree {
             ttl: json["ttl"].as_u64().unwrap_or(0).max(json["expiration"].is_string().into()),
         };
         if node.path.len() > 1 {
-            let [created, modified] =
-                ["createdIndex", "modifiedIndex"].map(|name| json[name].as_i64().unwrap_or(0));
+            let created = json["createdIndex"].as_i64().unwrap_or(0);
+            let modified = json["modifiedIndex"].as_i64().unwrap_or(0);
             self.nodes.insert(node.path.clone(), Listed { created, modified, node });
         }
         for child in json["nodes"].as_array().into_iter().flatten() {

@@ -189,7 +189,11 @@ impl Comparison<'_> {
     /// The events after a revision, up to the compared one.
     async fn replay(&self, side: Side, after: i64) -> Result<Vec<Event>, Interruption> {
         let (source, target, _) = self.pair.parts();
-        let mut watch = [&source.client, &target.client][side as usize].watch(after + 1);
+        let client = match side {
+            Side::Source => &source.client,
+            Side::Target => &target.client,
+        };
+        let mut watch = client.watch(after + 1);
         let mut events = Vec::new();
         let mut reached = after;
         while reached < self.revision {
@@ -214,7 +218,9 @@ impl Comparison<'_> {
                     self.observe(kv);
                 }
                 reached = kv.mod_revision;
-                events.extend((reached <= self.revision).then_some(event));
+                if reached <= self.revision {
+                    events.push(event);
+                }
             }
         }
         Ok(events)
@@ -236,7 +242,7 @@ impl Comparison<'_> {
 
     async fn check_retained(&self, revision: i64) -> Result<(), Interruption> {
         let is_readable = self.pair.source.is_readable(revision).await?;
-        is_readable.then_some(()).ok_or(Interruption::Overtaken)
+        if is_readable { Ok(()) } else { Err(Interruption::Overtaken) }
     }
 
     fn draw(&self, min: i64, max: i64) -> i64 {

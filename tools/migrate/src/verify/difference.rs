@@ -89,10 +89,11 @@ fn of_lists<'a>(
 
 /// Describes a version that is known to differ.
 pub(super) fn of_version(
-    (revision, key): &VersionId,
+    id: &VersionId,
     pair: [Option<&KeyValue>; 2],
     show_values: bool,
 ) -> Difference {
+    let (revision, key) = id;
     let problem = match pair {
         [Some(old), Some(new)] if old == new => "the order or type of events differs".to_owned(),
         [Some(old), Some(new)] => unequal_fields(old, new, show_values).join("; "),
@@ -107,8 +108,11 @@ pub(super) fn of_version(
 fn unequal_fields(old: &KeyValue, new: &KeyValue, show_values: bool) -> Vec<String> {
     let mut fields = Vec::new();
     if old.value != new.value {
-        let [old, new] = [&old.value, &new.value]
-            .map(|value| if show_values { quote(value) } else { format!("{} bytes", value.len()) });
+        let describe = |value: &Bytes| {
+            if show_values { quote(value) } else { format!("{} bytes", value.len()) }
+        };
+        let old = describe(&old.value);
+        let new = describe(&new.value);
         fields.push(format!("the value differs ({old} in etcd, {new} in the copy)"));
     }
     for (name, old, new) in [

@@ -184,7 +184,8 @@ impl Report {
         self.disk_bytes = self.disk_bytes.max(gauge("quorate_data_directory_bytes"));
         self.max_request_bytes = gauge("quorate_request_bytes_bound").or(self.max_request_bytes);
         for [used, limit, subject, flag] in CAPACITIES {
-            if let (Some(used), Some(limit @ 1..)) = (gauge(used), gauge(limit))
+            if let Some(used) = gauge(used)
+                && let Some(limit @ 1..) = gauge(limit)
                 && used >= limit - limit / 10
             {
                 let detail = format!("uses {} of {}: raise {flag}", size(used), size(limit));
@@ -234,8 +235,10 @@ impl Report {
 
     fn details(&self) -> Vec<String> {
         let etcd_bytes = self.etcd.as_ref().map(|etcd| etcd.db_size.unsigned_abs());
-        let [memory, disk, etcd] = [self.memory_bytes, self.disk_bytes, etcd_bytes]
-            .map(|bytes| bytes.map_or("unknown".to_owned(), size));
+        let describe = |bytes: Option<u64>| bytes.map_or("unknown".to_owned(), size);
+        let memory = describe(self.memory_bytes);
+        let disk = describe(self.disk_bytes);
+        let etcd = describe(etcd_bytes);
         let revision = self.revision;
         let behind = self.behind;
         let passes = self.passes;

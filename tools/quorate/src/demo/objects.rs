@@ -193,14 +193,17 @@ impl Deployment {
     pub(super) fn change(&mut self, now: u64) {
         if self.observed_generation < self.generation {
             self.observed_generation = self.generation;
-            (self.ready_replicas, self.observed_at) = (self.replicas, now);
+            self.ready_replicas = self.replicas;
+            self.observed_at = now;
             return;
         }
         self.generation += 1;
         if self.generation.is_multiple_of(2) {
-            (self.release, self.upgraded_at) = (self.release + 1, now);
+            self.release += 1;
+            self.upgraded_at = now;
         } else {
-            (self.replicas, self.scaled_at) = (if self.replicas == 3 { 5 } else { 3 }, now);
+            self.replicas = if self.replicas == 3 { 5 } else { 3 };
+            self.scaled_at = now;
         }
     }
 

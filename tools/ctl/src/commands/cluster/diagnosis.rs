@@ -17,8 +17,10 @@ struct Side<'a> {
 /// Describes the histories of the endpoints; `None` if those that respond have only one.
 pub(crate) async fn split_endpoints(client: &Client) -> Option<String> {
     let settings = client.settings();
-    let endpoints = settings.endpoints.iter().filter(|_| settings.endpoints.len() > 1);
-    let sides = endpoints.map(async |endpoint| {
+    if settings.endpoints.len() <= 1 {
+        return None;
+    }
+    let sides = settings.endpoints.iter().map(async |endpoint| {
         let member = client.member(endpoint).ok()?.with_timeout(settings.dial_timeout);
         Side::of(endpoint, member.read(MembersRequest {}).await.ok()?)
     });

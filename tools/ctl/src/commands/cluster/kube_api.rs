@@ -43,9 +43,10 @@ impl KubeApi {
         let object = self.send(Method::GET, &path, String::new()).await?;
         let status = &object["status"];
         let is_current = status["observedGeneration"] == object["metadata"]["generation"];
-        let revision = status["updateRevision"].as_str().filter(|_| is_current);
-        let pending = || Failure::error(format!("Kubernetes has not updated {set} yet"));
-        revision.map(str::to_owned).ok_or_else(pending)
+        match status["updateRevision"].as_str() {
+            Some(revision) if is_current => Ok(revision.to_owned()),
+            _ => Err(Failure::error(format!("Kubernetes has not updated {set} yet"))),
+        }
     }
 
     /// Returns the first `count` pods of a `StatefulSet`, including missing ones.

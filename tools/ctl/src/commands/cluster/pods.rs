@@ -60,12 +60,16 @@ impl Repair {
         self.candidates = pods;
         self.observations += 1;
         if self.candidates.is_empty() {
-            None
-        } else if self.observations < MIN_OBSERVATIONS || quorum_needs_unready {
-            Some(&[])
-        } else {
-            Some(&self.candidates)
+            return None;
         }
+        if self.observations < MIN_OBSERVATIONS || quorum_needs_unready {
+            return Some(&[]);
+        }
+        assert!(
+            self.candidates.iter().all(|pod| !pod.is_ready && pod.has_persistent_volume),
+            "ROLLOUT-2: only an unready pod with a persistent volume is deleted"
+        );
+        Some(&self.candidates)
     }
 }
 

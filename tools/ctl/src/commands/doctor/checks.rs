@@ -189,7 +189,10 @@ impl Cluster {
     fn does_not_respond(&self, member: &Member) -> Option<Finding> {
         let error = member.status.as_ref().err()?;
         if self.is_running(member) {
-            return unreachable_url(member, error).filter(|_| !self.is_local_only(member));
+            if self.is_local_only(member) {
+                return None;
+            }
+            return unreachable_url(member, error);
         }
         (!member.member.name.is_empty()).then(|| {
             if self.is_local_only(member) {
@@ -273,8 +276,10 @@ impl Cluster {
     }
 
     fn cleartext_passwords(&self) -> Option<Finding> {
-        let url = self.cleartext_urls().next();
-        let url = url.filter(|_| self.has_users == Some(true))?;
+        if self.has_users != Some(true) {
+            return None;
+        }
+        let url = self.cleartext_urls().next()?;
         let problem = format!("clients send passwords and tokens in cleartext to {url}");
         Some(finding("configuration", problem, "use https URLs with --cert-file and --key-file"))
     }
@@ -463,10 +468,12 @@ fn full_memory(member: &Member) -> Option<Finding> {
 /// URLs at which other machines cannot reach a member.
 fn bad_urls(member: &Member, is_local_only: bool) -> Vec<Finding> {
     let advertised = &member.member;
-    let local = advertised.client_ur_ls.iter().find(|url| is_local(url));
+
     let is_elsewhere = advertised.peer_ur_ls.iter().all(|url| !is_local(url));
-    let local =
-        local.filter(|_| is_elsewhere && advertised.client_ur_ls.len() == 1 && !is_local_only);
+    let local = match &advertised.client_ur_ls[..] {
+        [url] if is_local(url) && is_elsewhere && !is_local_only => Some(url),
+        _ => None,
+    };
     let urls = advertised.client_ur_ls.iter().chain(&advertised.peer_ur_ls);
     let unspecified = urls.filter(|url| url.contains("://0.0.0.0") || url.contains("://[::]"));
     let found = unspecified.chain(local).map(|url| {

@@ -26,8 +26,15 @@ const BACKUP_PERIOD_MS: u64 = 24 * 60 * 60 * 1_000;
 const PAGE_KEYS: i64 = 1_000;
 const CONCURRENT_READS: usize = 8;
 
-/// The manifests and notes, and with `--apply` the objects and [`Search::origin`].
-pub(super) type Findings = (RecoverResponse, Vec<Blueprint>, Option<String>);
+/// The result of a search.
+pub(super) struct Findings {
+    /// The manifests and notes.
+    pub(super) response: RecoverResponse,
+    /// The objects, only with `--apply`.
+    pub(super) blueprints: Vec<Blueprint>,
+    /// [`Search::origin`], only with `--apply`.
+    pub(super) origin: Option<String>,
+}
 
 pub(super) struct Search {
     pub(super) request: RecoverRequest,
@@ -68,7 +75,7 @@ impl Search {
 
     fn finish(self, recovery: Recovery) -> Result<Findings, Failure> {
         let (response, blueprints) = recovery.finish_with_blueprints().map_err(failed)?;
-        Ok((response, blueprints, self.origin))
+        Ok(Findings { response, blueprints, origin: self.origin })
     }
 
     fn read_source(&mut self, recovery: &mut Recovery, source: Source<'_>) -> Result<(), Failure> {
@@ -103,7 +110,7 @@ impl Search {
             note("only the last 24 hours were searched: for earlier deletions, use --since");
         }
         response.gaps.extend(end.gap);
-        Ok((response, blueprints, self.origin))
+        Ok(Findings { response, blueprints, origin: self.origin })
     }
 
     pub(super) async fn in_cluster(mut self, context: &Context) -> Result<Findings, Failure> {
@@ -139,11 +146,13 @@ impl Search {
             if !page.more {
                 break;
             }
-            (request.next_revision, request.next_sub) = (page.next_revision, page.next_sub);
+            request.next_revision = page.next_revision;
+            request.next_sub = page.next_sub;
             page = context.inspect(request.clone()).await?;
         }
         let (response, blueprints) = recovery.finish_with_blueprints().map_err(failed)?;
-        Ok((RecoverResponse { header, is_stale, ..response }, blueprints, self.origin))
+        let response = RecoverResponse { header, is_stale, ..response };
+        Ok(Findings { response, blueprints, origin: self.origin })
     }
 
     /// Adds the keys as they were at a revision.
