@@ -120,7 +120,7 @@ async fn call(
     path: &str,
     request: &mut Request<Body>,
 ) -> Response<Body> {
-    // CONSOLE-2. An unknown path counts as a write.
+    // An unknown path counts as a write (CONSOLE-2).
     let is_read = gateway::only_reads(path);
     if !is_read && console != Console::Write {
         let reason =

@@ -146,7 +146,7 @@ impl Gateway {
         }
         let is_change = source == Source::ConsoleChange;
         // As in etcd, a certificate names no user in the gateway, but it does in the console.
-        let certificate = request.extensions().get().filter(|_| source != Source::Gateway);
+        let certificate = if source == Source::Gateway { None } else { request.extensions().get() };
         let mut call = Call {
             api: self.api.with_source(source),
             certificate: certificate.cloned(),

@@ -28,7 +28,7 @@ use quorate_net::{CONNECTION, RecentErrors};
 
 /// The paths that accept any `Host`.
 const PROBES: [&str; 3] = ["/health", "/livez", "/readyz"];
-/// The least time between two log lines about a refused `Host`.
+/// Minimum time between two log lines about a refused `Host`.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Checks a request; `only_reads` returns whether it cannot change anything. Returns the value of
@@ -148,16 +148,17 @@ pub(crate) fn is_host_allowed(config: &Config, host: &str) -> bool {
         return true;
     };
     let name = without_port(host);
+    if is_configured(config, name) {
+        return true;
+    }
     // Requests within this process have no connection.
     let is_local = CONNECTION.try_with(|connection| connection.has_loopback_listener);
-    // A loopback listener knows its possible names. A public one accepts any name unless
-    // `--host-whitelist` is set.
-    is_configured(config, name)
-        || if is_local.unwrap_or(true) {
-            name.is_empty() || is_loopback(name)
-        } else {
-            names.is_empty()
-        }
+    // A loopback listener knows its possible names.
+    if is_local.unwrap_or(true) {
+        return name.is_empty() || is_loopback(name);
+    }
+    // A public one accepts any name unless `--host-whitelist` is set.
+    names.is_empty()
 }
 
 /// Whether an attacker's page cannot have `host`: DNS rebinding needs a name that the attacker
@@ -171,7 +172,7 @@ fn is_trusted_host(config: &Config, host: &str) -> bool {
 /// Whether a host name is advertised, or listed in `--host-whitelist`.
 fn is_configured(config: &Config, name: &str) -> bool {
     config.host_whitelist.allows(name.trim_matches(['[', ']']))
-        || (config.advertise_urls.iter()).any(|url| url.host.eq_ignore_ascii_case(name))
+        || config.advertise_urls.iter().any(|url| url.host.eq_ignore_ascii_case(name))
 }
 
 /// Removes the port from a host, if it has one.

@@ -26,7 +26,8 @@ impl RotatedFile {
         let file = open(&path)?;
         // Do not follow links: `/dev/stdout` may point to a regular file, and must not be renamed.
         let is_regular = path.symlink_metadata()?.is_file();
-        Ok(Self { path, max_bytes: max_bytes.filter(|_| is_regular), file })
+        let max_bytes = if is_regular { max_bytes } else { None };
+        Ok(Self { path, max_bytes, file })
     }
 
     /// Appends complete lines, and rotates the file between two of them if it is full.

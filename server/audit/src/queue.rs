@@ -51,6 +51,7 @@ struct Batch {
 impl Queue {
     /// Adds a line, or counts it as lost. Never waits for the file (AUDITLOG-2).
     pub(super) fn push(&self, line: &[u8]) {
+        debug_assert!(line.ends_with(b"\n"), "AUDITLOG-4: the line is incomplete");
         let mut waiting = self.waiting();
         let Waiting { batch, is_closed } = &mut *waiting;
         // After the first dropped line, shorter ones are dropped too, so that there is one gap.
@@ -113,7 +114,8 @@ impl Queue {
     fn take(&self, batch: &mut Batch) -> bool {
         batch.bytes.clear();
         batch.bytes.shrink_to(RETAINED_BYTES);
-        (batch.lines, batch.dropped_lines) = (0, 0);
+        batch.lines = 0;
+        batch.dropped_lines = 0;
         let is_idle = |state: &mut Waiting| state.batch.lines == 0 && !state.is_closed;
         let waiting = self.changed.wait_while(self.waiting(), is_idle);
         let waiting = waiting.unwrap_or_else(PoisonError::into_inner);

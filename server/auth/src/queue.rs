@@ -71,6 +71,7 @@ impl Queue {
         }
         let (result, receiver) = tokio::sync::watch::channel(None);
         self.waiting.push(Pending { attempt, result });
+        assert!(self.waiting.len() <= MAX_WAITING, "a full queue refuses half of its attempts");
         receiver
     }
 

@@ -16,16 +16,16 @@ const MAX_TOKENS: usize = if cfg!(test) { 1_000 } else { 100_000 };
 /// millisecond on the thread that applies the log, so this must not happen at every login.
 const EVICTED_ONE_IN: usize = 100;
 /// How often expired tokens are removed.
-const TIDY_EVERY: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct SimpleTokens {
     ttl: Duration,
-    known: Mutex<Known>,
+    known: Mutex<TokenTable>,
 }
 
-struct Known {
+struct TokenTable {
     tokens: HashMap<Arc<str>, Token>,
-    tidied: Instant,
+    swept_at: Instant,
 }
 
 struct Token {
@@ -37,15 +37,15 @@ struct Token {
 
 impl SimpleTokens {
     pub(super) fn new(ttl: Duration) -> Self {
-        let known = Known { tokens: HashMap::new(), tidied: Instant::now() };
+        let known = TokenTable { tokens: HashMap::new(), swept_at: Instant::now() };
         Self { ttl, known: Mutex::new(known) }
     }
 
     pub(super) fn add(&self, login: &Login) {
         let now = Instant::now();
         let mut known = self.known();
-        if now - known.tidied > TIDY_EVERY {
-            known.tidied = now;
+        if now - known.swept_at > SWEEP_INTERVAL {
+            known.swept_at = now;
             known.tokens.retain(|_, token| now - token.used < self.ttl);
         }
         if known.tokens.len() >= MAX_TOKENS {
@@ -58,6 +58,7 @@ impl SimpleTokens {
         }
         let token = Token { user: login.user.clone(), revision: login.revision, used: now };
         known.tokens.insert(login.token.clone(), token);
+        debug_assert!(known.tokens.len() <= MAX_TOKENS, "eviction makes room for the new token");
     }
 
     /// The user of a token, and the auth revision of the login. Restarts the token's TTL.
@@ -71,7 +72,7 @@ impl SimpleTokens {
         Some((token.user.clone(), token.revision))
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, TokenTable> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -48,7 +48,8 @@ pub(crate) async fn search(node: &Node) -> Infallible {
         }
         if node.cluster().status().leader.is_some() {
             // Reset the flag too, so that the advice is logged once per outage.
-            (had_leader, has_advised) = (Instant::now(), false);
+            had_leader = Instant::now();
+            has_advised = false;
         } else if !has_advised
             && had_leader.elapsed() > ADVICE_AFTER_ELECTIONS * config.election_timeout
         {

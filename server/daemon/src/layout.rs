@@ -51,7 +51,9 @@ impl Takeover {
             }
             let mut start = plan::start(contents, is_called_as_etcd())?;
             // In the other layout, the file `member` stops etcd wherever its log is.
-            if let Some(wal_dir) = config.etcd_wal_dir.as_ref().filter(|_| dir.files != root) {
+            if let Some(wal_dir) = &config.etcd_wal_dir
+                && dir.files != root
+            {
                 dir.wal_dir = std::path::absolute(wal_dir)?;
                 start.guard_wal_dir(paths::has_other_log(root, wal_dir)?)?;
             }

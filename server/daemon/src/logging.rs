@@ -268,7 +268,8 @@ fn written(
     let ts = rfc3339(unix_ms(now));
     match format {
         LogFormat::Json => {
-            let [caller, message] = [caller, message].map(serde_json::Value::from);
+            let caller = serde_json::Value::from(caller);
+            let message = serde_json::Value::from(message.as_str());
             format!(
                 "{{\"level\":\"{level}\",\"ts\":\"{ts}\",\"caller\":{caller},\"msg\":{message}{json}}}\n"
             )

@@ -102,8 +102,9 @@ pub(crate) fn restore_source(
         );
     }
     let settings = RestoreSettings { protects_clients: true, ..RestoreSettings::default() };
-    let first_members = (plan.cluster_id, plan.first_members().collect());
-    let mut restoration = Restoration::new(settings, first_members, Some(Ok(location)));
+    let first_members = plan.first_members().collect();
+    let mut restoration =
+        Restoration::new(settings, plan.cluster_id, first_members, Some(Ok(location)));
     let cluster = write(plan, path, |journal| {
         let restored = quorate_backup::restore(&repository, &catalog, at, journal);
         let restored = restored.map_err(|error| format!("{error}\n{}", periods(&catalog)))?;

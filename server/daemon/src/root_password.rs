@@ -104,6 +104,16 @@ impl RootPassword {
         // A new member of an old cluster has no users only because it is behind.
         node.reader().read_index().await?;
         let Some(mut change) = next_step(node).await else { return Ok(Ok(())) };
+        assert!(
+            matches!(
+                change,
+                Change::AddRole { .. }
+                    | Change::AddUser { .. }
+                    | Change::GrantRole { .. }
+                    | Change::Enable
+            ),
+            "ROOT-2: only a reset changes an existing user"
+        );
         if let Change::AddUser { password, .. } = &mut change {
             let hash = node.logins().identities().passwords.hash(ROOT, &self.0);
             *password = Some(hash.await.expect("its length was checked"));
@@ -170,25 +180,29 @@ fn step_after(auth: &Auth) -> Option<Change> {
         return None;
     }
     if auth.users().is_empty() {
-        return Some(if auth.roles().contains_key(ROOT) {
-            Change::AddUser { name: ROOT.into(), password: None }
-        } else {
-            Change::AddRole { name: ROOT.into() }
-        });
+        if !auth.roles().contains_key(ROOT) {
+            return Some(Change::AddRole { name: ROOT.into() });
+        }
+        return Some(Change::AddUser { name: ROOT.into(), password: None });
     }
-    // ROOT-2. The work is half done only if root is the only user, and nothing but its role has
-    // followed its creation. Each change increases the auth revision, and disabling authentication
+    // The work is half done only if root is the only user, and nothing but its role has followed
+    // its creation (ROOT-2). Each change increases the auth revision, and disabling authentication
     // also ends all earlier logins.
-    let root = auth.users().get(ROOT).filter(|_| auth.users().len() == 1)?;
+    if auth.users().len() != 1 {
+        return None;
+    }
+    let root = auth.users().get(ROOT)?;
     let created = root.password_revision();
     let has_role = root.roles.contains(ROOT);
     let is_half_done =
         auth.revision() == created + u64::from(has_role) && auth.is_logged_in(ROOT, created);
-    is_half_done.then_some(if has_role {
-        Change::Enable
-    } else {
-        Change::GrantRole { user: ROOT.into(), role: ROOT.into() }
-    })
+    if !is_half_done {
+        return None;
+    }
+    if !has_role {
+        return Some(Change::GrantRole { user: ROOT.into(), role: ROOT.into() });
+    }
+    Some(Change::Enable)
 }
 
 #[cfg(test)]

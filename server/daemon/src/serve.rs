@@ -391,7 +391,7 @@ fn waiting_server(
         Start::Join(directory) => Ok(Some(WaitingServer::new(config, Some(directory), None))),
         Start::Exit(obstacle) => Err(blocked(obstacle).into()),
         Start::Wait(obstacle, directory) => {
-            let fork = fork.filter(|_| matches!(obstacle, Obstacle::Fork(_)));
+            let fork = if matches!(obstacle, Obstacle::Fork(_)) { fork } else { None };
             let error = blocked(obstacle);
             tracing::error!("{error}");
             let mut server = WaitingServer::new(config, directory, Some(error.to_string()));
@@ -606,9 +606,11 @@ async fn start_in(
 
 /// The address of the console, for the log.
 fn console_url(config: &Config) -> Option<String> {
-    let url = config.member.advertise_client_urls.first();
-    let url = url.filter(|_| config.console != Console::Off);
-    url.map(|url| format!("{url}/ui/"))
+    if config.console == Console::Off {
+        return None;
+    }
+    let url = config.member.advertise_client_urls.first()?;
+    Some(format!("{url}/ui/"))
 }
 
 /// Logs etcd's lines, which tools look for.

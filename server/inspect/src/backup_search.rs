@@ -144,7 +144,7 @@ impl BackupAccess {
         let max_bytes = self.max_memory_bytes;
         let advice = command.clone();
         let repository = self.location.open()?.of_cluster(self.cluster_id)?;
-        // LOOKBACK-1
+        // Abort the replay before it exhausts memory or disk space (LOOKBACK-1).
         let repository = repository.observed(move |download| {
             if !is_needed() {
                 Err(BackupError::Abandoned)

@@ -47,7 +47,7 @@ impl InspectApi<'_> {
                 entries_behind: applied.map_or(0, |applied| committed.saturating_sub(applied)),
                 status,
                 clock_ahead_ms,
-                failure: inspector.dial_failure(member.id).filter(|_| !is_reachable),
+                failure: if is_reachable { None } else { inspector.dial_failure(member.id) },
             }
         });
         let members: Vec<_> = members.collect();

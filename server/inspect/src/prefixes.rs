@@ -26,9 +26,9 @@ use crate::handlers::InspectApi;
 
 const LIMIT: usize = 100;
 /// Number of versions or changes that are read in one step.
-const PIECE: usize = 2_048;
+const STEP_ITEMS: usize = 2_048;
 /// Number of changes that are counted by default, and the most that a client can request.
-const CHANGES: usize = 10_000;
+const DEFAULT_CHANGES: usize = 10_000;
 const MAX_CHANGES: usize = 100_000;
 /// Maximum number of groups in a [`Sums`]. A single command can delete a million keys.
 const MAX_GROUPS: usize = 100_000;
@@ -78,8 +78,8 @@ impl Groups {
     fn by(mut self, grouping: i32, kubernetes_root: &str) -> Result<Self, Status> {
         let unknown = |_| Status::invalid_argument(format!("unknown grouping {grouping}"));
         self.grouping = Grouping::try_from(grouping).map_err(unknown)?;
-        let root = Some(kubernetes_root).filter(|root| !root.is_empty());
-        self.kubernetes_root = root.unwrap_or(DEFAULT_ROOT).trim_end_matches('/').into();
+        let root = if kubernetes_root.is_empty() { DEFAULT_ROOT } else { kubernetes_root };
+        self.kubernetes_root = root.trim_end_matches('/').into();
         // Kinds and namespaces exist only under the Kubernetes root, so scan nothing else.
         if !self.is_in_key_order() && self.prefix.is_empty() {
             self.prefix = format!("{}/", self.kubernetes_root).into();
@@ -97,7 +97,9 @@ impl Groups {
 
     /// The name of a key's group; `None` if it belongs to none.
     fn group<'a>(&self, key: &'a [u8]) -> Option<Cow<'a, [u8]>> {
-        let key = Some(key).filter(|key| key.starts_with(&self.prefix))?;
+        if !key.starts_with(&self.prefix) {
+            return None;
+        }
         let object = || ObjectKey::parse(&self.kubernetes_root, key);
         Some(match self.grouping {
             Grouping::ByPrefix => self.name(key)?.into(),
@@ -165,7 +167,7 @@ impl<T: Default> Sums<T> {
 }
 
 /// The sums of [`InspectApi::usage`].
-struct Measured {
+struct UsageSums {
     groups: Groups,
     /// The group of the last key, if the keys of a group follow one another. There may be millions
     /// of such groups, so only the largest are kept.
@@ -178,7 +180,7 @@ struct Measured {
     is_complete: bool,
 }
 
-impl Measured {
+impl UsageSums {
     fn new(groups: Groups, limit: usize) -> Self {
         let total = Usage { name: groups.prefix.clone(), ..Usage::default() };
         Self {
@@ -248,7 +250,7 @@ impl Measured {
 }
 
 /// The sums of [`InspectApi::writes`].
-struct Counted {
+struct WriteSums {
     groups: Groups,
     counts: Sums<u64>,
     total: u64,
@@ -256,7 +258,7 @@ struct Counted {
     times: Option<(u64, u64)>,
 }
 
-impl Counted {
+impl WriteSums {
     fn new(groups: Groups) -> Self {
         Self { groups, counts: Sums::default(), total: 0, times: None }
     }
@@ -305,7 +307,7 @@ impl InspectApi<'_> {
         self.api.permit_read(requester, &range).await?;
         let mut after = Some((Key::from(&groups.prefix[..]), Revision::ZERO));
         let mut last = self.api.revision();
-        let mut measured = Measured::new(groups, limit(request.limit, LIMIT));
+        let mut measured = UsageSums::new(groups, limit(request.limit, LIMIT));
         while !measured.is_complete {
             let mut piece = Vec::new();
             long_read_turn().await;
@@ -319,7 +321,7 @@ impl InspectApi<'_> {
                     let value_bytes = (is_newest && version.count > 0).then(|| version.value.len());
                     piece.push((key.clone(), version.quota_bytes(key), value_bytes));
                 };
-                store.retained_versions(&mut after, (store.oldest(), last), PIECE, &mut add)
+                store.retained_versions(&mut after, store.oldest(), last, STEP_ITEMS, &mut add)
             });
             let more = step.await;
             // Group the keys outside the store's lock: searching long keys takes time.
@@ -352,7 +354,7 @@ impl InspectApi<'_> {
         let since = request.since_revision;
         let bounds = |store: &Store| (first_counted(store, since), store.revision());
         let (first, latest) = self.api.view(bounds).await;
-        let mut counted = Counted::new(groups);
+        let mut counted = WriteSums::new(groups);
         let mut next = Some(Position::start_of(first));
         while let Some(at) = next {
             long_read_turn().await;
@@ -377,18 +379,18 @@ impl InspectApi<'_> {
 /// of the next piece if there is one.
 fn changes(store: &Store, at: Position) -> (Vec<(Key, u64)>, Option<Position>) {
     let mut changes = store.changes_from(at);
-    let piece = changes.by_ref().take(PIECE);
+    let piece = changes.by_ref().take(STEP_ITEMS);
     // v2 directories are in the history too, but they are not keys.
-    let files = piece.filter(|change| change.kind != KeyKind::Dir);
-    let files: Vec<_> = files.map(|change| (change.key.clone(), change.wall.0)).collect();
+    let keys = piece.filter(|change| change.kind != KeyKind::Dir);
+    let keys: Vec<_> = keys.map(|change| (change.key.clone(), change.wall.0)).collect();
     let next = changes.next().map(|change| Position { revision: change.revision, sub: change.sub });
-    (files, next)
+    (keys, next)
 }
 
 /// The first revision whose changes are counted.
 fn first_counted(store: &Store, since: i64) -> Revision {
     let since = Revision::from_wire(since);
-    let max_changes = since.map_or(CHANGES, |_| MAX_CHANGES);
+    let max_changes = since.map_or(DEFAULT_CHANGES, |_| MAX_CHANGES);
     let first = store.revision_at(store.history_len().saturating_sub(max_changes));
     let first = first.unwrap_or(store.revision().next());
     since.map_or(first, |since| {
@@ -433,7 +435,7 @@ mod tests {
     fn namespaces_beyond_the_limit_count_only_in_the_total() {
         let groups = Groups::new(Bytes::new(), String::new(), 1).unwrap();
         let groups = groups.by(Grouping::ByNamespace.into(), "").unwrap();
-        let mut measured = Measured::new(groups, 10 * MAX_GROUPS);
+        let mut measured = UsageSums::new(groups, 10 * MAX_GROUPS);
         for number in 0..5 * MAX_GROUPS {
             let key = Key::from(format!("/registry/pods/{number}/a").into_bytes());
             measured.add(&key, 1, Some(1));
@@ -456,7 +458,7 @@ mod tests {
 
     #[test]
     fn the_names_of_counted_groups_and_the_response_are_limited_in_bytes() {
-        let mut counted = Counted::new(Groups::new(Bytes::new(), String::new(), 1).unwrap());
+        let mut counted = WriteSums::new(Groups::new(Bytes::new(), String::new(), 1).unwrap());
         for byte in b'A'..=b'Z' {
             counted.add(&Key::from(vec![byte; 1 << 20]), 0);
         }

@@ -39,12 +39,19 @@ struct Searched<S> {
     is_unreachable: bool,
 }
 
+impl<S> Searched<S> {
+    fn without_backup(search: S) -> Self {
+        Self { search, report: None, is_unreachable: false }
+    }
+}
+
 impl InspectApi<'_> {
     /// Begins a search, and passes it the states of the backup until the store has the rest.
     /// `command` is the subcommand of `quoratectl` that does the same.
     async fn search_backup<S: Send + 'static>(
         &self,
-        (command, with_backup): (&'static str, bool),
+        command: &'static str,
+        with_backup: bool,
         begin: impl Fn() -> S,
         scan: fn(&S) -> Scan,
         add_all: fn(&mut S, Source<'_>) -> Result<ControlFlow<()>, BackupError>,
@@ -52,16 +59,16 @@ impl InspectApi<'_> {
         let mut search = begin();
         let reader = self.api.node.reader().clone();
         let scan = scan(&search);
-        let access = self.backup.clone().filter(|_| with_backup);
+        let access = if with_backup { self.backup.clone() } else { None };
+        let Some(access) = access else {
+            return Ok(Searched::without_backup(search));
+        };
         let start = |store: &Store, values: &dyn Values| {
             Ok(scan.compacted_start(Source::of(store, values)))
         };
-        let since = match access {
-            Some(_) => reader.read(start).await.map_err(status::read)?,
-            None => None,
-        };
-        let Some((access, since)) = access.zip(since) else {
-            return Ok(Searched { search, report: None, is_unreachable: false });
+        let Some(since) = reader.read(start).await.map_err(status::read)? else {
+            // The store still has all writes that the search needs.
+            return Ok(Searched::without_backup(search));
         };
         let runtime = Handle::current();
         let searched = access.run(command, move |mut backup| {
@@ -95,10 +102,11 @@ impl InspectApi<'_> {
             result = read_index => match result {
                 Ok(Ok(())) => Ok(true),
                 // RECORDER-1: without a quorum, answer from the local state.
-                Ok(Err(Unavailable::TimedOut(_) | Unavailable::NoLeader | Unavailable::Stalled)) | Err(_) => Ok(false),
+                Ok(Err(Unavailable::TimedOut(_) | Unavailable::NoLeader | Unavailable::Stalled))
+                | Err(_) => Ok(false),
                 Ok(Err(error)) => Err(status::unavailable(error)),
             },
-            // So that not each page waits.
+            // An isolated member responds at once, or every page would wait for the timeout.
             () = self.api.node.cluster().isolated(|_| Some(())) => Ok(false),
         }
     }
@@ -113,7 +121,8 @@ impl InspectApi<'_> {
         self.api.permit_read(requester, &below(&request.prefix)).await?;
         let permit = self.api.decoder().admit()?;
         let searched = self.search_backup(
-            ("changes", request.with_backup),
+            "changes",
+            request.with_backup,
             || Changes::new(&request),
             Changes::scan,
             |changes, source| changes.add_all(source).map_err(BackupError::member),
@@ -148,7 +157,8 @@ impl InspectApi<'_> {
             deletions
         };
         let searched = self.search_backup(
-            ("deletions", request.with_backup),
+            "deletions",
+            request.with_backup,
             begin,
             Deletions::scan,
             |deletions, source| deletions.add_all(source).map_err(BackupError::member),
@@ -167,7 +177,8 @@ impl InspectApi<'_> {
         }
         // The commands name the backup, because the history may be compacted before they run. But
         // one that is unreachable would not help.
-        let flags = self.backup.as_ref().filter(|_| !is_unreachable).map(BackupAccess::flags);
+        let flags =
+            if is_unreachable { None } else { self.backup.as_ref().map(BackupAccess::flags) };
         let response = permit.run(move || deletions.finish(&flags.unwrap_or_default())).await?;
         Ok(framed(&DeletionsResponse {
             header: Some(self.api.header(revision)),
@@ -189,8 +200,8 @@ impl InspectApi<'_> {
         self.api.permit_read(requester, &recovery.range()).await?;
         let permit = self.api.decoder().admit_recovery().await;
         let at = Moment::from_wire(request.at);
-        let access = self.backup.clone();
-        let ((recovery, revision), report) = match (at, access.filter(|_| request.with_backup)) {
+        let access = if request.with_backup { self.backup.clone() } else { None };
+        let (recovery, revision, report) = match (at, access) {
             // The store cannot supply the rest, so the backup must be read completely.
             (Some(at), Some(access)) if self.is_compacted(at).await? => {
                 let read = access.run("recover", move |backup| {
@@ -205,13 +216,16 @@ impl InspectApi<'_> {
                          backup: {error}"
                     ))
                 })?;
-                ((recovery, self.api.revision()), Some(BackupSearch::default()))
+                (recovery, self.api.revision(), Some(BackupSearch::default()))
             }
             _ => {
                 let begin = || Recovery::new(&request).expect("it was accepted above");
-                let call = ("recover", request.with_backup && at.is_none());
-                let searched = self.search_backup(call, begin, Recovery::scan, add_all).await?;
-                (self.recover_from_store(searched.search, at, &permit).await?, searched.report)
+                let with_backup = request.with_backup && at.is_none();
+                let Searched { search, report, .. } = self
+                    .search_backup("recover", with_backup, begin, Recovery::scan, add_all)
+                    .await?;
+                let (recovery, revision) = self.recover_from_store(search, at, &permit).await?;
+                (recovery, revision, report)
             }
         };
         let response = permit.run(move || recovery.finish()).await?;

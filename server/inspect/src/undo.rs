@@ -93,7 +93,8 @@ impl InspectApi<'_> {
                 }
                 other => return Err(status::mismatch(&other)),
             }
-            (response.header, response.is_done) = (Some(header), true);
+            response.header = Some(header);
+            response.is_done = true;
         }
         Ok(framed(&response))
     }
@@ -170,7 +171,7 @@ fn txn(differences: &[Difference]) -> Txn {
     let mut txn = Txn::default();
     for difference in differences {
         let Ok(op) = &difference.op else { continue };
-        // UNDO-1. A key that does not exist has the revision 0.
+        // Require the version that was shown (UNDO-1). A missing key has the revision 0.
         txn.compare.push(Compare {
             range: KeyRange::point(Bytes::copy_from_slice(&difference.key)),
             relation: Relation::Equal,

@@ -104,7 +104,7 @@ impl Activity {
         }
         let mut request = Vec::new();
         request.u64(client);
-        let response = self.ask(member, RequestKind::CloseClient, &request).await?;
+        let response = self.request(member, RequestKind::CloseClient, &request).await?;
         Ok(response[..] == [1])
     }
 
@@ -148,11 +148,16 @@ impl Activity {
             return Ok(self.local_activity(request));
         }
         let request = request.encode_to_vec();
-        let response = self.ask(member, RequestKind::Activity, &request).await?;
+        let response = self.request(member, RequestKind::Activity, &request).await?;
         MemberActivity::decode(response).map_err(|_| NoAnswer::Unreachable)
     }
 
-    async fn ask(&self, member: u64, kind: RequestKind, request: &[u8]) -> Result<Bytes, NoAnswer> {
+    async fn request(
+        &self,
+        member: u64,
+        kind: RequestKind,
+        request: &[u8],
+    ) -> Result<Bytes, NoAnswer> {
         // A link that is down drops frames, so the request could only time out.
         if !self.base.links.is_up(member) {
             return Err(NoAnswer::Unreachable);
@@ -190,7 +195,8 @@ impl Activity {
     }
 
     fn observe(&self, state_machine: &StateMachine) -> Observation {
-        let (state, status) = (state_machine.state(), self.base.cluster.status());
+        let state = state_machine.state();
+        let status = self.base.cluster.status();
         let metrics = self.base.process.metrics();
         let links = self.base.links.states().into_iter();
         Observation {

@@ -53,7 +53,7 @@ impl MemoryBudget {
     }
 
     /// For responses that clients have not read, again for those that are being built, and again
-    /// for the writes that wait in line, in bytes.
+    /// for the writes that wait for room, in bytes.
     pub(crate) fn unread_bytes(self) -> u64 {
         2 * self.queue_bytes() as u64
     }

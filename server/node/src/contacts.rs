@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use quorate_proto::inspect::{DialFailure, LastWrite};
 
 /// How long a record lasts. It exceeds the time that a dial may take.
-const MEMORY: Duration = Duration::from_secs(10);
+const RECORD_TTL: Duration = Duration::from_secs(10);
 /// Maximum number of members of other histories.
 const MAX_OTHERS: usize = 16;
 
@@ -31,6 +31,7 @@ impl Contacts {
         if self.others.len() < MAX_OTHERS || self.others.contains_key(&theirs.member_id) {
             self.others.insert(theirs.member_id, (theirs, now));
         }
+        assert!(self.others.len() <= MAX_OTHERS, "CONTACTS-1: claims take unbounded memory");
     }
 
     pub(crate) fn note_failure(
@@ -64,8 +65,8 @@ impl Contacts {
     }
 
     fn expire(&mut self, now: Instant) {
-        self.others.retain(|_, (_, at)| now < *at + MEMORY);
-        self.failures.retain(|_, (_, at)| now < *at + MEMORY);
+        self.others.retain(|_, (_, at)| now < *at + RECORD_TTL);
+        self.failures.retain(|_, (_, at)| now < *at + RECORD_TTL);
     }
 }
 
@@ -80,11 +81,11 @@ mod tests {
         let start = Instant::now();
         let claim = |member_id, revision| LastWrite { member_id, revision, ..LastWrite::default() };
         (0..100 * MAX_OTHERS as u64).for_each(|id| contacts.note_other(start, claim(id, 1)));
-        contacts.note_other(start + MEMORY / 2, claim(0, 2));
-        assert_eq!(contacts.others(start + MEMORY / 2).len(), MAX_OTHERS);
-        assert_eq!(contacts.others(start + MEMORY), [claim(0, 2)]);
+        contacts.note_other(start + RECORD_TTL / 2, claim(0, 2));
+        assert_eq!(contacts.others(start + RECORD_TTL / 2).len(), MAX_OTHERS);
+        assert_eq!(contacts.others(start + RECORD_TTL), [claim(0, 2)]);
         contacts.note_connected(0);
-        assert_eq!(contacts.others(start + MEMORY), []);
+        assert_eq!(contacts.others(start + RECORD_TTL), []);
     }
 
     #[test]
@@ -98,6 +99,6 @@ mod tests {
             assert_eq!(contacts.failure(now, 1).map(|failure| failure.is_alive), Some(expected));
         }
         assert_eq!(contacts.failure(now, 2), None);
-        assert_eq!(contacts.failure(now + MEMORY, 1), None);
+        assert_eq!(contacts.failure(now + RECORD_TTL, 1), None);
     }
 }

@@ -77,7 +77,12 @@ pub enum CreateError {
 
 /// The value of `--data-dir` for the member whose files are in `path`, quoted for a shell.
 pub fn flag_value(path: &Path) -> String {
-    shell_word(path.ancestors().nth(2).filter(|_| path.ends_with(NESTED)).unwrap_or(path))
+    if path.ends_with(NESTED)
+        && let Some(root) = path.ancestors().nth(2)
+    {
+        return shell_word(root);
+    }
+    shell_word(path)
 }
 
 /// The text of `advice` for the member whose files are in `path`.
@@ -196,7 +201,7 @@ fn begin(path: &Path, unfinished: &Path) -> Result<DirLock, CreateError> {
     Ok(lock)
 }
 
-/// DATADIR-1.
+/// Moves the files of `unfinished` into `path`, the identity file last (DATADIR-1).
 fn put_in_place(unfinished: &Path, path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(unfinished)? {
         let name = entry?.file_name();

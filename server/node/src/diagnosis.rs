@@ -4,7 +4,7 @@
 //! The texts contain no paths, URLs or keys, so `/diagnosis` can show them without a login.
 //!
 //! DIAGNOSIS-1: a rescue is advised for a lost quorum only if the intact voters are no majority,
-//!     and no missing voter shows life.
+//!     and no missing voter is running.
 
 use std::collections::BTreeMap;
 
@@ -23,26 +23,30 @@ const ELECTING: &str = "A majority of the members responds, so keep them running
     leader, check their disks and the network between them, or raise --election-timeout. \
     Without --apply, `quorate rescue --data-dir=DIR` only shows whether their data is damaged.";
 
-/// What to do about the quorum; `None` if there is one, and no missing voter shows life.
+/// What to do about the quorum; `None` if there is one, and no missing voter is running.
 pub fn quorum_advice(members: &[Member]) -> Option<&'static str> {
     let voters = || members.iter().filter(|member| !member.is_learner);
     let responding = || voters().filter(|voter| voter.is_reachable);
-    let is_intact = |voter: &&Member| voter.status.iter().all(|one| one.quarantine.is_empty());
+    let is_intact =
+        |voter: &&Member| voter.status.iter().all(|status| status.quarantine.is_empty());
     let half = voters().count() / 2;
     if voters().flat_map(|voter| &voter.failure).any(|failure| failure.is_alive) {
-        Some(ALIVE)
-    } else if voters().next().is_none() {
-        // A new member has not received its first state yet.
-        None
-    } else if responding().count() <= half {
-        Some(LOST)
-    } else if has_leader(members) {
-        None
-    } else if responding().filter(is_intact).count() <= half {
-        Some(DAMAGED)
-    } else {
-        Some(ELECTING)
+        return Some(ALIVE);
     }
+    // A new member has not received its first state yet.
+    if voters().next().is_none() {
+        return None;
+    }
+    if responding().count() <= half {
+        return Some(LOST);
+    }
+    if has_leader(members) {
+        return None;
+    }
+    if responding().filter(is_intact).count() <= half {
+        return Some(DAMAGED);
+    }
+    Some(ELECTING)
 }
 
 /// The other histories that the members know of and, without a leader, what keeps them from
@@ -56,11 +60,18 @@ pub fn problems(members: &[Member]) -> Vec<Problem> {
         clusters.entry(theirs.cluster_id).or_default().insert(theirs.member_id, *theirs);
     }
     let splits = clusters.values().map(|theirs| split_brain(members, ours, theirs));
-    let backup = statuses().find_map(|status| status.backup.as_ref()?.newer_write);
-    let obstacles = members.iter().filter(|_| !has_leader(members));
-    let obstacles =
-        obstacles.filter_map(|one| obstacle(&name(members, one.id), one.status.as_ref()?));
-    splits.chain(backup.map(|end| newer_backup(ours, end))).chain(obstacles).collect()
+    let mut problems: Vec<_> = splits.collect();
+    if let Some(end) = statuses().find_map(|status| status.backup.as_ref()?.newer_write) {
+        problems.push(newer_backup(ours, end));
+    }
+    if !has_leader(members) {
+        for member in members {
+            if let Some(status) = &member.status {
+                problems.extend(election_problem(&name(members, member.id), status));
+            }
+        }
+    }
+    problems
 }
 
 fn has_leader(members: &[Member]) -> bool {
@@ -110,28 +121,31 @@ fn newer_backup(ours: LastWrite, end: LastWrite) -> Problem {
 }
 
 /// Why a running member is of no use in an election.
-fn obstacle(member: &str, status: &MemberStatus) -> Option<Problem> {
+fn election_problem(member: &str, status: &MemberStatus) -> Option<Problem> {
     let stalls = status.work_problems.iter().filter(|problem| problem.work == "log");
     let sync_ms = stalls.map(|problem| problem.stuck_ms).fold(status.slow_sync_ms, u64::max);
     let timeout_ms = status.election_timeout_ms;
-    let (name, cause, action) = if !status.quarantine.is_empty() {
+    let problem = |name: &str, cause: String, action: &str| Problem {
+        name: name.to_owned(),
+        cause,
+        action: action.to_owned(),
+        is_conflict: false,
+    };
+    if !status.quarantine.is_empty() {
         let cause = format!("{member} is quarantined: {}", status.quarantine);
-        ("Damaged member", cause, "Keep its files: they may have the only copy of some writes")
-    } else if sync_ms > timeout_ms / 2 {
+        let action = "Keep its files: they may have the only copy of some writes";
+        return Some(problem("Damaged member", cause, action));
+    }
+    if sync_ms > timeout_ms / 2 {
         let cause = format!(
             "a write to the disk of {member} has taken {sync_ms} ms, and an election waits for two \
              such writes"
         );
-        (
-            "Slow disk",
-            cause,
-            "Keep it running, and check its volume. Requests time out if a write takes over \
-             3 s, unless you raise --election-timeout",
-        )
-    } else {
-        return None;
-    };
-    Some(Problem { name: name.to_owned(), cause, action: action.to_owned(), is_conflict: false })
+        let action = "Keep it running, and check its volume. Requests time out if a write takes \
+                      over 3 s, unless you raise --election-timeout";
+        return Some(problem("Slow disk", cause, action));
+    }
+    None
 }
 
 #[cfg(test)]

@@ -173,7 +173,7 @@ impl EventLoop {
         let is_purged = self.base.cluster.member.with(|member| member.is_purged());
         self.base.state.publish_purge(is_purged);
         // The writes that completed in this turn may have made room for those that wait.
-        self.base.inbox.line.note_room();
+        self.base.inbox.wait_queue.note_room();
         if is_tick {
             self.base.cluster.note_leader();
             *self.peers.inspector.background.lock() = Background {
@@ -200,8 +200,8 @@ impl EventLoop {
         let (mut arrived, expired) = {
             let mut inbox = self.base.inbox.lock();
             let arrived = mem::take(&mut inbox.arrived);
-            let expired = is_tick.then(|| inbox.waiters.expire(Instant::now()));
-            (arrived, expired.flatten())
+            let expired = if is_tick { inbox.waiters.expire(Instant::now()) } else { None };
+            (arrived, expired)
         };
         // The frame queue is empty now, so throttled peer connections can read again.
         self.base.inbox.room.notify_waiters();
@@ -219,12 +219,14 @@ impl EventLoop {
             match input {
                 PeerInput::Network(input) => self.turns.network.push(input),
                 PeerInput::Accepted(connected, purpose, peer) => {
-                    (self.turns.network).push(self.sockets.accept(connected, purpose, peer));
+                    self.turns.network.push(self.sockets.accept(connected, purpose, peer));
                 }
                 PeerInput::Relink => self.link(unlocked),
             }
         }
-        (arrived.inputs).extend(expired.map(|counter| Input::Forget { counter }));
+        if let Some(counter) = expired {
+            arrived.inputs.push(Input::Forget { counter });
+        }
         let has_reads = !arrived.reads.is_empty();
         Ok(Turn {
             persisted,
@@ -262,11 +264,12 @@ impl EventLoop {
         &mut self,
         batch: &[Committed],
         outcomes: Vec<(RequestId, Outcome)>,
-        (began, took): (Instant, Duration),
+        began: Instant,
+        took: Duration,
     ) {
         self.base.process.metrics().applied.long.ended(began, took);
         report::applied(&self.base.process, batch, took);
-        let times = self.write_times(batch, (began, took));
+        let times = self.write_times(batch, began, took);
         // The batch is timed as a whole, so each command is recorded with the average.
         let share = took / batch.len().max(1) as u32;
         let metrics = &self.base.process.metrics().applied;
@@ -295,7 +298,8 @@ impl EventLoop {
     fn write_times(
         &mut self,
         batch: &[Committed],
-        (apply_began, took): (Instant, Duration),
+        apply_began: Instant,
+        took: Duration,
     ) -> Option<Arc<WriteTimes>> {
         self.base.process.tracer()?;
         let synced = self.turns.sync_times.take(batch.last()?.index);

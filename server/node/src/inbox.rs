@@ -18,11 +18,11 @@ use tokio::runtime::Handle;
 use tokio::sync::watch::Sender;
 use tokio::sync::{Notify, oneshot};
 
-use crate::line::Line;
 use crate::mutex::Mutex;
+use crate::wait_queue::WaitQueue;
 use crate::waiters::Waiters;
 
-/// Maximum number of writes in flight; further ones wait in line.
+/// Maximum number of writes in flight; further ones wait in the [`WaitQueue`].
 pub(crate) const MAX_WAITING: usize = 100_000;
 
 /// Limit on frames that wait for the driver, in bytes; beyond it, connections block.
@@ -47,7 +47,7 @@ pub(crate) struct Inbox {
     wake: Notify,
     /// Notified when the driver has taken frames.
     pub(crate) room: Notify,
-    pub(crate) line: Line,
+    pub(crate) wait_queue: WaitQueue,
     driver_thread: ThreadId,
     /// Why the member stopped; `None` while it runs.
     stopped: Sender<Option<String>>,
@@ -92,7 +92,7 @@ impl Inbox {
             max_frame_bytes: max_frame_bytes.min(MAX_FRAME_BYTES),
             wake: Notify::new(),
             room: Notify::new(),
-            line: Line::default(),
+            wait_queue: WaitQueue::default(),
             driver_thread: std::thread::current().id(),
             stopped: Sender::new(None),
             closed: Sender::new(false),
@@ -189,7 +189,7 @@ impl Inbox {
         queue.waiters.close();
         drop(queue);
         self.closed.send_replace(true);
-        self.line.note_room();
+        self.wait_queue.note_room();
         self.wake();
     }
 

@@ -39,10 +39,10 @@ const DISK_TIMEOUT: Duration = Duration::from_millis(500);
 /// The number of [`MovedDirectory`] items in a status.
 const MAX_MOVED: usize = 100;
 /// How long a status reports a slow sync.
-const SLOW_SYNC_MEMORY: Duration = Duration::from_secs(15);
+const SLOW_SYNC_WINDOW: Duration = Duration::from_secs(15);
 const DAY_S: i64 = 24 * 60 * 60;
 
-/// The answer of another member to a request for its status.
+/// The response of another member to a request for its status.
 #[derive(Clone, Debug)]
 pub struct PeerStatus {
     /// `None` if its version cannot report it.
@@ -153,7 +153,7 @@ impl Inspector {
         self.base.state.view(|state_machine| self.last_write_of(state_machine.store())).await
     }
 
-    /// What the members of other histories have claimed that this member has recently met.
+    /// The last writes claimed by members of other histories that this member has recently met.
     pub fn other_histories(&self) -> Vec<LastWrite> {
         self.contacts.lock().others(Instant::now())
     }
@@ -183,7 +183,7 @@ impl Inspector {
         status.expect("reading the status does not panic")
     }
 
-    /// The status of any member; `None` if it does not answer within a second.
+    /// The status of any member; `None` if it does not respond within a second.
     pub async fn status_of(self: &Arc<Self>, member: u64) -> Option<PeerStatus> {
         if member == self.base.process.member_id() {
             return Some(PeerStatus { status: Some(self.local_status().await), clock_ahead_ms: 0 });
@@ -198,8 +198,7 @@ impl Inspector {
         let response =
             self.base.links.request(member, RequestKind::Status, &request, deadline).await?;
         // An empty response means "unsupported", but would decode as a status of all zeros.
-        let status = (!response.is_empty()).then(|| MemberStatus::decode(response).ok());
-        let status = status.flatten();
+        let status = if response.is_empty() { None } else { MemberStatus::decode(response).ok() };
         let clock = status.as_ref().map_or(0, |status| status.clock);
         Some(PeerStatus { clock_ahead_ms: clock_ahead(clock, sent_ms, wall_clock().0), status })
     }
@@ -234,7 +233,7 @@ impl Inspector {
         let lineage = Lineage::of(state_machine.membership().members().values());
         drop(state_machine);
         let long_sync = &self.base.process.disk_times().log.long_sync;
-        let since = Instant::now().checked_sub(SLOW_SYNC_MEMORY);
+        let since = Instant::now().checked_sub(SLOW_SYNC_WINDOW);
         let free_bytes = *self.disk_usage.free_bytes.lock();
         MemberStatus {
             version: VERSION.to_owned(),
@@ -258,7 +257,7 @@ impl Inspector {
             longest_command: self.base.space.longest_entry as u64,
             backup: self.backups.backup_status(),
             network_listeners: config.network_listeners.clone(),
-            work_problems: (self.background().problems.into_iter()).map(work_problem).collect(),
+            work_problems: self.background().problems.into_iter().map(work_problem).collect(),
             last_write: Some(last_write),
             lineage: lineage.encode(),
             other_histories: self.other_histories(),
@@ -270,8 +269,8 @@ impl Inspector {
 
     fn evicted_connections(&self) -> u64 {
         let network = &self.base.process.metrics().network;
-        let recent = network.eviction_age().filter(|age| *age < Duration::from_hours(1));
-        recent.map_or(0, |_| network.connections_evicted.get())
+        let is_recent = network.eviction_age().is_some_and(|age| age < Duration::from_hours(1));
+        if is_recent { network.connections_evicted.get() } else { 0 }
     }
 
     fn certificates(&self, now_ms: u64) -> Vec<Certificate> {

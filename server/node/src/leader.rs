@@ -40,14 +40,15 @@ impl Leadership {
 
     /// Records the current leader. Returns whether it is a new one.
     pub(super) fn note(&self, status: Status, now: Instant, election: Duration) -> bool {
-        let (mut seen, leader) = (self.seen.lock(), status.leader);
-        let is_other = leader != seen.leader;
+        let mut seen = self.seen.lock();
+        let leader = status.leader;
+        let has_changed = leader != seen.leader;
         // A member that starts without a leader counts from its first tick.
-        if is_other || seen.since.is_none() {
+        if has_changed || seen.since.is_none() {
             seen.since = Some(now);
         }
         seen.leader = leader;
-        let is_found = is_other && leader.is_some();
+        let is_found = has_changed && leader.is_some();
         if is_found {
             seen.found = Some(now);
         }
@@ -67,7 +68,7 @@ impl Leadership {
         }
         // Waiters choose their error by the cause, so wake them even if `is_lost` stays true.
         let has_new_cause = was_stalled != status.is_stalled;
-        (self.is_lost)
+        self.is_lost
             .send_if_modified(|was| std::mem::replace(was, is_lost) != is_lost || has_new_cause);
         is_found
     }

@@ -49,7 +49,6 @@ mod inbox;
 mod inspect;
 mod leader;
 mod leases;
-mod line;
 mod links;
 pub mod list;
 mod login;
@@ -75,6 +74,7 @@ mod state;
 mod throttle;
 pub mod trace;
 mod unlocked;
+mod wait_queue;
 mod waiters;
 mod wire;
 

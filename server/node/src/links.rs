@@ -24,11 +24,11 @@ pub(crate) use requests::RequestKind;
 pub(crate) const REPLICA: u8 = 0;
 /// Requests outside the log.
 pub(crate) const REQUEST: u8 = 1;
-/// Answers to these requests.
+/// Responses to these requests.
 pub(crate) const RESPONSE: u8 = 2;
 /// Measures the round trip; answered with [`PONG`].
 pub(crate) const PING: u8 = 3;
-/// The answer to [`PING`].
+/// The response to [`PING`].
 pub(crate) const PONG: u8 = 4;
 /// Asks the receiver to open a connection on which the sender can send its state.
 pub(crate) const OFFER_STATE: u8 = 5;
@@ -196,6 +196,7 @@ impl Outbox {
             parts.iter().for_each(|part| out.extend_from_slice(part));
             taken += 1;
         }
+        debug_assert!(!queue.frames.is_empty() || queue.bytes == 0, "only queued frames count");
         Ok(taken)
     }
 }

@@ -88,7 +88,8 @@ impl Logins {
         name: &str,
         password: &str,
     ) -> Result<Requester, IdentifyError> {
-        let mut refused = None;
+        // The stored hash that the password did not match; that is `None` for a user without one.
+        let mut mismatched_hash = None;
         loop {
             let found = self.reader.view(|store| {
                 let auth = store.auth();
@@ -97,20 +98,20 @@ impl Logins {
             });
             let (hash, revision) = found.await;
             // Catching up did not change the hash, so the password really is wrong.
-            if refused.as_ref() == Some(&hash) {
+            if mismatched_hash.as_ref() == Some(&hash) {
                 return Err(IdentifyError::Token);
             }
             let passwords = &self.identities().passwords;
             let compared = &self.base.process.metrics().passwords_compared;
-            let proven = passwords.verify(name, hash.clone(), password, compared);
+            let verified = passwords.verify(name, hash.clone(), password, compared);
             let too_many = |_| IdentifyError::Unavailable(Unavailable::TooManyPasswords);
-            if proven.await.map_err(too_many)? {
+            if verified.await.map_err(too_many)? {
                 let name = name.into();
                 quorate_net::note_user(&name);
                 return Ok(Requester::User { name, revision });
             }
             // The password may have been changed on another member just now.
-            refused = Some(hash);
+            mismatched_hash = Some(hash);
             let caught_up = self.reader.read_index().await;
             caught_up.map_err(IdentifyError::Unavailable)?;
         }

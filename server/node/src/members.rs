@@ -64,10 +64,10 @@ impl Members {
     /// This member's status for other servers with `--join`: for the response to `caller`, or for
     /// a request.
     pub async fn server_status(&self, caller: Option<&ServerStatus>) -> ServerStatus {
-        let name_and_urls =
-            (self.base.process.config().name.clone(), self.admission.peer_urls().await);
+        let name = self.base.process.config().name.clone();
+        let peer_urls = self.admission.peer_urls().await;
         self.admission
-            .decide(|handshake, view| join::member_status(handshake, view, name_and_urls, caller))
+            .decide(|handshake, view| join::member_status(handshake, view, name, peer_urls, caller))
             .await
     }
 

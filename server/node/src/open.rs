@@ -94,17 +94,18 @@ impl Running {
             admission.is_expelled.store(true, Relaxed);
             OpenError::Refused(refusal, advise(Advice::Rejoin, &config.data_dir))
         };
-        let (state, mut startup) = (&node.state(), self.startup.clone());
+        let state = node.state();
+        let mut startup = self.startup.clone();
         let mut last_error = None;
         while !startup.is_done() {
             let is_quarantined = state.quarantine().is_some();
             let command =
                 state.view(|state_machine| startup.command(state_machine, is_quarantined));
-            let Some(body) = command.await else {
+            let Some(operation) = command.await else {
                 tokio::time::sleep(config.heartbeat_interval).await;
                 continue;
             };
-            match node.proposer().propose(&Requester::Member, body).await {
+            match node.proposer().propose(&Requester::Member, operation).await {
                 Ok(outcome) => match outcome.result {
                     Ok(_) => startup.applied(&admission.handshake()),
                     Err(refusal) if startup.refused() => return Err(refused(refusal)),
@@ -142,7 +143,8 @@ impl Running {
         if let Some(backup) = self.backup {
             backup.stop().await;
         }
-        let (state, admission) = (self.node.state(), &self.node.peers().admission);
+        let state = self.node.state();
+        let admission = &self.node.peers().admission;
         let disk = state.segments.disk();
         let is_final = state.view(|state_machine| {
             admission.handshake().is_refused_for_good(state_machine.membership())

@@ -57,7 +57,7 @@ pub async fn accept(
         peers.admission.log(Some(theirs.member), &refusal);
         return Err(refusal);
     }
-    let theirs = theirs.filter(|_| is_upgrade(headers));
+    let theirs = if is_upgrade(headers) { theirs } else { None };
     let result = peers.admission.accept(theirs.as_ref(), hello::read_urls(headers)).await;
     if let Some(theirs) = &theirs
         && theirs.hint.is_none()

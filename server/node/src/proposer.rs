@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use quorate_audit::{Client, LeaseKeys, PendingWrite, Verdict};
 use quorate_member::admission::{self, Admission, Event, Rejection, Step, Write};
-use quorate_member::{Kinds, StateLimits};
+use quorate_member::{KindSizes, StateLimits};
 use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{Outcome, Requester};
 use tokio::runtime::Handle;
@@ -19,9 +19,9 @@ use tokio::time::timeout;
 use crate::base::Base;
 use crate::error::{TIMED_OUT, TimeoutCause, Unavailable};
 use crate::inbox::Queue;
-use crate::line::Ticket;
 use crate::process::wall_clock;
 use crate::reader::Reader;
+use crate::wait_queue::Ticket;
 use crate::waiters::{ProposalResult, Responder};
 
 /// Number and size of the unanswered proposals.
@@ -31,14 +31,14 @@ pub struct Waiting {
     pub requests: usize,
     /// Their total size in bytes.
     pub bytes: usize,
-    /// The total size at which further requests wait in line, in bytes.
+    /// The total size at which further requests are throttled, in bytes.
     pub max_bytes: usize,
     /// The limit on `requests`.
     pub max_requests: usize,
-    /// Number of writes in line.
-    pub writes_in_line: u64,
+    /// Number of writes that wait for room.
+    pub throttled_writes: u64,
     /// Their memory, in bytes.
-    pub bytes_in_line: u64,
+    pub throttled_bytes: u64,
 }
 
 /// Proposes writes.
@@ -54,8 +54,8 @@ enum Submitted {
     Queued(oneshot::Receiver<ProposalResult>, Instant),
 }
 
-/// A write during its admission, and what it has got by waiting.
-struct Applicant<'a> {
+/// A write during its admission, and the resources that it has acquired.
+struct UnadmittedWrite<'a> {
     base: &'a Base,
     /// When it first had to wait.
     began: Option<Instant>,
@@ -64,7 +64,7 @@ struct Applicant<'a> {
     response_room: Option<OwnedSemaphorePermit>,
 }
 
-impl admission::Host for Applicant<'_> {
+impl admission::Host for UnadmittedWrite<'_> {
     fn member_id(&self) -> u64 {
         self.base.process.member_id()
     }
@@ -83,7 +83,7 @@ impl admission::Host for Applicant<'_> {
         admission::Queue { is_behind: queue.bytes_in_line > 0 && !is_first, ..queue }
     }
 
-    fn kinds(&self) -> Arc<Kinds> {
+    fn kinds(&self) -> Arc<KindSizes> {
         self.base.space.shortages.kinds()
     }
 
@@ -92,7 +92,7 @@ impl admission::Host for Applicant<'_> {
     }
 }
 
-/// The writes in flight, for one whose turn it is.
+/// The writes in flight and their limits, for a write with no other write ahead of it.
 fn queue_of(base: &Base, inbox: &Queue) -> admission::Queue {
     let full = base.space.queue;
     let reserve = base.space.reserve();
@@ -103,7 +103,7 @@ fn queue_of(base: &Base, inbox: &Queue) -> admission::Queue {
         peers: inbox.others,
         requests: inbox.waiters.len(),
         bytes: inbox.waiters.bytes(),
-        bytes_in_line: base.inbox.line.bytes.get(),
+        bytes_in_line: base.inbox.wait_queue.bytes.get(),
         is_behind: false,
     }
 }
@@ -225,16 +225,17 @@ impl Proposer {
             cost_limits: self.reader.cost_limits(),
             timeout: base.process.request_timeout(),
         };
-        let mut applicant = Applicant { base, began: None, ticket: None, response_room: None };
+        let mut unadmitted =
+            UnadmittedWrite { base, began: None, ticket: None, response_room: None };
         let mut admission = Admission::default();
         loop {
             base.state.admit()?;
             let step = base
                 .state
-                .view(|state_machine| admission.step(&write, state_machine.state(), &applicant));
+                .view(|state_machine| admission.step(&write, state_machine.state(), &unadmitted));
             let (event, limit) = match step.await {
                 // ADMISSION-1: nothing waits between the decision and the queue.
-                Step::Admit => match self.queue(&write, &mut applicant.response_room, &client)? {
+                Step::Admit => match self.queue(&write, &mut unadmitted.response_room, &client)? {
                     Some(submitted) => return Ok(submitted),
                     None => continue,
                 },
@@ -242,7 +243,7 @@ impl Proposer {
                 Step::Refuse(rejection) => return self.reject(rejection).map(Submitted::Refused),
             };
             // Boxed to keep the future of other writes small.
-            Box::pin(self.wait(event, limit, &mut applicant)).await?;
+            Box::pin(self.wait(event, limit, &mut unadmitted)).await?;
         }
     }
 
@@ -250,18 +251,21 @@ impl Proposer {
         &self,
         event: Event,
         limit: Duration,
-        applicant: &mut Applicant<'_>,
+        unadmitted: &mut UnadmittedWrite<'_>,
     ) -> Result<(), Unavailable> {
-        let base = applicant.base;
-        applicant.began.get_or_insert_with(Instant::now);
-        applicant.ticket.take_if(|_| !matches!(event, Event::Queue(_)));
+        let base = unadmitted.base;
+        unadmitted.began.get_or_insert_with(Instant::now);
+        // A write that waits for something else must not block the writes behind it.
+        if !matches!(event, Event::Queue(_)) {
+            unadmitted.ticket = None;
+        }
         match event {
             Event::ReadIndex => self.reader.read_index().await?,
             Event::ResponseMemory(bytes) => {
                 let kib = u32::try_from(bytes >> 10).expect("the admission has limited it");
                 let room = timeout(limit, base.space.response_room.clone().acquire_many_owned(kib));
                 let room = room.await.map_err(|_| self.too_many_requests())?;
-                applicant.response_room = Some(room.expect("it is never closed"));
+                unadmitted.response_room = Some(room.expect("it is never closed"));
             }
             Event::Purge => {
                 base.space.delayed_writes.fetch_add(1, Relaxed);
@@ -277,7 +281,8 @@ impl Proposer {
                 tokio::task::yield_now().await;
             }
             Event::Queue(bytes) => {
-                let ticket = applicant.ticket.get_or_insert_with(|| base.inbox.line.enter(bytes));
+                let ticket =
+                    unadmitted.ticket.get_or_insert_with(|| base.inbox.wait_queue.enter(bytes));
                 let _ = timeout(limit, ticket.wait()).await;
             }
         }
@@ -363,7 +368,9 @@ impl Proposer {
         let began = || deadline - self.base.process.request_timeout();
         match result {
             Ok((outcome, times)) => {
-                if let (Some(tracer), Some(times)) = (self.base.process.tracer(), times) {
+                if let Some(times) = times
+                    && let Some(tracer) = self.base.process.tracer()
+                {
                     tracer.write(began(), &times);
                 }
                 Ok(outcome)
@@ -383,15 +390,16 @@ impl Proposer {
     /// Number and size of the unanswered proposals.
     pub fn waiting(&self) -> Waiting {
         let queue = queue_of(&self.base, &self.base.inbox.lock());
-        let admission::Queue { requests, bytes, bytes_in_line, limits, .. } = queue;
+        let admission::Queue { requests, bytes, bytes_in_line: throttled_bytes, limits, .. } =
+            queue;
         let max_requests = limits.max_requests;
         let max_bytes = queue.max_bytes();
-        let writes_in_line = self.base.inbox.line.writes.get();
-        Waiting { requests, bytes, max_bytes, max_requests, writes_in_line, bytes_in_line }
+        let throttled_writes = self.base.inbox.wait_queue.writes.get();
+        Waiting { requests, bytes, max_bytes, max_requests, throttled_writes, throttled_bytes }
     }
 
     /// Proposes a command that this member has decided on.
-    pub(super) fn propose_upkeep(self: &Arc<Self>, operation: Operation) {
+    pub(super) fn propose_maintenance(self: &Arc<Self>, operation: Operation) {
         let proposer = self.clone();
         let task = async move {
             let outcome = proposer.propose(&Requester::Member, operation.clone()).await;

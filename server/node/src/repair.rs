@@ -1,8 +1,8 @@
 //! Repairs corrupt values with copies from other members.
 //!
 //! Every read verifies the value's checksum. If that fails, this member asks each connected member
-//! for the value by key and revision, verifies the answer with the same checksum, and appends it to
-//! the log. The corrupt place is never read again.
+//! for the value by key and revision, verifies the response with the same checksum, and appends it
+//! to the log. The corrupt bytes are never read again.
 //!
 //! VALUE-1: a replacement is byte for byte the value that was written (P6).
 

@@ -1,10 +1,10 @@
-//! Tells `Upkeep` what the machine offers, and logs and counts what it does about a shortage.
+//! Tells `Maintenance` what the machine offers, and logs and counts what it does about a shortage.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use quorate_member::{DiskSize, EarlyCompaction, Kinds, MemoryUse, Resources, Shortage};
+use quorate_member::{DiskSize, EarlyCompaction, KindSizes, MemoryUse, Resources, Shortage};
 use quorate_metrics::Counter;
 use quorate_net::RecentErrors;
 use tokio::sync::watch;
@@ -30,7 +30,7 @@ pub struct Shortages {
     /// A copy of [`MemoryUse::is_full`], which each write reads.
     is_memory_full: AtomicBool,
     disk_size: watch::Receiver<Option<DiskSize>>,
-    kinds: Mutex<Arc<Kinds>>,
+    kinds: Mutex<Arc<KindSizes>>,
     /// By kind; `None` for early compactions.
     warnings: Mutex<RecentErrors<Option<String>>>,
 }
@@ -79,11 +79,11 @@ impl Shortages {
     }
 
     /// The Kubernetes objects in the store, once that has 80 % of its quota.
-    pub fn kinds(&self) -> Arc<Kinds> {
+    pub fn kinds(&self) -> Arc<KindSizes> {
         self.kinds.lock().clone()
     }
 
-    pub(crate) fn publish_kinds(&self, kinds: Arc<Kinds>) {
+    pub(crate) fn publish_kinds(&self, kinds: Arc<KindSizes>) {
         if let Some((kind, bytes)) = kinds.largest()
             && self.warnings.lock().is_new(Some(kind.clone()), WARNING_INTERVAL, Instant::now())
         {

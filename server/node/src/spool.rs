@@ -50,8 +50,10 @@ pub struct Spool {
     delayed_writes: u64,
     /// The disk's free space before the walk, in bytes.
     initial_free_bytes: u64,
-    /// The longest wait for the receiver, and when it must have received everything.
-    time_limits: Option<(Duration, Option<Instant>)>,
+    /// The longest wait for the receiver.
+    stall_timeout: Option<Duration>,
+    /// When the receiver must have received everything.
+    deadline: Option<Instant>,
 }
 
 /// What to do with a chunk while the receiver is busy.
@@ -66,9 +68,15 @@ enum Action {
 #[derive(Default)]
 struct FileQueue {
     file: Option<File>,
-    /// Offset, length and checksum of each chunk.
-    chunks: VecDeque<(u64, usize, u32)>,
+    chunks: VecDeque<Chunk>,
     bytes: u64,
+}
+
+/// A chunk in the file of a [`FileQueue`].
+struct Chunk {
+    offset: u64,
+    length: usize,
+    checksum: u32,
 }
 
 impl Spool {
@@ -84,13 +92,15 @@ impl Spool {
             purge_delay: Duration::ZERO,
             delayed_writes: reader.base.space.delayed_writes(),
             initial_free_bytes: free_bytes(reader),
-            time_limits: None,
+            stall_timeout: None,
+            deadline: None,
         }
     }
 
     /// Fails if the receiver accepts nothing for `stall`, or is not done at `deadline`.
     pub fn limit_time(&mut self, stall: Duration, deadline: Option<Instant>) {
-        self.time_limits = Some((stall, deadline));
+        self.stall_timeout = Some(stall);
+        self.deadline = deadline;
     }
 
     /// Sends a chunk, or queues it.
@@ -102,7 +112,7 @@ impl Spool {
         loop {
             let began = Instant::now();
             // A walk that is already running ahead does not wait.
-            let wait = POLL_INTERVAL * u32::from(self.queue.chunks.is_empty());
+            let wait = if self.queue.chunks.is_empty() { POLL_INTERVAL } else { Duration::ZERO };
             if self.is_receiver_ready(wait, progress)? {
                 // Preserve the order: chunks in the file go before the new one.
                 match self.queue.pop()? {
@@ -161,10 +171,8 @@ impl Spool {
         if self.sender.is_closed() || self.sender.capacity() > 0 {
             return Ok(true);
         }
-        let is_late = |(stall, deadline): (_, Option<_>)| {
-            progress.elapsed() > stall || deadline.is_some_and(|deadline| Instant::now() > deadline)
-        };
-        if self.time_limits.is_some_and(is_late) {
+        let is_stalled = self.stall_timeout.is_some_and(|stall| progress.elapsed() > stall);
+        if is_stalled || self.deadline.is_some_and(|deadline| Instant::now() > deadline) {
             return Err(io::Error::other("the receiver took too long"));
         }
         // This is the only sender, so the capacity remains after the permit is dropped.
@@ -224,17 +232,16 @@ impl FileQueue {
         };
         file.write_all_at(chunk, self.bytes)?;
         let checksum = crc_fast::crc32_iscsi(chunk);
-        self.chunks.push_back((self.bytes, chunk.len(), checksum));
+        self.chunks.push_back(Chunk { offset: self.bytes, length: chunk.len(), checksum });
         self.bytes += chunk.len() as u64;
         Ok(())
     }
 
     fn pop(&mut self) -> io::Result<Option<Bytes>> {
-        let Some((file, (offset, length, checksum))) =
-            self.file.as_ref().zip(self.chunks.pop_front())
-        else {
+        let Some(Chunk { offset, length, checksum }) = self.chunks.pop_front() else {
             return Ok(None);
         };
+        let file = self.file.as_ref().expect("`push` has created the file");
         let mut chunk = vec![0; length];
         file.read_exact_at(&mut chunk, offset)?;
         if crc_fast::crc32_iscsi(&chunk) != checksum {

@@ -75,12 +75,13 @@ impl Tracer {
     /// Starts the span of an HTTP request, in the trace that its headers name. Returns `None` if it
     /// is not sampled.
     ///
-    /// `route` is the part of `path` that selects what answers.
+    /// `route` is the part of `path` that selects the handler.
     pub fn http<'a>(
         &self,
         method: &str,
         route: &'static str,
-        (scheme, path): (&'static str, &str),
+        scheme: &'static str,
+        path: &str,
         header: impl Fn(&str) -> Option<&'a [u8]>,
     ) -> Option<RequestSpan> {
         self.request(format!("{method} {route}"), header, || {

@@ -1,4 +1,4 @@
-//! Proposals that wait for an answer.
+//! Proposals that wait for their outcome.
 //!
 //! Proposals are numbered consecutively, so a counter minus the first one is an index into the
 //! queue.
@@ -36,7 +36,7 @@ impl Responder {
     }
 
     fn send(self, result: ProposalResult) {
-        // The task that asked may have ended.
+        // The requesting task may have ended.
         let _ = self.sender.send(result);
     }
 }
@@ -116,6 +116,8 @@ impl Waiters {
             responder.send(result);
         }
         self.forget_completed();
+        debug_assert_eq!(self.slots.is_empty(), self.open == 0, "the first slot is open");
+        debug_assert!(self.open > 0 || self.bytes == 0, "only open proposals count as bytes");
     }
 
     /// Whether a proposal is unanswered, and its client still waits.

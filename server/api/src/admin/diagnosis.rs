@@ -22,29 +22,31 @@ pub(super) async fn respond(node: &Node, method: &Method) -> Response<Body> {
     ids.retain(|id| *id != node.member_id());
     let peers = ids.into_iter().map(|id| {
         let is_reachable = node.peers().links().is_up(id);
-        let failure = inspector.dial_failure(id).filter(|_| !is_reachable);
+        let failure = if is_reachable { None } else { inspector.dial_failure(id) };
         Member { id, is_reachable, failure, ..Member::default() }
     });
     let id = node.member_id();
     let status = Some(inspector.local_status().await);
     let local = Member { id, is_learner, is_reachable: true, status, ..Member::default() };
     let mut members: Vec<_> = peers.chain([local]).collect();
-    members.iter_mut().for_each(|member| member.is_leader = leader == Some(member.id));
+    for member in &mut members {
+        member.is_leader = leader == Some(member.id);
+    }
 
     let advice = diagnosis::quorum_advice(&members);
     let mut text = String::new();
     let voters = || members.iter().filter(|member| !member.is_learner);
     let count = voters().count();
     let up = voters().filter(|voter| voter.is_reachable).count();
-    if advice.is_some() && up <= count / 2 {
-        text += &format!("no quorum: this member reaches {up} of {count} voters\n");
-    }
-    for Member { id, failure, .. } in members.iter().filter(|_| advice.is_some()) {
-        text.extend(
-            failure
-                .iter()
-                .map(|failure| format!("member {id:x} is not responding: {}\n", failure.cause)),
-        );
+    if advice.is_some() {
+        if up <= count / 2 {
+            text += &format!("no quorum: this member reaches {up} of {count} voters\n");
+        }
+        for Member { id, failure, .. } in &members {
+            if let Some(failure) = failure {
+                text += &format!("member {id:x} is not responding: {}\n", failure.cause);
+            }
+        }
     }
     for problem in diagnosis::problems(&members) {
         text += &format!("{}: {}\n{}\n", problem.name, problem.cause, problem.action);

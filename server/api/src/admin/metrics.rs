@@ -135,7 +135,8 @@ fn backup(out: &mut Text, node: &Node) {
     let newer = status.newer_write.unwrap_or_default();
     out.gauge("quorate_backup_newer_revision", newer.revision);
     out.gauge("quorate_backup_newer_timestamp_seconds", newer.written_at as f64 / 1e3);
-    let [complete_s, copied_s] = [status.complete_at, status.copied_at].map(|ms| ms as f64 / 1e3);
+    let complete_s = status.complete_at as f64 / 1e3;
+    let copied_s = status.copied_at as f64 / 1e3;
     out.gauge("quorate_backup_timestamp_seconds", complete_s);
     out.gauge("quorate_backup_full_copy_timestamp_seconds", copied_s);
 }
@@ -206,7 +207,7 @@ fn requests(out: &mut Text, node: &Node) {
     out.gauge("etcd_server_proposals_committed_total", status.committed);
     out.gauge("etcd_server_proposals_applied_total", status.applied);
     let waiting = node.proposer().waiting();
-    out.gauge("etcd_server_proposals_pending", waiting.requests as u64 + waiting.writes_in_line);
+    out.gauge("etcd_server_proposals_pending", waiting.requests as u64 + waiting.throttled_writes);
     let refused = metrics.requests_refused.get() + metrics.network.requests_refused.get();
     let reads_failed = metrics.reads_failed.get();
     out.counter("etcd_server_proposals_failed_total", metrics.proposals_failed.get());
@@ -324,7 +325,7 @@ fn limits(out: &mut Text, node: &Node) {
     out.gauge("quorate_waiting_requests_bound", waiting.max_requests);
     out.gauge("quorate_waiting_bytes", waiting.bytes);
     out.gauge("quorate_waiting_bytes_bound", waiting.max_bytes);
-    out.gauge("quorate_delayed_write_bytes", waiting.bytes_in_line);
+    out.gauge("quorate_delayed_write_bytes", waiting.throttled_bytes);
     out.gauge("quorate_request_bytes_bound", config.max_request_bytes);
     out.gauge("quorate_txn_operations_bound", config.max_txn_ops);
     out.gauge("quorate_connection_streams_bound", config.max_concurrent_streams);

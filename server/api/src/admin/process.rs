@@ -7,7 +7,9 @@ use quorate_net::limits::max_open_files;
 
 pub(super) fn render(out: &mut Text) {
     let usage = quorate_os::usage();
-    if let (Some(open), Some(limit)) = (usage.open_files, max_open_files()) {
+    if let Some(open) = usage.open_files
+        && let Some(limit) = max_open_files()
+    {
         out.gauge("process_open_fds", open);
         out.gauge("process_max_fds", limit);
         out.gauge("os_fd_used", open);

@@ -51,6 +51,7 @@ impl Limiter {
             if *lines < MAX_LINES_PER_KEY {
                 *lines += 1;
                 self.total_lines += 1;
+                assert!(self.lines.len() <= MAX_LINES, "AUDIT-2: the limiter tracks too many keys");
                 return Decision::Log;
             }
         }

@@ -56,13 +56,15 @@ fn number(raw: &str) -> Option<i128> {
 fn integer(raw: &str) -> Option<i128> {
     let number: Number = serde_json::from_str(raw).ok()?;
     // serde_json skips surrounding whitespace, but a string such as `" 1"` is not a number.
-    let is_bare = !raw.contains(char::is_whitespace);
+    if raw.contains(char::is_whitespace) {
+        return None;
+    }
     let exact = || {
         let number = number.as_f64()?;
         let is_integer = number.fract() == 0.0 && number.abs() <= MAX_EXACT;
         is_integer.then_some(number as i128)
     };
-    number.as_i128().or_else(exact).filter(|_| is_bare)
+    number.as_i128().or_else(exact)
 }
 
 #[cfg(test)]

@@ -42,8 +42,10 @@ impl Gateway {
             }
         }
         let mut response = websocket::accept(call);
-        let protocol = (SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("Bearer"));
-        response.headers_mut().extend(has_bearer.then_some(protocol));
+        if has_bearer {
+            let protocol = HeaderValue::from_static("Bearer");
+            response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, protocol);
+        }
         response
     }
 }
@@ -51,8 +53,8 @@ impl Gateway {
 /// The token in the cookie. Browsers send it for any page, so `--cors` must name the page's origin.
 fn cookie<'a>(headers: &'a HeaderMap, cors: &AllowList) -> Option<&'a str> {
     let is_named = |origin| *cors != AllowList::All && cors.allows(origin);
-    let token = list(headers, COOKIE.as_str(), ';').find_map(|item| item.strip_prefix("token="));
-    token.filter(|_| list(headers, ORIGIN.as_str(), ',').all(is_named))
+    let token = list(headers, COOKIE.as_str(), ';').find_map(|item| item.strip_prefix("token="))?;
+    list(headers, ORIGIN.as_str(), ',').all(is_named).then_some(token)
 }
 
 /// The items in all headers of a name. A value that is not text counts as one empty item.

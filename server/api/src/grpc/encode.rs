@@ -32,7 +32,7 @@ pub(super) fn deleted(
 /// Encodes a txn response. The responses of its operations have headers with only a revision; those
 /// of nested txns have empty headers.
 pub(super) fn txn(header: pb::ResponseHeader, reply: TxnReply) -> pb::TxnResponse {
-    let responses = reply.responses.into_iter().map(response_op);
+    let responses = reply.responses.into_iter().map(|(at, reply)| response_op(at, reply));
     pb::TxnResponse {
         header: Some(header),
         succeeded: reply.succeeded,
@@ -40,7 +40,7 @@ pub(super) fn txn(header: pb::ResponseHeader, reply: TxnReply) -> pb::TxnRespons
     }
 }
 
-fn response_op((at, reply): (Revision, Reply)) -> pb::ResponseOp {
+fn response_op(at: Revision, reply: Reply) -> pb::ResponseOp {
     use pb::response_op::Response;
     let header = self::at(pb::ResponseHeader::default(), at);
     let response = match reply {

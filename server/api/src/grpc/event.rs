@@ -137,7 +137,9 @@ fn encode(
     } else {
         rows::put_row(&mut to, &row, false, values)?;
     }
-    if let (Some(prev), Some(len)) = (&prev, prev_len) {
+    if let Some(prev) = &prev
+        && let Some(len) = prev_len
+    {
         put_len(&mut to, PREV_KV, len);
         rows::put_row(&mut to, prev, false, values)?;
     }

@@ -79,7 +79,8 @@ async fn digest(reader: &Arc<Reader>, revision: i64) -> Result<(KeysDigest, Keys
         while scan.step(|store, _| {
             Ok(store.retained_versions(
                 &mut after,
-                (oldest, revision),
+                oldest,
+                revision,
                 STEP,
                 &mut |key, version, is_newest| {
                     versions.add(oldest, key, version, is_newest);

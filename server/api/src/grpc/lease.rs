@@ -106,7 +106,7 @@ impl Api {
         // Checked last: otherwise a key attached in the meantime would be revealed.
         let permit = || {
             self.permit(requester, |store, rights| {
-                let lease = store.leases().get(&id).filter(|_| keys);
+                let lease = if keys { store.leases().get(&id) } else { None };
                 lease.is_none_or(|lease| rights.may_read_lease(lease))
             })
         };
@@ -119,9 +119,10 @@ impl Api {
             ..Default::default()
         };
         if let Some(LeaseRemaining { left_ms, ttl_s }) = left {
-            (response.ttl, response.granted_ttl) = (encode::count(left_ms / 1_000), ttl_s);
+            response.ttl = encode::count(left_ms / 1_000);
+            response.granted_ttl = ttl_s;
             let attached = |store: &Store| {
-                let lease = store.leases().get(&id).filter(|_| keys);
+                let lease = if keys { store.leases().get(&id) } else { None };
                 // SLICE-1: a paused command may have detached some of them.
                 let is_complete = lease.is_none() || !store.is_paused();
                 let keys = lease.into_iter().flat_map(|lease| &lease.keys);
@@ -140,7 +141,8 @@ impl Api {
                 // The commands after the paused one may have attached keys.
                 permit().await?;
             };
-            (response.header, response.keys) = (Some(self.header(revision)), keys);
+            response.header = Some(self.header(revision));
+            response.keys = keys;
         }
         Ok(response)
     }

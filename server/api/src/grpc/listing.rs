@@ -79,7 +79,7 @@ impl Listing {
                     call.end(Code::Ok);
                     (Ok(Frame::trailers(unary::success())), None)
                 }
-                // LISTING-2.
+                // The status makes the client discard the padded message (LISTING-2).
                 Err(error) => {
                     let status = status::read(error);
                     call.end(status.code());
@@ -121,6 +121,10 @@ impl Listing {
             self.frame.put_tail(&mut piece);
         }
         self.unwritten -= piece.len();
+        debug_assert!(
+            !self.pages.is_done() || self.unwritten == 0,
+            "LISTING-2: the message is shorter than its announced length"
+        );
         piece.freeze()
     }
 }

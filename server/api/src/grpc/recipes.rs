@@ -47,11 +47,11 @@ use quorate_stream::Inbox;
 /// TTL in seconds of a lease created for a call that has none. It is not renewed after the call has
 /// ended.
 const LEASE_S: i64 = 60;
-const RENEW_EVERY: Duration = Duration::from_secs(20);
+const RENEW_INTERVAL: Duration = Duration::from_secs(20);
 /// How often the rights of a waiting call are checked.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What the caller holds, with the response's header; `None` if it lost its place in the queue.
+/// What the caller holds, with the response's header; `None` if it lost its position in the queue.
 type Outcome = Result<Option<(ResponseHeader, LockGrant)>, Status>;
 
 /// The handlers of locks and elections. Some of their work outlives the call.
@@ -76,7 +76,7 @@ impl RecipeApi {
             LockMethod::Lock => {
                 let LockRequest { name, lease } = decode(message)?;
                 let contender = |lease| Contender::lock(&name, lease);
-                let (_, grant) = self.hold(caller, lease, contender).await?;
+                let (_, grant) = self.acquire(caller, lease, contender).await?;
                 let (header, grant) =
                     grant.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
                 framed(&LockResponse {
@@ -104,14 +104,14 @@ impl RecipeApi {
             ElectionMethod::Campaign => {
                 let CampaignRequest { name, lease, value } = decode(message)?;
                 let contender = |lease| Contender::campaign(&name, lease, value);
-                let (lease, grant) = self.hold(caller, lease, contender).await?;
+                let (lease, grant) = self.acquire(caller, lease, contender).await?;
                 let (header, grant) = grant.ok_or_else(not_leader)?;
                 let leader = LeaderKey { name, key: grant.key, rev: grant.revision, lease };
                 framed(&CampaignResponse { header: Some(header), leader: Some(leader) })
             }
             ElectionMethod::Proclaim => {
                 let ProclaimRequest { leader, value } = decode(message)?;
-                let (grant, lease) = leads(leader)?;
+                let (grant, lease) = claimed_leadership(leader)?;
                 let lease = self.lease_or_new(caller, lease).await?;
                 let (header, response) =
                     self.run_step(caller, &grant.proclaim(value, lease)).await?;
@@ -122,7 +122,7 @@ impl RecipeApi {
             }
             ElectionMethod::Resign => {
                 let ResignRequest { leader } = decode(message)?;
-                let (grant, _) = leads(leader)?;
+                let (grant, _) = claimed_leadership(leader)?;
                 // The comparison's result is ignored: resigning succeeds even if leadership is
                 // already lost.
                 let (header, _) = self.run_step(caller, &grant.release()).await?;
@@ -191,9 +191,9 @@ impl RecipeApi {
         Ok(granted.map_err(without_code)?.id)
     }
 
-    /// Waits until a contender holds what it wants. Returns its lease, which is new if `lease` is
-    /// zero. Only this call knows and renews a new lease.
-    async fn hold(
+    /// Waits until a contender holds the lock or the leadership. Returns its lease, which is new if
+    /// `lease` is zero. Only this call knows and renews a new lease.
+    async fn acquire(
         &self,
         caller: &Caller,
         lease: i64,
@@ -202,18 +202,18 @@ impl RecipeApi {
         let is_new = lease == 0;
         let caller = self.identified(caller).await?;
         let lease = self.lease_or_new(&caller, lease).await?;
-        let new = is_new.then_some(lease);
+        let new_lease = is_new.then_some(lease);
         let mut contender = contender(lease);
         let (mut sender, receiver) = oneshot::channel();
         let recipes = self.clone();
         // A disconnect drops this future. The task survives that, and can remove the key.
         spawn_for_client(async move {
             let renewing = async {
-                let Some(lease) = new else {
+                let Some(lease) = new_lease else {
                     return pending::<Infallible>().await;
                 };
                 loop {
-                    sleep(RENEW_EVERY).await;
+                    sleep(RENEW_INTERVAL).await;
                     // If this fails, the next renewal may succeed.
                     let _ = recipes.api.node.leases().renew(&[lease]).await;
                 }
@@ -228,7 +228,7 @@ impl RecipeApi {
             // client's lease, the lock stays held until that lease ends.
             let is_abandoned = !is_granted || is_new && !is_delivered;
             if is_abandoned {
-                recipes.clean_up(caller, &contender, new).await;
+                recipes.clean_up(caller, &contender, new_lease).await;
             }
         });
         let stopped = |_| Err(without_code(status::unavailable(Unavailable::Stopped)));
@@ -247,7 +247,7 @@ impl RecipeApi {
                 let _ = self.api.revoke(&requester, LeaseRevokeRequest { id }).await;
             }
         } else if let Some(txn) = contender.withdraw() {
-            // If leaving the queue fails, the place is released when its lease expires.
+            // If leaving the queue fails, the key is deleted when its lease expires.
             let _ = self.run_step(&caller, &txn).await;
         }
     }
@@ -412,7 +412,7 @@ fn point(key: &Bytes) -> KeyRange {
 }
 
 /// Returns the leadership that a client claims, and its lease.
-fn leads(leader: Option<LeaderKey>) -> Result<(LockGrant, i64), Status> {
+fn claimed_leadership(leader: Option<LeaderKey>) -> Result<(LockGrant, i64), Status> {
     let leader = leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))?;
     let LeaderKey { key, rev, lease, .. } = leader;
     let grant = LockGrant { key, revision: rev };

@@ -30,7 +30,7 @@ use quorate_node::{Node, SnapshotSource, Spool, Unavailable};
 /// it does in etcd.
 const BLOB_BYTES: usize = 64 << 10;
 /// Number of blobs buffered for the client.
-const WAITING: usize = 4;
+const BUFFERED_BLOBS: usize = 4;
 /// The approximate memory of a snapshot, and that for each version of a key, in bytes.
 const BUFFER_BYTES: u64 = 1 << 20;
 const VERSION_BYTES: u64 = 32;
@@ -54,17 +54,17 @@ pub(super) fn stream(
         entry.finish(Outcome::Refused(status.message()));
         return Err(status);
     };
-    let (sender, mut blobs) = mpsc::channel(WAITING);
+    let (sender, mut blobs) = mpsc::channel(BUFFERED_BLOBS);
     let (end, ended) = oneshot::channel();
     let node = api.node.clone();
     let file_bytes = Arc::new(OnceLock::<u64>::new());
     let size = file_bytes.clone();
-    // Read before the hold begins, so that `make` notices any replacement of the state.
+    // Read before the hold begins, so that `write_file` notices any replacement of the state.
     let state = node.state().state_number();
     let mut charge = MemoryCharge::current();
     api.node.reader().clone().hold(move |header, mut source| {
         charge.set(BUFFER_BYTES + VERSION_BYTES * source.with_store(Store::version_count) as u64);
-        let result = make(&node, state, (header, source), sender, &size, &mut entry);
+        let result = write_file(&node, state, header, source, sender, &size, &mut entry);
         entry.finish(match &result {
             Ok(()) => Outcome::Done,
             // The client may have received a part of the keys.
@@ -101,10 +101,11 @@ pub(super) fn stream(
 
 /// Sets `size` to that of the file, and sends its blobs. `state` is the number that the member's
 /// state had before it was held.
-fn make(
+fn write_file(
     node: &Node,
     state: u64,
-    (header, source): (SnapshotHeader, SnapshotSource<'_>),
+    header: SnapshotHeader,
+    source: SnapshotSource<'_>,
     sender: mpsc::Sender<Bytes>,
     size: &OnceLock<u64>,
     entry: &mut AuditEntry,
@@ -121,7 +122,7 @@ fn make(
     let allowed = MIN_TIME_LIMIT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND);
     let mut spool = Spool::new(node.reader(), sender);
     spool.limit_time(STALL_LIMIT, Some(began + allowed));
-    let written = writer.write(Hashing::new(Blobs { spool, gathered: BytesMut::new() }));
+    let written = writer.write(Hashing::new(Blobs { spool, buffer: BytesMut::new() }));
     // Purging resumes.
     drop(writer);
     // The file may be a mix of two states.
@@ -131,10 +132,10 @@ fn make(
         ));
     }
     // Send the hash only after that check, so that a mixed file never verifies.
-    match written
+    let sent = written
         .map(Hashing::finish)
-        .and_then(|(blobs, hash)| Ok(blobs.spool.finish(hash.into())?))
-    {
+        .and_then(|(blobs, hash)| Ok(blobs.spool.finish(hash.into())?));
+    match sent {
         Ok(()) => {
             let took = began.elapsed();
             node.metrics().snapshots.record(took);
@@ -151,16 +152,16 @@ fn make(
 /// Splits a file into blobs.
 struct Blobs {
     spool: Spool,
-    gathered: BytesMut,
+    buffer: BytesMut,
 }
 
 impl Write for Blobs {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         // A buffer of the exact size is never moved.
-        let room = BLOB_BYTES - self.gathered.len();
-        self.gathered.reserve(room);
+        let room = BLOB_BYTES - self.buffer.len();
+        self.buffer.reserve(room);
         let taken = &bytes[..bytes.len().min(room)];
-        self.gathered.extend_from_slice(taken);
+        self.buffer.extend_from_slice(taken);
         if taken.len() == room {
             self.flush()?;
         }
@@ -168,10 +169,10 @@ impl Write for Blobs {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        if self.gathered.is_empty() {
+        if self.buffer.is_empty() {
             return Ok(());
         }
-        let blob = std::mem::take(&mut self.gathered);
+        let blob = std::mem::take(&mut self.buffer);
         self.spool.send(blob.freeze())
     }
 }

@@ -193,7 +193,7 @@ impl AuthApi<'_> {
                 ..Permission::default()
             }]
         } else {
-            role.iter().map(convert::permission).collect()
+            role.iter().map(|(range, access)| convert::permission(range, access)).collect()
         };
         Ok(framed(&AuthRoleGetResponse { header, perm }))
     }

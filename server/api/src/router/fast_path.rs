@@ -127,8 +127,10 @@ impl<'a> Head<'a> {
         }
         let (escaped, query) = target.split_once('?').unwrap_or((target, ""));
         let path = path::unescape(escaped.as_bytes(), false).ok()?;
-        let is_v2 = Route::of(config, &method, &path) == Route::V2;
-        let key = below(&path, b"/v2/keys").filter(|_| is_v2)?;
+        if Route::of(config, &method, &path) != Route::V2 {
+            return None;
+        }
+        let key = below(&path, b"/v2/keys")?;
         let mut host = None;
         let mut kind = None;
         let mut body_bytes = None;
@@ -180,8 +182,10 @@ impl<'a> Head<'a> {
 /// Returns the length of a body, if it is valid and not too long.
 fn length(digits: &[u8]) -> Option<usize> {
     // `parse` alone would accept a leading `+`.
-    let is_number = !digits.is_empty() && digits.iter().all(u8::is_ascii_digit);
-    let length = std::str::from_utf8(digits).ok().filter(|_| is_number)?;
+    if !digits.iter().all(u8::is_ascii_digit) {
+        return None;
+    }
+    let length = std::str::from_utf8(digits).ok()?;
     length.parse().ok().filter(|length| *length <= MAX_BYTES)
 }
 

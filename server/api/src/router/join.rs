@@ -128,7 +128,10 @@ impl Handler for WaitingRouter {
             }
         }
         // The other side must show the split brain, too.
-        if let Some(ours) = self.server.fork().filter(|_| self.role == Role::Peer && is_upgrade) {
+        if self.role == Role::Peer
+            && is_upgrade
+            && let Some(ours) = self.server.fork()
+        {
             return refuse_other_history(&ours, "this member has stopped: it has another history");
         }
         let (text, is_removed) = match self.role {

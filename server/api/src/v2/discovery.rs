@@ -56,7 +56,7 @@ pub(super) async fn new(node: &Node, request: &mut Request<Body>) -> Response<Bo
         return text_response(StatusCode::FORBIDDEN, text);
     }
     let form = read_form(node, request, MAX_ANONYMOUS_BYTES as u64).await;
-    let form = form.map_err(|wrong| format!("{wrong}\n"));
+    let form = form.map_err(|error| format!("{error}\n"));
     let size = match form.and_then(|form| size(&form)) {
         Ok(size) => size,
         Err(reason) => return text_response(StatusCode::BAD_REQUEST, reason),
@@ -84,9 +84,9 @@ pub(super) async fn new(node: &Node, request: &mut Request<Body>) -> Response<Bo
             form: parameters(BodyKind::Form, form.as_bytes(), b""),
             event_source: None,
         };
-        let made = keys::execute(node, put).await;
-        if made.status != StatusCode::CREATED {
-            return made.into_response(node);
+        let response = keys::execute(node, put).await;
+        if response.status != StatusCode::CREATED {
+            return response.into_response(node);
         }
     }
     let address = address(&node.config().advertise_client_urls, host(request));

@@ -16,7 +16,7 @@ use quorate_store::{Action, Outcome, Refusal, Reply, Requester, Revision, Store,
 use super::access::{self, Client};
 use super::error::{Code, Error, unavailable};
 use super::events::EventSource;
-use super::listing::{self, Listing};
+use super::listing::{self, Listing, ListingOptions};
 use super::params::Params;
 use super::request::read_form;
 use super::response::{Content, KeysResponse, failure, found};
@@ -281,7 +281,7 @@ async fn get(
 ) -> Result<KeysResponse, Error> {
     // The closure runs again if a value must first be loaded from disk, so the metric is recorded
     // outside it.
-    let mut is_there = None;
+    let mut exists = None;
     let attempt = |store: &Store, values: &dyn Values| {
         let current = store.revision();
         let rights = by.may_read(store, params.recursive)?;
@@ -289,20 +289,19 @@ async fn get(
             return Err(unavailable(Unavailable::Incomplete));
         }
         // If `recursive`, everything below the path is readable. Otherwise each child is checked.
-        let sees = (!params.recursive && !rights.is_root()).then(|| rights.clone());
+        let child_rights = (!params.recursive && !rights.is_root()).then(|| rights.clone());
         let at = revision_to_read(store, params.revision)?;
-        let there = View::new(store, at).find(path);
-        is_there = Some(there.is_ok());
-        let there = there.map_err(|refusal| Error::of_store(&refusal, current.get()))?;
+        let found = View::new(store, at).find(path);
+        exists = Some(found.is_ok());
+        let found = found.map_err(|refusal| Error::of_store(&refusal, current.get()))?;
         let mut body = Vec::with_capacity(512);
-        let scope = (at, params.recursive, sees);
-        let last = (!params.sorted).then(|| listing::oldest_last(store, path, at));
-        let last = last.flatten();
+        let last = if params.sorted { None } else { listing::oldest_last(store, path, at) };
+        let options = ListingOptions { at, recursive: params.recursive, child_rights, last };
         let now = node.cluster().cluster_time();
-        let listing = Listing::begin(&mut body, (path, there), scope, now, last, values);
-        let mut listing = listing.map_err(broken)?;
+        let listing = Listing::begin(&mut body, path, found, options, now, values);
+        let mut listing = listing.map_err(internal_error)?;
         // The first piece is written here, while an error can still set the HTTP status.
-        listing.write(&mut body, store, values).map_err(broken)?;
+        listing.write(&mut body, store, values).map_err(internal_error)?;
         Ok((current, listing.into_content(node.reader(), store, body)))
     };
     // A recursive listing can be large, so it takes turns with other long reads.
@@ -311,8 +310,8 @@ async fn get(
     } else {
         node.reader().read(attempt).await
     };
-    if let Some(is_there) = is_there {
-        node.metrics().tree.read(params.recursive, is_there);
+    if let Some(exists) = exists {
+        node.metrics().tree.read(params.recursive, exists);
     }
     let (current, body) = read?;
     Ok(found(node, StatusCode::OK, current, body))
@@ -335,6 +334,6 @@ fn revision_to_read(store: &Store, requested: u64) -> Result<Revision, Error> {
     }
 }
 
-fn broken(reason: impl Display) -> Error {
+fn internal_error(reason: impl Display) -> Error {
     Error::of_request(Code::RaftInternal, format!("quorate: {reason}"))
 }

@@ -42,9 +42,20 @@ pub(super) fn oldest_last(store: &Store, path: &Path, at: Revision) -> Option<Pa
     let is_entry = name.iter().all(u8::is_ascii_digit) && matches!(walk.step(), WalkStep::Close);
     // The revision is hashed, because a client that makes the same number of changes between two
     // listings could otherwise always get the same order.
-    let drawn = BuildHasherDefault::<DefaultHasher>::default().hash_one(at.get());
-    let comes_last = is_entry && drawn % FIRST_IN != 0;
+    let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(at.get());
+    let comes_last = is_entry && hash % FIRST_IN != 0;
     comes_last.then(|| Path::parse(oldest.into()).ok())?
+}
+
+/// What a listing includes.
+pub(super) struct ListingOptions {
+    /// The revision to read.
+    pub(super) at: Revision,
+    pub(super) recursive: bool,
+    /// The rights against which each child is checked; `None` if all children are readable.
+    pub(super) child_rights: Option<Rights>,
+    /// The child that is moved to the end.
+    pub(super) last: Option<Path>,
 }
 
 /// A listing in progress.
@@ -59,17 +70,18 @@ pub(super) struct Listing {
 }
 
 impl Listing {
-    /// Begins the listing of the node that was found at `path` at revision `at`.
+    /// Begins the listing of the node that was found at `path`.
     pub(super) fn begin(
         out: &mut Vec<u8>,
-        (path, found): (&Path, FileOrDir<'_>),
-        (at, recursive, sees): (Revision, bool, Option<Rights>),
+        path: &Path,
+        found: FileOrDir<'_>,
+        options: ListingOptions,
         now: ClusterTime,
-        last: Option<Path>,
         values: &dyn Values,
     ) -> Result<Self, ValueError> {
+        let ListingOptions { at, recursive, child_rights, last } = options;
         out.extend_from_slice(b"{\"action\":\"get\",\"node\":");
-        let mut nodes = Nodes::new(now, sees);
+        let mut nodes = Nodes::new(now, child_rights);
         nodes.open(out, path.as_bytes(), found, values)?;
         let mut lister = Lister::new(path.as_bytes(), at, recursive);
         // The walk skips this child, and `write` appends it at the end.

@@ -156,10 +156,12 @@ async fn change(
 
 fn parse_id(name: &[u8]) -> Result<u64, V2Error> {
     let text = String::from_utf8_lossy(name);
+    let not_found = || V2Error(404, format!("No such member: {text}"));
     // `from_str_radix` alone would accept a leading `+`.
-    let is_hex = text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let id = u64::from_str_radix(&text, 16).ok().filter(|_| is_hex);
-    id.ok_or_else(|| V2Error(404, format!("No such member: {text}")))
+    if !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Err(not_found());
+    }
+    u64::from_str_radix(&text, 16).map_err(|_| not_found())
 }
 
 /// Reads the peer URLs from a request's body.

@@ -198,8 +198,10 @@ fn flag(form: &Form, name: &str) -> Result<Option<bool>, NotABool> {
 
 /// Parses a 64-bit number that consists only of decimal digits.
 pub(super) fn number(text: &[u8]) -> Option<u64> {
-    let digits = text.iter().all(u8::is_ascii_digit);
-    str::from_utf8(text).ok().filter(|_| digits)?.parse().ok()
+    if !text.iter().all(u8::is_ascii_digit) {
+        return None;
+    }
+    str::from_utf8(text).ok()?.parse().ok()
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ pub(super) struct Nodes {
     /// Used to compute the remaining TTLs.
     now: ClusterTime,
     /// Rights that decide which values are shown below the first node; `None` shows all.
-    sees: Option<Rights>,
+    child_rights: Option<Rights>,
     open: Vec<Open>,
 }
 
@@ -28,8 +28,8 @@ struct Open {
 }
 
 impl Nodes {
-    pub(super) fn new(now: ClusterTime, sees: Option<Rights>) -> Self {
-        Self { now, sees, open: Vec::new() }
+    pub(super) fn new(now: ClusterTime, child_rights: Option<Rights>) -> Self {
+        Self { now, child_rights, open: Vec::new() }
     }
 
     /// Begins a node inside the current one.
@@ -50,9 +50,10 @@ impl Nodes {
             FileOrDir::File(version) => {
                 // The requested node has already been checked. A child that the user may not read
                 // is listed without its value.
-                let sees = self.sees.as_ref().filter(|_| !self.open.is_empty());
+                let is_requested_node = self.open.is_empty();
                 let key = || KeyRange::point(path.to_vec().into());
-                let is_readable = sees.is_none_or(|rights| rights.may_read(&key()));
+                let is_readable = is_requested_node
+                    || self.child_rights.as_ref().is_none_or(|rights| rights.may_read(&key()));
                 let value = is_readable.then(|| version.read(path, values)).transpose()?;
                 let timed = self.timed(version.expiry.deadline());
                 fields(out, path, value.as_deref(), false, timed);

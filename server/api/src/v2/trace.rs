@@ -19,7 +19,7 @@ pub(crate) fn begin<'a>(
     let route = TRACED.into_iter().find(|route| path.starts_with(route))?;
     let is_tls = CONNECTION.try_with(|open| open.is_tls()).unwrap_or(false);
     let scheme = if is_tls { "https" } else { "http" };
-    tracer.http(method.as_str(), route, (scheme, path), header)
+    tracer.http(method.as_str(), route, scheme, path, header)
 }
 
 /// Runs a handler within the span of its request, if there is one, and ends the span.

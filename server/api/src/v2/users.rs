@@ -104,8 +104,8 @@ fn get(node: &Node, auth: &Auth, kind: &str, name: &str) -> UsersResult {
         ("users", "") if auth.users().is_empty() => "{\"users\":null}".to_owned(),
         ("users", "") => {
             let users = auth.users().iter().map(|(name, user)| {
-                let there = |role: &&str| *role == ROOT || auth.roles().contains_key(*role);
-                user_with(auth, name, roles_of(name, user).filter(there))
+                let exists = |role: &&str| *role == ROOT || auth.roles().contains_key(*role);
+                user_with(auth, name, roles_of(name, user).filter(exists))
             });
             format!("{{\"users\":{}}}", list(users))
         }

@@ -221,11 +221,11 @@ async fn check_root(
         IdentifyError::Token => RootError::Login,
         IdentifyError::Unavailable(reason) => RootError::Unavailable(reason),
     })?;
-    let judged = node.reader().permits(|store| {
+    let permitted = node.reader().permits(|store| {
         let is_root = store.auth().rights(&requester)?.is_root();
         is_root.then_some(()).ok_or(Refusal::Denied)
     });
-    let permitted = judged.await.map_err(RootError::Unavailable)?;
+    let permitted = permitted.await.map_err(RootError::Unavailable)?;
     permitted.map_err(|_| RootError::Denied)?;
     Ok(requester)
 }

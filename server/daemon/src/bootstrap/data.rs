@@ -46,11 +46,12 @@ fn check_only_member(
     let Some(named) = compared_setting(config, cluster_id) else {
         return Ok(None);
     };
-    let mut members = state.members().values();
     // A cluster that shrank to one member may legitimately still have its original flags.
     let removed = state.membership().removed();
-    let (Some(local_member), None, true) = (members.next(), members.next(), removed.is_empty())
-    else {
+    if !removed.is_empty() || state.members().len() > 1 {
+        return Ok(None);
+    }
+    let Some(local_member) = state.members().values().next() else {
         return Ok(None);
     };
     let directory = flag_value(&config.member.data_dir);

@@ -200,11 +200,13 @@ pub(super) fn joining_plan(
 fn split_unnamed(listed: &[MemberInfo], cluster: &[MemberInfo]) -> Vec<MemberInfo> {
     let mut entries = Vec::new();
     for mut entry in listed.iter().cloned() {
-        for member in cluster.iter().filter(|_| entry.name.is_empty()) {
-            let urls = &member.peer_urls;
-            if urls.iter().all(|url| entry.peer_urls.contains(url)) {
-                entry.peer_urls.retain(|url| !urls.contains(url));
-                entries.push(member.clone());
+        if entry.name.is_empty() {
+            for member in cluster {
+                let urls = &member.peer_urls;
+                if urls.iter().all(|url| entry.peer_urls.contains(url)) {
+                    entry.peer_urls.retain(|url| !urls.contains(url));
+                    entries.push(member.clone());
+                }
             }
         }
         if !entry.peer_urls.is_empty() {

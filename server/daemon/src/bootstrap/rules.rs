@@ -37,7 +37,8 @@ pub(super) fn new_cluster(name: &str, members: &PeerUrls, token: &str) -> Result
     planned.sort_by_key(|member| member.id);
     // IDs are truncated hashes, so distinct URLs do not rule out a collision.
     if let Some(pair) = planned.windows(2).find(|pair| pair[0].id == pair[1].id) {
-        let [one, other] = [&pair[0].name, &pair[1].name];
+        let one = &pair[0].name;
+        let other = &pair[1].name;
         return settings(format!(
             "member exists with identical ID {:x}: {one} and {other}; change a URL or the token",
             pair[0].id

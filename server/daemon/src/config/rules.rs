@@ -237,8 +237,8 @@ fn audit(settings: &mut Settings) -> Result<Option<AuditConfig>, SettingError> {
 
 /// The heartbeat interval and the election timeout.
 fn timing(settings: &Settings) -> Result<(Duration, Duration), SettingError> {
-    let [heartbeat, election] =
-        ["heartbeat-interval", "election-timeout"].map(|flag| settings.get::<u64>(flag));
+    let heartbeat = settings.get::<u64>("heartbeat-interval");
+    let election = settings.get::<u64>("election-timeout");
     for (flag, ms) in [("heartbeat-interval", heartbeat), ("election-timeout", election)] {
         if ms == 0 {
             return invalid(format!("--{flag} must be >0 (set to {ms}ms)"));
@@ -334,8 +334,8 @@ fn auto_compaction(settings: &mut Settings) -> Result<AutoCompaction, SettingErr
     let bad = |reason: String| {
         SettingError::Invalid(format!("error parsing CompactionRetention: {reason}"))
     };
-    let [mode, text] = ["auto-compaction-mode", "auto-compaction-retention"]
-        .map(|flag| settings.text(flag).to_owned());
+    let mode = settings.text("auto-compaction-mode").to_owned();
+    let text = settings.text("auto-compaction-retention").to_owned();
     let text = text.as_str();
     match (mode.as_str(), text) {
         // On by default, because v2 clients do not compact.

@@ -81,7 +81,7 @@ pub(super) fn check(config: &mut Config, settings: &mut Settings) -> Result<(), 
         // The join secret replaces the certificates of peers.
         let has_secret = kind == "peer" && config.join.is_some();
         for listen in urls.iter().filter(|listen| !(has_secret && listen.url.scheme.is_secure())) {
-            check_url(settings, (prefix, kind), &listen.url, transport)?;
+            check_url(settings, prefix, kind, &listen.url, transport)?;
         }
     }
     for (kind, transport) in [("client", &config.tls.clients), ("peer", &config.tls.peers)] {
@@ -106,8 +106,8 @@ fn check_transport(prefix: &str, transport: &Transport) -> Result<(), SettingErr
         [("", cert_file, key_file), ("client-", client_cert_file, client_key_file)]
     {
         if cert.is_some() != key.is_some() {
-            let [key, cert] =
-                [key, cert].map(|file| file.as_deref().unwrap_or(Path::new("")).display());
+            let key = key.as_deref().unwrap_or(Path::new("")).display();
+            let cert = cert.as_deref().unwrap_or(Path::new("")).display();
             return invalid(format!(
                 "--{prefix}{name}key-file and --{prefix}{name}cert-file must both be present\
                  [key: {key}, cert: {cert}]"
@@ -169,7 +169,8 @@ fn check_suites(config: &mut Config, settings: &mut Settings) -> Result<(), Sett
 
 fn check_url(
     settings: &mut Settings,
-    (prefix, kind): (&str, &str),
+    prefix: &str,
+    kind: &str,
     url: &Url,
     transport: &Transport,
 ) -> Result<(), SettingError> {

@@ -204,7 +204,7 @@ impl Settings {
         for (written, value) in variables {
             let name = written.trim_start_matches("ETCD_").to_lowercase().replace('_', "-");
             // The round trip rejects spellings such as ETCD_name, which etcd does not read either.
-            let flag = table::find(&name).filter(|_| variable(&name) == *written);
+            let flag = if variable(&name) == *written { table::find(&name) } else { None };
             let Some(flag) = flag else {
                 // Do not log the value, which may be a password for another program.
                 let meant = table::suggestion(&name, variable);

@@ -35,6 +35,10 @@ pub(super) fn integer<T: TryFrom<i128>>(text: &str) -> Result<T, SettingError> {
         Some(digits) => (-1, digits),
         None => (1, text.strip_prefix('+').unwrap_or(&text)),
     };
+    // Rust's parsers accept a sign too, which would let `--1` and `-+1` through.
+    if !digits.starts_with(|c: char| c.is_ascii_digit()) {
+        return invalid(PARSE_ERROR);
+    }
     let (radix, unsigned) = match digits.to_ascii_lowercase().as_bytes() {
         [b'0', b'x', ..] => (16, &digits[2..]),
         [b'0', b'o', ..] => (8, &digits[2..]),
@@ -48,8 +52,7 @@ pub(super) fn integer<T: TryFrom<i128>>(text: &str) -> Result<T, SettingError> {
         // float is integral.
         Err(_) => digits.parse::<f64>().ok().and_then(|float| float.to_string().parse().ok()),
     };
-    // Rust's parsers accept a sign too, which would let `--1` and `-+1` through.
-    let magnitude = magnitude.filter(|_| digits.starts_with(|c: char| c.is_ascii_digit()));
+
     let number = magnitude.and_then(|magnitude| T::try_from(sign * magnitude).ok());
     number.map_or_else(|| invalid(PARSE_ERROR), Ok)
 }

@@ -268,8 +268,8 @@ async fn create(
 ) -> Result<MemberDir, JoinError> {
     let names = plan.members.iter().map(|member| &member.name[..]).collect::<Vec<_>>().join(",");
     // A running cluster, and a backup of this one, are newer than `--restore-from`.
-    let source = config.restore_source.clone();
-    let source = source.filter(|_| !plan.joining && restore.is_none());
+    let has_newer_data = plan.joining || restore.is_some();
+    let source = if has_newer_data { None } else { config.restore_source.clone() };
     let action = match (plan.joining, restore) {
         (true, _) => "joining a cluster",
         (false, None) if source.is_some() => "forming a cluster from --restore-from",

@@ -129,8 +129,13 @@ pub(super) fn recover(contents: Contents) -> Vec<SwapStep> {
     };
     if contents.is_exchanged {
         // With another log in place, the database belongs to that one.
-        steps.extend((!has_log).then_some(SwapStep::MoveDatabase));
+        if !has_log {
+            steps.push(SwapStep::MoveDatabase);
+        }
         steps.push(SwapStep::KeepOriginal);
+    }
+    if contents.is_ours() {
+        assert!(!steps.contains(&SwapStep::DiscardImport), "SWAP-3: the current data is deleted");
     }
     steps
 }

@@ -168,7 +168,8 @@ impl LockedDir {
         let written = new_member.write(|journal| {
             let import = Import::read(&database, Some(etcd_dir), journal, false)?;
             let imported = import.write(vec![member], Options::default())?;
-            (keys, leases) = (imported.keys, imported.leases);
+            keys = imported.keys;
+            leases = imported.leases;
             Ok(imported.notes)
         });
         let NewCluster { revision, notes, .. } = written.map_err(Cause::Import)?;

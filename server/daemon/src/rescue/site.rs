@@ -131,8 +131,12 @@ impl Site for ServerSite {
     fn probe(&mut self, urls: &[String]) -> Vec<Result<(), String>> {
         let LocalServer { config, runtime, tls, restarts, .. } = &*self.server;
         // A command may not know the URLs of its server, and does not listen there.
-        let local_urls = config.member.advertise_peer_urls.iter().filter(|_| restarts.is_some());
-        let local_urls: Vec<_> = local_urls.map(Url::to_string).collect();
+        let is_server = restarts.is_some();
+        let local_urls: Vec<_> = if is_server {
+            config.member.advertise_peer_urls.iter().map(Url::to_string).collect()
+        } else {
+            Vec::new()
+        };
         let spawn = |url: &String| {
             (!local_urls.contains(url)).then(|| runtime.spawn(probe(tls.clone(), url.clone())))
         };

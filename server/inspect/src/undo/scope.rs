@@ -135,7 +135,8 @@ impl Scope {
             let mut last = None;
             let visited = store.visit(&rest, self.pinned.revision());
             for (key, before) in visited.take_while(|(key, _)| pace.admit(key)) {
-                let written = |version: Option<&KeyVersion>| version.map(|one| one.revision);
+                let written =
+                    |version: Option<&KeyVersion>| version.map(|version| version.revision);
                 if written(before) != written(store.version_at(key, self.now)) {
                     keys.push(key.clone());
                 }
@@ -198,9 +199,10 @@ impl Scope {
                 None => Ok(put(key, before, values)?),
             },
         };
-        // UNDO-4. A deletion has no lease, so look at the version before it.
+        // A deletion has no lease, so look at the version before it (UNDO-4).
         let last_live = store.versions(key, self.now.next()).find(|version| version.count > 0);
-        let is_leased = before.into_iter().chain(last_live).any(|one| one.expiry.ends().is_some());
+        let is_leased =
+            before.into_iter().chain(last_live).any(|version| version.expiry.ends().is_some());
         let op = op.and_then(|op| {
             if is_leased && !self.with_leased_keys { Err(LEASED.to_owned()) } else { Ok(op) }
         });

@@ -18,7 +18,8 @@ use crate::throttle::RequestThrottle;
 use crate::unlocked::{Unlocked, spawn_thread};
 
 /// Maximum number of versions and bytes that are read under one lock of the state machine.
-const FRAME_LIMITS: (usize, usize) = (512, 512 << 10);
+const FRAME_VERSIONS: usize = 512;
+const FRAME_BYTES: usize = 512 << 10;
 /// Number of frames that wait in memory for their upload.
 const QUEUED_FRAMES: usize = 4;
 
@@ -26,7 +27,8 @@ const QUEUED_FRAMES: usize = 4;
 pub(super) fn take_full_copy(
     backups: &Arc<Backups>,
     repository: Repository,
-    (job, part_bytes): (&BackupJob, usize),
+    job: &BackupJob,
+    part_bytes: usize,
     runtime: &Handle,
     unlocked: &mut Unlocked,
 ) -> Result<u64, BackupError> {
@@ -49,7 +51,7 @@ pub(super) fn take_full_copy(
     let timeout = job.timeout();
     let reader = spawn_thread("backup-read", move |unlocked| {
         let _runtime = runtime.enter();
-        read_state(&source, sending, (sender, timeout), unlocked)
+        read_state(&source, sending, sender, timeout, unlocked)
     });
     let reader = reader.map_err(BackupError::member)?;
     let added = std::iter::from_fn(|| frames.blocking_recv()).try_for_each(|frame| {
@@ -74,7 +76,8 @@ pub(super) fn take_full_copy(
 fn read_state(
     backups: &Backups,
     mut sending: Sending,
-    (sender, timeout): (mpsc::Sender<Bytes>, Duration),
+    sender: mpsc::Sender<Bytes>,
+    timeout: Duration,
     unlocked: &mut Unlocked,
 ) -> Result<(), BackupError> {
     let mut spool = Spool::new(&backups.reader, sender);
@@ -89,7 +92,7 @@ fn read_state(
         let read = backups.reader.read_blocking(unlocked, |state_machine, values| {
             // This runs again if a value was not in memory.
             frame.clear();
-            sending.frame(state_machine, values, FRAME_LIMITS, &mut frame)
+            sending.frame(state_machine, values, FRAME_VERSIONS, FRAME_BYTES, &mut frame)
         });
         has_more = read.map_err(BackupError::member)?;
         // Only the leader writes the backup, and a long copy can outlast its term.

@@ -180,8 +180,9 @@ impl BackupDriver {
             take_full_copy(
                 &self.backups,
                 repository.generation(generation),
+                &job,
                 // A part is in memory several times while it is compressed and encrypted.
-                (&job, self.config.object_bytes / 2),
+                self.config.object_bytes / 2,
                 &self.runtime,
                 unlocked,
             )

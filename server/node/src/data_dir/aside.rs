@@ -148,9 +148,9 @@ fn move_files(path: &Path, moving: &Path) -> io::Result<()> {
         let _ = release_zeros(segment);
     }
     for file in &files {
-        match file.file_name().filter(|_| !has_extension(file, "spare")) {
-            Some(name) => fs::rename(file, moving.join(name))?,
-            None => fs::remove_file(file)?,
+        match file.file_name() {
+            Some(name) if !has_extension(file, "spare") => fs::rename(file, moving.join(name))?,
+            _ => fs::remove_file(file)?,
         }
     }
     discard_leftovers(path);
@@ -230,7 +230,9 @@ fn files(path: &Path) -> io::Result<Vec<PathBuf>> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;
         let is_file = entry.file_type().is_ok_and(|kind| kind.is_file());
-        files.extend((is_file && !is_auxiliary(&entry.file_name())).then(|| entry.path()));
+        if is_file && !is_auxiliary(&entry.file_name()) {
+            files.push(entry.path());
+        }
     }
     files.sort();
     Ok(files)

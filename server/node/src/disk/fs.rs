@@ -167,7 +167,10 @@ impl FsDisk {
         };
         match usage {
             Use::Reading => {}
-            Use::Writing => (open.is_dirty, open.hole_bytes) = (true, 0),
+            Use::Writing => {
+                open.is_dirty = true;
+                open.hole_bytes = 0;
+            }
             Use::Syncing => open.is_dirty = false,
         }
         // The caller does its I/O on this clone, so a slow sync does not hold the list's lock.

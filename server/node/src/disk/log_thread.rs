@@ -57,7 +57,8 @@ impl LogThread {
     /// # Panics
     /// If the system cannot start a thread.
     pub fn start(
-        (queue, requests): (LogQueue, Receiver<Message>),
+        queue: LogQueue,
+        requests: Receiver<Message>,
         journal: Journal<FsDisk>,
         segments: Arc<Segments>,
         room: ReserveOptions,
@@ -192,8 +193,9 @@ mod tests {
         on_done: impl Fn(Result<Vec<Persisted>, LogError>) + Send + 'static,
     ) -> (LogQueue, LogThread) {
         let (queue, requests) = LogQueue::new();
-        let ends = (queue.clone(), requests);
-        let thread = LogThread::start(ends, journal, segments.clone(), room(), on_done);
+
+        let thread =
+            LogThread::start(queue.clone(), requests, journal, segments.clone(), room(), on_done);
         (queue, thread)
     }
 

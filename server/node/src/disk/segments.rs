@@ -12,12 +12,12 @@
 //! `unsafe` is used here, in `residency` and in [`sigbus`]: readers hold slices of files that the
 //! log thread still writes to.
 //!
-//! SEGMENTS-1: a place (segment, offset and length) that the log thread has reported lies in a
+//! SEGMENTS-1: a span (segment, offset and length) that the log thread has reported lies in a
 //!     mapped segment, until that segment is freed.
 //! SEGMENTS-2: while a reader exists, nothing is mapped or unmapped, so its slices stay valid.
 //!
 //! The state machine is locked before a reader is created (LOCKS-1). A value must be read under the
-//! same lock of the state machine under which its place was found, because its segment may be freed
+//! same lock of the state machine under which its span was found, because its segment may be freed
 //! afterwards.
 
 use std::borrow::Cow;
@@ -195,7 +195,7 @@ impl Segments {
         let mut read = self.disk.read_at(&name, cold.offset.into(), &mut bytes);
         if read.is_err() && len < min_bytes {
             // The bad block may come after the span.
-            read = (self.disk).read_at(&name, cold.offset.into(), &mut bytes[..len]);
+            read = self.disk.read_at(&name, cold.offset.into(), &mut bytes[..len]);
         }
         let count = read.unwrap_or_else(|error| {
             tracing::error!(%error, offset = cold.offset, "cannot read a value");
@@ -234,6 +234,10 @@ impl Segments {
             Ok(at) => table.mappings[at] = mapping,
             Err(at) => table.mappings.insert(at, mapping),
         }
+        debug_assert!(
+            table.mappings.is_sorted_by(|a, b| a.number < b.number),
+            "SEGMENTS-1: `find` needs one mapping for each segment, in order"
+        );
     }
 
     /// Maps a segment unless this very file is mapped. The journal creates segments, and replaces
@@ -323,7 +327,7 @@ impl Reader<'_> {
 
     /// The bytes of a span that is in memory, without checking a checksum.
     ///
-    /// Only for places that the journal has returned and reported as durable: their bytes are not
+    /// Only for spans that the journal has returned and reported as durable: their bytes are not
     /// written again while anything can refer to them.
     ///
     /// # Errors
@@ -351,12 +355,12 @@ impl Reader<'_> {
         #[allow(unsafe_code)]
         // SAFETY: The range lies within the mapping, which lives as long as `self` locks the table:
         // `map` and `unmap` change it only under the write lock. A segment is freed only when two
-        // checkpoints no longer need it, so the store refers to no place in it any more. A task
-        // that found a place earlier has read it under the same lock of the state machine, and its
+        // checkpoints no longer need it, so the store refers to no span in it any more. A task
+        // that found a span earlier has read it under the same lock of the state machine, and its
         // slice ended with its reader. The file never shrinks (it is filled before its first use),
         // and is reused under another number only after it was unmapped here. The log thread writes
         // other bytes of the same file, but never these: nothing is rewritten (LOG-2 of
-        // `quorate_log`), and callers ask only for durable places. `Journal::open` repairs a torn
+        // `quorate_log`), and callers ask only for durable spans. `Journal::open` repairs a torn
         // tail and rewrites the last batch (with the same bytes) before there is a reader. The
         // directory's lock keeps other processes out.
         Ok(unsafe { std::slice::from_raw_parts(map.as_ptr().add(offset), len) })

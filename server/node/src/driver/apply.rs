@@ -28,8 +28,10 @@ struct Applying<'a> {
     state_machine: Option<RwLockWriteGuard<'a, StateMachine>>,
     /// `None` once the changes are published.
     values: Option<disk::Reader<'a>>,
-    /// When applying began, and how long it took.
-    timing: (Instant, Duration),
+    /// When applying began.
+    began: Instant,
+    /// How long applying took.
+    took: Duration,
     has_new_members: bool,
     /// The applied entries and their outcomes, once clients may have them.
     entries: Vec<Committed>,
@@ -57,7 +59,8 @@ impl EventLoop {
             effects,
             state_machine: Some(state_machine),
             values: Some(values),
-            timing: (Instant::now(), Duration::ZERO),
+            began: Instant::now(),
+            took: Duration::ZERO,
             has_new_members: false,
             entries: Vec::new(),
             outcomes: Vec::new(),
@@ -65,7 +68,8 @@ impl EventLoop {
         let result = apply_batch(&mut applying);
         let entries = take(&mut applying.entries);
         let outcomes = take(&mut applying.outcomes);
-        let timing = applying.timing;
+        let began = applying.began;
+        let took = applying.took;
         let has_new_members = applying.has_new_members;
         // Ends the borrows of `self` and `unlocked`, which the steps below need.
         drop(applying);
@@ -74,7 +78,7 @@ impl EventLoop {
             self.link(unlocked);
         }
         if !entries.is_empty() {
-            self.respond(&entries, outcomes, timing);
+            self.respond(&entries, outcomes, began, took);
         }
         result
     }
@@ -101,7 +105,7 @@ impl Applier for Applying<'_> {
             let inbox = self.event_loop.base.inbox.clone();
             Arc::clone(loader).start(segments, cold, move || inbox.wake());
         }
-        self.timing.1 = self.timing.0.elapsed();
+        self.took = self.began.elapsed();
         if self.event_loop.base.process.config().backup.is_some() {
             self.event_loop.backups.backlog.add(&applied.entries);
             self.event_loop.backups.backlog.add(&applied.located);
@@ -135,10 +139,12 @@ impl Applier for Applying<'_> {
     }
 
     fn unlock(&mut self) {
-        (self.values, self.state_machine) = (None, None);
+        self.values = None;
+        self.state_machine = None;
     }
 
     fn respond(&mut self, entries: Vec<Committed>, outcomes: Vec<(RequestId, Outcome)>) {
-        (self.entries, self.outcomes) = (entries, outcomes);
+        self.entries = entries;
+        self.outcomes = outcomes;
     }
 }

@@ -70,7 +70,7 @@ impl Host for Server<'_> {
     ) -> T {
         let state_machine = self.parts.base.state.read(self.unlocked);
         let state = state_machine.state();
-        (self.parts.base.cluster).with_member(|member, now| work(state, member, now))
+        self.parts.base.cluster.with_member(|member, now| work(state, member, now))
     }
 
     fn apply(&mut self, batch: Vec<Committed>, effects: &mut Vec<Effect>) -> Result<(), Halt> {
@@ -165,7 +165,7 @@ impl Host for Server<'_> {
     }
 
     fn offer_state(&mut self, member: u64) {
-        (self.parts.base.links).send(member, OFFER_STATE, Bytes::new());
+        self.parts.base.links.send(member, OFFER_STATE, Bytes::new());
     }
 
     fn report(&mut self, event: Event) {

@@ -24,7 +24,7 @@ use crate::throttle::RequestThrottle;
 use crate::unlocked::{Unlocked, spawn_thread};
 use crate::wire;
 
-/// How long a thread waits for a response before it looks whether its job was cancelled.
+/// How long a thread waits for a response before it checks whether its job was cancelled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// After each step, a reclaim sleeps twice as long as the step took, up to this limit, so that a
 /// stopping member does not wait long for it.
@@ -61,13 +61,15 @@ impl Jobs {
             match catch_unwind(AssertUnwindSafe(run)) {
                 Ok(finished) => reader.base.inbox.finished(finished),
                 // The driver would otherwise wait forever for the job's result.
-                Err(_) => (reader.base.inbox).halt(format!("the {work} job panicked; see the log")),
+                Err(_) => reader.base.inbox.halt(format!("the {work} job panicked; see the log")),
             }
         };
         let thread = spawn_thread(work.name(), run).expect("a thread can be started");
         self.threads.retain(|thread| !thread.is_finished());
         // A transfer may wait for the runtime, so the runtime must not wait for it.
-        self.threads.extend((!has_pipe).then_some(thread));
+        if !has_pipe {
+            self.threads.push(thread);
+        }
     }
 
     /// Waits for the jobs that use the data directory. Drop the driver first: that cancels them.
@@ -168,7 +170,7 @@ impl Worker for JobThread<'_> {
     }
 
     fn response<T>(&mut self, receiver: &Receiver<T>) -> Result<T, TryRecvError> {
-        (receiver.recv_timeout(POLL_INTERVAL)).map_err(|error| match error {
+        receiver.recv_timeout(POLL_INTERVAL).map_err(|error| match error {
             RecvTimeoutError::Timeout => TryRecvError::Empty,
             RecvTimeoutError::Disconnected => TryRecvError::Disconnected,
         })
@@ -195,10 +197,12 @@ impl Worker for JobThread<'_> {
             result
         });
         match self.response(&result) {
-            Err(TryRecvError::Empty) => self.repair = Some(result),
-            response => return Some(response == Ok(true)),
+            Err(TryRecvError::Empty) => {
+                self.repair = Some(result);
+                None
+            }
+            response => Some(response == Ok(true)),
         }
-        None
     }
 
     fn can_send(&self) -> bool {

@@ -121,7 +121,7 @@ impl Values for SliceValues<'_> {
     }
 
     fn must_wait(&self, needed: &mut dyn Iterator<Item = ValueAt>) -> bool {
-        // LOADER-1. A command that continues first repeats the question at which it has paused.
+        // A resumed command first repeats the call that paused it. It must proceed now (LOADER-1).
         if self.loader.has_loaded.swap(false, Ordering::Relaxed) {
             return false;
         }

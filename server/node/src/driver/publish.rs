@@ -59,11 +59,11 @@ impl EventLoop {
         let revision = change.revision;
         match change.kind {
             KeyKind::Key => {
-                let file = store.version_written_at(key, revision);
-                let expired =
-                    file.is_some_and(|file| file.v2_event == V2Event::visible(Action::Expire));
+                let version = store.version_written_at(key, revision);
+                let expired = version
+                    .is_some_and(|version| version.v2_event == V2Event::visible(Action::Expire));
                 let before = || store.version_at(key, revision.previous());
-                expired && before().is_some_and(|file| file.expiry.deadline().is_some())
+                expired && before().is_some_and(|version| version.expiry.deadline().is_some())
             }
             KeyKind::Dir => {
                 let event = tree::Event::of(store, change, values);

@@ -40,7 +40,7 @@ impl EventLoop {
                 self.base.inbox.lock().waiters.complete(counter, Err(error));
             }
             Event::Quarantine(reason) => self.set_quarantine(reason),
-            Event::Propose(operation) => self.proposer.propose_upkeep(operation),
+            Event::Propose(operation) => self.proposer.propose_maintenance(operation),
             Event::Diverged { members, index } => diverged(&members, index),
             Event::DiskStalled { to } => disk_stalled(&self.base.cluster, to),
             Event::PriorityTransfer { to } => {

@@ -133,7 +133,8 @@ impl MemberDir {
                 path: path.display().to_string(),
                 error,
             })?;
-            (self.identity, self.has_state) = (None, false);
+            self.identity = None;
+            self.has_state = false;
             // The old one still has the moved files open, under their names.
             self.disk = FsDisk::open(&config.data_dir).map_err(LogError::from)?;
         }

@@ -11,7 +11,7 @@ use quorate_backup::Backlog;
 use quorate_driver::Driver;
 use quorate_log::{Config as JournalConfig, Disk as _, Identity, LogError};
 use quorate_member::handshake::{Handshake, PeerUrls, Startup};
-use quorate_member::{Member, Obstacle, Opened, Settings, Sizes, StateLimits, Upkeep};
+use quorate_member::{Maintenance, Member, Obstacle, Opened, Settings, Sizes, StateLimits};
 use quorate_net::tls::Tls;
 use quorate_os::random;
 use quorate_store::{Alarm, AlarmBy, AlarmKind};
@@ -142,7 +142,8 @@ impl ReplayedMember {
             handshake = handshake.with_flags(hints.remove(&config.name).unwrap_or_default(), hints);
         } else {
             let urls = config.advertise_peer_urls.iter().map(ToString::to_string);
-            (handshake, startup) = (handshake.duplex(), startup.announcing(urls.collect()));
+            handshake = handshake.duplex();
+            startup = startup.announcing(urls.collect());
         }
         if config.is_replica {
             startup = startup.becoming_replica();
@@ -178,14 +179,15 @@ impl ReplayedMember {
         let settings = settings(&self.config, &self.identity, self.budget);
         let boot = opened.boot(settings);
         let member = Member::new(boot, sizes, schedule)?;
-        let upkeep = Upkeep::new(self.identity.member, self.limits(), settings.now.monotonic);
+        let maintenance =
+            Maintenance::new(self.identity.member, self.limits(), settings.now.monotonic);
         let settings = quorate_driver::Settings {
             directory: self.identity.directory,
             tick_ms: settings.tick_ms,
             election_ms: settings.tick_ms * settings.election_ticks as u64,
             chunks: CHUNKS,
         };
-        Ok((member, Driver::new(settings, upkeep)))
+        Ok((member, Driver::new(settings, maintenance)))
     }
 
     /// Creates the parts around `member`, and starts the thread that writes the log.
@@ -211,7 +213,7 @@ impl ReplayedMember {
         let base = Base::new(process, state, published, space, member, tls);
         let node = Node::new(base.clone(), self.backlog, handshake);
         let inbox = base.inbox.clone();
-        let log = LogThread::start((queue, requests), journal, segments, room, move |done| {
+        let log = LogThread::start(queue, requests, journal, segments, room, move |done| {
             inbox.lock().arrived.persisted.push(done);
             inbox.wake();
         });

@@ -73,7 +73,7 @@ impl Connection {
         }
         let reason =
             result.map_or_else(|error| error.to_string(), |()| "connection closed by peer".into());
-        (self.peers.base.inbox).network(NetworkInput::Closed(self.id, reason));
+        self.peers.base.inbox.network(NetworkInput::Closed(self.id, reason));
     }
 
     async fn read(&self, read: ReadHalf<Connected>, member: u64) -> io::Result<()> {
@@ -169,7 +169,7 @@ impl Writer {
                 Some(timeout) => tokio::time::timeout(timeout, self.flush()).await??,
                 None => self.flush().await?,
             }
-            (process.metrics().peers).sent(outbox.member, frames as u64, bytes);
+            process.metrics().peers.sent(outbox.member, frames as u64, bytes);
         }
     }
 

@@ -106,9 +106,12 @@ pub fn write_last_write(headers: &mut HeaderMap, ours: &LastWrite) {
 /// The last write of the member with this id. Fields that it has not sent are 0.
 pub(super) fn read_last_write(headers: &HeaderMap, member_id: u64) -> LastWrite {
     let number = |name| u64::from_str_radix(headers.get(name)?.to_str().ok()?, 16).ok();
-    let [cluster_id, revision, written_at] =
-        [CLUSTER, REVISION, WRITTEN_AT].map(|name| number(name).unwrap_or(0));
-    LastWrite { cluster_id, member_id, revision, written_at }
+    LastWrite {
+        cluster_id: number(CLUSTER).unwrap_or(0),
+        member_id,
+        revision: number(REVISION).unwrap_or(0),
+        written_at: number(WRITTEN_AT).unwrap_or(0),
+    }
 }
 
 pub(super) fn write_urls(headers: &mut HeaderMap, urls: &[String]) {

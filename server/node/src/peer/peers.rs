@@ -127,7 +127,7 @@ impl Peers {
         let drift = clock_drift(theirs, ours, took);
         let ahead_ms = drift.unwrap_or_default();
         let is_new = self.base.process.metrics().peers.clock_ahead(member, ahead_ms);
-        if let Some(drift_ms) = drift.filter(|_| is_new) {
+        if is_new && let Some(drift_ms) = drift {
             tracing::warn!(
                 peer = format!("{member:x}"),
                 drift_ms,

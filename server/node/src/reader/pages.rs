@@ -205,7 +205,9 @@ impl<E: RangeEncoder> Pages<E> {
             if range.count_only || summary.more {
                 let (count, uncounted) = store.count_keys(&rest, revision, STEP_KEYS);
                 summary.count += count;
-                return Ok(uncounted.map(|uncounted| rest = uncounted).is_some());
+                let Some(uncounted) = uncounted else { return Ok(false) };
+                rest = uncounted;
+                return Ok(true);
             }
             let mut last = None;
             for (key, version) in store.visit(&rest, revision).take(STEP_KEYS) {

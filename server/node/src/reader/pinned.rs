@@ -33,7 +33,8 @@ impl Reader {
     }
 
     /// Pins a revision from within a read, which has found it to be readable in the store.
-    pub fn pin_in(self: &Arc<Self>, _store: &Store, revision: Revision) -> Pinned {
+    pub fn pin_in(self: &Arc<Self>, store: &Store, revision: Revision) -> Pinned {
+        debug_assert!(revision >= store.oldest_unpurged(), "PINNED-1: the revision is purged");
         self.base.state.long_reads.begin(revision);
         Pinned { reader: self.clone(), revision, state: self.base.state.state_number() }
     }

@@ -92,8 +92,8 @@ impl WatchBody {
             let mut encoder = Encoder::new(&self.api, &self.caller, &mut self.out);
             let waker = context.waker().clone();
             // A last progress notification lets the client resume from a recent revision.
-            (self.api.node.reader()).view_in_poll(context, |store| {
-                (self.stream).report_final_progress(store, &waker, &mut encoder);
+            self.api.node.reader().view_in_poll(context, |store| {
+                self.stream.report_final_progress(store, &waker, &mut encoder);
             });
             return Err(status);
         }
@@ -196,7 +196,10 @@ impl HttpBody for WatchBody {
         // Backpressure: produce nothing new until the previous output has been taken.
         if this.end.is_none() && this.out.is_empty() {
             match this.work(context) {
-                Ok(next) => (is_idle, has_worked) = (next == Next::Wait, true),
+                Ok(next) => {
+                    is_idle = next == Next::Wait;
+                    has_worked = true;
+                }
                 Err(status) => this.end = Some(status),
             }
         }
@@ -246,9 +249,9 @@ fn request(message: WatchRequest) -> Request {
 fn options(request: WatchCreateRequest) -> Create {
     let has_filter = |filter: FilterType| request.filters.contains(&filter.into());
     // An empty key means the lowest key.
-    let key = Some(request.key).filter(|key| !key.is_empty());
+    let key = if request.key.is_empty() { Bytes::from_static(&[0]) } else { request.key };
     Create {
-        range: KeyRange::from_parts(key.unwrap_or(Bytes::from_static(&[0])), request.range_end),
+        range: KeyRange::from_parts(key, request.range_end),
         start_revision: request.start_revision,
         watch_id: request.watch_id,
         puts: !has_filter(FilterType::Noput),

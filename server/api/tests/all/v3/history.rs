@@ -8,7 +8,7 @@ use quorate_testkit::grpc;
 
 use quorate_embedded::{Member, block_on};
 
-// UPKEEP-7
+// MAINTENANCE-7
 #[test]
 fn keys_that_exceed_the_memory_are_refused_until_some_are_deleted() {
     block_on(async {

@@ -55,10 +55,10 @@ fn writes_beyond_those_in_flight_wait_and_only_those_without_memory_are_refused(
         for (operation, count, in_flight, min_in_line) in floods {
             let (waiting, applied) = flood(&member.node, &operation, count).await;
             assert_eq!(waiting.requests, in_flight);
-            assert_eq!(waiting.writes_in_line as usize, applied - in_flight);
-            assert!(waiting.bytes_in_line <= 32 << 20, "{waiting:?}");
+            assert_eq!(waiting.throttled_writes as usize, applied - in_flight);
+            assert!(waiting.throttled_bytes <= 32 << 20, "{waiting:?}");
             assert!(applied >= in_flight + min_in_line, "{applied} were applied");
-            assert_eq!(member.node.proposer().waiting().bytes_in_line, 0);
+            assert_eq!(member.node.proposer().waiting().throttled_bytes, 0);
         }
         member.stop().await;
     });

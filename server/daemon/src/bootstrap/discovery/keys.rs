@@ -137,8 +137,9 @@ impl Registry for Keys<'_> {
     }
 
     async fn list(&self) -> Result<(Vec<Entry>, u64), Failure> {
+        let first = format!("{}/members/", self.prefix);
         // `0` is the character after `/`.
-        let [first, end] = ['/', '0'].map(|last| format!("{}/members{last}", self.prefix));
+        let end = format!("{}/members0", self.prefix);
         Ok((self.range(&first, &end).await?, 0))
     }
 

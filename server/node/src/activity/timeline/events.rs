@@ -70,27 +70,28 @@ impl EventLog {
         if now.backup.copied_at == 0 {
             now.backup.copied_at = last.backup.copied_at;
         }
-        let mut found = Vec::new();
+        let mut events = Vec::new();
         // True only for the first observation, when `last` is still the default.
         if last.storage != now.storage {
-            found.push(start(now.member, now.storage));
+            events.push(start(now.member, now.storage));
         }
-        // EVENTS-1
+        // The changes that a member applies while it catches up are old (EVENTS-1).
         if last.has_caught_up() {
-            found.extend(membership(&last, &now));
-            found.extend(alarms(&last, &now));
+            events.extend(membership(&last, &now));
+            events.extend(alarms(&last, &now));
         }
-        found.extend(self.connections(&last, &now));
-        found.extend(leadership(&last, &now));
-        found.extend(repairs(&last, &now));
-        found.extend(backup(&last, &now));
-        for mut event in found {
+        events.extend(self.connections(&last, &now));
+        events.extend(leadership(&last, &now));
+        events.extend(repairs(&last, &now));
+        events.extend(backup(&last, &now));
+        for mut event in events {
             if event.at == 0 {
                 event.at = now.at.0;
             }
             // A member that was just removed appears only in the previous observation.
-            let member = [&now, &last].map(|seen| seen.members.get(&event.member_id));
-            event.member_name = member[0].or(member[1]).map(name_of).unwrap_or_default();
+            let id = event.member_id;
+            let member = now.members.get(&id).or_else(|| last.members.get(&id));
+            event.member_name = member.map(name_of).unwrap_or_default();
             if self.events.len() == MAX_EVENTS {
                 self.events.pop_front();
             }
@@ -106,18 +107,18 @@ impl EventLog {
     }
 
     fn connections(&mut self, last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
-        let mut found = Vec::new();
+        let mut events = Vec::new();
         // Forget removed members: they will never be reachable again.
         self.lost_peers.retain(|peer| now.links.contains_key(peer));
         for (peer, is_up) in &now.links {
             if *is_up && self.lost_peers.remove(peer) {
-                found.push(event("member", *peer, "is reachable again"));
+                events.push(event("member", *peer, "is reachable again"));
             } else if !is_up && last.links.get(peer) == Some(&true) {
                 self.lost_peers.insert(*peer);
-                found.push(problem("member", *peer, "became unreachable"));
+                events.push(problem("member", *peer, "became unreachable"));
             }
         }
-        found
+        events
     }
 }
 
@@ -155,7 +156,7 @@ fn start(member: u64, storage: StorageId) -> ClusterEvent {
 }
 
 fn membership(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
-    let mut found = Vec::new();
+    let mut events = Vec::new();
     for (id, member) in &now.members {
         let role = match member.role {
             Role::Voter => "voter",
@@ -164,26 +165,26 @@ fn membership(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
         };
         let before = last.members.get(id);
         match before {
-            None => found.push(unique("member", *id, "was added to the cluster")),
+            None => events.push(unique("member", *id, "was added to the cluster")),
             Some(before) if before.role != member.role => {
-                found.push(unique("member", *id, &format!("became a {role}")));
+                events.push(unique("member", *id, &format!("became a {role}")));
             }
             Some(_) => {}
         }
         if before.is_some_and(|before| before.peer_urls != member.peer_urls) {
-            found.push(event("member", *id, &format!("moved to {}", member.peer_urls.join(", "))));
+            events.push(event("member", *id, &format!("moved to {}", member.peer_urls.join(", "))));
         }
         // Other members remember a start when this one has restarted again.
         if member.storage != before.map(|before| before.storage).unwrap_or_default() {
-            found.push(start(*id, member.storage));
+            events.push(start(*id, member.storage));
         }
     }
     for id in last.members.keys() {
         if !now.members.contains_key(id) {
-            found.push(unique("member", *id, "was removed from the cluster"));
+            events.push(unique("member", *id, "was removed from the cluster"));
         }
     }
-    found
+    events
 }
 
 fn alarms(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
@@ -203,62 +204,66 @@ fn alarms(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
 }
 
 fn leadership(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
-    let mut found = Vec::new();
+    let mut events = Vec::new();
     if now.disk_stalls > last.disk_stalls {
-        found.push(problem("election", now.member, "had a disk stall while it was the leader"));
+        events.push(problem("election", now.member, "had a disk stall while it was the leader"));
     }
-    if let Some((leader, term)) = now.leader.filter(|_| now.leader != last.leader) {
-        found.push(unique("election", leader, &format!("became the leader in term {term}")));
+    if now.leader != last.leader
+        && let Some((leader, term)) = now.leader
+    {
+        events.push(unique("election", leader, &format!("became the leader in term {term}")));
     }
     match (last.is_leader_lost, now.is_leader_lost) {
-        (false, true) => found.push(problem("election", now.member, "has no leader")),
-        (true, false) => found.push(event("election", now.member, "has a leader again")),
+        (false, true) => events.push(problem("election", now.member, "has no leader")),
+        (true, false) => events.push(event("election", now.member, "has a leader again")),
         (false, false) | (true, true) => {}
     }
-    found
+    events
 }
 
 fn repairs(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
     let local_id = now.member;
-    let mut found = Vec::new();
-    if let (None, Some(reason)) = (&last.quarantine, &now.quarantine) {
-        found.push(problem("repair", local_id, &format!("stopped serving clients: {reason}")));
+    let mut events = Vec::new();
+    if last.quarantine.is_none()
+        && let Some(reason) = &now.quarantine
+    {
+        events.push(problem("repair", local_id, &format!("stopped serving clients: {reason}")));
     }
     if now.states_received > last.states_received {
-        found.push(event("repair", local_id, "received a state snapshot from another member"));
+        events.push(event("repair", local_id, "received a state snapshot from another member"));
     }
     if last.quarantine.is_some() && now.quarantine.is_none() {
-        found.push(event("repair", local_id, "resumed serving clients"));
+        events.push(event("repair", local_id, "resumed serving clients"));
     }
     if let count @ 1.. = now.values_repaired - last.values_repaired {
         let values = if count == 1 { "value" } else { "values" };
         let text = format!("repaired {count} corrupt {values} using data from another member");
-        found.push(problem("repair", local_id, &text));
+        events.push(problem("repair", local_id, &text));
     }
-    found
+    events
 }
 
 fn backup(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
     let local_id = now.member;
-    let mut found = Vec::new();
+    let mut events = Vec::new();
     let before = &last.backup;
     let backup = &now.backup;
     // A member that no longer leads forgets its error.
     let leads = now.leader.is_some_and(|(leader, _)| leader == local_id);
     if before.error.is_empty() && !backup.error.is_empty() {
         let text = format!("cannot write the backup: {}", backup.error);
-        found.push(problem("backup", local_id, &text));
+        events.push(problem("backup", local_id, &text));
     } else if leads && !before.error.is_empty() && backup.error.is_empty() {
-        found.push(event("backup", local_id, "resumed writing the backup"));
+        events.push(event("backup", local_id, "resumed writing the backup"));
     }
     // A new leader finds the last copy of the old one, which has the same time.
     if backup.copied_at != before.copied_at {
-        found.push(ClusterEvent {
+        events.push(ClusterEvent {
             at: backup.copied_at,
             ..event("backup", 0, "added a full copy to the backup")
         });
     }
-    found
+    events
 }
 
 #[cfg(test)]

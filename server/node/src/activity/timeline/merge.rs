@@ -9,6 +9,13 @@ use quorate_proto::inspect::{ClusterEvent, MemberActivity};
 /// Equal events that different members saw within this time are the same one.
 const SAME_EVENT_MS: u64 = 5_000;
 
+/// One occurrence of an event.
+struct Occurrence {
+    event: ClusterEvent,
+    /// The positions of the members that saw it.
+    observers: Vec<usize>,
+}
+
 /// Takes the events out of `members`, and returns the newest `limit` of them, the newest first.
 pub(crate) fn take_events(members: &mut [MemberActivity], limit: usize) -> Vec<ClusterEvent> {
     let mut sightings = Vec::new();
@@ -17,31 +24,31 @@ pub(crate) fn take_events(members: &mut [MemberActivity], limit: usize) -> Vec<C
     }
     // In time order, so that a merged event keeps the time of its earliest sighting.
     sightings.sort_by_key(|(_, event)| event.at);
-    let mut merged: Vec<(ClusterEvent, Vec<usize>)> = Vec::new();
+    let mut merged: Vec<Occurrence> = Vec::new();
     // For each subject and text, the positions in `merged`.
     let mut positions = BTreeMap::<_, Vec<usize>>::new();
     for (observer, event) in sightings {
         let key = (event.member_id, event.text.clone());
         let equal = positions.entry(key).or_default();
-        let is_recent = |at: &usize| event.at - merged[*at].0.at <= SAME_EVENT_MS;
+        let is_recent = |at: &usize| event.at - merged[*at].event.at <= SAME_EVENT_MS;
         let recent = equal.iter().copied().rev().take_while(is_recent);
         // A member reports each occurrence once. If it already saw the earlier one, this is a
         // repeat.
         let same = if event.is_unique {
             equal.first().copied()
         } else {
-            (recent.filter(|at| !merged[*at].1.contains(&observer))).min()
+            recent.filter(|at| !merged[*at].observers.contains(&observer)).min()
         };
         match same {
-            Some(at) => merged[at].1.push(observer),
+            Some(at) => merged[at].observers.push(observer),
             None => {
                 equal.push(merged.len());
-                merged.push((event, vec![observer]));
+                merged.push(Occurrence { event, observers: vec![observer] });
             }
         }
     }
     let newest = merged.into_iter().rev().take(limit);
-    newest.map(|(event, observers)| with_names(event, observers, members)).collect()
+    newest.map(|Occurrence { event, observers }| with_names(event, observers, members)).collect()
 }
 
 fn with_names(

@@ -90,7 +90,8 @@ fn p99_us(before: &[Bucket], now: &[Bucket]) -> u32 {
         if count > 0.0 && below + count >= rank {
             return (lower_us + (upper_us - lower_us) * (rank - below) / count).round() as u32;
         }
-        (lower_us, below) = (upper_us, below + count);
+        lower_us = upper_us;
+        below += count;
     }
     0
 }

@@ -1,12 +1,12 @@
 //! The writes that wait for room among those in flight (ADMISSION-7).
 //!
-//! Only the first in line is woken, and it keeps its turn until it is admitted or gives up.
+//! Only the first write is woken, and it keeps its turn until it is admitted or gives up.
 
 use quorate_metrics::Counter;
 use tokio::sync::{Mutex, MutexGuard, Notify};
 
 #[derive(Default)]
-pub(crate) struct Line {
+pub(crate) struct WaitQueue {
     pub(crate) writes: Counter,
     /// Their memory, in bytes.
     pub(crate) bytes: Counter,
@@ -15,18 +15,18 @@ pub(crate) struct Line {
     room: Notify,
 }
 
-/// A write in line. It leaves when this is dropped.
+/// A waiting write. It leaves the queue when this is dropped.
 pub(crate) struct Ticket<'a> {
-    line: &'a Line,
+    queue: &'a WaitQueue,
     bytes: u64,
     turn: Option<MutexGuard<'a, ()>>,
 }
 
-impl Line {
+impl WaitQueue {
     pub(crate) fn enter(&self, bytes: u64) -> Ticket<'_> {
         self.writes.increment();
         self.bytes.add(bytes);
-        Ticket { line: self, bytes, turn: None }
+        Ticket { queue: self, bytes, turn: None }
     }
 
     /// Lets the first write try again.
@@ -45,15 +45,15 @@ impl Ticket<'_> {
     /// Waits until the write is first, or, if it is, until there may be room.
     pub(crate) async fn wait(&mut self) {
         match self.turn {
-            None => self.turn = Some(self.line.turn.lock().await),
-            Some(_) => self.line.room.notified().await,
+            None => self.turn = Some(self.queue.turn.lock().await),
+            Some(_) => self.queue.room.notified().await,
         }
     }
 }
 
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
-        self.line.writes.take(1);
-        self.line.bytes.take(self.bytes);
+        self.queue.writes.take(1);
+        self.queue.bytes.take(self.bytes);
     }
 }
