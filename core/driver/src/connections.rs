@@ -111,7 +111,15 @@ impl Connections {
 
     /// The progress counter of a connection; 0 once it is closed.
     pub(crate) fn progress(&self, host: &mut impl Host, id: ConnectionId) -> u64 {
-        self.get(id).map_or(0, |_| host.traffic(id).progress)
+        if self.table.contains_key(&id) { host.traffic(id).progress } else { 0 }
+    }
+
+    /// Whether a connection is open that [`Self::tick`] has reported as silent.
+    pub(crate) fn has_silent(&self, settings: &Settings) -> bool {
+        self.table.values().any(|connection| {
+            connection.peer.is_some_and(|peer| peer.has_keepalives)
+                && connection.silence.ticks >= settings.silence_ticks()
+        })
     }
 
     /// Sends keepalives. Returns the connections that have been silent for too long.
@@ -127,8 +135,11 @@ impl Connections {
             if !peer.has_keepalives {
                 continue;
             }
-            let is_silent = connection.silence.ticks >= settings.silence_ticks();
-            if is_silent && !planted!(KeepsSilentConnection) {
+            let mut is_silent = connection.silence.ticks >= settings.silence_ticks();
+            if planted!(KeepsSilentConnection) {
+                is_silent = false;
+            }
+            if is_silent {
                 silent.push(*id);
             } else if is_keepalive_due {
                 host.signal(*id, Bytes::new());

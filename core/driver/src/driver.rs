@@ -5,10 +5,10 @@ use std::mem::take;
 use std::sync::mpsc::channel;
 
 use quorate_member::{
-    Conditions, Done, EarlyCompaction, Effect, Halt, HoldPurpose, Input, LogRequest, NotDone,
-    Purged, Quarantine, Reclaim, Reclaimed, StateMachine, Task, Upkeep, Walk,
+    Conditions, Done, EarlyCompaction, Effect, Halt, HoldPurpose, Input, LogRequest, Maintenance,
+    NotDone, Purged, Quarantine, Reclaim, Reclaimed, StateMachine, Task, Walk,
 };
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 use quorate_store::{Alarm, AlarmBy, AlarmKind, LastWrites, Operation};
 
 use crate::connections::Connections;
@@ -31,9 +31,25 @@ const URGENT_MS: u64 = 1_000;
 /// How often the time that a checkpoint may be idle is doubled, in case its disk is just slow.
 const MAX_DOUBLINGS: u64 = 4;
 
+/// A job, transfer or wait that is in progress.
+#[derive(Clone, Copy)]
+struct Activity {
+    work: Work,
+    /// The other member; 0 for local work.
+    peer: u64,
+    /// Ticks without progress.
+    idle_ticks: u64,
+}
+
+impl Activity {
+    fn local(work: Work, idle_ticks: u64) -> Self {
+        Self { work, peer: 0, idle_ticks }
+    }
+}
+
 /// Runs one member on a [`Host`]. Dropping it cancels all jobs.
 pub struct Driver {
-    upkeep: Upkeep,
+    maintenance: Maintenance,
     peers: PeerState,
     outgoing: Outgoing,
     incoming: Option<Incoming>,
@@ -47,7 +63,7 @@ pub struct Driver {
     /// Ticks for which the purge has been blocked; `None` if it is not.
     purge_blocked_ticks: Option<u64>,
     throttle: Throttle,
-    /// The length of the entries that were applied since the last decision of `upkeep`.
+    /// The length of the entries that were applied since the last decision of `maintenance`.
     applied_bytes: u64,
     /// Results of tasks that needed no job, for the next turn.
     done: Vec<Done>,
@@ -78,9 +94,9 @@ impl PeerState {
 
 impl Driver {
     /// A driver without connections. The first turn should have [`NetworkInput::Peers`].
-    pub fn new(settings: Settings, upkeep: Upkeep) -> Self {
+    pub fn new(settings: Settings, maintenance: Maintenance) -> Self {
         Self {
-            upkeep,
+            maintenance,
             peers: PeerState {
                 settings,
                 connections: Connections::default(),
@@ -111,7 +127,7 @@ impl Driver {
     /// The work that is in progress: one item for each job, transfer or join.
     pub fn running(&self) -> impl Iterator<Item = Work> {
         let joins = self.joins.idle_ticks().map(|_| Work::Join);
-        self.idle_ticks().map(|(work, ..)| work).chain(joins)
+        self.activities().map(|activity| activity.work).chain(joins)
     }
 
     /// Processes everything that has arrived, and starts the work that is due. Returns whether the
@@ -152,10 +168,10 @@ impl Driver {
             (self.throttle.state_bytes).is_some_and(|bytes| self.applied_bytes > bytes / 8);
         if turn.is_tick || has_grown || host.has_refusals() {
             self.applied_bytes = 0;
-            self.propose_upkeep(host);
+            self.propose_maintenance(host);
         }
         let is_due = self.schedule(host, turn.finished)?;
-        // Whatever waited may be applied now, and then needs a purge.
+        // Entries that the throttle delayed may be applied now, and then need a purge.
         Ok(self.update_throttle(host, turn.is_tick)? || is_due)
     }
 
@@ -173,6 +189,10 @@ impl Driver {
             self.throttle.reset();
         }
         let has_changed = self.is_throttled() != was_throttled;
+        test_assert!(
+            !self.is_throttled() || self.purge_blocked_ticks.is_some(),
+            "DRIVER-5: writes wait only while the purge is blocked"
+        );
         if has_changed {
             self.step(host, Input::Throttle(!was_throttled))?;
             if !was_throttled {
@@ -188,6 +208,10 @@ impl Driver {
             let silent_ms = settings.silence_ticks() * settings.tick_ms;
             self.close(host, id, format!("no data received for {silent_ms} ms"));
         }
+        test_assert!(
+            !self.peers.connections.has_silent(&settings),
+            "DRIVER-2: silent connections are closed"
+        );
         self.peers.links.tick();
         self.outgoing.tick(&mut self.peers.context(host));
         if let Some(incoming) = &mut self.incoming {
@@ -202,7 +226,7 @@ impl Driver {
     }
 
     /// Proposes changes of this member's alarm, and compactions.
-    fn propose_upkeep(&mut self, host: &mut impl Host) {
+    fn propose_maintenance(&mut self, host: &mut impl Host) {
         let Some(mut space) = host.take_refusals() else {
             return;
         };
@@ -216,18 +240,18 @@ impl Driver {
             | Work::SendState
             | Work::Join => false,
         });
-        let upkeep = &mut self.upkeep;
+        let maintenance = &mut self.maintenance;
         let resources = host.resources();
         self.throttle.state_bytes = resources.state_bytes;
         let (compactions, mut operations) = host.view(|state, member, now| {
-            (
-                upkeep.check_resources(now, state, member, resources),
-                upkeep.decide(now, state, member, space),
-            )
+            // The alarm depends on what the check of the resources has measured.
+            let compactions = maintenance.check_resources(now, state, member, resources);
+            let operations = maintenance.decide(now, state, member, space);
+            (compactions, operations)
         });
         operations.extend(compactions.iter().map(EarlyCompaction::operation));
-        let memory = upkeep.memory_use();
-        let kinds = upkeep.kinds();
+        let memory = maintenance.memory_use();
+        let kinds = maintenance.kinds();
         host.report(Event::Resources { memory, kinds, compactions });
         for operation in operations {
             host.report(Event::Propose(operation));
@@ -324,7 +348,7 @@ impl Driver {
             Effect::ReadReady { last } => host.report(Event::ReadReady { last }),
             Effect::Quarantine(reason) => {
                 host.report(Event::Quarantine(reason));
-                // REPAIR-1.
+                // A state that may be wrong must not reach a peer (REPAIR-1).
                 if reason.is_some() {
                     let context = &mut self.peers.context(host);
                     (self.outgoing).abort_all(context, "this member is quarantined");
@@ -341,6 +365,10 @@ impl Driver {
             Effect::ReplaceState => self.replace_state(host)?,
             Effect::DropState => {
                 let incoming = self.incoming.take().expect("a state was received");
+                test_assert!(
+                    incoming.state.is_some(),
+                    "DRIVER-3: no job uses the discarded values"
+                );
                 incoming.discard(&mut self.peers.context(host));
             }
         }
@@ -350,6 +378,10 @@ impl Driver {
     fn replace_state(&mut self, host: &mut impl Host) -> Result<(), Halt> {
         let mut incoming = self.incoming.take().expect("a state was received");
         let state = incoming.state.take().expect("its checkpoint is written");
+        test_assert!(
+            incoming.is_complete,
+            "DRIVER-3: only the values of a complete state are kept"
+        );
         host.log(LogRequest::KeepReceived);
         host.member(|member, now| member.replace_state(now, &state))?;
         host.replace_state(*state);
@@ -358,7 +390,7 @@ impl Driver {
     }
 }
 
-/// Has the lost commands sent again whose clients still wait (RETRY-3).
+/// Resends the lost commands whose clients are still waiting, and fails the others (RETRY-3).
 fn retry(host: &mut impl Host, counters: Vec<u64>, out: &mut Vec<Effect>) -> Result<(), Halt> {
     let (awaited, abandoned): (Vec<_>, Vec<_>) =
         (counters.into_iter()).partition(|counter| host.is_awaited(*counter));
@@ -376,9 +408,7 @@ fn report_divergence(host: &mut impl Host, members: Vec<u64>, index: u64) {
     host.report(Event::Diverged { members, index });
     if is_split {
         let alarm = Alarm { member: 0, kind: AlarmKind::Corrupt };
-        let raise = true;
-        let by = AlarmBy::Member;
-        let operation = Operation::Alarm { alarm, raise, by };
+        let operation = Operation::Alarm { alarm, raise: true, by: AlarmBy::Member };
         host.report(Event::Propose(operation));
     }
 }
@@ -424,7 +454,7 @@ impl Driver {
             (Purpose::Link, _) => {
                 let links = &mut peers.links;
                 for (outdated, reason) in
-                    links.opened(&peers.settings, (id, peer), &peers.connections)
+                    links.opened(&peers.settings, id, peer, &peers.connections)
                 {
                     self.close(host, outdated, reason.into());
                 }
@@ -441,7 +471,7 @@ impl Driver {
         }
     }
 
-    /// Closes a connection, and ends whatever has used it.
+    /// Closes a connection, and notifies the link or transfer that used it.
     fn close(&mut self, host: &mut impl Host, id: ConnectionId, reason: String) {
         let peers = &mut self.peers;
         let Some(connection) = peers.connections.close(host, id, None) else {
@@ -449,8 +479,8 @@ impl Driver {
         };
         match connection.purpose {
             Purpose::Link => {
-                let closed = (id, connection);
-                (peers.links).closed(host, &peers.settings, closed, reason, &mut peers.inputs);
+                let PeerState { links, settings, inputs, .. } = peers;
+                links.closed(host, settings, id, connection, reason, inputs);
             }
             Purpose::SendState => self.outgoing.abort(&mut peers.context(host), id, reason),
             Purpose::ReceiveState => match &mut self.incoming {
@@ -491,6 +521,8 @@ impl Driver {
                 self.done.push(Done::Purge(purged));
             }
             Task::Checkpoint { recent_bytes } => {
+                test_assert!(self.checkpoint.is_none(), "one checkpoint runs at a time");
+                test_assert!(self.incoming.is_none(), "MEMBER-2: no state is being received");
                 let walk = host.write(|state| Walk::begin(state, HoldPurpose::Checkpoint));
                 let (response, position) = channel();
                 host.log(LogRequest::PositionFor { applied: walk.index(), recent_bytes, response });
@@ -499,6 +531,7 @@ impl Driver {
                 host.spawn(BackgroundJob::new(handle, job));
             }
             Task::Reclaim { value_segments, min_bytes } => {
+                test_assert!(self.reclaim.is_none(), "one reclaim runs at a time");
                 let with_length = |segment| (segment, host.segment_bytes(segment));
                 let segments: Vec<_> = value_segments.into_iter().map(with_length).collect();
                 match host.read(|state| Reclaim::choose(state.state(), &segments, min_bytes)) {
@@ -511,6 +544,10 @@ impl Driver {
                 }
             }
             Task::SaveState { hard } => {
+                test_assert!(
+                    self.checkpoint.is_none() && self.reclaim.is_none(),
+                    "MEMBER-2: no job uses the log of the old state"
+                );
                 let incoming = self.incoming.as_mut().expect("a state was received");
                 let mut state = incoming.state.take().expect("it is saved once");
                 let walk = Walk::begin(&mut state, HoldPurpose::Checkpoint);
@@ -575,16 +612,22 @@ impl Driver {
         }
     }
 
-    /// Each job or transfer with its peer, and its ticks without progress.
-    fn idle_ticks(&self) -> impl Iterator<Item = (Work, u64, u64)> {
-        let local = |work, handle: &Option<JobHandle>| Some((work, 0, handle.as_ref()?.idle.ticks));
-        let incoming = (self.incoming.as_ref())
-            .map(|incoming| (Work::ReceiveState, incoming.peer, incoming.handle.idle.ticks));
-        let outgoing = self.outgoing.idle_ticks();
-        (local(Work::Checkpoint, &self.checkpoint).into_iter())
-            .chain(local(Work::Reclaim, &self.reclaim))
-            .chain(incoming)
-            .chain(outgoing.map(|(peer, ticks)| (Work::SendState, peer, ticks)))
+    /// The jobs and transfers that are in progress.
+    fn activities(&self) -> impl Iterator<Item = Activity> {
+        let job = |work, handle: &JobHandle| Activity::local(work, handle.idle.ticks);
+        let checkpoint = self.checkpoint.as_ref().map(|handle| job(Work::Checkpoint, handle));
+        let reclaim = self.reclaim.as_ref().map(|handle| job(Work::Reclaim, handle));
+        let incoming = self.incoming.as_ref().map(|incoming| Activity {
+            work: Work::ReceiveState,
+            peer: incoming.peer,
+            idle_ticks: incoming.handle.idle.ticks,
+        });
+        let outgoing = self.outgoing.idle_ticks().map(|(peer, idle_ticks)| Activity {
+            work: Work::SendState,
+            peer,
+            idle_ticks,
+        });
+        checkpoint.into_iter().chain(reclaim).chain(incoming).chain(outgoing)
     }
 
     /// Notes the progress of all work, and gives up what hangs. Called once per tick.
@@ -598,17 +641,20 @@ impl Driver {
         // DRIVER-4. A slow checkpoint may as well finish, unless memory fills up behind it.
         let max_idle_ticks =
             (self.throttle.ticks()).map_or(stuck_ticks, |_| settings.ticks(URGENT_MS));
+        let mut is_purge_blocked = self.purge_blocked_ticks.is_some();
+        if planted!(StuckCheckpointBlocksPurge) {
+            is_purge_blocked = false;
+        }
         if let Some(handle) = &self.checkpoint
             && handle.idle.ticks >= max_idle_ticks << self.cancelled_checkpoints.min(MAX_DOUBLINGS)
-            && self.purge_blocked_ticks.is_some()
-            && !planted!(StuckCheckpointBlocksPurge)
+            && is_purge_blocked
         {
             handle.cancel();
         }
-        let running: Vec<_> = self.idle_ticks().collect();
+        let running: Vec<_> = self.activities().collect();
         // A failed checkpoint is retried until it succeeds.
         self.peers.failures.expire(stuck_ticks, |work, peer| {
-            let is_same = |other: &(Work, u64, u64)| (other.0, other.1) == (work, peer);
+            let is_same = |other: &Activity| other.work == work && other.peer == peer;
             work == Work::Checkpoint || running.iter().any(is_same)
         });
         let positions = host.member(|member, _| Joins::positions(member.consensus()));
@@ -620,24 +666,29 @@ impl Driver {
     /// Lists the work that is stuck or keeps failing, and reports what has just become stuck.
     fn find_problems(&mut self, host: &mut impl Host) {
         let settings = self.peers.settings;
-        let purge = (self.purge_blocked_ticks).map(|ticks| (Work::Purge, 0, ticks));
-        let joins = (self.joins.idle_ticks()).map(|(peer, ticks)| (Work::Join, peer, ticks));
-        let waits = purge.into_iter().chain(joins);
-        let log = host.member(|member, _| {
+        let (write_ms, read_ms) = host.member(|member, _| {
             let consensus = member.consensus();
-            [(Work::Log, consensus.disk_wait_ms()), (Work::ReadLog, consensus.fetch_wait_ms())]
+            (consensus.disk_wait_ms(), consensus.fetch_wait_ms())
         });
-        let stuck: Vec<_> = (self.idle_ticks())
-            .chain(log.map(|(work, wait_ms)| (work, 0, settings.ticks(wait_ms))))
-            .filter(|(.., ticks)| *ticks >= settings.ticks(STUCK_MS))
-            .chain(waits.filter(|(.., ticks)| *ticks >= settings.ticks(LONG_WAIT_MS)))
-            .collect();
+        let mut stuck: Vec<_> = self.activities().collect();
+        stuck.push(Activity::local(Work::Log, settings.ticks(write_ms)));
+        stuck.push(Activity::local(Work::ReadLog, settings.ticks(read_ms)));
+        stuck.retain(|activity| activity.idle_ticks >= settings.ticks(STUCK_MS));
+        // The purge and joins wait in normal operation, too, so they get more time.
+        let purge = self.purge_blocked_ticks.map(|ticks| Activity::local(Work::Purge, ticks));
+        let joins = self.joins.idle_ticks().map(|(peer, idle_ticks)| Activity {
+            work: Work::Join,
+            peer,
+            idle_ticks,
+        });
+        let waits = purge.into_iter().chain(joins);
+        stuck.extend(waits.filter(|wait| wait.idle_ticks >= settings.ticks(LONG_WAIT_MS)));
         let known = take(&mut self.problems);
-        for (work, peer, ticks) in stuck {
+        for Activity { work, peer, idle_ticks } in stuck {
             let problem = Problem {
                 work,
                 peer,
-                stuck_ms: ticks * settings.tick_ms,
+                stuck_ms: idle_ticks * settings.tick_ms,
                 failures: 0,
                 cause: self.cause(host, work),
             };
@@ -677,13 +728,15 @@ impl Driver {
 /// FORK-1 for a member that is so far behind that the leader cannot compare their logs: a later
 /// state must have this one's last writes.
 fn check_history(host: &mut impl Host, received: &StateMachine) -> Result<(), Halt> {
-    let (applied, writes) = host.read(|local| (local.applied(), LastWrites::of(local.store())));
+    let (local_applied, writes) =
+        host.read(|local| (local.applied(), LastWrites::of(local.store())));
+    let (local_index, local_term) = local_applied;
     let (index, term) = received.applied();
     // Within one history, terms never decrease.
-    let is_rolled_back = index <= applied.0 && term > applied.1;
+    let is_rolled_back = index <= local_index && term > local_term;
     // A state that is known to differ, or that an entry has changed in part, proves nothing else.
     let is_trusted = host.member(|member, _| member.consensus().quarantine().is_none());
-    let lacks_writes = index >= applied.0 && writes.are_missing_from(received.store());
+    let lacks_writes = index >= local_index && writes.are_missing_from(received.store());
     if is_rolled_back || is_trusted && lacks_writes {
         return Err(Halt::Contradiction { index, term });
     }

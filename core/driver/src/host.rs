@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_log::ReserveState;
 use quorate_member::{
-    Checkpoint, Committed, EarlyCompaction, Effect, Halt, Input, Kinds, Member, MemoryUse, NotDone,
-    Now, Persisted, Purged, Quarantine, ReadId, Resources, Space, StateMachine,
+    Checkpoint, Committed, EarlyCompaction, Effect, Halt, Input, KindSizes, Member, MemoryUse,
+    NotDone, Now, Persisted, Purged, Quarantine, ReadId, Resources, Space, StateMachine,
 };
 use quorate_store::command::Proposal;
 use quorate_store::{Operation, ReplicatedState, ValueAt};
@@ -125,8 +125,8 @@ pub enum Event {
     PriorityTransfer { to: u64 },
     /// The member has a command of its own. The host proposes it like a client's.
     Propose(Operation),
-    /// See [`quorate_member::Upkeep::check_resources`]. The compactions are proposed next.
-    Resources { memory: MemoryUse, kinds: Arc<Kinds>, compactions: Vec<EarlyCompaction> },
+    /// See [`quorate_member::Maintenance::check_resources`]. The compactions are proposed next.
+    Resources { memory: MemoryUse, kinds: Arc<KindSizes>, compactions: Vec<EarlyCompaction> },
     /// The log takes no new commands for now, because a blocked purge fills the memory (DRIVER-5).
     Throttled,
     /// A checkpoint is durable.

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use quorate_member::Input;
 use quorate_member::handshake::PeerUrls;
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 
 use crate::connections::{Connection, Connections};
 use crate::host::{Event, Host};
@@ -94,7 +94,8 @@ impl Links {
     pub(crate) fn opened(
         &mut self,
         settings: &Settings,
-        (id, peer): (ConnectionId, Peer),
+        id: ConnectionId,
+        peer: Peer,
         connections: &Connections,
     ) -> Vec<(ConnectionId, &'static str)> {
         let is_accepted = connections.get(id).is_some_and(|new| new.url.is_none());
@@ -107,29 +108,36 @@ impl Links {
                 link.errors.clear();
             }
             let liveness = &mut link.liveness;
+            if planted!(TrustsFlappingLink) {
+                liveness.is_gone = false;
+            }
             // Version 0.1.0, which has no keepalives, renews leases until a timeout has passed.
             let incarnation = peer.has_keepalives.then_some(peer.incarnation);
             if std::mem::replace(&mut liveness.incarnation, incarnation) != incarnation {
                 liveness.distrust_ticks = 0;
-            } else if liveness.is_gone && !planted!(TrustsFlappingLink) {
+            } else if liveness.is_gone {
+                // The same process has returned, so only the link had failed (DRIVER-6).
                 liveness.distrust_ticks = settings.ticks(DISTRUST_ELECTIONS * settings.election_ms);
             }
             liveness.is_gone = false;
         }
-        let outdated = |(other_id, other): (ConnectionId, &Connection)| {
-            let incarnation = other.peer.filter(|_| other_id != id)?.incarnation;
+        let mut outdated = Vec::new();
+        for (other_id, other) in connections.with(peer.member, Purpose::Link) {
+            if other_id == id {
+                continue;
+            }
+            let Some(other_peer) = other.peer else {
+                continue;
+            };
             if is_accepted && other.url.is_none() {
                 // Frames of two connections could be read out of order.
-                Some((other_id, "the peer opened a new connection"))
-            } else if incarnation < peer.incarnation {
+                outdated.push((other_id, "the peer opened a new connection"));
+            } else if other_peer.incarnation < peer.incarnation {
                 // If a machine is lost, nobody closes its connections.
-                Some((other_id, "the peer restarted"))
-            } else {
-                None
+                outdated.push((other_id, "the peer restarted"));
             }
-        };
-        let others = connections.with(peer.member, Purpose::Link);
-        others.filter_map(outdated).collect()
+        }
+        outdated
     }
 
     /// Notes that a connection of a link has ended, or that its dial has failed.
@@ -137,7 +145,8 @@ impl Links {
         &mut self,
         host: &mut impl Host,
         settings: &Settings,
-        (id, connection): (ConnectionId, Connection),
+        id: ConnectionId,
+        connection: Connection,
         reason: String,
         inputs: &mut Vec<Input>,
     ) {
@@ -148,9 +157,7 @@ impl Links {
         if link.writer.take_if(|writer| *writer == id).is_some() {
             host.set_link(member, None);
             inputs.push(Input::Unreachable { member });
-            let peer = member;
-            let reason = reason.clone();
-            host.report(Event::Disconnected { peer, reason });
+            host.report(Event::Disconnected { peer: member, reason: reason.clone() });
         }
         let is_current = |url: &String| link.urls.contains(url) || link.urls.is_empty();
         let Some(url) = connection.url.filter(is_current) else {
@@ -164,8 +171,7 @@ impl Links {
         } else if connection.peer.is_none() {
             link.failures += 1;
             if link.errors.insert(url.clone(), reason.clone()).as_ref() != Some(&reason) {
-                let peer = member;
-                host.report(Event::DialFailed { peer, url, reason });
+                host.report(Event::DialFailed { peer: member, url, reason });
             }
         }
     }
@@ -185,8 +191,11 @@ impl Links {
             let is_gone = link.failures > 0 && open.all(|(_, open)| open.peer.is_none());
             let liveness = &mut link.liveness;
             if is_gone && !liveness.is_gone && liveness.incarnation.is_some() {
+                test_assert!(link.writer.is_none(), "DRIVER-6: the peer has no connection left");
                 liveness.is_gone = true;
-                inputs.extend((liveness.distrust_ticks == 0).then_some(Input::Gone { member }));
+                if liveness.distrust_ticks == 0 {
+                    inputs.push(Input::Gone { member });
+                }
             }
         }
     }
@@ -199,6 +208,10 @@ impl Links {
         inputs: &mut Vec<Input>,
     ) {
         for (&member, link) in &mut self.0 {
+            test_assert!(
+                link.writer.is_none_or(|id| connections.get(id).is_some()),
+                "DRIVER-6: a link that is up has an open connection"
+            );
             let mut has_dialled = false;
             for (id, connection) in connections.with(member, Purpose::Link) {
                 has_dialled |= connection.url.is_some();

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_member::transfer::Sending;
 use quorate_member::{HoldPurpose, Input, LogRequest, StateMachine};
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 
 use crate::connections::Connections;
 use crate::host::{Event, Host};
@@ -135,9 +135,7 @@ impl Outgoing {
         let attempt = self.0.remove(&peer).expect("it has this connection");
         context.connections.close(context.host, id, None);
         context.failures.clear(Work::SendState, |other| other == peer);
-        let member = peer;
-        let ok = true;
-        context.inputs.push(Input::StateSent { member, ok });
+        context.inputs.push(Input::StateSent { member: peer, ok: true });
         let took_ms = attempt.age_ticks * context.settings.tick_ms;
         context.host.report(Event::Sent { peer, took_ms });
     }
@@ -167,6 +165,10 @@ impl Outgoing {
         let settings = context.settings;
         let mut failed = Vec::new();
         self.0.retain(|&member, attempt| {
+            test_assert!(
+                !matches!(attempt.stage, Stage::Failed(_)) || attempt.handle.is_cancelled(),
+                "DRIVER-4: a failed transfer has no hold on the state"
+            );
             attempt.age_ticks += 1;
             match attempt.stage {
                 Stage::Offered if attempt.age_ticks >= settings.ticks(CONNECT_TIMEOUT_MS) => {
@@ -183,8 +185,7 @@ impl Outgoing {
                 // If the job hangs, another one would probably hang, too.
                 Stage::Failed(_) if attempt.handle.is_running() => attempt.handle.idle.ticks += 1,
                 Stage::Failed(retry_age) if attempt.age_ticks >= retry_age => {
-                    let ok = false;
-                    context.inputs.push(Input::StateSent { member, ok });
+                    context.inputs.push(Input::StateSent { member, ok: false });
                     return false;
                 }
                 Stage::Failed(_) => {}
@@ -290,12 +291,14 @@ impl Incoming {
         result: Result<Option<Box<StateMachine>>, TransferError>,
         bytes: u64,
     ) -> Option<Self> {
+        test_assert!(!self.is_complete, "a transfer delivers its state once");
         self.bytes = bytes;
         match result {
             Ok(Some(state)) => {
-                let applied = state.applied();
-                (context.host).member(|member, _| member.received_state(applied));
-                (self.state, self.is_complete) = (Some(state), true);
+                let (index, term) = state.applied();
+                context.host.member(|member, _| member.received_state(index, term));
+                self.state = Some(state);
+                self.is_complete = true;
                 return Some(self);
             }
             Ok(None) => self.discard(context),
@@ -321,9 +324,12 @@ impl Incoming {
         context.respond(self.connection, DONE);
     }
 
-    /// DRIVER-3.
+    /// Removes the values of a state that will not be installed from the log (DRIVER-3).
     fn free_values(&self, host: &mut impl Host) {
-        if self.bytes > 0 && !planted!(KeepsFailedTransfer) {
+        if planted!(KeepsFailedTransfer) {
+            return;
+        }
+        if self.bytes > 0 {
             host.log(LogRequest::DiscardReceived);
             let bytes = self.bytes;
             host.member(|member, _| member.discarded_state(bytes));

@@ -162,7 +162,9 @@ struct Series {
 impl Failures {
     pub(crate) fn add(&mut self, work: Work, peer: u64, reason: String) {
         let series = self.0.entry((work, peer)).or_default();
-        (series.count, series.reason, series.age_ticks) = (series.count + 1, reason, 0);
+        series.count += 1;
+        series.reason = reason;
+        series.age_ticks = 0;
     }
 
     /// Forgets the failures with all peers that `is_resolved` selects.
@@ -173,7 +175,9 @@ impl Failures {
     /// Forgets failures that were not retried for `max_ticks`: the work is no longer needed.
     pub(crate) fn expire(&mut self, max_ticks: u64, is_pending: impl Fn(Work, u64) -> bool) {
         self.0.retain(|(work, peer), series| {
-            series.age_ticks += u64::from(!is_pending(*work, *peer));
+            if !is_pending(*work, *peer) {
+                series.age_ticks += 1;
+            }
             series.age_ticks < max_ticks
         });
     }

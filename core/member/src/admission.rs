@@ -8,8 +8,8 @@
 //! 1. The permission, and the cost of the command.
 //! 2. Memory for its response, if that is long.
 //! 3. Space. A write that makes the state grow is refused if the quota is full, the disk is down to
-//!    its reserve, or any member has raised the NOSPACE alarm. [`Upkeep`] raises and clears that.
-//!    The quota has a reserve for some writes: see `upkeep::quota`.
+//!    its reserve, or any member has raised the NOSPACE alarm. [`Maintenance`] raises and clears
+//!    that. The quota has a reserve for some writes: see `maintenance::quota`.
 //! 4. Room among the writes in flight ([`Queue`]). They reach the log even if the disk fills up
 //!    meanwhile, so they must fit into the reserve: docs/decisions/006-full-disk.md. Further writes
 //!    wait in line.
@@ -34,7 +34,7 @@
 //! ADMISSION-7: a write is refused for a full queue only after its timeout, or if the writes that
 //!     wait have used up their memory. They are admitted in the order of their arrival.
 //!
-//! [`Upkeep`]: crate::Upkeep
+//! [`Maintenance`]: crate::Maintenance
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +47,7 @@ use quorate_store::{
     UnixMs,
 };
 
-use crate::upkeep::{Kinds, Space, StateLimits};
+use crate::maintenance::{KindSizes, Space, StateLimits};
 
 /// How long a refused write waits for its alarm. A member proposes at most one alarm per second.
 const ALARM_TIMEOUT: Duration = Duration::from_secs(3);
@@ -61,7 +61,7 @@ pub const REQUEST_BYTES: u64 = 2 << 10;
 /// A write that a member has received.
 #[derive(Clone, Copy, Debug)]
 pub struct Write<'a> {
-    /// Who has sent it.
+    /// The sender of the write.
     pub requester: &'a Requester,
     /// Its command.
     pub operation: &'a Operation,
@@ -81,8 +81,8 @@ pub trait Host {
     fn is_low_on_space(&self) -> bool;
     /// Its writes in flight, as this write sees them.
     fn queue(&self) -> Queue;
-    /// See [`crate::Upkeep::kinds`].
-    fn kinds(&self) -> Arc<Kinds>;
+    /// See [`crate::Maintenance::kinds`].
+    fn kinds(&self) -> Arc<KindSizes>;
     /// The time since the first [`Admission::step`] of this write.
     fn elapsed(&self) -> Duration;
 }
@@ -108,7 +108,7 @@ pub enum Event {
     ResponseMemory(u64),
     /// The purge of all compacted versions.
     Purge,
-    /// A NOSPACE alarm. First pass the refusal to [`crate::Upkeep::decide`].
+    /// A NOSPACE alarm. First pass the refusal to [`crate::Maintenance::decide`].
     Alarm(Space),
     /// Its turn, and room in the queue. It holds this many bytes meanwhile. It leaves the line if
     /// the next step is another one.
@@ -124,7 +124,8 @@ pub enum Rejection {
     TooMuchWork,
     /// Its response would exceed this many bytes.
     ResponseTooLong(u64),
-    /// ADMISSION-7.
+    /// The write waited for its whole timeout, or waiting writes use all their memory
+    /// (ADMISSION-7).
     QueueFull,
 }
 
@@ -154,7 +155,7 @@ impl Admission {
             }
             Err(rejection) => return Step::Refuse(rejection),
         };
-        // APPLY-2.
+        // `apply` cannot refuse a long response, so its memory is reserved first (APPLY-2).
         let is_long = cost.response_bytes > SHORT_RESPONSE_BYTES;
         if is_long && !std::mem::replace(&mut self.has_response_memory, true) {
             return Step::Wait(Event::ResponseMemory(cost.response_bytes), write.timeout);
@@ -166,14 +167,17 @@ impl Admission {
         if queue.admits(write.operation) {
             return Step::Admit;
         }
-        // ADMISSION-7.
+        // The queue is full, so the write waits, and its memory counts meanwhile (ADMISSION-7).
         let bytes = bytes_in_line.unwrap_or_else(|| {
             let command = Proposal::new(RequestId::default(), UnixMs(0), write.operation);
             command.len() as u64 + REQUEST_BYTES
         });
         let fits =
             bytes_in_line.is_some() || queue.bytes_in_line + bytes <= queue.limits.max_line_bytes;
-        let Some(timeout) = time_left(write.timeout, host).filter(|_| fits) else {
+        if !fits {
+            return Step::Refuse(Rejection::QueueFull);
+        }
+        let Some(timeout) = time_left(write.timeout, host) else {
             return Step::Refuse(Rejection::QueueFull);
         };
         self.bytes_in_line = Some(bytes);
@@ -201,33 +205,47 @@ impl Admission {
         }
         let mut limits = *host.limits();
         let mut refusal = None;
+        // The quota and the disk of a replica do not count (ADMISSION-6).
+        let is_replica = || state.membership().is_replica(host.member_id());
         if limits.exceeds_quota(store.live_bytes(), growth_bytes) {
-            let write = (write.operation, growth_bytes);
-            (limits, refusal) = limits.with_reserve(&host.kinds(), store, write);
-            refusal.take_if(|_| state.membership().is_replica(host.member_id()));
+            (limits, refusal) =
+                limits.with_reserve(&host.kinds(), store, write.operation, growth_bytes);
+            if is_replica() {
+                refusal = None;
+            }
         }
-        let is_full = [self.is_over_quota(&limits, store, growth_bytes), host.is_low_on_space()];
-        let [is_over_quota, is_disk_low] =
-            is_full.map(|is_full| is_full && !state.membership().is_replica(host.member_id()));
+        let is_over_quota = self.is_over_quota(&limits, store, growth_bytes) && !is_replica();
+        let is_disk_low = host.is_low_on_space() && !is_replica();
         let has_alarm = has_alarm(store);
         if !is_over_quota && !has_alarm && !is_disk_low && refusal.is_none() {
             return None;
         }
+        if planted!(RefusesOnStaleState) {
+            self.has_caught_up = true;
+        }
         // Another member may have told a client that there is space again.
-        if let Some(step) = self.catch_up(write).filter(|_| !planted!(RefusesOnStaleState)) {
+        if let Some(step) = self.catch_up(write) {
             return Some(step);
         }
-        if let Some(refusal) = refusal.filter(|_| !has_alarm && !is_disk_low) {
+        let is_only_quota = !has_alarm && !is_disk_low;
+        if is_only_quota && let Some(refusal) = refusal {
             return Some(Step::Refuse(Rejection::Store(refusal)));
         }
-        let may_wait = self.purge_deadline.is_none() && !planted!(RefusesBeforePurge);
-        // A write that is larger than the whole quota raises no alarm: smaller ones may still fit.
-        let needs_alarm = !has_alarm && (is_disk_low || limits.fits_quota(growth_bytes));
-        Some(if may_wait && !has_alarm && !is_disk_low {
+        let mut awaits_purge = is_only_quota && self.purge_deadline.is_none();
+        if planted!(RefusesBeforePurge) {
+            awaits_purge = false;
+        }
+        if awaits_purge {
             // The wait slows down clients that keep a walk or a long read from ending.
             self.purge_deadline = Some(host.elapsed() + PURGE_TIMEOUT);
-            Step::Wait(Event::Purge, PURGE_TIMEOUT)
-        } else if needs_alarm && !planted!(RefusesBeforeAlarm) {
+            return Some(Step::Wait(Event::Purge, PURGE_TIMEOUT));
+        }
+        // A write that is larger than the whole quota raises no alarm: smaller ones may still fit.
+        let mut needs_alarm = !has_alarm && (is_disk_low || limits.fits_quota(growth_bytes));
+        if planted!(RefusesBeforeAlarm) {
+            needs_alarm = false;
+        }
+        if needs_alarm {
             self.alarm_deadline = Some(host.elapsed() + ALARM_TIMEOUT);
             let refusal = Space {
                 is_low_on_space: is_disk_low,
@@ -235,24 +253,27 @@ impl Admission {
                 refused_for_quota: if is_over_quota { growth_bytes } else { 0 },
                 ..Space::default()
             };
-            Step::Wait(Event::Alarm(refusal), ALARM_TIMEOUT)
-        } else {
-            Step::Refuse(Rejection::Store(Refusal::NoSpace))
-        })
+            return Some(Step::Wait(Event::Alarm(refusal), ALARM_TIMEOUT));
+        }
+        Some(Step::Refuse(Rejection::Store(Refusal::NoSpace)))
     }
 
     /// The next step of a write that has waited for the alarm, or still waits for the purge.
     #[inline]
     fn continue_wait(&self, store: &Store, host: &impl Host) -> Option<Step> {
         if let Some(deadline) = self.alarm_deadline {
-            let is_raised = store.is_raised(AlarmKind::NoSpace);
+            if !store.is_raised(AlarmKind::NoSpace)
+                && let Some(timeout) = time_left(deadline, host)
+            {
+                return Some(Step::Wait(Event::Alarm(Space::default()), timeout));
+            }
             // The write is refused even if the alarm could not be logged.
-            return Some(match time_left(deadline, host).filter(|_| !is_raised) {
-                Some(timeout) => Step::Wait(Event::Alarm(Space::default()), timeout),
-                None => Step::Refuse(Rejection::Store(Refusal::NoSpace)),
-            });
+            return Some(Step::Refuse(Rejection::Store(Refusal::NoSpace)));
         }
-        let deadline = self.purge_deadline.filter(|_| !store.is_purged())?;
+        let deadline = self.purge_deadline?;
+        if store.is_purged() {
+            return None;
+        }
         time_left(deadline, host).map(|timeout| Step::Wait(Event::Purge, timeout))
     }
 
@@ -313,8 +334,10 @@ impl QueueLimits {
     /// `segment_bytes` is the length of the segment that the disk's reserve has for the writes in
     /// flight, or less.
     pub fn new(max_requests: usize, segment_bytes: usize, max_line_bytes: u64) -> Self {
-        let max_cluster_bytes =
-            if planted!(QueueExceedsReserve) { 64 << 20 } else { segment_bytes };
+        let mut max_cluster_bytes = segment_bytes;
+        if planted!(QueueExceedsReserve) {
+            max_cluster_bytes = 64 << 20;
+        }
         Self { max_requests, max_cluster_bytes, max_line_bytes }
     }
 
@@ -364,7 +387,7 @@ impl Queue {
     #[inline]
     pub fn admits(&self, operation: &Operation) -> bool {
         // A disk fills up when the queue is full, and until the alarm is logged, the other members
-        // keep writing. `Upkeep` proposes few alarms, so the queue stays bounded.
+        // keep writing. `Maintenance` proposes few alarms, so the queue stays bounded.
         self.has_room() && !self.is_behind
             || matches!(operation, Operation::Alarm { by, .. } if *by != AlarmBy::Client)
     }

@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use quorate_planted::test_assert;
+
 use crate::progress::quorum;
 
 /// Number of entries whose digests are kept.
@@ -20,9 +22,9 @@ pub(crate) struct Agreement {
     request: Option<(u64, u64)>,
     /// This member has applied an index that a leader asked for, or has led a comparison.
     has_caught_up: bool,
-    /// Index and digest of the last answer: the verdict may arrive when `digests` no longer has it.
+    /// Index and digest of the last response: the verdict may arrive after `digests` has lost it.
     last_response: Option<(u64, u64)>,
-    /// Index of the comparison that this leader has started, and the answers by member.
+    /// Index of the comparison that this leader has started, and the responses by member.
     poll: Option<(u64, BTreeMap<u64, u64>)>,
     /// The voters that did not answer in the last comparison, if a majority agreed without them.
     absent: Vec<u64>,
@@ -75,7 +77,7 @@ impl Agreement {
         self.has_caught_up |= !self.is_behind();
     }
 
-    /// The answer to send, once its index is applied: leader, index, digest.
+    /// The response to send, once its index is applied: leader, index, digest.
     pub(crate) fn take_response(&mut self) -> Option<(u64, u64, u64)> {
         let (leader, index) = self.request.filter(|(_, index)| *index <= self.applied)?;
         // Respond at most once. If the digest is gone, the leader counts this member as silent.
@@ -114,7 +116,7 @@ impl Agreement {
         Some(index)
     }
 
-    /// Notes a member's answer.
+    /// Notes a member's response.
     pub(crate) fn add_digest(&mut self, member: u64, index: u64, digest: u64) {
         // A late response to an earlier comparison is ignored.
         if let Some((poll_index, responses)) = &mut self.poll
@@ -172,20 +174,21 @@ fn compare(
     let differing = responses
         .iter()
         .filter(|(_, digest)| majority.is_some_and(|majority| majority != **digest));
+    test_assert!(!rival_group.contains(&local_id), "REPAIR-4: a leader is not its own rival");
     let is_outnumbered = rival_group.len() > local_group_len;
     // While voters have not answered, it may still be decided whose state is wrong. Lagging members
     // do not help: they will agree with the member that sends them its state.
-    let mut silent = voters.iter().filter(|voter| !responses.contains_key(voter));
-    let is_decided = match silent.clone().next() {
-        None => is_outnumbered,
-        Some(_) => {
-            rival_group.len() != local_group_len || silent.any(|voter| !lagging.contains(voter))
-        }
+    let silent: Vec<_> = voters.iter().filter(|voter| !responses.contains_key(voter)).collect();
+    let is_decidable = if silent.is_empty() {
+        is_outnumbered
+    } else {
+        let is_tie = rival_group.len() == local_group_len;
+        !is_tie || silent.iter().any(|voter| !lagging.contains(voter))
     };
     Comparison {
         majority,
         differing: differing.map(|(member, _)| *member).collect(),
-        is_split: majority.is_none() && groups.len() > 1 && !is_decided,
+        is_split: majority.is_none() && groups.len() > 1 && !is_decidable,
         is_outnumbered,
         rival_group,
     }

@@ -73,9 +73,12 @@ impl StateMachine {
     /// Keeps only the segments of a position that hold values of this state. No copies of values
     /// may be in flight to the log meanwhile: see [`StateMachine::moved`].
     pub fn keep_needed(&self, position: &mut Position) {
+        if planted!(CheckpointOmitsSegments) {
+            position.retain(|_| false);
+            return;
+        }
         let needed = self.state().bytes_by_segment();
-        position
-            .retain(|segment| !planted!(CheckpointOmitsSegments) && needed.contains_key(&segment));
+        position.retain(|segment| needed.contains_key(&segment));
     }
 }
 
@@ -92,7 +95,10 @@ impl<D: Disk> CheckpointJob<D> {
         position: Position,
     ) -> Result<Self, LogError> {
         let Walk { term, meta, .. } = walk;
-        let index = walk.index + u64::from(planted!(CheckpointIndexTooHigh));
+        let mut index = walk.index;
+        if planted!(CheckpointIndexTooHigh) {
+            index += 1;
+        }
         let writer = CheckpointWriter::begin(disk, directory, index, term, &position, &meta)?;
         Ok(Self {
             index,

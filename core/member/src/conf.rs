@@ -46,11 +46,16 @@ impl ClusterView<'_> {
         }
     }
 
-    /// JOIN-3. No operator watches these changes, so `is_strict` does not matter.
+    /// Checks a server that joins by itself (JOIN-3). No operator watches these changes, so
+    /// `is_strict` does not matter.
     fn check_join(&self, name: &str) -> Result<(), NotDone> {
         let is_alive = |member: &&MemberInfo| !self.silent.contains(&member.id);
         let mut namesakes = self.members.iter().filter(|member| member.name == name);
-        if namesakes.clone().any(|one| is_alive(&one)) && !planted!(DisplacesLiveMember) {
+        let mut is_name_in_use = namesakes.clone().any(|member| is_alive(&member));
+        if planted!(DisplacesLiveMember) {
+            is_name_in_use = false;
+        }
+        if is_name_in_use {
             return Err(NotDone::NameInUse);
         }
         // A server that has died while it joined must not block all others.
@@ -96,10 +101,9 @@ impl ClusterView<'_> {
         }
         // The remaining members must be a quorum: first by those that have ever started, then by
         // those that are reachable now.
-        let rest = self.voting().filter(|member| member.id != id);
-        let (started, count) = rest.fold((0, 0), |(started, count), member| {
-            (started + usize::from(member.has_started()), count + 1)
-        });
+        let remaining = || self.voting().filter(|member| member.id != id);
+        let count = remaining().count();
+        let started = remaining().filter(|member| member.has_started()).count();
         if count == 0 || started < quorum(count) {
             return Err(NotDone::NotEnoughStarted);
         }
@@ -107,11 +111,9 @@ impl ClusterView<'_> {
             // It does not vote yet, so the quorum does not need it.
             return Ok(());
         }
-        let rest = self.voters().filter(|member| member.id != id);
-        let (active, count) = rest.fold((0, 0), |(active, count), member| {
-            (active + usize::from(self.is_working(member.id)), count + 1)
-        });
-        if active < quorum(count) {
+        let remaining_voters = || self.voters().filter(|member| member.id != id);
+        let working = remaining_voters().filter(|member| self.is_working(member.id)).count();
+        if working < quorum(remaining_voters().count()) {
             return Err(NotDone::Unhealthy);
         }
         Ok(())

@@ -13,6 +13,7 @@ mod attempts;
 mod commands;
 mod duties;
 mod hand_over;
+mod invariants;
 mod lag;
 mod leadership;
 mod membership;
@@ -28,7 +29,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 use quorate_store::command::Operation;
 use quorate_store::{ClusterTime, Command, MemberInfo, Role};
 
@@ -136,7 +137,7 @@ impl Consensus {
             leadership: LeaderState::new(boot.settings.member, time),
             repair: RepairState::new(&boot),
             attempts: Attempts::default(),
-            // Answers to rounds of an earlier run must not match.
+            // Responses to rounds of an earlier run must not match.
             reads: Reads::after(boot.settings.incarnation << 40),
             leases: std::mem::take(&mut boot.leases),
             next_deadline: boot.next_deadline,
@@ -222,12 +223,14 @@ impl Consensus {
 
     /// Whether the `contact` of a majority is within [`Self::max_silence_ms`].
     fn has_recent_majority(&self, now: Now, contact: impl Fn(u64) -> Option<Monotonic>) -> bool {
+        if planted!(NoGracePeriod) {
+            // This check would hide the missing grace period from the simulator.
+            return true;
+        }
         let is_recent = |contact: Monotonic| now.monotonic.0 < contact.0 + self.max_silence_ms();
         // This member is part of the majority, although it gets no frames from itself.
         let is_heard = |id: &u64| *id == self.member || contact(*id).is_some_and(is_recent);
-        // This check would hide the missing grace period from the simulator.
         self.voters().filter(is_heard).count() >= quorum(self.voters().count())
-            || planted!(NoGracePeriod)
     }
 
     pub(crate) fn voters(&self) -> impl Iterator<Item = u64> + '_ {
@@ -246,8 +249,14 @@ impl Consensus {
     /// acknowledge, because the frames of a turn leave after the turn has applied its entries,
     /// unless a command is paused.
     pub fn reads_at_once(&self) -> bool {
-        let has_applied = self.leadership.led_from.is_none() || planted!(LoneReadsBeforeApply);
-        let is_lone_voter = self.raft.is_lone_voter() || planted!(ReadsAsLoneVoter);
+        let mut has_applied = self.leadership.led_from.is_none();
+        if planted!(LoneReadsBeforeApply) {
+            has_applied = true;
+        }
+        let mut is_lone_voter = self.raft.is_lone_voter();
+        if planted!(ReadsAsLoneVoter) {
+            is_lone_voter = true;
+        }
         has_applied && !self.raft.is_paused && self.raft.knows_commit() && is_lone_voter
     }
 
@@ -341,9 +350,13 @@ impl Consensus {
     /// Renews a lease, if that needs no log entry. Valid only on the leader.
     pub fn renew(&mut self, now: Now, lease: i64) -> Renewal {
         // Otherwise another member may have led for longer than its grace period (CONTACT-1).
-        let is_followed = self.has_recent_majority(now, |id| self.raft.followed_at(id))
-            || planted!(TrustsDelayedFrames)
-            || planted!(FormerLeaderRenews);
+        let mut is_followed = self.has_recent_majority(now, |id| self.raft.followed_at(id));
+        if planted!(TrustsDelayedFrames) {
+            is_followed = true;
+        }
+        if planted!(FormerLeaderRenews) {
+            is_followed = true;
+        }
         if !is_followed && self.lease_left(now, lease).is_some() {
             return Renewal::ByLog;
         }
@@ -372,6 +385,14 @@ impl Consensus {
     /// # Errors
     /// [`Halt`]: this member must stop.
     pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Effect>) -> Result<(), Halt> {
+        let before = self.before_step();
+        let first = out.len();
+        self.process_input(now, input, out)?;
+        self.check_invariants(before, &out[first..]);
+        Ok(())
+    }
+
+    fn process_input(&mut self, now: Now, input: Input, out: &mut Vec<Effect>) -> Result<(), Halt> {
         self.raft.now = now.monotonic;
         // Each change of a connection is reported only once, so it counts in a quarantine, too.
         if let Input::Unreachable { member } = input {
@@ -448,8 +469,20 @@ impl Consensus {
 
     /// Passes committed entries on to be applied.
     fn apply(&mut self, entries: Vec<Committed>, out: &mut Vec<Effect>) {
-        let lost = (self.attempts).committed(&entries, (self.member, self.incarnation));
-        out.extend((!entries.is_empty()).then_some(Effect::Apply(entries)));
+        test_assert!(
+            entries.last().is_none_or(|last| last.index <= self.raft.committed()),
+            "CONSENSUS-1: only committed entries are applied"
+        );
+        let may_apply =
+            |entry: &Committed| entry.location.is_some() || !Command::changes_members(&entry.data);
+        test_assert!(
+            entries.iter().all(may_apply),
+            "CONSENSUS-4: a membership change is durable first"
+        );
+        let lost = self.attempts.committed(&entries, self.member, self.incarnation);
+        if !entries.is_empty() {
+            out.push(Effect::Apply(entries));
+        }
         out.extend(lost);
     }
 
@@ -461,10 +494,13 @@ impl Consensus {
             self.lag.note_applied();
         }
         self.raft.applied(notice.index - notice.unsynced);
-        if std::mem::replace(&mut self.applied, notice.index) == notice.index {
+        if notice.index == self.applied {
             return Ok(());
         }
-        (self.time, self.format, self.size) = (notice.time, notice.format, notice.size);
+        self.applied = notice.index;
+        self.time = notice.time;
+        self.format = notice.format;
+        self.size = notice.size;
         self.repair.applied(notice.index, &notice.digests);
         self.repair.send_digest(out);
         let time = self.clock.at(now.monotonic);
@@ -503,7 +539,9 @@ impl Consensus {
         if leader != 0 {
             self.election_deadline = now.monotonic.0 + 2 * self.election_ms;
         }
-        out.extend(self.attempts.note_term(self.raft.term()));
+        if planted!(RetriesInNewTerm) {
+            out.extend(self.attempts.give_up_before(self.raft.term()));
+        }
         if leads != self.leadership.is_active {
             // The library has just appended the empty entry with which a term begins.
             self.leadership.change_role(leads.then(|| self.raft.last_index()));
@@ -558,7 +596,8 @@ impl Consensus {
                     // This may set the clock back. If it stayed ahead of the leader's, leases and
                     // TTLs would expire early once this member leads (promise P5).
                     let time = newest.map_or(time, |newest| newest.max(time));
-                    (self.clock, self.leader_seen) = (ClusterClock::new(time, now.monotonic), time);
+                    self.clock = ClusterClock::new(time, now.monotonic);
+                    self.leader_seen = time;
                 }
             }
             // A peer sends this once, perhaps before this member has applied its addition.
@@ -574,9 +613,10 @@ impl Consensus {
             Frame::ReadIndexRequest(round) if self.raft.is_leader() => {
                 self.receive_read_request(now, from, round, out);
             }
-            // FORK-2. The request is repeated.
+            // A response counts only once the leader has shown that it shares this member's history
+            // (FORK-2). Until then, the request is repeated.
             Frame::ReadIndexResponse(round, index) if self.raft.history.is_confirmed => {
-                self.reads.receive_response(now, from, (round, index));
+                self.reads.receive_response(now, from, round, index);
             }
             Frame::ReadIndexRequest(_) | Frame::ReadIndexResponse(..) | Frame::Fingerprint(_) => {}
             Frame::DigestRequest(index) => {
@@ -589,7 +629,7 @@ impl Consensus {
                 self.accept_difference(index, majority);
             }
             Frame::Differs(..) => {}
-            Frame::StateRequest(term, index) => self.handle_state_request(from, (term, index), out),
+            Frame::StateRequest(term, index) => self.handle_state_request(from, term, index, out),
             Frame::StopRequest(index) => self.handle_stop_request(now, from, index, out),
             Frame::StopResponse(presence) => self.handle_stop_response(now, from, presence),
         }
@@ -630,8 +670,8 @@ impl Consensus {
             out.extend(ready.persist.map(Effect::Persist));
             self.send(now, ready.out, out);
             self.apply(ready.committed, out);
-            for round in ready.reads {
-                self.confirmed(now, round, out);
+            for (round, index) in ready.reads {
+                self.confirmed(now, round, index, out);
             }
             // Processing a Ready may end this member's leadership.
             self.note_role(now, out);

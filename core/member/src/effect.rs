@@ -129,7 +129,8 @@ pub struct Committed {
 }
 
 impl From<(Entry, EntryAt)> for Committed {
-    fn from((entry, location): (Entry, EntryAt)) -> Self {
+    fn from(logged: (Entry, EntryAt)) -> Self {
+        let (entry, location) = logged;
         Self { index: entry.index, term: entry.term, data: entry.data, location: Some(location) }
     }
 }

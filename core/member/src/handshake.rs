@@ -45,7 +45,7 @@ mod startup;
 use std::collections::BTreeMap;
 
 use quorate_log::Identity;
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 use quorate_store::command::FORMAT;
 use quorate_store::{MemberInfo, Membership, Refusal, Role, StorageId};
 
@@ -196,7 +196,8 @@ impl Handshake {
         advertised: Vec<String>,
         initial_cluster: BTreeMap<String, Vec<String>>,
     ) -> Self {
-        (self.addresses.advertised, self.addresses.flags) = (advertised, initial_cluster);
+        self.addresses.advertised = advertised;
+        self.addresses.flags = initial_cluster;
         self
     }
 
@@ -216,8 +217,13 @@ impl Handshake {
 
     /// Notes that an admitted peer has responded to a ping that was `sent` at this time.
     pub fn note_pong(&mut self, peer: u64, sent: Monotonic) {
-        if let Some(duplicate) = self.duplicates.get_mut(&peer) {
-            duplicate.is_copy |= duplicate.first_call < sent && !planted!(CopyKeepsCalling);
+        if planted!(CopyKeepsCalling) {
+            return;
+        }
+        if let Some(duplicate) = self.duplicates.get_mut(&peer)
+            && duplicate.first_call < sent
+        {
+            duplicate.is_copy = true;
         }
     }
 
@@ -284,9 +290,12 @@ impl Handshake {
             // may need its vote.
             return self.is_duplex;
         }
+        if planted!(ForgetsRefusal) {
+            return false;
+        }
         // A directory that neither side records may be a restored one, which a cluster has refused
         // that the operator is about to stop.
-        (self.is_recorded(membership) || self.is_outdated) && !planted!(ForgetsRefusal)
+        self.is_recorded(membership) || self.is_outdated
     }
 
     fn is_recorded(&self, membership: &Membership) -> bool {
@@ -306,22 +315,27 @@ impl Handshake {
         // A cluster forgets the directories of removed members, so the lineages of two clusters may
         // show no conflict. Only a peer whose start is recorded here is surely of this cluster.
         let recorded = view.membership().members().get(&peer);
-        let if_removed = if recorded.is_some_and(MemberInfo::has_started) {
+        let mut if_removed = if recorded.is_some_and(MemberInfo::has_started) {
             if_outdated
         } else if view.has_started_quorum() {
             // After a real removal, the members of that quorum report it, too.
             Reaction::Retry
-        } else if planted!(TrustsStaleRemoval) {
-            if_outdated
         } else {
             Reaction::ProbeLeader
         };
+        if planted!(TrustsStaleRemoval) && if_removed == Reaction::ProbeLeader {
+            if_removed = if_outdated;
+        }
+        let mut is_recorded = self.is_recorded(view.membership());
+        if planted!(IgnoresLineage) {
+            is_recorded = false;
+        }
         let is_hint = recorded.is_some_and(|peer| self.addresses.is_hint(peer, url));
         let hint = (is_hint && !self.is_duplex).then(|| url.to_owned());
         Dial {
             hello: Hello { recipient: peer, hint, ..self.hello(view, peer) },
             is_trusted: self.trusts(view.membership(), peer),
-            is_recorded: self.is_recorded(view.membership()) && !planted!(IgnoresLineage),
+            is_recorded,
             if_outdated,
             if_removed,
         }
@@ -353,7 +367,7 @@ impl Handshake {
             self.last_seen.remove(&peer);
         } else if members.contains_key(&peer) {
             let recorded = members.get(&self.member).map_or(&[][..], |local| &local.peer_urls);
-            self.addresses.note_call((theirs, peer_urls.clone()), recorded)?;
+            self.addresses.note_call(theirs, peer_urls.clone(), recorded)?;
         }
         // Frames are sent through a link, so responses need one.
         if !members.contains_key(&peer) {
@@ -363,6 +377,10 @@ impl Handshake {
                 self.unknown_peers.remove(0);
             }
         }
+        test_assert!(
+            self.unknown_peers.len() <= self.max_unknown_peers,
+            "the number of unknown peers is bounded"
+        );
         Ok(self.hello(view, peer))
     }
 
@@ -378,8 +396,7 @@ impl Handshake {
     ) -> Result<(), PeerRefusal> {
         self.check_cluster(view, theirs)?;
         if theirs.member != dial.hello.recipient {
-            let ours = theirs.member;
-            return Err(PeerRefusal::WrongMember { ours });
+            return Err(PeerRefusal::WrongMember { ours: theirs.member });
         }
         let storage = self.check_member(view, theirs)?;
         if self.is_duplex { self.admit_sender(view, theirs, storage) } else { Ok(()) }
@@ -393,13 +410,20 @@ impl Handshake {
         storage: StorageId,
     ) -> Result<(), PeerRefusal> {
         let peer = theirs.member;
-        let id = theirs.process;
-        let process = PeerProcess { storage, id };
+        test_assert!(theirs.cluster == self.cluster, "HANDSHAKE-1: the cluster is checked first");
+        test_assert!(
+            !view.membership().removed().contains(&peer),
+            "HANDSHAKE-3: a removed member is not admitted"
+        );
+        let process = PeerProcess { storage, id: theirs.process };
         // While its hello is in flight, a known process may acknowledge entries on the other
         // connection.
-        let is_known =
+        let mut is_known =
             (self.is_duplex || theirs.is_duplex) && self.last_seen.get(&peer) == Some(&process);
-        if !is_known || planted!(ChecksLogOfKnownProcess) {
+        if planted!(ChecksLogOfKnownProcess) {
+            is_known = false;
+        }
+        if !is_known {
             let progress = view.consensus.progress();
             let progress = progress.iter().find(|progress| progress.member == peer);
             let acknowledged = progress.map_or(0, |progress| progress.matched);
@@ -429,8 +453,11 @@ impl Handshake {
         if known.is_some_and(|known| known.is_copy) {
             return Err(PeerRefusal::RunningCopy);
         }
+        if planted!(CopyDisplacesOriginal) {
+            return Ok(());
+        }
         let is_alive = self.alive.get(&peer).is_some_and(|at| now.0 < at.0 + ALIVE_MS);
-        if !is_alive || planted!(CopyDisplacesOriginal) {
+        if !is_alive {
             return Ok(());
         }
         if known.is_none() {
@@ -465,6 +492,7 @@ impl Handshake {
             (reaction, _) => reaction,
         };
         if reaction == Reaction::Stop {
+            test_assert!(dial.is_trusted, "HANDSHAKE-2: an unknown peer cannot stop this member");
             self.is_removed |= status == PeerRefusal::REMOVED;
             self.is_outdated |= status == PeerRefusal::OUTDATED;
         }
@@ -507,9 +535,10 @@ impl Handshake {
     /// HANDSHAKE-2: this comes before all other checks, whose refusals would stop the peer.
     fn check_cluster(&self, view: MemberView<'_>, theirs: &Hello) -> Result<(), PeerRefusal> {
         if theirs.cluster != self.cluster {
-            let ours = self.cluster;
-            let theirs = theirs.cluster;
-            return Err(PeerRefusal::Cluster { ours, theirs });
+            return Err(PeerRefusal::Cluster { ours: self.cluster, theirs: theirs.cluster });
+        }
+        if planted!(IgnoresLineage) {
+            return Ok(());
         }
         let mut ours = Lineage::of(view.membership().members().values());
         if view.is_newly_restored(self.member) {
@@ -517,8 +546,8 @@ impl Handshake {
             ours.insert(self.member, self.storage.directory);
         }
         match ours.conflict(&theirs.lineage) {
-            Some(member) if !planted!(IgnoresLineage) => Err(PeerRefusal::Lineage { member }),
-            _ => Ok(()),
+            Some(member) => Err(PeerRefusal::Lineage { member }),
+            None => Ok(()),
         }
     }
 
@@ -573,10 +602,16 @@ impl MemberView<'_> {
     fn may_be_new(&self, local_id: u64, peer: u64) -> bool {
         let is_behind =
             self.membership().members().is_empty() || self.consensus.quarantine().is_some();
+        if is_behind {
+            return true;
+        }
+        if planted!(RefusesNewLeader) {
+            return false;
+        }
         // A learner remembers its last leader until another leader contacts it.
         let is_active = |id: &u64| *id == local_id || self.consensus.heard_from(self.now, *id);
         let leader = self.consensus.status().leader.filter(is_active);
-        is_behind || (leader.is_none_or(|leader| leader == peer) && !planted!(RefusesNewLeader))
+        leader.is_none_or(|leader| leader == peer)
     }
 }
 
@@ -595,7 +630,11 @@ fn check_storage(recorded: &StorageId, claimed: &StorageId) -> Result<(), PeerRe
     match recorded.check(claimed) {
         Ok(()) => Ok(()),
         Err(Refusal::MemberOtherDirectory) => Err(PeerRefusal::OtherDirectory),
-        Err(_) if planted!(AdmitsOldCopy) => Ok(()),
-        Err(_) => Err(PeerRefusal::Outdated),
+        Err(_) => {
+            if planted!(AdmitsOldCopy) {
+                return Ok(());
+            }
+            Err(PeerRefusal::Outdated)
+        }
     }
 }

@@ -20,7 +20,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::{Operation, Reply};
 
@@ -85,9 +85,15 @@ impl LeaseQuery {
     /// The response of this member. It is empty unless the member leads, and has applied every
     /// committed change of a lease whose time it reports.
     pub fn respond(self, consensus: &mut Consensus, now: Now, leases: &[i64]) -> Bytes {
+        let mut leads = consensus.leads_at(now);
+        if planted!(FormerLeaderRenews) && consensus.leads() {
+            leads = true;
+        }
+        if !leads {
+            return Bytes::new();
+        }
         let mut out = Vec::new();
-        let leads = consensus.leads_at(now) || (planted!(FormerLeaderRenews) && consensus.leads());
-        for &lease in leases.iter().filter(|_| leads) {
+        for &lease in leases {
             match self {
                 Self::Renew => match consensus.renew(now, lease) {
                     Renewal::Unknown => out.u8(0),
@@ -134,7 +140,7 @@ impl LeaseCall {
         let deadline_ms = *self.deadline_ms.get_or_insert(now_ms + self.timeout_ms);
         self.retry_pause = Duration::from_millis(consensus.tick_ms);
         match (consensus.status().leader, deadline_ms.checked_sub(now_ms)) {
-            // LEASECALL-3
+            // The call has used up its timeout (LEASECALL-3).
             (None, None) => LeaseStep::NoLeader,
             (Some(_), None) => LeaseStep::TimedOut,
             // After an election timeout, another member may lead.
@@ -187,7 +193,9 @@ impl LeaseCall {
         self.proposed = existing.map(|(position, _)| position).collect();
         if self.proposed.is_empty() {
             return self.catch_up_or_respond();
-        } else if self.query == LeaseQuery::TimeLeft {
+        }
+        if self.query == LeaseQuery::TimeLeft {
+            // The lease exists, so the leader has not applied its grant yet.
             self.has_caught_up = false;
             return LeaseStep::Pause(LEADER_LAG_PAUSE);
         }
@@ -215,7 +223,16 @@ impl LeaseCall {
     }
 
     fn catch_up_or_respond(&mut self) -> LeaseStep {
-        if self.pending.is_empty() || self.has_caught_up || planted!(TrustsUnknownLease) {
+        let mut is_complete = self.pending.is_empty() || self.has_caught_up;
+        if planted!(TrustsUnknownLease) {
+            is_complete = true;
+        }
+        if is_complete {
+            test_assert!(self.results.len() == self.leases.len(), "a call responds once");
+            test_assert!(
+                self.pending.iter().all(|(_, is_known)| !is_known),
+                "LEASECALL-2: a lease that the leader knows is not reported as unknown"
+            );
             return LeaseStep::Respond(std::mem::take(&mut self.results));
         }
         // LEASECALL-2: a third member may have acknowledged the grant already.

@@ -17,7 +17,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 use quorate_store::{ClusterTime, LeaseTime};
 
 use crate::effect::Renewal;
@@ -95,7 +95,8 @@ impl LeaseClock {
 
     /// Restarts its full TTL; no other member knows the new expiration time.
     fn restart(&mut self, now: ClusterTime) {
-        (self.ends, self.stage) = (end_of(self.ttl_s, now), Stage::Unlogged);
+        self.ends = end_of(self.ttl_s, now);
+        self.stage = Stage::Unlogged;
     }
 }
 
@@ -123,6 +124,14 @@ impl LeaseClocks {
             assert!(was_queued, "a lease is in the queue of its stage");
         }
         change(lease);
+        test_assert!(
+            lease.stage != Stage::Unlogged || lease.logged.is_none(),
+            "LEASECLOCK-1: a logged expiration time is not ignored"
+        );
+        test_assert!(
+            lease.stage == Stage::InFlight || !self.in_flight.contains_key(&id),
+            "LEASECLOCK-2: a lease with an entry in flight is in no queue"
+        );
         if let Some((queue, at)) = self.queues.of(lease) {
             queue.insert((at, id));
         }
@@ -147,6 +156,14 @@ impl LeaseClocks {
                 decided.push(id);
             }
         }
+        test_assert!(
+            self.in_flight.is_empty() == self.entries.is_empty(),
+            "LEASECLOCK-2: a lease is in flight only as long as its entries are"
+        );
+        test_assert!(
+            self.queues.unlogged.len() + self.queues.expiring.len() <= self.leases.len(),
+            "a lease is in at most one queue"
+        );
         for event in events {
             match *event {
                 LeaseEvent::Granted { id, ttl_s } => self.grant(id, ttl_s, now),
@@ -156,7 +173,7 @@ impl LeaseClocks {
                     let is_in_flight = self.in_flight.contains_key(&id);
                     self.change(id, |lease| {
                         lease.logged = None;
-                        // LEASECLOCK-3.
+                        // The TTL counts from the end of a grace period (LEASECLOCK-3).
                         lease.restart(now.max(grace_end));
                         if is_in_flight {
                             lease.stage = Stage::InFlight;
@@ -199,10 +216,12 @@ impl LeaseClocks {
 
     fn note(&mut self, id: i64, ends: ClusterTime, keys: usize) {
         self.change(id, |lease| {
-            (lease.logged, lease.keys) = (Some(ends), keys);
+            lease.logged = Some(ends);
+            lease.keys = keys;
             // Otherwise this member logged the time itself, and may know a newer one.
             if lease.stage == Stage::Unlogged {
-                (lease.ends, lease.stage) = (ends, Stage::Logged);
+                lease.ends = ends;
+                lease.stage = Stage::Logged;
             } else if ends == ClusterTime::NEVER {
                 // MIRROR-3: also if the entry in flight is refused.
                 lease.ends = ends;
@@ -225,12 +244,25 @@ impl LeaseClocks {
         self.queues = Queues::default();
         for (id, lease) in &mut self.leases {
             match lease.logged {
-                Some(ends) if ends > lost_at && !planted!(RevokesAfterElection) => {
-                    (lease.ends, lease.stage) = (ends.max(grace_end), Stage::Logged);
+                Some(ends) => {
+                    // Its holder could not renew it during the election (LEASECLOCK-4).
+                    let mut was_alive = ends > lost_at;
+                    if planted!(RevokesAfterElection) {
+                        was_alive = false;
+                    }
+                    lease.ends = if was_alive { ends.max(grace_end) } else { ends };
+                    lease.stage = Stage::Logged;
                 }
-                Some(ends) => (lease.ends, lease.stage) = (ends, Stage::Logged),
                 None => lease.restart(grace_end),
             }
+            test_assert!(
+                lease.ends >= lease.logged.unwrap_or(end_of(lease.ttl_s, grace_end)),
+                "LEASECALL-1, LEASECLOCK-3: a new leader shortens no lease"
+            );
+            test_assert!(
+                lease.ends >= grace_end || lease.ends <= lost_at,
+                "LEASECLOCK-4: a lease that was alive outlasts the grace period"
+            );
             if self.in_flight.contains_key(id) {
                 lease.stage = Stage::InFlight;
             }
@@ -258,6 +290,10 @@ impl LeaseClocks {
                     lease.restart(now);
                     lease.ends = lease.ends.max(before);
                 });
+                test_assert!(
+                    self.leases[&id].ends >= end_of(ttl_s, now),
+                    "LEASECALL-1: the leader counts the whole TTL that it reports"
+                );
                 Renewal::Done { ttl_s }
             }
             None => Renewal::Unknown,
@@ -284,13 +320,14 @@ impl LeaseClocks {
         let due = self.queues.unlogged.iter();
         let due = due.take_while(|(at, _)| *at <= now).take(max);
         let due: Vec<i64> = due.map(|(_, id)| *id).collect();
-        let noted = due.into_iter().map(|id| {
-            // The stage changes before the entry is proposed, so no unlogged renewal can come
-            // between.
-            self.change(id, |lease| lease.stage = stage);
-            (id, self.leases[&id].ends)
-        });
-        noted.filter(|_| is_loggable).collect()
+        // The stage changes before the entry is proposed, so no unlogged renewal can come between.
+        for id in &due {
+            self.change(*id, |lease| lease.stage = stage);
+        }
+        if !is_loggable {
+            return Vec::new();
+        }
+        due.into_iter().map(|id| (id, self.leases[&id].ends)).collect()
     }
 
     /// Expired leases, whose revocation must be proposed (LEASECLOCK-2). Stops once they and their
@@ -321,6 +358,10 @@ impl LeaseClocks {
 
     /// Notes that entry `index`, which ends or renews a lease, is in flight (LEASECLOCK-2).
     pub(crate) fn note_in_flight(&mut self, id: i64, index: u64) {
+        test_assert!(
+            self.entries.back().is_none_or(|(last, _)| *last <= index),
+            "LEASECLOCK-2: entries in flight are in the order of the log"
+        );
         self.in_flight.insert(id, index);
         self.entries.push_back((index, id));
         self.change(id, |lease| lease.stage = Stage::InFlight);

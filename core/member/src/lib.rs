@@ -176,6 +176,7 @@ mod lease_call;
 mod leases;
 mod log_writer;
 mod logged;
+mod maintenance;
 mod member;
 mod obstacle;
 mod open;
@@ -188,7 +189,6 @@ mod schedule;
 mod state_machine;
 mod storage;
 pub mod transfer;
-mod upkeep;
 mod values;
 
 use quorate_store::codec::DecodeError;
@@ -205,6 +205,10 @@ pub use hold::{Hold, HoldPurpose, Revoker};
 pub use input::Input;
 pub use lease_call::{LeaseCall, LeaseQuery, LeaseStep};
 pub use log_writer::{FileJob, LogRequest, LogWriter, Persist, Persisted, SegmentFiles};
+pub use maintenance::{
+    AutoCompaction, DiskSize, EarlyCompaction, KindSizes, Maintenance, MemoryUse, Resources,
+    Shortage, Space, StateLimits,
+};
 pub use member::{Conditions, Done, Member, Reclaimed, Sizes};
 pub use obstacle::{FENCE_FILE, Fence, Obstacle, Previous, Start};
 pub use open::{
@@ -215,10 +219,6 @@ pub use quarantine::{Quarantine, StateUse};
 pub use reclaim::{LiveValue, Reclaim};
 pub use schedule::{CheckpointSchedule, last_freed_segment};
 pub use state_machine::{Applied, LeaseEvent, Notice, Purged, Recipients, StateMachine};
-pub use upkeep::{
-    AutoCompaction, DiskSize, EarlyCompaction, Kinds, MemoryUse, Resources, Shortage, Space,
-    StateLimits, Upkeep,
-};
 pub use values::DiskValues;
 
 /// Why this member must stop.

@@ -36,15 +36,15 @@ pub struct Persisted {
     pub at: Vec<(u64, EntryAt)>,
 }
 
-/// A request to the writer of the log. Answers are dropped if the receiver is gone.
+/// A request to the writer of the log. Responses are dropped if the receiver is gone.
 #[derive(Debug)]
 pub enum LogRequest {
-    /// Write entries and hard state. [`LogWriter::run`] returns the answer.
+    /// Write entries and hard state. [`LogWriter::run`] returns the response.
     Persist(Persist),
-    /// Copy values to the end of the log. The answer is the location of each copy.
+    /// Copy values to the end of the log. The response is the location of each copy.
     Copy(Vec<CopiedValue>, Sender<Vec<EntryAt>>),
-    /// Append values of a state that is being received. The answer is the location of each one, or
-    /// why they do not fit; see [`Journal::append_received`].
+    /// Append values of a state that is being received. The response is the location of each one,
+    /// or why they do not fit; see [`Journal::append_received`].
     Receive(Vec<Bytes>, Sender<Result<Vec<EntryAt>, LogError>>),
     /// The received state has replaced this member's: keep its values.
     KeepReceived,
@@ -56,7 +56,7 @@ pub enum LogRequest {
         applied: u64,
         /// Older entries that are kept for other members, in bytes.
         recent_bytes: u64,
-        /// The answer.
+        /// The response.
         response: Sender<Position>,
     },
     /// Continue the log after a received state that ends at `index`; see [`Journal::install`].
@@ -65,7 +65,7 @@ pub enum LogRequest {
         index: u64,
         /// Raft's hard state.
         hard: HardState,
-        /// The answer.
+        /// The response.
         response: Sender<Position>,
     },
     /// Free the segments that none of these checkpoints needs.
@@ -181,10 +181,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
             let is_full = self.journal.buffered_bytes() >= self.batch_bytes;
             request = if is_full { None } else { next() };
         }
-        if !planted!(ReportsBeforeSync) {
-            self.journal.sync()?;
-            assert_eq!(self.journal.buffered_bytes(), 0, "LOGWRITER-1");
-        }
+        self.sync()?;
         // New records follow the idle mark, if there was one.
         self.is_marked &= persisted.is_empty() && copied.is_empty() && !has_received;
         // Announce the segments before any response reveals a location in them.
@@ -242,6 +239,16 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         &mut self.files
     }
 
+    /// Makes the batch durable, so that its requests can be answered.
+    fn sync(&mut self) -> Result<(), LogError> {
+        if planted!(ReportsBeforeSync) {
+            return Ok(());
+        }
+        self.journal.sync()?;
+        assert_eq!(self.journal.buffered_bytes(), 0, "LOGWRITER-1: the sync covers the batch");
+        Ok(())
+    }
+
     /// Handles requests without records.
     fn manage(&mut self, request: LogRequest) -> Result<(), LogError> {
         match request {
@@ -254,11 +261,11 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
                 let _ = response.send(self.journal.position_for(applied, recent_bytes));
             }
             LogRequest::Install { index, hard, response } => {
-                let _ = response.send(if planted!(InstallKeepsLog) {
-                    self.journal.position_for(index, 0)
-                } else {
-                    self.journal.install(index, hard)?
-                });
+                if planted!(InstallKeepsLog) {
+                    let _ = response.send(self.journal.position_for(index, 0));
+                    return Ok(());
+                }
+                let _ = response.send(self.journal.install(index, hard)?);
             }
             LogRequest::Free(checkpoints) => {
                 let freed = self.journal.free(&checkpoints);

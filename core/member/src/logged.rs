@@ -128,9 +128,8 @@ impl LoggedEntries {
             return Ok(self.fetched.clone());
         }
         // A request for entries that are already being read is repeated with the next heartbeat.
-        let is_in_flight = false;
         let mut requests = self.requests.borrow_mut();
-        requests.entry(first).or_insert(FetchRequest { context, is_in_flight });
+        requests.entry(first).or_insert(FetchRequest { context, is_in_flight: false });
         Err(StorageError::LogTemporarilyUnavailable.into())
     }
 

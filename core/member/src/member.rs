@@ -17,7 +17,7 @@ mod install;
 use std::collections::BTreeSet;
 
 use quorate_log::{LogError, ReserveState};
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 use quorate_store::MemberInfo;
 
 use self::install::Install;
@@ -272,20 +272,22 @@ impl Member {
                 self.persisting -= 1;
             }
             Input::Applied(notice) => {
-                (self.applied, self.has_unsynced) = (notice.index, notice.unsynced > 0);
+                self.applied = notice.index;
+                self.has_unsynced = notice.unsynced > 0;
                 self.changes += notice.changes;
                 self.is_incomplete = notice.is_incomplete;
                 if notice.has_compacted {
-                    (self.has_compacted, self.is_purged) = (true, false);
+                    self.has_compacted = true;
+                    self.is_purged = false;
                 }
                 let local_id = self.settings.member;
-                let is_in =
+                let is_member =
                     |members: &[MemberInfo]| members.iter().any(|member| member.id == local_id);
-                let members = notice.members.as_ref();
                 // The consensus layer has not seen this input yet, so it still has the previous
                 // members. A member that is joining, and was never among them, is not removed.
-                is_removed =
-                    members.is_some_and(|now| !is_in(now) && is_in(self.consensus.members()));
+                if let Some(members) = &notice.members {
+                    is_removed = !is_member(members) && is_member(self.consensus.members());
+                }
                 if is_removed {
                     let stops = now.monotonic.0 + REMOVED_STOPS_AFTER_MS;
                     self.stops = Some(Monotonic(stops));
@@ -304,6 +306,10 @@ impl Member {
         match done {
             Done::Checkpoint(taken) => {
                 assert!(self.is_checkpointing, "a checkpoint ends once");
+                test_assert!(
+                    !matches!(self.install, Install::Saving | Install::Saved(_)),
+                    "MEMBER-2: an installation waits for the running checkpoint"
+                );
                 self.is_checkpointing = false;
                 let bytes = match taken {
                     Ok(taken) => {
@@ -311,7 +317,8 @@ impl Member {
                             taken.index <= self.applied,
                             "a checkpoint has only applied entries"
                         );
-                        (self.retry_pause_ms, self.retry_ticks) = (0, 0);
+                        self.retry_pause_ms = 0;
+                        self.retry_ticks = 0;
                         let checkpoints = self.schedule.taken(taken.position, taken.bytes);
                         // While other members need the log, its segments are kept until a later
                         // checkpoint.
@@ -354,7 +361,8 @@ impl Member {
             }
             // A failure is fatal: the log no longer matches the old state.
             Done::SaveState(saved) => {
-                self.install = Install::Saved(saved.map_err(Halt::SaveState)?)
+                test_assert!(matches!(self.install, Install::Saving), "a state is being saved");
+                self.install = Install::Saved(saved.map_err(Halt::SaveState)?);
             }
         }
         Ok(())
@@ -391,7 +399,7 @@ impl Member {
         }
         let has_ticked = std::mem::take(&mut self.has_ticked);
         self.consensus.awaits_sync = false;
-        // MEMBER-2.
+        // Checkpoints would free the values of a state that is being received (MEMBER-2).
         if self.install.is_none() && !conditions.is_receiving {
             if has_ticked {
                 self.maybe_reclaim(conditions, out);
@@ -426,23 +434,33 @@ impl Member {
         let is_due =
             if self.is_incomplete { self.schedule.is_overdue() } else { self.schedule.is_due() };
         let is_needed = is_due || self.forced_checkpoints > 0;
-        let is_useful = match self.consensus.quarantine() {
+        let quarantine = self.consensus.quarantine();
+        let has_lost_log = matches!(quarantine, Some(Quarantine::Lost { .. }));
+        let mut is_useful = match quarantine {
             None => true,
-            // MEMBER-3.
-            Some(Quarantine::Lost { .. }) => planted!(CheckpointsLostLog),
+            // The log that this member needs to start would be freed (MEMBER-3).
+            Some(Quarantine::Lost { .. }) => false,
             // Write a checkpoint of a wrong state only if the log would otherwise grow without
             // limit, or fill the disk.
             Some(Quarantine::Differs { .. } | Quarantine::Rebuilt { .. }) => {
                 self.schedule.is_overdue() || self.is_low_on_space
             }
         };
+        if planted!(CheckpointsLostLog) && has_lost_log {
+            is_useful = true;
+        }
         // On a full disk, only a checkpoint lets writes resume.
         let is_pausing = self.retry_ticks > 0 && !self.is_low_on_space;
         if self.is_checkpointing || is_pausing || !is_needed || !is_useful {
             return;
         }
-        // CONSENSUS-4. Under a steady load of reads, some entries would always be unsynced.
-        if self.has_unsynced && !planted!(CheckpointsUnsynced) {
+        // A checkpoint has only durable entries (CONSENSUS-4). Under a steady load of reads, some
+        // entries would always be unsynced, so no more are applied before their sync.
+        let mut awaits_sync = self.has_unsynced;
+        if planted!(CheckpointsUnsynced) {
+            awaits_sync = false;
+        }
+        if awaits_sync {
             self.consensus.awaits_sync = true;
             return;
         }
@@ -457,7 +475,8 @@ impl Member {
             }
             return;
         }
-        assert!(self.install.is_none(), "MEMBER-2");
+        assert!(self.install.is_none(), "MEMBER-2: no checkpoint begins during an installation");
+        test_assert!(!has_lost_log, "MEMBER-3: no checkpoint begins after the log is lost");
         self.forced_checkpoints = self.forced_checkpoints.saturating_sub(1);
         self.is_checkpointing = true;
         // Older entries are useful only to other members, and cost disk space.
@@ -502,6 +521,10 @@ impl Member {
     /// As [`Consensus::install`].
     pub fn replace_state(&mut self, now: Now, state_machine: &StateMachine) -> Result<(), Halt> {
         assert!(self.persisting == 0, "the new consensus layer does not expect earlier writes");
+        test_assert!(
+            !self.is_checkpointing && !self.is_reclaiming,
+            "MEMBER-2: no task uses the state that is replaced"
+        );
         let settings = Settings {
             now,
             // There is a leader already.
@@ -509,14 +532,18 @@ impl Member {
             ..self.settings
         };
         self.consensus.install(state_machine, settings)?;
-        (self.applied, self.has_unsynced) = (state_machine.applied().0, false);
+        self.applied = state_machine.applied().0;
+        self.has_unsynced = false;
         // The received state has its own compaction point, and its values are at new locations.
-        (self.has_compacted, self.is_purged) = (true, false);
+        self.has_compacted = true;
+        self.is_purged = false;
         self.unreadable.clear();
         match std::mem::take(&mut self.install) {
             Install::Saved(saved) => {
                 self.schedule.installed(saved.index, saved.position, saved.bytes);
-                (self.forced_checkpoints, self.retry_pause_ms, self.retry_ticks) = (0, 0, 0);
+                self.forced_checkpoints = 0;
+                self.retry_pause_ms = 0;
+                self.retry_ticks = 0;
             }
             // The older checkpoints may contain the wrong state.
             _ => self.free_early(),

@@ -102,8 +102,8 @@ impl Start {
         if matches!(obstacle, Obstacle::Damage(_)) && !has_join && !has_peers() {
             return Ok(Self::Exit(obstacle));
         }
-        let directory = obstacle.directory(disk).filter(|_| has_join);
-        Ok(Self::Wait(obstacle, directory))
+        let directory = obstacle.directory(disk);
+        Ok(Self::Wait(obstacle, if has_join { directory } else { None }))
     }
 }
 
@@ -155,7 +155,11 @@ impl Obstacle {
     /// # Errors
     /// Those of the disk.
     pub fn read(disk: &impl Disk) -> Result<Option<Self>, LogError> {
-        if let Some(fence) = Fence::load(disk)?.filter(|_| !planted!(ForgetsFence)) {
+        let mut fence = Fence::load(disk)?;
+        if planted!(ForgetsFence) {
+            fence = None;
+        }
+        if let Some(fence) = fence {
             return Ok(Some(Self::Fence(fence)));
         }
         match Identity::load(disk) {

@@ -422,6 +422,5 @@ fn apply(
 
 /// The hard state of a member that knows entry `commit` to be committed, and has not voted.
 fn committed_up_to(commit: u64, term: u64) -> HardState {
-    let vote = 0;
-    HardState { term, vote, commit }
+    HardState { term, vote: 0, commit }
 }

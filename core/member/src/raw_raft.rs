@@ -27,7 +27,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use quorate_log::{EntryAt, EntryKind};
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 use quorate_store::{ClusterTime, Command, ValueAt, retired};
 use raft::eraftpb::{
     ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Entry, HardState, Message,
@@ -360,6 +360,11 @@ impl RawRaft {
 
     /// Transfers leadership to `to`, if it is a voter.
     pub(crate) fn transfer(&mut self, to: u64, reason: TransferReason) {
+        test_assert!(
+            reason != TransferReason::Priority
+                || self.priorities.may_transfer(self.now, self.node.raft.id, to),
+            "PRIORITY-1, PRIORITY-2: this transfer must wait"
+        );
         self.priorities.note_transfer(self.now, to, reason);
         self.node.transfer_leader(to);
         self.note_role();
@@ -401,10 +406,15 @@ impl RawRaft {
         }
         self.refuse_retired(&message)?;
         let is_unknown = unknown_sender_times.is_some();
-        let is_harmless =
-            unknown_sender_times.is_none_or(|times| self.is_harmless(&message, times));
-        let is_dropped = self.acknowledges_too_much(&message) || self.is_early_pre_vote(&message);
-        if !is_harmless || is_dropped || self.outranks(&message)? {
+        if let Some(times) = unknown_sender_times
+            && !self.is_harmless(&message, times)
+        {
+            return Ok(None);
+        }
+        if self.acknowledges_too_much(&message) || self.is_early_pre_vote(&message) {
+            return Ok(None);
+        }
+        if self.outranks(&message)? {
             return Ok(None);
         }
         let kind = message.get_msg_type();
@@ -416,10 +426,13 @@ impl RawRaft {
                 | MessageType::MsgRequestPreVoteResponse
                 | MessageType::MsgRequestVoteResponse
         );
-        if self.installing && appends || self.is_throttled && !message.entries.is_empty() {
+        if self.installing && appends {
             return Ok(None);
         }
-        // RAFT-5. Also an empty one, whose response would wait for the disk.
+        if self.is_throttled && !message.entries.is_empty() {
+            return Ok(None);
+        }
+        // A backlog stops appends (RAFT-5), even empty ones: their responses wait for the disk.
         if kind == MessageType::MsgAppend && self.is_backlogged() {
             return Ok(None);
         }
@@ -433,11 +446,12 @@ impl RawRaft {
             // A lone voter wins at once; the next tick campaigns when nothing is being written.
             return Ok(None);
         }
-        let checked = if planted!(AcceptsOldDirectory) { Ok(()) } else { self.check(&message) };
-        let confirms_history = match checked.and_then(|()| self.compare_log(&message)) {
+        let confirms_history = match self.check(&message).and_then(|()| self.compare_log(&message))
+        {
             Ok(confirms_history) => confirms_history,
             // Only a member can have seen this one acknowledge entries that it no longer has.
-            Err(halt) => return if is_unknown { Ok(None) } else { Err(halt) },
+            Err(_) if is_unknown => return Ok(None),
+            Err(halt) => return Err(halt),
         };
         // The caller sets its clock by this stamp. Read it now: `step` consumes the message.
         let mut newest_first = message.entries.iter().rev();
@@ -469,7 +483,7 @@ impl RawRaft {
         else {
             return Ok(());
         };
-        // A stranger must not stop this member, and the library ignores an old leader.
+        // An unknown peer must not stop this member, and the library ignores an old leader.
         if self.node.raft.prs().get(message.from).is_none() || message.term < self.term() {
             return Ok(());
         }
@@ -514,6 +528,9 @@ impl RawRaft {
     /// member acknowledged but does not have, or has other ones where this member has committed
     /// entries.
     fn check(&self, message: &Message) -> Result<(), Halt> {
+        if planted!(AcceptsOldDirectory) {
+            return Ok(());
+        }
         // The library ignores messages of an old leader.
         if message.term < self.term() {
             return Ok(());
@@ -604,7 +621,7 @@ impl RawRaft {
     pub(crate) fn entries_after(&self, index: u64) -> Vec<(quorate_log::Entry, EntryAt)> {
         let entries = self.node.store().entries_after(index);
         let entries = entries.map(|(entry, at)| {
-            let at = at.expect("nothing is at the disk when a state is put in place");
+            let at = at.expect("no write is in flight when a state is installed");
             (from_raft(entry.clone()), at)
         });
         entries.collect()
@@ -614,8 +631,11 @@ impl RawRaft {
     fn update_pins(&mut self) {
         let last = self.last_index();
         for member in self.node.store().pinned() {
-            let progress = self.node.raft.prs().get(member);
-            match progress.filter(|_| self.is_leader()) {
+            if !self.is_leader() {
+                self.node.mut_store().unpin(member);
+                continue;
+            }
+            match self.node.raft.prs().get(member) {
                 Some(progress) if progress.state == ProgressState::Replicate => {
                     // Close enough to the end: the pin is no longer needed.
                     if progress.matched + 1000 >= last {
@@ -627,7 +647,7 @@ impl RawRaft {
                 }
                 // It is still receiving the state, or the leader is looking for the end of its log.
                 Some(progress) if progress.recent_active => {}
-                // It is silent or removed, or this member no longer leads.
+                // It is silent or removed.
                 _ => self.node.mut_store().unpin(member),
             }
         }
@@ -660,16 +680,23 @@ impl RawRaft {
         if self.is_leader() && !voters.contains(&self.node.raft.id) {
             self.step_down(voters);
         }
-        let removed = old_voters.union(&old_learners);
-        let removed = removed.filter(|id| !voters.contains(id) && !learners.contains(id));
-        let removed = removed.filter(|_| !planted!(CountsRemoved));
-        let removed = removed.map(|id| (ConfChangeType::RemoveNode, *id));
-        let vote = voters.difference(&old_voters);
-        let vote = vote.map(|id| (ConfChangeType::AddNode, *id));
-        let learn = learners.difference(&old_learners);
-        let learn = learn.map(|id| (ConfChangeType::AddLearnerNode, *id));
         // Additions first, so that there is always a voter.
-        for (kind, node_id) in vote.chain(learn).chain(removed).collect::<Vec<_>>() {
+        let mut changes = Vec::new();
+        for id in voters.difference(&old_voters) {
+            changes.push((ConfChangeType::AddNode, *id));
+        }
+        for id in learners.difference(&old_learners) {
+            changes.push((ConfChangeType::AddLearnerNode, *id));
+        }
+        for id in old_voters.union(&old_learners) {
+            if !voters.contains(id) && !learners.contains(id) {
+                changes.push((ConfChangeType::RemoveNode, *id));
+            }
+        }
+        if planted!(CountsRemoved) {
+            changes.retain(|(kind, _)| *kind != ConfChangeType::RemoveNode);
+        }
+        for (kind, node_id) in changes {
             let mut single = ConfChangeSingle::default();
             single.set_change_type(kind);
             single.node_id = node_id;
@@ -677,6 +704,10 @@ impl RawRaft {
             change.set_changes(vec![single].into());
             self.node.apply_conf_change(&change).map_err(refused)?;
         }
+        test_assert!(
+            self.node.raft.prs().conf().voters().ids().iter().all(|id| voters.contains(&id)),
+            "RAFT-4: only the applied voters count"
+        );
         self.note_role();
         Ok(())
     }
@@ -703,9 +734,11 @@ impl RawRaft {
 
     /// Whether too much waits to be synced or applied (RAFT-5).
     pub(crate) fn is_backlogged(&self) -> bool {
-        let unapplied_bytes = usize::from(self.is_paused) * self.node.store().excess_bytes();
+        if planted!(OutrunsDisk) {
+            return false;
+        }
+        let unapplied_bytes = if self.is_paused { self.node.store().excess_bytes() } else { 0 };
         self.unsynced_bytes.max(unapplied_bytes) >= self.max_unsynced_bytes
-            && !planted!(OutrunsDisk)
     }
 
     /// Index of the last entry that is durable here.
@@ -726,8 +759,9 @@ impl RawRaft {
         // The library draws a timeout of its own in a new term or role. Replace it, so that a run
         // of the simulator depends only on its seed.
         if role != self.role {
-            self.reset_votes(role.0 != self.role.0);
-            if role.0 != self.role.0 {
+            let is_new_term = role.0 != self.role.0;
+            self.reset_votes(is_new_term);
+            if is_new_term {
                 self.history = LeaderHistory::after(self.committed());
                 self.followed_at.clear();
             }

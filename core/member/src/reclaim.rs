@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_log::{CopiedValue, Disk};
+use quorate_planted::test_assert;
 use quorate_store::{Key, ReplicatedState, Revision, Value, ValueAt, Values};
 
 use crate::values::DiskValues;
@@ -83,6 +84,11 @@ impl Reclaim {
             freed += size - live;
             segments.insert(segment);
         }
+        assert!(left <= min_bytes || segments.len() == 1, "the copies must fit into the reserve");
+        test_assert!(
+            segments.is_empty() || freed > left,
+            "RECLAIM-2: copying frees more than it writes"
+        );
         // Segments are freed only after two more checkpoints, which a small gain does not justify.
         (freed >= min_bytes).then_some(Self { segments, after: None, left })
     }
@@ -97,7 +103,8 @@ impl Reclaim {
     pub fn gather(
         &mut self,
         state: &ReplicatedState,
-        (max_versions, max_bytes): (usize, u64),
+        max_versions: usize,
+        max_bytes: u64,
         live_values: &mut Vec<LiveValue>,
     ) -> bool {
         let mut bytes = 0;

@@ -46,8 +46,10 @@ impl CheckpointSchedule {
 
     /// Restarts with the checkpoint of an installed state.
     pub fn installed(&mut self, index: u64, position: Position, bytes: u64) {
-        (self.grown, self.checkpoint_bytes) = (0, bytes);
-        (self.newest, self.checkpoints) = (index, vec![position]);
+        self.grown = 0;
+        self.checkpoint_bytes = bytes;
+        self.newest = index;
+        self.checkpoints = vec![position];
     }
 
     /// Counts entries that are written to the log.

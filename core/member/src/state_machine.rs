@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use quorate_log::{CopyLocation, EntryAt};
+use quorate_planted::test_assert;
 use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::command::{FORMAT, JOIN_FORMAT, Operation, RequestId};
 use quorate_store::mirror::Change;
@@ -129,7 +130,7 @@ pub struct Applied {
     pub entries: Vec<Committed>,
     /// Entries that were applied without a location, and have one now.
     pub located: Vec<Committed>,
-    /// An answer for each command, in order.
+    /// The outcome of each command, in order.
     pub outcomes: Vec<(RequestId, Outcome)>,
     /// What the consensus layer needs to know about it.
     pub notice: Notice,
@@ -322,8 +323,9 @@ impl StateMachine {
         }
         let changes_members = |entry: &Committed| Command::changes_members(&entry.data);
         let blocking = Blocking(values);
-        let (values, budget): (&dyn Values, usize) = if batch.iter().any(changes_members) {
-            // APPLY-1.
+        let has_member_change = batch.iter().any(changes_members);
+        let (values, budget): (&dyn Values, usize) = if has_member_change {
+            // A batch that changes the members is applied without a pause (APPLY-1).
             (&blocking, usize::MAX)
         } else if !self.queue.is_empty() && !batch.is_empty() {
             // A turn may bring many batches, and must not take a slice for each.
@@ -338,6 +340,10 @@ impl StateMachine {
         }
         let applied = self.apply_queue(values, budget, recipients);
         self.failed = applied.as_ref().err().cloned();
+        test_assert!(
+            !has_member_change || self.failed.is_some() || self.queue.is_empty(),
+            "APPLY-1: a change of the members does not wait in the queue"
+        );
         applied
     }
 
@@ -355,6 +361,8 @@ impl StateMachine {
             notice: Notice::default(),
         };
         while !only_queues && let Some(entry) = self.queue.pop_front() {
+            // An entry that was applied before its sync comes again, with its location
+            // (CONSENSUS-4).
             let is_location = self.unsynced > 0 && entry.location.is_some();
             assert_eq!(
                 entry.index + if is_location { self.unsynced } else { 0 },
@@ -379,16 +387,26 @@ impl StateMachine {
             {
                 drop_rows(reply);
             }
+            test_assert!(
+                self.paused.is_none(),
+                "APPLY-4: a paused command does not count as applied"
+            );
             self.applied = (entry.index, entry.term);
             self.unsynced += u64::from(entry.location.is_none());
             applied.notice.digests.push(self.state.digest());
             applied.entries.push(entry);
         }
+        test_assert!(
+            self.paused.is_none() || !self.queue.is_empty(),
+            "the entry of a paused command stays in the queue"
+        );
         self.locate(&applied.located);
         let notice = &mut applied.notice;
         (notice.index, notice.term) = self.applied;
-        (notice.unsynced, notice.is_paused) = (self.unsynced, !self.queue.is_empty());
-        (notice.time, notice.format) = (self.time, self.format);
+        notice.unsynced = self.unsynced;
+        notice.is_paused = !self.queue.is_empty();
+        notice.time = self.time;
+        notice.format = self.format;
         notice.size = self.membership().cluster_size().map(|size| size.voters);
         notice.next_deadline = self.store().next_deadline();
         notice.is_incomplete = self.store().is_incomplete();
@@ -401,8 +419,9 @@ impl StateMachine {
         entry: &Committed,
         values: &dyn Values,
         budget: &mut usize,
-        Applied { outcomes, notice, .. }: &mut Applied,
+        applied: &mut Applied,
     ) -> Result<bool, Halt> {
+        let Applied { outcomes, notice, .. } = applied;
         let index = entry.index;
         let history_before = self.store().history_len();
         let (started, outcome) = match self.paused.take() {
@@ -413,8 +432,7 @@ impl StateMachine {
                 // CONSENSUS-2 holds within one history. Members that were rolled back may use a
                 // term again, and then Raft does not notice that their entries follow other ones.
                 if command.time < self.time {
-                    let term = entry.term;
-                    return Err(Halt::Contradiction { index, term });
+                    return Err(Halt::Contradiction { index, term: entry.term });
                 }
                 if self.store().must_wait(&command.operation, values) {
                     return Ok(false);
@@ -432,8 +450,9 @@ impl StateMachine {
                 return Ok(false);
             }
         };
+        self.time = started.time;
         // The first byte of a command is its format.
-        (self.time, self.format) = (started.time, self.format.max(entry.data[0]));
+        self.format = self.format.max(entry.data[0]);
         let is_ok = outcome.result.is_ok();
         outcomes.push((started.id, outcome));
         // A refused command has changed nothing (STORE-5).

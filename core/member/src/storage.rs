@@ -62,7 +62,9 @@ impl RaftStorage {
         assert!(self.start() <= applied, "entries after the state are missing");
         assert!(applied <= hard.commit, "only committed entries are applied");
         assert!(hard.commit <= self.last(), "a committed entry is in the log");
-        (self.hard, self.conf, self.applied) = (hard, conf, applied);
+        self.hard = hard;
+        self.conf = conf;
+        self.applied = applied;
     }
 
     /// Adds an entry that was recovered at the start. It may precede the state.
@@ -172,10 +174,11 @@ impl RaftStorage {
                 location.is_some(),
                 "CONSENSUS-4: Raft knows only of durable entries as applied"
             );
-            match location.filter(|_| !is_alone) {
+            if !is_alone && let Some(location) = location {
                 // From now on, the entry is read back from the disk if a member needs it.
-                Some(location) => self.logged.push(&entry, location),
-                None => self.logged = LoggedEntries::after((entry.index, entry.term)),
+                self.logged.push(&entry, location);
+            } else {
+                self.logged = LoggedEntries::after((entry.index, entry.term));
             }
         }
         assert!(

@@ -32,7 +32,7 @@ const END: u8 = 3;
 /// Retired (020).
 const RETIRED_VALUE: u8 = 4;
 
-/// A state that is being sent. A clone continues from the same place.
+/// A state that is being sent. A clone continues from the same position.
 #[derive(Clone, Debug)]
 pub struct Sending {
     walk: Walk,
@@ -77,7 +77,8 @@ impl Sending {
         &mut self,
         state_machine: &StateMachine,
         values: &dyn Values,
-        (max_versions, max_bytes): (usize, usize),
+        max_versions: usize,
+        max_bytes: usize,
         out: &mut Vec<u8>,
     ) -> Result<bool, ValueError> {
         if self.walk.hold.is_revoked() {
@@ -105,7 +106,8 @@ impl Sending {
             self.rows += rows.len() as u64;
             self.walk.cursor = cursor;
             // Neighbouring values usually have similar sizes, so few walks are repeated.
-            self.versions = max_versions.saturating_mul(1 + usize::from(bytes <= max_bytes / 2));
+            let has_room = bytes <= max_bytes / 2;
+            self.versions = if has_room { max_versions.saturating_mul(2) } else { max_versions };
             return Ok(more);
         }
     }
@@ -293,7 +295,7 @@ impl Receiving {
             match read.u8()? {
                 VALUE => {
                     let (CopiedValue { data, .. }, crc) = read_value(&mut read)?;
-                    let at = locations.next().expect("a place for each value");
+                    let at = locations.next().expect("a location for each value");
                     self.value_locations.push_back(ValueAt {
                         segment: at.segment,
                         offset: at.offset,
@@ -311,7 +313,7 @@ impl Receiving {
                 _ => return Err(DecodeError::Bad("end of a state")),
             }
         }
-        assert!(locations.next().is_none(), "a value for each place");
+        assert!(locations.next().is_none(), "a value for each location");
         Ok(())
     }
 
@@ -343,8 +345,11 @@ impl Receiving {
     /// [`Halt::State`] if it is incomplete or invalid.
     pub fn finish(self) -> Result<StateMachine, Halt> {
         // A value that no row has used means that a row is missing.
-        let is_complete = self.is_complete && self.value_locations.is_empty();
-        if !is_complete && !planted!(InstallsIncomplete) {
+        let mut is_complete = self.is_complete && self.value_locations.is_empty();
+        if planted!(InstallsIncomplete) {
+            is_complete = true;
+        }
+        if !is_complete {
             return Err(Halt::State(DecodeError::Bad("end of a state")));
         }
         StateMachine::load((self.index, self.term), &self.meta, self.loader)

@@ -104,8 +104,8 @@ pub(crate) struct SimMember {
     /// Unlimited, unless a scenario sets them.
     pub(crate) resources: Resources,
     /// As the driver has last reported them.
-    pub(crate) kinds: std::sync::Arc<quorate_member::Kinds>,
-    /// The writes that were refused for space since the last decision of `upkeep`.
+    pub(crate) kinds: std::sync::Arc<quorate_member::KindSizes>,
+    /// The writes that were refused for space since the last decision of `maintenance`.
     pub(crate) refusals: Space,
     /// Copies of its files from before repairs.
     pub(crate) kept_disks: Vec<SimDisk>,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_member::admission::{Admission, Event, Host, Queue, Rejection, Step, Write};
-use quorate_member::{Kinds, StateLimits};
+use quorate_member::{KindSizes, StateLimits};
 use quorate_store::{CostLimits, Operation, Requester};
 
 use crate::member::SimMember;
@@ -104,7 +104,7 @@ impl Host for Applicant<'_> {
         self.queue
     }
 
-    fn kinds(&self) -> Arc<Kinds> {
+    fn kinds(&self) -> Arc<KindSizes> {
         self.member.kinds.clone()
     }
 

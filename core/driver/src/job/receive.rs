@@ -54,11 +54,11 @@ impl ReceiveJob {
         } else {
             self.read_frame(worker)
         };
+        if planted!(InstallsIncomplete) && result.is_err() && self.receiving.is_some() {
+            return Break(self.finish());
+        }
         match result {
             Ok(flow) => flow.map_break(Ok),
-            Err(_) if planted!(InstallsIncomplete) && self.receiving.is_some() => {
-                Break(self.finish())
-            }
             Err(error) => Break(Err(error)),
         }
     }
@@ -73,15 +73,15 @@ impl ReceiveJob {
         };
         if self.receiving.is_none() {
             let receiving = Receiving::begin(frame)?;
-            let applied = receiving.applied();
-            if !worker.member(|member, _| member.wants_state(applied)) {
+            let (index, term) = receiving.applied();
+            if !worker.member(|member, _| member.wants_state(index, term)) {
                 return Ok(Break(None));
             }
             if worker.member(|member, _| member.consensus().must_keep_files()) {
                 worker.keep_files()?;
                 worker.member(|member, _| member.note_files_kept());
             }
-            worker.report_receiving(applied.0);
+            worker.report_receiving(index);
             self.receiving = Some(receiving);
             return Ok(Continue(true));
         }

@@ -89,8 +89,10 @@ impl ReclaimJob {
     fn copy_chunk(&mut self, worker: &mut impl Worker) {
         let mut chunk = Vec::new();
         let disk = worker.disk();
-        let bounds = (self.chunks.reclaim_versions, self.chunks.reclaim_bytes);
-        self.has_more = worker.read(|state| self.round.gather(state.state(), bounds, &mut chunk));
+        let Chunks { reclaim_versions, reclaim_bytes, .. } = self.chunks;
+        self.has_more = worker.read(|state| {
+            self.round.gather(state.state(), reclaim_versions, reclaim_bytes, &mut chunk)
+        });
         let mut copies = Vec::new();
         for value in chunk {
             match value.read(&disk) {

@@ -45,11 +45,11 @@ impl SendJob {
         }
         let length = self.frame.len();
         let frame = &mut self.frame;
-        let limits = (self.chunks.frame_versions, self.chunks.frame_bytes);
+        let Chunks { frame_versions, frame_bytes, .. } = self.chunks;
         let has_more = worker.read_values(|state, values| {
             // An earlier attempt may have failed halfway.
             frame.truncate(length);
-            sending.frame(state, values, limits, frame)
+            sending.frame(state, values, frame_versions, frame_bytes, frame)
         })?;
         if !has_more {
             let end = self.sending.take().and_then(Sending::end);

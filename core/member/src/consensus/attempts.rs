@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 use quorate_store::Command;
 use quorate_store::command::Proposal;
 
@@ -36,9 +36,23 @@ impl Attempts {
     }
 
     pub(super) fn add(&mut self, term: u64, counter: u64, command: Bytes) {
-        assert!(self.may_send(term), "RETRY-2");
+        assert!(self.may_send(term), "RETRY-2: all open attempts have the same term");
+        test_assert!(!self.is_lost, "RETRY-2: newer commands wait for the lost attempts");
         self.term = term;
         self.sent.push_back((counter, Some(command)));
+    }
+
+    /// `term` is the member's current term.
+    pub(super) fn check_invariants(&self, term: u64) {
+        test_assert!(self.term <= term, "FORWARD-1: no command was sent in a future term");
+        test_assert!(
+            !self.is_lost || !self.sent.is_empty(),
+            "RETRY-1: only open attempts are lost"
+        );
+        test_assert!(
+            self.sent.front().is_none_or(|(_, command)| command.is_some()),
+            "RETRY-2: attempts that have ended delay no newer command"
+        );
     }
 
     /// Ends a first attempt that its leader has refused. Returns false for a later one: attempts
@@ -72,34 +86,41 @@ impl Attempts {
         self.trim(counter);
     }
 
-    /// Takes the next committed entries. `local_process` is this member's id and incarnation.
+    /// Takes the next committed entries. `member` and `incarnation` identify this process.
     /// Returns the effect for the attempts that are lost (RETRY-1).
     pub(super) fn committed(
         &mut self,
         entries: &[Committed],
-        local_process: (u64, u64),
+        member: u64,
+        incarnation: u64,
     ) -> Option<Effect> {
         for entry in entries {
             if self.sent.is_empty() || self.is_lost {
                 break;
-            } else if entry.term > self.term {
+            }
+            if entry.term > self.term {
                 return Some(self.declare_lost());
             }
-            let id = Command::id_of(&entry.data);
-            if let Some(id) = id.filter(|id| (id.member, id.incarnation) == local_process) {
+            if let Some(id) = Command::id_of(&entry.data)
+                && id.member == member
+                && id.incarnation == incarnation
+            {
                 self.end(id.counter);
             }
         }
         None
     }
 
-    /// Takes the member's current term. Only a planted bug acts on it.
-    pub(super) fn note_term(&mut self, term: u64) -> Option<Effect> {
-        let is_lost = planted!(RetriesInNewTerm) && !self.is_lost && !self.may_send(term);
-        is_lost.then(|| self.declare_lost())
+    /// Declares the attempts of another term lost without any proof. Only a planted bug does that.
+    pub(super) fn give_up_before(&mut self, term: u64) -> Option<Effect> {
+        if self.is_lost || self.may_send(term) {
+            return None;
+        }
+        Some(self.declare_lost())
     }
 
     fn declare_lost(&mut self) -> Effect {
+        test_assert!(!self.is_lost, "RETRY-1: an attempt is reported as lost once");
         self.is_lost = true;
         let open = self.sent.iter().filter(|(_, command)| command.is_some());
         Effect::Lost(open.map(|(counter, _)| *counter).collect())
@@ -112,7 +133,9 @@ impl Attempts {
         }
         self.last_retried = counters.last().copied().unwrap_or(0).max(self.last_retried);
         for (counter, command) in self.sent.drain(..).rev() {
-            if let Some(command) = command.filter(|_| counters.binary_search(&counter).is_ok()) {
+            if let Some(command) = command
+                && counters.binary_search(&counter).is_ok()
+            {
                 let proposal = Proposal::received(&command).expect("it was a proposal");
                 self.unsent.push_front(proposal);
             }

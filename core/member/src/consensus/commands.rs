@@ -1,7 +1,7 @@
 //! How a command gets from a client into the leader's log, and how its failure is reported.
 
 use bytes::Bytes;
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 use quorate_store::command::Operation::Tick;
 use quorate_store::command::{Proposal, RequestId};
 use quorate_store::{ClusterTime, Command, retired};
@@ -77,8 +77,11 @@ impl Consensus {
     /// Handles a leader's refusal of a command of this member's clients.
     pub(super) fn receive_refusal(&mut self, counter: u64, reason: NotDone, out: &mut Vec<Effect>) {
         // RETRY-1: if the leader has changed, a later term follows, and then the retry.
-        let is_final = reason != NotDone::LeaderChanged && self.attempts.refuse(counter);
-        if is_final || planted!(TrustsLateRefusal) {
+        let mut is_final = reason != NotDone::LeaderChanged && self.attempts.refuse(counter);
+        if planted!(TrustsLateRefusal) {
+            is_final = true;
+        }
+        if is_final {
             out.push(reason.of(counter));
         }
     }
@@ -90,7 +93,8 @@ impl Consensus {
                 self.forward_unsent(out);
             }
             return Ok(());
-        } else if may_send {
+        }
+        if may_send {
             self.leadership.pending.append(&mut self.attempts.unsent);
         }
         // During a leader transfer, commands wait, so that the successor can catch up.
@@ -101,54 +105,68 @@ impl Consensus {
         {
             // CONSENSUS-2: stamps never fall, even if the clock was set back to a leader's time.
             let time = self.clock.at(now.monotonic).max(self.leadership.last_stamp);
-            let mut batch = Vec::new();
-            let mut bytes = 0;
-            let before = self.leadership.conf_index;
-            while let Some(proposal) = self.leadership.pending.front() {
-                bytes += proposal.len();
-                if !batch.is_empty() && bytes > BATCH_BYTES {
-                    break;
-                }
-                let changes = proposal.member_change();
-                let is_internal = proposal.id().counter == 0;
-                let waits = changes.as_ref().is_some_and(|(_, change)| !change.is_self_report())
-                    && !planted!(ConcurrentChanges);
-                if waits && self.leadership.is_change_in_flight(self.applied) {
-                    // One change of the configuration at a time.
-                    break;
-                }
-                // The index that this command will have.
-                let index = self.raft.last_index() + batch.len() as u64 + 1;
-                match changes.map(|change| self.decide_change(now, &change, index, is_internal)) {
-                    Some(Decision::Wait) => break,
-                    Some(Decision::Probe) => {
-                        let probe = internal_proposal(self.member, now, &Tick);
-                        self.leadership.pending.push_front(probe);
-                    }
-                    Some(Decision::Refuse(reason)) => {
-                        let id = self.leadership.drop_first();
-                        self.refuse(id, reason, out);
-                        continue;
-                    }
-                    Some(Decision::Append) => self.leadership.conf_index = index,
-                    None => {}
-                }
-                batch.extend(self.leadership.pending.pop_front());
-            }
+            let previous_conf_index = self.leadership.conf_index;
+            let batch = self.take_batch(now, out);
             if batch.is_empty() {
                 break;
             }
             if !self.append(time, batch)? {
                 // The change was not logged, so it must not block itself.
-                self.leadership.conf_index = before;
+                self.leadership.conf_index = previous_conf_index;
                 break;
             }
         }
         Ok(())
     }
 
+    /// Takes the next commands from the leader's queue, up to a membership change that must wait.
+    /// Refuses the changes that fail their check.
+    fn take_batch(&mut self, now: Now, out: &mut Vec<Effect>) -> Vec<Proposal> {
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        while let Some(proposal) = self.leadership.pending.front() {
+            bytes += proposal.len();
+            if !batch.is_empty() && bytes > BATCH_BYTES {
+                break;
+            }
+            if let Some((member, change)) = proposal.member_change() {
+                // One change of the configuration at a time (RAFT-4).
+                let mut must_wait =
+                    !change.is_self_report() && self.leadership.is_change_in_flight(self.applied);
+                if planted!(ConcurrentChanges) {
+                    must_wait = false;
+                }
+                if must_wait {
+                    break;
+                }
+                let is_internal = proposal.id().counter == 0;
+                // The index that this command will have.
+                let index = self.raft.last_index() + batch.len() as u64 + 1;
+                match self.decide_change(now, member, &change, index, is_internal) {
+                    Decision::Wait => break,
+                    Decision::Probe => {
+                        // The probe joins the batch in place of the change, which stays queued.
+                        let probe = internal_proposal(self.member, now, &Tick);
+                        self.leadership.pending.push_front(probe);
+                    }
+                    Decision::Refuse(reason) => {
+                        let id = self.leadership.drop_first();
+                        self.refuse(id, reason, out);
+                        continue;
+                    }
+                    Decision::Append => self.leadership.conf_index = index,
+                }
+            }
+            batch.extend(self.leadership.pending.pop_front());
+        }
+        batch
+    }
+
     /// Returns whether the batch is in the log. If not, it waits at the front of the queue again.
     fn append(&mut self, time: ClusterTime, batch: Vec<Proposal>) -> Result<bool, Halt> {
+        test_assert!(!self.raft.is_backlogged(), "RAFT-5: a backlogged log takes no entries");
+        test_assert!(!self.raft.is_throttled, "DRIVER-5: a throttled leader appends nothing");
+
         // Stamping consumes the commands, so first collect what is needed once they are in the log.
         let mut foreign = 0;
         let mut leases = Vec::new();
@@ -173,15 +191,15 @@ impl Consensus {
             self.raft.last_index() == last_index,
             "LEASECLOCK-2: the indexes of these entries were computed above"
         );
+        if planted!(ExpiresDuringRenewal) {
+            leases.clear();
+        }
         for (id, index) in leases {
             // The lease must not expire while this entry is in flight: its revocation would also
             // end a lease that this entry renews, or a new one with the same id (promise P5).
-            if !planted!(ExpiresDuringRenewal) {
-                self.leases.note_in_flight(id, index);
-            }
+            self.leases.note_in_flight(id, index);
         }
-        // CONSENSUS-2.
-        assert!(time >= self.leadership.last_stamp, "CONSENSUS-2");
+        assert!(time >= self.leadership.last_stamp, "CONSENSUS-2: stamps never decrease");
         self.leadership.last_stamp = time;
         self.leadership.foreign_bytes = self.leadership.foreign_bytes.saturating_sub(foreign);
         for entry in entries {
@@ -249,8 +267,10 @@ impl Consensus {
             }
             // FORWARD-1: the sender may already have sent the command again,
             // so it must not enter the log in a later term.
-            let is_old = term != self.raft.term();
-            let is_old = is_old && !planted!(AcceptsOldForwards);
+            let mut is_old = term != self.raft.term();
+            if planted!(AcceptsOldForwards) {
+                is_old = false;
+            }
             if !self.raft.is_leader() || is_old {
                 self.refuse(id, NotDone::LeaderChanged, out);
             } else if !self.is_understood(&proposal) {

@@ -26,14 +26,18 @@ impl Consensus {
         let Some(attempt) = &mut self.leadership.hand_over else {
             return;
         };
-        let is_tried = |id: &u64| attempt.tried.contains(id);
-        let next = successors.iter().copied().find(|id| !is_tried(id));
-        let has_tried = planted!(AsksOneSuccessor) && !attempt.tried.is_empty();
-        // Give each successor its share of the timeout before the next one is tried.
-        if let Some(member) = next.filter(|_| now.monotonic >= attempt.next && !has_tried) {
-            attempt.tried.insert(member);
-            attempt.next = Monotonic(now.monotonic.0 + share_ms);
-            self.raft.transfer(member, TransferReason::Departure);
+        if planted!(AsksOneSuccessor) && !attempt.tried.is_empty() {
+            return;
         }
+        // Give each successor its share of the timeout before the next one is tried.
+        if now.monotonic < attempt.next {
+            return;
+        }
+        let Some(member) = successors.into_iter().find(|id| !attempt.tried.contains(id)) else {
+            return;
+        };
+        attempt.tried.insert(member);
+        attempt.next = Monotonic(now.monotonic.0 + share_ms);
+        self.raft.transfer(member, TransferReason::Departure);
     }
 }

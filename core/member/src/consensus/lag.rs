@@ -15,7 +15,7 @@
 //! LAG-3: a leader also transfers leadership if it has waited as long for entries that it reads
 //!     from its log for a follower.
 
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 use quorate_store::Role;
 
 use super::Consensus;
@@ -30,7 +30,7 @@ const MIN_DISK_STALL_MS: u64 = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct Lag {
     /// The last entry that was passed on to be applied, at the previous tick. The applied index
-    /// would stand still during a large deletion.
+    /// would not advance during a large deletion.
     delivered: u64,
     /// Ticks without progress. Time in which the process was suspended does not count.
     ticks: u64,
@@ -62,8 +62,8 @@ impl Consensus {
     pub(super) fn check_lag(&mut self, now: Now) {
         // The clients of a lone member have nowhere else to go.
         let is_waiting = self.raft.is_paused && self.members.len() > 1;
-        self.lag.paused_ticks = u64::from(is_waiting) * (self.lag.paused_ticks + 1);
-        self.lag.fetch_ticks = u64::from(self.raft.is_fetching()) * (self.lag.fetch_ticks + 1);
+        self.lag.paused_ticks = if is_waiting { self.lag.paused_ticks + 1 } else { 0 };
+        self.lag.fetch_ticks = if self.raft.is_fetching() { self.lag.fetch_ticks + 1 } else { 0 };
         let is_fetch_hung = self.fetch_wait_ms() >= STALLED_ELECTIONS * self.election_ms;
         if (self.is_stalled() || is_fetch_hung)
             && self.may_transfer(now)
@@ -74,12 +74,17 @@ impl Consensus {
         }
         let role = self.role();
         let delivered = self.raft.delivered();
+        test_assert!(delivered >= self.lag.delivered, "REPLICA-1, LAG-1: any change is progress");
         let is_current = match role {
             Some(Role::Replica) => {
                 // It never campaigns, but its clients must learn that it is cut off.
                 self.raft.forget_silent_leader();
-                (self.reads.newest_index.take()).is_some_and(|index| index <= delivered)
-                    || planted!(ReplicaTrustsHeartbeats) && self.raft.leader().is_some()
+                let read_index = self.reads.newest_index.take();
+                let mut has_all_entries = read_index.is_some_and(|index| index <= delivered);
+                if planted!(ReplicaTrustsHeartbeats) && self.raft.leader().is_some() {
+                    has_all_entries = true;
+                }
+                has_all_entries
             }
             Some(Role::Voter) => {
                 !self.raft.has_other_leader()
@@ -97,17 +102,19 @@ impl Consensus {
             role == Some(Role::Replica) && self.lag.ticks * self.tick_ms >= self.election_ms;
     }
 
-    /// REPLICA-1, LAG-1, LAG-2.
+    /// Whether this member has stopped applying the cluster's changes (REPLICA-1, LAG-1, LAG-2).
     pub(super) fn is_stalled(&self) -> bool {
         let is_disk_stalled = self.disk_wait_ms() >= self.election_ms.max(MIN_DISK_STALL_MS);
-        is_disk_stalled && self.needs_sync() && self.raft.has_other_leader()
-            || self.lag.ticks.max(self.lag.paused_ticks) * self.tick_ms
-                >= STALLED_ELECTIONS * self.election_ms
+        if is_disk_stalled && self.needs_sync() && self.raft.has_other_leader() {
+            return true;
+        }
+        let idle_ms = self.lag.ticks.max(self.lag.paused_ticks) * self.tick_ms;
+        idle_ms >= STALLED_ELECTIONS * self.election_ms
     }
 
     /// Whether this follower must finish a write before it can apply further entries.
     fn needs_sync(&self) -> bool {
-        // RAFT-5.
+        // The log takes no more entries (RAFT-5).
         self.raft.is_backlogged()
             // Its responses wait (RAFT-3), so a new leader sends it nothing.
             || !self.raft.is_term_durable()

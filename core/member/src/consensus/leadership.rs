@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate_planted::planted;
 use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{ClusterTime, MemberInfo, Requester};
 
@@ -69,7 +68,8 @@ impl LeaderState {
 
     /// Begins to lead with the entry at `first_index`, or ends the leadership without one.
     pub(super) fn change_role(&mut self, first_index: Option<u64>) {
-        (self.is_active, self.led_from) = (first_index.is_some(), first_index);
+        self.is_active = first_index.is_some();
+        self.led_from = first_index;
         self.unconfirmed = None;
         self.watched_since.clear();
         self.probe = Probe::default();
@@ -140,7 +140,8 @@ impl LeaderState {
     pub(super) fn decide_change(
         &mut self,
         now: Now,
-        (result, needs_probe): (Result<(), NotDone>, bool),
+        result: Result<(), NotDone>,
+        needs_probe: bool,
         index: u64,
         timeout_ms: u64,
     ) -> Decision {
@@ -150,7 +151,7 @@ impl LeaderState {
                 Decision::Wait
             }
             (Err(reason), _) => Decision::Refuse(reason),
-            (Ok(()), None) if needs_probe && !planted!(RemovesBesideHungDisk) => {
+            (Ok(()), None) if needs_probe => {
                 let deadline = Some(Monotonic(now.monotonic.0 + timeout_ms));
                 self.probe = Probe { index, deadline };
                 Decision::Probe

@@ -2,7 +2,7 @@
 //!
 //! JOIN-4: a shrink removes one member at a time, and only if the others have a live quorum.
 
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 use quorate_store::command::Operation;
 use quorate_store::{MemberChange, MemberInfo, Role};
 
@@ -24,25 +24,39 @@ impl Consensus {
     pub(super) fn decide_change(
         &mut self,
         now: Now,
-        (id, change): &(u64, MemberChange),
+        id: u64,
+        change: &MemberChange,
         index: u64,
         is_internal: bool,
     ) -> Decision {
-        let checked = self.with_view(now, |view| {
+        test_assert!(
+            change.is_self_report() || !self.leadership.is_change_in_flight(self.applied),
+            "RAFT-4, JOIN-4: a change is checked only after the previous one is applied"
+        );
+        let (result, mut needs_probe) = self.with_view(now, |view| {
             let mut view = *view;
             if is_internal {
-                view.is_strict = !planted!(ShrinksBelowQuorum);
+                view.is_strict = true;
             }
-            // Would the change be refused if no disk worked?
-            let mut hung = view;
-            hung.probe_index = u64::MAX;
-            (view.check(*id, change), hung.check(*id, change).is_err())
+            if planted!(ShrinksBelowQuorum) && is_internal {
+                view.is_strict = false;
+            }
+            // A change needs a probe if it would be refused while no disk works.
+            let all_hung = ClusterView { probe_index: u64::MAX, ..view };
+            (view.check(id, change), all_hung.check(id, change).is_err())
         });
-        self.leadership.decide_change(now, checked, index, self.election_ms)
+        if planted!(RemovesBesideHungDisk) {
+            needs_probe = false;
+        }
+        self.leadership.decide_change(now, result, needs_probe, index, self.election_ms)
     }
 
     /// Runs a check of a membership change. Valid only on the leader.
     pub(super) fn with_view<T>(&self, now: Now, check: impl FnOnce(&ClusterView<'_>) -> T) -> T {
+        test_assert!(
+            self.raft.is_leader(),
+            "JOIN-4: only the leader knows whether a quorum is live"
+        );
         let others = self.members.iter().map(|member| member.id);
         let others = others.filter(|id| *id != self.member);
         let is_active = |id: &u64| self.heard_from(now, *id) && !self.down.contains(id);
@@ -113,23 +127,28 @@ impl Consensus {
         let mut voting: Vec<_> = voting.collect();
         voting.sort_by_key(|member| rank(member));
         let id = voting.last().expect("more members than the size").id;
-        if self.with_view(now, |view| view.check_remove(id)).is_err()
-            && !planted!(ShrinksBelowQuorum)
-        {
+        let mut keeps_quorum = self.with_view(now, |view| view.check_remove(id)).is_ok();
+        if planted!(ShrinksBelowQuorum) {
+            keeps_quorum = true;
+        }
+        if !keeps_quorum {
             return;
         }
         if id != self.member {
             let change = MemberChange::Remove;
             return self.leadership.propose_internal(now, &Operation::Member { id, change });
         }
+        if now.monotonic < self.leadership.next_shrink {
+            return;
+        }
         // The successor removes this member, so clients do not wait for an election.
         let mut successors = self.successors(now);
-        let progress = self.raft.progress();
-        let lagging =
-            progress.iter().filter(|peer| peer.matched < self.leadership.committed_before);
-        lagging.for_each(|peer| successors.retain(|id| *id != peer.member));
-        let lowest = voting.iter().find(|member| successors.contains(&member.id));
-        if let Some(lowest) = lowest.filter(|_| now.monotonic >= self.leadership.next_shrink) {
+        for peer in self.raft.progress() {
+            if peer.matched < self.leadership.committed_before {
+                successors.retain(|id| *id != peer.member);
+            }
+        }
+        if let Some(lowest) = voting.iter().find(|member| successors.contains(&member.id)) {
             self.raft.transfer(lowest.id, TransferReason::Departure);
             // If its disk hangs, writes must resume before the next attempt. This entry then shows
             // that it lags.

@@ -27,7 +27,7 @@ pub(super) struct PeerMemory {
 }
 
 impl Consensus {
-    /// The least memory for the state among the peers that vote or soon will, in bytes.
+    /// The smallest memory for the state among the peers that vote or soon will, in bytes.
     pub(crate) fn min_peer_state_bytes(&self) -> Option<u64> {
         let voting = self.members.iter().filter(|member| member.role.is_voting());
         let sizes = voting.filter_map(|member| self.memory.state_bytes.get(&member.id));

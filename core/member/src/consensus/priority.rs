@@ -59,6 +59,10 @@ impl Consensus {
         });
         self.preferred = preferred;
         if let Some(&to) = members.first() {
+            assert!(
+                self.raft.priorities.of(to) > Some(self.priority),
+                "PRIORITY-3: leadership moves only to a higher priority"
+            );
             out.push(Effect::PriorityTransfer { to });
             self.raft.transfer(to, TransferReason::Priority);
         }

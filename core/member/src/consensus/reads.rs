@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 
 use super::Consensus;
 use crate::clocks::{Monotonic, Now};
@@ -84,13 +84,45 @@ impl Reads {
         }
     }
 
+    /// `member` is this member's id, and `leader` that of its current leader.
+    pub(super) fn check_invariants(&self, member: u64, leader: Option<u64>) {
+        test_assert!(self.leader == leader.unwrap_or(0), "READS-1: each change of leader is noted");
+        test_assert!(self.rounds.is_empty() || leader.is_some(), "READS-1: a round has a leader");
+        test_assert!(
+            self.foreign.is_empty() || leader == Some(member),
+            "CONSENSUS-3: only the leader keeps the requests of other members"
+        );
+        test_assert!(
+            self.rounds.back().is_none_or(|round| round.number == self.last),
+            "CONSENSUS-3: a new round gets a number that no earlier one had"
+        );
+    }
+
     fn has_room(&self, now: Monotonic) -> bool {
-        let (Some(newest), round_ms) = (self.rounds.back(), self.round_ms.unwrap_or(0)) else {
+        let Some(newest) = self.rounds.back() else {
             return true;
         };
+        let round_ms = self.round_ms.unwrap_or(0);
+        if round_ms < SLOW_ROUND_MS {
+            return false;
+        }
         let is_apart = now.0 >= newest.began.0 + round_ms / BURST_ROUNDS as u64;
         let count = self.rounds.len();
-        round_ms >= SLOW_ROUND_MS && (count < BURST_ROUNDS || count < MAX_ROUNDS && is_apart)
+        count < BURST_ROUNDS || count < MAX_ROUNDS && is_apart
+    }
+
+    /// Moves all waiting reads into a new round, and returns its number.
+    fn begin_round(&mut self, now: Monotonic) -> u64 {
+        test_assert!(self.rounds.len() < MAX_ROUNDS, "the rounds in flight are bounded");
+        self.is_probe_due = false;
+        self.last += 1;
+        self.rounds.push_back(Round {
+            number: self.last,
+            began: now,
+            local: self.local.take(),
+            foreign: std::mem::take(&mut self.foreign),
+        });
+        self.last
     }
 
     /// Ends the rounds up to `number`: an index that is confirmed for one holds for earlier ones.
@@ -102,7 +134,7 @@ impl Reads {
             let before = self.confirmed.back().map(|(_, last)| *last);
             assert!(
                 round.local.is_none() || round.local > before,
-                "the answer to a read covers all earlier ones"
+                "the response to a read covers all earlier ones"
             );
             self.confirmed.extend(round.local.map(|last| (index, last)));
             for (member, number) in round.foreign {
@@ -112,7 +144,7 @@ impl Reads {
     }
 
     /// Takes a leader's response. One to an abandoned round, or from another member, is ignored.
-    pub(super) fn receive_response(&mut self, now: Now, from: u64, (number, index): (u64, u64)) {
+    pub(super) fn receive_response(&mut self, now: Now, from: u64, number: u64, index: u64) {
         if from == self.leader && self.rounds.iter().any(|round| round.number == number) {
             self.confirm(now.monotonic, number, index, &mut Vec::new());
             self.newest_index = Some(index);
@@ -124,7 +156,7 @@ impl Consensus {
     /// Repeats a follower's newest request to the leader: it may have been lost.
     pub(super) fn repeat_read_request(&mut self, out: &mut Vec<Effect>) {
         let leader = self.reads.leader;
-        // READS-1.
+        // A follower asks only the leader of its current term (READS-1).
         if let Some(round) = self.reads.rounds.back()
             && leader != self.member
             && self.raft.leader() == Some(leader)
@@ -141,13 +173,24 @@ impl Consensus {
         number: u64,
         out: &mut Vec<Effect>,
     ) {
-        let is_voter = self.voters().any(|id| id == from) || planted!(LearnerConfirmsRead);
-        let is_majority = quorum(self.voters().count()) <= 2 || planted!(TwoOfFiveConfirmRead);
-        // READS-2.
-        if is_voter && is_majority && (self.raft.knows_commit() || planted!(ReadsBeforeCommit)) {
+        test_assert!(self.raft.is_leader(), "CONSENSUS-3: only the leader confirms a read index");
+        let mut is_voter = self.voters().any(|id| id == from);
+        if planted!(LearnerConfirmsRead) {
+            is_voter = true;
+        }
+        let mut two_are_majority = quorum(self.voters().count()) <= 2;
+        if planted!(TwoOfFiveConfirmRead) {
+            two_are_majority = true;
+        }
+        // If the follower and the leader are a majority, no heartbeats are needed (READS-2).
+        let mut is_confirmed = is_voter && two_are_majority && self.raft.knows_commit();
+        if planted!(ReadsBeforeCommit) {
+            is_confirmed = is_voter && two_are_majority;
+        }
+        if is_confirmed {
             out.push(Frame::ReadIndexResponse(number, self.raft.committed()).send_to(from));
             if planted!(RequestConfirmsLeadersReads) {
-                self.confirmed(now, (self.reads.last, self.raft.committed()), out);
+                self.confirmed(now, self.reads.last, self.raft.committed(), out);
             }
         } else {
             // The index must be confirmed after this request arrived, so it joins the next round.
@@ -157,44 +200,38 @@ impl Consensus {
 
     /// Starts a read round if reads wait and there is room for one.
     pub(super) fn start_round(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let reads = &mut self.reads;
+        let reads = &self.reads;
         // A read that arrives during a round waits for the next one: the index of the running round
         // may be older than a write that the client has seen (CONSENSUS-3).
         let is_idle = reads.rounds.is_empty();
         let has_reads =
             reads.local.is_some() || !reads.foreign.is_empty() || reads.is_probe_due && is_idle;
         let must_confirm = self.leadership.unconfirmed.is_some() && is_idle;
-        if !has_reads && !must_confirm || !reads.has_room(now.monotonic) {
+        if !has_reads && !must_confirm {
+            return;
+        }
+        if !reads.has_room(now.monotonic) {
             return;
         }
         let Some(leader) = self.raft.leader() else {
             return;
         };
-        assert_eq!(leader, reads.leader, "READS-1");
+        assert_eq!(leader, reads.leader, "READS-1: a round goes to the current leader");
         let leads = leader == self.member;
-        // Always false without a planted bug.
-        let skips_confirmation = leads
-            && if self.raft.knows_commit() {
-                planted!(ReadsUnconfirmed)
-            } else {
-                planted!(ReadsBeforeCommit)
-            };
+        if planted!(ReadsUnconfirmed) && leads && self.raft.knows_commit() {
+            let number = self.reads.begin_round(now.monotonic);
+            return self.confirmed(now, number, self.raft.committed(), out);
+        }
+        if planted!(ReadsBeforeCommit) && leads && !self.raft.knows_commit() {
+            let number = self.reads.begin_round(now.monotonic);
+            return self.confirmed(now, number, self.raft.committed(), out);
+        }
         // A new leader knows the commit index only after it has committed an entry of its own term.
-        if leads && !self.raft.knows_commit() && !skips_confirmation {
+        if leads && !self.raft.knows_commit() {
             return;
         }
-        reads.is_probe_due = false;
-        reads.last += 1;
-        let number = reads.last;
-        reads.rounds.push_back(Round {
-            number,
-            began: now.monotonic,
-            local: reads.local.take(),
-            foreign: std::mem::take(&mut reads.foreign),
-        });
-        if skips_confirmation {
-            self.confirmed(now, (number, self.raft.committed()), out);
-        } else if leads {
+        let number = self.reads.begin_round(now.monotonic);
+        if leads {
             // The library confirms the leadership with a round of heartbeats.
             self.raft.read_index(number);
         } else {
@@ -203,8 +240,7 @@ impl Consensus {
     }
 
     /// Takes a round that the library has confirmed, and its index.
-    pub(super) fn confirmed(&mut self, now: Now, round: (u64, u64), out: &mut Vec<Effect>) {
-        let (number, index) = round;
+    pub(super) fn confirmed(&mut self, now: Now, number: u64, index: u64, out: &mut Vec<Effect>) {
         assert!(index <= self.raft.committed(), "CONSENSUS-3: the index of a read is committed");
         self.leadership.note_confirmed(number);
         // An abandoned round may still be confirmed. All rounds in flight are newer then.
@@ -213,9 +249,15 @@ impl Consensus {
 
     /// Answers the reads whose index is applied, unless the state may be wrong.
     pub(super) fn release_reads(&mut self, out: &mut Vec<Effect>) {
-        while self.repair.quarantine.is_none()
-            && let Some((index, last)) = self.reads.confirmed.front().copied()
-            && (index <= self.applied || planted!(ReadsBeforeApply))
+        if self.repair.quarantine.is_some() {
+            return;
+        }
+        let mut applied = self.applied;
+        if planted!(ReadsBeforeApply) {
+            applied = u64::MAX;
+        }
+        while let Some((index, last)) = self.reads.confirmed.front().copied()
+            && index <= applied
         {
             self.reads.confirmed.pop_front();
             out.push(Effect::ReadReady { last });

@@ -16,7 +16,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 
 use super::{Consensus, Effect, Input};
 use crate::Halt;
@@ -50,8 +50,12 @@ pub(super) struct RepairState {
 
 impl RepairState {
     pub(super) fn new(boot: &Boot) -> Self {
+        let mut quarantine = boot.quarantine;
+        if planted!(NeverQuarantined) {
+            quarantine = None;
+        }
         Self {
-            quarantine: boot.quarantine.filter(|_| !planted!(NeverQuarantined)),
+            quarantine,
             agreement: Agreement::starting_at(boot.applied, boot.digest),
             next_comparison: 0,
             verified_term: 0,
@@ -73,7 +77,10 @@ impl RepairState {
     /// Whether this leader must not send its state to members that are only behind (REPAIR-1,
     /// REPAIR-4).
     pub(super) fn withholds_state(&self) -> bool {
-        (self.is_contested || self.quarantine.is_some()) && !planted!(SendsDivergedState)
+        if planted!(SendsDivergedState) {
+            return false;
+        }
+        self.is_contested || self.quarantine.is_some()
     }
 
     pub(super) fn send_digest(&mut self, out: &mut Vec<Effect>) {
@@ -124,6 +131,10 @@ impl RepairState {
             _ => 0,
         };
         self.is_contested = !result.rival_group.is_empty();
+        test_assert!(
+            self.verified_term == 0 || !self.is_contested,
+            "REPAIR-3, REPAIR-4: a state that a majority shares has no rival"
+        );
         self.refused.clear();
     }
 }
@@ -147,8 +158,10 @@ impl Consensus {
     /// How a received state that ends with this entry can be used.
     pub fn use_of(&self, index: u64, term: u64) -> StateUse {
         match self.repair.quarantine {
-            // REPAIR-2.
-            Some(Quarantine::Lost { term: t, index: i, .. }) if (term, index) < (t, i) => {
+            // An older state may lack entries that this member helped to commit (REPAIR-2).
+            Some(Quarantine::Lost { term: last_term, index: last_index, .. })
+                if (term, index) < (last_term, last_index) =>
+            {
                 StateUse::None
             }
             Some(Quarantine::Lost { .. }) => StateUse::StateAndLog,
@@ -184,7 +197,7 @@ impl Consensus {
             boot.quarantine = (until > index).then_some(Quarantine::Rebuilt { until });
         }
         let mut restarted = Self::new(boot)?;
-        // Late answers to earlier rounds must not match (CONSENSUS-3).
+        // Late responses to earlier rounds must not match (CONSENSUS-3).
         restarted.reads.last = self.reads.last;
         // Waiting reads start again with a new round.
         restarted.reads.local = self.reads.last_local();
@@ -276,16 +289,17 @@ impl Consensus {
     pub(super) fn handle_state_request(
         &mut self,
         from: u64,
-        entry: (u64, u64),
+        term: u64,
+        index: u64,
         out: &mut Vec<Effect>,
     ) {
         if self.leads() {
-            out.push(Frame::Fingerprint(self.raft.fingerprint(entry.1, entry.0)).send_to(from));
+            out.push(Frame::Fingerprint(self.raft.fingerprint(index, term)).send_to(from));
         }
-        // REPAIR-3.
+        // Only a state that a majority of voters has shared in this term may spread (REPAIR-3).
         let is_verified = self.leads() && self.repair.verified_term == self.raft.term();
         // REPAIR-2: tuples compare by term first, then by index.
-        let is_new = (self.raft.term_of(self.applied), self.applied) >= entry;
+        let is_new = (self.raft.term_of(self.applied), self.applied) >= (term, index);
         let progress = self.raft.progress();
         let mut others = progress.iter();
         // Raft may be sending it the state already, because it is behind.
@@ -337,8 +351,7 @@ impl Consensus {
             self.enter_quarantine(Quarantine::Differs { index }, &differing);
         }
         if result.is_split || !differing.is_empty() {
-            let members = differing;
-            out.push(Effect::Diverged { members, index });
+            out.push(Effect::Diverged { members: differing, index });
         }
     }
 

@@ -8,6 +8,7 @@
 //! STALL-2: Two such transfers in a cluster are at least [`HAND_OVERS_APART`] election timeouts
 //!     apart.
 
+use quorate_planted::test_assert;
 use quorate_store::command::Operation;
 
 use super::{Consensus, Effect};
@@ -85,10 +86,14 @@ impl Consensus {
             return;
         }
         self.note_slow_write(now);
+        if self.awaits_sync || self.repair.quarantine.is_some() {
+            return;
+        }
         let is_slow = now.monotonic < self.stall.slow_until;
-        let index = (is_slow.then_some(u64::MAX)).or(self.reads.awaited_index());
-        let may = !self.awaits_sync && self.repair.quarantine.is_none();
-        if let Some(index) = index.filter(|index| may && *index > self.applied) {
+        let index = if is_slow { Some(u64::MAX) } else { self.reads.awaited_index() };
+        if let Some(index) = index
+            && index > self.applied
+        {
             let entries = self.raft.unsynced_up_to(index);
             self.apply(entries, out);
         }
@@ -100,7 +105,7 @@ impl Consensus {
         self.stall.not_before = Monotonic(now.monotonic.0 + apart_ms);
     }
 
-    /// STALL-2.
+    /// Whether enough time has passed since the last leader transfer (STALL-2).
     pub(super) fn may_transfer(&self, now: Now) -> bool {
         now.monotonic >= self.stall.not_before
     }
@@ -135,6 +140,8 @@ impl Consensus {
             out.push(Effect::DiskStalled { to });
         }
         if let Some(member) = to {
+            test_assert!(self.may_transfer(now), "STALL-2: the last transfer is long enough ago");
+            test_assert!(self.is_reachable_peer(member), "STALL-1: a connected peer takes over");
             self.delay_next_transfer(now);
             self.raft.transfer(member, TransferReason::Override);
         }
@@ -146,7 +153,10 @@ impl Consensus {
         assert!(self.stall.first > 0, "STALL-1: an entry was logged during the stall");
         let candidates = self.successors_with(now, self.stall.first);
         // STALL-1: the candidates exclude this member, so this is a quorum without it.
-        let may = candidates.len() >= quorum(self.voters().count()) && self.may_transfer(now);
-        may.then(|| candidates[0])
+        let has_quorum = candidates.len() >= quorum(self.voters().count());
+        if !has_quorum || !self.may_transfer(now) {
+            return None;
+        }
+        Some(candidates[0])
     }
 }

@@ -30,7 +30,7 @@ pub(super) struct Stop {
     began: Monotonic,
     /// The first entry that was not committed then.
     index: u64,
-    /// The last word of each member that has responded, and when it arrived.
+    /// The last response of each member that has responded, and when it arrived.
     peers: BTreeMap<u64, (Presence, Monotonic)>,
     is_decided: bool,
 }
@@ -84,7 +84,10 @@ impl Consensus {
         out: &mut Vec<Effect>,
     ) {
         self.log_up_to(now, index);
-        let has_synced = self.raft.last_synced() >= index || planted!(StopsBesideHungDisk);
+        let mut has_synced = self.raft.last_synced() >= index;
+        if planted!(StopsBesideHungDisk) {
+            has_synced = true;
+        }
         let is_ready = self.raft.leader().is_some()
             && self.repair.quarantine.is_none()
             && has_synced
@@ -95,8 +98,8 @@ impl Consensus {
             Some(stop) if stop.is_decided => Presence::Leaving,
             Some(stop) => {
                 // Only an entry of a member that has responded: it knows that this one is stopping.
-                if let Some(peer) = stop.peers.get_mut(&member) {
-                    peer.0 = match peer.0 {
+                if let Some((presence, _)) = stop.peers.get_mut(&member) {
+                    *presence = match *presence {
                         Presence::Staying | Presence::Waiting => Presence::Waiting,
                         Presence::Behind | Presence::Leaving => Presence::Leaving,
                     };
@@ -129,7 +132,14 @@ impl Consensus {
             match presence.map(|(presence, _)| *presence) {
                 Some(Presence::Staying) => staying += 1,
                 Some(Presence::Waiting) => {
-                    staying += usize::from(id > self.member || planted!(StopsWithAnother));
+                    // Of two members that are stopping, the one with the lower id goes first.
+                    let mut stops_later = id > self.member;
+                    if planted!(StopsWithAnother) {
+                        stops_later = true;
+                    }
+                    if stops_later {
+                        staying += 1;
+                    }
                     stopping += 1;
                 }
                 Some(Presence::Leaving) => stopping += 1,

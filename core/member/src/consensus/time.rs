@@ -1,7 +1,7 @@
 //! How the leader expires leases and v2 TTLs on time, and logs the times that the next leader
 //! needs.
 
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 use quorate_store::ClusterTime;
 use quorate_store::command::Operation;
 
@@ -67,11 +67,16 @@ impl Consensus {
     /// Queues a command about leases before all waiting commands. If a client revokes a lease and
     /// grants a new one with the same id, it would otherwise apply to the new lease (promise P5).
     fn propose_first(&mut self, now: Now, operation: &Operation) {
+        test_assert!(
+            self.leads_at(now),
+            "LEASECLOCK-3: only a confirmed leader acts on lease clocks"
+        );
         self.leadership.pending.push_front(internal_proposal(self.member, now, operation));
     }
 
     /// Proposes `count` `Expire` commands, unless one is in flight.
     fn expire_nodes(&mut self, now: Now, count: usize) {
+        test_assert!(self.leads_at(now), "FORWARD-2: only a confirmed leader expires v2 nodes");
         if self.expiring == 0 {
             self.expiring = count;
             for _ in 0..count {
@@ -102,7 +107,14 @@ impl Consensus {
     /// Starts the lease clocks, because this member now leads. A lone voter needs no grace period:
     /// no other member led before.
     pub(super) fn take_leases_over(&mut self, time: ClusterTime) {
-        let needs_grace_period = !planted!(NoGracePeriod) && !self.raft.is_lone_voter();
+        test_assert!(
+            self.raft.is_leader(),
+            "LEASECLOCK-3: the grace period begins with a leadership"
+        );
+        let mut needs_grace_period = !self.raft.is_lone_voter();
+        if planted!(NoGracePeriod) {
+            needs_grace_period = false;
+        }
         // The previous leader may still renew leases for a while: see `renew`.
         let grace_ms = if needs_grace_period { 2 * self.election_ms } else { 0 };
         self.leadership.lease_grace_end = ClusterTime(time.0.saturating_add(grace_ms));

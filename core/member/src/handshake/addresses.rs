@@ -53,14 +53,19 @@ impl Addresses {
     /// Notes the call of a member that has passed all other checks.
     pub(super) fn note_call(
         &mut self,
-        (theirs, peer_urls): (&Hello, Vec<String>),
+        theirs: &Hello,
+        peer_urls: Vec<String>,
         recorded: &[String],
     ) -> Result<(), PeerRefusal> {
         // The caller's state may be older than this member's.
         match theirs.hint.as_ref().filter(|url| !recorded.contains(url)) {
             None => self.is_reached_as_recorded = true,
             Some(url) if self.advertised.contains(url) => {
-                if self.first_calls.insert((theirs.member, url.clone())) && !planted!(TrustsHint) {
+                let mut is_first_call = self.first_calls.insert((theirs.member, url.clone()));
+                if planted!(TrustsHint) {
+                    is_first_call = false;
+                }
+                if is_first_call {
                     return Err(PeerRefusal::UnrecordedUrl);
                 }
                 self.is_reached_as_advertised = true;
@@ -71,7 +76,7 @@ impl Addresses {
         Ok(())
     }
 
-    /// ADDRESS-1.
+    /// Whether peers reach this member only at URLs that are not recorded yet (ADDRESS-1).
     pub(super) fn has_moved(&self) -> bool {
         self.is_reached_as_advertised && !self.is_reached_as_recorded
     }
@@ -84,7 +89,9 @@ pub(super) fn with_hints<'a>(
 ) -> Vec<String> {
     let mut urls = recorded.to_vec();
     for hint in hints {
-        urls.extend((!urls.contains(hint)).then(|| hint.clone()));
+        if !urls.contains(hint) {
+            urls.push(hint.clone());
+        }
     }
     urls
 }

@@ -16,7 +16,11 @@ pub const FORCE_MARKER: &str = "forced";
 /// # Errors
 /// Those of the disk.
 pub fn is_force_armed(disk: &impl Disk) -> Result<bool, LogError> {
-    Ok(!file_exists(disk, FORCE_MARKER)? || planted!(ForcesAtEveryStart))
+    let has_acted = file_exists(disk, FORCE_MARKER)?;
+    if planted!(ForcesAtEveryStart) {
+        return Ok(true);
+    }
+    Ok(!has_acted)
 }
 
 /// Records whether a member starts with the flag. A rescue does so in the directory that it writes.

@@ -91,7 +91,7 @@ pub enum PeerRefusal {
     /// The connected process has responded after this one had called.
     #[error("another instance of this member is running, so this data directory is a copy")]
     RunningCopy,
-    /// See ADDRESS-1.
+    /// The caller has dialled an unrecorded URL for the first time (ADDRESS-1).
     #[error(
         "this member was dialled at an address that is not on record: the recorded one is tried \
          once more, and is replaced if it fails"
@@ -142,7 +142,11 @@ impl Hello {
     /// A later leader may have removed it, so a stale leader refuses nobody (HANDSHAKE-2).
     pub(super) fn check_log(&self, term: u64, acknowledged: u64) -> Result<(), PeerRefusal> {
         let last = self.last_index;
-        if last < acknowledged && (self.term <= term || planted!(StaleLeaderRefuses)) {
+        let mut is_leader_stale = self.term > term;
+        if planted!(StaleLeaderRefuses) {
+            is_leader_stale = false;
+        }
+        if last < acknowledged && !is_leader_stale {
             Err(PeerRefusal::LogTruncated { acknowledged, last })
         } else {
             Ok(())

@@ -165,7 +165,7 @@ impl Directory {
         if identity.is_some() && !has_no_state(disk)? {
             // The founder is a member now. With the file, it could become that member again.
             Agreement::remove(disk)?;
-            return Ok(retired(true).filter(|_| is_refused));
+            return Ok(if is_refused { retired(true) } else { None });
         }
         let agreed = Agreement::load(disk)?.map(Self::Agreed);
         let moved = is_moved_aside(disk)?.then_some(Self::Retired { cluster: None, joining: None });
@@ -246,12 +246,19 @@ impl Joiner {
     pub fn decide(&mut self, now: Monotonic, probes: &[Probe]) -> JoinStep {
         self.met.retain(|_, at| now.0 < at.0 + MEMORY_MS);
         let is_silent = |name: &str| probes.iter().all(|probe| probe.status.name != name);
-        self.with_data.retain(|name| is_silent(name) && !planted!(ForgetsServerWithData));
+        self.with_data.retain(|name| is_silent(name));
+        if planted!(ForgetsServerWithData) {
+            self.with_data.clear();
+        }
         probes.iter().for_each(|probe| self.note_caller(now, &probe.status));
         let hearsay = probes.iter().flat_map(|probe| &probe.status.known_urls);
         self.hearsay = hearsay.take(MAX_ADDRESSES).cloned().collect();
         let outdated_since = self.outdated_since.take();
-        let is_listening = now.0 < self.first_round.get_or_insert(now).0 + self.settings.listen_ms;
+        let mut is_listening =
+            now.0 < self.first_round.get_or_insert(now).0 + self.settings.listen_ms;
+        if planted!(FormsWithoutListening) {
+            is_listening = false;
+        }
         // JOIN-1: even one member without a quorum has data that a new cluster would hide.
         let leaderless_since = self.leaderless_since.take().unwrap_or(now);
         match self.approach_members(now, probes) {
@@ -278,13 +285,14 @@ impl Joiner {
             Ok(founders) => founders,
             Err(reason) => return JoinStep::Wait(reason),
         };
-        if is_listening && !planted!(FormsWithoutListening) {
+        if is_listening {
             return JoinStep::Wait(WaitReason::Starting);
         }
         if self.settings.backup == BackupPolicy::Unused {
             return self.agree(now, &founders, None, outdated_since);
         }
-        (self.survey, self.outdated_since) = (Some((founders, now)), outdated_since);
+        self.survey = Some((founders, now));
+        self.outdated_since = outdated_since;
         JoinStep::Survey
     }
 
@@ -305,7 +313,11 @@ impl Joiner {
                 let same = previous.filter(|(previous, _)| *previous == backup);
                 let since = same.map_or(now, |(_, since)| since);
                 self.backup = Some((backup, since));
-                if began.0 < since.0 + quiet_ms && !planted!(RestoresBesideWriter) {
+                let mut may_be_in_use = began.0 < since.0 + quiet_ms;
+                if planted!(RestoresBesideWriter) {
+                    may_be_in_use = false;
+                }
+                if may_be_in_use {
                     return JoinStep::Wait(WaitReason::BackupInUse(quiet_ms / 1000));
                 }
                 Some(backup.end)
@@ -360,31 +372,38 @@ impl Joiner {
             let Standing::Member { cluster, members, has_leader, .. } = &status.standing else {
                 continue;
             };
-            match &self.directory {
+            if let Directory::Agreed(agreement) = &self.directory
+                && members.contains(&agreement.member_id())
+            {
                 // A founder has seen that all have agreed.
-                Directory::Agreed(agreement) if members.contains(&agreement.member_id()) => {
-                    return Some(JoinStep::Found(agreement.clone()));
-                }
-                // JOIN-2.
-                Directory::Retired { cluster: Some(ours), .. }
-                    if ours != cluster && !planted!(MovesForeignData) =>
-                {
-                    let ours = *ours;
-                    let theirs = *cluster;
-                    reason.get_or_insert(WaitReason::OtherCluster { ours, theirs });
-                }
-                _ if *has_leader => {
-                    self.clusters.entry(*cluster).or_insert((status.name.clone(), now)).1 = now;
-                    candidates.push((url.clone(), *cluster));
-                }
-                _ => reason = Some(WaitReason::NoQuorum(status.name.clone())),
+                return Some(JoinStep::Found(agreement.clone()));
+            }
+            let mut former_cluster = match &self.directory {
+                Directory::Retired { cluster, .. } => *cluster,
+                Directory::Empty | Directory::Agreed(_) => None,
+            };
+            if planted!(MovesForeignData) {
+                former_cluster = None;
+            }
+            if let Some(ours) = former_cluster
+                && ours != *cluster
+            {
+                // Joining would move the data of another cluster aside (JOIN-2).
+                reason.get_or_insert(WaitReason::OtherCluster { ours, theirs: *cluster });
+            } else if *has_leader {
+                self.clusters.entry(*cluster).or_insert((status.name.clone(), now)).1 = now;
+                candidates.push((url.clone(), *cluster));
+            } else {
+                reason = Some(WaitReason::NoQuorum(status.name.clone()));
             }
         }
         // Only the operator can choose a side. An election or a lost response must not do that, so
         // a cluster counts for a while after its last leader.
         self.clusters.retain(|_, (_, at)| now.0 < at.0 + MEMORY_MS);
         let mut names = self.clusters.values().map(|(name, _)| name.clone());
-        if let (Some(one), Some(other)) = (names.next(), names.next()) {
+        if let Some(one) = names.next()
+            && let Some(other) = names.next()
+        {
             return Some(JoinStep::Wait(WaitReason::TwoClusters(one, other)));
         }
         // One member may be cut off, and not know it yet. So each application goes to the next.
@@ -404,11 +423,14 @@ impl Joiner {
     }
 
     fn have_all_agreed(&self, agreement: &Agreement, probes: &[Probe]) -> bool {
+        if planted!(FormsInOnePhase) {
+            return true;
+        }
         let id = Some(agreement.forming.id());
         let has_agreed =
             |token| probes.iter().any(|probe| vote(&probe.status) == Some((token, id)));
         let mut tokens = agreement.forming.founders.iter().map(|founder| founder.id);
-        tokens.all(|token| token == self.token || has_agreed(token)) || planted!(FormsInOnePhase)
+        tokens.all(|token| token == self.token || has_agreed(token))
     }
 
     /// The statuses of all founders, if they are empty, and this server is one of them.
@@ -434,9 +456,11 @@ impl Joiner {
                 _ => return Err(WaitReason::ServerHasData(name)),
             }
         }
+        if planted!(TakesSilenceForEmptiness) && missing.len() < founders.len() {
+            missing.clear();
+        }
         // JOIN-1: a silent founder may have the only copy of the data.
-        let is_excused = planted!(TakesSilenceForEmptiness) && missing.len() < founders.len();
-        if !missing.is_empty() && !is_excused {
+        if !missing.is_empty() {
             return Err(WaitReason::SilentFounders { size, missing: missing.join(", ") });
         }
         // JOIN-1: so may a replica or a later voter, which is silent while it restarts.

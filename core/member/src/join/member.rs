@@ -9,7 +9,8 @@ use crate::handshake::{Handshake, MemberView};
 pub fn member_status(
     handshake: &Handshake,
     view: MemberView<'_>,
-    (name, peer_urls): (String, Vec<String>),
+    name: String,
+    peer_urls: Vec<String>,
     caller: Option<&ServerStatus>,
 ) -> ServerStatus {
     let (cluster, member) = handshake.ids();

@@ -4,7 +4,7 @@
 //! checkpoint of it is written, and consensus layer and state machine restart from it. Until that
 //! checkpoint is durable, a crash brings back the old state.
 
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 
 use super::Member;
 use crate::Halt;
@@ -36,7 +36,7 @@ impl Install {
 
 impl Member {
     /// Whether a state that ends with this entry is needed.
-    pub fn wants_state(&self, (index, term): (u64, u64)) -> bool {
+    pub fn wants_state(&self, index: u64, term: u64) -> bool {
         self.consensus.use_of(index, term) != StateUse::None
     }
 
@@ -47,7 +47,8 @@ impl Member {
 
     /// Takes a complete received state that ends with this entry. [`Effect::ReplaceState`] or
     /// [`Effect::DropState`] will follow.
-    pub fn received_state(&mut self, (index, term): (u64, u64)) {
+    pub fn received_state(&mut self, index: u64, term: u64) {
+        test_assert!(self.install.is_none(), "one state is installed at a time");
         self.install = Install::Waiting(index, term);
     }
 
@@ -59,8 +60,8 @@ impl Member {
 
     pub(super) fn advance_install(&mut self, now: Now, out: &mut Vec<Effect>) -> Result<(), Halt> {
         match self.install {
-            Install::Waiting(index, term) => self.begin_install(now, (index, term), out),
-            // MEMBER-1.
+            Install::Waiting(index, term) => self.begin_install(now, index, term, out),
+            // Only terms and votes are still being written (MEMBER-1). They must be durable first.
             Install::Saved(_) if self.persisting == 0 => {
                 out.push(Effect::ReplaceState);
                 Ok(())
@@ -72,7 +73,8 @@ impl Member {
     fn begin_install(
         &mut self,
         now: Now,
-        (index, term): (u64, u64),
+        index: u64,
+        term: u64,
         out: &mut Vec<Effect>,
     ) -> Result<(), Halt> {
         // Decide again at every turn: meanwhile the member may have caught up, or won an election.
@@ -85,7 +87,10 @@ impl Member {
         }
         // Stop the log from growing, then wait until no task and no write uses the old state.
         self.step(now, Input::Installing(true), out)?;
-        let is_checkpointing = self.is_checkpointing && !planted!(InstallsOverCheckpoint);
+        let mut is_checkpointing = self.is_checkpointing;
+        if planted!(InstallsOverCheckpoint) {
+            is_checkpointing = false;
+        }
         if is_checkpointing || self.is_reclaiming {
             // This function runs again in the next turn.
             out.push(Effect::CancelTasks);

@@ -7,6 +7,7 @@
 //! CONTACT-1: a member that has answered a heartbeat had not voted in a later term when that
 //!     heartbeat was sent.
 
+use quorate_planted::test_assert;
 use raft::eraftpb::{Message, MessageType};
 
 use super::RawRaft;
@@ -42,6 +43,10 @@ impl RawRaft {
 
     pub(super) fn add_time(&self, message: &mut Message) {
         if message.get_msg_type() == MessageType::MsgHeartbeat {
+            test_assert!(
+                message.context.len().is_multiple_of(8),
+                "CONTACT-1: the length of a context shows whether it has a time"
+            );
             let time = self.now.0.to_le_bytes();
             message.context = [&message.context[..], &time[..TIME_BYTES]].concat().into();
         }

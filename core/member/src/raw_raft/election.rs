@@ -7,7 +7,7 @@
 //!
 //! ELECTION-1: the timer of a member without a leader stops while it waits for its own disk.
 //! ELECTION-2: a candidate whose log is durable requests votes while it syncs its own, so that no
-//!     rival stands meanwhile. It counts them only once its own is durable. It keeps counting after
+//!     rival runs meanwhile. It counts them only once its own is durable. It keeps counting after
 //!     its timeout, until it leads, follows, or enters another term.
 //! ELECTION-3: a member that is still syncing its term or vote grants no pre-vote, because the
 //!     election of that term is still open.
@@ -18,19 +18,24 @@
 //!
 //! Source: docs/decisions/022-failover.md.
 
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
 use super::RawRaft;
 
 impl RawRaft {
-    /// ELECTION-1. Nothing that this member sent would leave before the sync anyway.
+    /// Whether the election timer waits for the disk (ELECTION-1). Nothing that this member sent
+    /// would leave before the sync anyway.
     pub(super) fn is_timer_stopped(&self) -> bool {
-        self.leader().is_none() && self.awaits_disk() && !planted!(TimesOutDuringSync)
+        if planted!(TimesOutDuringSync) {
+            return false;
+        }
+        self.leader().is_none() && self.awaits_disk()
     }
 
-    /// ELECTION-2. Not in a transfer: there, a hung candidate would depose a working leader.
+    /// Whether a vote request may leave before the candidate's sync (ELECTION-2). Not in a
+    /// transfer: there, a hung candidate would depose a working leader.
     pub(super) fn is_early_vote_request(&self, message: &Message) -> bool {
         message.get_msg_type() == MessageType::MsgRequestVote
             && message.context.is_empty()
@@ -38,7 +43,7 @@ impl RawRaft {
             && self.last_synced() == self.last_index()
     }
 
-    /// ELECTION-3.
+    /// Whether a pre-vote request arrives before this member's term is durable (ELECTION-3).
     pub(super) fn is_early_pre_vote(&self, message: &Message) -> bool {
         message.get_msg_type() == MessageType::MsgRequestPreVote && !self.is_term_durable()
     }
@@ -54,8 +59,13 @@ impl RawRaft {
 
     /// Takes a granted vote.
     pub(super) fn add_vote(&mut self, vote: Message) {
-        let is_late = self.node.raft.state == StateRole::PreCandidate && planted!(DropsLateVotes);
-        if let Some(votes) = self.votes.as_mut().filter(|_| vote.term == self.role.0 && !is_late) {
+        if planted!(DropsLateVotes) && self.node.raft.state == StateRole::PreCandidate {
+            return;
+        }
+        let (term, _) = self.role;
+        if let Some(votes) = &mut self.votes
+            && vote.term == term
+        {
             votes.retain(|other| other.from != vote.from);
             votes.push(vote);
             self.count_votes();
@@ -68,12 +78,22 @@ impl RawRaft {
         // after it has applied its own removal.
         let raft = &self.node.raft;
         let may_win = !self.installing && raft.prs().get(raft.id).is_some();
-        let is_due = |votes: &Vec<_>| !votes.is_empty() && may_win && self.is_term_durable();
-        let Some(votes) = self.votes.clone().filter(is_due) else {
+        let has_votes = self.votes.as_ref().is_some_and(|votes| !votes.is_empty());
+        if !has_votes || !may_win || !self.is_term_durable() {
             return;
-        };
+        }
+        let votes = self.votes.clone().unwrap_or_default();
         let raft = &mut self.node.raft;
         let id = raft.id;
+        test_assert!(
+            matches!(raft.state, StateRole::Candidate | StateRole::PreCandidate),
+            "ELECTION-2: a member that leads or follows counts no votes"
+        );
+        test_assert!(raft.vote == id, "ELECTION-2: a candidate has voted for itself");
+        test_assert!(
+            votes.iter().all(|vote| vote.term == raft.term),
+            "ELECTION-2: only votes of this term count"
+        );
         raft.state = StateRole::Candidate;
         raft.mut_prs().reset_votes();
         raft.mut_prs().record_vote(id, true);

@@ -23,7 +23,7 @@ pub(crate) struct LeaderHistory {
     /// The commit index when this process started, or entered its term. No message from the leader
     /// of this term is older than that.
     pub(super) min_last_index: u64,
-    /// FORK-2.
+    /// The leader has shown that it has this member's last committed entry (FORK-2).
     pub(crate) is_confirmed: bool,
 }
 
@@ -45,7 +45,8 @@ impl RawRaft {
         match message.get_msg_type() {
             MessageType::MsgAppend => {}
             MessageType::MsgHeartbeat => {
-                (message.index, message.log_term) = (self.last_index(), self.last_term());
+                message.index = self.last_index();
+                message.log_term = self.last_term();
             }
             _ => return,
         }
@@ -60,9 +61,13 @@ impl RawRaft {
         if !kinds.contains(&message.get_msg_type()) || message.term < self.term() {
             return Ok(false);
         }
+        if planted!(TrustsEqualTerms) {
+            return Ok(true);
+        }
         let last_index = message.commit_term;
         let fingerprint = message.reject_hint;
-        if last_index == 0 || planted!(TrustsEqualTerms) {
+        // Version 0.1.0 sends zeros, so there is nothing to compare.
+        if last_index == 0 {
             return Ok(true);
         }
         let storage = self.node.store();

@@ -52,9 +52,18 @@ impl Priorities {
 
     pub(crate) fn may_transfer(&self, now: Monotonic, from: u64, to: u64) -> bool {
         let (end, chosen) = self.pause;
-        (now >= end || self.local == Some(0) && from != chosen || planted!(PriorityUndoesTransfer))
-            && (self.not_before.get(&to).is_none_or(|time| now >= *time)
-                || planted!(FollowsCrashLoop))
+        // An override pauses transfers, except from a member that must not lead (PRIORITY-1).
+        let must_yield = self.local == Some(0) && from != chosen;
+        let mut is_paused = now < end && !must_yield;
+        if planted!(PriorityUndoesTransfer) {
+            is_paused = false;
+        }
+        // Leadership must not follow a member that keeps crashing (PRIORITY-2).
+        let mut is_too_soon = self.not_before.get(&to).is_some_and(|time| now < *time);
+        if planted!(FollowsCrashLoop) {
+            is_too_soon = false;
+        }
+        !is_paused && !is_too_soon
     }
 
     pub(super) fn note_transfer(&mut self, now: Monotonic, to: u64, reason: TransferReason) {

@@ -2,7 +2,7 @@
 //! (RAFT-1 to RAFT-3).
 
 use quorate_log::EntryAt;
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 use quorate_store::Command;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
@@ -51,16 +51,19 @@ pub(super) struct Outstanding {
 impl RawRaft {
     /// Notes that a Ready and all before it are durable. Returns the messages to send now.
     pub(crate) fn persisted(&mut self, ready: u64, at: &[(u64, EntryAt)]) -> Vec<Outgoing> {
-        let done = self.outstanding.pop_front().expect("the disk was asked");
+        let done = self.outstanding.pop_front().expect("a write is in flight");
         assert_eq!(done.ready, ready, "RAFT-1: the disk answers in order");
         self.unsynced_bytes -= done.bytes;
+        test_assert!(
+            self.awaits_disk() || self.unsynced_bytes == 0,
+            "RAFT-5: the backlog ends with the last write"
+        );
         // Committed entries are applied with their locations, so record these before the library
         // can report a commit.
         for (index, location) in at {
             self.node.mut_store().set_location(*index, *location);
         }
-        // RAFT-1.
-        // Readys that needed no sync are durable once no earlier write is in flight.
+        // Readys that needed no sync are durable once no earlier write is in flight (RAFT-1).
         let durable = if self.outstanding.is_empty() { self.last_ready } else { ready };
         self.node.on_persist_ready(durable);
         self.note_role();
@@ -107,6 +110,12 @@ impl RawRaft {
         });
         let term_and_vote = hard.map_or(self.term_and_vote, |hard| (hard.term, hard.vote));
         let changes_term_or_vote = term_and_vote != self.term_and_vote;
+        let (old_term, old_vote) = self.term_and_vote;
+        test_assert!(term_and_vote.0 >= old_term, "the term never decreases");
+        test_assert!(
+            !changes_term_or_vote || term_and_vote.0 > old_term || old_vote == 0,
+            "a member votes once in a term"
+        );
         self.term_and_vote = term_and_vote;
         assert!(!changes_term_or_vote || must_sync, "RAFT-3: a new term or vote is synced");
         if must_sync {
@@ -144,6 +153,14 @@ impl RawRaft {
             first.index > self.node.raft.raft_log.applied,
             "an applied entry is never replaced"
         );
+        test_assert!(
+            first.index > self.delivered,
+            "CONSENSUS-4: nor is one that was applied unsynced"
+        );
+        test_assert!(
+            last.index + 1 == first.index + entries.len() as u64,
+            "CODEC-1: new entries are contiguous"
+        );
         assert!(last.term <= self.term(), "an entry is of this term or an earlier one");
         for entry in entries {
             self.node.mut_store().append(entry.clone(), None);
@@ -160,18 +177,23 @@ impl RawRaft {
     fn release(&mut self, at_once: Vec<Message>, in_order: Vec<Message>) -> Vec<Outgoing> {
         // If a message of a new term left before the term is durable, the member could crash,
         // forget the term, and act in it a second time.
-        let is_term_durable = self.is_term_durable() || planted!(LeadsBeforeSync);
+        let mut is_term_durable = self.is_term_durable();
+        if planted!(LeadsBeforeSync) {
+            is_term_durable = true;
+        }
         let mut out = Vec::new();
         let at_once = at_once.into_iter().map(|message| (message, true));
         let in_order = in_order.into_iter().map(|message| (message, false));
-        for (mut message, leaves_at_once) in at_once.chain(in_order) {
+        for (mut message, is_immediate) in at_once.chain(in_order) {
             let kind = message.get_msg_type();
             // A heartbeat response promises no entries. It does not wait, so that a follower with a
             // slow disk does not look dead.
-            let leaves_at_once =
-                is_term_durable && (leaves_at_once || kind == MessageType::MsgHeartbeatResponse);
-            let leaves_at_once =
-                leaves_at_once || self.is_early_vote_request(&message) || planted!(SendsBeforeSync);
+            let needs_no_entries = is_immediate || kind == MessageType::MsgHeartbeatResponse;
+            let mut leaves_at_once =
+                is_term_durable && needs_no_entries || self.is_early_vote_request(&message);
+            if planted!(SendsBeforeSync) {
+                leaves_at_once = true;
+            }
             let to = message.to;
             if !message.entries.is_empty() {
                 self.windows.entry(to).or_default().add(&message);
@@ -201,6 +223,10 @@ impl RawRaft {
                     self.unsynced_bytes += OVERHEAD_BYTES;
                 }
                 _ => {
+                    test_assert!(
+                        is_term_durable || kind == MessageType::MsgRequestVote,
+                        "RAFT-3, ELECTION-3: only a vote request leaves before its term is durable"
+                    );
                     let acknowledges = kind == MessageType::MsgAppendResponse && !message.reject;
                     assert!(
                         !acknowledges || message.index <= self.node.raft.raft_log.persisted,
@@ -217,8 +243,10 @@ impl RawRaft {
     /// The committed entries up to `index` that are not durable here, and so were in no Ready.
     /// A later Ready has them again.
     pub(crate) fn unsynced_up_to(&mut self, index: u64) -> Vec<Committed> {
-        let last =
-            if planted!(AppliesUncommitted) { u64::MAX } else { index.min(self.committed()) };
+        let mut last = index.min(self.committed());
+        if planted!(AppliesUncommitted) {
+            last = u64::MAX;
+        }
         let entries = self.node.store().entries_after(self.delivered);
         // After a crash, this member would vote with the configuration before a lost entry.
         let entries = entries
@@ -236,6 +264,7 @@ impl RawRaft {
     }
 
     fn commit(&mut self, entry: Entry) -> Committed {
+        test_assert!(entry.index <= self.last_synced(), "RAFT-1: a Ready has only durable commits");
         self.delivered = self.delivered.max(entry.index);
         let location = self.node.store().location(entry.index);
         let location = location.expect("what is committed here is durable here");

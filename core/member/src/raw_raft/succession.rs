@@ -10,7 +10,7 @@
 
 use std::cmp::Reverse;
 
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
@@ -20,7 +20,8 @@ use crate::Halt;
 impl RawRaft {
     /// Makes a voter forget its leader, and campaign if it may (SUCCESSION-1).
     pub(crate) fn give_up_leader(&mut self) -> Result<(), Halt> {
-        // MEMBER-1. A lone voter campaigns at its next tick, when nothing is being written.
+        // A new leader appends an entry, which an installation forbids (MEMBER-1). A lone voter
+        // campaigns at its next tick, when nothing is being written.
         if !self.has_other_leader()
             || self.installing
             || !self.node.raft.promotable()
@@ -28,7 +29,8 @@ impl RawRaft {
         {
             return Ok(());
         }
-        self.node.raft.become_follower(self.term(), 0);
+        let term = self.term();
+        self.node.raft.become_follower(term, 0);
         self.draw_election_timeout();
         self.skipped_elections = 0;
         if planted!(SkipsPreVote) {
@@ -37,6 +39,7 @@ impl RawRaft {
             self.succession_ticks = self.node.raft.election_timeout() / 2;
             self.node.campaign().map_err(refused)?;
         }
+        test_assert!(self.term() == term, "SUCCESSION-1: a follower only asks for pre-votes");
         self.note_role();
         Ok(())
     }
@@ -54,11 +57,14 @@ impl RawRaft {
     /// Settles a contest with another candidate (SUCCESSION-2). Returns whether this member is the
     /// better one, so that the message must be dropped.
     pub(super) fn outranks(&mut self, message: &Message) -> Result<bool, Halt> {
+        if planted!(SplitsVotes) {
+            return Ok(false);
+        }
         let is_contest = message.get_msg_type() == MessageType::MsgRequestPreVote
             && message.term == self.term() + 1
             && self.node.raft.state == StateRole::PreCandidate
             && self.succession_ticks > 0;
-        if !is_contest || self.installing || self.is_lone_voter() || planted!(SplitsVotes) {
+        if !is_contest || self.installing || self.is_lone_voter() {
             return Ok(false);
         }
         let id = self.node.raft.id;
@@ -72,6 +78,10 @@ impl RawRaft {
         }
         // The sender may have ignored the first request, because it still had its leader.
         self.node.campaign().map_err(refused)?;
+        test_assert!(
+            self.node.raft.state == StateRole::PreCandidate,
+            "SUCCESSION-2: a contest starts no new term"
+        );
         Ok(true)
     }
 }

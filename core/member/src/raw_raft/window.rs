@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 
+use quorate_planted::test_assert;
 use raft::ProgressState;
 use raft::eraftpb::Message;
 
@@ -40,17 +41,21 @@ impl Window {
         while let Some((_, bytes)) = self.appends.pop_front_if(|(last, _)| *last <= index) {
             self.bytes -= bytes;
         }
+        test_assert!(!self.appends.is_empty() || self.bytes == 0, "an empty window has no bytes");
     }
 }
 
 impl RawRaft {
     /// Resumes the followers that the library has paused although their windows have room.
     pub(super) fn widen_windows(&mut self) {
-        let is_leader = self.is_leader();
+        if !self.is_leader() {
+            self.windows.clear();
+            return;
+        }
         let last = self.last_index();
         let raft = &mut self.node.raft;
         self.windows.retain(|&member, window| {
-            let progress = raft.mut_prs().get_mut(member).filter(|_| is_leader);
+            let progress = raft.mut_prs().get_mut(member);
             let Some(progress) = progress.filter(|peer| peer.state == ProgressState::Replicate)
             else {
                 return false;

@@ -436,7 +436,7 @@ fn a_replica_serves_all_requests_without_a_vote_and_ends_watches_when_it_is_cut_
     assert_eq!(replica.get("read").as_deref(), Some("after a wipe"));
 }
 
-/// UPKEEP-3, ADMISSION-6.
+/// MAINTENANCE-3, ADMISSION-6.
 #[test]
 fn only_the_quota_of_the_voters_stops_writes_through_a_replica() {
     let mut servers = servers::<4>(&["--quota-backend-bytes=200000"]);

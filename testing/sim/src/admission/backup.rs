@@ -85,7 +85,7 @@ fn copy(mut upload: CopyUpload, state_machine: &mut StateMachine, values: &DiskV
     let mut sending = Sending::begin(state_machine, HoldPurpose::FullCopy);
     let (head, mut rows) = (sending.head(), Vec::new());
     loop {
-        match sending.frame(state_machine, values, (100, 1 << 16), &mut rows) {
+        match sending.frame(state_machine, values, 100, 1 << 16, &mut rows) {
             Ok(true) => {}
             Ok(false) => break,
             Err(_) => return,

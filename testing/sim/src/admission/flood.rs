@@ -16,7 +16,7 @@ const KIND: &str = "/registry/example.com/widgets/";
 /// The flood lasts for over a minute, with a restart. Then its objects are deleted.
 ///
 /// # Panics
-/// If an invariant of `member::upkeep::quota` is broken; the message names it.
+/// If an invariant of `member::maintenance::quota` is broken; the message names it.
 pub(super) fn flood(seed: u64, trace: Trace) -> AdmissionStats {
     let plan = Plan {
         segment_bytes: 256 << 10,

@@ -112,9 +112,9 @@ impl Site {
         if let Some(joiner) = &self.server(index).joiner {
             return joiner.status();
         }
-        let name_and_urls = (self.server(index).name.clone(), vec![url(index)]);
+        let name = self.server(index).name.clone();
         let (handshake, view) = self.hosts[index].handshake(self.now_ms);
-        join::member_status(handshake, view, name_and_urls, caller)
+        join::member_status(handshake, view, name, vec![url(index)], caller)
     }
 
     /// The entries of `--join`, each with a host to which it resolves.

@@ -127,7 +127,7 @@ impl Site {
         self.await_recovery();
     }
 
-    /// UPKEEP-6: one key is overwritten with three times the size of a member's disk.
+    /// MAINTENANCE-6: one key is overwritten with three times the size of a member's disk.
     fn outgrow_disk_with_history(&mut self) {
         for host in &self.hosts {
             host.node.disk.set_capacity(u64::MAX);
@@ -149,10 +149,10 @@ impl Site {
         }
         let store = self.hosts[index].state().store();
         let history = store.revision().get() - store.oldest().get();
-        assert!(history > 30, "UPKEEP-6: only {history} revisions are left");
+        assert!(history > 30, "MAINTENANCE-6: only {history} revisions are left");
     }
 
-    /// UPKEEP-7: one member has memory for a few keys.
+    /// MAINTENANCE-7: one member has memory for a few keys.
     fn overrun_memory(&mut self) {
         // Otherwise a small disk may raise the alarm once more.
         for host in &self.hosts {
@@ -165,15 +165,15 @@ impl Site {
         self.hosts[index].member_mut().resources.state_bytes = Some(state_bytes);
         for _ in 0..100 {
             let outcome = self.execute(HISTORY, &put(0, 8));
-            assert!(outcome.result.is_ok(), "UPKEEP-7: {outcome:?}");
+            assert!(outcome.result.is_ok(), "MAINTENANCE-7: {outcome:?}");
         }
-        self.wait("UPKEEP-7: a compaction", |site| {
+        self.wait("MAINTENANCE-7: a compaction", |site| {
             site.hosts[index].state().store().history_memory_bytes() < state_bytes + state_bytes / 8
         });
         for key in 0..30 {
             self.call(index, put(key, 8));
         }
-        self.wait("UPKEEP-7: the alarm", |site| {
+        self.wait("MAINTENANCE-7: the alarm", |site| {
             site.hosts[0].state().store().is_raised(AlarmKind::NoSpace)
         });
         self.delete_all();

@@ -195,9 +195,10 @@ impl BackupWorld {
         job: &BackupJob,
         mut copy: Box<CopyJob>,
     ) -> Option<(u64, JobStage)> {
-        let (limits, mut frame) = (self.plan.frame_limits, Vec::new());
+        let (max_versions, max_bytes) = self.plan.frame_limits;
+        let mut frame = Vec::new();
         let (state_machine, values) = self.state(id);
-        let read = (copy.sending).frame(state_machine, values, limits, &mut frame);
+        let read = copy.sending.frame(state_machine, values, max_versions, max_bytes, &mut frame);
         let has_more = matches!(read, Ok(true));
         let added = match (read, self.members[id].role(self.now)) {
             (Err(error), _) => {

@@ -31,7 +31,7 @@ pub fn orphaned_alarm(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) 
     let until_ms = cluster.now_ms + 10_000;
     cluster.wait("the end of the pause", |cluster| cluster.now_ms >= until_ms);
     let is_raised = cluster.ledger.model.alarms.contains_key(&alarm);
-    assert!(is_raised, "UPKEEP-2: the quota is still full");
+    assert!(is_raised, "MAINTENANCE-2: the quota is still full");
 
     let (range, prev_kv) = (KeyRange::point(put.key.clone()), false);
     let deleted = cluster.execute(&Operation::DeleteRange(DeleteRange { range, prev_kv }));
@@ -39,14 +39,15 @@ pub fn orphaned_alarm(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) 
     cluster.execute(&Operation::Compact { revision });
     cluster.wait("a state without alarms", |cluster| cluster.ledger.model.alarms.is_empty());
     let written = cluster.execute(&Operation::Put(put));
-    assert!(written.result.is_ok(), "UPKEEP-2: {written:?}");
+    assert!(written.result.is_ok(), "MAINTENANCE-2: {written:?}");
     cluster.settle_and_end()
 }
 
 /// A member's disk fills up behind a checkpoint that hangs.
 ///
 /// # Panics
-/// Unless its alarm stays exactly if the quorum needs it (UPKEEP-8), as it does with even seeds.
+/// Unless its alarm stays exactly if the quorum needs it (MAINTENANCE-8), as it does with even
+/// seeds.
 pub fn hung_checkpoint_on_small_disk(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     let mut cluster = Cluster::new(plan.quiet(), trace);
     cluster.run_until(3_000);
@@ -69,7 +70,7 @@ pub fn hung_checkpoint_on_small_disk(plan: ClusterPlan, trace: Trace) -> (Trace,
         }
     }
     cluster.rest_for(15_000);
-    assert_eq!(cluster.has_alarm_of(1), is_needed, "UPKEEP-8");
+    assert_eq!(cluster.has_alarm_of(1), is_needed, "MAINTENANCE-8");
     cluster.running(1).hung_work = None;
     cluster.node(1).disk.set_capacity(u64::MAX);
     cluster.settle_and_end()
@@ -79,7 +80,7 @@ pub fn hung_checkpoint_on_small_disk(plan: ClusterPlan, trace: Trace) -> (Trace,
 /// stops after each start because it has no room for the entries that it lacks.
 ///
 /// # Panics
-/// If it has an alarm while it cannot catch up (UPKEEP-2).
+/// If it has an alarm while it cannot catch up (MAINTENANCE-2).
 pub fn returning_voter_with_full_disk(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     let mut cluster = Cluster::new(plan.quiet(), trace);
     cluster.run_until(3_000);
@@ -105,7 +106,7 @@ pub fn returning_voter_with_full_disk(plan: ClusterPlan, trace: Trace) -> (Trace
     cluster.rest_for(8_000);
     for _ in 0..100 {
         cluster.rest_for(100);
-        assert!(!cluster.has_alarm_of(1) || has_caught_up(&cluster), "UPKEEP-2");
+        assert!(!cluster.has_alarm_of(1) || has_caught_up(&cluster), "MAINTENANCE-2");
     }
     cluster.node(1).disk.set_capacity(u64::MAX);
     cluster.settle_and_end()
@@ -114,7 +115,7 @@ pub fn returning_voter_with_full_disk(plan: ClusterPlan, trace: Trace) -> (Trace
 /// The disk of a new member is too small for the state.
 ///
 /// # Panics
-/// If it raises an alarm (UPKEEP-3).
+/// If it raises an alarm (MAINTENANCE-3).
 pub fn newcomer_with_small_disk(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     let mut cluster = with_newcomer(plan, trace);
     cluster.wait("a start", |cluster| cluster.member(NEWCOMER).is_some());
@@ -124,7 +125,7 @@ pub fn newcomer_with_small_disk(plan: ClusterPlan, trace: Trace) -> (Trace, Clus
     });
     for _ in 0..100 {
         cluster.rest_for(100);
-        assert!(!cluster.has_alarm_of(NEWCOMER), "UPKEEP-3");
+        assert!(!cluster.has_alarm_of(NEWCOMER), "MAINTENANCE-3");
     }
     cluster.node(NEWCOMER).disk.set_capacity(u64::MAX);
     cluster.settle_and_end()

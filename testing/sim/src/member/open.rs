@@ -6,8 +6,8 @@ use quorate_backup::Backlog;
 use quorate_driver::{Chunks, Driver, Turn};
 use quorate_log::{Config, DirectoryId, Identity, Reserve};
 use quorate_member::{
-    AutoCompaction, Committed, DiskValues, LogWriter, Member, Now, Opened, Settings, Sizes, Space,
-    StateLimits, Upkeep, has_no_state, write_genesis,
+    AutoCompaction, Committed, DiskValues, LogWriter, Maintenance, Member, Now, Opened, Settings,
+    Sizes, Space, StateLimits, has_no_state, write_genesis,
 };
 use quorate_store::MemberInfo;
 
@@ -156,8 +156,8 @@ impl SimMember {
         };
         let growth = plan.checkpoint_growth;
         let reserve = Reserve::new(disk.clone(), directory, config, growth, false);
-        let upkeep = Upkeep::new(identity.member, limits, now.monotonic);
-        let driver = Driver::new(driver_settings(plan, directory), upkeep);
+        let maintenance = Maintenance::new(identity.member, limits, now.monotonic);
+        let driver = Driver::new(driver_settings(plan, directory), maintenance);
         let cold_rng = (plan.has_cold_values).then(|| Rng::new(plan.seed ^ identity.incarnation));
         let member = Self {
             id: identity.member,

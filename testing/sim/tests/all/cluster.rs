@@ -100,7 +100,7 @@ fn a_leader_change_neither_ends_a_lease_nor_extends_it_by_more_than_half_its_ttl
     run_all(lease_at_failover, seeds(30));
 }
 
-// UPKEEP-2.
+// MAINTENANCE-2.
 #[test]
 fn alarm_of_a_stopped_or_removed_member_clears_when_the_quota_has_space() {
     run_all(orphaned_alarm, seeds(12));
@@ -226,14 +226,14 @@ fn silent_connections_are_replaced() {
     run_all(forgotten_connections, seeds(8));
 }
 
-/// UPKEEP-3, UPKEEP-8
+/// MAINTENANCE-3, MAINTENANCE-8
 #[test]
 fn a_learner_or_a_hung_checkpoint_on_a_full_disk_stops_no_other_member() {
     run_all(newcomer_with_small_disk, seeds(8));
     run_all(hung_checkpoint_on_small_disk, seeds(8));
 }
 
-/// UPKEEP-2
+/// MAINTENANCE-2
 #[test]
 fn a_voter_without_room_for_the_state_stops_no_other_member() {
     run_all(returning_voter_with_full_disk, seeds(8));

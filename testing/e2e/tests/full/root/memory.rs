@@ -127,7 +127,7 @@ fn a_history_of_very_long_keys_stays_within_the_limit() -> Result<()> {
     replace_keys(&start(&limit), 1, 500_000)
 }
 
-/// UPKEEP-7
+/// MAINTENANCE-7
 #[test]
 fn a_small_member_catches_up_with_members_that_have_more_memory() -> Result<()> {
     let limit = MemoryLimit::new(LIMIT_MIB)?;

@@ -5,13 +5,14 @@
 //! If that leaves too little headroom, a [`Search`] takes the oldest changes, and subtracts each
 //! replaced value from its segment, until the footprint is small enough.
 //!
-//! UPKEEP-6: history is compacted for disk space only if that ends the shortage, and only as far as
-//!     needed.
+//! MAINTENANCE-6: history is compacted for disk space only if that ends the shortage, and only as
+//!     far as needed.
 //!
 //! Source: docs/decisions/006-full-disk.md.
 
 use std::collections::BTreeMap;
 
+use quorate_planted::test_assert;
 use quorate_store::{Change, KeyKind, Position, ReplicatedState, Revision, Store, Value};
 
 use super::shortage::{APPLY_MS, DiskSize, EarlyCompaction, Shortage, can_compact, previous};
@@ -20,11 +21,11 @@ use crate::member::DiskUse;
 
 /// Changes that are examined at one tick.
 const SEARCH_CHANGES: usize = 10_000;
-/// Pause after a search in vain, in milliseconds.
+/// Pause after an unsuccessful search, in milliseconds.
 const RETRY_MS: u64 = 5_000;
 
 #[derive(Debug, Default)]
-pub(super) struct DiskUpkeep {
+pub(super) struct DiskMaintenance {
     search: Option<Search>,
     next_check_ms: u64,
 }
@@ -54,7 +55,7 @@ enum SearchResult {
     Outdated,
 }
 
-impl DiskUpkeep {
+impl DiskMaintenance {
     pub(super) fn decide(
         &mut self,
         now: Monotonic,
@@ -70,6 +71,11 @@ impl DiskUpkeep {
             SearchResult::Unfinished => self.search = Some(search),
             SearchResult::Outdated => {}
             SearchResult::Found => {
+                let footprint_of = |bytes: &u64| footprint(*bytes, search.segment_bytes);
+                test_assert!(
+                    search.segments.values().map(footprint_of).sum::<u64>() <= search.goal,
+                    "MAINTENANCE-6: the compaction ends the shortage"
+                );
                 self.next_check_ms = now.0 + APPLY_MS;
                 let revision = search.compaction?;
                 return Some(EarlyCompaction { revision, shortage: Shortage::Disk });
@@ -147,8 +153,8 @@ impl Search {
     }
 
     fn subtract_replaced_value(&mut self, store: &Store, change: &Change) {
-        let replaced = store.version_at(&change.key, previous(change.revision));
-        if let Some(replaced) = replaced.filter(|_| change.kind == KeyKind::Key)
+        if change.kind == KeyKind::Key
+            && let Some(replaced) = store.version_at(&change.key, previous(change.revision))
             && let Value::Logged(at) = &replaced.value
             && let Some(bytes) = self.segments.get_mut(&at.segment)
         {

@@ -5,8 +5,8 @@
 //! a full memory only makes its member propose compactions and its alarm. The leader also compacts
 //! for the voter with the least memory (`consensus::memory`).
 //!
-//! UPKEEP-7: history that does not fit into the memory is compacted. Only live keys that do not fit
-//!     raise the alarm, and a large excess of history that cannot be compacted.
+//! MAINTENANCE-7: history that does not fit into the memory is compacted. Only live keys that do
+//!     not fit raise the alarm, and a large excess of history that cannot be compacted.
 //!
 //! Source: docs/decisions/006-full-disk.md.
 
@@ -16,7 +16,7 @@ use super::shortage::{APPLY_MS, EarlyCompaction, Shortage, can_compact, previous
 use crate::clocks::Monotonic;
 
 #[derive(Debug, Default)]
-pub(super) struct MemoryUpkeep {
+pub(super) struct MemoryMaintenance {
     pub(super) usage: MemoryUse,
     next_check_ms: u64,
     /// The oldest revision when a compaction was proposed, until the next check.
@@ -34,7 +34,7 @@ pub struct MemoryUse {
     pub is_full: bool,
 }
 
-impl MemoryUpkeep {
+impl MemoryMaintenance {
     /// `state_bytes` is this member's memory for the state. The history must fit into `min_bytes`.
     pub(super) fn decide(
         &mut self,
@@ -52,7 +52,7 @@ impl MemoryUpkeep {
         self.proposed_at = None;
         self.next_check_ms = now.0;
         self.measure(store, state_bytes);
-        // UPKEEP-5. Until the purge, another compaction would not help either.
+        // MAINTENANCE-5. Until the purge, another compaction would not help either.
         if !store.is_purged() || !can_compact(store) {
             return None;
         }

@@ -7,14 +7,14 @@ use crate::member::DiskUse;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-fn upkeep(retention: Duration) -> Upkeep {
+fn maintenance(retention: Duration) -> Maintenance {
     let limits = StateLimits {
         quota_bytes: None,
         compacts_for_quota: false,
         history_bytes: u64::MAX,
         compaction: AutoCompaction::Periodic { retention, keeps_cheap_history: false },
     };
-    Upkeep::new(1, limits, Monotonic(0))
+    Maintenance::new(1, limits, Monotonic(0))
 }
 
 fn at(minutes: u64) -> Monotonic {
@@ -24,9 +24,9 @@ fn at(minutes: u64) -> Monotonic {
 /// Compactions as (minute, revision in minutes), with one write per second and one tick per
 /// minute.
 fn compactions(retention: Duration, minutes: u64) -> Vec<(u64, u64)> {
-    let mut upkeep = upkeep(retention);
+    let mut maintenance = maintenance(retention);
     let compacted = (0..=minutes).filter_map(|minute| {
-        let revision = upkeep.scheduled_compaction(at(minute), 60 * minute)?;
+        let revision = maintenance.scheduled_compaction(at(minute), 60 * minute)?;
         Some((minute, revision / 60))
     });
     compacted.collect()
@@ -51,11 +51,12 @@ fn default_compaction_keeps_history_that_costs_little() {
     let bytes = store.live_bytes();
     let memory_bytes = store.history_memory_bytes();
     let oldest = |keeps_cheap_history, quota_bytes, history_bytes| {
-        let mut upkeep = upkeep(MINUTE);
+        let mut maintenance = maintenance(MINUTE);
         let compaction = AutoCompaction::Periodic { retention: MINUTE, keeps_cheap_history };
-        (upkeep.limits.quota_bytes, upkeep.limits.history_bytes) = (quota_bytes, history_bytes);
-        upkeep.limits.compaction = compaction;
-        upkeep.oldest_cheap_revision(store)
+        (maintenance.limits.quota_bytes, maintenance.limits.history_bytes) =
+            (quota_bytes, history_bytes);
+        maintenance.limits.compaction = compaction;
+        maintenance.oldest_cheap_revision(store)
     };
     assert_eq!(oldest(true, None, u64::MAX), store.oldest().get());
     assert!(oldest(true, Some(16 * bytes), u64::MAX).abs_diff(5_000) < 100);
@@ -65,25 +66,29 @@ fn default_compaction_keeps_history_that_costs_little() {
 }
 
 #[test]
-fn upkeep_1_member_neither_clears_a_clients_alarm_nor_undoes_its_clearing() {
-    let mut upkeep = upkeep(MINUTE);
+fn maintenance_1_member_neither_clears_a_clients_alarm_nor_undoes_its_clearing() {
+    let mut maintenance = maintenance(MINUTE);
     let mut state = ReplicatedState::default();
-    let alarm = upkeep.local_alarm;
+    let alarm = maintenance.local_alarm;
     let low_on_space = Space { is_low_on_space: true, ..Space::default() };
     let raised = |raise| Some(Operation::Alarm { alarm, raise, by: AlarmBy::Member });
-    assert_eq!(upkeep.alarm(at(0), state.store(), low_on_space, true), raised(true));
-    assert_eq!(upkeep.alarm(at(0), state.store(), low_on_space, true), None, "it is proposed");
-    assert_eq!(upkeep.alarm(at(1), state.store(), low_on_space, true), raised(true), "it was lost");
+    assert_eq!(maintenance.alarm(at(0), state.store(), low_on_space, true), raised(true));
+    assert_eq!(maintenance.alarm(at(0), state.store(), low_on_space, true), None, "it is proposed");
+    assert_eq!(
+        maintenance.alarm(at(1), state.store(), low_on_space, true),
+        raised(true),
+        "it was lost"
+    );
     apply(&mut state, raised(true));
-    assert_eq!(upkeep.alarm(at(2), state.store(), low_on_space, true), None);
+    assert_eq!(maintenance.alarm(at(2), state.store(), low_on_space, true), None);
     apply(&mut state, Some(Operation::Alarm { alarm, raise: false, by: AlarmBy::Client }));
-    assert_eq!(upkeep.alarm(at(3), state.store(), low_on_space, true), None);
+    assert_eq!(maintenance.alarm(at(3), state.store(), low_on_space, true), None);
     let refused = Space { refused_for_disk: true, ..low_on_space };
-    assert_eq!(upkeep.alarm(at(4), state.store(), refused, true), raised(true));
+    assert_eq!(maintenance.alarm(at(4), state.store(), refused, true), raised(true));
     apply(&mut state, raised(true));
-    assert_eq!(upkeep.alarm(at(5), state.store(), Space::default(), true), raised(false));
+    assert_eq!(maintenance.alarm(at(5), state.store(), Space::default(), true), raised(false));
     apply(&mut state, Some(Operation::Alarm { alarm, raise: true, by: AlarmBy::Client }));
-    assert_eq!(upkeep.alarm(at(6), state.store(), Space::default(), true), None);
+    assert_eq!(maintenance.alarm(at(6), state.store(), Space::default(), true), None);
 }
 
 fn no_space(member: u64, raise: bool, by: AlarmBy) -> Option<Operation> {
@@ -92,10 +97,10 @@ fn no_space(member: u64, raise: bool, by: AlarmBy) -> Option<Operation> {
     Some(Operation::Alarm { alarm, raise, by })
 }
 
-// UPKEEP-2.
+// MAINTENANCE-2.
 #[test]
 fn leader_clears_only_automatic_alarms_of_silent_members_and_only_with_space() {
-    let mut upkeep = upkeep(MINUTE);
+    let mut maintenance = maintenance(MINUTE);
     let mut state = ReplicatedState::default();
     apply(&mut state, Some(Operation::LeaseGrant { id: 1, ttl_s: 9 }));
     for member in 1..=3 {
@@ -103,8 +108,8 @@ fn leader_clears_only_automatic_alarms_of_silent_members_and_only_with_space() {
     }
     apply(&mut state, no_space(4, true, AlarmBy::Client));
     let mut cleared = |minute, quota_bytes| {
-        upkeep.limits.quota_bytes = Some(quota_bytes);
-        upkeep.clear_orphaned_alarms(at(minute), state.store(), |member| member != 2)
+        maintenance.limits.quota_bytes = Some(quota_bytes);
+        maintenance.clear_orphaned_alarms(at(minute), state.store(), |member| member != 2)
     };
     assert_eq!(cleared(0, 1_000), [], "a new leader has heard nobody yet");
     assert_eq!(cleared(1, 65), [], "the quota is almost full");
@@ -113,26 +118,26 @@ fn leader_clears_only_automatic_alarms_of_silent_members_and_only_with_space() {
     assert_eq!(cleared(2, 1_000), [], "it is proposed");
 }
 
-// UPKEEP-2.
+// MAINTENANCE-2.
 #[test]
 fn member_with_a_full_disk_raises_its_alarm_again_when_others_write() {
     let member = |id| quorate_store::MemberInfo { id, ..Default::default() };
-    let mut upkeep = upkeep(MINUTE);
+    let mut maintenance = maintenance(MINUTE);
     let mut state = ReplicatedState::with_members([1, 2].map(member));
     let full = Space { is_low_on_space: true, ..Space::default() };
     let raise = no_space(1, true, AlarmBy::Member);
-    assert_eq!(upkeep.alarm(at(0), state.store(), full, true), raise);
+    assert_eq!(maintenance.alarm(at(0), state.store(), full, true), raise);
     apply(&mut state, raise.clone());
-    assert_eq!(upkeep.alarm(at(1), state.store(), full, true), None);
+    assert_eq!(maintenance.alarm(at(1), state.store(), full, true), None);
     apply(&mut state, no_space(1, false, AlarmBy::Member));
     apply(&mut state, put("key", 5));
-    assert_eq!(upkeep.alarm(at(2), state.store(), full, true), raise);
+    assert_eq!(maintenance.alarm(at(2), state.store(), full, true), raise);
 }
 
 /// A member with enough disk space, memory and room in its queue.
 struct Member1 {
     limits: StateLimits,
-    kinds: Arc<Kinds>,
+    kinds: Arc<KindSizes>,
     elapsed: Duration,
 }
 
@@ -154,7 +159,7 @@ impl Host for Member1 {
         Queue { limits, peers: 0, requests: 0, bytes: 0, bytes_in_line: 0, is_behind: false }
     }
 
-    fn kinds(&self) -> Arc<Kinds> {
+    fn kinds(&self) -> Arc<KindSizes> {
         self.kinds.clone()
     }
 
@@ -168,12 +173,12 @@ fn write(operation: &Operation) -> Write<'_> {
     Write { requester: &Requester::Member, operation, cost_limits, timeout: MINUTE }
 }
 
-// UPKEEP-5, ADMISSION-3.
+// MAINTENANCE-5, ADMISSION-3.
 #[test]
 fn a_member_that_cannot_purge_raises_no_alarm_and_admits_writes() {
-    let mut upkeep = upkeep(MINUTE);
+    let mut maintenance = maintenance(MINUTE);
     let mut state = ReplicatedState::default();
-    upkeep.limits.quota_bytes = Some(100_000);
+    maintenance.limits.quota_bytes = Some(100_000);
     let admit = |state: &ReplicatedState, limits: &StateLimits| {
         let mut admission = Admission::default();
         let operation = put("key", 5_000).unwrap();
@@ -185,19 +190,19 @@ fn a_member_that_cannot_purge_raises_no_alarm_and_admits_writes() {
         steps.position(|step| matches!(step, Step::Admit))
     };
     for minute in 0..2_000 {
-        assert!(admit(&state, &upkeep.limits).is_some());
+        assert!(admit(&state, &maintenance.limits).is_some());
         apply(&mut state, put("key", 5_000));
         if minute % 10 == 0 {
             let revision = state.store().revision().to_wire();
             apply(&mut state, Some(Operation::Compact { revision }));
         }
-        assert_eq!(upkeep.alarm(at(minute), state.store(), Space::default(), true), None);
+        assert_eq!(maintenance.alarm(at(minute), state.store(), Space::default(), true), None);
     }
     assert!(state.store().live_bytes() > 100 * 100_000);
-    assert_eq!(admit(&state, &upkeep.limits), Some(0), "it waits in vain");
+    assert_eq!(admit(&state, &maintenance.limits), Some(0), "it waits in vain");
     (0..20).for_each(|_| apply(&mut state, put("key", 5_000)));
-    assert_eq!(admit(&state, &upkeep.limits), None);
-    let alarm = upkeep.alarm(at(2_000), state.store(), Space::default(), true);
+    assert_eq!(admit(&state, &maintenance.limits), None);
+    let alarm = maintenance.alarm(at(2_000), state.store(), Space::default(), true);
     assert_eq!(alarm, no_space(1, true, AlarmBy::Member));
     let estimate = state.store().live_bytes_after_purge();
     while state.purge(100) {}
@@ -209,25 +214,25 @@ const QUOTA_BYTES: u64 = 16 << 20;
 /// The only member of a cluster, whose writes pass its admission.
 struct Kubernetes {
     state: ReplicatedState,
-    upkeep: Upkeep,
+    maintenance: Maintenance,
     now: Monotonic,
 }
 
 impl Kubernetes {
     fn new() -> Self {
-        let limits = upkeep(MINUTE).limits;
+        let limits = maintenance(MINUTE).limits;
         let limits =
             StateLimits { quota_bytes: Some(QUOTA_BYTES), compacts_for_quota: true, ..limits };
         let state = ReplicatedState::default();
         let now = Monotonic(0);
-        Self { state, upkeep: Upkeep::new(1, limits, now), now }
+        Self { state, maintenance: Maintenance::new(1, limits, now), now }
     }
 
     /// Lets a few ticks pass.
     fn rest(&mut self, ms: u64) {
         for _ in 0..ms / 100 {
             self.now = after(self.now, 100);
-            let compaction = self.upkeep.check_quota(self.now, self.state.store(), true);
+            let compaction = self.maintenance.check_quota(self.now, self.state.store(), true);
             compaction.iter().for_each(|early| apply(&mut self.state, Some(early.operation())));
         }
     }
@@ -236,8 +241,8 @@ impl Kubernetes {
         let mut admission = Admission::default();
         let operation = put(key, value_bytes).unwrap();
         for minutes in 0.. {
-            let limits = self.upkeep.limits;
-            let kinds = self.upkeep.kinds();
+            let limits = self.maintenance.limits;
+            let kinds = self.maintenance.kinds();
             let host = Member1 { limits, kinds, elapsed: minutes * MINUTE };
             match admission.step(&write(&operation), &self.state, &host) {
                 Step::Admit => break,
@@ -300,7 +305,7 @@ fn a_kind_that_fills_the_quota_with_history_stops_only_itself() {
     let refusal = cluster.flood(|_| format!("{kind}default/one"));
     assert_eq!(refusal, Refusal::KindFull(kind.to_owned()));
     assert!((45..60).contains(&cluster.reserve_percent()), "{}", cluster.reserve_percent());
-    assert_eq!(cluster.upkeep.kinds().largest().unwrap().0, kind);
+    assert_eq!(cluster.maintenance.kinds().largest().unwrap().0, kind);
     cluster.put("/registry/pods/new", 1_000).unwrap();
     cluster.rest(62_000);
     cluster.put(&format!("{kind}default/one"), 100_000).unwrap();
@@ -311,7 +316,7 @@ fn the_number_of_known_kinds_is_bounded() {
     let mut cluster = Kubernetes::new();
     (0..50_000).for_each(|number| cluster.put(&format!("/registry/{number:05}/a"), 1).unwrap());
     cluster.rest(1_000);
-    assert_eq!(cluster.upkeep.kinds().largest(), Some(("/registry/04095/".to_owned(), 274)));
+    assert_eq!(cluster.maintenance.kinds().largest(), Some(("/registry/04095/".to_owned(), 274)));
 }
 
 // QUOTA-2.
@@ -363,13 +368,14 @@ fn compaction_for_disk(
         checkpoint_interval: SEGMENT_BYTES,
         is_low_on_space,
     };
-    let mut upkeep = DiskUpkeep::default();
-    let compaction = (0..30).find_map(|tick| upkeep.decide(Monotonic(tick), state, disk, usage));
+    let mut maintenance = DiskMaintenance::default();
+    let compaction =
+        (0..30).find_map(|tick| maintenance.decide(Monotonic(tick), state, disk, usage));
     compaction.map(|compaction| compaction.revision.get())
 }
 
 #[test]
-fn upkeep_6_history_is_compacted_only_as_far_as_the_disk_needs() {
+fn maintenance_6_history_is_compacted_only_as_far_as_the_disk_needs() {
     let mut state = logged((0..100_000).map(|_| 0));
     assert_eq!(compaction_for_disk(&state, 108, false), None);
     assert_eq!(compaction_for_disk(&state, 107, false), Some(2_002));
@@ -392,7 +398,7 @@ fn no_compaction_is_proposed_that_a_corrupt_alarm_would_refuse() {
 }
 
 #[test]
-fn upkeep_6_history_stays_if_its_compaction_would_not_end_the_shortage() {
+fn maintenance_6_history_stays_if_its_compaction_would_not_end_the_shortage() {
     // A third of each segment is history, so none becomes sparse.
     let mixed = logged((0..20_000).map(|number| number * u64::from(number % 3 > 0)));
     assert_eq!(compaction_for_disk(&mixed, 24, true), None);
@@ -408,12 +414,12 @@ const STATE_BYTES: u64 = 100_000;
 /// Writes to each of these keys, and compacts as a leader does.
 fn write_within_memory(
     state: &mut ReplicatedState,
-    upkeep: &mut MemoryUpkeep,
+    maintenance: &mut MemoryMaintenance,
     keys: impl Iterator<Item = u64>,
 ) {
     for key in keys {
         apply(state, put(&key.to_string(), 1));
-        if let Some(compaction) = upkeep.decide(
+        if let Some(compaction) = maintenance.decide(
             at(state.store().revision().get()),
             state.store(),
             STATE_BYTES,
@@ -428,30 +434,30 @@ fn write_within_memory(
 }
 
 #[test]
-fn upkeep_7_history_takes_the_memory_that_the_keys_leave() {
+fn maintenance_7_history_takes_the_memory_that_the_keys_leave() {
     let mut state = ReplicatedState::default();
-    let mut upkeep = MemoryUpkeep::default();
+    let mut maintenance = MemoryMaintenance::default();
     for keys in [1, 100, 500] {
-        write_within_memory(&mut state, &mut upkeep, (0..50_000).map(|number| number % keys));
+        write_within_memory(&mut state, &mut maintenance, (0..50_000).map(|number| number % keys));
         let bytes = state.store().live_memory_bytes() + state.store().history_memory_bytes();
         assert!((STATE_BYTES / 10 * 7..=STATE_BYTES).contains(&bytes), "{bytes}");
-        assert!(!upkeep.usage.is_full);
+        assert!(!maintenance.usage.is_full);
     }
 }
 
 #[test]
-fn upkeep_7_the_memory_is_full_only_while_the_live_keys_do_not_fit() {
+fn maintenance_7_the_memory_is_full_only_while_the_live_keys_do_not_fit() {
     let mut state = ReplicatedState::default();
-    let mut upkeep = MemoryUpkeep::default();
-    write_within_memory(&mut state, &mut upkeep, 1_000..1_600);
-    assert!(upkeep.usage.is_full);
+    let mut maintenance = MemoryMaintenance::default();
+    write_within_memory(&mut state, &mut maintenance, 1_000..1_600);
+    assert!(maintenance.usage.is_full);
     // Without a purge.
     for (minute, end, is_full) in [(10_000, "1020", true), (10_001, "1100", false)] {
         let range = KeyRange::from_parts("1000".into(), end.into());
         let prev_kv = false;
         apply(&mut state, Some(Operation::DeleteRange(DeleteRange { range, prev_kv })));
-        upkeep.decide(at(minute), state.store(), STATE_BYTES, STATE_BYTES, true);
-        assert_eq!(upkeep.usage.is_full, is_full);
+        maintenance.decide(at(minute), state.store(), STATE_BYTES, STATE_BYTES, true);
+        assert_eq!(maintenance.usage.is_full, is_full);
     }
 }
 

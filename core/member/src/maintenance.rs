@@ -4,17 +4,17 @@
 //! Each decision is a command that the owner proposes, because all members must refuse the same
 //! writes and have the same history. If a command is lost, a later decision proposes it again.
 //!
-//! UPKEEP-1: an alarm that a client has raised is never cleared, and one that a client has cleared
-//!     is raised again only after another write was refused, or accepted by another member.
-//! UPKEEP-2: a member has a say only while it applies entries: otherwise it would not see its own
-//!     alarm. It proposes none while it is behind. The leader clears the alarm of a member that is
-//!     silent or misses the comparisons of states, once the quota has space. A member that catches
-//!     up and still has no space raises its alarm again.
-//! UPKEEP-3: a replica raises no alarm and compacts nothing, so that it can only fail alone. The
-//!     disk or memory of any other member without a vote raises no alarm either.
-//! UPKEEP-5: compacted versions raise no alarm, although this member has not purged them yet.
-//! UPKEEP-8: a member that is stuck on a full disk clears its alarm again, unless the quorum needs
-//!     it or another member is short of space, too.
+//! MAINTENANCE-1: an alarm that a client has raised is never cleared, and one that a client has
+//!     cleared is raised again only after another write was refused, or accepted by another member.
+//! MAINTENANCE-2: a member's alarm counts only while it applies entries: otherwise it would not see
+//!     that alarm. It proposes none while it is behind. The leader clears the alarm of a member
+//!     that is silent or misses the comparisons of states, once the quota has space. A member that
+//!     catches up and still has no space raises its alarm again.
+//! MAINTENANCE-3: a replica raises no alarm and compacts nothing, so that it can only fail alone.
+//!     The disk or memory of any other member without a vote raises no alarm either.
+//! MAINTENANCE-5: compacted versions raise no alarm, although this member has not purged them yet.
+//! MAINTENANCE-8: a member that is stuck on a full disk clears its alarm again, unless the quorum
+//!     needs it or another member is short of space, too.
 
 mod disk;
 mod memory;
@@ -25,19 +25,20 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 use quorate_store::{
     Alarm, AlarmBy, AlarmKind, Operation, Refusal, ReplicatedState, Revision, Store,
 };
 
-use self::disk::DiskUpkeep;
-use self::memory::MemoryUpkeep;
+use self::disk::DiskMaintenance;
+use self::memory::MemoryMaintenance;
 pub use self::memory::MemoryUse;
-pub use self::quota::Kinds;
-use self::quota::{Quota, QuotaUpkeep};
+pub use self::quota::KindSizes;
+use self::quota::{Quota, QuotaMaintenance};
 pub use self::shortage::{DiskSize, EarlyCompaction, Resources, Shortage};
 use self::shortage::{can_compact, revision_for};
 use crate::clocks::{Monotonic, Now};
+use crate::consensus::Consensus;
 use crate::member::Member;
 
 /// Time for a proposed command to be applied, and between two checks of the history, in
@@ -89,7 +90,7 @@ pub enum AutoCompaction {
 pub struct StateLimits {
     /// Limit on [`Store::live_bytes`]; `None` for no limit.
     pub quota_bytes: Option<u64>,
-    /// Whether old history gives way when the quota is full.
+    /// Whether old history is compacted when the quota is full.
     pub compacts_for_quota: bool,
     /// Memory for history, in bytes. When it is full, history is compacted to three quarters of it.
     pub history_bytes: u64,
@@ -102,14 +103,26 @@ impl StateLimits {
     /// reserve, if it has one. Also returns why the write may not use that.
     pub(crate) fn with_reserve(
         self,
-        kinds: &Kinds,
+        kinds: &KindSizes,
         store: &Store,
-        (operation, growth_bytes): (&Operation, u64),
+        operation: &Operation,
+        growth_bytes: u64,
     ) -> (Self, Option<Refusal>) {
         let Some(quota) = self.quota() else { return (self, None) };
         let reserve_bytes = kinds.reserve_bytes(quota, store, growth_bytes);
-        let refusal = (reserve_bytes > 0).then(|| kinds.refusal(quota, store, operation));
-        (self.raised_by(reserve_bytes), refusal.flatten())
+        if reserve_bytes == 0 {
+            return (self, None);
+        }
+        let refusal = kinds.refusal(quota, store, operation);
+        test_assert!(
+            refusal.is_none()
+                || self.exceeds_quota(
+                    store.live_bytes_after_purge(),
+                    operation.growth_bytes().unwrap_or(0)
+                ),
+            "QUOTA-1: a write that fits into the quota is not refused"
+        );
+        (self.raised_by(reserve_bytes), refusal)
     }
 
     fn quota(&self) -> Option<Quota> {
@@ -120,7 +133,7 @@ impl StateLimits {
         Self { quota_bytes: self.quota_bytes.map(|quota| quota.saturating_add(bytes)), ..self }
     }
 
-    /// Whether the quota has no space for `more` bytes, even after a purge (UPKEEP-5).
+    /// Whether the quota has no space for `more` bytes, even after a purge (MAINTENANCE-5).
     #[inline]
     pub fn is_over_quota(&self, store: &Store, more: u64) -> bool {
         self.exceeds_quota(store.live_bytes(), more)
@@ -177,7 +190,7 @@ impl Space {
 
 /// Decides for one member, at its ticks and after refused writes.
 #[derive(Debug)]
-pub struct Upkeep {
+pub struct Maintenance {
     limits: StateLimits,
     /// How far the store may exceed its quota without an alarm, in bytes.
     reserve_bytes: u64,
@@ -199,14 +212,14 @@ pub struct Upkeep {
     samples: VecDeque<(Monotonic, u64)>,
     next_sample: Monotonic,
     next_compaction: Monotonic,
-    disk: DiskUpkeep,
-    memory: MemoryUpkeep,
-    quota: QuotaUpkeep,
+    disk: DiskMaintenance,
+    memory: MemoryMaintenance,
+    quota: QuotaMaintenance,
     /// Since when the disk has been low on space.
     low_since: Option<Monotonic>,
 }
 
-impl Upkeep {
+impl Maintenance {
     /// Starts at `now`.
     pub fn new(member: u64, limits: StateLimits, now: Monotonic) -> Self {
         let first_ms = match limits.compaction {
@@ -229,9 +242,9 @@ impl Upkeep {
             samples: VecDeque::new(),
             next_sample: now,
             next_compaction: after(now, first_ms),
-            disk: DiskUpkeep::default(),
-            memory: MemoryUpkeep::default(),
-            quota: QuotaUpkeep::default(),
+            disk: DiskMaintenance::default(),
+            memory: MemoryMaintenance::default(),
+            quota: QuotaMaintenance::default(),
             low_since: None,
         }
     }
@@ -250,13 +263,21 @@ impl Upkeep {
         let consensus = local_member.consensus();
         let local_bytes = resources.state_bytes;
         let leads = consensus.leads();
-        let peer_bytes = consensus.min_peer_state_bytes().filter(|_| leads);
+        let peer_bytes = if leads { consensus.min_peer_state_bytes() } else { None };
         let store = state.store();
         let for_memory = local_bytes.and_then(|local_bytes| {
             let min_bytes = peer_bytes.map_or(local_bytes, |bytes| bytes.min(local_bytes));
             self.memory.decide(now, store, local_bytes, min_bytes, leads)
         });
         let for_quota = self.check_quota(now, store, leads);
+        let frees_history = |compaction: &EarlyCompaction| {
+            can_compact(store) && compaction.revision > store.oldest()
+        };
+        test_assert!(
+            for_memory.iter().all(frees_history),
+            "MAINTENANCE-7: a compaction makes room"
+        );
+        test_assert!(for_quota.iter().all(frees_history), "QUOTA-2: a compaction makes room");
         if !self.limits_cluster(state) {
             return Vec::new();
         }
@@ -277,17 +298,18 @@ impl Upkeep {
         let is_raised = store.alarms().contains_key(&self.local_alarm);
         let margin = if is_raised { self.refused_bytes.max(quota.bytes / 10) } else { 0 };
         self.reserve_bytes = self.quota.kinds.reserve_bytes(quota, store, margin);
-        let helps = self.reserve_bytes > 0 && can_compact(store);
-        self.quota.compact(now, quota, store, (helps, leads))
+        let can_make_room = self.reserve_bytes > 0 && can_compact(store);
+        self.quota.compact(now, quota, store, can_make_room, leads)
     }
 
     /// The sizes of the kinds at the last [`Self::check_resources`].
-    pub fn kinds(&self) -> Arc<Kinds> {
+    pub fn kinds(&self) -> Arc<KindSizes> {
         self.quota.kinds.clone()
     }
 
-    /// UPKEEP-3. A member that does not vote only reports a shortage. That includes learners,
-    /// because a replica joins as one, and members that have not received a state yet.
+    /// Whether this member's shortages may restrict the cluster (MAINTENANCE-3). A member that does
+    /// not vote only reports them. That includes learners, because a replica joins as one, and
+    /// members that have not received a state yet.
     fn limits_cluster(&self, state: &ReplicatedState) -> bool {
         (state.membership().voters()).any(|id| id == self.local_alarm.member)
     }
@@ -303,43 +325,90 @@ impl Upkeep {
         now: Now,
         state: &ReplicatedState,
         local_member: &Member,
-        mut space: Space,
+        space: Space,
     ) -> Vec<Operation> {
         let store = state.store();
         if state.membership().is_replica(self.local_alarm.member) {
-            return self.clear_alarm_of_replica(now.monotonic, store);
+            let commands = self.clear_alarm_of_replica(now.monotonic, store);
+            let clears =
+                |command: &Operation| matches!(command, Operation::Alarm { raise: false, .. });
+            test_assert!(commands.iter().all(clears), "MAINTENANCE-3: a replica restricts nobody");
+            self.check_commands(store, &commands);
+            return commands;
         }
-        let since = self.low_since.unwrap_or(now.monotonic);
-        self.low_since = space.is_low_on_space.then_some(since);
-        let is_foreign =
-            |alarm: &Alarm| alarm.kind == AlarmKind::NoSpace && *alarm != self.local_alarm;
-        // UPKEEP-8. The member stops when its reserve is used up.
-        if space.is_stuck
-            && now.monotonic >= after(since, STUCK_ALARM_MS)
-            && local_member.consensus().is_dispensable()
-            && !store.alarms().keys().any(is_foreign)
-        {
-            space.is_low_on_space = false;
-        }
-        // UPKEEP-7: a full memory has the same effects as a full disk.
-        space.is_low_on_space |= self.memory.usage.is_full;
-        space.is_low_on_space &= self.limits_cluster(state);
         let consensus = local_member.consensus();
-        let leads = consensus.leads();
         let is_out_of_step = |member| consensus.is_out_of_step(now, member);
         let now = now.monotonic;
+        let is_disk_full = self.check_disk(now, store, consensus, space);
+        // A full memory has the same effects as a full disk (MAINTENANCE-7).
+        let is_full = is_disk_full || self.memory.usage.is_full;
+        let local_space = Space { is_low_on_space: is_full && self.limits_cluster(state), ..space };
         let orphaned = self.clear_orphaned_alarms(now, store, is_out_of_step);
-        // UPKEEP-2. A write is refused only after this member has caught up.
+        // A member that is behind proposes no alarm (MAINTENANCE-2). If it has refused a write, it
+        // has caught up before.
         let alarm = if consensus.is_behind() && !space.has_refused() {
             None
         } else {
-            self.alarm(now, store, space, state.members().len() > 1)
+            self.alarm(now, store, local_space, state.members().len() > 1)
         };
+        let compaction = self.compaction(now, store, consensus.leads());
+        let commands: Vec<_> = alarm.into_iter().chain(orphaned).chain(compaction).collect();
+        self.check_commands(store, &commands);
+        commands
+    }
+
+    /// Checks what [`Self::decide`] promises about the alarms.
+    fn check_commands(&self, store: &Store, commands: &[Operation]) {
+        for command in commands {
+            let Operation::Alarm { alarm, raise, .. } = command else {
+                continue;
+            };
+            test_assert!(
+                *raise || is_automatic(store.alarms().get(alarm)),
+                "MAINTENANCE-1: only an alarm that a member has raised is cleared"
+            );
+            test_assert!(
+                !*raise || *alarm == self.local_alarm,
+                "MAINTENANCE-2: a member raises only its own alarm"
+            );
+            test_assert!(
+                alarm.kind == AlarmKind::NoSpace,
+                "a CORRUPT alarm is left to the operator"
+            );
+        }
+    }
+
+    /// Notes since when the disk is low on space, and returns whether that calls for an alarm.
+    fn check_disk(
+        &mut self,
+        now: Monotonic,
+        store: &Store,
+        consensus: &Consensus,
+        space: Space,
+    ) -> bool {
+        if !space.is_low_on_space {
+            self.low_since = None;
+            return false;
+        }
+        let since = *self.low_since.get_or_insert(now);
+        let is_foreign =
+            |alarm: &Alarm| alarm.kind == AlarmKind::NoSpace && *alarm != self.local_alarm;
+        // A stuck member must not block a cluster that works without it (MAINTENANCE-8). It stops
+        // when its reserve is used up.
+        let fails_alone = space.is_stuck
+            && now >= after(since, STUCK_ALARM_MS)
+            && consensus.is_dispensable()
+            && !store.alarms().keys().any(is_foreign);
+        !fails_alone
+    }
+
+    /// The compaction that is due, by the schedule or because the history takes too much memory.
+    fn compaction(&mut self, now: Monotonic, store: &Store, leads: bool) -> Option<Operation> {
         // Followers take samples, too, so that a new leader can continue the schedule.
-        let scheduled = self.scheduled_compaction(now, store.revision().get());
-        let scheduled = scheduled.map(|revision| revision.min(self.oldest_cheap_revision(store)));
-        let scheduled =
-            scheduled.filter(|revision| leads && *revision > store.oldest().get().max(1));
+        let scheduled = self
+            .scheduled_compaction(now, store.revision().get())
+            .map(|revision| revision.min(self.oldest_cheap_revision(store)))
+            .filter(|revision| leads && *revision > store.oldest().get().max(1));
         // Compacted versions count until they are purged.
         let history = if store.is_purged() && now >= self.next_history {
             self.next_history = after(now, INTERVAL_MS);
@@ -348,24 +417,26 @@ impl Upkeep {
             None
         };
         // The higher revision serves both purposes.
-        let due = scheduled.max(history).filter(|_| can_compact(store));
-        let compaction = due.map(|revision| Operation::Compact { revision: revision as i64 });
-        alarm.into_iter().chain(orphaned).chain(compaction).collect()
+        let revision = scheduled.max(history)?;
+        if !can_compact(store) {
+            return None;
+        }
+        Some(Operation::Compact { revision: revision as i64 })
     }
 
-    /// UPKEEP-3. It may have raised one while it was still an ordinary learner.
+    /// Clears an alarm that this replica raised while it was still an ordinary learner
+    /// (MAINTENANCE-3).
     fn clear_alarm_of_replica(&mut self, now: Monotonic, store: &Store) -> Vec<Operation> {
         let alarm = self.local_alarm;
-        let raise = false;
-        let by = AlarmBy::Member;
         if !is_automatic(store.alarms().get(&alarm)) || now < self.next_alarm {
             return Vec::new();
         }
         self.next_alarm = after(now, INTERVAL_MS);
-        vec![Operation::Alarm { alarm, raise, by }]
+        vec![Operation::Alarm { alarm, raise: false, by: AlarmBy::Member }]
     }
 
-    /// UPKEEP-2. This includes an alarm that was logged after its member's removal.
+    /// Clears the alarms of members that are out of step (MAINTENANCE-2). This includes an alarm
+    /// that was logged after its member's removal.
     fn clear_orphaned_alarms(
         &mut self,
         now: Monotonic,
@@ -382,7 +453,11 @@ impl Upkeep {
             }
             let mut due = previous.remove(&alarm).unwrap_or(after(now, SILENCE_MS));
             let has_space = self.limits.raised_by(self.reserve_bytes).has_space(store, 0);
-            if now >= due && has_space && !planted!(KeepsOrphanedAlarm) {
+            let mut clears = now >= due && has_space;
+            if planted!(KeepsOrphanedAlarm) {
+                clears = false;
+            }
+            if clears {
                 due = after(now, INTERVAL_MS);
                 commands.push(Operation::Alarm { alarm, raise: false, by: AlarmBy::Member });
             }
@@ -405,11 +480,12 @@ impl Upkeep {
         // Other members may have accepted more than this member's quota or disk has space for.
         let before = std::mem::replace(&mut self.checked, store.revision());
         // Zero means that this is the first check, which has nothing to compare with.
-        let has_grown = ![Revision::ZERO, store.revision()].contains(&before);
+        let has_grown = before != Revision::ZERO && before != store.revision();
         let is_full = space.is_low_on_space || limits.is_over_quota(store, 0);
         let is_overrun = has_grown && has_peers && is_full;
         let was_low_on_space = std::mem::replace(&mut self.was_low_on_space, space.is_low_on_space);
-        // A full disk raises the alarm once, and again only after another refused write (UPKEEP-1).
+        // A full disk raises the alarm once, and again only after another refused write
+        // (MAINTENANCE-1).
         let is_low_on_space =
             space.is_low_on_space && (space.refused_for_disk || !was_low_on_space);
         let raised = store.alarms().get(&self.local_alarm);
@@ -422,16 +498,21 @@ impl Upkeep {
         {
             self.should_raise = Some(false);
         }
-        // UPKEEP-1.
-        self.should_raise.take_if(|should_raise| {
-            *should_raise == raised.is_some() || raised == Some(&AlarmBy::Client)
-        });
+        // Drop a decision that the store already shows, or that a client has overruled
+        // (MAINTENANCE-1).
+        if self.should_raise == Some(raised.is_some()) || raised == Some(&AlarmBy::Client) {
+            self.should_raise = None;
+        }
         // The decision is proposed again at intervals until the store shows it.
         let raise = self.should_raise?;
         if now < self.next_alarm {
             return None;
         }
         self.next_alarm = after(now, INTERVAL_MS);
+        assert!(
+            raised != Some(&AlarmBy::Client),
+            "MAINTENANCE-1: a client's alarm is never cleared"
+        );
         Some(Operation::Alarm { alarm: self.local_alarm, raise, by: AlarmBy::Member })
     }
 
@@ -441,11 +522,11 @@ impl Upkeep {
             AutoCompaction::Off => return None,
             AutoCompaction::Periodic { retention, .. } => ms(retention),
             AutoCompaction::Revision { retention } => {
-                let is_due = now >= self.next_compaction;
-                return is_due.then(|| {
-                    self.next_compaction = after(now, REVISION_INTERVAL_MS);
-                    latest.saturating_sub(retention)
-                });
+                if now < self.next_compaction {
+                    return None;
+                }
+                self.next_compaction = after(now, REVISION_INTERVAL_MS);
+                return Some(latest.saturating_sub(retention));
             }
         };
         // Ten samples per period, which is the retention, but at most one hour.
@@ -503,14 +584,17 @@ impl Upkeep {
         // Estimate from the average size how many changes fit into three quarters of the limit.
         let retained_changes = (limit / 4 * 3 / (bytes / changes.max(1))).max(1);
         let revision = store.revision_at(changes.saturating_sub(retained_changes) as usize);
-        let revision = revision.filter(|revision| *revision > store.oldest());
-        self.history_checks = revision.map_or(0, |_| self.history_checks + 1);
-        // Members may have different limits. A follower first gives the leader time to compact.
-        let is_due = leads || self.history_checks >= FOLLOWER_CHECKS;
-        revision.filter(|_| is_due).map(|revision| {
+        let Some(revision) = revision.filter(|revision| *revision > store.oldest()) else {
             self.history_checks = 0;
-            revision.get()
-        })
+            return None;
+        };
+        self.history_checks += 1;
+        // Members may have different limits. A follower first gives the leader time to compact.
+        if !leads && self.history_checks < FOLLOWER_CHECKS {
+            return None;
+        }
+        self.history_checks = 0;
+        Some(revision.get())
     }
 }
 

@@ -4,7 +4,7 @@
 //! compact, because each of these begins with a put. Here, the store may use a *reserve* of
 //! a quarter beyond its quota:
 //!
-//! - History gives way once the quota is full. That of the last minute stays, in the reserve.
+//! - History is compacted once the quota is full. That of the last minute stays, in the reserve.
 //! - If live data fills the quota, the largest *kind* of Kubernetes objects stops growing. So does
 //!   a kind whose objects and history have taken a quarter of the reserve. At half of it, even its
 //!   small updates stop, or a loop of them would leave nothing for the others.
@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_planted::planted;
+use quorate_planted::{planted, test_assert};
 use quorate_store::command::Put;
 use quorate_store::{Key, KeyEnd, KeyRange, KeyVersion, Operation, Refusal, Revision, Store};
 
@@ -40,15 +40,15 @@ const PREFIX: &[u8] = b"/registry/";
 /// The keys that are refused last: Leases, those of the API servers, Nodes, and the compactor's.
 const VITAL: [&[u8]; 4] =
     [b"/registry/leases/", b"/registry/masterleases/", b"/registry/minions/", b"compact_rev_key"];
-/// The most that a small update adds to a value, in bytes. Marking an object as deleted adds up to
-/// 319 in Kubernetes 1.34.
+/// The maximum growth of a value in a small update, in bytes. Marking an object as deleted adds up
+/// to 319 in Kubernetes 1.34.
 const SMALL_GROWTH_BYTES: usize = 512;
-/// The most kinds whose sizes are known. Further ones count as other keys.
+/// The maximum number of kinds whose sizes are known. Further ones count as other keys.
 const MAX_KINDS: usize = 4_096;
-/// Versions that a scan visits at once, and the least time between two such steps, in milliseconds.
+/// Versions that a scan visits at once, and the minimum pause between steps, in milliseconds.
 const SCAN_KEYS: usize = 10_000;
 const SCAN_INTERVAL_MS: u64 = 50;
-/// The history that never gives way, in milliseconds.
+/// The history that is never compacted for the quota, in milliseconds.
 const RECENT_MS: u64 = 60_000;
 /// Time between two samples of the revision, and between two compactions, in milliseconds.
 const SAMPLE_INTERVAL_MS: u64 = 1_000;
@@ -59,14 +59,14 @@ const FOLLOWER_SAMPLES: u32 = 3;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Quota {
     pub(crate) bytes: u64,
-    /// Whether history gives way.
+    /// Whether history is compacted when the quota is full.
     pub(crate) compacts: bool,
 }
 
 /// The objects and history of the store by kind, as of the last complete scan. It is empty
 /// below 80 % of the quota, and without keys of Kubernetes.
 #[derive(Clone, Debug, Default)]
-pub struct Kinds {
+pub struct KindSizes {
     /// By prefix, such as `/registry/pods/`.
     sizes: BTreeMap<Vec<u8>, KindSize>,
     largest: Vec<u8>,
@@ -77,11 +77,11 @@ pub struct Kinds {
 #[derive(Clone, Copy, Debug, Default)]
 struct KindSize {
     bytes: u64,
-    /// Its least size since the store has exceeded the quota.
+    /// Its minimum size since the store has exceeded the quota.
     start_bytes: u64,
 }
 
-impl Kinds {
+impl KindSizes {
     /// The prefix of the largest kind, and the bytes of its objects and history in the quota.
     pub fn largest(&self) -> Option<(String, u64)> {
         let size = self.sizes.get(&self.largest)?;
@@ -110,7 +110,7 @@ impl Kinds {
     ) -> Option<Refusal> {
         let growth_bytes = write.growth_bytes()?;
         let reserve_bytes = quota.bytes / 4;
-        // QUOTA-1
+        // A write that fits into the quota is never refused (QUOTA-1).
         let used_bytes =
             (store.live_bytes_after_purge() + growth_bytes).checked_sub(quota.bytes)?;
         if used_bytes == 0 || !has_kubernetes_keys(store) {
@@ -123,12 +123,15 @@ impl Kinds {
             let is_small = is_small_update(store, put);
             let is_vital = VITAL.iter().any(|prefix| put.key.starts_with(prefix));
             let share_bytes = reserve_bytes / if is_small { 2 } else { 4 };
-            let kind = kind_of(&put.key).filter(|_| !(is_small && is_vital));
-            let is_stopped =
-                |kind: &&[u8]| self.is_stopped(kind, share_bytes, is_full && !is_small);
-            if let Some(kind) = kind.filter(is_stopped) {
+            // Renewals of Leases and updates of Nodes continue even if their kind is stopped.
+            let is_exempt = is_small && is_vital;
+            if !is_exempt
+                && let Some(kind) = kind_of(&put.key)
+                && self.is_stopped(kind, share_bytes, is_full && !is_small)
+            {
                 return Some(Refusal::KindFull(kind.escape_ascii().to_string()));
-            } else if !is_vital {
+            }
+            if !is_vital {
                 eighths = eighths.min(if is_small { 7 } else { 6 });
             }
         }
@@ -137,20 +140,23 @@ impl Kinds {
 
     /// Until the first scan ends, any kind may be the largest.
     fn is_stopped(&self, kind: &[u8], share_bytes: u64, stops_largest: bool) -> bool {
+        if planted!(FloodTakesReserve) {
+            return false;
+        }
         let has_share = |size: &KindSize| size.bytes - size.start_bytes >= share_bytes;
         let is_largest = stops_largest && (self.sizes.is_empty() || self.largest == kind);
-        (is_largest || self.sizes.get(kind).is_some_and(has_share)) && !planted!(FloodTakesReserve)
+        is_largest || self.sizes.get(kind).is_some_and(has_share)
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct QuotaUpkeep {
-    pub(super) kinds: Arc<Kinds>,
+pub(super) struct QuotaMaintenance {
+    pub(super) kinds: Arc<KindSizes>,
     scan: Option<Scan>,
     next_scan_ms: u64,
     /// The revision at earlier times. Only the first may be older than [`RECENT_MS`].
     samples: VecDeque<(Monotonic, Revision)>,
-    /// Consecutive samples with history that should give way.
+    /// Consecutive samples with history that should be compacted.
     full_samples: u32,
 }
 
@@ -159,10 +165,10 @@ pub(super) struct QuotaUpkeep {
 struct Scan {
     /// The last version that it has seen.
     after: Option<(Key, Revision)>,
-    kinds: Kinds,
+    kinds: KindSizes,
 }
 
-impl QuotaUpkeep {
+impl QuotaMaintenance {
     /// Continues to add up the kinds, if the quota is nearly full.
     pub(super) fn scan(&mut self, now: Monotonic, quota: Quota, store: &Store) {
         if store.live_bytes() < quota.bytes / 5 * 4 || !has_kubernetes_keys(store) {
@@ -182,32 +188,48 @@ impl QuotaUpkeep {
         }
     }
 
-    /// QUOTA-2. `has_reserve` says whether a compaction can make room at all.
+    /// The compaction that makes room in a full quota, if there is one (QUOTA-2).
     pub(super) fn compact(
         &mut self,
         now: Monotonic,
         quota: Quota,
         store: &Store,
-        (has_reserve, leads): (bool, bool),
+        can_make_room: bool,
+        leads: bool,
     ) -> Option<EarlyCompaction> {
         let age_ms = |(taken, _): &(Monotonic, Revision)| now.0 - taken.0;
         if self.samples.back().is_some_and(|last| age_ms(last) < SAMPLE_INTERVAL_MS) {
             return None;
         }
         self.samples.push_back((now, store.revision()));
-        let recent_ms = if planted!(CompactsLastMinute) { 0 } else { RECENT_MS };
+        let mut recent_ms = RECENT_MS;
+        if planted!(CompactsLastMinute) {
+            recent_ms = 0;
+        }
         while self.samples.get(1).is_some_and(|second| age_ms(second) >= recent_ms) {
             self.samples.pop_front();
         }
-        let is_full = has_reserve && quota.compacts && store.live_bytes_after_purge() > quota.bytes;
-        let old = self.samples.front().filter(|first| is_full && age_ms(first) >= recent_ms);
+        let is_full =
+            can_make_room && quota.compacts && store.live_bytes_after_purge() > quota.bytes;
+        let oldest_sample = self.samples.front().expect("a sample was just taken");
+        if !is_full || age_ms(oldest_sample) < recent_ms {
+            self.full_samples = 0;
+            return None;
+        }
+        let (_, last_old_revision) = *oldest_sample;
         // With a margin, so that this is not repeated every second.
-        let revision = old
-            .map(|(_, last)| revision_for(store, store.revision().min(*last), quota.bytes / 8 * 7));
-        let revision = revision.filter(|revision| *revision > store.oldest());
-        self.full_samples = revision.map_or(0, |_| self.full_samples + 1);
+        let max_bytes = quota.bytes / 8 * 7;
+        let revision = revision_for(store, store.revision().min(last_old_revision), max_bytes);
+        assert!(revision <= last_old_revision, "QUOTA-2: the history of the last minute stays");
+        if revision <= store.oldest() {
+            self.full_samples = 0;
+            return None;
+        }
+        self.full_samples += 1;
         // Members may have different quotas. A follower first gives the leader time to compact.
-        let revision = revision.filter(|_| leads || self.full_samples >= FOLLOWER_SAMPLES)?;
+        if !leads && self.full_samples < FOLLOWER_SAMPLES {
+            return None;
+        }
         self.full_samples = 0;
         Some(EarlyCompaction { revision, shortage: Shortage::Quota })
     }
@@ -216,7 +238,7 @@ impl QuotaUpkeep {
 impl Scan {
     /// Returns whether it has seen all versions.
     fn advance(&mut self, store: &Store) -> bool {
-        let Kinds { sizes, other_bytes, .. } = &mut self.kinds;
+        let KindSizes { sizes, other_bytes, .. } = &mut self.kinds;
         let mut add = |key: &Key, version: &KeyVersion, is_newest: bool| {
             let bytes = version.quota_bytes(key);
             let kind = kind_of(key);
@@ -225,21 +247,31 @@ impl Scan {
                 sizes.last_entry().filter(|last| Some(&last.key()[..]) == kind)
             {
                 newest.get_mut().bytes += bytes;
-            } else if let Some(kind) = kind.filter(|_| sizes.len() < MAX_KINDS) {
+            } else if let Some(kind) = kind
+                && sizes.len() < MAX_KINDS
+            {
                 sizes.insert(kind.to_vec(), KindSize { bytes, start_bytes: 0 });
             } else if is_newest && version.count > 0 {
                 *other_bytes += bytes;
             }
         };
-        let revisions = (store.oldest(), store.revision());
-        !store.retained_versions(&mut self.after, revisions, SCAN_KEYS, &mut add)
+        !store.retained_versions(
+            &mut self.after,
+            store.oldest(),
+            store.revision(),
+            SCAN_KEYS,
+            &mut add,
+        )
     }
 
     /// `previous` is the result of the last scan, if the store exceeds the quota now.
-    fn finish(self, previous: Option<&Kinds>) -> Kinds {
-        let (mut kinds, previous) = (self.kinds, previous.filter(|kinds| !kinds.sizes.is_empty()));
+    fn finish(self, previous: Option<&KindSizes>) -> KindSizes {
+        let mut kinds = self.kinds;
+        test_assert!(kinds.sizes.len() <= MAX_KINDS, "the number of kinds is bounded");
+        let previous = previous.filter(|previous| !previous.sizes.is_empty());
         for (kind, size) in &mut kinds.sizes {
-            let start = |before: &Kinds| before.sizes.get(kind).map_or(0, |size| size.start_bytes);
+            let start =
+                |before: &KindSizes| before.sizes.get(kind).map_or(0, |size| size.start_bytes);
             size.start_bytes = previous.map_or(size.bytes, start).min(size.bytes);
         }
         let largest = kinds.sizes.iter().max_by_key(|(_, size)| size.bytes);
