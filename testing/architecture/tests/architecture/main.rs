@@ -10,6 +10,7 @@ mod book;
 mod citations;
 mod invariants;
 mod modules;
+mod packing;
 mod size;
 mod syntax;
 mod width;
@@ -153,6 +154,15 @@ fn the_product_stays_below_its_line_ceiling() -> Result<()> {
     println!("all: {total}");
     ensure!(total <= MAX_PRODUCT_LINES, "the product has {total} lines, over {MAX_PRODUCT_LINES}");
     Ok(())
+}
+
+#[test]
+fn product_code_is_not_packed() -> Result<()> {
+    let mut violations = Vec::new();
+    for package in ours(&packages()?).into_iter().filter(|package| is_product(package)) {
+        violations.extend(packing::find(&package.manifest_path.with_file_name("src"))?);
+    }
+    expect_none(violations)
 }
 
 #[test]
