@@ -1,5 +1,6 @@
-//! Tests the server's settings, how a member finds its cluster, and the client library.
+//! Tests the server's settings, how a member finds its cluster, snapshots, and the client library.
 
 mod bootstrap;
 mod client;
 mod config;
+mod snapshot;
