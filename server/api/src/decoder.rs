@@ -71,8 +71,8 @@ impl Permit<'_> {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        // DECODER-2: the lock passes to the next waiter even if that is never polled. So a task waits
-        // for it, which is aborted with this call.
+        // DECODER-2: the lock passes to the next waiter even if that is never polled. So a task
+        // waits for it, which is aborted with this call.
         let running = self.running.clone();
         let mut task = JoinSet::new();
         task.spawn(async move {

@@ -97,8 +97,6 @@ async function send(path, request, signal) {
 async function post(path, request, signal) {
   const headers = { "Content-Type": "application/json" };
   if (token) headers.Authorization = token;
-  // The page Backup says that a snapshot has one store.
-  if (path === "/v3/maintenance/snapshot") headers["Quorate-Store"] = "current";
   let response;
   try {
     response = await fetch(`/ui${path}`, { method: "POST", headers, body: JSON.stringify(request), signal });

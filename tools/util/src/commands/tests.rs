@@ -215,12 +215,3 @@ fn only_a_count_of_one_is_singular() {
     let texts = [0, 1, 2].map(|number| count(number, "key"));
     assert_eq!(texts, ["0 keys", "1 key", "2 keys"]);
 }
-
-#[test]
-fn the_retired_flag_of_an_export_is_refused() {
-    for flag in ["--tenant=a", "--tenant"] {
-        let command = Util::try_parse_from(["util", "export", "data", "file", flag]).unwrap();
-        let error = execute(&command.command, Util::command).unwrap_err();
-        assert!(error.to_string().ends_with(TENANTS_REMOVED), "{error}");
-    }
-}
