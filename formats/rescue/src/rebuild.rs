@@ -10,11 +10,13 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_backup::Restored;
+use quorate_log::retired::check_directory;
 use quorate_log::{
     CheckpointReader, Corrupt, Disk, DiskError, DiskErrorKind, EntryAt, Files, FoundEntry, Journal,
     LogError, segment_name,
 };
 use quorate_member::{Committed, LiveValue, Purged, Recipients, StateMachine, load_checkpoint};
+use quorate_store::retired::{TENANTS_REMOVED, is_command};
 use quorate_store::{
     BytesError, Command, Key, MemberChange, MemberInfo, Operation, Value, ValueAt, Values,
 };
@@ -43,6 +45,7 @@ pub struct Rebuilt {
 /// The segments of all sources.
 pub struct Segments {
     files: Vec<Files>,
+    names: Vec<String>,
     /// The source of the checkpoint.
     pub(crate) base: usize,
     /// The source and the own number of each segment from [`FOREIGN`] on.
@@ -132,13 +135,13 @@ impl<'a> Replay<'a> {
         (source, base): (usize, Mark),
         values: &mut Segments,
     ) -> Result<StateMachine, WriteError> {
-        let Source { files, directory, checkpoints, .. } = &self.sources[source];
+        let Source { name, files, directory, checkpoints, .. } = &self.sources[source];
         if checkpoints.contains(&base) {
-            return Ok(load_checkpoint(CheckpointReader::open(
-                files.clone(),
-                *directory,
-                base.1,
-            )?)?);
+            let reader = CheckpointReader::open(files.clone(), *directory, base.1)?;
+            return match load_checkpoint(reader) {
+                Err(error) if error.is_retired() => Err(format!("{name}: {error}").into()),
+                loaded => Ok(loaded?),
+            };
         }
         // The first state has only the founders: the members that start without having been added.
         let (mut seen, mut founders) = (BTreeSet::new(), Vec::new());
@@ -246,6 +249,8 @@ impl Rebuilt {
     /// # Errors
     /// Those of the disk.
     pub fn of_directory(files: Files) -> Result<Option<(Self, Option<Corrupt>)>, WriteError> {
+        // The replay does not read the entries after a hole.
+        check_directory(&files)?;
         let sources: Vec<_> = Source::of_directory("it".into(), files)?.into_iter().collect();
         let Some(source) = sources.first() else {
             return Ok(None);
@@ -306,8 +311,9 @@ impl Rebuilt {
 impl Segments {
     pub(crate) fn new(sources: &[Source], base: usize) -> Self {
         let files = sources.iter().map(|source| source.files.clone()).collect();
+        let names = sources.iter().map(|source| source.name.clone()).collect();
         let (window, failure) = Default::default();
-        Self { files, base, foreign: Vec::new(), window, failure }
+        Self { files, names, base, foreign: Vec::new(), window, failure }
     }
 
     /// The number by which the state refers to a segment of a source.
@@ -329,15 +335,20 @@ impl Segments {
         foreign.copied().unwrap_or((self.base, number))
     }
 
-    /// Reads an entry; `None` if it has become corrupt since the scan.
+    /// Reads an entry; `None` if it has become corrupt since the scan. Fails for a retired command,
+    /// which a replay would take for damage, and a plan would omit.
     pub(crate) fn entry(
         &mut self,
         source: usize,
         &FoundEntry { index, term, at, len, crc }: &FoundEntry,
-    ) -> Result<Option<Committed>, DiskError> {
+    ) -> Result<Option<Committed>, WriteError> {
         let (segment, offset) = (self.number(source, at.segment), at.offset);
         let data = self.get(&ValueAt { segment, offset, len, crc });
         self.check()?;
+        if data.as_deref().is_some_and(is_command) {
+            let name = &self.names[source];
+            return Err(format!("{name}: entry {index} has tenant data: {TENANTS_REMOVED}").into());
+        }
         let location = Some(EntryAt { segment, offset });
         Ok(data.map(|data| Committed { index, term, data, location }))
     }

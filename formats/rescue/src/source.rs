@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use quorate_backup::{BackupError, Catalog, RecoveryTarget, Repository, restore, restore_index};
 use quorate_log::{
     CheckpointWriter, CopyLocation, Corrupt, DirectoryId, Disk, EntryAt, Files, FoundEntry,
-    HardState, Journal, MemoryDisk, Position, Run, retired, scan, segment_number,
+    HardState, Journal, MemoryDisk, Position, Run, scan, segment_number,
 };
 use quorate_member::{StateMachine, write_rows};
 use quorate_planted::planted;
@@ -68,10 +68,8 @@ impl Summary {
 impl Source {
     /// Reads a data directory. Returns `None` if it has neither a state nor entries.
     pub(crate) fn of_directory(name: String, files: Files) -> Result<Option<Self>, WriteError> {
-        let unreadable = |error| format!("cannot read {name}: {error}");
-        // A replay would stop at a retired command as it does at damage.
-        retired::check_directory(&files).map_err(unreadable)?;
-        let Some(remains) = scan(&files).map_err(unreadable)? else {
+        let scanned = scan(&files).map_err(|error| format!("cannot read {name}: {error}"))?;
+        let Some(remains) = scanned else {
             return Ok(None);
         };
         let source = Self {

@@ -1,12 +1,18 @@
 //! A directory with tenant data is refused, and is not salvaged like a damaged one.
 
+use std::rc::Rc;
+
+use quorate_backup::{BackupError, Repository};
 use quorate_etcd_files::StoppedMember;
 use quorate_log::{
-    Config, Disk as _, Entry, EntryKind, Files, HardState, Identity, Journal, MemoryDisk,
-    segment_name,
+    Config, Disk as _, DiskError, Entry, EntryKind, Files, HardState, Identity, Journal, LogError,
+    MemoryDisk, segment_name,
 };
-use quorate_member::begin_restored;
-use quorate_rescue::Rebuilt;
+use quorate_member::{Fence, begin_restored};
+use quorate_rescue::{
+    Activity, Given, Host, Mode, NewCluster, NewMember, Options, Rebuilt, Settings, Site,
+    Transport, WriteError, rescue, respond,
+};
 use quorate_store::command::{Proposal, RequestId};
 use quorate_store::retired::TENANTS_REMOVED;
 use quorate_store::{ClusterTime, Head, Operation, Revision, UnixMs};
@@ -45,8 +51,91 @@ fn directory(rows: &[&[u8]], commands: &[&'static [u8]], is_damaged: bool) -> Me
     disk
 }
 
+/// A stopped server that must not be changed. `--from` names its second directory.
+#[derive(Clone)]
+struct Server {
+    own: MemoryDisk,
+    given: MemoryDisk,
+}
+
+impl Host for Server {
+    type Disk = MemoryDisk;
+
+    fn introduce(&self) -> (String, u64, Activity) {
+        ("a".to_owned(), 1, Activity::Stopped)
+    }
+
+    fn moved_directories(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn open(&self, _: &str) -> Result<MemoryDisk, DiskError> {
+        Ok(self.own.clone())
+    }
+
+    fn fence(&self, _: &Fence, _: Option<&Fence>) -> Result<bool, WriteError> {
+        panic!("the server is fenced")
+    }
+}
+
+impl Site for Server {
+    type Disk = MemoryDisk;
+    type Scratch = MemoryDisk;
+
+    fn local(&mut self) -> Transport {
+        let server = self.clone();
+        Rc::new(move |request| Ok(respond(&server, request.into(), true).into()))
+    }
+
+    fn remote(&mut self, _: &str) -> Transport {
+        unreachable!("there are no peers")
+    }
+
+    fn probe(&mut self, _: &[String]) -> Vec<Result<(), String>> {
+        unreachable!("there are no peers")
+    }
+
+    fn backup(&mut self) -> Option<Result<Repository, BackupError>> {
+        None
+    }
+
+    fn open(&mut self, _: &str) -> Result<Given, WriteError> {
+        Ok(Given::Directory(Files::of(self.given.clone())))
+    }
+
+    fn scratch(&mut self) -> Result<Journal<MemoryDisk>, LogError> {
+        unreachable!("there is no backup")
+    }
+
+    fn pause(&mut self) {}
+
+    fn install(
+        &mut self,
+        _: &Fence,
+        _: u64,
+        _: &mut dyn FnMut(NewMember<MemoryDisk>) -> Result<NewCluster, WriteError>,
+    ) -> Result<NewCluster, WriteError> {
+        panic!("the directory is replaced")
+    }
+}
+
 #[test]
-fn tenant_data_is_refused_also_after_damage() {
+fn a_rescue_neither_skips_nor_salvages_a_source_with_tenant_data() {
+    let from = vec!["given".to_owned()];
+    let options = Options { mode: Mode::Force, applies: true, from, ..Options::default() };
+    for is_damaged in [false, true] {
+        for given in [directory(&[ROW], &[b""], is_damaged), directory(&[], &[COMMAND], is_damaged)]
+        {
+            let mut server = Server { own: directory(&[], &[], false), given };
+            let error = rescue(&mut server, &Settings::default(), &options).unwrap_err();
+            let text = error.to_string();
+            assert!(text.starts_with("given: ") && text.ends_with(TENANTS_REMOVED), "{text}");
+        }
+    }
+}
+
+#[test]
+fn an_export_refuses_tenant_data_also_after_damage() {
     for is_damaged in [false, true] {
         let ordinary = Rebuilt::of_directory(Files::of(directory(&[], &[b""], is_damaged)));
         let (_, damage) = ordinary.unwrap().unwrap();
