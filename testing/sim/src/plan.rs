@@ -37,6 +37,8 @@ pub struct Plan {
     pub sector_bytes: usize,
     /// The quota of live data, in bytes. It raises the alarm, but refuses no write by itself.
     pub quota_bytes: Option<u64>,
+    /// Memory for history, beyond which a member compacts it by itself.
+    pub history_bytes: u64,
     /// Whether history gives way when that is full.
     pub compacts_for_quota: bool,
     /// Whether some requests have extreme values in their integer fields.
@@ -68,6 +70,7 @@ impl Plan {
             longest_value: u64::from(segment_bytes) / *rng.pick(&[5, 5, 8, 40]),
             sector_bytes: *rng.pick(&[512, 4096]),
             quota_bytes: None,
+            history_bytes: u64::MAX,
             compacts_for_quota: false,
             has_extremes: seed % 13 == 2,
             priorities: BTreeMap::new(),

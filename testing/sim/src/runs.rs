@@ -21,8 +21,9 @@ use crate::world::{MemberStats, World};
 
 /// Number of kinds of runs. A seed's kind is `seed % KINDS`.
 pub const KINDS: u64 = 16;
-/// A quota that the random requests of clients fill.
+/// A quota, and memory for history, that the random requests of clients fill.
 const LIMITS_QUOTA_BYTES: u64 = 12 << 10;
+const LIMITS_HISTORY_BYTES: u64 = 2 << 10;
 
 /// Runs a single member or a cluster, as `seed` selects.
 pub(crate) fn run(seed: u64, without: &[Fault], trace: Trace) -> Tally {
@@ -45,7 +46,7 @@ pub(crate) fn run(seed: u64, without: &[Fault], trace: Trace) -> Tally {
     run(plan, trace).1.tally
 }
 
-/// Runs a cluster whose writes pass admission, with the faults and the quota that `seed` selects.
+/// Runs a cluster whose writes pass admission, with the faults and limits that `seed` selects.
 ///
 /// # Panics
 /// If a promise is broken; the message names it.
@@ -63,8 +64,12 @@ pub fn limits(seed: u64, without: &[Fault], trace: Trace) -> ClusterStats {
     let mut plan = draw(seed);
     plan.has_limits = true;
     plan.without = without.to_vec();
-    if (seed / KINDS).is_multiple_of(2) {
+    let nth = seed / KINDS;
+    if nth.is_multiple_of(2) {
         plan.sizes.quota_bytes = Some(LIMITS_QUOTA_BYTES);
+    }
+    if !nth.is_multiple_of(3) {
+        plan.sizes.history_bytes = LIMITS_HISTORY_BYTES;
     }
     run(plan, trace).1
 }

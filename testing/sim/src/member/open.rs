@@ -147,11 +147,10 @@ impl SimMember {
         };
         let boot = opened.boot(settings);
         let local_member = Member::new(boot, sizes, schedule)?;
-        // The history is compacted only by requests of clients.
         let limits = StateLimits {
             quota_bytes: plan.quota_bytes,
             compacts_for_quota: plan.compacts_for_quota,
-            history_bytes: u64::MAX,
+            history_bytes: plan.history_bytes,
             compaction: AutoCompaction::Off,
         };
         let growth = plan.checkpoint_growth;
