@@ -5,8 +5,6 @@
 //!
 //! Source: docs/decisions/020-tenants.md.
 
-use crate::codec::row::ALARM;
-
 /// Ends every error about tenant data, or about a flag, header or certificate that selects a
 /// tenant. It says what the operator can do.
 pub const TENANTS_REMOVED: &str = "tenants have been removed. To keep their data, take a snapshot \
@@ -23,8 +21,8 @@ pub fn is_command(entry: &[u8]) -> bool {
 }
 
 /// Whether only a cluster that has had tenants writes this row: one of the kinds 14 to 16, or an
-/// alarm with the author 2.
+/// alarm (kind 6) with the author 2.
 #[inline]
 pub fn is_row(row: &[u8]) -> bool {
-    matches!(row, [14..=16, ..] | [ALARM, .., 2])
+    matches!(row, [14..=16, ..] | [6, .., 2])
 }
