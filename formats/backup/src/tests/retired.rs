@@ -9,8 +9,8 @@ use super::*;
 
 /// Frames of a full copy: a row of kind 14, one of kind 15, and a value with tag 4.
 const FRAMES: [&[u8]; 3] = [
-    b"\x02\x09\x0e\x01\0\0\0\0\0\0\0",
-    b"\x02\x09\x0f\x01\0\0\0\0\0\0\0",
+    b"\x02\x09\0\0\0\x0e\x01\0\0\0\0\0\0\0",
+    b"\x02\x09\0\0\0\x0f\x01\0\0\0\0\0\0\0",
     b"\x04\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\0\0\0\0\x01k\0",
 ];
 
