@@ -102,7 +102,7 @@ impl<H: Handler> Port<H> {
         loop {
             let connections = self.connections.clone();
             // Not on this thread, which also runs Raft: there may be a million connections.
-            let choosing = tokio::task::spawn_blocking(move || {
+            let choosing = crate::task::spawn_blocking(move || {
                 let all = connections.all();
                 let candidates: Vec<_> = all.iter().map(|open| Candidate::of(open)).collect();
                 let chosen = eviction::choose(&candidates, min_age, Instant::now());

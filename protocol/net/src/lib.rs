@@ -24,6 +24,7 @@ mod port;
 mod protocol;
 mod recent;
 mod redact;
+pub mod task;
 mod threads;
 pub mod timeouts;
 pub mod tls;

@@ -9,6 +9,7 @@
 
 use std::sync::Arc;
 
+use quorate_net::task::{AnyResult, BoxedWork, spawn_blocking};
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tokio::task::JoinSet;
 use tonic::Status;
@@ -71,6 +72,12 @@ impl Permit<'_> {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
+        let result = self.run_boxed(Box::new(|| Box::new(work()))).await?;
+        Ok(*result.downcast().expect("the work returns a `T`"))
+    }
+
+    /// Not generic, so that tokio's tasks are compiled only once.
+    async fn run_boxed(&self, work: BoxedWork) -> Result<AnyResult, Status> {
         // DECODER-2: the lock passes to the next waiter even if that is never polled. So a task waits
         // for it, which is aborted with this call.
         let running = self.running.clone();
@@ -78,7 +85,7 @@ impl Permit<'_> {
         task.spawn(async move {
             // The thread owns the guard, because it continues if the client disconnects.
             let guard = running.lock_owned().await;
-            let decoded = tokio::task::spawn_blocking(move || {
+            let decoded = spawn_blocking(move || {
                 let _guard = guard;
                 work()
             });

@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_metrics::Counter;
 use quorate_net::CONNECTION;
+use quorate_net::task::spawn_blocking;
 use sha2::{Digest, Sha256};
-use tokio::task::spawn_blocking;
 
 use super::queue::{Attempt, Fingerprint, Queue};
 

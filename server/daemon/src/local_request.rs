@@ -15,6 +15,7 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use quorate_net::task::spawn_blocking;
 use quorate_node::disk::{DirLock, FsDisk};
 
 /// `quorate rescue` and its relatives: see [`crate::rescue`].
@@ -124,7 +125,7 @@ impl LocalRequest {
             tokio::time::sleep(REQUEST_INTERVAL).await;
             // Not on this thread, which runs Raft: the disk may stall.
             let request = path.join(self.file);
-            let received = tokio::task::spawn_blocking(move || Received::read(&request));
+            let received = spawn_blocking(move || Received::read(&request));
             if let Ok(Ok(received)) = received.await {
                 return received;
             }
@@ -140,12 +141,11 @@ impl LocalRequest {
         work: impl Future<Output = String>,
     ) {
         let path = path.to_owned();
-        let taken = tokio::task::spawn_blocking(move || self.take(&path, &request)).await;
+        let taken = spawn_blocking(move || self.take(&path, &request)).await;
         let responded = match taken.map_err(io::Error::other).flatten() {
             Ok(mut result) => {
                 let text = work.await + "\n";
-                let written =
-                    tokio::task::spawn_blocking(move || result.write_all(text.as_bytes()));
+                let written = spawn_blocking(move || result.write_all(text.as_bytes()));
                 written.await.map_err(io::Error::other).flatten()
             }
             Err(error) => Err(error),

@@ -16,10 +16,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorate_net::task::spawn_blocking;
 use quorate_node::{Node, Unavailable};
 use quorate_store::auth::{Change, ROOT, Refusal as AuthRefusal};
 use quorate_store::{Auth, Operation, Refusal, Requester};
-use tokio::task::spawn_blocking;
 
 use crate::local_request::RESET_ROOT_PASSWORD;
 

@@ -71,7 +71,7 @@ impl Running {
         let (node, event_loop) = replayed.assemble(member, handshake, tls, audit_log)?;
         let (stop, stopping) = oneshot::channel();
         let driver = tokio::spawn(event_loop.run(driver, stopping));
-        tokio::spawn(node.activity().clone().record(node.closed()));
+        quorate_net::task::spawn(node.activity().clone().record(node.closed()));
         Ok(Self {
             backup: BackupThread::start(node.backups()),
             node,

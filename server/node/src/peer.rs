@@ -76,7 +76,7 @@ pub async fn accept(
     };
     let (upgraded, inbox) = (hyper::upgrade::on(&mut request), peers.base.inbox.clone());
     // The upgrade completes only after the response is sent, so it cannot be awaited here.
-    tokio::spawn(async move {
+    quorate_net::task::spawn(async move {
         if let Ok(upgraded) = upgraded.await {
             let connected = TokioIo::new(upgraded);
             inbox.peer_input(PeerInput::Accepted(connected, purpose, (&theirs).into()));

@@ -418,7 +418,7 @@ impl Proposer {
             }
         };
         // The event loop calls this, and would deadlock if it waited for its own proposal.
-        tokio::spawn(task);
+        quorate_net::task::spawn(task);
     }
 
     /// The likely reason why a request that was made at `began` timed out.

@@ -21,7 +21,7 @@ use std::marker::PhantomData;
 use std::task::Context;
 use std::{io, thread};
 
-use tokio::task::JoinHandle;
+use quorate_net::task::{self, BlockingTask};
 
 /// A field of this type keeps a value out of the closures that run under the `Member`'s lock: they
 /// must be `RefUnwindSafe`, which a trait object is not.
@@ -52,8 +52,8 @@ pub(crate) async fn unlocked<T>(work: impl FnOnce(&mut Unlocked) -> T) -> T {
 /// Runs `work` on a thread of the runtime that may block.
 pub(crate) fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce(&mut Unlocked) -> T + Send + 'static,
-) -> JoinHandle<T> {
-    tokio::task::spawn_blocking(|| work(&mut Unlocked(PhantomData)))
+) -> BlockingTask<T> {
+    task::spawn_blocking(|| work(&mut Unlocked(PhantomData)))
 }
 
 /// Runs `work` on a new thread.

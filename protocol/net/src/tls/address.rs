@@ -10,10 +10,12 @@ use std::time::Duration;
 
 use domain::resolv::StubResolver;
 use domain::resolv::lookup::lookup_addr;
-use tokio::task::{JoinSet, spawn_blocking};
+use futures_util::future::BoxFuture;
+use tokio::task::JoinSet;
 
 use super::certificate::Subjects;
 use crate::dns;
+use crate::task::spawn_blocking;
 
 const HOSTS: &str = "/etc/hosts";
 /// Timeout for a reverse DNS lookup.
@@ -94,12 +96,16 @@ fn hosts_of(file: &str, address: IpAddr) -> impl Iterator<Item = &str> {
 }
 
 /// The host names of an address in the DNS; none if the lookup fails.
-async fn host_names(resolver: StubResolver, address: IpAddr) -> Vec<String> {
-    let Ok(Ok(found)) = tokio::time::timeout(LOOKUP_TIMEOUT, lookup_addr(&resolver, address)).await
-    else {
-        return Vec::new();
-    };
-    found.iter().map(|name| name.to_string()).collect()
+///
+/// Boxed, so that other crates do not compile the resolver again.
+fn host_names(resolver: StubResolver, address: IpAddr) -> BoxFuture<'static, Vec<String>> {
+    Box::pin(async move {
+        let lookup = lookup_addr(&resolver, address);
+        let Ok(Ok(found)) = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await else {
+            return Vec::new();
+        };
+        found.iter().map(|name| name.to_string()).collect()
+    })
 }
 
 /// Whether a host is one of these names, ignoring case. As in etcd, a wildcard matches any number

@@ -12,6 +12,7 @@ use axum_core::response::IntoResponse;
 use http::header::CONTENT_TYPE;
 use http::{Response, StatusCode};
 use quorate_metrics::{Bounds, Text};
+use quorate_net::task::spawn_blocking;
 use quorate_stream::WatchLimits;
 
 use super::process;
@@ -32,7 +33,7 @@ pub(super) async fn respond(node: &Node) -> Response<Body> {
     node.inspector().measure_disk().await;
     let node = node.clone();
     // This lists the process's open files, which may take long.
-    let rendered = tokio::task::spawn_blocking(move || render(out, &node)).await;
+    let rendered = spawn_blocking(move || render(out, &node)).await;
     let Ok(text) = rendered else {
         return text_response(
             StatusCode::INTERNAL_SERVER_ERROR,

@@ -13,6 +13,7 @@ use http_body_util::{BodyExt as _, Limited};
 use quorate_member::join::{Application, ServerStatus};
 use quorate_net::body::PAUSE_TIMEOUT;
 use quorate_net::limits::Role;
+use quorate_net::task::spawn_blocking;
 use quorate_net::tls::{ClientCertificate, ProvedSecret};
 use quorate_net::{CallResponse, Handler, Parsed};
 use quorate_node::{Node, peer};
@@ -91,7 +92,7 @@ pub(super) async fn respond_to_rescue(
     let body = read(request).await;
     static UNPROVEN: Semaphore = Semaphore::const_new(MAX_UNPROVEN_REQUESTS);
     let permit = if is_trusted { None } else { Some(UNPROVEN.acquire().await) };
-    let response = tokio::task::spawn_blocking(move || {
+    let response = spawn_blocking(move || {
         // The work continues if the caller disconnects.
         let _permit = permit;
         survivor.respond(body, is_trusted)

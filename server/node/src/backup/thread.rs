@@ -75,7 +75,7 @@ impl BackupThread {
         Some(Self {
             backups: backups.clone(),
             ended,
-            stall_logger: tokio::spawn(log_stalls(backups.clone())).abort_handle(),
+            stall_logger: quorate_net::task::spawn(log_stalls(backups.clone())).abort_handle(),
         })
     }
 

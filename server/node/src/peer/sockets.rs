@@ -82,7 +82,7 @@ impl Sockets {
         // the kernel would reset the connection, and the peer might lose the frame.
         let _ = socket.orders.try_send(Order::Finish(frame));
         let task = socket.task;
-        tokio::spawn(async move {
+        quorate_net::task::spawn(async move {
             tokio::time::sleep(CONNECT_TIMEOUT).await;
             task.abort();
         });
