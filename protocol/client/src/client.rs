@@ -14,19 +14,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use quorate_net::tls::{CertificateFile, client_certificates};
 use quorate_proto::{Reason, Unary};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
-use tonic::{Request, Response, Status};
-use tonic_prost::ProstCodec;
+use tonic::{Response, Status};
 
 use crate::error::{Error, ErrorKind};
 use crate::links::{Link, Links, RETRY_PAUSE, deadline_after};
 use crate::login::Connection;
 use crate::settings::{Notice, Settings};
 use crate::transport::Transport;
+use crate::unary::{AnyResponse, UnaryCall};
 
 /// A client of a cluster, or of one of its members.
 ///
@@ -121,9 +120,19 @@ impl Client {
         is_repeatable: bool,
     ) -> Result<R::Response, Error> {
         self.check_length(&request)?;
+        let response = self.call_unary(UnaryCall::new(&request), is_repeatable).await?;
+        Ok(*response.downcast().expect("the call decodes the response type of its request"))
+    }
+
+    /// Not generic, and boxed, so that the retry loop and tonic's client are compiled only once.
+    fn call_unary(
+        &self,
+        call: UnaryCall,
+        is_repeatable: bool,
+    ) -> BoxFuture<'_, Result<AnyResponse, Error>> {
         let limit = self.settings().receive_limit();
-        let rpc = |connection| unary(connection, request.clone(), limit);
-        self.call(rpc, is_repeatable).await
+        let rpc = move |connection| call.clone().send(connection, limit);
+        Box::pin(self.call(rpc, is_repeatable))
     }
 
     /// Checks a request against [`Settings::max_request_bytes`].
@@ -228,17 +237,4 @@ impl fmt::Debug for Client {
             .field("endpoints", &self.settings().endpoints)
             .finish_non_exhaustive()
     }
-}
-
-/// Sends one request. `limit` is the maximum length of the response, in bytes.
-async fn unary<R: Unary>(
-    connection: Connection,
-    request: R,
-    limit: usize,
-) -> Result<Response<R::Response>, Status> {
-    let mut grpc = Grpc::new(connection).max_decoding_message_size(limit);
-    let ready = grpc.ready().await;
-    ready.map_err(|error| Status::unavailable(format!("the connection is not ready: {error}")))?;
-    let path = PathAndQuery::from_static(R::PATH);
-    grpc.unary(Request::new(request), path, ProstCodec::default()).await
 }

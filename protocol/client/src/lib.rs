@@ -116,6 +116,7 @@ mod login;
 mod session;
 mod settings;
 mod transport;
+mod unary;
 mod watcher;
 
 pub use builder::Builder;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream;
 use quorate_os::uptime;
 use quorate_proto::Reason;
@@ -45,7 +46,7 @@ pub(crate) struct Task(AbortHandle);
 
 impl Task {
     pub(crate) fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Self {
-        Self(tokio::spawn(work).abort_handle())
+        Self(quorate_net::task::spawn(work).abort_handle())
     }
 }
 
@@ -69,7 +70,12 @@ impl Client {
 
     /// Renews any lease once. A TTL of 0 in the response means that the lease does not exist.
     pub async fn keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
-        let rpc = |connection| async move {
+        self.keep_alive_boxed(id).await
+    }
+
+    /// Boxed, so that other crates do not compile tonic's client again.
+    fn keep_alive_boxed(&self, id: i64) -> BoxFuture<'_, Result<LeaseKeepAliveResponse, Error>> {
+        let rpc = move |connection| async move {
             let requests = stream::iter([LeaseKeepAliveRequest { id }]);
             let responses = LeaseClient::new(connection).lease_keep_alive(requests).await?;
             let response = responses.into_inner().message().await?;
@@ -77,7 +83,7 @@ impl Client {
                 response.ok_or_else(|| Status::unavailable("the server closed the stream"))?;
             Ok(tonic::Response::new(response))
         };
-        self.call(rpc, true).await
+        Box::pin(self.call(rpc, true))
     }
 }
 

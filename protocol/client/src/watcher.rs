@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use quorate_proto::Reason;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
@@ -92,6 +93,15 @@ impl Watcher {
     /// # Errors
     /// Errors that another member would return as well.
     pub async fn next(&mut self) -> Result<WatchResponse, Error> {
+        self.next_boxed().await
+    }
+
+    /// Boxed, so that other crates do not compile tonic's client again.
+    fn next_boxed(&mut self) -> BoxFuture<'_, Result<WatchResponse, Error>> {
+        Box::pin(self.receive())
+    }
+
+    async fn receive(&mut self) -> Result<WatchResponse, Error> {
         loop {
             let Some(stream) = &mut self.stream else {
                 self.open().await?;

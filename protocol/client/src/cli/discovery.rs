@@ -7,6 +7,7 @@ use domain::base::iana::Rtype;
 use domain::base::{Name, ParsedName};
 use domain::rdata::Srv;
 use domain::resolv::StubResolver;
+use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
 use crate::cli::failure::Failure;
@@ -41,12 +42,16 @@ pub(crate) async fn endpoints(
 }
 
 /// Returns the hosts and ports of an SRV record.
-async fn look_up(record: &str) -> io::Result<Vec<String>> {
-    let name: Name<Vec<u8>> = record.parse().map_err(io::Error::other)?;
-    let response = StubResolver::new().query((name, Rtype::SRV)).await?;
-    let records = response.answer().map_err(io::Error::other)?;
-    let records = records.limit_to::<Srv<ParsedName<_>>>().flatten();
-    let targets =
-        records.map(|record| format!("{}:{}", record.data().target(), record.data().port()));
-    Ok(targets.collect())
+///
+/// Boxed, so that other crates do not compile the resolver again.
+fn look_up(record: &str) -> BoxFuture<'_, io::Result<Vec<String>>> {
+    Box::pin(async move {
+        let name: Name<Vec<u8>> = record.parse().map_err(io::Error::other)?;
+        let response = StubResolver::new().query((name, Rtype::SRV)).await?;
+        let records = response.answer().map_err(io::Error::other)?;
+        let records = records.limit_to::<Srv<ParsedName<_>>>().flatten();
+        let targets =
+            records.map(|record| format!("{}:{}", record.data().target(), record.data().port()));
+        Ok(targets.collect())
+    })
 }
