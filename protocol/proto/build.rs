@@ -24,6 +24,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut config = Config::new();
     config.enable_type_names();
     tonic_prost_build::configure()
+        .build_server(false)
         .build_transport(false)
         .bytes(".")
         .compile_fds_with_config(files, config)?;

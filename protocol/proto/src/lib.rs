@@ -1,5 +1,4 @@
-//! etcd's v3 API and our own service: messages, service traits and clients, generated from
-//! `proto/*.proto`.
+//! etcd's v3 API and our own service: messages and clients, generated from `proto/*.proto`.
 //!
 //! Every `bytes` field is a [`bytes::Bytes`] that shares the receive buffer: copy it to keep it for
 //! long. With the feature `store`, [`convert`] maps messages to the types of `quorate-store`.

@@ -1,17 +1,24 @@
 //! Which requests are retried when a server fails once, and what concurrent requests share.
 
+use std::convert::Infallible;
+use std::future::ready;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
+use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
-use quorate_proto::etcdserverpb::kv_server::{Kv, KvServer};
 use quorate_proto::etcdserverpb::*;
 use tokio::net::TcpListener;
 use tokio::task::{AbortHandle, yield_now};
-use tonic::{Request, Response, Status, async_trait};
+use tonic::body::Body;
+use tonic::server::Grpc;
+use tonic::{Request, Response, Status};
+use tonic_prost::ProstCodec;
+use tower::service_fn;
 
 use super::*;
 use crate::lock::watch_key;
@@ -25,52 +32,29 @@ struct FailsOnce {
 }
 
 impl FailsOnce {
-    fn respond<T: Default>(&self) -> Result<Response<T>, Status> {
-        match self.requests.fetch_add(1, Ordering::Relaxed) {
-            0 => Err(self.with.clone()),
-            _ => Ok(Response::new(T::default())),
+    /// Serves the unary methods of the KV service.
+    async fn serve(self, request: hyper::Request<Incoming>) -> hyper::Response<Body> {
+        let is_txn = match request.uri().path() {
+            TxnRequest::PATH => true,
+            RangeRequest::PATH
+            | PutRequest::PATH
+            | DeleteRangeRequest::PATH
+            | CompactionRequest::PATH => false,
+            _ => return Status::unimplemented("").into_http(),
+        };
+        let method = service_fn(|_: Request<()>| ready(self.respond(is_txn)));
+        Grpc::new(ProstCodec::default()).unary(method, request).await
+    }
+
+    /// An empty `TxnResponse` is also the empty response of every other method.
+    fn respond(&self, is_txn: bool) -> Result<Response<TxnResponse>, Status> {
+        let earlier_requests = self.requests.fetch_add(1, Ordering::Relaxed);
+        if earlier_requests == 0 {
+            return Err(self.with.clone());
         }
-    }
-}
-
-#[async_trait]
-impl Kv for FailsOnce {
-    type RangeStreamStream = tokio_stream::Empty<Result<RangeStreamResponse, Status>>;
-
-    async fn range(&self, _: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
-        self.respond()
-    }
-
-    async fn put(&self, _: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        self.respond()
-    }
-
-    async fn delete_range(
-        &self,
-        _: Request<DeleteRangeRequest>,
-    ) -> Result<Response<DeleteRangeResponse>, Status> {
-        self.respond()
-    }
-
-    async fn txn(&self, _: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        let mut response = self.respond::<TxnResponse>()?;
         // The conditions hold only for the first request after the failure.
-        response.get_mut().succeeded = self.requests.load(Ordering::Relaxed) == 2;
-        Ok(response)
-    }
-
-    async fn compact(
-        &self,
-        _: Request<CompactionRequest>,
-    ) -> Result<Response<CompactionResponse>, Status> {
-        self.respond()
-    }
-
-    async fn range_stream(
-        &self,
-        _: Request<RangeRequest>,
-    ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        Err(Status::unimplemented("not here"))
+        let succeeded = is_txn && earlier_requests == 1;
+        Ok(Response::new(TxnResponse { succeeded, ..TxnResponse::default() }))
     }
 }
 
@@ -93,7 +77,9 @@ impl Server {
         let connections = server.connections.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let service = TowerToHyperService::new(KvServer::new(fails.clone()));
+                let fails = fails.clone();
+                let serve = move |request| fails.clone().serve(request).map(Ok::<_, Infallible>);
+                let service = TowerToHyperService::new(service_fn(serve));
                 let task = tokio::spawn(async move {
                     let builder = Builder::new(TokioExecutor::new()).http2_only();
                     builder.serve_connection(TokioIo::new(stream), service).await
