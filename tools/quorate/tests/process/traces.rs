@@ -66,8 +66,8 @@ fn text(text: &str) -> Value {
 impl Collector {
     fn start(port: &Port) -> Self {
         let (sender, received) = unbounded_channel();
-        let server = Server::builder().add_service(TraceServiceServer::new(Sink(sender)));
-        let serving = server.serve(SocketAddr::from(([127, 0, 0, 1], port.number)));
+        let address = SocketAddr::from(([127, 0, 0, 1], port.number));
+        let serving = Server::builder().serve(address, TraceServiceServer::new(Sink(sender)));
         let (stop, stopped) = oneshot::channel::<()>();
         // Dropping its runtime closes its connections.
         std::thread::spawn(move || {
