@@ -84,8 +84,10 @@ impl MemberDir {
         let disk = FsDisk::open(path).map_err(LogError::from)?;
         let lock = DirLock::take(&disk)?;
         // Before anything changes, and before a caller can decide to replace the files. Other
-        // errors are left to the replay, which knows how to recover from them.
-        if let Err(error @ LogError::Retired { .. }) = retired::check_directory(&disk) {
+        // errors are left to the replay, which knows how to recover from them. The check has a
+        // disk of its own, because a disk caches descriptors, and the files may be moved aside.
+        let checked = retired::check_directory(&FsDisk::open(path).map_err(LogError::from)?);
+        if let Err(error @ LogError::Retired { .. }) = checked {
             return Err(error.into());
         }
         // Only under the lock, because this moves and deletes files.
