@@ -27,13 +27,15 @@ const CHECKPOINT_INDEX: u64 = 1_000;
 fn directory(rows: &[&[u8]], commands: &[&'static [u8]], is_damaged: bool) -> MemoryDisk {
     let disk = MemoryDisk::default();
     let config = Config::fixed(1 << 14);
-    let directory = Identity::create(&disk, config, [1; 16], 1, 1).unwrap().directory;
-    let (mut journal, _) = Journal::open(disk.clone(), directory, config, None).unwrap();
-    let mut writer = begin_restored(&mut journal, ClusterTime(0)).unwrap();
+    let directory =
+        Identity::create(&disk, config, [1; 16], 1, 1).expect("a disk in memory works").directory;
+    let (mut journal, _) =
+        Journal::open(disk.clone(), directory, config, None).expect("a disk in memory works");
+    let mut writer = begin_restored(&mut journal, ClusterTime(0)).expect("a disk in memory works");
     let head = Head { revision: Revision::FIRST, compacted: -1, ..Head::default() };
-    head.rows(&mut |row| writer.row(row).unwrap());
-    rows.iter().for_each(|row| writer.row(row).unwrap());
-    writer.finish().unwrap();
+    head.rows(&mut |row| writer.row(row).expect("a disk in memory works"));
+    rows.iter().for_each(|row| writer.row(row).expect("a disk in memory works"));
+    writer.finish().expect("a disk in memory works");
 
     let tick = Proposal::new(RequestId::default(), UnixMs(0), &Operation::Tick).into_bytes();
     let commands = commands.iter().map(|command| (*command).into());
@@ -41,12 +43,15 @@ fn directory(rows: &[&[u8]], commands: &[&'static [u8]], is_damaged: bool) -> Me
     for (index, data) in (CHECKPOINT_INDEX + 1..).zip([tick].into_iter().chain(commands)) {
         let entry = Entry { index, term: 2, kind: EntryKind::Normal, data };
         let hard = HardState { term: 2, vote: 1, commit: CHECKPOINT_INDEX };
-        journal.append(Some(hard), &[entry], CHECKPOINT_INDEX, &mut locations).unwrap();
-        journal.sync().unwrap();
+        journal
+            .append(Some(hard), &[entry], CHECKPOINT_INDEX, &mut locations)
+            .expect("a disk in memory works");
+        journal.sync().expect("a disk in memory works");
     }
     if is_damaged {
         let (_, tick_at) = locations[0];
-        disk.write_at(&segment_name(tick_at.segment), tick_at.offset.into(), &[0xff]).unwrap();
+        disk.write_at(&segment_name(tick_at.segment), tick_at.offset.into(), &[0xff])
+            .expect("a disk in memory works");
     }
     disk
 }

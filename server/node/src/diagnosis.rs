@@ -34,7 +34,7 @@ pub fn quorum_advice(members: &[Member]) -> Option<&'static str> {
         return Some(ALIVE);
     }
     // A new member has not received its first state yet.
-    if voters().next().is_none() {
+    if voters().count() == 0 {
         return None;
     }
     if responding().count() <= half {

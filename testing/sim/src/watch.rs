@@ -34,7 +34,7 @@ use tree::TreeClient;
 /// If a promise is broken; the message names it.
 pub fn watch_streams(seed: u64, trace: Trace) -> WatchStats {
     let mut rng = Rng::new(seed);
-    let plan = WatchPlan::draw(seed, &mut rng);
+    let plan = WatchPlan::draw(&mut rng);
     let mut world =
         World { state: State::new(plan, rng, trace), keys: Vec::new(), trees: Vec::new() };
     let batch = source::first_batch(&mut world.state);

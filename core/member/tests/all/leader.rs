@@ -128,7 +128,7 @@ fn a_candidate_that_has_applied_its_own_removal_does_not_lead() {
         for from in [2, 3] {
             step(&mut consensus, now, response_in_term(3, from, VOTE_RESPONSE, 0));
         }
-        assert_eq!(consensus.leads(), !is_removed);
+        assert_eq!(consensus.status().leader == Some(1), !is_removed);
     }
 }
 

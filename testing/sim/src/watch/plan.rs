@@ -23,7 +23,7 @@ pub(super) struct WatchPlan {
 }
 
 impl WatchPlan {
-    pub(super) fn draw(seed: u64, rng: &mut Rng) -> Self {
+    pub(super) fn draw(rng: &mut Rng) -> Self {
         let (is_mirror, has_bursts) = (rng.one_in(5), rng.one_in(24));
         Self {
             steps: if has_bursts { 300 } else { 300 + rng.below(900) },
