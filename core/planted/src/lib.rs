@@ -15,7 +15,7 @@ macro_rules! planted {
     };
 }
 
-/// Like `assert!`, but only in the tests and the simulator.
+/// Like `assert!`, but only in debug builds and the simulator.
 ///
 /// It is for costly checks, and for those in apply and replay: there, a wrong assertion would stop
 /// every member at the same entry. `debug_assert!` would not do, because the simulator's crates are

@@ -263,9 +263,9 @@ impl Outcome {
                 format!("FAIL: Throughput too low: {writes} writes/s")
             },
             if slowest <= MAX_LATENCY_S {
-                format!("PASS: Slowest request elapsed {slowest:.6}s")
+                format!("PASS: Slowest request took {slowest:.6}s")
             } else {
-                format!("Slowest request elapsed too long: {slowest:.6}s")
+                format!("Slowest request took too long: {slowest:.6}s")
             },
             if stddev <= MAX_STDDEV_S {
                 format!("PASS: Stddev is {stddev:.6}s")
