@@ -54,8 +54,6 @@ struct OpenFile {
     file: Arc<File>,
     /// It has unsynced writes. Closing it now could hide a write error.
     is_dirty: bool,
-    /// Its length, if all of it is known to be a hole; otherwise 0.
-    hole_bytes: u64,
 }
 
 impl FsDisk {
@@ -167,10 +165,7 @@ impl FsDisk {
         };
         match usage {
             Use::Reading => {}
-            Use::Writing => {
-                open.is_dirty = true;
-                open.hole_bytes = 0;
-            }
+            Use::Writing => open.is_dirty = true,
             Use::Syncing => open.is_dirty = false,
         }
         // The caller does its I/O on this clone, so a slow sync does not hold the list's lock.
@@ -189,7 +184,7 @@ enum Use {
 
 impl OpenFile {
     fn new(name: &str, file: File) -> Self {
-        Self { name: name.to_owned(), file: Arc::new(file), is_dirty: false, hole_bytes: 0 }
+        Self { name: name.to_owned(), file: Arc::new(file), is_dirty: false }
     }
 }
 
@@ -490,6 +485,22 @@ mod tests {
         disk.allocate("a", 4).unwrap();
         disk.write_at("a", 0, &[0]).unwrap();
         assert_eq!(quorate_log::read_file(&disk, "a").unwrap(), b"\0y\0\0");
+    }
+
+    /// A process that is killed while it prepares a segment leaves such a file.
+    #[test]
+    fn zeros_take_no_space_in_a_file_of_an_earlier_process_while_syncs_are_skipped() {
+        const BYTES: usize = 4 << 20;
+        let parent = tempfile::tempdir().unwrap();
+        let path = parent.path().join("1.spare");
+        File::create(&path).unwrap().set_len(BYTES as u64).unwrap();
+        let disk = FsDisk::open(parent.path()).unwrap();
+        disk.skip_syncs().unwrap();
+        disk.write_at("1.spare", 0, &vec![0; BYTES]).unwrap();
+        assert_eq!(path.metadata().unwrap().blocks(), 0);
+
+        disk.write_at("1.spare", BYTES as u64, &[0]).unwrap();
+        assert_eq!(disk.len("1.spare").unwrap(), BYTES as u64 + 1);
     }
 
     #[test]

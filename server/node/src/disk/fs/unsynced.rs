@@ -3,11 +3,13 @@
 //! NOFSYNC-2: the marker exists from before the first skipped sync until all files are synced. So a
 //!     later process knows that it must sync them.
 
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::sync::atomic::Ordering::SeqCst;
 
 use quorate_log::{Disk as _, DiskError, DiskErrorKind, file_exists};
-use rustix::fs::{AtFlags, FileType, OFlags, statat, unlinkat};
+use rustix::fs::{AtFlags, FileType, OFlags, SeekFrom, seek, statat, unlinkat};
+use rustix::io::Errno;
 
 use super::{FsDisk, Use, refused, take};
 
@@ -82,28 +84,32 @@ impl FsDisk {
     pub(super) fn extend(&self, name: &str, bytes: u64) -> io::Result<()> {
         let file = self.file(name, Use::Writing)?;
         // With this lock, no hole appears after `resume_syncs`.
-        let mut files = self.files();
+        let files = self.files();
         if !self.skips_syncs() {
             drop(files);
             return quorate_os::allocate(&file, bytes);
         }
-        let old_bytes = file.metadata()?.len();
-        file.set_len(bytes.max(old_bytes))?;
-        if old_bytes == 0
-            && let Some(open) = files.iter_mut().find(|open| open.name == name)
-        {
-            open.hole_bytes = bytes;
-        }
-        Ok(())
+        file.set_len(bytes.max(file.metadata()?.len()))
     }
 
     /// Whether this write would only replace a part of a hole by zeros.
     pub(super) fn is_redundant(&self, name: &str, offset: u64, bytes: &[u8]) -> bool {
         static ZEROS: [u8; 4096] = [0; 4096];
+        if !self.skips_syncs() || !bytes.chunks(ZEROS.len()).all(|chunk| ZEROS.starts_with(chunk)) {
+            return false;
+        }
         let end = offset + bytes.len() as u64;
-        self.skips_syncs()
-            && (self.files().iter()).any(|open| open.name == name && end <= open.hole_bytes)
-            && (bytes.chunks(ZEROS.len())).all(|chunk| ZEROS.starts_with(chunk))
+        let hole_end = self.file(name, Use::Reading).and_then(|file| end_of_hole(&file, offset));
+        hole_end.is_ok_and(|hole_end| end <= hole_end)
+    }
+}
+
+/// The offset of the first data at or after `offset`, or the file's length if there is none.
+fn end_of_hole(file: &File, offset: u64) -> io::Result<u64> {
+    // This moves the descriptor's position, which no read or write of ours uses.
+    match seek(file, SeekFrom::Data(offset)) {
+        Err(Errno::NXIO) => Ok(file.metadata()?.len()),
+        other => Ok(other?),
     }
 }
 
