@@ -18,8 +18,8 @@ macro_rules! planted {
 /// Like `assert!`, but only in debug builds and the simulator.
 ///
 /// It is for costly checks, and for those in apply and replay: there, a wrong assertion would stop
-/// every member at the same entry. `debug_assert!` would not do, because the simulator's crates are
-/// built without it. The check is off while a bug is planted, so that it cannot hide a gap in the
+/// every member at the same entry. `debug_assert!` would not do, because our debug builds turn it
+/// off (Cargo.toml). The check is off while a bug is planted, so that it cannot hide a gap in the
 /// simulator's own checks.
 #[macro_export]
 macro_rules! test_assert {

@@ -4,6 +4,7 @@
 //!     This holds across compactions, and across the stores of a backup, whose histories overlap.
 
 use bytes::Bytes;
+use quorate_planted::test_assert;
 use quorate_proto::inspect::{Gap, Version};
 use quorate_store::{Key, KeyKind, Position, Revision, UnixMs, ValueError};
 
@@ -116,7 +117,7 @@ impl Scan {
                 changes.push((change, before.is_some()));
             }
         }
-        debug_assert_eq!(versions.len(), 2 * changes.len(), "each write has a before and an after");
+        test_assert!(versions.len() == 2 * changes.len(), "each write has a before and an after");
         let mut values = source.read_all(&versions)?.into_iter();
         batch.writes.extend(changes.into_iter().map(|(change, existed)| Write {
             key: change.key.clone(),

@@ -10,6 +10,8 @@ mod huffman;
 
 use std::collections::VecDeque;
 
+use quorate_planted::test_assert;
+
 use crate::headers::{FIELD_BYTES, Fields};
 
 /// Maximum size of the client's table: the default of HTTP/2.
@@ -144,7 +146,7 @@ impl Decoder {
                 .push_front(Entry { name_len: name.len(), text: [name, value].concat().into() });
             self.bytes += len;
         }
-        debug_assert!(self.bytes <= TABLE_BYTES, "HPACK-2: the table is bounded");
+        test_assert!(self.bytes <= TABLE_BYTES, "HPACK-2: the table is bounded");
         self.changes += 1;
     }
 

@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use std::{io, mem, thread};
 
+use quorate_planted::test_assert;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -124,7 +125,7 @@ impl Resolver {
                 return Err(io::Error::other("too many DNS lookups are in flight"));
             }
         }
-        debug_assert!(
+        test_assert!(
             names.len() < MAX_NAMES || names.contains_key(host),
             "DNS-1: the number of names is bounded"
         );

@@ -27,6 +27,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_planted::test_assert;
+
 use crate::open::{BASE_BYTES, OpenConnection};
 
 /// Number of the newest connections that are never closed; at most half of all.
@@ -106,7 +108,7 @@ pub(crate) fn choose(connections: &[Candidate], min_age: Duration, now: Instant)
     chosen.truncate(connections.len().div_ceil(CLOSED_ONE_IN));
     // Filter by age last, so that a flood of new connections cannot push out established ones.
     chosen.retain(|index| now.duration_since(connections[*index].accepted) >= min_age);
-    debug_assert!(
+    test_assert!(
         chosen.iter().all(|index| *index < unprotected),
         "EVICTION-1: the newest connections stay open"
     );
@@ -186,7 +188,7 @@ pub(crate) fn choose_for_memory(
         freed_bytes += connections[index].bytes;
         is_needed
     });
-    debug_assert!(
+    test_assert!(
         is_significant || chosen.iter().all(|index| connections[*index].bytes >= LARGE_BYTES),
         "EVICTION-4: small connections stay open while connections hold little memory"
     );

@@ -16,6 +16,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use quorate_planted::test_assert;
 use tokio::io::AsyncWrite;
 
 const MAX_BYTES: usize = 128 << 10;
@@ -217,7 +218,7 @@ impl<W: AsyncWrite + Unpin> OutputState<W> {
             self.buffer.reserve(len);
         }
         slices.iter().for_each(|slice| self.buffer.extend_from_slice(slice));
-        debug_assert!(self.buffer.len() < MAX_BYTES + len, "PACING-1: the buffer is bounded");
+        test_assert!(self.buffer.len() < MAX_BYTES + len, "PACING-1: the buffer is bounded");
         Poll::Ready(Ok(len))
     }
 

@@ -8,6 +8,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_metrics::Counter;
+use quorate_planted::test_assert;
 
 use super::line::Line;
 
@@ -51,7 +52,7 @@ struct Batch {
 impl Queue {
     /// Adds a line, or counts it as lost. Never waits for the file (AUDITLOG-2).
     pub(super) fn push(&self, line: &[u8]) {
-        debug_assert!(line.ends_with(b"\n"), "AUDITLOG-4: the line is incomplete");
+        test_assert!(line.ends_with(b"\n"), "AUDITLOG-4: the line is incomplete");
         let mut waiting = self.waiting();
         let Waiting { batch, is_closed } = &mut *waiting;
         // After the first dropped line, shorter ones are dropped too, so that there is one gap.

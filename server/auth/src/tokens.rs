@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use quorate_planted::test_assert;
 use quorate_store::auth::Login;
 
 /// Maximum number of tokens.
@@ -58,7 +59,7 @@ impl SimpleTokens {
         }
         let token = Token { user: login.user.clone(), revision: login.revision, used: now };
         known.tokens.insert(login.token.clone(), token);
-        debug_assert!(known.tokens.len() <= MAX_TOKENS, "eviction makes room for the new token");
+        test_assert!(known.tokens.len() <= MAX_TOKENS, "eviction makes room for the new token");
     }
 
     /// The user of a token, and the auth revision of the login. Restarts the token's TTL.

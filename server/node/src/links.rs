@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
+use quorate_planted::test_assert;
 use quorate_store::codec::Write as _;
 use tokio::sync::Notify;
 
@@ -196,7 +197,7 @@ impl Outbox {
             parts.iter().for_each(|part| out.extend_from_slice(part));
             taken += 1;
         }
-        debug_assert!(!queue.frames.is_empty() || queue.bytes == 0, "only queued frames count");
+        test_assert!(!queue.frames.is_empty() || queue.bytes == 0, "only queued frames count");
         Ok(taken)
     }
 }

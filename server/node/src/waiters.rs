@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use quorate_planted::test_assert;
 use quorate_store::Outcome;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
@@ -116,8 +117,8 @@ impl Waiters {
             responder.send(result);
         }
         self.forget_completed();
-        debug_assert_eq!(self.slots.is_empty(), self.open == 0, "the first slot is open");
-        debug_assert!(self.open > 0 || self.bytes == 0, "only open proposals count as bytes");
+        test_assert!(self.slots.is_empty() == (self.open == 0), "the first slot is open");
+        test_assert!(self.open > 0 || self.bytes == 0, "only open proposals count as bytes");
     }
 
     /// Whether a proposal is unanswered, and its client still waits.

@@ -2,6 +2,8 @@
 
 use std::io::{self, Write};
 
+use quorate_planted::test_assert;
+
 use super::layout::{FIRST_PAGES, Layout, PageLayout, Tree};
 use super::page::{
     BRANCH, BUCKET_BYTES, ELEMENT_BYTES, FREE_LIST, HEADER_BYTES, Header, IS_BUCKET, LEAF, META,
@@ -38,7 +40,7 @@ impl<'a, W: Write> Writer<'a, W> {
             pages.single(META, &meta.encode())?;
         }
         pages.single(FREE_LIST, &[])?;
-        debug_assert_eq!(pages.next, FIRST_PAGES);
+        test_assert!(pages.next == FIRST_PAGES);
         Ok(Self { layout, pages })
     }
 

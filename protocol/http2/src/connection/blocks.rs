@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use quorate_planted::test_assert;
+
 use super::{
     Connection, Event, Fault, LONG_PADDING, Stage, Taken, check_dependency, limit_exceeded,
     protocol,
@@ -139,7 +141,7 @@ impl Connection {
 
     /// Opens a stream for a new request; `None` if the request is malformed.
     fn open<'a>(&mut self, id: u32, ended: bool, request: Option<Arc<Request>>) -> Taken<'a> {
-        debug_assert!(!self.streams.contains_key(&id), "a stream id is used only once");
+        test_assert!(!self.streams.contains_key(&id), "a stream id is used only once");
         let missing = request.as_ref().and_then(|request| request.content_length());
         let refusal =
             if self.stage == Stage::Stopped || self.streams.len() >= self.limits.streams as usize {

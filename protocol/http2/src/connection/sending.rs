@@ -9,6 +9,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use quorate_planted::test_assert;
 
 use crate::frame::{self, MAX_31_BITS, MAX_PAYLOAD, Reason};
 use crate::output::Output;
@@ -225,7 +226,7 @@ impl Connection {
             sending.output.add(data);
             stream.sendable -= len as i64;
             sending.window -= len as i64;
-            debug_assert!(
+            test_assert!(
                 stream.sendable >= 0 && sending.window >= 0,
                 "SENDING-1: data stays within the windows"
             );

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use quorate_planted::test_assert;
+
 /// A queue in which the owners of the items take turns.
 #[derive(Debug)]
 pub(super) struct FairQueue<K, T> {
@@ -35,7 +37,7 @@ impl<K: Copy + Ord, T> FairQueue<K, T> {
             self.owners.push_back(owner);
         }
         items.push_back(item);
-        debug_assert_eq!(self.owners.len(), self.items.len(), "each owner has exactly one turn");
+        test_assert!(self.owners.len() == self.items.len(), "each owner has exactly one turn");
     }
 
     /// Takes the first item of the owner that has waited longest.

@@ -13,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::stream;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
+use quorate_planted::test_assert;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_store::ReadError;
 use tonic::{Code, Status};
@@ -121,7 +122,7 @@ impl Listing {
             self.frame.put_tail(&mut piece);
         }
         self.unwritten -= piece.len();
-        debug_assert!(
+        test_assert!(
             !self.pages.is_done() || self.unwritten == 0,
             "LISTING-2: the message is shorter than its announced length"
         );

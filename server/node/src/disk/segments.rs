@@ -30,6 +30,7 @@ use std::time::Instant;
 
 use memmap2::{Advice, MmapOptions, MmapRaw};
 use quorate_log::{Disk, DiskError, segment_name, segment_number};
+use quorate_planted::test_assert;
 use quorate_store::{BytesError, CorruptValue, ValueAt};
 use rustix::fs::OFlags;
 
@@ -234,7 +235,7 @@ impl Segments {
             Ok(at) => table.mappings[at] = mapping,
             Err(at) => table.mappings.insert(at, mapping),
         }
-        debug_assert!(
+        test_assert!(
             table.mappings.is_sorted_by(|a, b| a.number < b.number),
             "SEGMENTS-1: `find` needs one mapping for each segment, in order"
         );

@@ -6,6 +6,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 
 use quorate_net::turns::long_read_turn;
+use quorate_planted::test_assert;
 use quorate_store::{ReadError, Refusal, Revision, Store, Values};
 
 use super::access::Reader;
@@ -34,7 +35,7 @@ impl Reader {
 
     /// Pins a revision from within a read, which has found it to be readable in the store.
     pub fn pin_in(self: &Arc<Self>, store: &Store, revision: Revision) -> Pinned {
-        debug_assert!(revision >= store.oldest_unpurged(), "PINNED-1: the revision is purged");
+        test_assert!(revision >= store.oldest_unpurged(), "PINNED-1: the revision is purged");
         self.base.state.long_reads.begin(revision);
         Pinned { reader: self.clone(), revision, state: self.base.state.state_number() }
     }
