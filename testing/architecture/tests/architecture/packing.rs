@@ -8,10 +8,11 @@ use regex::Regex;
 use crate::size::product_code;
 
 /// Each pattern, and what to write instead.
-const PATTERNS: [(&str, &str); 3] = [
+const PATTERNS: [(&str, &str); 4] = [
     (r"\blet \([^=;]*\) =\s+\([^;]*,[^;]*\);", "write one `let` for each value"),
     (r"[(,]\s*\((?:mut )?\w+, [\w, ]+\): [&(A-Z]", "pass two parameters, or a named type"),
     (r"\.(?:filter|take_if)\(\|_\|", "write an `if`"),
+    (r"\bdebug_assert\w*!", "write `test_assert!`: our builds turn `debug_assert!` off"),
 ];
 
 /// Returns the packed code below the `src` directory of a crate.
@@ -62,6 +63,7 @@ mod tests {
             "let (file, known) =\n    (file.into(), VERSION);",
             "fn step(&mut self, (state, store): (&State, &Store)) {}",
             "lease.filter(|_| is_leader)",
+            "debug_assert_eq!(left, right);",
             "if is_stale && !planted!(Bug) {",
             "if planted!(Bug) || is_stale {",
         ] {
