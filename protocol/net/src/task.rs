@@ -6,15 +6,17 @@
 use std::any::Any;
 use std::marker::PhantomData;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
-use tokio::task::{JoinError, JoinHandle};
+use tokio::sync::Mutex;
+use tokio::task::{JoinError, JoinHandle, JoinSet};
 
 /// A closure without its type.
-pub type BoxedWork = Box<dyn FnOnce() -> AnyResult + Send>;
+type BoxedWork = Box<dyn FnOnce() -> AnyResult + Send>;
 /// The result of [`BoxedWork`].
-pub type AnyResult = Box<dyn Any + Send>;
+type AnyResult = Box<dyn Any + Send>;
 
 /// Like [`tokio::spawn`].
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
@@ -37,6 +39,40 @@ fn spawn_blocking_boxed(work: BoxedWork) -> JoinHandle<AnyResult> {
     tokio::task::spawn_blocking(work)
 }
 
+/// Runs `work` on a blocking thread that holds `lock`. Dropping the future cancels the work only
+/// while it waits for the lock. A future that is no longer polled delays no other user of the lock.
+///
+/// # Errors
+/// If the work panics, or the runtime shuts down.
+pub async fn run_blocking_with_lock<T: Send + 'static>(
+    lock: Arc<Mutex<()>>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
+    let mut task = spawn_with_lock(lock, Box::new(|| Box::new(work())));
+    let result = task.join_next().await.expect("the set has one task");
+    result.flatten().map(downcast)
+}
+
+/// Returns a set, because dropping it aborts the task.
+fn spawn_with_lock(lock: Arc<Mutex<()>>, work: BoxedWork) -> JoinSet<Result<AnyResult, JoinError>> {
+    // The lock passes to the next waiter even if that is never polled, so a task waits for it.
+    let mut task = JoinSet::new();
+    task.spawn(async move {
+        let guard = lock.lock_owned().await;
+        let thread = tokio::task::spawn_blocking(move || {
+            // The thread owns the guard, because it continues if the task is aborted.
+            let _guard = guard;
+            work()
+        });
+        thread.await
+    });
+    task
+}
+
+fn downcast<T: 'static>(result: AnyResult) -> T {
+    *result.downcast().expect("the work returns a `T`")
+}
+
 /// The result of [`spawn_blocking`]. Dropping it does not cancel the work.
 pub struct BlockingTask<T> {
     handle: JoinHandle<AnyResult>,
@@ -48,6 +84,6 @@ impl<T: 'static> Future for BlockingTask<T> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let result = Pin::new(&mut self.handle).poll(context);
-        result.map_ok(|result| *result.downcast().expect("the work returns a `T`"))
+        result.map_ok(downcast)
     }
 }

@@ -9,9 +9,8 @@
 
 use std::sync::Arc;
 
-use quorate_net::task::{AnyResult, BoxedWork, spawn_blocking};
+use quorate_net::task::run_blocking_with_lock;
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
-use tokio::task::JoinSet;
 use tonic::Status;
 
 /// Maximum number of calls that run or wait.
@@ -72,26 +71,8 @@ impl Permit<'_> {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        let result = self.run_boxed(Box::new(|| Box::new(work()))).await?;
-        Ok(*result.downcast().expect("the work returns a `T`"))
-    }
-
-    /// Not generic, so that tokio's tasks are compiled only once.
-    async fn run_boxed(&self, work: BoxedWork) -> Result<AnyResult, Status> {
-        // DECODER-2: the lock passes to the next waiter even if that is never polled. So a task
-        // waits for it, which is aborted with this call.
-        let running = self.running.clone();
-        let mut task = JoinSet::new();
-        task.spawn(async move {
-            // The thread owns the guard, because it continues if the client disconnects.
-            let guard = running.lock_owned().await;
-            let decoded = spawn_blocking(move || {
-                let _guard = guard;
-                work()
-            });
-            decoded.await
-        });
-        let decoded = task.join_next().await.expect("it was spawned").flatten();
+        // One call runs at a time (DECODER-1), and one that is not polled blocks none (DECODER-2).
+        let decoded = run_blocking_with_lock(self.running.clone(), work).await;
         decoded.map_err(|error| Status::internal(format!("decoding failed: {error}")))
     }
 }
