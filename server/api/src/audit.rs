@@ -144,6 +144,7 @@ impl AuditEntry {
     }
 
     fn log(&mut self, outcome: Outcome<'_>) {
+        assert!(!self.is_finished, "AUDIT-1: an event has one line");
         self.is_finished = true;
         // This comes before the rate limit, which applies only to the server's log.
         self.add_to_audit_log(outcome);
@@ -247,20 +248,24 @@ fn limiter() -> MutexGuard<'static, Limiter> {
 
 /// Formats the first `max_bytes` of a text, and marks a cut. Formatting stops there.
 fn excerpt(text: fmt::Arguments<'_>, max_bytes: usize) -> String {
-    struct Bounded(String, usize);
+    struct Bounded {
+        text: String,
+        max_bytes: usize,
+    }
     impl fmt::Write for Bounded {
         fn write_str(&mut self, part: &str) -> fmt::Result {
-            let end = part.floor_char_boundary(self.1 - self.0.len());
-            self.0 += &part[..end];
+            let end = part.floor_char_boundary(self.max_bytes - self.text.len());
+            self.text += &part[..end];
             // The error aborts formatting, so a huge key is never formatted in full.
-            (end == part.len()).then_some(()).ok_or(fmt::Error)
+            if end == part.len() { Ok(()) } else { Err(fmt::Error) }
         }
     }
-    let mut bounded = Bounded(String::new(), max_bytes);
+    let mut bounded = Bounded { text: String::new(), max_bytes };
     if bounded.write_fmt(text).is_err() {
-        bounded.0 += "...";
+        bounded.text += "...";
     }
-    bounded.0
+    assert!(bounded.text.len() <= max_bytes + "...".len(), "AUDIT-1: the field is too long");
+    bounded.text
 }
 
 #[cfg(test)]

@@ -50,8 +50,9 @@ use requests::Requests;
 #[cfg(fuzzing)]
 use scan::{Next, Reader};
 
-/// Limits of a range response that is converted at once, in keys and bytes. That takes about 1 ms.
-const MAX_UNSPLIT_RANGE: (usize, usize) = (512, 128 << 10);
+/// Limits of a range response that is converted at once. That takes about 1 ms.
+const MAX_UNSPLIT_KEYS: usize = 512;
+const MAX_UNSPLIT_BYTES: usize = 128 << 10;
 const METADATA: &str = "grpc-metadata-";
 
 /// The method at a path, and the descriptors of its messages.
@@ -127,7 +128,7 @@ pub(crate) struct Gateway {
 impl Gateway {
     /// Serves the methods of `api` that have a path.
     pub(crate) fn new(api: Api) -> Self {
-        let api = api.with_unsplit_range_limits(MAX_UNSPLIT_RANGE.0, MAX_UNSPLIT_RANGE.1);
+        let api = api.with_unsplit_range_limits(MAX_UNSPLIT_KEYS, MAX_UNSPLIT_BYTES);
         Self { api }
     }
 
@@ -219,8 +220,8 @@ impl Call<'_> {
             Some(Ok(_)) | None => (StatusCode::OK, None),
         };
         let replies = stream::iter(first).chain(replies);
-        let of = self.route.output.clone();
-        let lines = replies.map(move |reply| Ok::<_, Infallible>(line(&of, reply)));
+        let output = self.route.output.clone();
+        let lines = replies.map(move |reply| Ok::<_, Infallible>(line(&output, reply)));
         let response = json_only(status, Body::from_stream(lines));
         Ok(with_reason(response, reason))
     }
@@ -280,22 +281,24 @@ fn deadline(headers: &HeaderMap) -> Result<Option<Instant>, Status> {
         return Ok(None);
     };
     let text = String::from_utf8_lossy(value.as_bytes());
-    let timeout = text.char_indices().last().and_then(|(at, unit)| {
-        let number: u64 = text[..at].parse().ok()?;
-        Some(match unit {
-            'H' => Duration::from_secs(number.checked_mul(3_600)?),
-            'M' => Duration::from_secs(number.checked_mul(60)?),
-            'S' => Duration::from_secs(number),
-            'm' => Duration::from_millis(number),
-            'u' => Duration::from_micros(number),
-            'n' => Duration::from_nanos(number),
-            _ => return None,
-        })
-    });
-    match timeout {
-        // A timeout beyond the range of the clock counts as none.
-        Some(timeout) => Ok(Instant::now().checked_add(timeout)),
-        None => Err(Status::invalid_argument(format!("invalid grpc-timeout: {text}"))),
+    let Some(timeout) = parse_timeout(&text) else {
+        return Err(Status::invalid_argument(format!("invalid grpc-timeout: {text}")));
+    };
+    // A timeout beyond the range of the clock counts as none.
+    Ok(Instant::now().checked_add(timeout))
+}
+
+fn parse_timeout(text: &str) -> Option<Duration> {
+    let (unit_start, unit) = text.char_indices().last()?;
+    let number: u64 = text[..unit_start].parse().ok()?;
+    match unit {
+        'H' => number.checked_mul(3_600).map(Duration::from_secs),
+        'M' => number.checked_mul(60).map(Duration::from_secs),
+        'S' => Some(Duration::from_secs(number)),
+        'm' => Some(Duration::from_millis(number)),
+        'u' => Some(Duration::from_micros(number)),
+        'n' => Some(Duration::from_nanos(number)),
+        _ => None,
     }
 }
 

@@ -69,7 +69,8 @@ static DESCRIPTOR_POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
 /// Returns the descriptor of a method, which has those of its request and response.
 pub(crate) fn descriptor(method: Method) -> MethodDescriptor {
     let service = DESCRIPTOR_POOL.get_service_by_name(method.service());
-    let found = service.and_then(|all| all.methods().find(|one| one.name() == method.name()));
+    let service = service.expect("the services are generated from these descriptors");
+    let found = service.methods().find(|candidate| candidate.name() == method.name());
     found.expect("the methods are generated from these descriptors")
 }
 
@@ -82,8 +83,8 @@ pub type InspectHandler = for<'a> fn(
     Bytes,
 ) -> BoxFuture<'a, Result<Bytes, Status>>;
 
-/// Admits the v3 calls to a member, and routes each to its handler. Has the handlers of keys,
-/// watches and leases, and what those of the other services share.
+/// Admits the v3 calls to a member, and routes each to its handler. Implements the KV, Watch and
+/// Lease services, and the helpers that the other services share.
 #[derive(Clone)]
 pub struct Api {
     /// The member.
@@ -131,8 +132,8 @@ impl Api {
     }
 
     /// See [`quorate_node::Reader::view`].
-    pub async fn view<T>(&self, look: impl FnOnce(&Store) -> T) -> T {
-        self.node.reader().view(look).await
+    pub async fn view<T>(&self, read: impl FnOnce(&Store) -> T) -> T {
+        self.node.reader().view(read).await
     }
 
     /// Waits until this member has applied every write acknowledged by any member before this call.
@@ -141,10 +142,10 @@ impl Api {
         caught_up.map_err(status::unavailable)
     }
 
-    /// Waits for the error that ends a stream from the server side: the member stops, or the
-    /// stream needs a leader and there has been none for a while, or it needs changes and this
-    /// member is stalled.
-    fn over(
+    /// Waits for the error with which the server ends a stream. That happens if the member stops,
+    /// if the stream needs a leader and there has been none for a while, or if the stream needs
+    /// applied entries and this member is stalled.
+    fn interrupt(
         &self,
         needs_leader: bool,
         needs_apply: bool,

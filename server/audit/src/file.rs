@@ -49,9 +49,10 @@ impl RotatedFile {
         let fitting = match complete_bytes(&rest[..room.min(rest.len())]) {
             0 if size > 0 => return self.rotate(),
             // The line is longer than a whole file.
-            0 => (rest.split_inclusive(|byte| *byte == b'\n').next()).map_or(0, <[u8]>::len),
+            0 => first_line_bytes(rest),
             bytes => bytes,
         };
+        assert!(fitting <= room || size == 0, "AUDITLOG-4: only a first line exceeds the limit");
         let (written, result) = write_lines(&mut self.file, &rest[..fitting]);
         *rest = &rest[written..];
         if result.is_err() {
@@ -97,6 +98,11 @@ impl RotatedFile {
 fn open(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.create(true).append(true).mode(0o600).open(path)
+}
+
+/// Length of the first line, including its newline.
+fn first_line_bytes(lines: &[u8]) -> usize {
+    lines.split_inclusive(|byte| *byte == b'\n').next().map_or(0, <[u8]>::len)
 }
 
 /// Length of the complete lines at the start of `bytes`.

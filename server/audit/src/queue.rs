@@ -45,7 +45,7 @@ struct Waiting {
 struct Batch {
     bytes: Vec<u8>,
     lines: u64,
-    /// Lines that did not fit any more.
+    /// Lines that were dropped because the buffer was full, or the queue was closed.
     dropped_lines: u64,
 }
 
@@ -153,9 +153,11 @@ impl Queue {
                 written.filter(|byte| **byte == b'\n').count() as u64
             }
         };
+        let lost = batch.lines - written;
         self.written_lines.add(written);
-        self.lost_lines.add(batch.lines - written);
-        *gap_lines += batch.lines - written + batch.dropped_lines;
+        self.lost_lines.add(lost);
+        // `push` has counted the dropped lines as lost already.
+        *gap_lines += lost + batch.dropped_lines;
         result.map_err(|error| error.source)
     }
 }

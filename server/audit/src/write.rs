@@ -69,8 +69,10 @@ impl Write {
             (Operation::LeaseRevoke { .. }, _) => keys.attached(&self.lease_keys),
             _ => {}
         }
-        // Keys may be attached to a lease until it is revoked, so no prefix excludes that.
-        if !keys.end() && !matches!(self.operation, Operation::LeaseRevoke { .. }) {
+        let is_selected = keys.end();
+        // Keys may be attached to a lease until it is revoked, so no prefix excludes a revocation.
+        let is_revocation = matches!(self.operation, Operation::LeaseRevoke { .. });
+        if !is_selected && !is_revocation {
             return None;
         }
         describe(&mut line, &self.operation);
@@ -145,10 +147,10 @@ struct Keys<'a> {
     line: &'a mut Line,
     /// Empty for all keys.
     prefixes: &'a [String],
-    /// Number of keys and ranges, also of those without one of the prefixes.
+    /// Number of keys and ranges, including those that the prefixes exclude.
     examined: usize,
     listed: usize,
-    /// Number of those for which the line has no room.
+    /// Number of keys and ranges for which the line has no room.
     omitted: usize,
 }
 
@@ -226,9 +228,7 @@ impl<'a> Keys<'a> {
         let is_below =
             |key: &[u8]| key.strip_prefix(path).is_some_and(|rest| rest.starts_with(b"/"));
         if self.begin(op, path, is_below) {
-            if let tree::Op::Delete { recursive, .. } = request.op
-                && recursive
-            {
+            if matches!(request.op, tree::Op::Delete { recursive: true, .. }) {
                 self.line.raw(",\"recursive\":true");
             }
             self.line.raw("}");

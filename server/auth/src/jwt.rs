@@ -33,38 +33,38 @@ pub(crate) struct Jwt {
     /// `None` if this member only verifies tokens.
     private: Option<EncodingKey>,
     public: DecodingKey,
-    rules: Validation,
+    validation: Validation,
     ttl: Duration,
 }
 
 impl Jwt {
     pub(super) fn load(keys: &JwtKeys) -> Result<Self, KeyError> {
-        let mut rules = Validation::new(keys.method);
+        let mut validation = Validation::new(keys.method);
         // By default, the library accepts a token for another minute after it expires.
-        rules.leeway = 0;
-        rules.validate_aud = false;
+        validation.leeway = 0;
+        validation.validate_aud = false;
         let private = keys.private.as_ref().map(|file| read(file).map(|text| (file, text)));
         let private = private.transpose()?;
         let public = match (&keys.public, &private) {
             // HMAC has no public key: the same secret signs and verifies.
             (Some(file), _) if !is_secret(keys.method) => {
-                public_key(keys.method, &read(file)?).map_err(|reason| wrong(file, reason))?
+                public_key(keys.method, &read(file)?).map_err(|reason| key_error(file, reason))?
             }
             (_, Some((file, text))) => {
                 let derived = derive_public_key(keys.method, text);
-                derived.map_err(|reason| wrong(file, reason))?
+                derived.map_err(|reason| key_error(file, reason))?
             }
             (_, None) => unreachable!("the flag needs one of them"),
         };
         let private = private.map(|(file, text)| {
             let key = private_key(keys.method, &text);
-            key.map_err(|reason| wrong(file, reason))
+            key.map_err(|reason| key_error(file, reason))
         });
         Ok(Self {
             header: Header::new(keys.method),
             private: private.transpose()?,
             public,
-            rules,
+            validation,
             ttl: keys.ttl,
         })
     }
@@ -79,7 +79,7 @@ impl Jwt {
 
     /// The user of a token, and the auth revision of the login.
     pub(super) fn user(&self, token: &str) -> Option<(Arc<str>, u64)> {
-        let claims: Value = decode(token, &self.public, &self.rules).ok()?.claims;
+        let claims: Value = decode(token, &self.public, &self.validation).ok()?.claims;
         // A retired claim (020): the token's user, who may be root, is not a user of this cluster.
         if !claims["tenant"].is_null() {
             return None;
@@ -94,16 +94,16 @@ fn is_secret(method: Algorithm) -> bool {
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, KeyError> {
-    std::fs::read(file).map_err(|reason| wrong(file, reason))
+    std::fs::read(file).map_err(|reason| key_error(file, reason))
 }
 
-fn wrong(file: &Path, reason: impl ToString) -> KeyError {
+fn key_error(file: &Path, reason: impl ToString) -> KeyError {
     KeyError { file: file.to_owned(), reason: reason.to_string() }
 }
 
-type Read<T> = Result<T, Box<dyn std::error::Error>>;
+type KeyResult<T> = Result<T, Box<dyn std::error::Error>>;
 
-fn private_key(method: Algorithm, text: &[u8]) -> Read<EncodingKey> {
+fn private_key(method: Algorithm, text: &[u8]) -> KeyResult<EncodingKey> {
     Ok(match method {
         Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512 => EncodingKey::from_secret(text)?,
         Algorithm::ES256 => ec_key(&ECDSA_P256_SHA256_FIXED_SIGNING, text)?,
@@ -115,14 +115,14 @@ fn private_key(method: Algorithm, text: &[u8]) -> Read<EncodingKey> {
 
 /// Reads a PKCS #8 key, or a SEC 1 key after an `EC PARAMETERS` block, as `openssl ecparam -genkey`
 /// writes it.
-fn ec_key(curve: &'static EcdsaSigningAlgorithm, text: &[u8]) -> Read<EncodingKey> {
+fn ec_key(curve: &'static EcdsaSigningAlgorithm, text: &[u8]) -> KeyResult<EncodingKey> {
     let key = PrivateKeyDer::from_pem_slice(text)?;
     let pair = EcdsaKeyPair::from_private_key_der(curve, key.secret_der())
         .map_err(|reason| format!("not a private key for the signing method's curve: {reason}"))?;
     Ok(EncodingKey::from_ec_der(pair.to_pkcs8v1()?.as_ref()))
 }
 
-fn public_key(method: Algorithm, text: &[u8]) -> Read<DecodingKey> {
+fn public_key(method: Algorithm, text: &[u8]) -> KeyResult<DecodingKey> {
     Ok(match method {
         Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512 => DecodingKey::from_secret(text)?,
         Algorithm::ES256 | Algorithm::ES384 => DecodingKey::from_ec_pem(text)?,
@@ -132,7 +132,7 @@ fn public_key(method: Algorithm, text: &[u8]) -> Read<DecodingKey> {
 }
 
 /// The public part of a private key.
-fn derive_public_key(method: Algorithm, text: &[u8]) -> Read<DecodingKey> {
+fn derive_public_key(method: Algorithm, text: &[u8]) -> KeyResult<DecodingKey> {
     if is_secret(method) {
         return public_key(method, text);
     }
@@ -191,8 +191,8 @@ qfhZ/dvLRewBkUVx0VC7LD3icc1Eewh02w==
         let hmac_token = other.make("al", 8).unwrap();
         assert_eq!(other.user(&hmac_token), Some(("al".into(), 8)));
         assert_eq!(maker.user(&hmac_token), None);
-        let wrong = Jwt::load(&keys(es, Some(public), Some(directory.path().join("none")), 60));
-        assert!(wrong.err().unwrap().to_string().starts_with("--auth-token: "));
+        let missing = Jwt::load(&keys(es, Some(public), Some(directory.path().join("none")), 60));
+        assert!(missing.err().unwrap().to_string().starts_with("--auth-token: "));
     }
 
     #[test]

@@ -82,8 +82,8 @@ impl Passwords {
         let fingerprint = self.fingerprint(user, &hash, password);
         let mut result = {
             let mut queue = lock(&self.queue);
-            if let Some(is_right) = queue.result(&fingerprint) {
-                return Ok(is_user && is_right);
+            if let Some(is_correct) = queue.result(&fingerprint) {
+                return Ok(is_user && is_correct);
             }
             let result = queue.add(Attempt {
                 fingerprint,
@@ -103,9 +103,10 @@ impl Passwords {
             }
             result
         };
-        let is_right = result.wait_for(Option::is_some).await;
+        // The channel closes without a result if the queue refuses the attempt.
+        let verdict = result.wait_for(Option::is_some).await;
         // A password that happens to match the dummy hash must not log anyone in.
-        Ok(is_user && *is_right.map_err(|_| TooMany)? == Some(true))
+        Ok(is_user && *verdict.map_err(|_| TooMany)? == Some(true))
     }
 
     /// Unambiguous, because the length of the name is included and all stored hashes have the same
@@ -135,11 +136,11 @@ fn client_address() -> IpAddr {
 fn compare(queue: &Mutex<Queue>, mut attempt: Attempt, compared: &Counter) {
     loop {
         compared.increment();
-        let is_right = matches!(bcrypt::verify(&attempt.password, &attempt.hash), Ok(true));
+        let is_correct = matches!(bcrypt::verify(&attempt.password, &attempt.hash), Ok(true));
         // Finish and dequeue under one lock. Otherwise `verify` could see a free slot in between,
         // and start one worker too many.
         let mut queue = lock(queue);
-        queue.finish(attempt.fingerprint, is_right);
+        queue.finish(attempt.fingerprint, is_correct);
         match queue.next() {
             Some(next) => attempt = next,
             None => return,

@@ -47,6 +47,17 @@ struct Pending {
     result: Sender<Option<bool>>,
 }
 
+/// The priority of a waiting attempt. The fields are compared in order, and the lowest rank wins.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct Rank {
+    /// Number of waiting attempts from the same address.
+    address_attempts: usize,
+    /// Number of waiting attempts for the same user.
+    user_attempts: usize,
+    /// The attempt's index in the queue. Reversed, so that the newest attempt wins a tie.
+    position: Reverse<usize>,
+}
+
 impl Queue {
     /// Whether a password is right, if it was compared before.
     pub(super) fn result(&self, fingerprint: &Fingerprint) -> Option<bool> {
@@ -86,7 +97,7 @@ impl Queue {
         let position = if self.takes_oldest {
             0
         } else {
-            let (.., Reverse(position)) = self.ranks().min()?;
+            let Reverse(position) = self.ranks().min()?.position;
             position
         };
         self.takes_oldest = !self.takes_oldest;
@@ -97,14 +108,14 @@ impl Queue {
     }
 
     /// Caches a result, and sends it to the clients that wait for it.
-    pub(super) fn finish(&mut self, fingerprint: Fingerprint, is_right: bool) {
+    pub(super) fn finish(&mut self, fingerprint: Fingerprint, is_correct: bool) {
         if self.results.len() >= MAX_RESULTS {
             self.results.clear();
         }
-        self.results.insert(fingerprint, is_right);
+        self.results.insert(fingerprint, is_correct);
         let is_match = |pending: &mut Pending| pending.attempt.fingerprint == fingerprint;
         for pending in self.running.extract_if(.., is_match) {
-            pending.result.send_replace(Some(is_right));
+            pending.result.send_replace(Some(is_correct));
         }
     }
 
@@ -120,18 +131,19 @@ impl Queue {
         self.waiting.retain(|_| ranks.next() < Some(median));
     }
 
-    /// The rank of each waiting attempt; the lowest is next. The last element is the attempt's
-    /// index in the queue.
-    fn ranks(&self) -> impl Iterator<Item = (usize, usize, Reverse<usize>)> {
-        let mut of_address = HashMap::new();
-        let mut of_user = HashMap::new();
+    /// The rank of each waiting attempt, in order of arrival.
+    fn ranks(&self) -> impl Iterator<Item = Rank> {
+        let mut by_address = HashMap::new();
+        let mut by_user = HashMap::new();
         for Pending { attempt, .. } in &self.waiting {
-            *of_address.entry(attempt.address).or_insert(0) += 1;
-            *of_user.entry(&attempt.user).or_insert(0) += 1;
+            *by_address.entry(attempt.address).or_insert(0) += 1;
+            *by_user.entry(&attempt.user).or_insert(0) += 1;
         }
         let waiting = self.waiting.iter().enumerate();
-        waiting.map(move |(position, Pending { attempt, .. })| {
-            (of_address[&attempt.address], of_user[&attempt.user], Reverse(position))
+        waiting.map(move |(position, Pending { attempt, .. })| Rank {
+            address_attempts: by_address[&attempt.address],
+            user_attempts: by_user[&attempt.user],
+            position: Reverse(position),
         })
     }
 }

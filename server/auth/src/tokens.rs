@@ -13,7 +13,7 @@ use quorate_store::auth::Login;
 
 /// Maximum number of tokens.
 const MAX_TOKENS: usize = if cfg!(test) { 1_000 } else { 100_000 };
-/// A further token replaces one in this many, the least recently used. Finding them takes a
+/// A full table evicts one in this many tokens, the least recently used. Finding them takes a
 /// millisecond on the thread that applies the log, so this must not happen at every login.
 const EVICTED_ONE_IN: usize = 100;
 /// How often expired tokens are removed.
@@ -21,7 +21,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct SimpleTokens {
     ttl: Duration,
-    known: Mutex<TokenTable>,
+    table: Mutex<TokenTable>,
 }
 
 struct TokenTable {
@@ -33,48 +33,48 @@ struct Token {
     user: Arc<str>,
     /// The auth revision of the login.
     revision: u64,
-    used: Instant,
+    used_at: Instant,
 }
 
 impl SimpleTokens {
     pub(super) fn new(ttl: Duration) -> Self {
-        let known = TokenTable { tokens: HashMap::new(), swept_at: Instant::now() };
-        Self { ttl, known: Mutex::new(known) }
+        let table = TokenTable { tokens: HashMap::new(), swept_at: Instant::now() };
+        Self { ttl, table: Mutex::new(table) }
     }
 
     pub(super) fn add(&self, login: &Login) {
         let now = Instant::now();
-        let mut known = self.known();
-        if now - known.swept_at > SWEEP_INTERVAL {
-            known.swept_at = now;
-            known.tokens.retain(|_, token| now - token.used < self.ttl);
+        let mut table = self.table();
+        if now - table.swept_at > SWEEP_INTERVAL {
+            table.swept_at = now;
+            table.tokens.retain(|_, token| now - token.used_at < self.ttl);
         }
-        if known.tokens.len() >= MAX_TOKENS {
+        if table.tokens.len() >= MAX_TOKENS {
             let evicted = MAX_TOKENS / EVICTED_ONE_IN;
-            let mut times: Vec<_> = known.tokens.values().map(|token| token.used).collect();
+            let mut times: Vec<_> = table.tokens.values().map(|token| token.used_at).collect();
             let (_, last_evicted, _) = times.select_nth_unstable(evicted - 1);
-            let oldest = known.tokens.extract_if(|_, token| token.used <= *last_evicted);
+            let oldest = table.tokens.extract_if(|_, token| token.used_at <= *last_evicted);
             // Many tokens can share the cutoff time, so cap the count too.
             oldest.take(evicted).for_each(drop);
         }
-        let token = Token { user: login.user.clone(), revision: login.revision, used: now };
-        known.tokens.insert(login.token.clone(), token);
-        test_assert!(known.tokens.len() <= MAX_TOKENS, "eviction makes room for the new token");
+        let token = Token { user: login.user.clone(), revision: login.revision, used_at: now };
+        table.tokens.insert(login.token.clone(), token);
+        test_assert!(table.tokens.len() <= MAX_TOKENS, "eviction makes room for the new token");
     }
 
     /// The user of a token, and the auth revision of the login. Restarts the token's TTL.
     pub(super) fn user(&self, text: &str) -> Option<(Arc<str>, u64)> {
         let now = Instant::now();
-        let mut known = self.known();
-        let token = known.tokens.get_mut(text);
+        let mut table = self.table();
+        let token = table.tokens.get_mut(text);
         // Expired tokens stay in the map until a later login sweeps them.
-        let token = token.filter(|token| now - token.used < self.ttl)?;
-        token.used = now;
+        let token = token.filter(|token| now - token.used_at < self.ttl)?;
+        token.used_at = now;
         Some((token.user.clone(), token.revision))
     }
 
-    fn known(&self) -> MutexGuard<'_, TokenTable> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn table(&self) -> MutexGuard<'_, TokenTable> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -114,7 +114,7 @@ mod tests {
         tokens.add(&login("in use".into()));
         let mut evictions = 0;
         for number in 0..20 * MAX_TOKENS {
-            let count = || tokens.known().tokens.len();
+            let count = || tokens.table().tokens.len();
             let before = count();
             tokens.add(&login(number.to_string().into()));
             evictions += usize::from(count() <= before);

@@ -79,7 +79,11 @@ impl LocalRequest {
         // A running server holds this lock, except for a moment while it restarts its member.
         let is_unused = || {
             let is_free = || DirLock::take_to_read(&disk).is_ok();
-            is_free() && (sleep(RESULT_INTERVAL), is_free()).1
+            if !is_free() {
+                return false;
+            }
+            sleep(RESULT_INTERVAL);
+            is_free()
         };
         if is_unused() {
             return Ok(None);

@@ -37,7 +37,7 @@ use quorate_proto::time::{rfc3339, unix_ms};
 /// Maximum number of lines that wait for each output.
 const MAX_WAITING: usize = 4_096;
 /// Timeout for writing the last lines to an output when the process exits.
-const LAST_LINES: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Changes the level while the server runs.
 type LevelHandle = reload::Handle<LevelFilter, Registry>;
@@ -58,22 +58,27 @@ pub enum LoggingError {
     Twice,
 }
 
-/// The log of this process once it is set up: its level and its outputs.
-static LOG: OnceLock<(LevelHandle, Vec<Queue>)> = OnceLock::new();
+/// The log of this process once it is set up.
+static LOG: OnceLock<Log> = OnceLock::new();
+
+struct Log {
+    level: LevelHandle,
+    queues: Vec<Queue>,
+}
 
 /// Changes the log level. Does nothing before [`init`].
 pub fn set_level(level: Level) {
-    if let Some((handle, _)) = LOG.get() {
+    if let Some(log) = LOG.get() {
         // This fails only after the subscriber is gone, when nothing logs any more.
-        let _ = handle.reload(LevelFilter::from_level(level));
+        let _ = log.level.reload(LevelFilter::from_level(level));
     }
 }
 
 /// Flushes the log before the process exits, without waiting for a blocked output. Also call it
 /// before the last line is logged, so that a full queue has room for that line.
 pub fn flush() {
-    if let Some((_, queues)) = LOG.get() {
-        queues.iter().for_each(|queue| queue.flush(LAST_LINES));
+    if let Some(log) = LOG.get() {
+        log.queues.iter().for_each(|queue| queue.flush(FLUSH_TIMEOUT));
     }
 }
 
@@ -87,7 +92,7 @@ pub fn init(config: &Config) -> Result<(), LoggingError> {
     let queues = queues.collect::<Result<Vec<_>, _>>()?;
     let (subscriber, handle) = subscriber(config, queues.clone());
     tracing::subscriber::set_global_default(subscriber).map_err(|_| LoggingError::Twice)?;
-    LOG.set((handle, queues)).map_err(|_| LoggingError::Twice)?;
+    LOG.set(Log { level: handle, queues }).map_err(|_| LoggingError::Twice)?;
     // The default hook writes to standard error, which may block.
     std::panic::set_hook(Box::new(|panic| {
         let backtrace = Backtrace::capture();

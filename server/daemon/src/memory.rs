@@ -13,17 +13,17 @@ use quorate_os::{anonymous_bytes, set_huge_pages};
 
 /// How often unused memory is returned to the system.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(2);
-/// Anonymous memory from which on huge pages are used.
+/// Huge pages are used once the process has this much anonymous memory.
 const LARGE_BYTES: u64 = 48 << 20;
 /// Below this memory limit, huge pages are never used: partly used ones would take much of it.
 const MIN_LIMIT_BYTES: u64 = 1 << 30;
-/// Smaller allocations share their pages, so few of those pile up.
+/// Smaller allocations share their pages, so few of those accumulate.
 const BUFFER_BYTES: usize = 8 << 10;
-/// The buffers that pile up for one thread may take this fraction of the memory limit.
-const PILE_DIVISOR: u64 = 128;
+/// The uncollected buffers of one thread may take this fraction of the memory limit.
+const UNCOLLECTED_DIVISOR: u64 = 128;
 
 /// A thread collects its freed buffers after it has allocated this many bytes in new ones.
-static PILE_BYTES: AtomicUsize = AtomicUsize::new(usize::MAX);
+static MAX_UNCOLLECTED_BYTES: AtomicUsize = AtomicUsize::new(usize::MAX);
 /// The limit of the process. A member inside another program, such as a test, has none.
 static LIMIT_BYTES: OnceLock<u64> = OnceLock::new();
 
@@ -42,8 +42,8 @@ unsafe extern "C" {
 /// mimalloc, with a bound on the buffers that are free, but cannot be used again yet.
 ///
 /// If another thread frees a buffer, mimalloc leaves it to the thread that has allocated it, which
-/// looks only at every 100th new page. With values of 1 MiB, that is 100 MiB for each thread that
-/// reads them from the disk or the network.
+/// collects only at every 100th new page. With values of 1 MiB, that is 100 MiB for each thread
+/// that reads them from the disk or the network.
 pub struct Allocator;
 
 // SAFETY: each call is passed to mimalloc unchanged. `note_allocation` neither allocates nor
@@ -78,7 +78,7 @@ unsafe impl GlobalAlloc for Allocator {
 fn note_allocation(bytes: usize) {
     if bytes >= BUFFER_BYTES {
         let total = ALLOCATED_BYTES.get().saturating_add(bytes);
-        let is_due = total > PILE_BYTES.load(Relaxed);
+        let is_due = total > MAX_UNCOLLECTED_BYTES.load(Relaxed);
         ALLOCATED_BYTES.set(if is_due { 0 } else { total });
         if is_due {
             mi_collect(false);
@@ -88,10 +88,10 @@ fn note_allocation(bytes: usize) {
 
 /// Adapts the allocators to the member's memory limit.
 pub fn configure(limit_bytes: u64) {
-    let pile_bytes = usize::try_from(limit_bytes / PILE_DIVISOR).unwrap_or(usize::MAX);
-    PILE_BYTES.store(pile_bytes.max(1 << 20), Relaxed);
+    let max_bytes = usize::try_from(limit_bytes / UNCOLLECTED_DIVISOR).unwrap_or(usize::MAX);
+    MAX_UNCOLLECTED_BYTES.store(max_bytes.max(1 << 20), Relaxed);
     LIMIT_BYTES.get_or_init(|| limit_bytes);
-    return_buffers_of_c();
+    lower_mmap_threshold();
     delay_huge_pages(limit_bytes);
 }
 
@@ -106,7 +106,7 @@ pub(crate) fn guard(counters: &Arc<Counters>) {
 ///
 /// Libraries in C do not use our allocator, and zstd needs megabytes for each call. By default,
 /// glibc keeps such a buffer in the arena of each thread that has compressed a backup.
-fn return_buffers_of_c() {
+fn lower_mmap_threshold() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
         use std::ffi::c_int;

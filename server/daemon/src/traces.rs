@@ -23,7 +23,7 @@ use crate::config::Traces;
 /// Minimum time between two log lines about a collector that does not accept spans.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Timeout for sending the last spans when the server stops.
-const LAST_SPANS: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Traces cannot be sent.
 #[derive(Debug, thiserror::Error)]
@@ -60,7 +60,7 @@ impl Provider {
 impl Drop for Provider {
     fn drop(&mut self) {
         // Fails if the collector does not respond in time, which is logged already.
-        let _ = self.0.shutdown_with_timeout(LAST_SPANS);
+        let _ = self.0.shutdown_with_timeout(FLUSH_TIMEOUT);
     }
 }
 
@@ -70,8 +70,14 @@ struct Exporter {
     otlp: OtlpExporter,
     runtime: Runtime,
     collector: String,
-    /// The number of lost spans that were not logged, and when some were.
-    lost: Mutex<(usize, Option<Instant>)>,
+    lost: Mutex<LostSpans>,
+}
+
+#[derive(Debug, Default)]
+struct LostSpans {
+    logged_at: Option<Instant>,
+    /// The number of spans that were lost since then.
+    count: usize,
 }
 
 impl Exporter {
@@ -90,11 +96,16 @@ impl Exporter {
 
     fn report_lost(&self, spans: usize, error: &dyn Error) {
         let mut lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
-        lost.0 += spans;
-        if lost.1.is_none_or(|logged| logged.elapsed() >= LOG_INTERVAL) {
+        lost.count += spans;
+        if lost.logged_at.is_none_or(|logged| logged.elapsed() >= LOG_INTERVAL) {
             let collector = &self.collector;
-            tracing::warn!(collector, lost_spans = lost.0, %error, "cannot send traces; requests are not affected");
-            *lost = (0, Some(Instant::now()));
+            tracing::warn!(
+                collector,
+                lost_spans = lost.count,
+                %error,
+                "cannot send traces; requests are not affected"
+            );
+            *lost = LostSpans { logged_at: Some(Instant::now()), count: 0 };
         }
     }
 }

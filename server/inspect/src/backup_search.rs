@@ -79,7 +79,7 @@ pub(crate) struct BackupReader {
 }
 
 impl BackupAccess {
-    /// LOOKBACK-3. `None` also if there is no backup.
+    /// Returns `None` if there is no backup, or if the requester is not root (LOOKBACK-3).
     pub(crate) async fn of(api: &Api, requester: &Requester) -> Option<Self> {
         let node = &api.node;
         let location = node.config().backup.as_ref()?.location.clone();
@@ -168,15 +168,16 @@ fn too_large(resource: &str, command: &str) -> BackupError {
 }
 
 impl BackupReader {
-    /// Lists the backup from the last full copy before a moment on. Also returns whether there are
-    /// older copies.
+    /// Lists the backup, starting at the last full copy before `since`. Also returns whether there
+    /// are older copies.
     pub(crate) fn catalog(&self, since: Moment) -> Result<(Catalog, bool), BackupError> {
         let mut copies = self.repository.copies()?;
-        let skipped = copies.iter().rposition(|copy| match since {
+        let first_needed = copies.iter().rposition(|copy| match since {
             Moment::Revision(revision) => copy.point.revision < revision.get(),
             Moment::Time(time) => copy.point.time < time,
         });
-        copies.drain(..skipped.unwrap_or(0));
+        let skipped = first_needed.unwrap_or(0);
+        copies.drain(..skipped);
         let (first, last) = copies.first().zip(copies.last()).ok_or(BackupError::NoCopy)?;
         // The log has at most one small object for each second.
         let seconds = last.point.time.0.saturating_sub(first.point.time.0) / 1_000;
@@ -184,11 +185,11 @@ impl BackupReader {
         if names > self.access.max_memory_bytes / 2 / NAME_BYTES {
             return Err(too_large("memory", &self.command));
         }
-        Ok((self.repository.catalog_of(copies)?, skipped > Some(0)))
+        Ok((self.repository.catalog_of(copies)?, skipped > 0))
     }
 
-    /// Shows `visit` the states from the full copy at `position` up to the next one. Notes a
-    /// problem that the next copy may not have, and returns any other.
+    /// Calls `visit` with each state from the full copy at `position` up to the next copy. An error
+    /// that may not affect the next copy is added to `problems`. Other errors are returned.
     pub(crate) fn replay(
         &mut self,
         catalog: &Catalog,
@@ -224,7 +225,7 @@ impl BackupReader {
         }
     }
 
-    /// Shows `visit` the states from the last full copy before a moment on.
+    /// Calls `visit` with each state, starting at the last full copy before `since`.
     pub(crate) fn replay_since(
         &mut self,
         since: Moment,
@@ -261,10 +262,13 @@ impl BackupReader {
     }
 
     pub(crate) fn note(&mut self, error: BackupError) {
-        // A member lists only the last full copy before the search, to save memory.
-        let advice = matches!(error, BackupError::Corrupt(..))
-            .then(|| format!(". `{}` also tries earlier full copies", self.command));
-        self.problems.push(SearchError::from(error).to_string() + &advice.unwrap_or_default());
+        let is_corrupt = matches!(error, BackupError::Corrupt(..));
+        let mut problem = SearchError::from(error).to_string();
+        if is_corrupt {
+            // A member lists only the last full copy before the search, to save memory.
+            problem += &format!(". `{}` also tries earlier full copies", self.command);
+        }
+        self.problems.push(problem);
         self.problems.dedup();
     }
 }

@@ -45,7 +45,9 @@ fn respond(request: &DecodeRequest) -> DecodeResponse {
         Ok(())
     };
     // A value that cannot be decoded is reported in the response. The call still succeeds.
-    if let Some(Err(error)) = object.map(|object| object.and_then(describe)) {
+    if let Some(object) = object
+        && let Err(error) = object.and_then(describe)
+    {
         response.error = error.to_string();
     }
     response
@@ -55,14 +57,14 @@ fn respond(request: &DecodeRequest) -> DecodeResponse {
 fn differences(changes: Vec<Change>) -> (Vec<FieldDifference>, bool) {
     let count = changes.len();
     let mut bytes = 0;
-    let all = changes.into_iter().map(|change| FieldDifference {
+    let converted = changes.into_iter().map(|change| FieldDifference {
         path: change.path,
         before: change.before.unwrap_or_default(),
         after: change.after.unwrap_or_default(),
     });
-    let differences: Vec<_> = all
-        .take_while(|one| {
-            bytes += prost::Message::encoded_len(one);
+    let differences: Vec<_> = converted
+        .take_while(|difference| {
+            bytes += prost::Message::encoded_len(difference);
             bytes <= MAX_TEXT_BYTES
         })
         .collect();

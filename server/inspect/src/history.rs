@@ -109,9 +109,13 @@ fn backup_page(
     })?;
     // The next page repeats the oldest version. The key was not written between that and the copy.
     let copied = Revision::new(catalog.copies[0].point.revision).min(Revision::MAX_LOADED);
-    let last = match versions.oldest() {
-        oldest if versions.is_full() => oldest,
-        oldest => has_older.then(|| oldest.map_or(copied, |oldest| oldest.min(copied))),
+    let oldest = versions.oldest();
+    let last = if versions.is_full() {
+        oldest
+    } else if has_older {
+        Some(oldest.map_or(copied, |oldest| oldest.min(copied)))
+    } else {
+        None
     };
     Ok(HistoryResponse {
         header: None,

@@ -18,19 +18,20 @@ impl InspectApi<'_> {
     pub(crate) async fn members(&self) -> MembersResponse {
         let leader = self.api.node.cluster().status().leader;
         // This is a local read on purpose: operators need it most when there is no quorum.
-        let copied = self.api.node.view_cluster(|state| {
-            let known: Vec<_> = state.members().values().cloned().collect();
+        let local_view = self.api.node.view_cluster(|state| {
+            let registered: Vec<_> = state.members().values().cloned().collect();
             let size = state.membership().cluster_size();
             let alarms = state.store().alarms().clone();
-            (known, alarms, size.map_or(0, |size| size.voters))
+            (registered, alarms, size.map_or(0, |size| size.voters))
         });
-        let (known, alarms, size) = copied.await;
+        let (registered, alarms, size) = local_view.await;
         let inspector = self.api.node.inspector();
-        let reports = join_all(known.iter().map(|member| inspector.status_of(member.id))).await;
+        let reports =
+            join_all(registered.iter().map(|member| inspector.status_of(member.id))).await;
         let statuses = reports.iter().flatten().flat_map(|report| &report.status);
         // Lag is relative to the most advanced member, which also works without a leader.
         let committed = statuses.map(|status| status.raft_index).max().unwrap_or(0);
-        let members = known.into_iter().zip(reports).map(|(member, report)| {
+        let members = registered.into_iter().zip(reports).map(|(member, report)| {
             let is_reachable = report.is_some();
             let clock_ahead_ms = report.as_ref().map_or(0, |report| report.clock_ahead_ms);
             let status = report.and_then(|report| report.status);
@@ -89,11 +90,11 @@ impl InspectApi<'_> {
     }
 }
 
-/// What an operator can do about a cluster with a quorum and this size; nothing if it has none.
+/// Advice for a cluster that has a quorum. Empty if it has no configured size (`size` is 0).
 fn size_advice(size: u32, members: &[Member]) -> String {
     let voters = members.iter().filter(|member| !member.is_learner);
     let count = voters.clone().count();
-    let reachable = voters.filter(|one| one.is_reachable).count();
+    let reachable = voters.filter(|voter| voter.is_reachable).count();
     // The arms are ordered by urgency, and only the first problem is reported.
     match size as usize {
         0 => String::new(),
@@ -108,19 +109,17 @@ fn size_advice(size: u32, members: &[Member]) -> String {
             log first: it may belong to another cluster and have newer writes. To replace a member \
             that lost its data, start an empty server with the same name."
             .to_owned(),
-        _ => duplicate_name(members).map_or_else(
-            || voting_replica_advice(size, members),
-            |name| {
-                format!(
-                    "Two members are named {name}, so an empty server cannot tell which one to \
-                replace. Restart one of them with a different --name."
-                )
-            },
-        ),
+        _ => match duplicate_name(members) {
+            Some(name) => format!(
+                "Two members are named {name}, so an empty server cannot tell which one to \
+                 replace. Restart one of them with a different --name."
+            ),
+            None => voting_replica_advice(size, members),
+        },
     }
 }
 
-/// A recovery gives a replica the vote that one of the other servers then waits for. Empty if no
+/// After a recovery, a replica can occupy the voter slot that another server waits for. Empty if no
 /// replica votes.
 fn voting_replica_advice(size: u32, members: &[Member]) -> String {
     let replica = members.iter().find(|member| {

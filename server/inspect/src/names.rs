@@ -19,7 +19,7 @@ use crate::prefixes::Groups;
 
 const LIMIT: usize = 100;
 /// Number of keys, including deleted ones, that are read in one step.
-const PIECE: usize = 1_024;
+const STEP_KEYS: usize = 1_024;
 
 impl InspectApi<'_> {
     /// Answers `Names`.
@@ -64,8 +64,8 @@ impl InspectApi<'_> {
     }
 }
 
-/// Adds the next names of `rest`, until there are `max_names`, or [`PIECE`] keys or one step of a
-/// [`Pace`] were read. Returns whether more may be left, and sets the start of `rest` to them.
+/// Adds the next names of `rest`, until there are `max_names`, or [`STEP_KEYS`] keys or one step of
+/// a [`Pace`] were read. Advances the start of `rest`, and returns whether more names may be left.
 fn add_names(
     store: &Store,
     groups: &Groups,
@@ -74,7 +74,7 @@ fn add_names(
     names: &mut Vec<Bytes>,
 ) -> bool {
     let mut pace = Pace::default();
-    for _ in 0..PIECE {
+    for _ in 0..STEP_KEYS {
         if names.len() == max_names {
             break;
         }

@@ -174,7 +174,7 @@ struct UsageSums {
     current: Usage,
     largest: Largest<Usage>,
     /// All groups, otherwise.
-    scattered: Sums<Usage>,
+    unordered: Sums<Usage>,
     total: Usage,
     /// All keys with the prefix were read.
     is_complete: bool,
@@ -187,7 +187,7 @@ impl UsageSums {
             groups,
             current: Usage::default(),
             largest: Largest::new(limit),
-            scattered: Sums::default(),
+            unordered: Sums::default(),
             total,
             is_complete: false,
         }
@@ -212,7 +212,7 @@ impl UsageSums {
         };
         add(&mut self.total);
         if !self.groups.is_in_key_order() {
-            return self.scattered.update(&name, add);
+            return self.unordered.update(&name, add);
         }
         if self.current.name != *name {
             self.end_group();
@@ -231,9 +231,9 @@ impl UsageSums {
 
     fn into_response(mut self) -> UsageResponse {
         self.end_group();
-        let has_overflowed = self.scattered.has_overflowed;
+        let has_overflowed = self.unordered.has_overflowed;
         // Sorted, so that ties do not depend on the order of the hash map.
-        for (name, sum) in self.scattered.into_sorted() {
+        for (name, sum) in self.unordered.into_sorted() {
             let weight = sum.total_bytes.unsigned_abs();
             self.largest.add(weight, || Usage { name, ..sum });
         }
@@ -254,22 +254,26 @@ struct WriteSums {
     groups: Groups,
     counts: Sums<u64>,
     total: u64,
-    /// Wall-clock times of the first and the last change.
-    times: Option<(u64, u64)>,
+    /// Wall-clock time of the first change; 0 while `total` is 0.
+    first_at: u64,
+    /// Wall-clock time of the last change.
+    last_at: u64,
 }
 
 impl WriteSums {
     fn new(groups: Groups) -> Self {
-        Self { groups, counts: Sums::default(), total: 0, times: None }
+        Self { groups, counts: Sums::default(), total: 0, first_at: 0, last_at: 0 }
     }
 
     fn add(&mut self, key: &Key, wall_ms: u64) {
         let Some(name) = self.groups.group(key) else {
             return;
         };
+        if self.total == 0 {
+            self.first_at = wall_ms;
+        }
+        self.last_at = wall_ms;
         self.total += 1;
-        let first = self.times.map_or(wall_ms, |(first, _)| first);
-        self.times = Some((first, wall_ms));
         self.counts.update(&name, |count| *count += 1);
     }
 
@@ -281,13 +285,12 @@ impl WriteSums {
         }
         let (mut groups, mut more) = largest.into_items();
         more |= truncate_list(&mut groups);
-        let (first_at, last_at) = self.times.unwrap_or_default();
         WritesResponse {
             groups,
             total: Some(Writes { name: self.groups.prefix, count: grpc::count(self.total) }),
             more: more || has_overflowed,
-            first_at,
-            last_at,
+            first_at: self.first_at,
+            last_at: self.last_at,
             grouping: self.groups.grouping.into(),
             ..WritesResponse::default()
         }
@@ -305,10 +308,10 @@ impl InspectApi<'_> {
         let groups = groups.by(request.grouping, &request.kubernetes_root)?;
         let range = groups.range();
         self.api.permit_read(requester, &range).await?;
-        let mut after = Some((Key::from(&groups.prefix[..]), Revision::ZERO));
+        let mut cursor = Some((Key::from(&groups.prefix[..]), Revision::ZERO));
         let mut last = self.api.revision();
-        let mut measured = UsageSums::new(groups, limit(request.limit, LIMIT));
-        while !measured.is_complete {
+        let mut usage = UsageSums::new(groups, limit(request.limit, LIMIT));
+        while !usage.is_complete {
             let mut piece = Vec::new();
             long_read_turn().await;
             let step = self.api.node.reader().view(|store| {
@@ -321,24 +324,21 @@ impl InspectApi<'_> {
                     let value_bytes = (is_newest && version.count > 0).then(|| version.value.len());
                     piece.push((key.clone(), version.quota_bytes(key), value_bytes));
                 };
-                store.retained_versions(&mut after, store.oldest(), last, STEP_ITEMS, &mut add)
+                store.retained_versions(&mut cursor, store.oldest(), last, STEP_ITEMS, &mut add)
             });
             let more = step.await;
             // Group the keys outside the store's lock: searching long keys takes time.
             let mut pace = Pace::default();
             for (key, quota_bytes, value_bytes) in piece {
                 pace.wait(&key).await;
-                measured.add(&key, quota_bytes, value_bytes);
-                if measured.is_complete {
+                usage.add(&key, quota_bytes, value_bytes);
+                if usage.is_complete {
                     break;
                 }
             }
-            measured.is_complete |= !more;
+            usage.is_complete |= !more;
         }
-        Ok(framed(&UsageResponse {
-            header: Some(self.api.header(last)),
-            ..measured.into_response()
-        }))
+        Ok(framed(&UsageResponse { header: Some(self.api.header(last)), ..usage.into_response() }))
     }
 
     /// Answers `Writes`.
@@ -354,7 +354,7 @@ impl InspectApi<'_> {
         let since = request.since_revision;
         let bounds = |store: &Store| (first_counted(store, since), store.revision());
         let (first, latest) = self.api.view(bounds).await;
-        let mut counted = WriteSums::new(groups);
+        let mut writes_by_group = WriteSums::new(groups);
         let mut next = Some(Position::start_of(first));
         while let Some(at) = next {
             long_read_turn().await;
@@ -363,14 +363,14 @@ impl InspectApi<'_> {
             let mut pace = Pace::default();
             for (key, wall_ms) in piece {
                 pace.wait(&key).await;
-                counted.add(&key, wall_ms);
+                writes_by_group.add(&key, wall_ms);
             }
             next = rest;
         }
         Ok(framed(&WritesResponse {
             header: Some(self.api.header(latest)),
             since_revision: first.previous().to_wire(),
-            ..counted.into_response(limit(request.limit, LIMIT))
+            ..writes_by_group.into_response(limit(request.limit, LIMIT))
         }))
     }
 }
@@ -435,13 +435,13 @@ mod tests {
     fn namespaces_beyond_the_limit_count_only_in_the_total() {
         let groups = Groups::new(Bytes::new(), String::new(), 1).unwrap();
         let groups = groups.by(Grouping::ByNamespace.into(), "").unwrap();
-        let mut measured = UsageSums::new(groups, 10 * MAX_GROUPS);
+        let mut usage = UsageSums::new(groups, 10 * MAX_GROUPS);
         for number in 0..5 * MAX_GROUPS {
             let key = Key::from(format!("/registry/pods/{number}/a").into_bytes());
-            measured.add(&key, 1, Some(1));
+            usage.add(&key, 1, Some(1));
         }
-        assert_eq!(measured.scattered.by_name.len(), MAX_GROUPS);
-        let response = measured.into_response();
+        assert_eq!(usage.unordered.by_name.len(), MAX_GROUPS);
+        let response = usage.into_response();
         assert!(response.more);
         assert_eq!(response.total.unwrap().keys, 5 * MAX_GROUPS as i64);
     }
@@ -458,13 +458,14 @@ mod tests {
 
     #[test]
     fn the_names_of_counted_groups_and_the_response_are_limited_in_bytes() {
-        let mut counted = WriteSums::new(Groups::new(Bytes::new(), String::new(), 1).unwrap());
+        let mut writes_by_group =
+            WriteSums::new(Groups::new(Bytes::new(), String::new(), 1).unwrap());
         for byte in b'A'..=b'Z' {
-            counted.add(&Key::from(vec![byte; 1 << 20]), 0);
+            writes_by_group.add(&Key::from(vec![byte; 1 << 20]), 0);
         }
-        let name_bytes = counted.counts.name_bytes;
-        assert_eq!((name_bytes, counted.total), (MAX_GROUP_BYTES, 26));
-        let response = counted.into_response(LIMIT);
+        let name_bytes = writes_by_group.counts.name_bytes;
+        assert_eq!((name_bytes, writes_by_group.total), (MAX_GROUP_BYTES, 26));
+        let response = writes_by_group.into_response(LIMIT);
         assert_eq!((response.groups.len(), response.more), (2, true));
     }
 }

@@ -179,20 +179,23 @@ fn txn(differences: &[Difference]) -> Txn {
         });
         txn.success.push(op.clone());
     }
+    assert_eq!(txn.compare.len(), txn.success.len(), "UNDO-1: each write has its comparison");
     txn
 }
 
 /// The counts of a response.
 fn summary(differences: &[Difference]) -> UndoResponse {
     let count = |is_counted: fn(&Difference) -> bool| {
-        grpc::count(differences.iter().filter(|one| is_counted(one)).count() as u64)
+        grpc::count(differences.iter().filter(|difference| is_counted(difference)).count() as u64)
     };
     UndoResponse {
-        restored: count(|one| matches!(one.op, Ok(Op::Put(_)))),
-        deleted: count(|one| matches!(one.op, Ok(Op::DeleteRange(_)))),
-        left_out: count(|one| one.op.is_err()),
-        changed_again: count(|one| one.op.is_ok() && one.changed_again.is_some()),
-        kubernetes_objects: count(|one| one.is_kubernetes),
+        restored: count(|difference| matches!(difference.op, Ok(Op::Put(_)))),
+        deleted: count(|difference| matches!(difference.op, Ok(Op::DeleteRange(_)))),
+        left_out: count(|difference| difference.op.is_err()),
+        changed_again: count(|difference| {
+            difference.op.is_ok() && difference.changed_again.is_some()
+        }),
+        kubernetes_objects: count(|difference| difference.is_kubernetes),
         ..UndoResponse::default()
     }
 }
@@ -205,7 +208,7 @@ async fn preview(
 ) -> Result<Vec<KeyDifference>, Status> {
     let mut ordered: Vec<_> = differences.iter().collect();
     // `false` sorts first, and the sort is stable, so each group stays in key order.
-    ordered.sort_by_key(|one| (one.op.is_ok(), one.changed_again.is_none()));
+    ordered.sort_by_key(|difference| (difference.op.is_ok(), difference.changed_again.is_none()));
     let mut preview = Vec::new();
     let mut bytes = 0;
     for difference in ordered.into_iter().take(limit) {
@@ -223,20 +226,21 @@ async fn preview(
 }
 
 fn refuse_kubernetes(differences: &[Difference]) -> Result<(), Status> {
-    match differences.iter().find(|one| one.is_kubernetes) {
+    match differences.iter().find(|difference| difference.is_kubernetes) {
         None => Ok(()),
-        Some(one) => Err(Status::failed_precondition(format!(
+        Some(difference) => Err(Status::failed_precondition(format!(
             "\"{}\" is a Kubernetes object, so nothing was written: use `quoratectl recover`, or \
              set `bypass_kubernetes` to skip the API server's checks",
-            one.key.escape_ascii()
+            difference.key.escape_ascii()
         ))),
     }
 }
 
 fn refuse_changed_again(differences: &[Difference]) -> Result<(), Status> {
-    let mut restored = differences.iter().filter(|one| one.op.is_ok());
-    let again = restored.find_map(|one| Some((&one.key, one.changed_again?)));
-    match again {
+    let mut restored = differences.iter().filter(|difference| difference.op.is_ok());
+    let conflict =
+        restored.find_map(|difference| Some((&difference.key, difference.changed_again?)));
+    match conflict {
         None => Ok(()),
         Some((key, revision)) => Err(Status::failed_precondition(format!(
             "revision {revision} changed \"{}\" again: set `overwrite` to undo that \
@@ -246,7 +250,7 @@ fn refuse_changed_again(differences: &[Difference]) -> Result<(), Status> {
     }
 }
 
-/// Says that nothing was written if a lease has ended just before the transaction.
+/// Rewords the error for a lease that has ended between the preview and the transaction.
 fn explain_lease(status: Status) -> Status {
     match status.code() {
         Code::NotFound => Status::failed_precondition(
@@ -261,11 +265,12 @@ fn explain_lease(status: Status) -> Status {
 fn changed_meanwhile(store: &Store, differences: &[Difference]) -> Status {
     // The reply does not say which comparison failed, so search for the key. The search misses a
     // key that was created and has since been deleted again.
-    let changed = differences.iter().find(|one| {
-        let now = store.live_version(&one.key).map(|now| now.revision);
-        one.op.is_ok() && now != one.now
+    let changed = differences.iter().find(|difference| {
+        let now = store.live_version(&difference.key).map(|now| now.revision);
+        difference.op.is_ok() && now != difference.now
     });
-    let key = changed.map_or_else(String::new, |one| format!(" \"{}\"", one.key.escape_ascii()));
+    let key = changed
+        .map_or_else(String::new, |difference| format!(" \"{}\"", difference.key.escape_ascii()));
     Status::failed_precondition(format!(
         "key{key} was changed after the preview, so nothing was written: preview the undo again"
     ))

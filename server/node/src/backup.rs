@@ -63,14 +63,15 @@ impl Backups {
         let wall = wall_clock();
         let WriterStatus { copy, end, error, newer_write, restore } =
             self.progress.lock().status(now, wall);
+        let (restore_bytes, restore_time) = restore;
         Some(BackupStatus {
             url: location.url.clone(),
             is_encrypted: location.key_file.is_some(),
             revision: end.revision,
             complete_at: end.time.0,
             copied_at: copy.time.0,
-            restore_bytes: restore.0,
-            restore_ms: restore.1.as_millis() as u64,
+            restore_bytes,
+            restore_ms: restore_time.as_millis() as u64,
             error: redact(&error).into_owned(),
             newer_write: newer_write.map(|end| LastWrite {
                 revision: end.revision,
@@ -120,11 +121,11 @@ impl Backups {
         // applied.
         let is_published = storage == Some(self.base.process.storage_id());
         if self.base.state.admit().is_err() {
-            MemberRole::Quarantined
-        } else if is_published && self.base.cluster.status().leader == Some(id) {
-            MemberRole::Leader
-        } else {
-            MemberRole::Follower
+            return MemberRole::Quarantined;
         }
+        if is_published && self.base.cluster.status().leader == Some(id) {
+            return MemberRole::Leader;
+        }
+        MemberRole::Follower
     }
 }

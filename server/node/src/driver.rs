@@ -252,7 +252,7 @@ impl EventLoop {
         });
         // A new member is not in its own state until it has caught up.
         self.base.state.role.store(role.unwrap_or(Role::Joining) as u8, Ordering::Relaxed);
-        self.base.inbox.lock().others = others;
+        self.base.inbox.lock().peer_count = others;
         let ids = peers.iter().map(|(member, _)| *member);
         self.base.process.metrics().peers.set_members(ids.clone());
         self.base.links.set(ids);

@@ -79,7 +79,7 @@ pub(crate) struct Queue {
     pub(crate) arrived: Arrived,
     pub(crate) waiters: Waiters,
     /// Number of other members, which share the limit on waiting bytes.
-    pub(crate) others: usize,
+    pub(crate) peer_count: usize,
     /// New requests are refused.
     pub(crate) closed: bool,
 }

@@ -235,6 +235,7 @@ impl Inspector {
         let long_sync = &self.base.process.disk_times().log.long_sync;
         let since = Instant::now().checked_sub(SLOW_SYNC_WINDOW);
         let free_bytes = *self.disk_usage.free_bytes.lock();
+        let (started_at, _) = self.base.process.started();
         MemberStatus {
             version: VERSION.to_owned(),
             raft_term: raft.term,
@@ -250,7 +251,7 @@ impl Inspector {
             has_replica_flag: config.is_replica,
             quarantine: self.base.state.quarantine().map(describe).unwrap_or_default(),
             certificates: self.certificates(now),
-            started_at: self.base.process.started().0.0,
+            started_at: started_at.0,
             clock: now,
             heartbeat_interval_ms: ms(config.heartbeat_interval),
             election_timeout_ms: ms(config.election_timeout),

@@ -53,7 +53,7 @@ impl Leadership {
             seen.found = Some(now);
         }
         let is_long = |since| now >= since + LEADER_LOST_TIMEOUTS * election;
-        let is_lost = status.is_stalled || leader.is_none() && seen.since.is_some_and(is_long);
+        let is_lost = status.is_stalled || (leader.is_none() && seen.since.is_some_and(is_long));
         let was_stalled = std::mem::replace(&mut seen.is_stalled, status.is_stalled);
         drop(seen);
         match (was_stalled, status.is_stalled) {
@@ -68,14 +68,16 @@ impl Leadership {
         }
         // Waiters choose their error by the cause, so wake them even if `is_lost` stays true.
         let has_new_cause = was_stalled != status.is_stalled;
-        self.is_lost
-            .send_if_modified(|was| std::mem::replace(was, is_lost) != is_lost || has_new_cause);
+        self.is_lost.send_if_modified(|published| {
+            let was_lost = std::mem::replace(published, is_lost);
+            was_lost != is_lost || has_new_cause
+        });
         is_found
     }
 
     /// Whether a request probably failed because the leader was lost: a new leader was found within
     /// two election timeouts after the request.
-    pub(super) fn was_between(&self, requested_at: Instant, election: Duration) -> bool {
+    pub(super) fn has_changed_soon_after(&self, requested_at: Instant, election: Duration) -> bool {
         let found = self.seen.lock().found;
         found.is_some_and(|found| requested_at < found && found < requested_at + 2 * election)
     }
@@ -128,7 +130,8 @@ mod tests {
         leadership.note(status(Some(1)), start, ELECTION);
         leadership.note(status(None), start + Duration::from_secs(9), ELECTION);
         leadership.note(status(Some(2)), found, ELECTION);
-        let blames = |ms| leadership.was_between(start + Duration::from_millis(ms), ELECTION);
+        let blames =
+            |ms| leadership.has_changed_soon_after(start + Duration::from_millis(ms), ELECTION);
         assert_eq!([7_900, 8_100, 9_900, 10_100].map(blames), [false, true, true, false]);
     }
 }

@@ -58,18 +58,18 @@ impl Logins {
     /// # Errors
     /// [`IdentifyError`].
     pub async fn identify(&self, caller: &Caller) -> Result<Requester, IdentifyError> {
-        let known = || self.reader.view(|store| self.identities().of(caller, store.auth()));
+        let look_up = || self.reader.view(|store| self.identities().of(caller, store.auth()));
         if !self.identities().is_enabled() {
             // This member may not know yet that authentication was enabled. Without a leader, its
             // own state decides.
             let _ = self.reader.read_index().await;
         }
-        let requester = match known().await {
+        let requester = match look_up().await {
             // Another member may have processed the login just now.
             None => {
                 let caught_up = self.reader.read_index().await;
                 caught_up.map_err(IdentifyError::Unavailable)?;
-                known().await.ok_or(IdentifyError::Token)?
+                look_up().await.ok_or(IdentifyError::Token)?
             }
             Some(requester) => requester,
         };

@@ -86,7 +86,7 @@ pub struct Metrics {
 pub struct Probe {
     pub outcomes: Outcomes,
     /// 1 if the last check succeeded, otherwise 0.
-    pub is_well: Counter,
+    pub is_healthy: Counter,
 }
 
 /// The checks, with the probe they belong to. Source: docs/spec/v3-api.md §3.4.
@@ -117,10 +117,10 @@ impl Metrics {
     }
 
     /// Counts the result of a check.
-    pub fn probed(&self, check: usize, is_well: bool) {
+    pub fn probed(&self, check: usize, is_healthy: bool) {
         let probe = &self.probes[check];
-        probe.outcomes.add(is_well);
-        probe.is_well.set(u64::from(is_well));
+        probe.outcomes.add(is_healthy);
+        probe.is_healthy.set(u64::from(is_healthy));
     }
 }
 

@@ -100,7 +100,7 @@ fn queue_of(base: &Base, inbox: &Queue) -> admission::Queue {
     limits.max_line_bytes += base.process.metrics().network.spare_bytes.get();
     admission::Queue {
         limits,
-        peers: inbox.others,
+        peers: inbox.peer_count,
         requests: inbox.waiters.len(),
         bytes: inbox.waiters.bytes(),
         bytes_in_line: base.inbox.wait_queue.bytes.get(),
@@ -290,14 +290,14 @@ impl Proposer {
     }
 
     fn reject(&self, rejection: Rejection) -> Result<Outcome, Unavailable> {
-        Err(match rejection {
+        match rejection {
             Rejection::Store(refusal) => {
-                return Ok(Outcome { revision: self.reader.revision(), result: Err(refusal) });
+                Ok(Outcome { revision: self.reader.revision(), result: Err(refusal) })
             }
-            Rejection::TooMuchWork => Unavailable::TooMuchWork,
-            Rejection::ResponseTooLong(bytes) => Unavailable::ResponseTooLong(bytes),
-            Rejection::QueueFull => self.too_many_requests(),
-        })
+            Rejection::TooMuchWork => Err(Unavailable::TooMuchWork),
+            Rejection::ResponseTooLong(bytes) => Err(Unavailable::ResponseTooLong(bytes)),
+            Rejection::QueueFull => Err(self.too_many_requests()),
+        }
     }
 
     /// Queues a write for the driver. Returns `None` if another thread has just taken the last
@@ -434,7 +434,7 @@ impl Proposer {
     /// The likely reason why a request that was made at `began` timed out.
     async fn timeout_cause(&self, began: Instant) -> TimeoutCause {
         let election = self.base.process.config().election_timeout;
-        if self.base.cluster.leadership.was_between(began, election) {
+        if self.base.cluster.leadership.has_changed_soon_after(began, election) {
             return TimeoutCause::LeaderLost;
         }
         let local_id = self.base.process.member_id();

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Waker};
 
 use quorate_member::Quarantine;
+use quorate_planted::test_assert;
 
 use crate::mutex::Mutex;
 
@@ -32,7 +33,7 @@ impl Gate {
     }
 
     /// Whether a task must wait; it is woken when the quarantine ends.
-    pub(crate) fn keeps(&self, context: &Context<'_>) -> bool {
+    pub(crate) fn must_wait(&self, context: &Context<'_>) -> bool {
         if !self.is_shut() {
             return false;
         }
@@ -47,12 +48,16 @@ impl Gate {
     }
 
     pub(crate) fn reason(&self) -> Option<Quarantine> {
-        self.is_shut().then(|| self.state.lock().reason).flatten()
+        if !self.is_shut() {
+            return None;
+        }
+        self.state.lock().reason
     }
 
     /// Begins a quarantine, or changes its reason. Returns whether it is new.
     pub(crate) fn shut(&self, reason: Quarantine) -> bool {
         let mut state = self.state.lock();
+        test_assert!(self.is_shut() == state.reason.is_some(), "the flag changes with the reason");
         let is_new = state.reason.replace(reason).is_none();
         self.is_shut.store(true, Ordering::Release);
         is_new

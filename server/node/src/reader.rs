@@ -3,19 +3,27 @@
 //! A caller passes a closure or a request to the [`Reader`], and gets a result. It never holds a
 //! lock. Commands cannot be applied while a closure runs, so a closure does bounded work.
 //!
+//! There are four ways to run a closure. A view sees no values, and never waits. A read can load
+//! values, and waits during a quarantine.
+//!
+//! | to read | in an `async fn` | in a `poll` function |
+//! |---|---|---|
+//! | users, leases, alarms | [`Reader::view`] | [`Reader::view_in_poll`] |
+//! | a few keys with their values | [`Reader::read`] | [`Reader::poll_read`] |
+//!
+//! For other needs:
+//!
 //! | to read | call |
 //! |---|---|
 //! | the latest revision | [`Reader::revision`] |
-//! | users, leases, alarms | [`Reader::view`] |
 //! | members | [`crate::Node::view_cluster`] |
-//! | a few keys with their values | [`Reader::read`] |
 //! | one step of a long read | [`Reader::read_in_turn`] |
 //! | a range or a transaction of any size | [`Reader::range`], [`Reader::txn`] |
 //! | one revision in several steps | [`Reader::pin`] |
 //! | all versions of all keys | [`Reader::scan_history`], [`Reader::hold`] |
 //!
-//! A `poll` function calls [`Reader::view_in_poll`] and [`Reader::poll_read`] instead. A request
-//! that waits for anything else, such as a change, ends when [`crate::Node::closed`] resolves.
+//! A request that waits for anything else, such as a change, ends when [`crate::Node::closed`]
+//! resolves.
 //!
 //! None of these waits for other members. A linearizable read calls [`Reader::read_index`] first.
 //!

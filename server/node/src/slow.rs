@@ -16,13 +16,19 @@ const LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// Logs slow requests.
 pub struct SlowRequests {
     base: Arc<Base>,
-    /// The number of slow requests that were not logged, and when one was.
-    unlogged: Mutex<(u64, Option<Instant>)>,
+    rate_limit: Mutex<RateLimit>,
+}
+
+#[derive(Default)]
+struct RateLimit {
+    logged_at: Option<Instant>,
+    /// The number of slow requests since then.
+    suppressed: u64,
 }
 
 impl SlowRequests {
     pub(crate) fn new(base: &Arc<Base>) -> Arc<Self> {
-        Arc::new(Self { base: base.clone(), unlogged: Mutex::default() })
+        Arc::new(Self { base: base.clone(), rate_limit: Mutex::default() })
     }
 
     /// Logs a request if it took long. Logs at most one request per second, and how many others
@@ -33,14 +39,13 @@ impl SlowRequests {
         }
         let now = Instant::now();
         let others = {
-            let mut slow = self.unlogged.lock();
-            let (others, logged) = *slow;
-            if logged.is_some_and(|logged| now < logged + LOG_INTERVAL) {
-                slow.0 += 1;
+            let mut rate_limit = self.rate_limit.lock();
+            if rate_limit.logged_at.is_some_and(|logged_at| now < logged_at + LOG_INTERVAL) {
+                rate_limit.suppressed += 1;
                 return;
             }
-            *slow = (0, Some(now));
-            others
+            rate_limit.logged_at = Some(now);
+            std::mem::take(&mut rate_limit.suppressed)
         };
         let took_ms = took.as_millis();
         let cause = self.cause_since(now - took, took);
@@ -50,9 +55,10 @@ impl SlowRequests {
     /// What took most of the last `took`, since `began`.
     fn cause_since(&self, began: Instant, took: Duration) -> String {
         let has_leader = self.base.cluster.status().leader.is_some();
-        let led = has_leader.then(|| self.base.cluster.leader_known_for());
+        let with_leader =
+            if has_leader { self.base.cluster.leader_known_for() } else { Duration::ZERO };
         // Count everything before the current leader was found as time without a leader.
-        let leaderless = took.saturating_sub(led.unwrap_or_default());
+        let leaderless = took.saturating_sub(with_leader);
         let steps = [
             ("waiting for a leader", leaderless),
             (

@@ -202,19 +202,19 @@ fn decide(
     purge_delay: Duration,
     delays_writes: bool,
 ) -> Action {
-    let max_delay = if delays_writes { MAX_WRITE_DELAY } else { MAX_PURGE_DELAY };
     // Aborting deletes the file, which returns its space to the log.
     if file_bytes > 0 && free_bytes < MIN_FREE_BYTES {
-        Action::Abort
-    } else if !is_purge_due {
-        Action::Wait
-    } else if free_bytes >= 2 * MIN_FREE_BYTES {
-        Action::WriteToFile
-    } else if purge_delay < max_delay {
-        Action::Wait
-    } else {
-        Action::Abort
+        return Action::Abort;
     }
+    if !is_purge_due {
+        return Action::Wait;
+    }
+    if free_bytes >= 2 * MIN_FREE_BYTES {
+        return Action::WriteToFile;
+    }
+    // There is no space for the file, so the receiver delays the purge, but only for a while.
+    let max_delay = if delays_writes { MAX_WRITE_DELAY } else { MAX_PURGE_DELAY };
+    if purge_delay < max_delay { Action::Wait } else { Action::Abort }
 }
 
 fn no_space() -> io::Error {
@@ -249,6 +249,7 @@ impl FileQueue {
         }
         // The receiver has caught up, so release the disk space.
         if self.chunks.is_empty() {
+            assert_eq!(offset + length as u64, self.bytes, "the last chunk ends the file");
             self.bytes = 0;
             file.set_len(0)?;
         }

@@ -14,7 +14,7 @@ use crate::metrics::Metrics;
 const PAUSE_PER_REQUEST: Duration = Duration::from_micros(400);
 /// Longest sleep after a read. A snapshot reads 64 KiB of values at a time, so its rate stays above
 /// 20 MiB/s.
-const LONGEST_PAUSE: Duration = Duration::from_millis(2);
+const MAX_PAUSE: Duration = Duration::from_millis(2);
 
 /// Throttles a thread by the number of requests since its last sleep.
 pub(crate) struct RequestThrottle {
@@ -30,14 +30,14 @@ impl RequestThrottle {
     /// Sleeps; call it on a thread that may block.
     pub(crate) fn pause(&self) {
         let requests = self.metrics.requests();
-        let came = requests - self.requests.replace(requests);
-        std::thread::sleep(pause_after(came));
+        let new_requests = requests - self.requests.replace(requests);
+        std::thread::sleep(pause_after(new_requests));
     }
 }
 
 fn pause_after(requests: u64) -> Duration {
     let requests = u32::try_from(requests).unwrap_or(u32::MAX);
-    PAUSE_PER_REQUEST.saturating_mul(requests).min(LONGEST_PAUSE)
+    PAUSE_PER_REQUEST.saturating_mul(requests).min(MAX_PAUSE)
 }
 
 #[cfg(test)]
@@ -48,6 +48,6 @@ mod tests {
     fn pause_grows_with_the_requests_up_to_its_limit() {
         assert_eq!(pause_after(0), Duration::ZERO);
         assert_eq!(pause_after(2), 2 * PAUSE_PER_REQUEST);
-        assert_eq!(pause_after(u64::MAX), LONGEST_PAUSE);
+        assert_eq!(pause_after(u64::MAX), MAX_PAUSE);
     }
 }

@@ -100,10 +100,8 @@ impl Tracer {
         header: impl Fn(&str) -> Option<&'a [u8]>,
         attributes: impl FnOnce() -> [KeyValue; N],
     ) -> Option<RequestSpan> {
-        let parent = Parent(["traceparent", "tracestate"].map(|name| {
-            let value = header(name).unwrap_or_default();
-            std::str::from_utf8(value).ok()
-        }));
+        let text = |name: &'static str| std::str::from_utf8(header(name).unwrap_or_default()).ok();
+        let parent = Parent { traceparent: text("traceparent"), tracestate: text("tracestate") };
         let context = Context::new();
         let context = global::get_text_map_propagator(|propagator| {
             propagator.extract_with_context(&context, &parent)
@@ -188,15 +186,17 @@ impl RequestSpan {
     }
 }
 
-/// The headers that name the parent of a request: `traceparent` and `tracestate`.
-struct Parent<'a>([Option<&'a str>; 2]);
+/// The headers that name the parent of a request.
+struct Parent<'a> {
+    traceparent: Option<&'a str>,
+    tracestate: Option<&'a str>,
+}
 
 impl Extractor for Parent<'_> {
     fn get(&self, key: &str) -> Option<&str> {
-        let [parent, state] = self.0;
         match key {
-            "traceparent" => parent,
-            "tracestate" => state,
+            "traceparent" => self.traceparent,
+            "tracestate" => self.tracestate,
             _ => None,
         }
     }

@@ -35,7 +35,7 @@ pub(crate) fn head(parts: &[&[u8]]) -> [u8; HEAD] {
 /// Reads frames, several at once if they are short.
 pub(crate) struct Frames<R> {
     from: R,
-    gathered: BytesMut,
+    buffer: BytesMut,
     traffic: Arc<TrafficCounters>,
 }
 
@@ -61,7 +61,7 @@ impl TrafficCounters {
 
 impl<R: AsyncRead + Unpin> Frames<R> {
     pub(crate) fn new(from: R, traffic: Arc<TrafficCounters>) -> Self {
-        Self { from, traffic, gathered: BytesMut::new() }
+        Self { from, traffic, buffer: BytesMut::new() }
     }
 
     /// The next frame, in its own allocation; `None` at the end.
@@ -73,11 +73,11 @@ impl<R: AsyncRead + Unpin> Frames<R> {
             if let Some(frame) = self.take()? {
                 return Ok(Some(frame));
             }
-            if self.gathered.capacity() - self.gathered.len() < READ_BYTES {
-                self.gathered.reserve(READ_BYTES);
+            if self.buffer.capacity() - self.buffer.len() < READ_BYTES {
+                self.buffer.reserve(READ_BYTES);
             }
-            if self.from.read_buf(&mut self.gathered).await? == 0 {
-                if self.gathered.is_empty() {
+            if self.from.read_buf(&mut self.buffer).await? == 0 {
+                if self.buffer.is_empty() {
                     return Ok(None);
                 }
                 return Err(io::ErrorKind::UnexpectedEof.into());
@@ -86,14 +86,14 @@ impl<R: AsyncRead + Unpin> Frames<R> {
             // alive.
             self.traffic.heard.fetch_add(1, Relaxed);
             // A keepalive is an empty frame, whose length and checksum are zero.
-            if self.gathered.iter().any(|byte| *byte != 0) {
+            if self.buffer.iter().any(|byte| *byte != 0) {
                 self.traffic.progress.fetch_add(1, Relaxed);
             }
         }
     }
 
     fn take(&mut self) -> io::Result<Option<Bytes>> {
-        let Some(head) = self.gathered.first_chunk::<HEAD>() else {
+        let Some(head) = self.buffer.first_chunk::<HEAD>() else {
             return Ok(None);
         };
         let [a, b, c, d, crc @ ..] = *head;
@@ -102,17 +102,17 @@ impl<R: AsyncRead + Unpin> Frames<R> {
             let reason = format!("a frame of {length} bytes exceeds the limit of {MAX_BYTES}");
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
-        if self.gathered.len() < HEAD + length {
+        if self.buffer.len() < HEAD + length {
             // ARRIVING-1: the buffer grows as the bytes arrive.
             return Ok(None);
         }
         // Copy, because a slice would keep the whole read buffer alive as long as the frame.
-        let frame = Bytes::copy_from_slice(&self.gathered[HEAD..HEAD + length]);
+        let frame = Bytes::copy_from_slice(&self.buffer[HEAD..HEAD + length]);
         if self::head(&[&frame])[4..] != crc {
             let reason = "frame checksum mismatch";
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
-        bytes::Buf::advance(&mut self.gathered, HEAD + length);
+        bytes::Buf::advance(&mut self.buffer, HEAD + length);
         Ok(Some(frame))
     }
 }
@@ -175,6 +175,6 @@ mod tests {
         let head = [(MAX_BYTES as u32).to_le_bytes(), [0; 4]].concat();
         let mut frames = Frames::new(&head[..], Arc::default());
         assert!(frames.next().await.is_err(), "the frame is incomplete");
-        assert!(frames.gathered.capacity() <= 4 * READ_BYTES);
+        assert!(frames.buffer.capacity() <= 4 * READ_BYTES);
     }
 }

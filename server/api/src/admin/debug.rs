@@ -26,10 +26,10 @@ pub(super) async fn vars(node: &Node, request: &mut Request<Body>) -> Response<B
     if request.method() != Method::GET {
         return method_not_allowed("GET");
     }
-    let root = login::root(node, Credentials::of(request)).await;
+    let is_root = login::root(node, Credentials::of(request)).await.is_ok();
     // Other clients get an empty command line rather than an error.
-    let arguments = root.into_iter().flat_map(|_| std::env::args_os());
-    let arguments = arguments.map(|argument| argument.to_string_lossy().into_owned());
+    let arguments: Vec<_> = if is_root { std::env::args_os().collect() } else { Vec::new() };
+    let arguments = arguments.into_iter().map(|argument| argument.to_string_lossy().into_owned());
     let arguments = json::encode(quorate_net::redact_arguments(arguments));
     let status = node.cluster().status();
     let state = raft_state(node, status.leader);

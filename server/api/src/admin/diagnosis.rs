@@ -1,7 +1,7 @@
 //! `/diagnosis`: why this member has no quorum, and whether it knows of another history.
 //!
-//! A login needs a quorum, so this path needs no login, unless `/metrics` does. Like that, it shows
-//! ids and numbers, but no names or addresses. It sends no requests to other members.
+//! A login needs a quorum, so this path needs no login, unless `/metrics` does. Like `/metrics`, it
+//! shows ids and numbers, but no names or addresses. It sends no requests to other members.
 
 use axum_core::body::Body;
 use http::{Method, Response, StatusCode};
@@ -10,17 +10,18 @@ use quorate_proto::inspect::Member;
 
 use crate::web::{method_not_allowed, text_response};
 
-/// Responds with lines of text, of which the last one says what to do; with none if all is well.
+/// Responds with lines of text. The last one says what to do. A healthy member sends no lines.
 pub(super) async fn respond(node: &Node, method: &Method) -> Response<Body> {
     if method != Method::GET {
         return method_not_allowed("GET");
     }
     let inspector = node.inspector();
     let leader = node.cluster().status().leader;
-    let mut ids: Vec<_> = node.view_cluster(|state| state.membership().voters().collect()).await;
-    let is_learner = !ids.contains(&node.member_id());
-    ids.retain(|id| *id != node.member_id());
-    let peers = ids.into_iter().map(|id| {
+    let voter_ids: Vec<_> = node.view_cluster(|state| state.membership().voters().collect()).await;
+    let is_learner = !voter_ids.contains(&node.member_id());
+    let mut peer_ids = voter_ids;
+    peer_ids.retain(|id| *id != node.member_id());
+    let peers = peer_ids.into_iter().map(|id| {
         let is_reachable = node.peers().links().is_up(id);
         let failure = if is_reachable { None } else { inspector.dial_failure(id) };
         Member { id, is_reachable, failure, ..Member::default() }

@@ -27,13 +27,13 @@ pub(super) async fn health(node: &Node, line: RequestLine<'_>) -> Response<Body>
     }
     let form = form(line.query);
     let alarm = alarm(&node.reader().alarms().await, &form);
-    let health_error = match (node.state().quarantine().map(describe), alarm) {
+    let health = match (node.state().quarantine().map(describe), alarm) {
         (Some(cause), _) => Err(format!("QUARANTINE {cause}")),
         (None, Some(alarm)) => Err(format!("ALARM {alarm}")),
-        (None, None) => health_error(node, form.get("serializable") == Some(b"true")).await,
+        (None, None) => check_read(node, form.get("serializable") == Some(b"true")).await,
     };
-    node.metrics().health.add(health_error.is_ok());
-    match health_error {
+    node.metrics().health.add(health.is_ok());
+    match health {
         Ok(()) => text_response(StatusCode::OK, "{\"health\":\"true\",\"reason\":\"\"}"),
         Err(reason) => {
             let reason = json::encode(reason);
@@ -57,7 +57,7 @@ fn alarm(alarms: &BTreeSet<Alarm>, form: &Form) -> Option<&'static str> {
 }
 
 /// Checks that a read works: a local one if `is_local`, else a linearizable one.
-async fn health_error(node: &Node, is_local: bool) -> Result<(), String> {
+async fn check_read(node: &Node, is_local: bool) -> Result<(), String> {
     // Without a leader, fail right away instead of waiting for the read to time out.
     let read = if is_local {
         local_read(node).await
@@ -96,10 +96,10 @@ async fn linearizable_read(node: &Node) -> Result<(), String> {
 pub(super) async fn probe(node: &Node, line: RequestLine<'_>) -> Response<Body> {
     let path = String::from_utf8_lossy(line.path);
     let path = path.trim_start_matches('/');
-    let (probe, only) =
+    let (probe, selected) =
         path.split_once('/').map_or((path, None), |(probe, check)| (probe, Some(check)));
     let is_known =
-        |(kind, check): &(&str, &str)| *kind == probe && only.is_none_or(|one| one == *check);
+        |(kind, check): &(&str, &str)| *kind == probe && selected.is_none_or(|name| name == *check);
     if !CHECKS.iter().any(is_known) {
         return not_found();
     }
@@ -108,27 +108,27 @@ pub(super) async fn probe(node: &Node, line: RequestLine<'_>) -> Response<Body> 
     }
     let form = form(line.query);
     // A check that the path selects cannot be excluded.
-    let excludes = |check: &str| only.is_none() && form.has("exclude", check);
+    let excludes = |check: &str| selected.is_none() && form.has("exclude", check);
     let reader = node.reader();
     let mut report = String::new();
-    let mut is_well = true;
-    for (at, known) in CHECKS.iter().enumerate() {
+    let mut is_healthy = true;
+    for (index, known) in CHECKS.iter().enumerate() {
         let (_, check) = *known;
         if !is_known(known) || excludes(check) {
             continue;
         }
         // An incomplete copy is not ready, but a restart would not help it.
-        let is_alive = probe == "livez" && reader.view(Store::is_incomplete).await;
-        let found = if is_alive { Ok(()) } else { run(node, check).await };
-        node.metrics().probed(at, found.is_ok());
-        is_well &= found.is_ok();
-        report += &match found {
+        let is_exempt = probe == "livez" && reader.view(Store::is_incomplete).await;
+        let result = if is_exempt { Ok(()) } else { run(node, check).await };
+        node.metrics().probed(index, result.is_ok());
+        is_healthy &= result.is_ok();
+        report += &match result {
             Ok(()) => format!("[+]{check} ok\n"),
             Err(reason) => format!("[-]{check} failed: {reason}\n"),
         };
     }
     // A failure lists every check, even without `?verbose`.
-    let status = if is_well {
+    let status = if is_healthy {
         if form.get("verbose").is_none() {
             report.clear();
         }

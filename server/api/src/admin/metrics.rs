@@ -193,7 +193,7 @@ fn peers(out: &mut Text, node: &Node) {
     out.family("etcd_network_peer_round_trip_time_seconds", "histogram");
     for (id, peer) in &peers {
         let times = &peer.round_trips;
-        for (bound, count) in times.cumulated() {
+        for (bound, count) in times.cumulative_buckets() {
             let bound = bound.map_or("+Inf".to_owned(), |bound| bound.to_string());
             out.part("_bucket", &[("To", &id[..]), ("le", &bound)], count);
         }
@@ -369,7 +369,7 @@ fn probes(out: &mut Text, metrics: &Metrics) {
     out.counter("etcd_server_health_failures", metrics.health.failures.get());
     out.family("etcd_server_healthcheck", "gauge");
     for ((kind, check), probe) in CHECKS.iter().zip(&metrics.probes) {
-        out.sample(&[("name", *check), ("type", *kind)], probe.is_well.get());
+        out.sample(&[("name", *check), ("type", *kind)], probe.is_healthy.get());
     }
     out.family("etcd_server_healthchecks_total", "counter");
     for ((kind, check), probe) in CHECKS.iter().zip(&metrics.probes) {

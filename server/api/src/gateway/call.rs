@@ -30,9 +30,9 @@ impl Replies {
         request: Request<Body>,
         deadline: Option<Instant>,
     ) -> Result<Self, Status> {
-        let response = within(deadline, api.serve(method, request)).await?;
+        let response = with_deadline(deadline, api.serve(method, request)).await?;
         // A call that fails before its first reply has its status in the headers, not in trailers.
-        succeeded(response.headers())?;
+        check_status(response.headers())?;
         Ok(Self {
             body: response.into_body(),
             received: BytesMut::new(),
@@ -43,7 +43,7 @@ impl Replies {
 
     /// The next reply; `None` after the last one of a call that succeeded.
     pub(super) async fn next(&mut self) -> Option<Result<Bytes, Status>> {
-        let received = within(self.deadline, self.receive()).await;
+        let received = with_deadline(self.deadline, self.receive()).await;
         received.unwrap_or_else(Err).transpose()
     }
 
@@ -66,7 +66,7 @@ impl Replies {
         let frame = frame.map_err(|error| Status::internal(error.to_string()))?;
         match frame.into_data() {
             Ok(data) => self.received.extend_from_slice(&data),
-            Err(frame) => succeeded(&frame.into_trailers().unwrap_or_default())?,
+            Err(frame) => check_status(&frame.into_trailers().unwrap_or_default())?,
         }
         Ok(true)
     }
@@ -75,11 +75,12 @@ impl Replies {
     /// one, if the call succeeded. A long reply has several parts, each with complete fields.
     pub(super) async fn part(&mut self) -> Result<Option<Bytes>, Status> {
         while self.received.is_empty() {
-            if !within(self.deadline, self.receive_frame()).await?? {
+            if !with_deadline(self.deadline, self.receive_frame()).await?? {
                 return Ok(None);
             }
         }
-        if !std::mem::replace(&mut self.has_begun, true) {
+        if !self.has_begun {
+            self.has_begun = true;
             self.received.advance(PREFIX_BYTES);
         }
         Ok(Some(std::mem::take(&mut self.received).freeze()))
@@ -102,18 +103,21 @@ impl Replies {
     }
 }
 
-async fn within<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Result<T, Status> {
-    let late = || Status::deadline_exceeded("context deadline exceeded");
+async fn with_deadline<T>(
+    deadline: Option<Instant>,
+    work: impl Future<Output = T>,
+) -> Result<T, Status> {
+    let expired = || Status::deadline_exceeded("context deadline exceeded");
     match deadline {
         None => Ok(work.await),
         // Do not start work after its deadline.
-        Some(deadline) if deadline <= Instant::now() => Err(late()),
-        Some(deadline) => timeout_at(deadline, work).await.map_err(|_| late()),
+        Some(deadline) if deadline <= Instant::now() => Err(expired()),
+        Some(deadline) => timeout_at(deadline, work).await.map_err(|_| expired()),
     }
 }
 
 /// Returns the error in headers or trailers, if there is one.
-fn succeeded(headers: &HeaderMap) -> Result<(), Status> {
+fn check_status(headers: &HeaderMap) -> Result<(), Status> {
     match Status::from_header_map(headers) {
         Some(status) if status.code() != Code::Ok => Err(status),
         _ => Ok(()),

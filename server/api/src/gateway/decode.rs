@@ -23,7 +23,10 @@ const MAX_DEPTH: usize = 90;
 ///
 /// # Errors
 /// An `InvalidArgument` status for the client.
-pub(super) fn message(text: &[u8], of: MessageDescriptor) -> Result<DynamicMessage, Status> {
+pub(super) fn message(
+    text: &[u8],
+    descriptor: MessageDescriptor,
+) -> Result<DynamicMessage, Status> {
     let text = std::str::from_utf8(text).map_err(|error| {
         let valid = String::from_utf8_lossy(&text[..error.valid_up_to()]);
         let position = position(&valid, valid.len());
@@ -33,7 +36,7 @@ pub(super) fn message(text: &[u8], of: MessageDescriptor) -> Result<DynamicMessa
     let syntax = serde_json::from_str::<IgnoredAny>(text);
     syntax.map_err(|error| invalid(&format!("syntax error: {error}")))?;
     let mut decoder = Decoder { text, at: 0 };
-    let mut message = DynamicMessage::new(of);
+    let mut message = DynamicMessage::new(descriptor);
     decoder.fields(&mut message, MAX_DEPTH)?;
     Ok(message)
 }
@@ -53,14 +56,16 @@ struct Decoder<'a> {
 impl<'a> Decoder<'a> {
     /// The next token. The text is known to be valid JSON, so separators can be skipped.
     fn token(&mut self) -> Token<'a> {
-        let parts = |c: char| c.is_ascii_whitespace() || c == ',' || c == ':';
-        let rest = self.text[self.at..].trim_start_matches(parts);
+        let is_separator = |c: char| c.is_ascii_whitespace() || c == ',' || c == ':';
+        let rest = self.text[self.at..].trim_start_matches(is_separator);
         let at = self.text.len() - rest.len();
         let len = match rest.as_bytes().first() {
             None => 0,
             Some(b'{' | b'}' | b'[' | b']') => 1,
             Some(b'"') => text_len(rest),
-            Some(_) => rest.find(|c| parts(c) || matches!(c, '}' | ']')).unwrap_or(rest.len()),
+            Some(_) => {
+                rest.find(|c| is_separator(c) || matches!(c, '}' | ']')).unwrap_or(rest.len())
+            }
         };
         self.at = at + len;
         Token { at, raw: &rest[..len] }
@@ -108,34 +113,34 @@ impl<'a> Decoder<'a> {
                 return Ok(());
             }
             let Some(unescaped) = scalar::text(name.raw) else {
-                return Err(self.wrong(name, &format!("invalid field name {}", name.raw)));
+                return Err(self.error_at(name, &format!("invalid field name {}", name.raw)));
             };
             let field = descriptor
                 .get_field_by_json_name(&unescaped)
                 .or_else(|| descriptor.get_field_by_name(&unescaped));
             let Some(field) = field else {
                 if is_write(&descriptor) {
-                    return Err(self.wrong(name, &format!("unknown field {}", name.raw)));
+                    return Err(self.error_at(name, &format!("unknown field {}", name.raw)));
                 }
                 self.skip();
                 continue;
             };
             // Compare field numbers, since the same field can appear under both of its names.
             if seen.contains(&field.number()) {
-                return Err(self.wrong(name, &format!("duplicate field {}", name.raw)));
+                return Err(self.error_at(name, &format!("duplicate field {}", name.raw)));
             }
             seen.push(field.number());
             if self.peek().raw == "null" {
                 self.skip();
                 continue;
             }
-            self.refuse_second(name, &field, message)?;
+            self.check_oneof(name, &field, message)?;
             self.field(&field, message, depth)?;
         }
     }
 
     /// Refuses a second field of a oneof.
-    fn refuse_second(
+    fn check_oneof(
         &self,
         name: Token<'_>,
         field: &FieldDescriptor,
@@ -149,7 +154,7 @@ impl<'a> Decoder<'a> {
         }
         let raw = name.raw;
         let full = oneof.full_name();
-        Err(self.wrong(name, &format!("error parsing {raw}, oneof {full} is already set")))
+        Err(self.error_at(name, &format!("error parsing {raw}, oneof {full} is already set")))
     }
 
     fn field(
@@ -205,7 +210,7 @@ impl<'a> Decoder<'a> {
                 };
                 let name = field.json_name();
                 let raw = token.raw;
-                Err(self.wrong(token, &format!("invalid value for {kind} field {name}: {raw}")))
+                Err(self.error_at(token, &format!("invalid value for {kind} field {name}: {raw}")))
             }
         }
     }
@@ -216,8 +221,8 @@ impl<'a> Decoder<'a> {
         invalid(&format!("syntax error {position}: unexpected token {raw}"))
     }
 
-    fn wrong(&self, token: Token<'_>, what: &str) -> Status {
-        invalid(&format!("{}: {what}", position(self.text, token.at)))
+    fn error_at(&self, token: Token<'_>, reason: &str) -> Status {
+        invalid(&format!("{}: {reason}", position(self.text, token.at)))
     }
 }
 
@@ -308,7 +313,7 @@ mod tests {
 
     #[test]
     fn a_write_with_an_unknown_part_is_refused() {
-        for (text, wrong) in [
+        for (text, reason) in [
             (r#"{"compares":[]}"#, r#"unknown field "compares""#),
             (r#"{"compare":[{"modRevison":1}]}"#, r#"unknown field "modRevison""#),
             (
@@ -318,7 +323,7 @@ mod tests {
             (r#"{"success":[{"requestPut":{"valeu":"YQ"}}]}"#, r#"unknown field "valeu""#),
         ] {
             let refused = read::<TxnRequest>("TxnRequest", text).expect_err("it is refused");
-            assert!(refused.message().ends_with(wrong), "{refused}");
+            assert!(refused.message().ends_with(reason), "{refused}");
         }
     }
 

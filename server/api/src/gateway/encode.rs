@@ -5,15 +5,15 @@ use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
 use tonic::Status;
 
 /// Encodes a reply of a streaming call as a line of the response.
-pub(super) fn line(of: &MessageDescriptor, reply: Result<Bytes, Status>) -> Vec<u8> {
-    match reply.and_then(|reply| encode(of.clone(), reply)) {
+pub(super) fn line(descriptor: &MessageDescriptor, reply: Result<Bytes, Status>) -> Vec<u8> {
+    match reply.and_then(|reply| encode(descriptor.clone(), reply)) {
         Ok(reply) => [b"{\"result\":", &reply[..], b"}\n"].concat(),
         Err(status) => format!("{{\"error\":{}}}\n", error(&status)).into_bytes(),
     }
 }
 
-pub(super) fn encode(of: MessageDescriptor, reply: Bytes) -> Result<Vec<u8>, Status> {
-    let message = DynamicMessage::decode(of, reply);
+pub(super) fn encode(descriptor: MessageDescriptor, reply: Bytes) -> Result<Vec<u8>, Status> {
+    let message = DynamicMessage::decode(descriptor, reply);
     let message = message.map_err(|error| Status::internal(error.to_string()))?;
     let mut text = Vec::new();
     let options = SerializeOptions::new().use_proto_field_name(true);

@@ -21,26 +21,24 @@ use super::encode::encode;
 const ARRAY: &[u8] = b"\"kvs\":[";
 
 /// The response body for a reply that begins with `parts`.
-pub(super) fn body(parts: [Bytes; 2], replies: Replies, of: MessageDescriptor) -> Body {
+pub(super) fn body(parts: [Bytes; 2], replies: Replies, descriptor: MessageDescriptor) -> Body {
     let start = Some((VecDeque::from(parts), replies, ObjectJoiner::default()));
     Body::from_stream(stream::try_unfold(start, move |state| {
-        let of = of.clone();
+        let descriptor = descriptor.clone();
         async move {
-            let Some((mut parts, mut replies, mut text)) = state else {
-                return Ok(None);
+            let Some((mut parts, mut replies, mut joiner)) = state else {
+                return Ok::<_, Status>(None);
             };
             let part = match parts.pop_front() {
                 Some(part) => Some(part),
                 // The HTTP status has already been sent, so an error can only abort the body.
                 None => replies.part().await?,
             };
-            Ok::<_, Status>(Some(match part {
-                Some(part) => {
-                    let piece = text.join(&encode(of, part)?);
-                    (piece, Some((parts, replies, text)))
-                }
-                None => (text.end().to_vec(), None),
-            }))
+            let Some(part) = part else {
+                return Ok(Some((joiner.end().to_vec(), None)));
+            };
+            let piece = joiner.join(&encode(descriptor, part)?);
+            Ok(Some((piece, Some((parts, replies, joiner)))))
         }
     }))
 }
@@ -48,9 +46,9 @@ pub(super) fn body(parts: [Bytes; 2], replies: Replies, of: MessageDescriptor) -
 /// Joins JSON objects, each with some of the fields, into one object.
 #[derive(Default)]
 struct ObjectJoiner {
-    begun: bool,
+    has_begun: bool,
     /// The text so far ends within an array, whose closing bracket is not written yet.
-    is_open: bool,
+    in_array: bool,
 }
 
 impl ObjectJoiner {
@@ -62,7 +60,7 @@ impl ObjectJoiner {
             return Vec::new();
         }
         let mut out = Vec::with_capacity(object.len() + 2);
-        let before: &[u8] = match (self.begun, self.is_open) {
+        let before: &[u8] = match (self.has_begun, self.in_array) {
             (false, _) => b"{",
             (true, false) => b",",
             // Continue the open array instead of starting a second `kvs` field.
@@ -74,15 +72,15 @@ impl ObjectJoiner {
         };
         out.extend_from_slice(before);
         out.extend_from_slice(fields);
-        self.begun = true;
+        self.has_begun = true;
         // Hold back the closing bracket, because the next part may have more keys.
-        self.is_open = out.pop_if(|last| *last == b']').is_some();
+        self.in_array = out.pop_if(|last| *last == b']').is_some();
         out
     }
 
     /// The text after the last field.
     fn end(&self) -> &'static [u8] {
-        match (self.begun, self.is_open) {
+        match (self.has_begun, self.in_array) {
             (false, _) => b"{}",
             (true, false) => b"}",
             (true, true) => b"]}",

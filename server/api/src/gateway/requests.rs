@@ -32,9 +32,17 @@ pub(super) struct Requests {
     reader: Reader,
     arriving: ArrivingBytes,
     has_ended: bool,
-    /// Whether the caller may send long messages; `None` until there is one.
-    is_admitted: Option<bool>,
+    admission: Admission,
     input: MessageDescriptor,
+}
+
+/// Whether the caller may send long messages.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Admission {
+    /// No message has been long so far.
+    Unchecked,
+    Admitted,
+    Refused,
 }
 
 impl Requests {
@@ -53,7 +61,7 @@ impl Requests {
             body,
             reader: Reader::default(),
             has_ended: false,
-            is_admitted: None,
+            admission: Admission::Unchecked,
             input,
         }
     }
@@ -83,9 +91,9 @@ impl Requests {
 
     /// Returns the rest of the body if its sender was refused, so that it can be discarded.
     pub(super) fn into_unwanted_body(self) -> Body {
-        match self.is_admitted {
-            Some(false) => self.body,
-            Some(true) | None => Body::empty(),
+        match self.admission {
+            Admission::Refused => self.body,
+            Admission::Unchecked | Admission::Admitted => Body::empty(),
         }
     }
 
@@ -144,11 +152,11 @@ impl Requests {
 
     /// Checks the caller when the first message turns out to be long.
     async fn admit(&mut self, bytes: usize) -> Result<(), Status> {
-        if bytes <= MAX_ANONYMOUS_BYTES || self.is_admitted == Some(true) {
+        if bytes <= MAX_ANONYMOUS_BYTES || self.admission == Admission::Admitted {
             return Ok(());
         }
         let admitted = self.api.admit_long(self.method, &self.caller).await;
-        self.is_admitted = Some(admitted.is_ok());
+        self.admission = if admitted.is_ok() { Admission::Admitted } else { Admission::Refused };
         admitted
     }
 }

@@ -32,11 +32,11 @@ impl Api {
         requester: &Requester,
         may: impl Fn(&Store, &Rights) -> bool,
     ) -> Result<(), Status> {
-        let judged = self.node.reader().permits(|store| {
+        let decision = self.node.reader().permits(|store| {
             let rights = store.auth().rights(requester)?;
-            may(store, rights).then_some(()).ok_or(Refusal::Denied)
+            if may(store, rights) { Ok(()) } else { Err(Refusal::Denied) }
         });
-        let permitted = judged.await.map_err(status::unavailable)?;
+        let permitted = decision.await.map_err(status::unavailable)?;
         permitted.map_err(status::auth)
     }
 
@@ -46,8 +46,8 @@ impl Api {
     }
 
     /// Refuses a call unless the requester may read all of `range`.
-    pub async fn permit_read(&self, by: &Requester, range: &KeyRange) -> Result<(), Status> {
-        self.permit(by, |_, rights| rights.may_read(range)).await
+    pub async fn permit_read(&self, requester: &Requester, range: &KeyRange) -> Result<(), Status> {
+        self.permit(requester, |_, rights| rights.may_read(range)).await
     }
 
     /// Refuses a call unless the caller is a user. Decides from this member's state, without

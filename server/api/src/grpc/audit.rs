@@ -78,8 +78,9 @@ impl Api {
             return response;
         }
         let entry = AuditEntry::new(self.source, name);
-        let entry = if Policy::of(Method::Unary(method)).is_audited && !is_preview(method, &message)
-        {
+        let is_security_event =
+            Policy::of(Method::Unary(method)).is_audited && !is_preview(method, &message);
+        let entry = if is_security_event {
             entry.with_audit_log(&self.node)
         } else if self.source == Source::ConsoleChange {
             entry
@@ -141,8 +142,12 @@ impl Api {
 
     /// Sets the user of a call before it is executed, because the call may end the login.
     pub(super) async fn begin_audit(&self, mut entry: AuditEntry, caller: &Caller) -> AuditEntry {
-        // Another member may have processed the login just now. The call itself reports an error.
-        if !self.identify(&mut entry, caller).await && self.requester(caller).await.is_ok() {
+        if self.identify(&mut entry, caller).await {
+            return entry;
+        }
+        // Another member may have processed the login just now, so catch up and try again. If that
+        // fails, the call itself reports the error.
+        if self.requester(caller).await.is_ok() {
             self.identify(&mut entry, caller).await;
         }
         entry
@@ -199,7 +204,7 @@ fn describe(entry: &mut AuditEntry, path: &str, message: &DynamicMessage) {
         for value in values {
             match value {
                 _ if entry.is_full() => return,
-                // What a transaction compares is not changed by it.
+                // Comparisons change nothing.
                 Value::Message(_) if field.name() == "compare" => {}
                 Value::Message(inner) => describe(entry, &format!("{path}."), inner),
                 // An allowlist, so that a field added later cannot leak a secret into the log.

@@ -76,7 +76,9 @@ impl ClusterApi<'_> {
         // The responses to these changes have the same fields as the response to MemberList.
         let mut list = self.members().await;
         // This member may not have applied its own removal yet.
-        list.members.retain(|member| !is_removal || member.id != id);
+        if is_removal {
+            list.members.retain(|member| member.id != id);
+        }
         Ok(framed(&list))
     }
 

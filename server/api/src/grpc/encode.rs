@@ -58,7 +58,7 @@ fn response_op(at: Revision, reply: Reply) -> pb::ResponseOp {
         | Reply::LeasesRenewed(_)
         | Reply::Tree(_)
         | Reply::Auth(_)
-        | Reply::Done => None, // No operation of a txn is answered so.
+        | Reply::Done => None, // No operation of a txn has these replies.
     };
     pb::ResponseOp { response }
 }

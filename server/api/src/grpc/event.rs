@@ -79,8 +79,8 @@ impl EventCache {
         let version = store
             .version_written_at(&change.key, change.revision)
             .expect("history names no version that is compacted");
-        let prev = has_prev.then(|| store.version_at(&change.key, before));
-        let event = encode(&change.key, version, prev.flatten(), source.values)?;
+        let prev = if has_prev { store.version_at(&change.key, before) } else { None };
+        let event = encode(&change.key, version, prev, source.values)?;
         let previous = cached.replace((event_key, event.clone()));
         self.bytes.fetch_add(event.bytes.len(), Relaxed);
         // Unlock first: clearing the cache below locks every slot, including this one.
@@ -143,5 +143,9 @@ fn encode(
         put_len(&mut to, PREV_KV, len);
         rows::put_row(&mut to, prev, false, values)?;
     }
+    quorate_planted::test_assert!(
+        to.len() == nested_len(EVENTS, len),
+        "an event has the length that it announces"
+    );
     Ok(Event { bytes: to.freeze() })
 }

@@ -32,8 +32,10 @@ impl Api {
             HealthMethod::Check => {
                 // The empty service name stands for the whole server.
                 let HealthCheckRequest { service } = decode(message)?;
-                let response = service.is_empty().then(|| framed(&health));
-                response.ok_or_else(|| Status::not_found("unknown service"))
+                if !service.is_empty() {
+                    return Err(Status::not_found("unknown service"));
+                }
+                Ok(framed(&health))
             }
         }
     }

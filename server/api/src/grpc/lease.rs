@@ -177,7 +177,10 @@ impl Api {
             let mut next_request = || requests.poll_next(context).map_ok(|request| request.id);
             while let Some(RenewalBatch { number, leases }) = stream.next_batch(&mut next_request) {
                 let call = call.clone();
-                in_flight.push(async move { (number, call.0.renew(&call.1, leases).await) });
+                in_flight.push(async move {
+                    let (api, caller) = &*call;
+                    (number, api.renew(caller, leases).await)
+                });
             }
             // Batches can finish in any order. The stream puts the responses back in request order.
             while let Poll::Ready(Some((number, responses))) = in_flight.poll_next_unpin(context) {
@@ -219,7 +222,7 @@ impl Api {
         let from_first = |status| (0, status);
         let requester = self.requester(caller).await.map_err(from_first)?;
         self.refuse_in_mirror().await.map_err(from_first)?;
-        (self.permit_leases(&requester, ids, Rights::may_write_lease)).await
+        self.permit_leases(&requester, ids, Rights::may_write_lease).await
     }
 
     /// Checks one lease at a time, because each may have very many keys. The error has the position
@@ -239,7 +242,7 @@ impl Api {
         known.map_err(|status| (0, status))?;
         for (position, id) in ids.iter().enumerate() {
             let permitted = self.permit(requester, |store, rights| {
-                (store.leases().get(id)).is_none_or(|lease| may(rights, lease))
+                store.leases().get(id).is_none_or(|lease| may(rights, lease))
             });
             permitted.await.map_err(|status| (position, status))?;
             tokio::task::coop::consume_budget().await;
@@ -254,7 +257,7 @@ impl Api {
         i64::try_from(ms.div_ceil(1_000)).unwrap_or(i64::MAX)
     }
 
-    /// Refuses a request about leases: their time does not run in a mirror.
+    /// Refuses a request about leases in a mirror, where leases do not expire.
     async fn refuse_in_mirror(&self) -> Result<(), Status> {
         if self.view(|store| store.mirror().is_some()).await {
             return Err(status::refused(mirror::Refusal::ReadOnly.into()));

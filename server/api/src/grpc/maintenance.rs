@@ -91,12 +91,16 @@ impl MaintenanceApi<'_> {
     ) -> StatusResponse {
         let raft = self.api.node.cluster().status();
         let header = self.api.header(Revision::ZERO);
-        let no_leader = raft.leader.is_none().then(|| status::NO_LEADER.to_owned());
         let size = encode::count(EMPTY_BYTES + store.live_bytes());
-        let incomplete = store.is_incomplete().then_some(Unavailable::Incomplete);
-        let incomplete = incomplete.map(|reason| reason.to_string());
-        let errors = [no_leader, self.api.node.state().quarantine().map(describe), incomplete];
-        let errors = errors.into_iter().flatten();
+        let mut errors = Vec::new();
+        if raft.leader.is_none() {
+            errors.push(status::NO_LEADER.to_owned());
+        }
+        errors.extend(self.api.node.state().quarantine().map(describe));
+        if store.is_incomplete() {
+            errors.push(Unavailable::Incomplete.to_string());
+        }
+        errors.extend(alarms.iter().map(alarm_text));
         let quota_bytes = self.api.node.config().quota_bytes.unwrap_or(0);
         StatusResponse {
             header: Some(encode::at(header, store.revision())),
@@ -106,7 +110,7 @@ impl MaintenanceApi<'_> {
             raft_index: raft.committed,
             raft_term: raft.term,
             raft_applied_index: raft.applied,
-            errors: errors.chain(alarms.iter().map(alarm_text)).collect(),
+            errors,
             // There is never anything to defragment, so both sizes are the same.
             db_size_in_use: size,
             is_learner,
@@ -168,8 +172,8 @@ impl MaintenanceApi<'_> {
         if !node.view_cluster(is_voter).await {
             return Err(Status::failed_precondition("etcdserver: bad leader transferee"));
         }
-        let within = node.config().election_timeout;
-        if !node.cluster().transfer(target, within).await {
+        let timeout = node.config().election_timeout;
+        if !node.cluster().transfer(target, timeout).await {
             let reason = "etcdserver: request timed out, leader transfer took too long";
             return Err(Status::unknown(reason));
         }

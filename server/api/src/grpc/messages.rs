@@ -39,14 +39,14 @@ pub(super) fn framed<A: Message + 'static>(
 /// block, as in etcd. Some clients log in again only if they find the error there.
 ///
 /// # Errors
-/// That error, or the status of `over`.
+/// That error, or the status of `interrupt`.
 pub(super) async fn await_first(
     mut responses: Responses,
-    over: impl Future<Output = Status>,
+    interrupt: impl Future<Output = Status>,
 ) -> Result<Responses, Status> {
     let first = tokio::select! {
         biased;
-        status = over => return Err(status),
+        status = interrupt => return Err(status),
         first = responses.next() => first.transpose()?,
     };
     Ok(match first {
@@ -56,26 +56,26 @@ pub(super) async fn await_first(
     })
 }
 
-/// Returns the HTTP response for a stream. It ends with the call's status, or with that of `over`.
+/// Returns the HTTP response for a stream. It ends with the status of the call, or of `interrupt`.
 pub(super) fn respond(
     call: Call<Arc<Metrics>>,
-    over: impl Future<Output = Status> + Send + 'static,
+    interrupt: impl Future<Output = Status> + Send + 'static,
     responses: Responses,
 ) -> Response<Body> {
-    let state = Some((call, Box::pin(over), responses));
+    let state = Some((call, Box::pin(interrupt), responses));
     let frames = stream::unfold(state, |state| async {
-        let (call, mut over, mut responses) = state?;
-        // Poll `over` first, or a stream that always has a response ready would never end.
+        let (call, mut interrupt, mut responses) = state?;
+        // Poll `interrupt` first, or a stream that always has a response ready would never end.
         let next = tokio::select! {
             biased;
-            status = &mut over => Some(Err(status)),
+            status = &mut interrupt => Some(Err(status)),
             next = responses.next() => next,
         };
         let status = match next {
             Some(Ok(message)) => {
                 call.sent(1, message.len() - PREFIX_BYTES);
                 let frame = Frame::data(message);
-                return Some((Ok::<_, Infallible>(frame), Some((call, over, responses))));
+                return Some((Ok::<_, Infallible>(frame), Some((call, interrupt, responses))));
             }
             Some(Err(status)) => status,
             None => Status::new(Code::Ok, ""),
@@ -102,7 +102,7 @@ pub(super) struct Messages<Q> {
     admit_long: AdmitLong,
     metrics: Arc<Metrics>,
     method: Method,
-    of: PhantomData<fn() -> Q>,
+    request_type: PhantomData<fn() -> Q>,
 }
 
 impl<Q: Message + Default> Messages<Q> {
@@ -122,7 +122,7 @@ impl<Q: Message + Default> Messages<Q> {
             admit_long,
             metrics: call.metrics.clone(),
             method: call.method,
-            of: PhantomData,
+            request_type: PhantomData,
         }
     }
 
@@ -162,8 +162,9 @@ impl<Q: Message + Default> Messages<Q> {
                 None if self.received.is_empty() => return Poll::Ready(None),
                 None => {
                     self.received.clear();
-                    let cut = Status::internal("the request ended in the middle of a message");
-                    return Poll::Ready(Some(Err(cut)));
+                    let truncated =
+                        Status::internal("the request ended in the middle of a message");
+                    return Poll::Ready(Some(Err(truncated)));
                 }
             }
         }

@@ -1,8 +1,7 @@
 //! Declares for each method who may call it, when, and within which limits.
 //!
-//! [`Policy::of`] is the only place that says so, and the admission of calls enforces it. The
-//! gateway takes its paths from the policy, and the console and the check of origins what only
-//! reads.
+//! [`Policy::of`] is the only declaration, and admission enforces it. The gateway takes its paths
+//! from the policy. The console and the origin check use it to find the methods that only read.
 //!
 //! POLICY-1: while authentication is enabled, a call without credentials succeeds only if its
 //!     method is [`Permission::Public`] or [`Permission::Login`].

@@ -74,6 +74,10 @@ fn message(rows: &[u8], frame: Option<&Frame>) -> Bytes {
     if let Some(frame) = frame {
         frame.put_tail(&mut to);
     }
+    quorate_planted::test_assert!(
+        to.len() == unary::PREFIX_BYTES + nested_len(RANGE_RESPONSE, len),
+        "a message has the length that its prefix announces"
+    );
     to.freeze()
 }
 
@@ -83,7 +87,9 @@ fn check(range: &Range, is_unordered: bool) -> Result<(), Status> {
     if !is_unordered && !is_by_key {
         return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
     }
-    if (range.min_mod, range.max_mod) != (0, 0) || (range.min_create, range.max_create) != (0, 0) {
+    let has_mod_filter = range.min_mod != 0 || range.max_mod != 0;
+    let has_create_filter = range.min_create != 0 || range.max_create != 0;
+    if has_mod_filter || has_create_filter {
         return Err(Status::unimplemented("RangeStream does not support revision filters"));
     }
     Ok(())

@@ -54,6 +54,13 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// What the caller holds, with the response's header; `None` if it lost its position in the queue.
 type Outcome = Result<Option<(ResponseHeader, LockGrant)>, Status>;
 
+/// The leader that an observer has last been sent.
+struct ObservedLeader {
+    key: Bytes,
+    /// The first revision whose changes of the key are new to the observer.
+    from: i64,
+}
+
 /// The handlers of locks and elections. Some of their work outlives the call.
 #[derive(Clone)]
 pub(super) struct RecipeApi {
@@ -151,7 +158,7 @@ impl RecipeApi {
         let start = (self, caller, request.name, None);
         let leaders = stream::try_unfold(start, |(recipes, caller, name, seen)| async move {
             let (response, seen) = recipes.next_leader(&caller, &name, seen).await?;
-            Ok(Some((response, (recipes, caller, name, seen))))
+            Ok(Some((response, (recipes, caller, name, Some(seen)))))
         });
         Ok(messages::framed(leaders))
     }
@@ -298,7 +305,7 @@ impl RecipeApi {
             outcome = decided => outcome,
             () = client.closed() => Ok(None),
             // On a stalled member, the key would win the lock without its client learning that.
-            status = self.api.over(false, true) => Err(without_code(status)),
+            status = self.api.interrupt(false, true) => Err(without_code(status)),
         }
     }
 
@@ -316,21 +323,20 @@ impl RecipeApi {
     }
 
     /// Returns the next response for an observer: a new value of the leader in `seen`, or the
-    /// current leader. Also returns that leader's key, and the revision from which its changes are
-    /// new.
+    /// current leader. Also returns the value of `seen` for the next call.
     async fn next_leader(
         &self,
         caller: &Caller,
         name: &[u8],
-        seen: Option<(Bytes, i64)>,
-    ) -> Result<(LeaderResponse, Option<(Bytes, i64)>), Status> {
+        seen: Option<ObservedLeader>,
+    ) -> Result<(LeaderResponse, ObservedLeader), Status> {
         // Follow the current leader's key one revision at a time, so that no proclaimed value is
         // skipped. If the key is deleted or the revision compacted, look up the leader again.
-        if let Some((key, from)) = seen
+        if let Some(ObservedLeader { key, from }) = seen
             && let Some(at) = self.changed(&point(&key), from).await
             && let Some(row) = self.row(caller, &key, at).await?
         {
-            let seen = Some((key, at.next().to_wire()));
+            let seen = ObservedLeader { key, from: at.next().to_wire() };
             return Ok((leader_response(self.api.header(at), row), seen));
         }
         loop {
@@ -338,7 +344,7 @@ impl RecipeApi {
             match LeaderStatus::new(name, &response) {
                 LeaderStatus::Leader { row, from } => {
                     let key = row.key.clone();
-                    return Ok((leader_response(header, row), Some((key, from))));
+                    return Ok((leader_response(header, row), ObservedLeader { key, from }));
                 }
                 LeaderStatus::NoLeader { prefix, from } => {
                     self.changed(&below(&prefix), from).await;
@@ -381,9 +387,9 @@ impl RecipeApi {
                 let (mut changes, last) = store.changes_for(bounds, from, &mut 0);
                 // Advance the cursor, so that no revision is searched twice.
                 from = from.max(last.next());
-                match changes
-                    .find(|change| change.kind == KeyKind::Key && range.contains(&change.key))
-                {
+                let first = changes
+                    .find(|change| change.kind == KeyKind::Key && range.contains(&change.key));
+                match first {
                     Some(change) => ControlFlow::Break(Some(change.revision)),
                     None => ControlFlow::Continue(last < store.revision()),
                 }

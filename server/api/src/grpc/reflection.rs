@@ -57,9 +57,14 @@ struct ReflectionResponse {
 #[derive(Message)]
 struct EncodedList(#[prost(bytes = "vec", repeated, tag = "1")] Vec<Vec<u8>>);
 
-/// The gRPC code, and a text.
 #[derive(Message)]
-struct ErrorResponse(#[prost(int32, tag = "1")] i32, #[prost(string, tag = "2")] String);
+struct ErrorResponse {
+    /// A gRPC status code.
+    #[prost(int32, tag = "1")]
+    code: i32,
+    #[prost(string, tag = "2")]
+    message: String,
+}
 
 impl Api {
     /// Serves a call to one of [`PATHS`].
@@ -75,7 +80,7 @@ impl Api {
         let requests = stream::poll_fn(move |context| requests.poll_next(context));
         let responses = messages::framed(requests.map_ok(response));
         // Not `Continuous`: a response has tens of KiB, so it must wait for room.
-        Ok(messages::respond(call, self.over(admitted.needs_leader, false), responses))
+        Ok(messages::respond(call, self.interrupt(admitted.needs_leader, false), responses))
     }
 }
 
@@ -97,7 +102,8 @@ fn response(request: ReflectionRequest) -> ReflectionResponse {
         add_with_imports(&file, &mut response.files.get_or_insert_default().0);
     } else {
         // Also the response to a request for extensions, because no message has any.
-        response.error = Some(ErrorResponse(Code::NotFound.into(), "not found".to_owned()));
+        response.error =
+            Some(ErrorResponse { code: Code::NotFound.into(), message: "not found".to_owned() });
     }
     ReflectionResponse { original_request: Some(request), ..response }
 }

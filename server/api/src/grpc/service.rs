@@ -248,19 +248,19 @@ impl Api {
         let metrics = self.node.metrics().clone();
         let call = Call::begin(metrics, Method::Stream(method), admitted.span);
         let needs_apply = Policy::of(Method::Stream(method)).needs_apply;
-        let over = self.over(admitted.needs_leader, needs_apply);
+        let interrupt = self.interrupt(admitted.needs_leader, needs_apply);
         let caller = admitted.caller;
-        let mut over = Box::pin(over);
+        let mut interrupt = Box::pin(interrupt);
         // Watches and keep-alives check permissions per message. The other streams have a single
         // request, which `request` receives first.
         let responses = match method {
             StreamMethod::Watch => {
                 let requests = self.messages(&caller, body, &call);
-                return self.watch(call, caller, requests, over).await;
+                return self.watch(call, caller, requests, interrupt).await;
             }
             StreamMethod::LeaseKeepAlive => {
                 let requests = self.messages(&caller, body, &call);
-                messages::await_first(self.keep_alives(caller, requests), &mut over).await
+                messages::await_first(self.keep_alives(caller, requests), &mut interrupt).await
             }
             StreamMethod::KvRangeStream => {
                 let request = self.request(&caller, body, &call);
@@ -275,7 +275,7 @@ impl Api {
                 let request = self.request(&caller, body, &call);
                 request
                     .and_then(|request| RecipeApi::new(self).observe(&caller, request))
-                    .and_then(|responses| messages::await_first(responses, &mut over))
+                    .and_then(|responses| messages::await_first(responses, &mut interrupt))
                     .await
             }
             StreamMethod::HealthWatch => {
@@ -283,7 +283,7 @@ impl Api {
                 request.map(|request| health::watch(self.node.clone(), request))
             }
         };
-        respond_with(call, over, responses)
+        respond_with(call, interrupt, responses)
     }
 
     /// Returns the requests of a call that has several.
@@ -323,10 +323,10 @@ impl Api {
     }
 }
 
-/// Returns the response of a streaming call, which ends early if `over` resolves.
+/// Returns the response of a streaming call, which ends early if `interrupt` resolves.
 fn respond_with(
     call: Call<Arc<Metrics>>,
-    over: impl Future<Output = Status> + Send + 'static,
+    interrupt: impl Future<Output = Status> + Send + 'static,
     responses: Result<Responses, Status>,
 ) -> Response<Body> {
     let responses = match responses {
@@ -337,7 +337,7 @@ fn respond_with(
         }
     };
     let is_bidirectional = call.method.kind() == Kind::BidiStream;
-    let mut response = messages::respond(call, over, responses);
+    let mut response = messages::respond(call, interrupt, responses);
     if is_bidirectional {
         response.extensions_mut().insert(Continuous);
     }

@@ -1,8 +1,8 @@
 //! Maps errors to etcd's gRPC codes and texts, which clients compare.
 //!
-//! Our own programs decide by a [`Reason`] instead. Of the errors that etcd has, too, only those
-//! carry one that the console needs, or that promise more than etcd's: the client library knows
-//! etcd's texts.
+//! Our own programs match on a [`Reason`] instead. An error that etcd also has carries a reason
+//! only if the console needs one, or if it promises more than etcd's error. For the others, the
+//! client library knows etcd's texts.
 //!
 //! Source: docs/spec/v3-api.md §2.14.
 

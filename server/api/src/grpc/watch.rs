@@ -22,18 +22,18 @@ use stream::WatchBody;
 use tonic::Status;
 
 impl Api {
-    /// Serves a Watch call until `over` resolves.
+    /// Serves a Watch call until `interrupt` resolves.
     pub(super) async fn watch(
         &self,
         call: Call<Arc<Metrics>>,
         caller: Caller,
         requests: Messages<WatchRequest>,
-        over: impl Future<Output = Status> + Send + 'static,
+        interrupt: impl Future<Output = Status> + Send + 'static,
     ) -> Response<Body> {
         // Makes sure that this member knows the caller's token, even after a recent login at
         // another member. Permissions are checked for each watcher.
         let _ = self.requester(&caller).await;
-        let stream = WatchBody::new(self.clone(), call, caller, requests, Box::pin(over));
+        let stream = WatchBody::new(self.clone(), call, caller, requests, Box::pin(interrupt));
         let mut response = unary::grpc(Body::new(stream));
         response.extensions_mut().insert(WakesItself);
         response.extensions_mut().insert(Continuous);

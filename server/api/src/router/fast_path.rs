@@ -68,7 +68,7 @@ struct Head<'a> {
     path: &'a str,
     key: Vec<u8>,
     query: &'a [u8],
-    kind: Option<&'a [u8]>,
+    content_type: Option<&'a [u8]>,
     body_bytes: usize,
     authorization: Option<&'a [u8]>,
 }
@@ -90,8 +90,8 @@ pub(super) fn parse(config: &Config, node: Option<&Node>, input: &[u8]) -> Parse
     let Some(body) = input.get(begin..end) else {
         return Parsed::Partial;
     };
-    let form =
-        BodyKind::of(&head.method, head.kind).and_then(|kind| parameters(kind, body, head.query));
+    let form = BodyKind::of(&head.method, head.content_type)
+        .and_then(|kind| parameters(kind, body, head.query));
     // A watch can wait indefinitely, so it is left to hyper.
     if form.as_ref().is_ok_and(|form| form.get("wait").is_some()) {
         return Parsed::Other;
@@ -132,7 +132,7 @@ impl<'a> Head<'a> {
         }
         let key = below(&path, b"/v2/keys")?;
         let mut host = None;
-        let mut kind = None;
+        let mut content_type = None;
         let mut body_bytes = None;
         let mut authorization = None;
         for header in &*request.headers {
@@ -144,7 +144,7 @@ impl<'a> Head<'a> {
             if is("host") && host.is_none() {
                 host = Some(value);
             } else if is("content-type") {
-                kind = kind.or(Some(value));
+                content_type = content_type.or(Some(value));
             } else if is("authorization") {
                 authorization = authorization.or(Some(value));
             } else if is("content-length") && body_bytes.is_none() {
@@ -162,7 +162,8 @@ impl<'a> Head<'a> {
             }
         }
         let host = std::str::from_utf8(host.unwrap_or_default()).ok()?;
-        let is_grpc = kind.is_some_and(|kind| kind.starts_with(b"application/grpc"));
+        let is_grpc =
+            content_type.is_some_and(|content_type| content_type.starts_with(b"application/grpc"));
         // The regular path produces the error for a host that is not allowed.
         if is_grpc || !host.is_ascii() || !is_host_allowed(config, host) {
             return None;
@@ -171,7 +172,7 @@ impl<'a> Head<'a> {
             path: escaped,
             key: key.to_vec(),
             query: query.as_bytes(),
-            kind,
+            content_type,
             body_bytes: body_bytes.unwrap_or_default(),
             authorization,
             method,
@@ -240,7 +241,7 @@ fn line(out: &mut Vec<u8>, name: &str, value: &[u8]) {
 }
 
 /// Passes the current time in HTTP's format, which is computed once a second.
-fn with_date(give: impl FnOnce(&str)) {
+fn with_date(use_date: impl FnOnce(&str)) {
     thread_local! {
         static LAST: RefCell<(u64, String)> = const { RefCell::new((0, String::new())) };
     }
@@ -251,6 +252,6 @@ fn with_date(give: impl FnOnce(&str)) {
             *written = second;
             *date = httpdate::fmt_http_date(now);
         }
-        give(date);
+        use_date(date);
     });
 }

@@ -41,7 +41,7 @@ pub trait Waiting: Send + Sync + 'static {
     /// Takes the status of a caller, and returns its own; `None` if it does not try to join.
     fn exchange(&self, caller: &ServerStatus) -> Option<ServerStatus>;
 
-    /// Why it waits, and what an operator can do. Also whether its member was removed.
+    /// Returns why it waits and what an operator can do, and whether its member was removed.
     fn reason(&self) -> (String, bool);
 
     /// The last write of its member, if that has stopped because its leader has another history.

@@ -44,7 +44,7 @@ pub(super) fn may_read<'a>(
 ) -> Result<&'a Rights, Refusal> {
     let rights = store.auth().rights(requester)?;
     let may = rights.is_root() || may_all(path, recursive, |range| rights.may_read(range));
-    may.then_some(rights).ok_or(Refusal::Denied)
+    if may { Ok(rights) } else { Err(Refusal::Denied) }
 }
 
 /// Whether the caller may write at `path`, as the client sent it. The store checks everything else
@@ -55,18 +55,18 @@ pub(super) async fn may_write(
     path: &[u8],
     recursive: bool,
 ) -> Result<(), Error> {
-    let judged = node.reader().permits(|store| {
+    let decision = node.reader().permits(|store| {
         let rights = store.auth().rights(requester)?;
         let may = may_all(path, recursive, |range| rights.may_write(range));
-        may.then_some(()).ok_or(Refusal::Denied)
+        if may { Ok(()) } else { Err(Refusal::Denied) }
     });
-    let permitted = judged.await.map_err(unavailable)?;
+    let permitted = decision.await.map_err(unavailable)?;
     permitted.map_err(|_| Error::unauthorized())
 }
 
 /// Whether the caller may compare the value or the index at `path`. As in v3, that is a read.
-pub(super) async fn may_compare(node: &Node, by: &Client<'_>) -> Result<(), Error> {
-    let may = |store: &Store| may_read(store, &by.requester, by.path, false).map(drop);
+pub(super) async fn may_compare(node: &Node, client: &Client<'_>) -> Result<(), Error> {
+    let may = |store: &Store| may_read(store, &client.requester, client.path, false).map(drop);
     let permitted = node.reader().permits(may).await.map_err(unavailable)?;
     permitted.map_err(|_| Error::unauthorized())
 }

@@ -121,17 +121,17 @@ fn has_room(store: &Store) -> bool {
 /// that is a loopback address, an advertised one.
 fn address(advertised: &[Url], host: &str) -> String {
     let public = advertised.iter().find(|url| !is_loopback(&url.host) && !url.scheme.is_unix());
-    let authority = host.parse::<Authority>().ok();
-    let authority =
-        authority.filter(|authority| public.is_none() || !is_loopback(authority.host()));
     let url = public.unwrap_or(&advertised[0]);
-    let Some(authority) = authority else {
+    let Ok(authority) = host.parse::<Authority>() else {
         return url.to_string();
     };
+    if public.is_some() && is_loopback(authority.host()) {
+        return url.to_string();
+    }
     // The advertised URL with the same port has the scheme. Any other port is probably forwarded to
     // this member.
-    let ours = |url: &&Url| authority.port_u16() == Some(url.port);
-    let scheme = match advertised.iter().find(ours).unwrap_or(url).scheme {
+    let has_same_port = |url: &&Url| authority.port_u16() == Some(url.port);
+    let scheme = match advertised.iter().find(has_same_port).unwrap_or(url).scheme {
         Scheme::Https | Scheme::Unixs => Scheme::Https,
         Scheme::Http | Scheme::Unix => Scheme::Http,
     };

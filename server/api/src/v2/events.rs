@@ -49,8 +49,8 @@ impl EventSource {
         let Some(id) = &self.last_id else {
             return Ok(first);
         };
-        let wrong = "invalid value for \"Last-Event-ID\"";
-        let id = number(id).ok_or_else(|| Error::of_request(Code::IndexNotANumber, wrong))?;
+        let cause = "invalid value for \"Last-Event-ID\"";
+        let id = number(id).ok_or_else(|| Error::of_request(Code::IndexNotANumber, cause))?;
         Ok(id.saturating_add(1))
     }
 }

@@ -135,7 +135,7 @@ async fn perform(node: &Node, request: KeysRequest) -> Result<KeysResponse, Erro
     // Unlike in v3, reads are served from the local state by default.
     let is_local = matches!(*method, Method::GET | Method::HEAD) && !params.quorum;
     let requester = identify(node, &request.credentials, is_local).await?;
-    let by = Client { requester, path: key };
+    let caller = Client { requester, path: key };
     // The store ignores a trailing slash, but permission checks use the path as it was sent.
     let path = key.strip_suffix(b"/").unwrap_or(key);
     let path = Path::parse(Bytes::copy_from_slice(path)).map_err(Error::invalid_form)?;
@@ -143,37 +143,37 @@ async fn perform(node: &Node, request: KeysRequest) -> Result<KeysResponse, Erro
     // As in etcd, `quorum` takes precedence over `wait`.
     if method == Method::GET && params.quorum {
         node.reader().read_index().await.map_err(unavailable)?;
-        return get(node, &by, &path, &params).await;
+        return get(node, &caller, &path, &params).await;
     }
     if method == Method::GET && params.wait {
-        return watch::begin(node, path, &params, request.event_source, by).await;
+        return watch::begin(node, path, &params, request.event_source, caller).await;
     }
     let Some(op) = operation(method, &params) else {
-        return get(node, &by, &path, &params).await;
+        return get(node, &caller, &path, &params).await;
     };
     let request = tree::Request { path, op };
-    if let Err(error) = admit_write(node, &by, &request, params.recursive).await {
+    if let Err(error) = admit_write(node, &caller, &request, params.recursive).await {
         // The proposer normally writes the audit line, but it never sees this request.
         if let Some(log) = node.process().audit_log() {
-            let client = quorate_audit::Client::new(Source::V2.name(), &by.requester);
+            let client = quorate_audit::Client::new(Source::V2.name(), &caller.requester);
             log.refuse(client, Operation::Tree(request), &reason(&error));
         }
         return Err(error);
     }
-    write(node, &by, request, &params).await
+    write(node, &caller, request, &params).await
 }
 
 /// Checks the permission and the size of a write.
 async fn admit_write(
     node: &Node,
-    by: &Client<'_>,
+    caller: &Client<'_>,
     request: &tree::Request,
     recursive: bool,
 ) -> Result<(), Error> {
-    access::may_write(node, &by.requester, by.path, recursive).await?;
+    access::may_write(node, &caller.requester, caller.path, recursive).await?;
     // Not left to the store: all versions must apply a logged command in the same way.
     if let Op::CompareAndSwap { .. } | Op::CompareAndDelete { .. } = request.op {
-        access::may_compare(node, by).await?;
+        access::may_compare(node, caller).await?;
     }
     if request.size_bytes() as u64 > node.config().max_request_bytes {
         return Err(Error::invalid_form(FormError::TooLarge));
@@ -212,7 +212,7 @@ fn operation(method: &Method, params: &Params) -> Option<Op> {
 
 async fn write(
     node: &Node,
-    by: &Client<'_>,
+    caller: &Client<'_>,
     request: tree::Request,
     params: &Params,
 ) -> Result<KeysResponse, Error> {
@@ -221,18 +221,18 @@ async fn write(
     let kind = WriteKind::from(&request.op);
     let proposed = node
         .proposer()
-        .propose_for_client(Source::V2.name(), &by.requester, Operation::Tree(request))
+        .propose_for_client(Source::V2.name(), &caller.requester, Operation::Tree(request))
         .await;
     let outcome = proposed.map_err(unavailable)?;
     node.metrics().tree.wrote(kind, outcome.result.is_ok());
     // v2 returns the previous value with a write, which a write-only user must not see.
-    let is_readable = access::may_read_back(node, &by.requester, by.path).await;
+    let is_readable = access::may_read_back(node, &caller.requester, caller.path).await;
     let hide = |result: &mut _| {
         if !is_readable {
             access::hide_values(result, params.refresh);
         }
     };
-    let event = written(outcome, hide)?;
+    let event = write_event(outcome, hide)?;
     let is_new =
         event.action == Action::Create || (event.action == Action::Set && event.previous.is_none());
     let removed = matches!(event.action, Action::Delete | Action::CompareAndDelete);
@@ -247,7 +247,7 @@ async fn write(
     Ok(found(node, status, event.revision, Content::Buffered(body)))
 }
 
-fn written(
+fn write_event(
     outcome: Outcome,
     hide: impl FnOnce(&mut Result<Event, tree::Refusal>),
 ) -> Result<Event, Error> {
@@ -275,7 +275,7 @@ fn written(
 
 async fn get(
     node: &Node,
-    by: &Client<'_>,
+    caller: &Client<'_>,
     path: &Path,
     params: &Params,
 ) -> Result<KeysResponse, Error> {
@@ -284,7 +284,7 @@ async fn get(
     let mut exists = None;
     let attempt = |store: &Store, values: &dyn Values| {
         let current = store.revision();
-        let rights = by.may_read(store, params.recursive)?;
+        let rights = caller.may_read(store, params.recursive)?;
         if store.is_incomplete() {
             return Err(unavailable(Unavailable::Incomplete));
         }

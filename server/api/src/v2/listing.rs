@@ -43,8 +43,10 @@ pub(super) fn oldest_last(store: &Store, path: &Path, at: Revision) -> Option<Pa
     // The revision is hashed, because a client that makes the same number of changes between two
     // listings could otherwise always get the same order.
     let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(at.get());
-    let comes_last = is_entry && hash % FIRST_IN != 0;
-    comes_last.then(|| Path::parse(oldest.into()).ok())?
+    if !is_entry || hash.is_multiple_of(FIRST_IN) {
+        return None;
+    }
+    Path::parse(oldest.into()).ok()
 }
 
 /// What a listing includes.

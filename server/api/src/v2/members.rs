@@ -76,8 +76,8 @@ fn get(
         None => format!("{{\"members\":{}}}\n", list(members.iter().map(member))),
         Some(b"leader") => {
             let leader = members.iter().find(|member| Some(member.id) == leader);
-            let none = || V2Error(503, "During election".to_owned());
-            member(leader.ok_or_else(none)?) + "\n"
+            let no_leader = || V2Error(503, "During election".to_owned());
+            member(leader.ok_or_else(no_leader)?) + "\n"
         }
         Some(_) => return Err(V2Error(404, "Not found".to_owned())),
     };
@@ -135,7 +135,7 @@ async fn change(
         entry.describe(format_args!("peerURLs={peer_urls:?}"));
     }
     let is_removal = change == MemberChange::Remove;
-    (node.cluster().check_not_stalled()).map_err(V2Error::not_changed)?;
+    node.cluster().check_not_stalled().map_err(V2Error::not_changed)?;
     let changed = node.members().change_members(requester, id, change).await;
     let changed = changed.map_err(V2Error::not_changed)?;
     changed.map_err(|refusal| match refusal {
@@ -189,7 +189,7 @@ fn json_urls(body: &[u8]) -> Result<Vec<String>, String> {
         Category::Eof => "unexpected end of JSON input".to_owned(),
         _ => error.to_string(),
     })?;
-    let wrong = |value: &Value, target: &str| {
+    let type_error = |value: &Value, target: &str| {
         let kind = match value {
             Value::Null => "null",
             Value::Bool(_) => "bool",
@@ -205,7 +205,7 @@ fn json_urls(body: &[u8]) -> Result<Vec<String>, String> {
         Value::Null => return Ok(Vec::new()),
         other => {
             let target = r#"value of type struct { PeerURLs []string "json:\"peerURLs\"" }"#;
-            return Err(wrong(&other, target));
+            return Err(type_error(&other, target));
         }
     };
     // Go's decoder ignores the case of field names.
@@ -213,11 +213,13 @@ fn json_urls(body: &[u8]) -> Result<Vec<String>, String> {
     let urls = match urls {
         Some((_, Value::Array(urls))) => urls,
         None | Some((_, Value::Null)) => return Ok(Vec::new()),
-        Some((_, other)) => return Err(wrong(&other, "struct field .peerURLs of type []string")),
+        Some((_, other)) => {
+            return Err(type_error(&other, "struct field .peerURLs of type []string"));
+        }
     };
     let texts = urls.into_iter().map(|url| match url {
         Value::String(text) => Ok(text),
-        other => Err(wrong(&other, "struct field .peerURLs of type string")),
+        other => Err(type_error(&other, "struct field .peerURLs of type string")),
     });
     texts.collect()
 }

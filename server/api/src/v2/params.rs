@@ -70,7 +70,7 @@ impl Params {
             ..Self::default()
         };
         if params.wait && method != Method::GET {
-            return Err(field("\"wait\" can only be used with GET requests"));
+            return Err(invalid_field("\"wait\" can only be used with GET requests"));
         }
         if form.get("prevValue").is_some_and(<[u8]>::is_empty) {
             let cause = "\"prevValue\" cannot be empty";
@@ -81,7 +81,7 @@ impl Params {
         // etcd's errors do not quote the names of these two parameters.
         let unquoted_flag = |name| {
             let found = flag(&form, name);
-            found.map_err(|NotABool| field(format!("invalid value for {name}")))
+            found.map_err(|NotABool| invalid_field(format!("invalid value for {name}")))
         };
         params.prev_exist = unquoted_flag("prevExist")?;
         params.refresh = unquoted_flag("refresh")?.unwrap_or(false);
@@ -95,9 +95,9 @@ impl Params {
         }
         params.revision = index(&form, "revision")?;
         if params.wait && params.revision != 0 {
-            return Err(field("\"revision\" cannot be used with \"wait\""));
+            return Err(invalid_field("\"revision\" cannot be used with \"wait\""));
         }
-        refuse_unread(&form, method, &params)?;
+        refuse_ignored(&form, method, &params)?;
         // Move the values out last, since the checks above still read them.
         params.prev_value = Some(form.take("prevValue")).filter(|value| !value.is_empty());
         params.value = form.take("value");
@@ -106,8 +106,8 @@ impl Params {
 }
 
 /// Refuses a write with a condition that would be ignored, or with a misspelt parameter.
-fn refuse_unread(form: &Form, method: &Method, params: &Params) -> Result<(), Error> {
-    let unread = match *method {
+fn refuse_ignored(form: &Form, method: &Method, params: &Params) -> Result<(), Error> {
+    let ignored = match *method {
         Method::PUT => None,
         Method::POST if form.get("prevValue").is_some() => Some("\"prevValue\""),
         Method::POST if params.prev_index > 0 => Some("\"prevIndex\""),
@@ -116,14 +116,14 @@ fn refuse_unread(form: &Form, method: &Method, params: &Params) -> Result<(), Er
         Method::POST | Method::DELETE => None,
         _ => return Ok(()),
     };
-    if let Some(unread) = unread {
-        return Err(field(format!("{unread} cannot be used with {method}")));
+    if let Some(ignored) = ignored {
+        return Err(invalid_field(format!("{ignored} cannot be used with {method}")));
     }
     for (name, _) in form.pairs() {
         if let Some(meant) = misspelt(name) {
             let name = String::from_utf8_lossy(name);
             let cause = format!("unknown parameter \"{name}\": did you mean \"{meant}\"?");
-            return Err(field(cause));
+            return Err(invalid_field(cause));
         }
     }
     Ok(())
@@ -154,32 +154,32 @@ pub(super) fn is_form(body: &Form) -> bool {
         let in_word = |byte: &u8| byte.is_ascii_alphanumeric() || b"_-.".contains(byte);
         name.iter().all(in_word)
     };
-    let is_passed_over = |name: &[u8], value: &[u8]| is_word(name) && !value.is_empty();
+    let is_ignored = |name: &[u8], value: &[u8]| is_word(name) && !value.is_empty();
     let mut pairs = body.pairs().iter();
     body.pairs().iter().any(|(name, _)| is_known(name))
-        && pairs.all(|(name, value)| is_known(name) || is_passed_over(name, value))
+        && pairs.all(|(name, value)| is_known(name) || is_ignored(name, value))
 }
 
 struct NotABool;
 
-fn field(cause: impl Into<Vec<u8>>) -> Error {
+fn invalid_field(cause: impl Into<Vec<u8>>) -> Error {
     Error::of_request(Code::InvalidField, cause)
 }
 
 fn index(form: &Form, name: &str) -> Result<u64, Error> {
-    let wrong = || Error::of_request(Code::IndexNotANumber, invalid(name));
-    form.get(name).map_or(Ok(0), |text| number(text).ok_or_else(wrong))
+    let not_a_number = || Error::of_request(Code::IndexNotANumber, invalid(name));
+    form.get(name).map_or(Ok(0), |text| number(text).ok_or_else(not_a_number))
 }
 
 fn ttl(form: &Form) -> Result<Option<u64>, Error> {
-    let wrong = || Error::of_request(Code::TtlNotANumber, invalid("ttl"));
+    let not_a_number = || Error::of_request(Code::TtlNotANumber, invalid("ttl"));
     // An empty `ttl=` is valid: clients send it to remove a TTL.
     let given = form.get("ttl").filter(|text| !text.is_empty());
-    given.map(|text| number(text).ok_or_else(wrong)).transpose()
+    given.map(|text| number(text).ok_or_else(not_a_number)).transpose()
 }
 
 fn quoted_flag(form: &Form, name: &str) -> Result<bool, Error> {
-    let found = flag(form, name).map_err(|NotABool| field(invalid(name)))?;
+    let found = flag(form, name).map_err(|NotABool| invalid_field(invalid(name)))?;
     Ok(found.unwrap_or(false))
 }
 

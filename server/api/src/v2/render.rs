@@ -42,8 +42,8 @@ impl Nodes {
     ) -> Result<(), ValueError> {
         // The first child opens the array, since etcd omits `nodes` for an empty directory.
         if let Some(parent) = self.open.last_mut() {
-            let before: &[u8] = if parent.has_children { b"," } else { b",\"nodes\":[" };
-            out.extend_from_slice(before);
+            let separator: &[u8] = if parent.has_children { b"," } else { b",\"nodes\":[" };
+            out.extend_from_slice(separator);
             parent.has_children = true;
         }
         let (modified, created) = match found {
@@ -55,12 +55,12 @@ impl Nodes {
                 let is_readable = is_requested_node
                     || self.child_rights.as_ref().is_none_or(|rights| rights.may_read(&key()));
                 let value = is_readable.then(|| version.read(path, values)).transpose()?;
-                let timed = self.timed(version.expiry.deadline());
-                fields(out, path, value.as_deref(), false, timed);
+                let expiry = self.expiry(version.expiry.deadline());
+                fields(out, path, value.as_deref(), false, expiry);
                 (version.revision, version.create)
             }
             FileOrDir::Dir(image) => {
-                fields(out, path, None, true, self.timed(image.deadline));
+                fields(out, path, None, true, self.expiry(image.deadline));
                 (image.modified, image.created)
             }
         };
@@ -78,7 +78,7 @@ impl Nodes {
         indexes(out, node.modified, node.created);
     }
 
-    fn timed(&self, deadline: Option<&Deadline>) -> Option<(UnixMs, i64)> {
+    fn expiry(&self, deadline: Option<&Deadline>) -> Option<(UnixMs, i64)> {
         deadline.map(|deadline| {
             let left_ms = i128::from(deadline.at.0) - i128::from(self.now.0);
             (deadline.expiration, json::seconds(left_ms))
@@ -98,12 +98,12 @@ pub(super) fn event(out: &mut Vec<u8>, event: &Event, siblings: usize) {
         out.extend_from_slice(b",\"prevNode\":");
         // The key expired by cluster time, so the remaining TTL is 0, even if the wall clocks
         // differ.
-        let ended = event.action == Action::Expire;
-        let timed = previous
+        let has_expired = event.action == Action::Expire;
+        let expiry = previous
             .deadline
             .as_ref()
-            .map(|deadline| if ended { (deadline.expiration, 0) } else { left(deadline) });
-        event_node(out, previous, timed);
+            .map(|deadline| if has_expired { (deadline.expiration, 0) } else { left(deadline) });
+        event_node(out, previous, expiry);
     }
     if siblings > 0 {
         out.extend_from_slice(b",\"siblings\":");
@@ -125,8 +125,8 @@ pub(super) fn action_name(action: Action) -> &'static str {
     }
 }
 
-fn event_node(out: &mut Vec<u8>, node: &EventNode, timed: Option<(UnixMs, i64)>) {
-    fields(out, &node.path, node.value.as_deref(), node.dir, timed);
+fn event_node(out: &mut Vec<u8>, node: &EventNode, expiry: Option<(UnixMs, i64)>) {
+    fields(out, &node.path, node.value.as_deref(), node.dir, expiry);
     indexes(out, node.modified, node.created);
 }
 
@@ -136,12 +136,12 @@ fn fields(
     path: &[u8],
     value: Option<&[u8]>,
     dir: bool,
-    timed: Option<(UnixMs, i64)>,
+    expiry: Option<(UnixMs, i64)>,
 ) {
-    let mut before = b'{';
+    let mut separator = b'{';
     let mut field = |out: &mut Vec<u8>, name: &str| {
-        out.push(before);
-        before = b',';
+        out.push(separator);
+        separator = b',';
         out.extend_from_slice(name.as_bytes());
     };
     // The root has no `key` field.
@@ -156,7 +156,7 @@ fn fields(
     if dir {
         field(out, "\"dir\":true");
     }
-    if let Some((expiration, ttl)) = timed {
+    if let Some((expiration, ttl)) = expiry {
         field(out, "\"expiration\":\"");
         out.extend_from_slice(json::rfc3339(expiration).as_bytes());
         out.push(b'"');

@@ -66,11 +66,9 @@ impl BodyKind {
         let Some(kind) = kind.filter(|kind| !kind.is_empty()) else {
             return Ok(Self::Absent);
         };
-        let (kind, judged) = media_type(&String::from_utf8_lossy(kind));
-        judged.map(|()| match &*kind {
-            "application/x-www-form-urlencoded" => Self::Form,
-            _ => Self::Absent,
-        })
+        let (kind, validity) = media_type(&String::from_utf8_lossy(kind));
+        validity?;
+        if kind == "application/x-www-form-urlencoded" { Ok(Self::Form) } else { Ok(Self::Absent) }
     }
 }
 

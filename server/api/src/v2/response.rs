@@ -29,14 +29,18 @@ pub(crate) enum Content {
 }
 
 impl KeysResponse {
-    /// Passes the headers to `tell`, in order.
-    pub(crate) fn headers(&self, node: &Node, mut tell: impl FnMut(&'static str, &dyn Display)) {
-        tell("Content-Type", &self.kind);
-        tell("X-Etcd-Cluster-Id", &format_args!("{:x}", node.cluster_id()));
-        tell("X-Etcd-Index", &self.index);
+    /// Passes the headers to `add_header`, in order.
+    pub(crate) fn headers(
+        &self,
+        node: &Node,
+        mut add_header: impl FnMut(&'static str, &dyn Display),
+    ) {
+        add_header("Content-Type", &self.kind);
+        add_header("X-Etcd-Cluster-Id", &format_args!("{:x}", node.cluster_id()));
+        add_header("X-Etcd-Index", &self.index);
         if let Some((index, term)) = &self.raft {
-            tell("X-Raft-Index", index);
-            tell("X-Raft-Term", term);
+            add_header("X-Raft-Index", index);
+            add_header("X-Raft-Term", term);
         }
     }
 

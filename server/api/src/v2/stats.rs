@@ -25,8 +25,8 @@ pub(super) fn stats(node: &Node, method: &Method, path: &[u8]) -> Response<Body>
     if method != Method::GET {
         return method_not_allowed("GET");
     }
-    let leads = node.cluster().status().leader == Some(node.member_id());
-    if path == b"/v2/stats/leader" && !leads {
+    let is_leader = node.cluster().status().leader == Some(node.member_id());
+    if path == b"/v2/stats/leader" && !is_leader {
         return json_message(StatusCode::FORBIDDEN, "not current leader");
     }
     json_only(StatusCode::OK, body(node))

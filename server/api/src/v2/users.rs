@@ -279,7 +279,7 @@ async fn delete_role(node: &Node, requester: &Requester, name: &str) -> UsersRes
 
 async fn change(node: &Node, requester: &Requester, write: Write) -> Result<auth::Reply, V2Error> {
     let operation = Operation::Auth(Change::Tree(write));
-    (node.cluster().check_not_stalled()).map_err(V2Error::not_changed)?;
+    node.cluster().check_not_stalled().map_err(V2Error::not_changed)?;
     let done = node.proposer().propose(requester, operation).await;
     match done.map_err(V2Error::not_changed)?.result {
         Ok(Reply::Auth(reply)) => Ok(reply),
@@ -335,13 +335,13 @@ fn refused(refusal: Refusal) -> V2Error {
 async fn body<T: DeserializeOwned>(node: &Node, request: &mut Request<Body>) -> Result<T, V2Error> {
     let body = read_body(node, request).await?;
     let mut values = serde_json::Deserializer::from_slice(&body).into_iter();
+    let invalid = || V2Error::bad_request("Invalid JSON in request body.");
     let fields = match values.next() {
-        Some(Ok(Value::Null)) => Ok(Value::Object(Map::new())),
-        Some(Ok(value @ Value::Object(_))) => Ok(in_lower_case(value)),
-        _ => Err(()),
+        Some(Ok(Value::Null)) => Value::Object(Map::new()),
+        Some(Ok(value @ Value::Object(_))) => in_lower_case(value),
+        _ => return Err(invalid()),
     };
-    let fields = fields.and_then(|fields| serde_json::from_value(fields).map_err(drop));
-    fields.map_err(|()| V2Error::bad_request("Invalid JSON in request body."))
+    serde_json::from_value(fields).map_err(|_| invalid())
 }
 
 fn in_lower_case(value: Value) -> Value {

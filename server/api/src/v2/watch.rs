@@ -31,7 +31,7 @@ pub(super) async fn begin(
     path: Path,
     params: &Params,
     event_source: Option<EventSource>,
-    by: Client<'_>,
+    caller: Client<'_>,
 ) -> Result<KeysResponse, Error> {
     let (mode, wait_index) = match event_source {
         Some(source) => (TreeMode::Resumable, source.resumes_at(params.wait_index)?),
@@ -43,13 +43,13 @@ pub(super) async fn begin(
         recursive: params.recursive,
         wait_index,
         mode,
-        requester: by.requester.clone(),
+        requester: caller.requester.clone(),
         client: connection_id(),
     };
     // Create the watch and read the revision under one lock, so that no write falls between
     // `X-Etcd-Index` and the start of the watch.
     let accept = |store: &Store| {
-        by.may_read(store, params.recursive)?;
+        caller.may_read(store, params.recursive)?;
         node.metrics().tree.watched();
         let watch = TreeWatch::new(node.watches().clone(), WatchLimits::TREE, store, request);
         let watch = watch.map_err(|refusal| Error::of_store(&refusal, store.revision().get()))?;
@@ -57,7 +57,7 @@ pub(super) async fn begin(
     };
     let (watch, accepted) = node.reader().view(accept).await?;
     let lines =
-        Lines { mode, path: by.path.to_vec(), recursive: params.recursive, buffer: Vec::new() };
+        Lines { mode, path: caller.path.to_vec(), recursive: params.recursive, buffer: Vec::new() };
     let body = WatchBody { node: node.clone(), watch, lines };
     let body = Content::Stream(body.into_body());
     let mut response = response::found(node, StatusCode::OK, accepted, body);

@@ -71,13 +71,13 @@ impl Form {
     /// # Errors
     /// The first invalid escape, or a semicolon, which takes precedence; too many parameters.
     pub(crate) fn add(&mut self, text: &[u8]) -> Result<(), FormError> {
-        let mut wrong = None;
+        let mut failure = None;
         for pair in text.split(|&byte| byte == b'&').filter(|pair| !pair.is_empty()) {
             if self.0.len() == MAX_PARAMETERS {
                 return Err(FormError::TooManyParameters);
             }
             if pair.contains(&b';') {
-                wrong = Some(FormError::Semicolon);
+                failure = Some(FormError::Semicolon);
                 continue;
             }
             let equals = pair.iter().position(|&byte| byte == b'=').unwrap_or(pair.len());
@@ -85,11 +85,11 @@ impl Form {
             match (unescape(&pair[..equals], true), unescape(value, true)) {
                 (Ok(name), Ok(value)) => self.0.push((name, value)),
                 (Err(error), _) | (_, Err(error)) => {
-                    wrong.get_or_insert(FormError::Escape(error.0));
+                    failure.get_or_insert(FormError::Escape(error.0));
                 }
             }
         }
-        wrong.map_or(Ok(()), Err)
+        failure.map_or(Ok(()), Err)
     }
 }
 
@@ -97,26 +97,26 @@ impl Form {
 pub(crate) fn media_type(header: &str) -> (String, Result<(), FormError>) {
     let base = header.split(';').next().unwrap_or_default();
     let kind = base.trim().to_ascii_lowercase();
-    let wrong = |reason| (String::new(), Err(FormError::MediaType(reason)));
+    let invalid = |reason| (String::new(), Err(FormError::MediaType(reason)));
     let (first, rest) = token(&kind);
     if first.is_empty() {
-        return wrong("no media type");
+        return invalid("no media type");
     }
     if !rest.is_empty() {
         let Some(rest) = rest.strip_prefix('/') else {
-            return wrong("expected slash after first token");
+            return invalid("expected slash after first token");
         };
         let (second, rest) = token(rest);
         if second.is_empty() {
-            return wrong("expected token after slash");
+            return invalid("expected token after slash");
         }
         if !rest.is_empty() {
-            return wrong("unexpected content after media subtype");
+            return invalid("unexpected content after media subtype");
         }
     }
     // Like Go, return the media type despite an invalid parameter, but not despite a duplicate.
     match parameters(&header[base.len()..]) {
-        Err(reason @ "duplicate parameter name") => wrong(reason),
+        Err(reason @ "duplicate parameter name") => invalid(reason),
         checked => (kind, checked.map_err(FormError::MediaType)),
     }
 }
@@ -147,9 +147,14 @@ fn parameter(text: &str) -> Option<(String, &str)> {
     if name.is_empty() {
         return None;
     }
-    let after = match rest.strip_prefix('"') {
-        Some(quoted) => after_quoted(quoted)?,
-        None => Some(token(rest)).filter(|(value, _)| !value.is_empty())?.1,
+    let after = if let Some(quoted) = rest.strip_prefix('"') {
+        after_quoted(quoted)?
+    } else {
+        let (value, after) = token(rest);
+        if value.is_empty() {
+            return None;
+        }
+        after
     };
     Some((name.to_ascii_lowercase(), after))
 }

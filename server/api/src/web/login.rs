@@ -223,7 +223,7 @@ async fn check_root(
     })?;
     let permitted = node.reader().permits(|store| {
         let is_root = store.auth().rights(&requester)?.is_root();
-        is_root.then_some(()).ok_or(Refusal::Denied)
+        if is_root { Ok(()) } else { Err(Refusal::Denied) }
     });
     let permitted = permitted.await.map_err(RootError::Unavailable)?;
     permitted.map_err(|_| RootError::Denied)?;

@@ -7,7 +7,7 @@
 pub(crate) struct BadEscape(pub(crate) Vec<u8>);
 
 /// Decodes percent escapes. In a form, `+` is a space.
-pub(crate) fn unescape(text: &[u8], form: bool) -> Result<Vec<u8>, BadEscape> {
+pub(crate) fn unescape(text: &[u8], is_form: bool) -> Result<Vec<u8>, BadEscape> {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text;
     loop {
@@ -25,7 +25,7 @@ pub(crate) fn unescape(text: &[u8], form: bool) -> Result<Vec<u8>, BadEscape> {
                 out.push(byte);
                 rest = &after[2..];
             }
-            b'+' if form => out.push(b' '),
+            b'+' if is_form => out.push(b' '),
             byte => out.push(byte),
         }
     }

@@ -31,8 +31,10 @@ pub struct RestoreSource {
 /// # Errors
 /// What was expected, as a text for the operator.
 pub fn parse_recovery_target(text: &str, is_shared: bool) -> Result<RecoveryTarget, String> {
+    if text == "latest" {
+        return Ok(RecoveryTarget::Latest);
+    }
     match moment(text) {
-        _ if text == "latest" => Ok(RecoveryTarget::Latest),
         Ok(Moment { revision, time: 0 }) => Ok(RecoveryTarget::Revision(revision.unsigned_abs())),
         Ok(Moment { time, .. }) if is_shared && duration::parse(text).is_ok() => Err(format!(
             "{text} ago is a different time for each member: use {} for all of them",

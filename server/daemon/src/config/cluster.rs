@@ -108,15 +108,17 @@ pub(super) fn parse_addresses(text: &str) -> Result<Vec<Url>, SettingError> {
             [address.to_owned(), format!("{address}:2380"), format!("[{address}]:2380")];
         let mut candidates =
             candidates.iter().map(|address| Url::parse(&format!("https://{address}")));
-        match candidates.find_map(Result::ok) {
-            Some(url) if urls.contains(&url) => {
-                return invalid(format!("{entry:?} is listed twice"));
-            }
-            Some(url) if !url.host.is_empty() && !entry.contains(['=', ' ']) => urls.push(url),
-            _ => {
-                return invalid(format!("{entry:?} does not have the form HOST or HOST:PORT"));
-            }
+        let malformed = || format!("{entry:?} does not have the form HOST or HOST:PORT");
+        let Some(url) = candidates.find_map(Result::ok) else {
+            return invalid(malformed());
+        };
+        if urls.contains(&url) {
+            return invalid(format!("{entry:?} is listed twice"));
         }
+        if url.host.is_empty() || entry.contains(['=', ' ']) {
+            return invalid(malformed());
+        }
+        urls.push(url);
     }
     Ok(urls)
 }

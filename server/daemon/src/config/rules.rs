@@ -103,8 +103,8 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
         max_request_bytes: max_request_bytes(settings),
         max_txn_ops: settings.get("max-txn-ops"),
         max_concurrent_streams: settings.get("max-concurrent-streams"),
-        slow_request: positive(settings, "warning-unary-request-duration")?,
-        slow_apply: positive(settings, "warning-apply-duration")?,
+        slow_request: non_negative_duration(settings, "warning-unary-request-duration")?,
+        slow_apply: non_negative_duration(settings, "warning-apply-duration")?,
         trace_requests: traces.is_some(),
         watch_progress_interval: progress_interval(settings)?,
         backup: backup::read(settings)?,
@@ -185,13 +185,15 @@ fn join(settings: &mut Settings, urls: &[Url]) -> Result<Option<Join>, SettingEr
     let addresses: Vec<_> = urls.iter().map(Url::authority).collect();
     if !(1..=MAX_CLUSTER_SIZE).contains(&size) {
         return invalid(format!("--cluster-size must be between 1 and {MAX_CLUSTER_SIZE}"));
-    } else if urls.len() < size as usize && !JoinSettings::is_dns_name(&addresses) {
+    }
+    if urls.len() < size as usize && !JoinSettings::is_dns_name(&addresses) {
         return invalid(format!(
             "--cluster-size is {size}, but --join lists only {}: list an address for each server, \
              or one DNS name that resolves to all of them",
             urls.len()
         ));
-    } else if restore_if_empty && settings.text("backup-to").is_empty() {
+    }
+    if restore_if_empty && settings.text("backup-to").is_empty() {
         return invalid("--restore-if-empty requires --backup-to");
     }
     for flag in ["initial-cluster", "discovery", "discovery-srv", "discovery-token"] {
@@ -211,7 +213,7 @@ fn join(settings: &mut Settings, urls: &[Url]) -> Result<Option<Join>, SettingEr
     Ok(Some(Join {
         size,
         restore_if_empty,
-        shutdown_wait: positive(settings, "shutdown-wait")?,
+        shutdown_wait: non_negative_duration(settings, "shutdown-wait")?,
         uses_host_name: !settings.is_set("name"),
     }))
 }
@@ -298,17 +300,18 @@ fn initial_cluster(settings: &Settings) -> Result<InitialCluster, SettingError> 
         srv.map(|domain| InitialCluster::Srv { domain, service_suffix }),
     ];
     let mut sources = sources.into_iter().flatten();
-    match (sources.next(), sources.next()) {
-        (None, _) => Ok(InitialCluster::Static(PeerUrls::from([(
-            settings.text("name").to_owned(),
-            settings.urls("initial-advertise-peer-urls"),
-        )]))),
-        (Some(source), None) => Ok(source),
-        _ => invalid(
+    let Some(source) = sources.next() else {
+        let name = settings.text("name").to_owned();
+        let urls = settings.urls("initial-advertise-peer-urls");
+        return Ok(InitialCluster::Static(PeerUrls::from([(name, urls)])));
+    };
+    if sources.next().is_some() {
+        return invalid(
             "multiple discovery or bootstrap flags are set. Choose one of \
              \"initial-cluster\", \"discovery\" or \"discovery-srv\"",
-        ),
+        );
     }
+    Ok(source)
 }
 
 fn key_registry(settings: &Settings) -> KeyRegistry {
@@ -394,14 +397,14 @@ fn max_request_bytes(settings: &mut Settings) -> u64 {
 }
 
 /// A duration; negative values mean 0, as in etcd.
-fn positive(settings: &Settings, name: &str) -> Result<Duration, SettingError> {
+fn non_negative_duration(settings: &Settings, name: &str) -> Result<Duration, SettingError> {
     let ns = duration::parse_ns(settings.text(name))?;
     Ok(Duration::from_nanos(u64::try_from(ns).unwrap_or(0)))
 }
 
 fn progress_interval(settings: &Settings) -> Result<Duration, SettingError> {
     // As in etcd, 0 and negative values select the default.
-    let interval = positive(settings, "watch-progress-notify-interval")?;
+    let interval = non_negative_duration(settings, "watch-progress-notify-interval")?;
     Ok(if interval.is_zero() {
         DEFAULT_PROGRESS_INTERVAL
     } else {

@@ -160,9 +160,8 @@ impl Settings {
             return Ok(Some(Query::Version));
         }
         for older in &self.command_line {
-            let newer = older.strip_prefix("experimental-");
-            if let Some(newer) =
-                newer.filter(|name| self.command_line.iter().any(|one| one == name))
+            if let Some(newer) = older.strip_prefix("experimental-")
+                && self.command_line.iter().any(|name| name == newer)
             {
                 return Err(UsageError::config(format!(
                     "--{newer} is set together with its older name --{older}: remove the older one"

@@ -78,8 +78,8 @@ pub(crate) fn respond(name: &str, access: &str, headers: &HeaderMap) -> Option<R
     let mut hasher = DefaultHasher::new();
     bytes.hash(&mut hasher);
     let tag = format!("\"{:x}\"", hasher.finish());
-    let is_cached = headers.get(header::IF_NONE_MATCH);
-    let is_cached = is_cached.is_some_and(|known| known.as_bytes() == tag.as_bytes());
+    let cached_tag = headers.get(header::IF_NONE_MATCH);
+    let is_cached = cached_tag.is_some_and(|cached| cached.as_bytes() == tag.as_bytes());
     let caching = [
         // File names have no version, so browsers must revalidate to notice an upgrade.
         (header::CACHE_CONTROL, "no-cache".to_owned()),

@@ -111,12 +111,16 @@ impl Scope {
                     return Ok(true);
                 }
                 next.sub = change.sub + 1;
-                match &self.range {
-                    _ if change.kind != KeyKind::Key => continue,
-                    Some(range) if !range.contains(key) => continue,
-                    Some(_) => {}
-                    None => store
-                        .permit_read(requester, &KeyRange::point(Bytes::copy_from_slice(key)))?,
+                if change.kind != KeyKind::Key {
+                    continue;
+                }
+                if let Some(range) = &self.range {
+                    if !range.contains(key) {
+                        continue;
+                    }
+                } else {
+                    // Without a range, the caller could not check the permission in advance.
+                    store.permit_read(requester, &KeyRange::point(Bytes::copy_from_slice(key)))?;
                 }
                 keys.push(key.clone());
             }
@@ -186,7 +190,7 @@ impl Scope {
         // May be a deletion.
         let newest = store.versions(key, self.now.next()).next();
         let now = newest.filter(|version| version.count > 0);
-        let op = match (before, now) {
+        let mut op = match (before, now) {
             (None, None) => return Ok(None),
             // A key that was rewritten with the same contents needs no write.
             (Some(before), Some(now)) if is_same(key, before, now, values)? => return Ok(None),
@@ -203,16 +207,17 @@ impl Scope {
         let last_live = store.versions(key, self.now.next()).find(|version| version.count > 0);
         let is_leased =
             before.into_iter().chain(last_live).any(|version| version.expiry.ends().is_some());
-        let op = op.and_then(|op| {
-            if is_leased && !self.with_leased_keys { Err(LEASED.to_owned()) } else { Ok(op) }
-        });
-        let newest = newest.map(|newest| newest.revision);
+        if op.is_ok() && is_leased && !self.with_leased_keys {
+            op = Err(LEASED.to_owned());
+        }
+        let last_change = newest.map(|newest| newest.revision);
+        let changed_again =
+            last_change.filter(|revision| self.undone.is_some_and(|undone| *revision > undone));
         Ok(Some(Difference {
             key: key.clone(),
             before: before.map(|before| before.revision),
             now: now.map(|now| now.revision),
-            changed_again: newest
-                .filter(|newest| self.undone.is_some_and(|undone| *newest > undone)),
+            changed_again,
             is_kubernetes: false,
             op,
         }))

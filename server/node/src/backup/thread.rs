@@ -146,7 +146,7 @@ impl BackupDriver {
             cluster_id: backups.base.process.cluster_id(),
             directories,
             backlog: &backups.backlog,
-            log: &LogReader(&backups.base.state, RefCell::new(unlocked)),
+            log: &LogReader { state: &backups.base.state, unlocked: RefCell::new(unlocked) },
         };
         writer.step(input, &member)
     }
@@ -224,11 +224,14 @@ async fn log_stalls(backups: Arc<Backups>) {
 }
 
 /// Copies each entry, so that the segments are locked only briefly.
-struct LogReader<'a>(&'a State, RefCell<&'a mut Unlocked>);
+struct LogReader<'a> {
+    state: &'a State,
+    unlocked: RefCell<&'a mut Unlocked>,
+}
 
 impl Values for LogReader<'_> {
     fn read<'a>(&'a self, at: &ValueAt) -> Result<Cow<'a, [u8]>, BytesError> {
-        let mut unlocked = self.1.borrow_mut();
-        self.0.segments.copy(&mut unlocked, *at).map(Cow::Owned)
+        let mut unlocked = self.unlocked.borrow_mut();
+        self.state.segments.copy(&mut unlocked, *at).map(Cow::Owned)
     }
 }

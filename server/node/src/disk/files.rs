@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use super::{FsDisk, Segments};
 
 /// How often a disk that is short of space is checked.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Settings of the disk reserve, from which segments and a checkpoint can be written when the disk
 /// is full.
@@ -40,7 +40,7 @@ pub(super) struct Files {
     pending: usize,
     /// The last segment that was mapped for readers.
     mapped: u32,
-    filled: Instant,
+    filled_at: Instant,
     reserve_state: watch::Receiver<Option<ReserveState>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -51,24 +51,24 @@ impl Files {
     pub(super) fn start(
         journal: &Journal<FsDisk>,
         segments: Arc<Segments>,
-        room: ReserveOptions,
+        options: ReserveOptions,
     ) -> Self {
         let mut reserve = Reserve::new(
             // Not measured, because no request waits for these files.
             journal.disk().untimed(),
             journal.directory(),
             journal.config(),
-            room.checkpoint_bytes,
-            room.is_low_on_space,
+            options.checkpoint_bytes,
+            options.is_low_on_space,
         );
         let (jobs, todo) = channel::<FileJob>();
         let (report, done) = channel();
-        let reserve_state = room.reserve_state.subscribe();
+        let reserve_state = options.reserve_state.subscribe();
         let disk = journal.disk().untimed();
         let run = move || {
             for job in todo {
-                let prepared = work(&mut reserve, job, &room.reserve_state);
-                room.disk_size.send_replace(measure(&disk));
+                let prepared = work(&mut reserve, job, &options.reserve_state);
+                options.disk_size.send_replace(measure(&disk));
                 if report.send(prepared).is_err() {
                     return;
                 }
@@ -81,7 +81,7 @@ impl Files {
             done,
             pending: 0,
             mapped: 0,
-            filled: Instant::now(),
+            filled_at: Instant::now(),
             reserve_state,
             thread: Some(thread.expect("a process that starts gets its first few threads")),
         };
@@ -97,10 +97,10 @@ impl Files {
         if !state.is_some_and(|state| state.is_low_on_space) {
             return Duration::MAX;
         }
-        if self.pending == 0 && self.filled.elapsed() >= RETRY {
+        if self.pending == 0 && self.filled_at.elapsed() >= RETRY_INTERVAL {
             self.send(FileJob::Reserve(0));
         }
-        RETRY
+        RETRY_INTERVAL
     }
 
     fn take(&mut self, prepared: Option<u32>) -> Option<u32> {
@@ -116,7 +116,7 @@ impl SegmentFiles for Files {
             FileJob::Recycle(freed) if freed.is_empty() => return,
             // Recycling reuses the files, so unmap them first. That waits for current readers.
             FileJob::Recycle(freed) => self.segments.unmap(freed),
-            FileJob::Reserve(_) => self.filled = Instant::now(),
+            FileJob::Reserve(_) => self.filled_at = Instant::now(),
         }
         if let Some(jobs) = &self.jobs
             && jobs.send(job).is_ok()

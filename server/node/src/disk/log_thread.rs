@@ -61,10 +61,10 @@ impl LogThread {
         requests: Receiver<Message>,
         journal: Journal<FsDisk>,
         segments: Arc<Segments>,
-        room: ReserveOptions,
+        options: ReserveOptions,
         on_done: impl Fn(Result<Vec<Persisted>, LogError>) + Send + 'static,
     ) -> Self {
-        let files = Files::start(&journal, segments, room);
+        let files = Files::start(&journal, segments, options);
         let disk = journal.disk().untimed();
         let mut writer = LogWriter::new(journal, files, BATCH_BYTES);
         let run = move || {
@@ -110,8 +110,8 @@ fn run(
     requests: &Receiver<Message>,
     on_done: &impl Fn(Result<Vec<Persisted>, LogError>),
 ) -> Result<(), LogError> {
-    let mut stops = false;
-    while !stops {
+    let mut is_stopping = false;
+    while !is_stopping {
         let retry = writer.files_mut().retry_if_low_on_space();
         // Once the idle mark is written, only a disk that is low on space needs a timer.
         let idle = if writer.is_marked() { retry } else { IDLE };
@@ -121,7 +121,7 @@ fn run(
                 // Group commit: requests that queued up during the last sync join this batch.
                 let next = || {
                     let message = requests.try_recv().ok()?;
-                    stops = message.is_none();
+                    is_stopping = message.is_none();
                     adds_member |= message.as_ref().is_some_and(needs_syncs);
                     message
                 };
@@ -139,7 +139,7 @@ fn run(
                     on_done(Ok(persisted));
                 }
             }
-            Ok(None) | Err(RecvTimeoutError::Disconnected) => stops = true,
+            Ok(None) | Err(RecvTimeoutError::Disconnected) => is_stopping = true,
             Err(RecvTimeoutError::Timeout) => writer.mark_idle()?,
         }
     }
@@ -164,7 +164,7 @@ mod tests {
 
     const CONFIG: Config = Config::fixed(16 << 10);
 
-    fn room() -> ReserveOptions {
+    fn options() -> ReserveOptions {
         ReserveOptions {
             checkpoint_bytes: 1 << 10,
             is_low_on_space: false,
@@ -194,8 +194,14 @@ mod tests {
     ) -> (LogQueue, LogThread) {
         let (queue, requests) = LogQueue::new();
 
-        let thread =
-            LogThread::start(queue.clone(), requests, journal, segments.clone(), room(), on_done);
+        let thread = LogThread::start(
+            queue.clone(),
+            requests,
+            journal,
+            segments.clone(),
+            options(),
+            on_done,
+        );
         (queue, thread)
     }
 

@@ -32,8 +32,7 @@ impl EventLoop {
         unlocked: &mut Unlocked,
         turn: Turn,
     ) -> Result<bool, Halt> {
-        let parts = self;
-        driver.turn(&mut Server { parts, unlocked }, turn)
+        driver.turn(&mut Server { parts: self, unlocked }, turn)
     }
 }
 

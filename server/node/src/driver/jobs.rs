@@ -213,12 +213,14 @@ impl Worker for JobThread<'_> {
     fn send(&mut self, frame: Bytes, is_last: bool) -> Result<(), TransferError> {
         self.bytes += frame.len() as u64;
         let mut spool = self.spool.take().expect("the job sends a state");
-        let result = if is_last {
-            spool.finish(frame)
-        } else {
-            spool.send(frame).map(|()| self.spool = Some(spool))
-        };
-        result.map_err(|error| TransferError::Connection(error.to_string()))
+        let connection_error = |error: std::io::Error| TransferError::Connection(error.to_string());
+        if is_last {
+            return spool.finish(frame).map_err(connection_error);
+        }
+        // After an error, the spool is dropped, which frees its file.
+        spool.send(frame).map_err(connection_error)?;
+        self.spool = Some(spool);
+        Ok(())
     }
 
     fn receive(&mut self) -> Result<Option<Bytes>, TransferError> {

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use quorate_member::ReadId;
+use quorate_planted::test_assert;
 use tokio::sync::oneshot;
 
 #[derive(Default)]
@@ -20,6 +21,10 @@ struct Batch {
 
 impl Reads {
     pub(super) fn add(&mut self, reads: Vec<oneshot::Sender<()>>, deadline: Instant) -> ReadId {
+        test_assert!(
+            self.waiting.back().is_none_or(|batch| batch.deadline <= deadline),
+            "`expire` needs the batches in the order of their deadlines"
+        );
         self.last += 1;
         self.waiting.push_back(Batch { id: self.last, deadline, reads });
         self.last

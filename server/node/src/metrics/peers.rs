@@ -15,8 +15,9 @@ pub struct Peers(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     peers: BTreeMap<u64, Peer>,
-    /// Frames sent and received, including those of removed members.
-    frames: (u64, u64),
+    /// These totals include the frames of removed members.
+    sent_frames: u64,
+    received_frames: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -69,7 +70,7 @@ impl RoundTrips {
     }
 
     /// For each bucket, its upper bound in seconds and the number of round trips within it.
-    pub fn cumulated(&self) -> impl Iterator<Item = (Option<f64>, u64)> {
+    pub fn cumulative_buckets(&self) -> impl Iterator<Item = (Option<f64>, u64)> {
         let mut count = 0;
         self.buckets.iter().enumerate().map(move |(bucket, within)| {
             count += within;
@@ -99,7 +100,7 @@ impl Peers {
     /// Counts frames sent to a member.
     pub fn sent(&self, member: u64, frames: u64, bytes: u64) {
         let mut state = self.0.lock();
-        state.frames.0 += frames;
+        state.sent_frames += frames;
         if let Some(peer) = state.peers.get_mut(&member) {
             peer.sent_bytes += bytes;
         }
@@ -108,7 +109,7 @@ impl Peers {
     /// Counts a frame received from a member.
     pub fn received(&self, member: u64, bytes: u64) {
         let mut state = self.0.lock();
-        state.frames.1 += 1;
+        state.received_frames += 1;
         if let Some(peer) = state.peers.get_mut(&member) {
             peer.received_bytes += bytes;
         }
@@ -133,7 +134,8 @@ impl Peers {
 
     /// Frames sent to and received from all members.
     pub fn frames(&self) -> (u64, u64) {
-        self.0.lock().frames
+        let state = self.0.lock();
+        (state.sent_frames, state.received_frames)
     }
 
     /// The counters of each peer, by member id.

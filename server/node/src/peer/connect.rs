@@ -42,7 +42,7 @@ pub(crate) enum LinkError {
     Io(#[from] io::Error),
     #[error("no response within {} s", CONNECT_TIMEOUT.as_secs())]
     TimedOut,
-    #[error("{what}: {0}", what = what_broke(.0))]
+    #[error("{what}: {0}", what = describe_http_error(.0))]
     Http(#[from] hyper::Error),
     #[error(
         "the peer is not a Quorate member; etcd and Quorate cannot be members of the same cluster"
@@ -103,7 +103,7 @@ impl LinkError {
     }
 }
 
-fn what_broke(error: &hyper::Error) -> &'static str {
+fn describe_http_error(error: &hyper::Error) -> &'static str {
     if error.is_parse() { "the response is not from a Quorate member" } else { "connection lost" }
 }
 

@@ -35,8 +35,8 @@ pub(super) enum Order {
     Signal(Bytes),
     /// The frames of this link, from now on.
     WriteLink(Arc<Outbox>),
-    /// The frames of a state, until the channel ends. They may be compressed if the flag is set.
-    WriteState(Receiver<Bytes>, bool),
+    /// The frames of a state, until the channel ends.
+    WriteState { frames: Receiver<Bytes>, may_compress: bool },
     /// This frame, and then nothing more.
     Finish(Bytes),
 }
@@ -124,7 +124,7 @@ impl Writer {
             match order {
                 Order::Signal(frame) => self.write_frame(&frame).await?,
                 Order::WriteLink(outbox) => self.write_link(&outbox).await?,
-                Order::WriteState(frames, may_compress) => {
+                Order::WriteState { frames, may_compress } => {
                     self.write_state(frames, may_compress).await?;
                 }
                 Order::Finish(frame) => {

@@ -109,8 +109,8 @@ impl Peers {
         let Ok(sent) = read.u64() else {
             return;
         };
-        let Some(took) = self.base.process.started().1.checked_sub(Duration::from_nanos(sent))
-        else {
+        let (_, uptime) = self.base.process.started();
+        let Some(took) = uptime.checked_sub(Duration::from_nanos(sent)) else {
             return;
         };
         let sent = quorate_member::Monotonic(sent / 1_000_000);

@@ -125,7 +125,7 @@ impl Sockets {
         let all_read = |member: &mut Member| member.consensus().all_read(COMPRESSION_FORMAT);
         let may_compress = self.peers.base.cluster.member.with(all_read);
         let (sender, frames) = channel(QUEUED_FRAMES);
-        self.order(id, Order::WriteState(frames, may_compress));
+        self.order(id, Order::WriteState { frames, may_compress });
         Pipe::Send(sender)
     }
 

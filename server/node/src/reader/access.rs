@@ -120,14 +120,14 @@ impl Reader {
     /// [`Unavailable`] if the newest state cannot be determined.
     pub async fn permits(
         &self,
-        may: impl Fn(&Store) -> Result<(), Refusal>,
+        check: impl Fn(&Store) -> Result<(), Refusal>,
     ) -> Result<Result<(), Refusal>, Unavailable> {
-        if !self.base.published.identities.is_enabled() || self.view(&may).await.is_ok() {
+        if !self.base.published.identities.is_enabled() || self.view(&check).await.is_ok() {
             return Ok(Ok(()));
         }
         // The permission may have just been granted through another member.
         self.read_index().await?;
-        Ok(self.view(&may).await)
+        Ok(self.view(&check).await)
     }
 
     /// Reads the store and its values. Waits while the state is quarantined.
@@ -198,17 +198,17 @@ impl Reader {
         mut attempt: impl FnMut(&StateMachine, &dyn Values) -> Result<T, E>,
     ) -> Poll<Result<T, E>> {
         loop {
-            let mut is_repaired = true;
+            let mut may_repair = true;
             if let Some(repairing) = &mut waits.repairing {
-                is_repaired = ready!(Pin::new(repairing).poll(context)).unwrap_or(false);
+                may_repair = ready!(Pin::new(repairing).poll(context)).unwrap_or(false);
                 waits.repairing = None;
             }
-            if self.base.state.gate.keeps(context) {
+            if self.base.state.gate.must_wait(context) {
                 return Poll::Pending;
             }
             match ready!(waits.poll(context, &self.base.state, &mut attempt)) {
                 // After a failed repair, read once more and return that result instead of looping.
-                (Err(_), Some(corrupt)) if is_repaired => {
+                (Err(_), Some(corrupt)) if may_repair => {
                     let repairer = self.repairer.clone();
                     waits.repairing =
                         Some(tokio::spawn(async move { repairer.repair_value(&corrupt).await }));

@@ -9,23 +9,25 @@ const MIN_KEY_BYTES: usize = 128;
 
 /// Counts the bytes of the keys that were examined in the current step.
 #[derive(Default)]
-pub struct Pace(usize);
+pub struct Pace {
+    step_bytes: usize,
+}
 
 impl Pace {
     /// Counts a key. Returns false, without counting it, if it must wait for the next step.
     pub fn admit(&mut self, key: &[u8]) -> bool {
-        let has_room = self.0 < STEP_BYTES;
-        if has_room {
-            self.0 += key.len().max(MIN_KEY_BYTES);
+        if self.step_bytes >= STEP_BYTES {
+            return false;
         }
-        has_room
+        self.step_bytes += key.len().max(MIN_KEY_BYTES);
+        true
     }
 
     /// Counts a key, after other tasks have run if the step is over.
     pub async fn wait(&mut self, key: &[u8]) {
         if !self.admit(key) {
             long_read_turn().await;
-            self.0 = key.len().max(MIN_KEY_BYTES);
+            self.step_bytes = key.len().max(MIN_KEY_BYTES);
         }
     }
 }

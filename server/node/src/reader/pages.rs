@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use quorate_net::MemoryCharge;
 use quorate_net::turns::{long_read_turn, response_room, while_room};
+use quorate_planted::test_assert;
 use quorate_store::command::{Range, SortTarget};
 use quorate_store::{
     Key, KeyRange, KeyVersion, ReadError, Refusal, Revision, Row, Store, ValueError, Values,
@@ -229,7 +230,13 @@ impl<E: RangeEncoder> Pages<E> {
             rest = rest.after(last);
             Ok(true)
         });
-        measured.await
+        measured.await?;
+        test_assert!(self.remaining_rows <= self.summary.count, "each row is a counted key");
+        test_assert!(
+            !self.summary.more || limit == Some(self.remaining_rows),
+            "only the limit cuts off rows"
+        );
+        Ok(())
     }
 }
 

@@ -17,7 +17,7 @@ pub struct Pinned {
     pub(super) reader: Arc<Reader>,
     revision: Revision,
     /// How often the state was replaced before.
-    state: u64,
+    state_number: u64,
 }
 
 impl Reader {
@@ -37,7 +37,7 @@ impl Reader {
     pub fn pin_in(self: &Arc<Self>, store: &Store, revision: Revision) -> Pinned {
         test_assert!(revision >= store.oldest_unpurged(), "PINNED-1: the revision is purged");
         self.base.state.long_reads.begin(revision);
-        Pinned { reader: self.clone(), revision, state: self.base.state.state_number() }
+        Pinned { reader: self.clone(), revision, state_number: self.base.state.state_number() }
     }
 }
 
@@ -97,7 +97,7 @@ impl Pinned {
 
     /// PINNED-1: a state that has replaced this member's may have other keys at the revision.
     pub(super) fn check(&self, store: &Store) -> Result<(), Refusal> {
-        if self.state != self.reader.base.state.state_number()
+        if self.state_number != self.reader.base.state.state_number()
             || self.revision < store.oldest_unpurged()
         {
             return Err(store.refuse_compacted(self.revision.to_wire()));

@@ -68,8 +68,8 @@ impl Reader {
         encoder: E,
     ) -> Result<RangeOutput<E>, ReadError> {
         let read = RangeRead { reader: self, requester, range, encoder };
-        let keys = limits.keys.min(SMALL_KEYS);
-        match read.within(keys, limits.bytes, SMALL_BYTES).await? {
+        let small = RangeLimits { keys: limits.keys.min(SMALL_KEYS), ..limits };
+        match read.within(small, SMALL_BYTES).await? {
             Some(response) => Ok(RangeOutput::Buffered(response)),
             // Boxed to keep the future of small ranges small.
             None => Box::pin(read.large(limits)).await,
@@ -132,15 +132,16 @@ struct RangeRead<'a, E> {
 }
 
 impl<E: RangeEncoder> RangeRead<'_, E> {
-    /// Reads the range at once. Returns `None` if it has over `keys`, or its response over
-    /// `max_bytes`, or over `bytes` in several rows: pages would not make a single row shorter.
+    /// Reads the range at once. Returns `None` if it exceeds the `limits`, or if its response is
+    /// longer than `max_bytes`. Only `max_bytes` limits the length of a single row, because pages
+    /// would not make it shorter.
     async fn within(
         &self,
-        keys: usize,
-        bytes: usize,
+        limits: RangeLimits,
         max_bytes: usize,
     ) -> Result<Option<Bytes>, ReadError> {
-        let bytes = bytes.min(max_bytes);
+        let keys = limits.keys;
+        let bytes = limits.bytes.min(max_bytes);
         let read = self.reader.read(|store, values| {
             store.permit_read(self.requester, &self.range.range)?;
             let Some(rows) = store.range_within(self.range, values, keys, bytes)? else {
@@ -156,16 +157,16 @@ impl<E: RangeEncoder> RangeRead<'_, E> {
     }
 
     /// [`Self::within`] for a response of any length, once the connection has room for it.
-    async fn with_room(&self, keys: usize, bytes: usize) -> Result<Option<Bytes>, ReadError> {
+    async fn with_room(&self, limits: RangeLimits) -> Result<Option<Bytes>, ReadError> {
         loop {
             // A small response needs no room, even if the range has many keys (CALLS-2).
             if !has_response_room()
-                && let Some(response) = self.within(keys, bytes, SMALL_BYTES).await?
+                && let Some(response) = self.within(limits, SMALL_BYTES).await?
             {
                 return Ok(Some(response));
             }
             response_room().await;
-            if let Some(result) = while_room(self.within(keys, bytes, usize::MAX)).await {
+            if let Some(result) = while_room(self.within(limits, usize::MAX)).await {
                 return result;
             }
         }
@@ -173,9 +174,8 @@ impl<E: RangeEncoder> RangeRead<'_, E> {
 
     /// Steps 2 to 4 of the module's list.
     async fn large(&self, limits: RangeLimits) -> Result<RangeOutput<E>, ReadError> {
-        let RangeLimits { keys, bytes } = limits;
         thread_turn().await;
-        if let Some(response) = self.with_room(keys, bytes).await? {
+        if let Some(response) = self.with_room(limits).await? {
             return Ok(RangeOutput::Buffered(response));
         }
         for _ in 0..PAGING_ATTEMPTS {
@@ -186,7 +186,8 @@ impl<E: RangeEncoder> RangeRead<'_, E> {
             }
         }
         // Last resort: a read under a single lock cannot be interrupted by a compaction.
-        let response = self.with_room(usize::MAX, usize::MAX).await?;
+        let unlimited = RangeLimits { keys: usize::MAX, bytes: usize::MAX };
+        let response = self.with_room(unlimited).await?;
         Ok(RangeOutput::Buffered(response.expect("it has no limits")))
     }
 

@@ -65,6 +65,7 @@ impl Scan<'_> {
                 }
                 Ok(count)
             })?;
+            assert!(count > 0, "a step that reads no item would repeat for ever");
             items = &mut items[count..];
         }
         Ok(())
@@ -84,20 +85,22 @@ impl Reader {
     ) -> Result<T, ReadError> {
         let reader = self.clone();
         let scanned = on_thread(move |thread, caller| {
-            let version = |store: &Store| (store.compacted(), reader.base.state.state_number());
+            let state = &reader.base.state;
             loop {
-                let begin = |store: &Store| (store.resolve_revision(revision), version(store));
-                let (last, first_version) = begin(reader.base.state.read(thread).store());
-                let last = last?;
+                // Under one lock, so that all three describe the same state.
+                let state_machine = state.read(thread);
+                let last = state_machine.store().resolve_revision(revision)?;
+                let compacted = state_machine.store().compacted();
+                let state_number = state.state_number();
+                drop(state_machine);
                 let check = |store: &Store| {
-                    if version(store) == first_version {
-                        Ok(())
-                    } else {
-                        Err(store.refuse_compacted(last.to_wire()))
+                    if store.compacted() != compacted || state.state_number() != state_number {
+                        return Err(store.refuse_compacted(last.to_wire()));
                     }
+                    Ok(())
                 };
                 let mut scan = Scan { reader: &reader, thread, caller, check: &check };
-                match work(&mut scan, last, first_version.0) {
+                match work(&mut scan, last, compacted) {
                     Err(ReadError::Refused(Refusal::Compacted { .. })) if !caller.has_left() => {}
                     result => return result,
                 }

@@ -46,7 +46,7 @@ pub(in crate::grpc) struct WatchBody {
     /// `None` once the client has closed its side. Its watchers stay active.
     requests: Option<Messages<WatchRequest>>,
     /// Ends the stream from the server side.
-    over: BoxFuture<Status>,
+    interrupt: BoxFuture<Status>,
     ticker: Option<Pin<Box<Interval>>>,
     read_index: Option<BoxFuture<()>>,
     /// Pending reads of values that are not in memory.
@@ -64,7 +64,7 @@ impl WatchBody {
         call: Call<Arc<Metrics>>,
         caller: Caller,
         requests: Messages<WatchRequest>,
-        over: BoxFuture<Status>,
+        interrupt: BoxFuture<Status>,
     ) -> Self {
         let limits = WatchLimits::new(limits::receive_bytes(api.node.config()));
         let hubs = api.node.watches().clone();
@@ -76,7 +76,7 @@ impl WatchBody {
             call: Some(call),
             caller,
             requests: Some(requests),
-            over,
+            interrupt,
             ticker: None,
             read_index: None,
             waits: Waits::default(),
@@ -88,7 +88,7 @@ impl WatchBody {
 
     /// Steps the stream until it yields or waits.
     fn work(&mut self, context: &mut Context<'_>) -> Result<Next, Status> {
-        if let Poll::Ready(status) = self.over.as_mut().poll(context) {
+        if let Poll::Ready(status) = self.interrupt.as_mut().poll(context) {
             let mut encoder = Encoder::new(&self.api, &self.caller, &mut self.out);
             let waker = context.waker().clone();
             // A last progress notification lets the client resume from a recent revision.
@@ -211,8 +211,8 @@ impl HttpBody for WatchBody {
             if let Some(call) = &this.call {
                 this.out.count(call);
             }
-            // Required by `WakesItself`.
-            if !(is_idle && this.out.is_empty()) {
+            // `WakesItself`: the connection does not poll again unless this body asks for it.
+            if !is_idle || !this.out.is_empty() {
                 // A short chunk has used up the budget, so other clients come first.
                 if has_worked && chunk.len() < WatchLimits::CHUNK_BYTES / 2 {
                     this.waker.get(context).wake_by_ref()
