@@ -672,7 +672,7 @@ impl Store {
         match expiry.ends() {
             None => {}
             Some(ExpiresBy::Lease(id)) => {
-                // STORE-4. A revoked lease is removed before its keys are deleted.
+                // A lease is removed only after its last key, so it still lists this one (STORE-4).
                 let named = self.leases.get_mut(id).is_none_or(|lease| lease.keys.remove(key));
                 assert!(named, "a lease names back each of its keys");
             }

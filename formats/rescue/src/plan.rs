@@ -426,14 +426,14 @@ impl Planner<'_> {
     fn first_revision(&self, rebuilt: &Rebuilt) -> Result<u64, WriteError> {
         let revision = rebuilt.state_machine.store().revision().get();
         let summarized = self.survey.sources.iter().filter(|source| source.summary.revision > 0);
-        let shown = summarized.map(|source| {
+        let source_revisions = summarized.map(|source| {
             // Each entry that a source could not apply may have had a revision.
             let unapplied = source.tip().1.saturating_sub(source.summary.applied);
             source.summary.revision.saturating_add(unapplied)
         });
         // The cluster of an earlier rescue may have served, and be lost.
         let earlier = self.earlier_fences().map(|fence| fence.revision);
-        let highest = shown.chain(earlier).fold(revision, u64::max);
+        let highest = source_revisions.chain(earlier).fold(revision, u64::max);
         let mut first = revision_above(highest);
         first = first.max(revision.saturating_add(self.options.bump_revision));
         // This rescue's own fences have replaced the earlier ones.

@@ -179,6 +179,10 @@ impl Client {
         let deadline = deadline_after(self.timeout);
         let mut may_be_executed = false;
         let error = loop {
+            assert!(
+                is_repeatable || !may_be_executed,
+                "CLIENT-1: a write is executed at most once"
+            );
             let (link, connection) = match self.links.connect(deadline).await {
                 Ok(connected) => connected,
                 Err(error) => break error,

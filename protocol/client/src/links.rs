@@ -186,7 +186,8 @@ impl Links {
         let mut error = Error::from(status);
         // Without a password, a new connection would send the same token again.
         if error.reason == Some(Reason::InvalidToken) && !self.settings().token.is_empty() {
-            (error.kind, error.fails_over) = (ErrorKind::Refused, false);
+            error.kind = ErrorKind::Refused;
+            error.fails_over = false;
         }
         error
     }

@@ -15,6 +15,8 @@ mod sending;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use quorate_planted::test_assert;
+
 use crate::PREFACE;
 use crate::frame::{self, HEAD_BYTES, Head, MAX_31_BITS, MAX_PAYLOAD, Reason};
 use crate::output::Output;
@@ -81,7 +83,7 @@ impl Fault {
 }
 
 /// The result of a frame: an event for the caller, nothing, or the end of the connection.
-type Taken<'a> = Result<Option<Event<'a>>, Fault>;
+type FrameResult<'a> = Result<Option<Event<'a>>, Fault>;
 
 const LONG_PADDING: Fault = protocol("the padding is longer than the payload");
 
@@ -183,7 +185,7 @@ impl Connection {
                 },
                 _ => match next(input) {
                     Ok(None) => return Ok(None),
-                    Ok(Some((head, payload))) => self.take(head, payload),
+                    Ok(Some((head, payload))) => self.handle_frame(head, payload),
                     Err(fault) => Err(fault),
                 },
             };
@@ -215,15 +217,19 @@ impl Connection {
     /// Reports that `bytes` bytes of a request's body were processed, so that the client may send
     /// as many more.
     pub fn release(&mut self, stream: u32, bytes: usize) {
-        let Some(found) = self.streams.get_mut(&stream) else {
+        let Some(state) = self.streams.get_mut(&stream) else {
             return;
         };
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(found.unreleased);
-        found.unreleased -= bytes;
-        found.released += bytes;
-        if !found.is_half_closed && found.released >= self.limits.stream_window / 2 {
-            let released = std::mem::take(&mut found.released);
-            found.receivable += released;
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(state.unreleased);
+        state.unreleased -= bytes;
+        state.released += bytes;
+        test_assert!(
+            state.receivable + state.unreleased + state.released == self.limits.stream_window,
+            "HTTP2-1: a stream's window grows only by the bytes that were released"
+        );
+        if !state.is_half_closed && state.released >= self.limits.stream_window / 2 {
+            let released = std::mem::take(&mut state.released);
+            state.receivable += released;
             self.put_window(stream, released);
         }
     }
@@ -259,7 +265,7 @@ impl Connection {
         &mut self.sending.output
     }
 
-    fn take<'a>(&mut self, head: Head, payload: &'a [u8]) -> Taken<'a> {
+    fn handle_frame<'a>(&mut self, head: Head, payload: &'a [u8]) -> FrameResult<'a> {
         if self.stage == Stage::Settings {
             if head.kind != frame::SETTINGS || head.has(frame::ACK) {
                 return Err(protocol("the first frame is not SETTINGS"));
@@ -277,22 +283,22 @@ impl Connection {
         }
         let on_stream = head.stream != 0;
         match head.kind {
-            frame::DATA if on_stream => self.take_data(head, payload),
-            frame::HEADERS if on_stream => self.take_headers(head, payload),
-            frame::CONTINUATION => self.take_continuation(head, payload),
+            frame::DATA if on_stream => self.handle_data(head, payload),
+            frame::HEADERS if on_stream => self.handle_headers(head, payload),
+            frame::CONTINUATION => self.handle_continuation(head, payload),
             frame::PRIORITY if on_stream => check_priority(head, payload).map(|()| None),
-            frame::RST_STREAM if on_stream => self.take_reset(head, payload),
-            frame::SETTINGS if !on_stream => self.take_settings(head, payload).map(|()| None),
-            frame::PING if !on_stream => self.take_ping(head, payload).map(|()| None),
+            frame::RST_STREAM if on_stream => self.handle_reset(head, payload),
+            frame::SETTINGS if !on_stream => self.handle_settings(head, payload).map(|()| None),
+            frame::PING if !on_stream => self.handle_ping(head, payload).map(|()| None),
             frame::GOAWAY if !on_stream => Ok(None),
-            frame::WINDOW_UPDATE => self.take_window(head, payload),
+            frame::WINDOW_UPDATE => self.handle_window(head, payload),
             frame::DATA..=frame::CONTINUATION => Err(protocol("a frame on an invalid stream")),
             // HTTP/2 requires unknown kinds to be ignored.
             _ => Ok(None),
         }
     }
 
-    fn take_data<'a>(&mut self, head: Head, payload: &'a [u8]) -> Taken<'a> {
+    fn handle_data<'a>(&mut self, head: Head, payload: &'a [u8]) -> FrameResult<'a> {
         let id = head.stream;
         let len = payload.len() as u32;
         let data = frame::unpadded(head, payload).ok_or(LONG_PADDING)?;
@@ -336,7 +342,7 @@ impl Connection {
         Ok(Some(Event::Data { stream: id, data, ended }))
     }
 
-    fn take_reset<'a>(&mut self, head: Head, payload: &[u8]) -> Taken<'a> {
+    fn handle_reset<'a>(&mut self, head: Head, payload: &[u8]) -> FrameResult<'a> {
         if payload.len() != 4 {
             return Err(wrong_size("RST_STREAM must be 4 bytes"));
         }
@@ -348,7 +354,7 @@ impl Connection {
         Ok(Some(Event::Reset { stream: head.stream }))
     }
 
-    fn take_settings(&mut self, head: Head, payload: &[u8]) -> Result<(), Fault> {
+    fn handle_settings(&mut self, head: Head, payload: &[u8]) -> Result<(), Fault> {
         let (settings, rest) = payload.as_chunks::<6>();
         if !rest.is_empty() || head.has(frame::ACK) && !payload.is_empty() {
             return Err(wrong_size("SETTINGS with an invalid length"));
@@ -375,7 +381,7 @@ impl Connection {
         Ok(())
     }
 
-    fn take_ping(&mut self, head: Head, payload: &[u8]) -> Result<(), Fault> {
+    fn handle_ping(&mut self, head: Head, payload: &[u8]) -> Result<(), Fault> {
         if payload.len() != PING.len() {
             return Err(wrong_size("PING must be 8 bytes"));
         }
@@ -388,7 +394,7 @@ impl Connection {
         Ok(())
     }
 
-    fn take_window<'a>(&mut self, head: Head, payload: &[u8]) -> Taken<'a> {
+    fn handle_window<'a>(&mut self, head: Head, payload: &[u8]) -> FrameResult<'a> {
         let bytes = payload.try_into().map_err(|_| wrong_size("WINDOW_UPDATE must be 4 bytes"))?;
         let more = u32::from_be_bytes(bytes) & MAX_31_BITS;
         if head.stream == 0 {
@@ -410,7 +416,7 @@ impl Connection {
     }
 
     /// Closes a stream because of a client's error.
-    fn refuse<'a>(&mut self, id: u32, reason: Reason) -> Taken<'a> {
+    fn refuse<'a>(&mut self, id: u32, reason: Reason) -> FrameResult<'a> {
         let stream = self.remove(id).expect("the caller has found it");
         self.put_reset(id, reason);
         self.closed_early(id, stream.is_half_closed);
@@ -436,7 +442,7 @@ impl Connection {
     /// Removes a stream.
     pub(crate) fn remove(&mut self, id: u32) -> Option<Stream> {
         let stream = self.streams.remove(&id)?;
-        if stream.counts {
+        if stream.is_counted {
             self.sending.waiting -= stream.body.len();
         }
         Some(stream)

@@ -25,7 +25,7 @@ pub const WINDOW_UPDATE: u8 = 8;
 /// Kind: more of a header block.
 pub const CONTINUATION: u8 = 9;
 
-/// Flag of SETTINGS and PING: an answer.
+/// Flag of SETTINGS and PING: an acknowledgement.
 pub const ACK: u8 = 0x1;
 /// Flag: the last frame of this side of a stream.
 pub const END_STREAM: u8 = 0x1;
@@ -115,11 +115,11 @@ pub(crate) fn put_headers(to: &mut Vec<u8>, stream: u32, block: &[u8], ended: bo
     let mut flags = if ended { END_STREAM } else { 0 };
     let mut rest = block;
     while rest.len() > MAX_PAYLOAD {
-        let (piece, behind) = rest.split_at(MAX_PAYLOAD);
+        let (piece, tail) = rest.split_at(MAX_PAYLOAD);
         put(to, kind, flags, stream, piece);
         kind = CONTINUATION;
         flags = 0;
-        rest = behind;
+        rest = tail;
     }
     put(to, kind, flags | END_HEADERS, stream, rest);
 }

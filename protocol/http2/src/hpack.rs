@@ -108,6 +108,7 @@ impl Decoder {
                 to.drop_last();
             }
         }
+        test_assert!(to.bytes() <= max_bytes, "HPACK-2: the fields of a block are bounded");
         Ok(too_large)
     }
 

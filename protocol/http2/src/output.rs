@@ -51,8 +51,8 @@ impl Output {
             let small = &self.buffer[begin..*end];
             [small, data]
         });
-        let behind = self.shared.back().map_or(self.sent, |(at, _)| *at);
-        let all = between.chain(std::iter::once(&self.buffer[behind..]));
+        let tail_start = self.shared.back().map_or(self.sent, |(at, _)| *at);
+        let all = between.chain(std::iter::once(&self.buffer[tail_start..]));
         let mut count = 0;
         for (slot, slice) in to.iter_mut().zip(all.filter(|slice| !slice.is_empty())) {
             *slot = IoSlice::new(slice);

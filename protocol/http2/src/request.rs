@@ -45,10 +45,13 @@ impl Request {
                 return None;
             }
         }
-        let required = [METHOD, SCHEME, PATH].map(|index| pseudo[index]);
-        let is_complete =
-            required.iter().all(|at| at.is_some_and(|at| !fields.get(at).1.is_empty()));
-        is_complete.then_some(Self { fields, pseudo, content_length })
+        for required in [METHOD, SCHEME, PATH] {
+            let (_, value) = fields.get(pseudo[required]?);
+            if value.is_empty() {
+                return None;
+            }
+        }
+        Some(Self { fields, pseudo, content_length })
     }
 
     /// The method, such as `POST`.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 pub(crate) struct Stream {
     /// Whether the request is complete.
     pub(crate) is_half_closed: bool,
+    /// `Connection::turn` when the request arrived.
     pub(crate) opened: u64,
     /// Bytes of the body that are still missing according to `content-length`.
     pub(crate) missing: Option<u64>,
@@ -22,7 +23,7 @@ pub(crate) struct Stream {
     pub(crate) is_being_read: bool,
     pub(crate) body: Bytes,
     /// Whether `body` counts in [`crate::Connection::buffered`].
-    pub(crate) counts: bool,
+    pub(crate) is_counted: bool,
     pub(crate) end: BodyEnd,
     /// Whether it is in the queue of streams that can send.
     pub(crate) queued: bool,

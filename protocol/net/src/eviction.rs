@@ -1,9 +1,9 @@
-//! Chooses the connections to close when a port is full and another client connects, or when the
-//! memory is.
+//! Chooses the connections to close when a port is full and another client connects, or when
+//! memory runs out.
 //!
 //! A full port must not make the new client wait: it may be the operator, who comes to remove the
-//! cause, and nothing tells them apart before the first request. So the open connections pay, in
-//! this order:
+//! cause, and nothing tells them apart before the first request. So open connections are evicted,
+//! in this order:
 //!
 //! 1. connections that have never sent a request, unless they are new and their owner has few;
 //! 2. among those, the connections of the [`Owner`] that has the most;
@@ -43,7 +43,7 @@ const MAX_BACKLOG_DELAY: Duration = Duration::from_secs(1);
 /// A connection is small if it probably holds less memory than this, in bytes.
 const LARGE_BYTES: u64 = 8 * BASE_BYTES;
 
-/// Who pays for a connection.
+/// The client that a connection is accounted to.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 enum Owner {
     /// A user, or the common name of a certificate.
@@ -148,9 +148,9 @@ impl Guard {
 /// Returns the indexes of the connections to close so that about `bytes` become free, in a process
 /// that may use `limit_bytes`. They are given oldest first.
 ///
-/// While clients without a login or a certificate hold a 64th of the limit, only they pay, unless
-/// the memory is about to run out. The owner with the most memory loses its largest connections,
-/// and among similar ones the newest.
+/// While clients without a login or a certificate hold a 64th of the limit, only their connections
+/// are closed, unless the memory is about to run out. The owner with the most memory loses its
+/// largest connections, and among similar ones the newest.
 pub(crate) fn choose_for_memory(
     connections: &[Candidate],
     bytes: u64,

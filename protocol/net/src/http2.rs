@@ -33,6 +33,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use http::{Method, Response, StatusCode};
 use quorate_http2::{Connection, ConnectionLimits, Event, Reason, Request};
+use quorate_planted::test_assert;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::charge::MemoryCharge;
@@ -449,8 +450,9 @@ impl<H: Handler> Serving<H> {
         is_grpc: bool,
         body: Option<BodySender>,
     ) {
-        let is_crowded = self.is_full() || self.http2.buffered() >= LONG_READ_BYTES;
-        if is_crowded && self.delayed.len() + self.paused.len() >= MAX_DELAYED {
+        test_assert!(!self.calls.contains_key(&stream), "a stream has only one call");
+        let is_backlogged = self.is_full() || self.http2.buffered() >= LONG_READ_BYTES;
+        if is_backlogged && self.delayed.len() + self.paused.len() >= MAX_DELAYED {
             // REFUSED_STREAM tells the client that nothing was processed, so it can safely retry.
             return self.http2.reset(stream, Reason::Refused);
         }

@@ -35,19 +35,25 @@ struct PacedWake {
 
 /// A waker for work that can wait for the requests of other clients.
 #[derive(Default)]
-pub struct PacedWaker(Option<(Waker, Waker)>);
+pub struct PacedWaker(Option<Wrapper>);
+
+/// The waker of a task, and the one that paces it.
+struct Wrapper {
+    task: Waker,
+    paced: Waker,
+}
 
 impl PacedWaker {
     /// Wakes the task of `context`, after the paced wake-ups before it. Needs a runtime.
     pub fn get(&mut self, context: &Context<'_>) -> &Waker {
         let task = context.waker();
         // Reuse the wrapper while the task is the same, to avoid an allocation per poll.
-        let known = self.0.take().filter(|(known, _)| known.will_wake(task));
+        let cached = self.0.take().filter(|wrapper| wrapper.task.will_wake(task));
         let new = || {
             let paced = PacedWake { task: task.clone(), pacer: Pacer::of_thread() };
-            (task.clone(), Arc::new(paced).into())
+            Wrapper { task: task.clone(), paced: Arc::new(paced).into() }
         };
-        &self.0.insert(known.unwrap_or_else(new)).1
+        &self.0.insert(cached.unwrap_or_else(new)).paced
     }
 }
 
@@ -103,6 +109,7 @@ impl Wake for PacedWake {
         match is_first {
             Some(true) => self.pacer.notify.notify_one(),
             Some(false) => {}
+            // The pacer's runtime has stopped.
             None => self.task.wake_by_ref(),
         }
     }

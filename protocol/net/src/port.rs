@@ -111,8 +111,8 @@ impl<H: Handler> Port<H> {
                 counters.connections_bound.set(limit as u64);
                 counters.connections.clone()
             }
-            Role::Peer => counters.other_connections[0].clone(),
-            Role::Metrics => counters.other_connections[1].clone(),
+            Role::Peer => counters.peer_connections.clone(),
+            Role::Metrics => counters.metrics_connections.clone(),
         };
         Arc::new(Self {
             handler: Arc::new(handler),

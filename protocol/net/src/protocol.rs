@@ -39,12 +39,12 @@ pub(crate) async fn detect<R: AsyncRead + Unpin>(read: &mut R) -> io::Result<(Pr
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         // Compare only what has arrived: an HTTP/1.1 request can be shorter than the preface.
-        let known = bytes.len().min(PREFACE.len());
+        let len = bytes.len().min(PREFACE.len());
         if bytes[0] == TLS_HANDSHAKE {
             return Ok((Protocol::Tls, bytes));
-        } else if bytes[..known] != PREFACE[..known] {
+        } else if bytes[..len] != PREFACE[..len] {
             return Ok((Protocol::Http1, bytes));
-        } else if known == PREFACE.len() {
+        } else if len == PREFACE.len() {
             return Ok((Protocol::Http2, bytes));
         }
     }

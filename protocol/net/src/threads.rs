@@ -169,12 +169,12 @@ impl WakeUps {
         let mut wakers: Option<(Waker, Waker)> = None;
         poll_fn(|context| {
             let task = context.waker();
-            let known = wakers.take().filter(|(known, _)| known.will_wake(task));
+            let cached = wakers.take().filter(|(cached, _)| cached.will_wake(task));
             let new = || {
                 let batched = Arc::new(ConnectionWaker { task: task.clone(), home: self.clone() });
                 (task.clone(), batched.into())
             };
-            let (_, batched) = wakers.insert(known.unwrap_or_else(new));
+            let (_, batched) = wakers.insert(cached.unwrap_or_else(new));
             future.as_mut().poll(&mut Context::from_waker(batched))
         })
         .await;

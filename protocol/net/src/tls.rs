@@ -109,8 +109,8 @@ impl Tls {
         data_dir: &Path,
         [client_urls, peer_urls]: [&[ListenUrl]; 2],
     ) -> Result<Arc<Self>, TlsError> {
-        let generate = |transport: &Transport, whose: &str, urls| {
-            let directory = data_dir.join("fixtures").join(whose);
+        let generate = |transport: &Transport, subdirectory: &str, urls| {
+            let directory = data_dir.join("fixtures").join(subdirectory);
             let is_needed = transport.auto && transport.cert_file.is_none();
             is_needed
                 .then(|| self_signed::ensure(&directory, urls, settings.self_signed_years))

@@ -21,7 +21,7 @@ use tokio::task::yield_now;
 
 use queue::FairQueue;
 
-/// Who waits for a turn. Different waiters alternate, however many tasks each of them has.
+/// A group of tasks that share their turns. Groups alternate, however many tasks each one has.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Waiter {
     LongReads,

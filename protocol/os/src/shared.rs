@@ -29,17 +29,22 @@ pub struct Usage {
 /// If the disk fails.
 pub fn sync_parents(path: &Path) -> io::Result<()> {
     let mut path = Path::new(".").join(path.parent().unwrap_or(path));
-    let mut child = None;
+    let mut child: Option<(u64, u64)> = None;
     loop {
         let directory = match File::open(&path) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(()),
             directory => directory?,
         };
-        let id = directory.metadata().map(|metadata| (metadata.dev(), metadata.ino()))?;
-        // Only the root is its own parent.
-        if child.replace(id).is_some_and(|child| child == id || child.0 != id.0) {
+        let metadata = directory.metadata()?;
+        let device = metadata.dev();
+        let inode = metadata.ino();
+        // Another device means a mount point, and only the root is its own parent.
+        if let Some((child_device, child_inode)) = child
+            && (child_device != device || child_inode == inode)
+        {
             return Ok(());
         }
+        child = Some((device, inode));
         directory.sync_all()?;
         path.push("..");
     }

@@ -56,8 +56,11 @@ fn unsigned_ns(text: &str) -> Option<i64> {
             _ => return None,
         };
         let ns = (number.parse::<f64>().ok()? * unit_ns).round();
-        // The cast saturates.
-        total = total.checked_add((ns < i64::MAX as f64).then_some(ns as i64)?)?;
+        // The cast would saturate.
+        if ns >= i64::MAX as f64 {
+            return None;
+        }
+        total = total.checked_add(ns as i64)?;
         if tail.is_empty() {
             return Some(total);
         }

@@ -1,6 +1,6 @@
 //! The field `limit` of the requests of the Inspect service.
 
-/// The most items that a client can request.
+/// The maximum number of items that a client can request.
 const MAX_LIMIT: usize = 10_000;
 
 /// The limit that a client asks for; 0 or less means `default`.

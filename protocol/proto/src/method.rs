@@ -27,7 +27,9 @@ impl Method {
     pub fn find(path: &str) -> Option<Self> {
         let (service, name) = path.strip_prefix('/')?.split_once('/')?;
         let mut signatures = SIGNATURES.iter();
-        let index = signatures.position(|known| (known.0, known.1) == (service, name))?;
+        let index = signatures.position(|&(other_service, other_name, _)| {
+            other_service == service && other_name == name
+        })?;
         Some(Self::ALL[index])
     }
 

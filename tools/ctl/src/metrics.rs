@@ -56,16 +56,16 @@ impl Metrics {
 
 impl Sample {
     fn label(&self, name: &str) -> Option<&str> {
-        let found = self.labels.iter().find(|(known, _)| known == name);
-        found.map(|(_, value)| &value[..])
+        let (_, value) = self.labels.iter().find(|(label, _)| label == name)?;
+        Some(value.as_str())
     }
 }
 
 /// The upper bound of the bucket with a quantile, for example 0.99; `None` without samples.
 pub(crate) fn quantile(buckets: &[(f64, f64)], quantile: f64) -> Option<f64> {
     let (_, total) = buckets.last().filter(|(_, total)| *total > 0.0)?;
-    let found = buckets.iter().find(|(_, count)| *count >= quantile * total);
-    found.map(|(bound, _)| *bound)
+    let (bound, _) = buckets.iter().find(|(_, count)| *count >= quantile * total)?;
+    Some(*bound)
 }
 
 #[cfg(test)]

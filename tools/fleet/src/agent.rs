@@ -30,7 +30,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use crate::fleet::{Fleet, Run, State, key, wait_for_change};
+use crate::fleet::{Fleet, OutputRequest, Run, State, key, wait_for_change};
 use crate::keeper::{self, Keeper};
 use crate::launch;
 use crate::schedule::Work;
@@ -63,7 +63,11 @@ pub(crate) struct Flags {
 }
 
 fn ttl(text: &str) -> Result<i64, &'static str> {
-    Some(seconds(text)?).filter(|ttl_s| *ttl_s >= 2).ok_or("the minimum is 2s")
+    let ttl_s = seconds(text)?;
+    if ttl_s < 2 {
+        return Err("the minimum is 2s");
+    }
+    Ok(ttl_s)
 }
 
 fn label(text: &str) -> Result<(String, String), &'static str> {
@@ -78,7 +82,7 @@ pub(crate) struct Agent {
 }
 
 /// What the agent keeps of a [`RunningInstance`].
-struct JobHandle {
+struct InstanceHandle {
     token: i64,
     /// Dropping it stops the instance.
     stop: Option<watch::Sender<()>>,
@@ -128,7 +132,7 @@ impl Agent {
                 () = end() => return Ok(()),
             };
             let name = key("machines", &self.id);
-            let labels = json(&Labels::from_iter(self.flags.labels.clone()));
+            let labels = json(&self.flags.labels.iter().cloned().collect::<Labels>());
             let announce = || Contender::campaign(&name, session.lease(), labels.clone());
             note!("{}: waiting for another agent to release this name", self.id);
             let name = tokio::select! {
@@ -160,34 +164,35 @@ impl Agent {
         let mut changes = pin!(changes);
         let mut fleet = Fleet::default();
         let mut running = FuturesUnordered::new();
-        let mut jobs: BTreeMap<Instance, JobHandle> = BTreeMap::new();
+        let mut handles: BTreeMap<Instance, InstanceHandle> = BTreeMap::new();
         let mut is_ending = false;
-        while !is_ending || !jobs.is_empty() {
+        while !is_ending || !handles.is_empty() {
             tokio::select! {
                 Some(changed) = changes.next() => fleet = changed,
-                Some(instance) = running.next() => drop(jobs.remove(&instance)),
+                Some(instance) = running.next() => drop(handles.remove(&instance)),
                 () = end(), if !is_ending => is_ending = true,
             }
-            let mine = fleet.plan.iter().filter(|(_, work)| work.machine == self.id && !is_ending);
-            let mine: BTreeMap<_, _> = mine.collect();
-            // Stop the instances whose assignment has changed. They stay in `jobs` until they end.
-            for (instance, handle) in &mut jobs {
-                if !mine.contains_key(instance) || fleet.tokens[instance] != handle.token {
+            let assignments =
+                fleet.plan.iter().filter(|(_, work)| work.machine == self.id && !is_ending);
+            let assignments: BTreeMap<_, _> = assignments.collect();
+            // Stop the instances whose assignment has changed. Their handles stay until they end.
+            for (instance, handle) in &mut handles {
+                if !assignments.contains_key(instance) || fleet.tokens[instance] != handle.token {
                     handle.stop = None;
                 }
             }
-            for (instance, work) in mine {
-                if !jobs.contains_key(instance) {
+            for (instance, work) in assignments {
+                if !handles.contains_key(instance) {
                     let (stop, stopped) = watch::channel(());
                     let token = fleet.tokens[instance];
-                    jobs.insert(instance.clone(), JobHandle { token, stop: Some(stop) });
-                    let job = RunningInstance {
+                    handles.insert(instance.clone(), InstanceHandle { token, stop: Some(stop) });
+                    let task = RunningInstance {
                         instance: instance.clone(),
                         token,
                         work: work.clone(),
                         stopped,
                     };
-                    running.push(self.work(session, job));
+                    running.push(self.work(session, task));
                 }
             }
         }
@@ -201,7 +206,7 @@ impl Agent {
             let _ = wait_for_change(&self.client, &["work", "asks"], revision + 1).await;
         }
         let fleet = retry(async || Fleet::read(&self.client).await).await;
-        for (instance, key, lease) in &fleet.output_requests {
+        for OutputRequest { instance, key, lease } in &fleet.output_requests {
             let work = fleet.plan.get(instance);
             if work.is_some_and(|work| work.machine == self.id) {
                 let put = Op::put(key, self.tail(instance).unwrap_or_default().into(), *lease);
@@ -213,26 +218,26 @@ impl Agent {
     }
 
     /// Runs an instance until it is stopped, and returns it.
-    async fn work(&self, session: &Session, mut job: RunningInstance) -> Instance {
-        let name = key("runs", &job.instance);
+    async fn work(&self, session: &Session, mut task: RunningInstance) -> Instance {
+        let name = key("runs", &task.instance);
         let contender = || Contender::lock(&name, session.lease());
         let lock = session.acquire_with_retries(contender, pause).await;
-        self.keep(session, &lock, &mut job).await;
+        self.keep(session, &lock, &mut task).await;
         // Another machine may run the instance now, because all its processes here have ended.
         lock.release_with_retries(pause).await;
-        job.instance
+        task.instance
     }
 
     /// Runs an instance's command, and restarts it if the unit requires that.
-    async fn keep(&self, session: &Session, lock: &LockGuard, job: &mut RunningInstance) {
+    async fn keep(&self, session: &Session, lock: &LockGuard, task: &mut RunningInstance) {
         let mut run = Run {
             machine: self.id.clone(),
-            token: job.token,
+            token: task.token,
             restarts: 0,
             state: State::Starting,
             is_final: false,
         };
-        let assignment = Compare::Modified(key("work", &job.instance), job.token);
+        let assignment = Compare::Modified(key("work", &task.instance), task.token);
         // Returns whether the instance still has its lock and its assignment.
         let report = async |run: Option<&Run>| {
             let mut txn = lock.grant().proclaim(json(&run), session.lease());
@@ -246,25 +251,25 @@ impl Agent {
         while is_assigned {
             let running = Run { state: State::Running, ..run.clone() };
             let on_running = async || _ = report(Some(&running)).await;
-            let state = match self.command(lock, job, on_running).await {
+            let state = match self.command(lock, task, on_running).await {
                 Ok(code) => State::Exited { code },
-                Err(error) => self.failure(&job.instance, &error, &run.state),
+                Err(error) => self.failure(&task.instance, &error, &run.state),
             };
-            run.is_final = match job.work.restart {
+            run.is_final = match task.work.restart {
                 Restart::Always => false,
                 Restart::OnFailure => !state.is_failure(),
                 Restart::Never => true,
             };
             run.state = state;
-            if job.stopped.has_changed().is_err() || !report(Some(&run)).await {
+            if task.stopped.has_changed().is_err() || !report(Some(&run)).await {
                 return;
             }
             if run.is_final {
-                let _ = job.stopped.changed().await;
+                let _ = task.stopped.changed().await;
                 return;
             }
             run.restarts = run.restarts.saturating_add(1);
-            let is_stopped = timeout(RETRY_PAUSE, job.stopped.changed()).await.is_ok();
+            let is_stopped = timeout(RETRY_PAUSE, task.stopped.changed()).await.is_ok();
             is_assigned = !is_stopped && report(None).await;
         }
     }
@@ -285,19 +290,19 @@ impl Agent {
     async fn command(
         &self,
         lock: &LockGuard,
-        job: &mut RunningInstance,
+        task: &mut RunningInstance,
         on_running: impl AsyncFnOnce(),
     ) -> io::Result<u8> {
-        let path = self.output(&job.instance);
-        let output = self.open_output(&job.instance)?;
-        let unit = &job.instance.unit;
+        let path = self.output(&task.instance);
+        let output = self.open_output(&task.instance)?;
+        let unit = &task.instance.unit;
         let settings = self.client.settings();
-        let mut launch = self.flags.launch.launch(unit, &job.work, settings)?;
+        let mut launch = self.flags.launch.launch(unit, &task.work, settings)?;
         let lock_key = String::from_utf8_lossy(&lock.grant().key).into_owned();
         let variables = [
             ("ETCD_LOCK_KEY", lock_key),
             ("ETCD_LOCK_REV", lock.token().to_string()),
-            ("FLEET_INSTANCE", job.instance.to_string()),
+            ("FLEET_INSTANCE", task.instance.to_string()),
         ];
         let variables = variables.map(|(name, value)| (name.to_owned(), value));
         launch.environment.extend(variables);
@@ -325,7 +330,7 @@ impl Agent {
                     Loss::Deleted = lock.lost() => {
                         return Err(io::Error::other("its lock was deleted"));
                     }
-                    _ = job.stopped.changed(), if !is_stopped => {
+                    _ = task.stopped.changed(), if !is_stopped => {
                         is_stopped = true;
                         keeper.stop();
                     }

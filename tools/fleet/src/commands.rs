@@ -184,9 +184,9 @@ impl Fleet {
     /// Prints the state of each instance, or why it does not run.
     fn print_status(&self, name: &str) -> io::Result<()> {
         let desired = Instance::first(name, self.desired(name) as u32);
-        let known = self.runs.keys().chain(self.plan.keys());
-        let known = known.filter(|instance| instance.unit == name).cloned();
-        let instances: BTreeSet<_> = desired.chain(known).collect();
+        let scheduled = self.runs.keys().chain(self.plan.keys());
+        let scheduled = scheduled.filter(|instance| instance.unit == name).cloned();
+        let instances: BTreeSet<_> = desired.chain(scheduled).collect();
         if instances.is_empty() {
             writeln!(stdout(), "{name} is stopped")?;
         } else if !self.is_led {

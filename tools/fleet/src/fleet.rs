@@ -76,8 +76,14 @@ pub(crate) struct Fleet {
     /// Tokens of all assignments, including invalid ones, which `plan` omits.
     pub(crate) tokens: BTreeMap<Instance, i64>,
     pub(crate) runs: BTreeMap<Instance, Run>,
-    /// Requests for output: instance, key and lease.
-    pub(crate) output_requests: Vec<(Instance, Bytes, i64)>,
+    pub(crate) output_requests: Vec<OutputRequest>,
+}
+
+/// A client's request for the end of an instance's output, which the agent writes to `key`.
+pub(crate) struct OutputRequest {
+    pub(crate) instance: Instance,
+    pub(crate) key: Bytes,
+    pub(crate) lease: i64,
 }
 
 impl Fleet {
@@ -131,9 +137,10 @@ impl Fleet {
                 }
             }
             ["asks", unit, number, _] if kv.version == 1 => {
-                let request = instance(unit, number);
-                let request = request.map(|instance| (instance, kv.key.clone(), kv.lease));
-                self.output_requests.extend(request);
+                if let Some(instance) = instance(unit, number) {
+                    let request = OutputRequest { instance, key: kv.key.clone(), lease: kv.lease };
+                    self.output_requests.push(request);
+                }
             }
             _ => {}
         }

@@ -181,15 +181,15 @@ async fn advance(pair: Pair<'_>) -> Result<(), Stop> {
         replay::run(source, target, revision, &mut progress).await?;
         leases::revoke_ended(source, &old_leases, &status.leases).await?;
         compact(source, target, &status).await?;
-        let returns = cut_over && status.is_frozen;
-        if copied.is_none() || returns {
+        let is_returning = cut_over && status.is_frozen;
+        if copied.is_none() || is_returning {
             compare::run(source, target, latest).await?;
             source.env.report(format_args!(
                 "the v3 keys of both clusters were equal at revision {latest}"
             ))?;
         }
         copied = Some(latest);
-        if returns {
+        if is_returning {
             complete_return(source, target, &status, latest).await?;
         } else if cut_over && latest - revision <= target.env.limits.max_behind {
             target.send(FreezeRequest {}, true).await?;

@@ -88,7 +88,7 @@ async fn write(
         target,
         in_flight: FuturesOrdered::new(),
         in_flight_bytes: 0,
-        sent: after,
+        sent_revision: after,
         serial_until,
         goal,
         progress: Progress::new(&target.env, "copied", after),
@@ -134,7 +134,7 @@ struct Pipeline<'a> {
     in_flight: FuturesOrdered<LocalBoxFuture<'a, Result<usize, Stop>>>,
     in_flight_bytes: usize,
     /// The last revision of the last batch.
-    sent: i64,
+    sent_revision: i64,
     /// Before this revision, a batch waits for the response to the previous one.
     serial_until: i64,
     goal: i64,
@@ -145,7 +145,7 @@ impl Pipeline<'_> {
     async fn send(&mut self, batch: Batch) -> Result<(), Stop> {
         let source = self.source;
         let target = self.target;
-        let after = std::mem::replace(&mut self.sent, batch.revision);
+        let after = std::mem::replace(&mut self.sent_revision, batch.revision);
         if after < self.serial_until {
             // Up to the source's compaction, a repeated copy sends one batch at a time (COPY-1).
             self.wait_until(None).await?;

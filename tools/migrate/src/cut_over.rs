@@ -207,7 +207,7 @@ async fn finish(pair: Pair<'_>) -> Result<i64, Stop> {
     follow::run(source, target, Some(latest)).await?;
     follow::synchronize(source, target, latest, true).await?;
     check_equal(source, target, latest).await?;
-    assert_eq!(latest, target.revision(), "CUTOVER-1");
+    assert_eq!(latest, target.revision(), "CUTOVER-1: the mirror ends at the compared revision");
     if command.with_v2 {
         v2::copy_and_end(pair).await?;
     } else {

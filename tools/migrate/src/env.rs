@@ -48,7 +48,7 @@ impl Env {
         race(work.map(Some), self.host.sleep(limit).map(|()| None)).await
     }
 
-    /// Repeats a step until it succeeds, or fails for a reason that does not pass.
+    /// Repeats a step until it succeeds, or fails permanently.
     pub(crate) async fn retry<T>(
         &self,
         step: impl AsyncFn() -> Result<T, Stop>,

@@ -13,7 +13,7 @@ use crate::source::Source;
 use crate::stop::Stop;
 use crate::target::Target;
 
-/// Time between two looks at what a watch does not report: compactions and leases.
+/// Time between two checks of what a watch does not report: compactions and leases.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Follows the source until the target has reached a revision, or for ever.
@@ -83,6 +83,7 @@ async fn write_in_batches(
             bytes = 0;
         }
     }
+    assert!(batch.is_empty(), "MIGRATE-5: every write is sent to the mirror");
     Ok(())
 }
 

@@ -26,7 +26,7 @@ use errors::settings_error;
 /// Executes the command. `--verify`, `--back` and `--cut-over` stop when `shutdown` resolves.
 ///
 /// # Errors
-/// An error that does not pass by itself.
+/// A permanent error. Temporary ones are retried.
 pub fn run(command: &Migrate, shutdown: impl Future<Output = ()>) -> Result<(), String> {
     let runtime = quorate_client::cli::runtime().map_err(|failure| failure.text)?;
     let limits = CopyLimits::divided_by(command.divide_limits);

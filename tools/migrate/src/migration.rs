@@ -25,7 +25,7 @@ use crate::{alarm, back, copy, follow, release, users, v2};
 const DEFAULT_REVISIONS: i64 = 1_000;
 
 /// Executes the command. `--verify`, `--back` and `--cut-over` stop when `shutdown` resolves.
-/// Dropping the future is like killing the process. Its error is one that does not pass by itself.
+/// Dropping the future is like killing the process. It returns only permanent errors.
 pub fn migrate<'a>(
     mut command: Migrate,
     limits: CopyLimits,
@@ -199,11 +199,13 @@ async fn advance(
         return race(follow::run(source, target, None), verifier.run()).await;
     }
     backoff.begin_following(source.env.host.now());
-    match (command.cut_over, &command.prefix) {
-        (true, None) => cut_over::run(pair).await,
-        (true, Some(_)) => cut_over::run_prefix(pair).await,
-        (false, _) => follow::run(source, target, None).await,
+    if !command.cut_over {
+        return follow::run(source, target, None).await;
     }
+    if command.prefix.is_some() {
+        return cut_over::run_prefix(pair).await;
+    }
+    cut_over::run(pair).await
 }
 
 /// As [`advance`], for a source that has only v2 keys.

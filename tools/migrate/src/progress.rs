@@ -9,35 +9,37 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// Prints a line now and then.
 pub(crate) struct Progress<'a> {
     env: &'a Env,
-    what: &'static str,
-    began: (Duration, i64),
+    action: &'static str,
+    /// The time and the revision of the last line, or of the start.
     printed_at: Duration,
+    printed_revision: i64,
 }
 
 impl<'a> Progress<'a> {
     /// Starts at `revision`.
-    pub(crate) fn new(env: &'a Env, what: &'static str, revision: i64) -> Self {
+    pub(crate) fn new(env: &'a Env, action: &'static str, revision: i64) -> Self {
         let now = env.host.now();
-        Self { env, what, began: (now, revision), printed_at: now }
+        Self { env, action, printed_at: now, printed_revision: revision }
     }
 
     /// Prints the progress if the last line is old enough.
     pub(crate) fn show(&mut self, revision: i64, latest: i64) {
         let now = self.env.host.now();
-        if now - self.printed_at < INTERVAL {
+        let elapsed = now - self.printed_at;
+        if elapsed < INTERVAL {
             return;
         }
-        self.printed_at = now;
-        let (began, first) = self.began;
+
         let behind = latest - revision;
-        let left = match seconds_left(now - began, revision - first, behind) {
+        let left = match seconds_left(elapsed, revision - self.printed_revision, behind) {
             Some(seconds) if behind > 0 => format!(", about {seconds} s left"),
             _ => String::new(),
         };
-        let what = self.what;
+        let action = self.action;
         self.env
-            .note(format_args!("{what} revision {revision} of {latest}: {behind} behind{left}"));
-        self.began = (self.printed_at, revision);
+            .note(format_args!("{action} revision {revision} of {latest}: {behind} behind{left}"));
+        self.printed_at = now;
+        self.printed_revision = revision;
     }
 }
 

@@ -177,7 +177,7 @@ impl Source {
         let mut ids = self.client.lease_ids().await?;
         ids.retain(|id| only.as_ref().is_none_or(|only| only.contains(id)));
         forget_ended(&mut self.ttls.borrow_mut(), ids.iter().copied());
-        self.read_ttls(&ids, |known| is_last || known.is_none()).await?;
+        self.read_ttls(&ids, |known_ttl| is_last || known_ttl.is_none()).await?;
         Ok(self.with_ttls(ids, EXPIRED_TTL_S))
     }
 
@@ -203,11 +203,11 @@ impl Source {
         let mut responses = stream::iter(requests).buffer_unordered(self.env.limits.ttl_requests);
         while let Some((id, ttl)) = responses.next().await.transpose()? {
             let mut ttls = self.ttls.borrow_mut();
-            let known = ttls.entry(id).or_default();
+            let known_ttl = ttls.entry(id).or_default();
             // An expired lease has no TTL, so the last known one stays.
             if ttl > 0 {
                 self.env.watchdog.step();
-                *known = Some(ttl);
+                *known_ttl = Some(ttl);
             }
         }
         Ok(())

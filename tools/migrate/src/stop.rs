@@ -16,11 +16,11 @@ pub struct RequestError {
 /// Why a step ended early.
 #[derive(Debug)]
 pub enum Stop {
-    /// The same may succeed later.
+    /// A retry may succeed.
     Retry(String),
     /// The source has compacted changes that are not copied, or has not sent all.
     CopyAgain,
-    /// A person has to change something.
+    /// The operator must fix the cause.
     Fail(String),
 }
 

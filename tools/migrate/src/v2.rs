@@ -31,8 +31,8 @@ const LIST_PAUSE: Duration = Duration::from_millis(500);
 /// The pause is at least this many times as long as a listing took, because a listing delays the
 /// writes of etcd.
 const PAUSE_FACTOR: u32 = 4;
-/// A copied TTL ends later than the original, by the time that copying it took. This is the most,
-/// in seconds: a listing and a write that both almost time out.
+/// A copied TTL ends later than the original, by the time that copying it took. This is the
+/// maximum, in seconds: a listing and a write that both almost time out.
 pub(crate) const COPY_DELAY_S: u64 = 60;
 /// The same for a repeated cut-over, for which a wrong difference is better than a missed one.
 pub(crate) const USUAL_COPY_DELAY_S: u64 = 3;
@@ -77,37 +77,11 @@ pub(crate) async fn latest(source: &Source) -> Result<(u64, i64), Stop> {
 /// Refuses a cut-over that would leave v2 keys behind without the operator's consent, or copy them
 /// without their users.
 pub(crate) async fn check(pair: Pair<'_>) -> Result<(), Stop> {
-    let (source, target, command) = pair.parts();
+    let (source, _, command) = pair.parts();
     if command.without_v2 {
         return Ok(());
     }
-    let root = Api::as_guest(&source.client).get(ROOT).await?;
-    let problem = if root.status() == StatusCode::NOT_FOUND {
-        if command.with_v2 {
-            "etcd does not serve the v2 API: remove --with-v2"
-        } else {
-            return Ok(());
-        }
-    } else if read_only::has_other_auth(source).await? {
-        "etcd has v2 authentication enabled, and v2 users cannot be copied: disable it, or use \
-         --without-v2 or `quorate util import`"
-    } else if !command.with_v2 && root.json()?["node"]["nodes"].is_array() {
-        "etcd has v2 keys: --cut-over needs --with-v2 or --without-v2"
-    } else if command.with_v2
-        && api(target).get("/v2/machines").await?.status() == StatusCode::NOT_FOUND
-    {
-        "the new cluster does not serve the v2 API: start it without --enable-v2=false"
-    } else {
-        if command.with_v2 && !command.without_auth && source.client.login().is_some() {
-            source.env.note(
-                "warning: v2 and v3 share users in the new cluster, so v2 clients will need to log \
-                 in too",
-            );
-        }
-        source.env.note(
-            "etcd does not list v2 keys whose names begin with `_`: they are copied only if listed \
-             in --v2-hidden",
-        );
+    let Some(problem) = check_apis(pair).await? else {
         return Ok(());
     };
     if command.cut_over || command.with_v2 {
@@ -115,6 +89,43 @@ pub(crate) async fn check(pair: Pair<'_>) -> Result<(), Stop> {
     }
     source.env.note(problem);
     Ok(())
+}
+
+/// Returns what prevents a cut-over, if anything. Otherwise, warns about the limits of a v2 copy.
+async fn check_apis(pair: Pair<'_>) -> Result<Option<&'static str>, Stop> {
+    let (source, target, command) = pair.parts();
+    let root = Api::as_guest(&source.client).get(ROOT).await?;
+    if root.status() == StatusCode::NOT_FOUND {
+        if command.with_v2 {
+            return Ok(Some("etcd does not serve the v2 API: remove --with-v2"));
+        }
+        return Ok(None);
+    }
+    if read_only::has_other_auth(source).await? {
+        return Ok(Some(
+            "etcd has v2 authentication enabled, and v2 users cannot be copied: disable it, or use \
+             --without-v2 or `quorate util import`",
+        ));
+    }
+    if !command.with_v2 && root.json()?["node"]["nodes"].is_array() {
+        return Ok(Some("etcd has v2 keys: --cut-over needs --with-v2 or --without-v2"));
+    }
+    if command.with_v2 && api(target).get("/v2/machines").await?.status() == StatusCode::NOT_FOUND {
+        return Ok(Some(
+            "the new cluster does not serve the v2 API: start it without --enable-v2=false",
+        ));
+    }
+    if command.with_v2 && !command.without_auth && source.client.login().is_some() {
+        source.env.note(
+            "warning: v2 and v3 share users in the new cluster, so v2 clients will need to log \
+             in too",
+        );
+    }
+    source.env.note(
+        "etcd does not list v2 keys whose names begin with `_`: they are copied only if listed \
+         in --v2-hidden",
+    );
+    Ok(None)
 }
 
 /// Repeats the changes of an etcd without v3 keys, until it has some.

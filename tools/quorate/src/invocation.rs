@@ -56,22 +56,18 @@ pub fn parse(
     }
     match args.first().map(String::as_str) {
         Some("util") => {
-            let util = parse_command::<Util>(args)?;
-            return Ok(
-                util.map_or_else(Invocation::Help, |util| Invocation::Util(util.command.into()))
-            );
+            return parse_command(args, |util: Util| Invocation::Util(util.command.into()));
         }
         Some("migrate") => {
-            let migrate = parse_command::<Migrate>(args)?;
-            return Ok(migrate.map_or_else(Invocation::Help, |m| Invocation::Migrate(Box::new(m))));
+            return parse_command(args, |migrate: Migrate| Invocation::Migrate(migrate.into()));
         }
         Some("rescue") => {
-            let rescue = parse_command::<Rescue>(args)?;
-            return Ok(rescue.map_or_else(Invocation::Help, |r| Invocation::Rescue(Box::new(r))));
+            return parse_command(args, |rescue: Rescue| Invocation::Rescue(rescue.into()));
         }
         Some("restore") => {
-            let restore = parse_command::<RestoreBackup>(args)?;
-            return Ok(restore.map_or_else(Invocation::Help, |r| Invocation::Restore(Box::new(r))));
+            return parse_command(args, |restore: RestoreBackup| {
+                Invocation::Restore(restore.into())
+            });
         }
         Some("demo") => {
             return Ok(match config::parse_demo(args[1..].to_vec(), env)? {
@@ -128,17 +124,20 @@ fn help_arguments(topic: &[String]) -> Result<Vec<String>, UsageError> {
 }
 
 /// Parses the arguments of a command, or returns the help text that they ask for.
-fn parse_command<C: clap::Parser>(args: Vec<String>) -> Result<Result<C, String>, UsageError> {
+fn parse_command<C: clap::Parser>(
+    args: Vec<String>,
+    invocation: impl FnOnce(C) -> Invocation,
+) -> Result<Invocation, UsageError> {
     retired::check_flags(&args).map_err(|error| UsageError::command(error.to_string()))?;
     let is_short_help = args.iter().any(|arg| arg == "-h");
     let matches = C::command().mut_args(help::hide_advanced).try_get_matches_from(args);
     match matches.and_then(|matches| C::from_arg_matches(&matches)) {
-        Ok(command) => Ok(Ok(command)),
+        Ok(command) => Ok(invocation(command)),
         // clap reports a request for help as an error.
         Err(error) if error.kind() == clap::error::ErrorKind::DisplayHelp => {
             // `--help` stays unwrapped: the manual pages are built from it.
             let text = error.to_string();
-            Ok(Err(if is_short_help { help::wrap(&text) } else { text }))
+            Ok(Invocation::Help(if is_short_help { help::wrap(&text) } else { text }))
         }
         Err(error) => {
             let error = with_restore_tip(without_hidden(error, &C::command()));

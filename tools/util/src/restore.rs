@@ -125,13 +125,21 @@ fn list(location: &Repository) -> Result<String, BackupError> {
     let mut lines = Vec::new();
     for &generation in &generations {
         let catalog = location.generation(generation).catalog()?;
-        lines.push(match (catalog.copies.is_empty(), generation == newest) {
-            (true, true) => return Err(BackupError::NoCopy),
-            _ if generations.len() == 1 => periods(&catalog),
-            (true, false) => format!("{generation}: no full copy"),
-            (false, true) => format!("{generation} (the default):\n{}", periods(&catalog)),
-            (false, false) => format!("{generation}:\n{}", periods(&catalog)),
-        });
+        let is_newest = generation == newest;
+        let has_copy = !catalog.copies.is_empty();
+        if is_newest && !has_copy {
+            return Err(BackupError::NoCopy);
+        }
+        let line = if generations.len() == 1 {
+            periods(&catalog)
+        } else if !has_copy {
+            format!("{generation}: no full copy")
+        } else if is_newest {
+            format!("{generation} (the default):\n{}", periods(&catalog))
+        } else {
+            format!("{generation}:\n{}", periods(&catalog))
+        };
+        lines.push(line);
     }
     Ok(lines.join("\n"))
 }

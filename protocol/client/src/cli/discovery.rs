@@ -27,12 +27,12 @@ pub(crate) async fn endpoints(
     let mut endpoints = Vec::new();
     for (scheme, service) in services {
         let record = format!("_{service}{separator}{cluster}._tcp.{domain}.");
-        let found = timeout(LOOKUP_TIMEOUT, look_up(&record)).await;
-        let found = found.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        let found = found.map_err(|error| {
+        let targets = timeout(LOOKUP_TIMEOUT, look_up(&record)).await;
+        let targets = targets.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        let targets = targets.map_err(|error| {
             Failure::connection(format!("cannot look up the SRV record {record}: {error}"))
         })?;
-        endpoints.extend(found.iter().map(|target| format!("{scheme}://{target}")));
+        endpoints.extend(targets.iter().map(|target| format!("{scheme}://{target}")));
     }
     if endpoints.is_empty() {
         let text = format!("{domain} has no client SRV records: set --endpoints instead");

@@ -58,8 +58,8 @@ impl Failure {
     }
 
     /// Adds what has failed, as in `bad TTL (cause)`.
-    pub fn context(self, what: &str) -> Self {
-        Self { text: format!("{what} ({})", self.text), ..self }
+    pub fn context(self, operation: &str) -> Self {
+        Self { text: format!("{operation} ({})", self.text), ..self }
     }
 
     /// Whether [`Self::connection`] has created it, as for a refused login.

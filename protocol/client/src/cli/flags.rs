@@ -177,14 +177,17 @@ pub fn flags_from_variables(
     for (variable, value) in variables {
         let name = variable.to_str();
         let name = name.and_then(|name| name.strip_prefix("ETCDCTL_"));
-        // As in etcdctl, an empty variable counts as not set.
-        let (Some(suffix), false) = (name, value.is_empty()) else {
+        let Some(suffix) = name else {
             continue;
         };
+        // As in etcdctl, an empty variable counts as not set.
+        if value.is_empty() {
+            continue;
+        }
         let name = suffix.to_lowercase().replace('_', "-");
         retired::check_variable(&variable, &name)?;
-        let mut known = command.get_arguments();
-        if known.all(|arg| arg.get_long() != Some(&name)) {
+        let mut arguments = command.get_arguments();
+        if arguments.all(|arg| arg.get_long() != Some(&name)) {
             if !OTHER_VARIABLES.contains(&suffix) {
                 note!("warning: ignoring {}: there is no --{name} flag", variable.display());
             }

@@ -16,8 +16,9 @@ pub struct Progress {
     is_terminal: bool,
     is_visible: bool,
     updated: Instant,
-    /// When the current transfer began, and its bytes so far.
-    transfer: (Instant, u64),
+    transfer_began: Instant,
+    /// Bytes of the current transfer so far.
+    transferred_bytes: u64,
 }
 
 impl Progress {
@@ -29,7 +30,7 @@ impl Progress {
         if is_visible {
             let _ = write!(stderr(), "{text}");
         }
-        Self { is_terminal, is_visible, updated: now, transfer: (now, 0) }
+        Self { is_terminal, is_visible, updated: now, transfer_began: now, transferred_bytes: 0 }
     }
 
     /// Replaces the text on a terminal, at most five times per second. Prints nothing elsewhere.
@@ -44,12 +45,13 @@ impl Progress {
     /// Shows that `done` of `total` bytes are transferred: as a bar on a terminal, and elsewhere as
     /// a line every ten seconds. Another transfer may follow once `done` has reached `total`.
     pub fn transfer(&mut self, action: &str, done: u64, total: u64) {
-        if done >= total || done < self.transfer.1 {
-            self.transfer = (Instant::now(), 0);
+        if done >= total || done < self.transferred_bytes {
+            self.transfer_began = Instant::now();
+            self.transferred_bytes = 0;
             return self.clear();
         }
-        self.transfer.1 = done;
-        let elapsed = self.transfer.0.elapsed();
+        self.transferred_bytes = done;
+        let elapsed = self.transfer_began.elapsed();
         if self.is_terminal {
             let filled = "#".repeat((done * BAR_WIDTH / total) as usize);
             let width = BAR_WIDTH as usize;

@@ -21,7 +21,10 @@ const EXPECTED_MOMENT: &str = "expected a duration such as 5m or 2d, a timestamp
 /// What was expected, as a text for the user.
 pub fn moment(text: &str) -> Result<Moment, &'static str> {
     let moment = optional_moment(text)?;
-    (moment.revision > 0 || moment.time > 0).then_some(moment).ok_or(EXPECTED_MOMENT)
+    if moment.revision <= 0 && moment.time == 0 {
+        return Err(EXPECTED_MOMENT);
+    }
+    Ok(moment)
 }
 
 /// Like [`moment`], but also accepts a revision below 1, which etcdctl reads as "not set".

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_planted::test_assert;
 
 use super::{
-    Connection, Event, Fault, LONG_PADDING, Stage, Taken, check_dependency, limit_exceeded,
+    Connection, Event, Fault, FrameResult, LONG_PADDING, Stage, check_dependency, limit_exceeded,
     protocol,
 };
 use crate::frame::{self, Head, Reason};
@@ -56,8 +56,8 @@ impl Blocks {
     fn find(&self, block: &[u8]) -> Option<Arc<Request>> {
         let changes = self.decoder.changes();
         let mut cached = self.cached.iter();
-        let found = cached.find(|cached| cached.changes == changes && *cached.block == *block)?;
-        Some(found.request.clone())
+        let entry = cached.find(|cached| cached.changes == changes && *cached.block == *block)?;
+        Some(entry.request.clone())
     }
 
     fn remember(&mut self, block: &[u8], request: &Arc<Request>) {
@@ -71,7 +71,7 @@ impl Blocks {
 }
 
 impl Connection {
-    pub(super) fn take_headers<'a>(&mut self, head: Head, payload: &'a [u8]) -> Taken<'a> {
+    pub(super) fn handle_headers<'a>(&mut self, head: Head, payload: &'a [u8]) -> FrameResult<'a> {
         let id = head.stream;
         let ended = head.has(frame::END_STREAM);
         let mut block = frame::unpadded(head, payload).ok_or(LONG_PADDING)?;
@@ -83,15 +83,19 @@ impl Connection {
             block = rest;
         }
         if head.has(frame::END_HEADERS) {
-            return self.take_block(id, ended, block);
+            return self.handle_block(id, ended, block);
         }
         self.blocks.unfinished =
             Some(Unfinished { stream: id, ended, frames: 1, block: block.to_vec() });
         Ok(None)
     }
 
-    pub(super) fn take_continuation<'a>(&mut self, head: Head, payload: &'a [u8]) -> Taken<'a> {
-        let mut unfinished = self.blocks.unfinished.take().expect("checked by `take`");
+    pub(super) fn handle_continuation<'a>(
+        &mut self,
+        head: Head,
+        payload: &'a [u8],
+    ) -> FrameResult<'a> {
+        let mut unfinished = self.blocks.unfinished.take().expect("checked by `handle_frame`");
         unfinished.frames += 1;
         unfinished.block.extend_from_slice(payload);
         let too_long = unfinished.block.len() > 2 * self.limits.header_bytes as usize;
@@ -100,14 +104,14 @@ impl Connection {
         }
         if head.has(frame::END_HEADERS) {
             let Unfinished { stream, ended, .. } = unfinished;
-            return self.take_block(stream, ended, &unfinished.block);
+            return self.handle_block(stream, ended, &unfinished.block);
         }
         self.blocks.unfinished = Some(unfinished);
         Ok(None)
     }
 
     /// Handles a complete header block: a request or trailers.
-    fn take_block<'a>(&mut self, id: u32, ended: bool, block: &[u8]) -> Taken<'a> {
+    fn handle_block<'a>(&mut self, id: u32, ended: bool, block: &[u8]) -> FrameResult<'a> {
         let is_new = id > self.last;
         if is_new && id.is_multiple_of(2) {
             return Err(protocol("a request on an even-numbered stream"));
@@ -123,7 +127,7 @@ impl Connection {
         let malformed = Fault::new(Reason::Compression, "a header block cannot be decoded");
         let too_large = read.or(Err(malformed))?;
         if !is_new {
-            return self.take_trailers(id, ended, &fields);
+            return self.handle_trailers(id, ended, &fields);
         }
         self.last = id;
         if too_large {
@@ -140,7 +144,7 @@ impl Connection {
     }
 
     /// Opens a stream for a new request; `None` if the request is malformed.
-    fn open<'a>(&mut self, id: u32, ended: bool, request: Option<Arc<Request>>) -> Taken<'a> {
+    fn open<'a>(&mut self, id: u32, ended: bool, request: Option<Arc<Request>>) -> FrameResult<'a> {
         test_assert!(!self.streams.contains_key(&id), "a stream id is used only once");
         let missing = request.as_ref().and_then(|request| request.content_length());
         let refusal =
@@ -167,13 +171,13 @@ impl Connection {
             missing,
             receivable: self.limits.stream_window,
             sendable: self.sending.initial_window,
-            counts: true,
+            is_counted: true,
             ..Stream::default()
         }
     }
 
     /// Responds to a request whose headers are too large.
-    fn open_and_refuse<'a>(&mut self, id: u32, ended: bool) -> Taken<'a> {
+    fn open_and_refuse<'a>(&mut self, id: u32, ended: bool) -> FrameResult<'a> {
         self.streams.insert(id, self.stream(ended, None));
         let mut block = Vec::new();
         hpack::put_status(&mut block, 431);
@@ -181,7 +185,7 @@ impl Connection {
         Ok(None)
     }
 
-    fn take_trailers<'a>(&mut self, id: u32, ended: bool, fields: &Fields) -> Taken<'a> {
+    fn handle_trailers<'a>(&mut self, id: u32, ended: bool, fields: &Fields) -> FrameResult<'a> {
         let Some(stream) = self.streams.get_mut(&id) else {
             if self.closed_early.contains(&id) {
                 return Ok(None);

@@ -21,6 +21,7 @@ use super::{Connection, Fault, flow_control, limit_exceeded, protocol};
 const OUTPUT_BYTES: usize = 512 << 10;
 /// While the output has at least this size, callers are not asked for more data.
 const ROOM_BYTES: usize = 64 << 10;
+/// Maximum data that one stream writes before the next one has its turn (SENDING-2).
 const TURN_BYTES: usize = 128 << 10;
 /// How often a client may change the initial window: each change affects every stream.
 const MAX_CHANGES: u32 = 100;
@@ -33,6 +34,7 @@ pub(crate) struct Sending {
     window: i64,
     /// The initial send window of a stream, in bytes.
     pub(crate) initial_window: i64,
+    /// How often the client has changed `initial_window`.
     changes: u32,
     /// Buffered data of all streams that count, in bytes.
     pub(crate) waiting: usize,
@@ -73,37 +75,37 @@ impl Connection {
 
     /// Continues a response. `ended` if nothing follows.
     pub fn data(&mut self, stream: u32, data: Bytes, ended: bool) {
-        let Some(found) = self.streams.get_mut(&stream) else {
+        let Some(state) = self.streams.get_mut(&stream) else {
             return;
         };
-        assert!(found.body.is_empty(), "data is given when there is room");
-        if found.counts {
+        assert!(state.body.is_empty(), "data is given when there is room");
+        if state.is_counted {
             self.sending.waiting += data.len();
         }
-        found.body = data;
+        state.body = data;
         if ended {
-            found.end = BodyEnd::End;
+            state.end = BodyEnd::End;
         }
         self.write(stream);
     }
 
     /// Ends a response, with or without trailers.
     pub fn end(&mut self, stream: u32, trailers: Option<Bytes>) {
-        let Some(found) = self.streams.get_mut(&stream) else {
+        let Some(state) = self.streams.get_mut(&stream) else {
             return;
         };
-        found.end = trailers.map_or(BodyEnd::End, BodyEnd::Trailers);
+        state.end = trailers.map_or(BodyEnd::End, BodyEnd::Trailers);
         self.write(stream);
     }
 
     /// Sends a complete response.
     pub fn respond(&mut self, stream: u32, head: &[u8], data: Bytes, trailers: Bytes) {
-        let Some(found) = self.streams.get_mut(&stream) else {
+        let Some(state) = self.streams.get_mut(&stream) else {
             return;
         };
         self.sending.waiting += data.len();
-        found.body = data;
-        found.end = BodyEnd::Trailers(trailers);
+        state.body = data;
+        state.end = BodyEnd::Trailers(trailers);
         self.count_response();
         frame::put_headers(&mut self.sending.output.buffer, stream, head, false);
         self.write(stream);
@@ -111,27 +113,27 @@ impl Connection {
 
     /// Resets a stream.
     pub fn reset(&mut self, stream: u32, reason: Reason) {
-        if let Some(found) = self.remove(stream) {
+        if let Some(state) = self.remove(stream) {
             self.put_reset(stream, reason);
-            self.closed_early(stream, found.is_half_closed);
+            self.closed_early(stream, state.is_half_closed);
         }
     }
 
     /// Whether [`Self::data`] may be called for a stream. If not, [`Self::next_with_room`] returns
     /// the stream as soon as it may.
     pub fn has_room(&mut self, stream: u32) -> bool {
-        let Some(found) = self.streams.get_mut(&stream) else {
+        let Some(state) = self.streams.get_mut(&stream) else {
             return false;
         };
-        if !found.body.is_empty() {
-            if found.room == Room::NotAwaited {
-                found.room = Room::Awaited;
+        if !state.body.is_empty() {
+            if state.room == Room::NotAwaited {
+                state.room = Room::Awaited;
             }
             return false;
         }
         if self.sending.output.len() >= ROOM_BYTES {
-            if found.room != Room::Listed {
-                found.room = Room::Listed;
+            if state.room != Room::Listed {
+                state.room = Room::Listed;
                 self.sending.awaiting_room.push_back(stream);
             }
             return false;
@@ -143,8 +145,8 @@ impl Connection {
     pub fn next_with_room(&mut self) -> Option<u32> {
         while self.sending.output.len() < ROOM_BYTES {
             let stream = self.sending.awaiting_room.pop_front()?;
-            if let Some(found) = self.streams.get_mut(&stream) {
-                found.room = Room::NotAwaited;
+            if let Some(state) = self.streams.get_mut(&stream) {
+                state.room = Room::NotAwaited;
                 return Some(stream);
             }
         }
@@ -159,8 +161,8 @@ impl Connection {
             && self.sending.output.len() < OUTPUT_BYTES
             && let Some(stream) = self.sending.queue.pop_front()
         {
-            if let Some(found) = self.streams.get_mut(&stream) {
-                found.queued = false;
+            if let Some(state) = self.streams.get_mut(&stream) {
+                state.queued = false;
                 self.write(stream);
             }
         }
@@ -169,9 +171,9 @@ impl Connection {
 
     /// Excludes this stream from [`Self::buffered`]: its response is produced in small pieces.
     pub fn set_uncounted(&mut self, stream: u32) {
-        if let Some(found) = self.streams.get_mut(&stream) {
-            assert!(found.body.is_empty(), "a stream is excluded before it has data");
-            found.counts = false;
+        if let Some(state) = self.streams.get_mut(&stream) {
+            assert!(state.body.is_empty(), "a stream is excluded before it has data");
+            state.is_counted = false;
         }
     }
 
@@ -182,13 +184,13 @@ impl Connection {
 
     /// Whether the client has enlarged this stream's window, which shows that it reads the data.
     pub fn is_being_read(&self, stream: u32) -> bool {
-        let found = self.streams.get(&stream);
-        found.is_some_and(|found| found.is_being_read)
+        let state = self.streams.get(&stream);
+        state.is_some_and(|state| state.is_being_read)
     }
 
     /// The oldest stream that counts in [`Self::buffered`], and its buffered bytes.
     pub fn oldest_counted(&self) -> Option<(u32, usize)> {
-        let (id, stream) = self.streams.iter().find(|(_, stream)| stream.counts)?;
+        let (id, stream) = self.streams.iter().find(|(_, stream)| stream.is_counted)?;
         Some((*id, stream.body.len()))
     }
 
@@ -217,7 +219,7 @@ impl Connection {
             let window = usize::try_from(stream.sendable.min(sending.window)).expect("above zero");
             let len = stream.body.len().min(window).min(MAX_PAYLOAD).min(left);
             let data = stream.body.split_to(len);
-            if stream.counts {
+            if stream.is_counted {
                 sending.waiting -= len;
             }
             ended = stream.body.is_empty() && matches!(stream.end, BodyEnd::End);
@@ -279,7 +281,8 @@ impl Connection {
         stream.is_being_read = true;
         if more == 0 {
             return Err(Reason::Protocol);
-        } else if stream.sendable > MAX_31_BITS.into() {
+        }
+        if stream.sendable > MAX_31_BITS.into() {
             return Err(Reason::FlowControl);
         }
         self.queue(id);

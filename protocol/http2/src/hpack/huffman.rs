@@ -94,11 +94,11 @@ pub(super) fn decode(coded: &[u8], to: &mut Vec<u8>) -> Option<()> {
     let mut rest = coded;
     loop {
         while count <= 56
-            && let Some((&byte, behind)) = rest.split_first()
+            && let Some((&byte, tail)) = rest.split_first()
         {
             word |= u64::from(byte) << (56 - count);
             count += 8;
-            rest = behind;
+            rest = tail;
         }
         let (character, bits) = match CODE.lookup[(word >> (64 - LOOKUP_BITS)) as usize] {
             (_, 0) => long(word),

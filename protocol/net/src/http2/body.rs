@@ -139,7 +139,7 @@ impl HttpBody for BodyReceiver {
             End::OverBudget => Poll::Ready(Some(Err(OverBudget.into()))),
             End::Pending => {
                 let waker = context.waker();
-                if !pipe.reader.as_ref().is_some_and(|known| known.will_wake(waker)) {
+                if !pipe.reader.as_ref().is_some_and(|reader| reader.will_wake(waker)) {
                     pipe.reader = Some(waker.clone());
                 }
                 Poll::Pending
@@ -154,11 +154,11 @@ impl HttpBody for BodyReceiver {
 
     fn size_hint(&self) -> SizeHint {
         let pipe = lock(&self.0);
-        let there = pipe.unread as u64;
+        let unread_bytes = pipe.unread as u64;
         let mut hint = SizeHint::new();
         match pipe.end {
-            End::Complete => hint.set_exact(there),
-            End::Pending | End::Cancelled | End::OverBudget => hint.set_lower(there),
+            End::Complete => hint.set_exact(unread_bytes),
+            End::Pending | End::Cancelled | End::OverBudget => hint.set_lower(unread_bytes),
         }
         hint
     }

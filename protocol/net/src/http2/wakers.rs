@@ -20,7 +20,13 @@ pub(super) struct Wakers {
 
 /// Streams whose calls were woken, and the connection's task.
 #[derive(Default)]
-struct Woken(Mutex<(Vec<u32>, Option<Waker>)>);
+struct Woken(Mutex<WokenState>);
+
+#[derive(Default)]
+struct WokenState {
+    streams: Vec<u32>,
+    task: Option<Waker>,
+}
 
 /// The waker of one call.
 pub(super) struct CallWaker {
@@ -56,10 +62,10 @@ impl Wakers {
     /// `context`.
     pub(super) fn take_woken(&self, context: &Context<'_>, to: &mut Vec<u32>) {
         let mut woken = self.woken.lock();
-        to.append(&mut woken.0);
+        to.append(&mut woken.streams);
         let waker = context.waker();
-        if !woken.1.as_ref().is_some_and(|task| task.will_wake(waker)) {
-            woken.1 = Some(waker.clone());
+        if !woken.task.as_ref().is_some_and(|task| task.will_wake(waker)) {
+            woken.task = Some(waker.clone());
         }
     }
 }
@@ -72,7 +78,7 @@ impl CallWaker {
 }
 
 impl Woken {
-    fn lock(&self) -> MutexGuard<'_, (Vec<u32>, Option<Waker>)> {
+    fn lock(&self) -> MutexGuard<'_, WokenState> {
         self.0.lock().expect("nothing panics while it holds the streams")
     }
 }
@@ -88,8 +94,8 @@ impl Wake for CallWaker {
             return;
         }
         let mut woken = self.woken.lock();
-        woken.0.push(self.stream.load(Relaxed));
-        if let Some(task) = &woken.1 {
+        woken.streams.push(self.stream.load(Relaxed));
+        if let Some(task) = &woken.task {
             task.wake_by_ref();
         }
     }

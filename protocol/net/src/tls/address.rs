@@ -73,7 +73,7 @@ async fn has_address(names: &[String], address: IpAddr) -> bool {
         let name = name.clone();
         lookups.spawn(async move {
             let all = dns::lookup(&name, 0).await.unwrap_or_default();
-            all.iter().any(|one| one.ip().to_canonical() == address)
+            all.iter().any(|resolved| resolved.ip().to_canonical() == address)
         });
     }
     while let Some(is_match) = lookups.join_next().await {
@@ -102,10 +102,10 @@ fn hosts_of(file: &str, address: IpAddr) -> impl Iterator<Item = &str> {
 fn host_names(resolver: StubResolver, address: IpAddr) -> BoxFuture<'static, Vec<String>> {
     Box::pin(async move {
         let lookup = lookup_addr(&resolver, address);
-        let Ok(Ok(found)) = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await else {
+        let Ok(Ok(names)) = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await else {
             return Vec::new();
         };
-        found.iter().map(|name| name.to_string()).collect()
+        names.iter().map(|name| name.to_string()).collect()
     })
 }
 

@@ -55,10 +55,10 @@ pub(super) fn subjects(der: &CertificateDer<'_>) -> Subjects {
 
 /// Whether a certificate is valid for a host name, which a wildcard may match, or an address.
 pub(super) fn is_for(der: &CertificateDer<'_>, host: &str) -> bool {
-    let (Ok(certificate), Ok(name)) = (
-        ParsedCertificate::try_from(der),
-        ServerName::try_from(host.trim_start_matches('[').trim_end_matches(']')),
-    ) else {
+    let Ok(certificate) = ParsedCertificate::try_from(der) else {
+        return false;
+    };
+    let Ok(name) = ServerName::try_from(host.trim_start_matches('[').trim_end_matches(']')) else {
         return false;
     };
     verify_server_name(&certificate, &name).is_ok()
@@ -110,8 +110,8 @@ pub(super) fn first_authority_expires_at(certificates: &[CertificateDer<'_>]) ->
     for certificate in certificates.iter().filter_map(read) {
         let authority = [certificate.subject().as_raw(), certificate.public_key().raw].concat();
         let end = certificate.validity().not_after.timestamp();
-        let known = latest.entry(authority).or_insert(end);
-        *known = end.max(*known);
+        let latest_end = latest.entry(authority).or_insert(end);
+        *latest_end = end.max(*latest_end);
     }
     latest.into_values().min()
 }

@@ -130,7 +130,8 @@ impl Endpoint {
         let state = self.state();
         let identities = [&state.identity, &state.other_identity].into_iter();
         let identities = identities.flatten();
-        let identities = identities.map(|one| one.first_file().describe_chain(&one.value().cert));
+        let identities =
+            identities.map(|identity| identity.first_file().describe_chain(&identity.value().cert));
         // Without the flag they are the system's, of which some have always expired.
         let has_ca_file = self.transport.trusted_ca_file.is_some();
         let authorities = if has_ca_file { state.authorities.as_ref() } else { None };
@@ -147,23 +148,27 @@ impl Endpoint {
         let is_checked = !self.self_signed
             && !self.transport.skip_verify
             && self.transport.allowed_hostnames.is_empty();
+        if !is_checked {
+            return None;
+        }
         let is_tls = |url: &&Url| url.scheme.is_secure() && !url.scheme.is_unix();
-        let urls = urls.iter().filter(|url| is_checked && is_tls(url));
+        let urls = urls.iter().filter(is_tls);
         let hosts = urls.map(Url::server_name);
         let wrong = hosts.filter(|host| !certificate::is_for(cert, host));
         let wrong: BTreeSet<_> = wrong.collect();
+        if wrong.is_empty() {
+            return None;
+        }
         let certificate::Subjects { mut names, addresses } = certificate::subjects(cert);
         names.extend(addresses.iter().map(ToString::to_string));
-        (!wrong.is_empty()).then(|| {
-            let FlagFile { flag, path } = identity.first_file();
-            format!(
-                "--{flag}: {} is valid for {}, but this member advertises {}: clients and peers \
-                 will reject the certificate",
-                path.display(),
-                if names.is_empty() { "no host".to_owned() } else { names.join(", ") },
-                wrong.into_iter().collect::<Vec<_>>().join(", ")
-            )
-        })
+        let FlagFile { flag, path } = identity.first_file();
+        Some(format!(
+            "--{flag}: {} is valid for {}, but this member advertises {}: clients and peers \
+             will reject the certificate",
+            path.display(),
+            if names.is_empty() { "no host".to_owned() } else { names.join(", ") },
+            wrong.into_iter().collect::<Vec<_>>().join(", ")
+        ))
     }
 
     /// Whether there is a certificate to accept connections with.

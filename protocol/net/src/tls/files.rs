@@ -45,7 +45,8 @@ impl FlagFile {
 
     /// Describes this file, which has these authorities.
     pub(super) fn describe_authorities(&self, all: &[Authority]) -> Option<CertificateFile> {
-        let certificates: Vec<_> = all.iter().map(|one| one.certificate.clone()).collect();
+        let certificates: Vec<_> =
+            all.iter().map(|authority| authority.certificate.clone()).collect();
         Some(self.describe(certificate::first_authority_expires_at(&certificates)?))
     }
 

@@ -31,7 +31,7 @@ pub struct Authority {
     certificate: String,
 }
 
-/// Whom a certificate identifies.
+/// The subject of a certificate.
 #[derive(Clone, Copy, Debug)]
 pub enum Holder<'a> {
     /// A client.

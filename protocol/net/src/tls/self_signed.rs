@@ -35,8 +35,9 @@ pub(super) fn ensure(
     }
     let (cert_pem, key_pem) = make(urls, years).map_err(|error| failed(error.to_string()))?;
     let mut builder = fs::DirBuilder::new();
-    let made = builder.recursive(true).mode(0o700).create(directory);
-    made.and_then(|()| write(&key, &key_pem, 0o600))
+    let created = builder.recursive(true).mode(0o700).create(directory);
+    created
+        .and_then(|()| write(&key, &key_pem, 0o600))
         .and_then(|()| write(&cert, &cert_pem, 0o644))
         .map_err(|error| failed(error.to_string()))?;
     tracing::warn!(
@@ -52,7 +53,7 @@ fn make(urls: &[ListenUrl], years: u64) -> Result<(String, String), rcgen::Error
     let mut hosts: Vec<String> = Vec::new();
     for ListenUrl { url, .. } in urls {
         let host = url.server_name();
-        if !hosts.iter().any(|there| there == host) {
+        if !hosts.iter().any(|other| other == host) {
             hosts.push(host.to_owned());
         }
     }

@@ -39,7 +39,7 @@ impl Rules {
     /// Whether the certificate itself is in the file of authorities, and valid now.
     fn is_trusted_itself(&self, cert: &CertificateDer<'_>, now: UnixTime) -> Result<bool, Error> {
         let mut authorities = self.authorities.iter();
-        let Some(authority) = authorities.find(|one| one.certificate == *cert) else {
+        let Some(authority) = authorities.find(|authority| authority.certificate == *cert) else {
             return Ok(false);
         };
         authority.validity.check(now)?;
@@ -53,7 +53,7 @@ impl Rules {
         verify: impl Fn(Arc<RootCertStore>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let valid = self.authorities.iter();
-        let valid = roots(valid.filter(|one| one.validity.check(now).is_ok()));
+        let valid = roots(valid.filter(|authority| authority.validity.check(now).is_ok()));
         // webpki cannot build a verifier without roots.
         let result = if valid.is_empty() {
             Err(CertificateError::UnknownIssuer.into())
@@ -62,9 +62,9 @@ impl Rules {
         };
         // Only for the error: would the chain be accepted at another time?
         result.map_err(|error| {
-            let cause = self.authorities.iter().find_map(|one| {
-                let cause = one.validity.check(now).err()?;
-                verify(roots([one])).is_ok().then_some(cause)
+            let cause = self.authorities.iter().find_map(|authority| {
+                let cause = authority.validity.check(now).err()?;
+                verify(roots([authority])).is_ok().then_some(cause)
             });
             cause.map_or(error, Error::from)
         })
@@ -98,7 +98,7 @@ impl Rules {
 }
 
 fn roots<'a>(authorities: impl IntoIterator<Item = &'a Authority>) -> Arc<RootCertStore> {
-    let anchors = authorities.into_iter().map(|one| one.anchor.clone());
+    let anchors = authorities.into_iter().map(|authority| authority.anchor.clone());
     Arc::new(anchors.collect())
 }
 

@@ -19,8 +19,9 @@ use crate::mirrorpb::{
 pub fn status(store: &Store, header: ResponseHeader, with_leases: bool) -> StatusResponse {
     let mirror = store.last_mirror();
     let revision = store.revision().to_wire();
-    let leases = || store.lease_times().take_while(|_| with_leases);
-    let paused = leases().filter(LeaseTime::is_paused);
+    let leases: Vec<LeaseTime> =
+        if with_leases { store.lease_times().collect() } else { Vec::new() };
+    let paused = leases.iter().filter(|lease| lease.is_paused());
     StatusResponse {
         attempt: mirror.map_or(0, |mirror| mirror.attempt),
         copied_to: mirror.map_or(0, |mirror| mirror.copied_to.to_wire()),
@@ -36,7 +37,7 @@ pub fn status(store: &Store, header: ResponseHeader, with_leases: bool) -> Statu
         is_v2: mirror.is_some_and(|mirror| mirror.is_v2),
         has_v2_nodes: store.has_v2_nodes(),
         compacted: store.compacted(),
-        leases: leases().map(|lease| Lease { id: lease.id, ttl: lease.ttl_s }).collect(),
+        leases: leases.iter().map(|lease| Lease { id: lease.id, ttl: lease.ttl_s }).collect(),
     }
 }
 

@@ -32,10 +32,7 @@ impl TxnResponse {
             Reply::Range(range) => range.kvs.into_iter().next().map(convert::key_value),
             _ => None,
         };
-        Self {
-            revision,
-            succeeded: reply.succeeded,
-            rows: reply.responses.into_iter().map(|(_, r)| first(r).map(Row::from)).collect(),
-        }
+        let rows = reply.responses.into_iter().map(|(_, response)| first(response).map(Row::from));
+        Self { revision, succeeded: reply.succeeded, rows: rows.collect() }
     }
 }

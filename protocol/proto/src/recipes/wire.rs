@@ -54,8 +54,12 @@ impl From<KeyValue> for Row {
 
 fn compare(compare: &Compare) -> pb::Compare {
     let (key, target, value) = match compare {
-        Compare::Created(key, is) => (key, CompareTarget::Create, TargetUnion::CreateRevision(*is)),
-        Compare::Modified(key, is) => (key, CompareTarget::Mod, TargetUnion::ModRevision(*is)),
+        Compare::Created(key, revision) => {
+            (key, CompareTarget::Create, TargetUnion::CreateRevision(*revision))
+        }
+        Compare::Modified(key, revision) => {
+            (key, CompareTarget::Mod, TargetUnion::ModRevision(*revision))
+        }
     };
     pb::Compare {
         result: CompareResult::Equal.into(),

@@ -36,8 +36,9 @@ impl Backup {
         let cluster = context.inspect(MembersRequest {}).await?;
         let leader = cluster.members.iter().find(|member| member.is_leader);
         let findings = checks::backups(&cluster).into_iter();
-        let mut problems: Vec<_> =
-            findings.map(|found| format!("{}\n    {}", found.problem, found.action)).collect();
+        let mut problems: Vec<_> = findings
+            .map(|finding| format!("{}\n    {}", finding.problem, finding.action))
+            .collect();
         match self {
             Self::Status => status(context, leader, &mut problems)?,
             Self::List => return list(context, leader, false).await.map(drop),

@@ -48,7 +48,7 @@ impl Clients {
         }
         clients.sort_by_key(|(_, client)| Reverse(client.requests));
         context.print.columns(&response, &clients, |(member, client)| row(member, client))?;
-        for member in response.members.iter().filter(|one| !one.error.is_empty()) {
+        for member in response.members.iter().filter(|activity| !activity.error.is_empty()) {
             note!("{} {}: its clients are not listed", member.name, member.error);
         }
         Ok(())
@@ -59,11 +59,11 @@ async fn close(context: &Context, id: &str, member: Option<&str>) -> Result<(), 
     let id = number(id, 10)?.unsigned_abs();
     let members = context.inspect(ActivityRequest::default()).await?.members;
     // Each member numbers its own connections, so an id alone could close the wrong one.
-    let is_selected = |one: &&MemberActivity| {
-        member.is_none_or(|name| name == one.name || name == format!("{:x}", one.id))
+    let is_selected = |activity: &&MemberActivity| {
+        member.is_none_or(|name| name == activity.name || name == format!("{:x}", activity.id))
     };
     let [member] = members.iter().filter(is_selected).collect::<Vec<_>>()[..] else {
-        let names = members.iter().map(|one| format!("{} ({:x})", one.name, one.id));
+        let names = members.iter().map(|activity| format!("{} ({:x})", activity.name, activity.id));
         let names = names.collect::<Vec<_>>().join(", ");
         let text = format!(
             "use --member to specify which member client {id} is connected to: one of {names}"

@@ -85,14 +85,15 @@ async fn observe(context: &Context, name: &[u8]) -> Result<(), Failure> {
         }
         let mut watcher = Watcher::new(&context.client);
         watcher.add(request);
-        let mut has_changed = false;
-        while !has_changed {
+        // A put of the leader's key is a new value. Anything else may mean a new leader.
+        'same_leader: loop {
             let response = watcher.next().await?;
-            has_changed = !has_leader || response.canceled;
+            if !has_leader || response.canceled {
+                break;
+            }
             for event in response.events {
-                has_changed |= event.r#type() != EventType::Put;
-                if has_changed {
-                    break;
+                if event.r#type() != EventType::Put {
+                    break 'same_leader;
                 }
                 show(context, response.header, event.kv)?;
             }

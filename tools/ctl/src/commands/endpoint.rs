@@ -25,7 +25,7 @@ pub(crate) enum Endpoint {
     /// Print each member's history hash (hashes at the same revision must match).
     Hashkv {
         #[command(flatten)]
-        which: Targets,
+        targets: Targets,
         /// Last revision to hash (0 = latest).
         #[arg(long, default_value_t = 0)]
         rev: i64,
@@ -60,9 +60,9 @@ impl Endpoint {
             return Err(context.print.unsupported());
         }
         match self {
-            Self::Health(which) => health(context, which).await,
-            Self::Status(which) => status(context, which).await,
-            Self::Hashkv { which, rev } => hash(context, which, rev).await,
+            Self::Health(targets) => health(context, targets).await,
+            Self::Status(targets) => status(context, targets).await,
+            Self::Hashkv { targets, rev } => hash(context, targets, rev).await,
         }
     }
 }
@@ -97,8 +97,8 @@ struct Health {
     cluster: u64,
 }
 
-async fn health(Context { client, print }: &Context, which: Targets) -> Result<(), Failure> {
-    let endpoints = which.endpoints(client).await?.into_iter();
+async fn health(Context { client, print }: &Context, targets: Targets) -> Result<(), Failure> {
+    let endpoints = targets.endpoints(client).await?.into_iter();
     let checks = endpoints.map(async |endpoint| {
         let started = Instant::now();
         let checked = check(client, &endpoint).await;
@@ -208,20 +208,20 @@ async fn check(client: &Client, endpoint: &str) -> Result<u64, Failure> {
 /// without a response, and returns the last of their errors.
 async fn each<R: Unary>(
     client: &Client,
-    which: Targets,
+    targets: Targets,
     request: R,
-    what: &str,
+    subject: &str,
     show: impl FnOnce(&[(String, R::Response)]) -> Result<(), Failure>,
 ) -> Result<Option<Failure>, Failure> {
     let mut responses = Vec::new();
     let mut last_failure = None;
-    for endpoint in which.endpoints(client).await? {
+    for endpoint in targets.endpoints(client).await? {
         let result = client.member(&endpoint)?.read(request.clone()).await;
         match result.map_err(Failure::from) {
             Ok(response) => responses.push((endpoint, response)),
             Err(failure) if failure.is_connection() => return Err(failure),
             Err(failure) => {
-                note!("Failed to get the {what} of endpoint {endpoint} ({})", failure.text);
+                note!("Failed to get the {subject} of endpoint {endpoint} ({})", failure.text);
                 last_failure = Some(failure);
             }
         }
@@ -239,7 +239,7 @@ fn json_of<M: prost::Name>(name: &str) -> impl Fn(&(String, M)) -> String {
     }
 }
 
-async fn status(Context { client, print }: &Context, which: Targets) -> Result<(), Failure> {
+async fn status(Context { client, print }: &Context, targets: Targets) -> Result<(), Failure> {
     let show = |responses: &[(String, StatusResponse)]| {
         show(
             *print,
@@ -254,7 +254,7 @@ async fn status(Context { client, print }: &Context, which: Targets) -> Result<(
         });
         check_same_cluster(clusters)
     };
-    let failure = each(client, which, StatusRequest {}, "status", show).await?;
+    let failure = each(client, targets, StatusRequest {}, "status", show).await?;
     failure.map_or(Ok(()), |_| Err(Failure::exit(1)))
 }
 
@@ -308,7 +308,7 @@ fn status_fields(print: Printer, endpoint: &str, status: &StatusResponse) -> Str
 
 async fn hash(
     Context { client, print }: &Context,
-    which: Targets,
+    targets: Targets,
     revision: i64,
 ) -> Result<(), Failure> {
     let row = |(endpoint, response): &(String, HashKvResponse)| {
@@ -329,6 +329,6 @@ async fn hash(
         )
     };
     let show = |responses: &[_]| show(*print, responses, row, json_of("HashKV"), fields);
-    let failure = each(client, which, HashKvRequest { revision }, "hash", show).await?;
+    let failure = each(client, targets, HashKvRequest { revision }, "hash", show).await?;
     failure.map_or(Ok(()), Err)
 }

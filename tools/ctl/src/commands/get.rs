@@ -75,10 +75,14 @@ impl Get {
             return Err(Failure::arguments("print-value-only is only for `--write-out=simple`"));
         }
         let show = |response: &RangeResponse| {
-            print.response(response, |out| match (self.count_only, self.print_value_only) {
-                (true, _) => out.line(response.count),
-                (false, true) => response.kvs.iter().for_each(|kv| out.value(kv)),
-                (false, false) => simple(out, response),
+            print.response(response, |out| {
+                if self.count_only {
+                    out.line(response.count);
+                } else if self.print_value_only {
+                    response.kvs.iter().for_each(|kv| out.value(kv));
+                } else {
+                    simple(out, response);
+                }
             })
         };
         if let Some(location) = self.backup.location() {
@@ -121,7 +125,7 @@ impl Get {
             ));
         }
         let serializable = is_serializable(&self.consistency)?;
-        let unknown = |what, value| Failure::feature(format!("bad sort {what} {value}"));
+        let unknown = |option, value| Failure::feature(format!("bad sort {option} {value}"));
         let sort_order = match &self.order.to_uppercase()[..] {
             "" => SortOrder::None,
             "ASCEND" => SortOrder::Ascend,
@@ -166,8 +170,8 @@ fn read_backup(
     let mut range = convert::range(request).map_err(failed)?;
     backup.at(Moment::from_wire(Some(at)), |Source { store, values, .. }, revision| {
         range.revision = revision.to_wire();
-        let found = store.range(&range, values).map_err(failed)?;
-        let pairs = found.rows.iter().map(|row| {
+        let result = store.range(&range, values).map_err(failed)?;
+        let pairs = result.rows.iter().map(|row| {
             if range.keys_only {
                 Ok(Store::without_value(row.key, row.version))
             } else {
@@ -178,8 +182,8 @@ fn read_backup(
         Ok(RangeResponse {
             header: Some(ResponseHeader { revision: range.revision, ..ResponseHeader::default() }),
             kvs: pairs.collect::<Result<_, _>>()?,
-            more: found.more,
-            count: found.count.cast_signed(),
+            more: result.more,
+            count: result.count.cast_signed(),
         })
     })
 }

@@ -151,9 +151,9 @@ fn check_urls(peer_urls: &[String]) -> Result<Vec<String>, Failure> {
     }
 }
 
-fn summary(id: u64, what: &str, header: Option<ResponseHeader>) -> String {
+fn summary(id: u64, action: &str, header: Option<ResponseHeader>) -> String {
     let cluster = header.map_or(0, |header| header.cluster_id);
-    format!("Member {id:16x} {what} cluster {cluster:16x}")
+    format!("Member {id:16x} {action} cluster {cluster:16x}")
 }
 
 async fn add(context: &Context, name: &str, request: MemberAddRequest) -> Result<(), Failure> {

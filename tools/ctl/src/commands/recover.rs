@@ -172,7 +172,7 @@ impl Recover {
         }
         let client = with_min_timeout(&context.client, MIN_TIMEOUT).await?;
         let context = Context { client, print: context.print };
-        // If the request says it all, the member searches without sending its history.
+        // If the request contains the whole query, the member searches without sending its history.
         if search.query.is_empty() && self.encryption_provider_config.is_none() {
             let response = context.inspect(search.request).await?;
             return Ok(Findings { response, blueprints: Vec::new(), origin: None });

@@ -76,10 +76,10 @@ impl Role {
                              its argument";
                 let role = required(role, error)?;
                 let (key, range_end) = range(&keys)?;
-                let what = if range_end.is_empty() { "key" } else { "range" };
+                let noun = if range_end.is_empty() { "key" } else { "range" };
                 // The key as typed: in the request, an empty one is a zero byte.
                 let range = display(keys.keys[0].as_bytes(), &range_end);
-                let start = format!("Permission of {what} ");
+                let start = format!("Permission of {noun} ");
                 let end = format!(" is revoked from role {role}");
                 let request = AuthRoleRevokePermissionRequest { role, key, range_end };
                 let response = context.client.write(request).await?;

@@ -36,7 +36,7 @@ pub(crate) struct Top {
 
 /// The counters of all members at one time.
 struct Sample {
-    taken: Instant,
+    taken_at: Instant,
     revision: i64,
     members: Vec<MemberActivity>,
     /// Since the previous sample.
@@ -103,7 +103,7 @@ impl Top {
         let request =
             ActivityRequest { clients: CLIENTS, methods: true, ..ActivityRequest::default() };
         let members = context.inspect(request).await?.members;
-        let taken = Instant::now();
+        let taken_at = Instant::now();
         let request = WritesRequest {
             since_revision,
             depth: self.depth,
@@ -112,7 +112,7 @@ impl Top {
         };
         let writes = context.inspect(request).await?;
         Ok(Sample {
-            taken,
+            taken_at,
             revision: writes.header.map_or(0, |header| header.revision),
             members,
             writes: writes.groups,
@@ -122,9 +122,10 @@ impl Top {
 
 /// The rates of a member's clients.
 fn busy(before: &MemberActivity, now: &MemberActivity, elapsed_s: f64) -> Vec<Busy> {
-    let known: BTreeMap<_, _> = before.clients.iter().map(|client| (client.id, client)).collect();
+    let previous_clients: BTreeMap<_, _> =
+        before.clients.iter().map(|client| (client.id, client)).collect();
     let clients = now.clients.iter().map(|client| {
-        let before = known.get(&client.id);
+        let before = previous_clients.get(&client.id);
         let rate = |count: fn(&Client) -> u64| {
             let past = before.map_or(0, |before| count(before));
             count(client).saturating_sub(past) as f64 / elapsed_s
@@ -179,7 +180,7 @@ impl Rates {
         let busiest = &mut rates.busiest;
         busiest.sort_by(|a, b| b.requests_per_s.total_cmp(&a.requests_per_s));
         busiest.truncate(limit);
-        let elapsed_s = (now.taken - before.taken).as_secs_f64();
+        let elapsed_s = (now.taken_at - before.taken_at).as_secs_f64();
         let rate = |group: &Writes| (key(&group.name), group.count as f64 / elapsed_s);
         rates.writes = now.writes.iter().map(rate).collect();
         rates

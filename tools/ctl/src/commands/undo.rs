@@ -103,7 +103,7 @@ impl Undo {
             if outcome.left_out != preview.left_out {
                 let left_out = outcome.keys.iter().filter_map(left_out_line);
                 left_out.for_each(|line| out.line(line));
-                out.line(summary(&outcome, ["restored", "deleted"]));
+                out.line(summary(&outcome, "restored", "deleted"));
             }
             let revision = outcome.header.map_or(0, |header| header.revision);
             out.line(format_args!(
@@ -159,7 +159,7 @@ impl Undo {
         if more > 0 {
             out.line(format_args!("and {}", count(more, "more key", "more keys")));
         }
-        out.line(summary(preview, ["to restore", "to delete"]));
+        out.line(summary(preview, "to restore", "to delete"));
         if preview.kubernetes_objects > 0 {
             let keys = count(preview.kubernetes_objects, "key belongs", "keys belong");
             out.line(format_args!(
@@ -171,15 +171,15 @@ impl Undo {
 }
 
 /// The numbers of keys by what happens to them.
-fn summary(preview: &UndoResponse, [restore, delete]: [&str; 2]) -> String {
+fn summary(preview: &UndoResponse, restore_label: &str, delete_label: &str) -> String {
     let mut parts = Vec::new();
-    let mut add = |number, what: &str| {
+    let mut add = |number, label: &str| {
         if number > 0 {
-            parts.push(format!("{} {what}", count(number, "key", "keys")));
+            parts.push(format!("{} {label}", count(number, "key", "keys")));
         }
     };
-    add(preview.restored, restore);
-    add(preview.deleted, delete);
+    add(preview.restored, restore_label);
+    add(preview.deleted, delete_label);
     add(preview.left_out, "skipped");
     if preview.restored + preview.deleted == 0 {
         parts.push("nothing to undo".to_owned());
@@ -227,6 +227,6 @@ fn show(out: &mut Text, difference: &KeyDifference) {
     show_changes(out, now.as_ref(), before.as_ref());
 }
 
-fn count(number: i64, one: &str, more: &str) -> String {
-    format!("{number} {}", if number == 1 { one } else { more })
+fn count(number: i64, singular: &str, plural: &str) -> String {
+    format!("{number} {}", if number == 1 { singular } else { plural })
 }

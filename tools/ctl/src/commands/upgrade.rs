@@ -36,8 +36,8 @@ pub(crate) enum Upgrade {
 
 fn release(version: &str) -> Result<Release, String> {
     find(version.trim_start_matches('v')).ok_or_else(|| {
-        let known = RELEASES.join(", ");
-        format!("known versions are {known}; for a newer version, use that version's quoratectl")
+        let versions = RELEASES.join(", ");
+        format!("known versions are {versions}; for a newer version, use that version's quoratectl")
     })
 }
 
@@ -84,7 +84,7 @@ fn running(member: &Member) -> Option<Release> {
 
 fn obstacles(cluster: &Cluster, target: Release) -> Vec<String> {
     let findings = cluster.check_before_restart().into_iter();
-    let findings = findings.map(|found| format!("{}: {}", found.problem, found.action));
+    let findings = findings.map(|finding| format!("{}: {}", finding.problem, finding.action));
     let responding = cluster.members.iter().filter(|member| member.status.is_ok());
     let unfit = responding.filter_map(|member| {
         let name = member.name();
@@ -108,7 +108,8 @@ fn obstacles(cluster: &Cluster, target: Release) -> Vec<String> {
 fn order(cluster: &Cluster, target: Release) -> Vec<String> {
     let mut members: Vec<_> = cluster.members.iter().collect();
     members.retain(|member| running(member) != Some(target));
-    let leads = |one: &Member| matches!(&one.status, Ok(status) if status.leader == one.member.id);
+    let leads =
+        |member: &Member| matches!(&member.status, Ok(status) if status.leader == member.member.id);
     members.sort_by_key(|member| (leads(member), member.name()));
     members.into_iter().map(Member::name).collect()
 }

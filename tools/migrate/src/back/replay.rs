@@ -47,7 +47,7 @@ pub(super) async fn run(
         if kvs.is_empty() && response.header.unwrap_or_default().revision > done {
             return Err(not_repeatable(done + 1));
         }
-        for writes in kvs.chunk_by(|one, next| one.mod_revision == next.mod_revision) {
+        for writes in kvs.chunk_by(|kv, next| kv.mod_revision == next.mod_revision) {
             if done == end || writes[0].mod_revision <= done {
                 continue;
             }

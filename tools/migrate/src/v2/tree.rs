@@ -149,8 +149,8 @@ impl Tree {
                 && self.ttl_s(path).is_some_and(|ttl_s| ttl_s <= DUE_TTL_S)
         };
         let mut nodes = self.nodes.iter();
-        let found = nodes.find(|(path, new)| !copy.has(path, new) && !has_expired(*path));
-        found.map(|(path, _)| path)
+        let missing = nodes.find(|(path, new)| !copy.has(path, new) && !has_expired(*path));
+        missing.map(|(path, _)| path)
     }
 
     /// The first path that only this tree has, among those that were created at `indexes`. A node

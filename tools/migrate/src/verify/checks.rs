@@ -88,10 +88,12 @@ impl Comparison<'_> {
         // Not repeatable, because each attempt reads the whole database.
         let old = source.client.request(request, false).await?;
         let new = target.client.request(request, true).await?;
-        let hashed = [old.header.unwrap_or_default().revision, new.hash_revision];
-        if old.compact_revision.max(1) != new.compact_revision.max(1)
-            || is_compacted && hashed != [self.revision; 2]
-        {
+        if old.compact_revision.max(1) != new.compact_revision.max(1) {
+            return Err(Interruption::Overtaken);
+        }
+        // With 0, each cluster has hashed its latest revision, which may be a newer one by now.
+        let old_revision = old.header.unwrap_or_default().revision;
+        if is_compacted && (old_revision != self.revision || new.hash_revision != self.revision) {
             return Err(Interruption::Overtaken);
         }
         if old.hash == new.hash {

@@ -147,9 +147,13 @@ impl Report {
     }
 
     /// Returns the line to print, unless the difference is known or there are too many.
-    pub(super) fn add_difference(&mut self, check: Check, found: Difference) -> Option<String> {
+    pub(super) fn add_difference(
+        &mut self,
+        check: Check,
+        difference: Difference,
+    ) -> Option<String> {
         let label = format!("Difference ({})", check.name());
-        self.differences[check as usize].add(&label, found.subject, &found.detail)
+        self.differences[check as usize].add(&label, difference.subject, &difference.detail)
     }
 
     /// Records that the keys before `next_key` were compared; with `None`, all keys.

@@ -43,7 +43,7 @@ impl<'a> Side<'a> {
 }
 
 fn describe<'a>(members: impl Iterator<Item = Side<'a>>) -> Option<String> {
-    // The newest member of each side comes first, and speaks for it.
+    // The newest member of each side comes first, and represents it.
     let mut members: Vec<_> = members.collect();
     members.sort_by_key(|member| std::cmp::Reverse(member.last_write.revision));
     let mut sides = Vec::<Side<'_>>::new();

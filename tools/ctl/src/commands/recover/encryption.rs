@@ -38,8 +38,8 @@ impl Keyring {
     pub(super) fn read(path: &Path) -> Result<Self, Failure> {
         let text = std::fs::read_to_string(path);
         let text = text.map_err(|error| Failure::arguments(error.to_string()));
-        let what = format!("cannot use --encryption-provider-config {}", path.display());
-        text.and_then(|text| Self::parse(&text)).map_err(|failure| failure.context(&what))
+        let context = format!("cannot use --encryption-provider-config {}", path.display());
+        text.and_then(|text| Self::parse(&text)).map_err(|failure| failure.context(&context))
     }
 
     fn parse(text: &str) -> Result<Self, Failure> {
