@@ -197,6 +197,7 @@ impl Connection {
                     self.put_goaway(self.last, fault.reason, fault.detail);
                     // HTTP2-2: no request is answered any more.
                     self.streams.clear();
+                    self.sending.being_read.clear();
                     self.sending.waiting = 0;
                     return Err(fault);
                 }
@@ -444,6 +445,9 @@ impl Connection {
         let stream = self.streams.remove(&id)?;
         if stream.is_counted {
             self.sending.waiting -= stream.body.len();
+        }
+        if stream.is_being_read {
+            self.sending.being_read.remove(&id);
         }
         Some(stream)
     }

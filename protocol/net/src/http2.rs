@@ -265,7 +265,7 @@ impl<H: Handler> Serving<H> {
             self.poll_call(stream);
         }
         while !self.is_full()
-            && let Some(stream) = self.next_long_read(self.paused.iter().copied())
+            && let Some(stream) = self.next_long_read()
         {
             self.paused.remove(&stream);
             self.poll_call(stream);
@@ -491,7 +491,7 @@ impl<H: Handler> Serving<H> {
 
     fn poll_call(&mut self, stream: u32) {
         let is_full = self.is_full();
-        let may_read_long = self.next_long_read([stream]).is_some();
+        let may_read_long = self.may_read_long(stream);
         let had_reader_room = !self.exceeds(self.reserve.max_reader_bytes());
         let Some(call) = self.calls.get_mut(&stream) else {
             // A late wake-up for a call that has already ended.
@@ -533,21 +533,29 @@ impl<H: Handler> Serving<H> {
         }
     }
 
-    /// Returns the first of `streams` that may produce the next piece of a long read (CALLS-2).
-    fn next_long_read(&self, streams: impl IntoIterator<Item = u32>) -> Option<u32> {
-        let http2 = &self.http2;
-        let mut streams = streams.into_iter();
-        let first = streams.next()?;
+    /// Whether a call may produce the next piece of a long read (CALLS-2).
+    fn may_read_long(&self, stream: u32) -> bool {
+        if self.http2.buffered() < LONG_READ_BYTES {
+            return true;
+        }
         // A client may read its responses in order, so the oldest call never waits for later ones.
-        let is_oldest = || http2.oldest_counted().is_some_and(|(id, _)| id == first);
-        if http2.buffered() < LONG_READ_BYTES || is_oldest() {
+        if self.http2.oldest_counted().is_some_and(|(oldest, _)| oldest == stream) {
+            return true;
+        }
+        !self.exceeds(self.reserve.max_reader_bytes()) && self.http2.is_being_read(stream)
+    }
+
+    /// Returns the first paused long read that may continue.
+    fn next_long_read(&self) -> Option<u32> {
+        let first = *self.paused.first()?;
+        if self.may_read_long(first) {
             return Some(first);
         }
         if self.exceeds(self.reserve.max_reader_bytes()) {
             return None;
         }
-        let mut streams = std::iter::once(first).chain(streams);
-        streams.find(|stream| http2.is_being_read(*stream))
+        // This runs before each write, and thousands may be paused, so do not test each of them.
+        self.http2.first_being_read(&self.paused)
     }
 }
 

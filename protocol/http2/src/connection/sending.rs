@@ -6,7 +6,7 @@
 //! SENDING-1: data is sent only within the client's windows.
 //! SENDING-2: streams with data take turns, so that a long response does not delay the others.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use quorate_planted::test_assert;
@@ -42,6 +42,8 @@ pub(crate) struct Sending {
     queue: VecDeque<u32>,
     /// Streams whose callers wait until the output has room.
     awaiting_room: VecDeque<u32>,
+    /// The streams for which [`Connection::is_being_read`] is true.
+    pub(crate) being_read: BTreeSet<u32>,
 }
 
 impl Default for Sending {
@@ -54,6 +56,7 @@ impl Default for Sending {
             waiting: 0,
             queue: VecDeque::new(),
             awaiting_room: VecDeque::new(),
+            being_read: BTreeSet::new(),
         }
     }
 }
@@ -188,6 +191,11 @@ impl Connection {
         state.is_some_and(|state| state.is_being_read)
     }
 
+    /// The oldest of `streams` that is being read. The cost depends on the smaller of the two sets.
+    pub fn first_being_read(&self, streams: &BTreeSet<u32>) -> Option<u32> {
+        self.sending.being_read.intersection(streams).next().copied()
+    }
+
     /// The oldest stream that counts in [`Self::buffered`], and its buffered bytes.
     pub fn oldest_counted(&self) -> Option<(u32, usize)> {
         let (id, stream) = self.streams.iter().find(|(_, stream)| stream.is_counted)?;
@@ -278,7 +286,10 @@ impl Connection {
             return Ok(());
         };
         stream.sendable += i64::from(more);
-        stream.is_being_read = true;
+        if !stream.is_being_read {
+            stream.is_being_read = true;
+            self.sending.being_read.insert(id);
+        }
         if more == 0 {
             return Err(Reason::Protocol);
         }
