@@ -5,7 +5,7 @@ use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use crate::arguments::required;
 use crate::context::Context;
 
-/// Call etcd's downgrade API (to downgrade Quorate, see `upgrade check`).
+/// Call etcd's downgrade API (Quorate does not support downgrades).
 #[derive(clap::Subcommand)]
 pub(crate) enum Downgrade {
     /// Check whether the cluster can be downgraded.
