@@ -1,6 +1,7 @@
 //! Tests the store through its commands, its reads and its encodings.
 
 mod allocator;
+mod digest;
 mod extremes;
 mod formats;
 mod hostile;
