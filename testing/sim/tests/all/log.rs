@@ -6,4 +6,5 @@ mod full;
 mod golden;
 mod member;
 mod received;
+mod restart;
 mod rot;
