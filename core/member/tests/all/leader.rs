@@ -1,9 +1,13 @@
-//! When a member may lead, to which members it may transfer leadership when it stops, and which
-//! appends it sends.
+//! When a member may lead, to which members it may transfer leadership when it stops, and what it
+//! sends to its peers.
 
 use bytes::Bytes;
-use quorate_log::EntryAt;
-use quorate_member::{Consensus, Effect, Input, Monotonic, NotDone, Notice, Now, Persisted};
+use quorate_log::{DirectoryId, EntryAt, HardState, Identity};
+use quorate_member::handshake::{Handshake, MemberView};
+use quorate_member::join::{Standing, member_status};
+use quorate_member::{
+    Boot, Consensus, Effect, Input, Monotonic, NotDone, Notice, Now, Persisted, StateMachine,
+};
 use quorate_store::codec::{Read, Write as _};
 use quorate_store::command::{Blob, Operation, Proposal, Put, RequestId};
 use quorate_store::{Command, MemberChange, Requester, Role};
@@ -11,6 +15,8 @@ use quorate_store::{Command, MemberChange, Requester, Role};
 const FORWARD_FRAME: u8 = 2;
 const NOT_DONE_FRAME: u8 = 3;
 const READ_INDEX_RESPONSE_FRAME: u8 = 5;
+const DIGEST_REQUEST_FRAME: u8 = 10;
+const DIGEST_FRAME: u8 = 11;
 
 const APPEND: u8 = 1;
 const APPEND_RESPONSE: u8 = 2;
@@ -519,4 +525,66 @@ fn a_forwarded_command_of_a_retired_format_is_refused() {
     refusal.u8(quorate_member::NotDone::NotUnderstood as u8);
     assert_eq!(sent, [(2, refusal.into())]);
     assert_eq!(consensus.last_index(), last_index);
+}
+
+/// The entry carries the commit index to the other disks. Without it, a member might restart with
+/// the old configuration, and need the vote of the removed member.
+#[test]
+fn a_leader_appends_an_entry_after_it_has_applied_a_removal() {
+    let (mut consensus, now) = leading(2);
+    let members = Some(crate::common::genesis(1).members());
+    let notice = Notice { index: 2, term: 2, digests: vec![0], members, ..Notice::default() };
+    step(&mut consensus, now, Input::Applied(notice));
+    assert_eq!(consensus.last_index(), 3);
+}
+
+/// Otherwise a wrong state would not be detected in an idle cluster.
+#[test]
+fn a_member_reports_the_digest_of_a_loaded_state_before_it_applies_an_entry() {
+    let (mut consensus, now) = (crate::common::consensus(3), Now::default());
+    step(&mut consensus, now, response(2, HEARTBEAT, 0));
+    let mut frame = vec![DIGEST_REQUEST_FRAME];
+    frame.u64(1);
+    let sent = frames(&mut consensus, now, Input::Peer { from: 2, frame: frame.into() });
+    let mut expected = vec![DIGEST_FRAME];
+    expected.u64(1);
+    expected.u64(crate::common::genesis(3).state().digest());
+    assert_eq!(sent, [(2, expected.into())]);
+}
+
+/// A peer that has just restarted is ready once it reaches the leader, and may connect later.
+#[test]
+fn a_stopping_member_waits_three_election_timeouts_for_silent_peers() {
+    let (mut consensus, mut now) = (crate::common::consensus(3), Now::default());
+    step(&mut consensus, now, Input::Stopping);
+    for _ in 0..30 {
+        assert!(!consensus.may_stop(), "it stops after {} ms", now.monotonic.0);
+        now = after(now, 100);
+        step(&mut consensus, now, Input::Tick);
+    }
+    assert!(consensus.may_stop());
+}
+
+/// A learner never campaigns, so it remembers a lost leader. The survivors would refuse a rescue.
+#[test]
+fn only_a_voter_reports_a_leader_to_other_servers() {
+    for role in [Role::Voter, Role::Learner] {
+        let mut members = crate::common::genesis(3).members();
+        members[0].role = role;
+        let state_machine = &StateMachine::genesis(members);
+        let hard = HardState { term: 1, vote: 0, commit: 1 };
+        let boot = Boot::after(state_machine, hard, crate::common::settings());
+        let mut consensus = Consensus::new(boot).expect("it starts");
+        let now = Now::default();
+        step(&mut consensus, now, response(2, HEARTBEAT, 0));
+        assert_eq!(consensus.status().leader, Some(2));
+
+        let identity =
+            Identity { directory: DirectoryId([7; 16]), cluster: 9, member: 1, incarnation: 1 };
+        let handshake = Handshake::new(&identity, 1, Vec::new(), 0);
+        let view = MemberView { state_machine, consensus: &consensus, now };
+        let status = member_status(&handshake, view, "m1".to_owned(), Vec::new(), None);
+        let has_leader = matches!(status.standing, Standing::Member { has_leader: true, .. });
+        assert_eq!(has_leader, role == Role::Voter);
+    }
 }
