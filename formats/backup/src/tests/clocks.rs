@@ -94,3 +94,46 @@ fn verification_reports_corrupt_objects_from_a_clock_that_was_behind() {
     let verified = verify(&source.repository, &mut journal()).unwrap();
     assert_eq!(verified.problems.len(), 1);
 }
+
+/// Uploads a chunk whose entries have these cluster times. The wall clock shows `clock` at time 0.
+fn upload_ticks(source: &Source, first: u64, clock: u64, times: &[u64]) {
+    let mut content = Vec::new();
+    let mut end = Point { index: first - 1, ..source.now() };
+    for time in times {
+        end.index += 1;
+        end.time = UnixMs(clock + time);
+        let proposal = Proposal::new(RequestId::default(), end.time, &Operation::Tick);
+        LogEntries::encode(1, &proposal.stamp(ClusterTime(*time)), &mut content);
+    }
+    source.store.execute(LogEntries::put(&LogChunk { first, end }, content, None)).unwrap();
+}
+
+fn locate(source: &Source, time: u64) -> search::Boundary {
+    search::locate(&source.repository, &source.catalog(), UnixMs(time)).unwrap()
+}
+
+#[test]
+fn a_search_notices_that_a_clock_showed_the_time_again_much_later() {
+    const MINUTE: u64 = 60_000;
+    let target = 9 * HOUR + 20 * MINUTE + 45_000;
+    let source = Source::new();
+    for chunk in 1..=200 {
+        let start = chunk * MINUTE;
+        // Chunk 120 contains the time too, but chunk 20 ends closer to it.
+        let clock = if chunk == 120 { target - 10_000 - start } else { 9 * HOUR };
+        upload_ticks(&source, 2 * chunk, clock, &[start, start + 50_000]);
+    }
+    let boundary = locate(&source, target);
+    assert_eq!(boundary.next, 41);
+    assert!(boundary.jump.is_some());
+}
+
+#[test]
+fn a_search_ignores_the_chunk_of_a_refused_clone() {
+    let source = Source::new();
+    upload_ticks(&source, 2, HOUR, &[2_000, 3_000]);
+    // The clone has written its entry 4 much later.
+    upload_ticks(&source, 4, HOUR, &[60_000]);
+    upload_ticks(&source, 4, HOUR, &[4_000, 5_000, 6_000, 7_000]);
+    assert_eq!(locate(&source, HOUR + 6_500).next, 7);
+}
