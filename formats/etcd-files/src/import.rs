@@ -30,6 +30,8 @@ const ROW_VERSIONS: usize = 256;
 pub struct Options {
     /// Leave out users and roles.
     pub without_auth: bool,
+    /// Leave out all leases. The caller must also leave out their keys.
+    pub without_leases: bool,
     /// Add this to the last revision.
     pub bump_revision: u64,
     /// Mark all revisions as compacted.
@@ -49,6 +51,9 @@ impl Options {
         head.revision = Revision::new(revision);
         if self.mark_compacted {
             head.compacted = head.revision.to_wire();
+        }
+        if self.without_leases {
+            head.leases.clear();
         }
         if self.without_auth {
             let auth = std::mem::take(&mut head.auth);

@@ -99,6 +99,8 @@ pub struct Plan {
     pub(crate) revision: u64,
     /// The keys that the operator wants to leave out.
     pub(crate) omitted: BTreeSet<Key>,
+    /// All leases are left out with them.
+    pub(crate) omits_leases: bool,
     /// The old cluster works, and must not be fenced.
     pub(crate) splits: bool,
     /// The sources, the result and the silent members, as lines.
@@ -342,6 +344,7 @@ impl Planner<'_> {
             keys.iter().for_each(|key| leased.add_key(key));
             if self.options.omits_leased_keys {
                 plan.omitted.extend(keys);
+                plan.omits_leases = true;
             }
         }
         plan.items.extend([unanswered, leased]);

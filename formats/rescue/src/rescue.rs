@@ -145,6 +145,7 @@ fn write<S: Site>(
             bump_revision: plan.revision - revision,
             mark_compacted: true,
             without_auth: false,
+            without_leases: plan.omits_leases,
         },
         omitted: plan.omitted.clone(),
     };

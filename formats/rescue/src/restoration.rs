@@ -6,7 +6,8 @@
 //! clock, because all machines of the new cluster must get the same state.
 //!
 //! A key with a lease comes back with its old owner, who may have given it up since. Such keys are
-//! listed, and can be left out.
+//! listed, and can be left out. The leases must then go, too: many holders of a lock only renew
+//! their lease, and would not notice that the key is gone.
 
 use std::collections::BTreeSet;
 
@@ -25,12 +26,10 @@ const LISTED_KEYS: usize = 20;
 /// What the operator has asked for.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RestoreSettings {
-    /// The changes to revisions and users. With `protects_clients`, the bump is a minimum.
+    /// The changes to revisions, users and leases. With `protects_clients`, the bump is a minimum.
     pub options: Options,
     /// Whether to choose a revision that no client has seen. etcd's tools do not.
     pub protects_clients: bool,
-    /// Leave out the keys that have a lease or a TTL.
-    pub without_leased_keys: bool,
     /// The source has the cluster's latest state, so its locks have their current holders.
     pub is_current: bool,
 }
@@ -74,7 +73,7 @@ impl Restoration {
         let leased = expiring_keys(restored.state_machine.store(), restored.head.revision);
         self.list_leased(leased.iter());
         let mut omitted = BTreeSet::new();
-        if self.settings.without_leased_keys {
+        if self.settings.options.without_leases {
             omitted.extend(leased);
         }
         let first = FirstState { members: self.members.clone(), size: None, options, omitted };
@@ -94,7 +93,7 @@ impl Restoration {
         let options = self.options(import.head.revision.get())?;
         let leased = import.leased_keys();
         self.list_leased(leased.iter());
-        if self.settings.without_leased_keys {
+        if self.settings.options.without_leases {
             leased.iter().for_each(|key| import.omit(key));
         }
         if self.settings.protects_clients {
@@ -153,8 +152,8 @@ impl Restoration {
     /// Adds a note about keys with a lease.
     fn list_leased<'a>(&mut self, keys: impl ExactSizeIterator<Item = &'a Key>) {
         let count = keys.len();
-        let mut note = if self.settings.without_leased_keys {
-            format!("left out the keys with a lease or TTL ({count}):")
+        let mut note = if self.settings.options.without_leases {
+            format!("left out all leases, and the keys with a lease or TTL ({count}):")
         } else if self.settings.is_current {
             return;
         } else {

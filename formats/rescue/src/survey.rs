@@ -120,7 +120,7 @@ pub struct Options {
     pub from: Vec<String>,
     /// Neither read the server's backup location, nor continue there.
     pub ignores_backup: bool,
-    /// Leave out the keys that have a lease.
+    /// Leave out all leases, and the keys that have a lease or a TTL.
     pub omits_leased_keys: bool,
     /// Continue although the old cluster works, or may.
     pub accepts_split_brain: bool,

@@ -68,7 +68,7 @@ pub(crate) fn restore_founder(
             bump_revision: first.revision.saturating_sub(revision),
             // Watchers that resume from an old revision must fail instead of missing the rollback.
             mark_compacted: true,
-            without_auth: false,
+            ..Options::default()
         };
         let members = plan.first_members().collect();
         FirstState { members, options, ..FirstState::default() }.write(restored, journal)

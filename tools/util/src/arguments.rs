@@ -327,7 +327,7 @@ pub struct Restore {
     /// Skip users and roles, for example if the root password is lost.
     #[arg(long)]
     pub without_auth: bool,
-    /// Skip keys that have a lease or TTL, such as locks and Patroni's leader key.
+    /// Skip all leases, and the keys with a lease or TTL, such as locks and Patroni's leader key.
     #[arg(long)]
     pub without_leased_keys: bool,
     /// With ETCD_JOIN: confirm that you are restoring on this machine only.
@@ -402,11 +402,11 @@ impl Restore {
         RestoreSettings {
             options: Options {
                 without_auth: self.without_auth,
+                without_leases: self.without_leased_keys,
                 bump_revision: self.bump_revision.unwrap_or(0),
                 mark_compacted: self.mark_compacted,
             },
             protects_clients: protects_by_default && self.bump_revision != Some(0),
-            without_leased_keys: self.without_leased_keys,
             is_current: false,
         }
     }

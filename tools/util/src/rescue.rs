@@ -47,7 +47,7 @@ pub struct Rescue {
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     #[arg(value_parser = clap::value_parser!(u64).range(..1 << 53))]
     bump_revision: u64,
-    /// Skip keys that have a lease or TTL, such as locks and Patroni's leader key.
+    /// Skip all leases, and the keys with a lease or TTL, such as locks and Patroni's leader key.
     #[arg(long)]
     without_leased_keys: bool,
     /// Proceed even if the old cluster works, or a silent voter shows life.

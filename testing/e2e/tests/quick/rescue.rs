@@ -150,6 +150,17 @@ fn a_single_member_keeps_what_precedes_a_hole_and_the_plan_lists_the_rest() {
     assert!(bytes < 1 << 20, "{bytes} bytes were moved aside");
 }
 
+#[test]
+fn the_holder_of_a_lock_that_was_left_out_loses_its_lease() {
+    let [member, mut lost] = cluster(&[FAST]);
+    member.call("lease/grant", json!({"ID": 7, "TTL": 600}));
+    member.call("kv/put", json!({"key": base64("lock"), "lease": 7}));
+    lost.kill();
+    follow_plan(&member, &["--without-leased-keys"]);
+    assert_eq!(member.get("lock"), None);
+    assert_eq!(member.call("lease/timetolive", json!({"ID": 7}))["TTL"], "-1");
+}
+
 /// ADVICE-1
 #[test]
 fn a_rescue_brings_back_files_that_were_moved_aside_by_mistake() {

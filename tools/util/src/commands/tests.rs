@@ -186,12 +186,13 @@ fn a_restore_asks_for_the_bump_if_it_cannot_read_the_backup_location() {
 }
 
 #[test]
-fn leased_keys_of_a_snapshot_can_be_left_out() {
+fn leases_of_a_snapshot_can_be_left_out_with_their_keys() {
     for bump in ["--bump-revision=0", "--bump-revision=1"] {
         let args = ["restore", "--from", SNAPSHOT, bump, "--without-leased-keys"];
         let (_, state_machine) = run_restore(&args).unwrap();
         let has = |key| state_machine.store().live_version(key).is_some();
         assert_eq!([has(b"a"), has(b"c")], [true, false]);
+        assert!(state_machine.store().leases().is_empty());
     }
 }
 
