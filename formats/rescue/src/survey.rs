@@ -197,7 +197,10 @@ impl Survey {
             let mut backups = Vec::new();
             for name in &options.from {
                 match site.open(name)? {
-                    Given::Directory(files) => _ = survey.add_directory(name.clone(), files)?,
+                    Given::Directory(files) => {
+                        let source = survey.add_directory(name.clone(), files)?;
+                        source.ok_or_else(|| has_no_data(name))?;
+                    }
                     Given::Backup(location) => backups.push((name.clone(), location)),
                 }
             }
@@ -210,6 +213,9 @@ impl Survey {
                 added.map_err(unreadable_backup)?;
             }
             for (name, location) in backups {
+                if location.survey()?.is_none() {
+                    return Err(has_no_data(&name));
+                }
                 survey.add_backup(site, Some(name), location)?;
             }
             // A backup may know of members that no directory does.
@@ -470,6 +476,14 @@ impl Survey {
             parts.into_iter().try_for_each(|part| self.add_source(part).map(drop))?;
         }
     }
+}
+
+fn has_no_data(from: &str) -> WriteError {
+    format!(
+        "--from={from} has no readable data. Pass a snapshot file, a backup location, or a data \
+         directory: the one with the file `identity`, not its parent"
+    )
+    .into()
 }
 
 fn unreadable_backup(error: WriteError) -> WriteError {

@@ -298,6 +298,19 @@ fn a_single_member_that_runs_with_a_corrupt_value_gets_it_from_its_backup() {
     assert_eq!(count_keys(&member), KEYS);
 }
 
+#[test]
+fn a_source_without_data_is_an_error() {
+    let [mut member] = cluster(&[]);
+    member.stop();
+    let without_state = member.path("without-state");
+    fs::create_dir(&without_state).unwrap();
+    fs::copy(member.data_dir().join("identity"), without_state.join("identity")).unwrap();
+    for source in [member.path(""), without_state] {
+        let error = rescue(&member, &[&format!("--from={}", source.display())]).failure();
+        assert!(error.contains("has no readable data. Pass"), "{error}");
+    }
+}
+
 /// RESCUE-3
 #[test]
 fn a_snapshot_is_no_way_past_a_cluster_that_works() {
