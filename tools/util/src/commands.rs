@@ -14,8 +14,8 @@ use quorate_daemon::{bootstrap, layout};
 use quorate_etcd_files::bolt::Database;
 use quorate_etcd_files::{self as etcd_files, DataDir, FileError, HashCheck, ImportError};
 use quorate_log::LogError;
-use quorate_node::data_dir;
 use quorate_node::disk::FsDisk;
+use quorate_node::{Plan, data_dir, random};
 use quorate_rescue::{Mode, Options, Restoration, RestoreSettings};
 
 use crate::arguments::{Import, Restore, SnapshotCommand, UtilCommand, WriteOut};
@@ -174,6 +174,8 @@ fn restore(
     let location = (is_needed && has_backup).then(open);
     let first_members = plan.first_members().collect();
     let mut restoration = Restoration::new(settings, plan.cluster_id, first_members, location);
+    // An import continues etcd's cluster, whose terms it keeps.
+    let plan = if settings.is_current { plan } else { with_new_id_if_alone(plan) };
     let mut keys = 0;
     let mut leases = 0;
     let mut compacted = 0;
@@ -210,6 +212,16 @@ fn restore(
         count(leases, "lease"),
         command.next_step(&config.member.name, plan.first_members().count())
     ))
+}
+
+/// Gives a single member a new cluster ID at each restore. Each restore starts at the same term,
+/// and Patroni rejects responses with a known ID and a lower term. Several members must instead
+/// compute the same ID.
+pub(crate) fn with_new_id_if_alone(mut plan: Plan) -> Plan {
+    if plan.members.len() == 1 {
+        plan.cluster_id = u64::from_le_bytes(random());
+    }
+    plan
 }
 
 /// Runs `work`, which reads a database, while other threads check its hash and show the progress.

@@ -16,7 +16,7 @@ use quorate_node::disk::FsDisk;
 use quorate_rescue::Restoration;
 
 use crate::arguments::RestoreBackup;
-use crate::commands::restore_snapshot;
+use crate::commands::{restore_snapshot, with_new_id_if_alone};
 use crate::output::{Done, note, print};
 use crate::owner::act_as_owner;
 
@@ -84,6 +84,7 @@ fn restore_backup(command: &RestoreBackup) -> Done {
         first_members,
         Some(Ok(location)),
     );
+    let plan = with_new_id_if_alone(plan);
     let restore = |restoration: &mut Restoration, journal: &mut Journal<FsDisk>| {
         let progress = RefCell::new(Progress::new(""));
         let repository = repository.clone().observed(move |download| {

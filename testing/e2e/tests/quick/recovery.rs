@@ -187,7 +187,7 @@ fn restored_cluster_id_depends_on_state_members_and_bump() {
     source.ctl(&["compact", "3"]).success();
     let compacted = save(&source, "compacted");
     let [member, partner] = Member::group();
-    let [unlisted] = Member::group();
+    let [unlisted, _] = Member::group();
     let id = restore(&member, &file);
     assert_eq!(restore(&partner, &file), id);
     assert_eq!(rebuild(&partner, &["util", "import", text(&file)]), id);

@@ -171,11 +171,20 @@ fn only_quorate_restore_bumps_the_revision_by_default() {
 fn machines_agree_on_a_restore_and_the_next_one_starts_above_it() {
     let location = tempfile::tempdir().unwrap();
     let backup_to = format!("--backup-to={}", location.path().display());
-    let restore = |flag| restore_sample(&[&backup_to, flag]).unwrap();
+    let members = "--initial-cluster=default=http://localhost:2380,other=http://localhost:2381";
+    let restore = |flag| restore_sample(&[&backup_to, members, flag]).unwrap();
     let trial = restore("--name=default");
     assert_eq!(location.path().read_dir().unwrap().count(), 0);
     assert_eq!([restore("--new-generation"), restore("--new-generation")], [trial; 2]);
     assert!(restore("--initial-cluster-token=other").1 >= trial.1 + REVISION_BUMP);
+}
+
+#[test]
+fn a_single_member_gets_a_new_cluster_id_at_each_restore() {
+    for command in [&["restore", "--from"][..], &["util", "snapshot", "restore"]] {
+        let cluster_id = || run_restore(&[command, &[SNAPSHOT]].concat()).unwrap().0;
+        assert_ne!(cluster_id(), cluster_id(), "{command:?}");
+    }
 }
 
 #[test]
