@@ -99,27 +99,27 @@ impl Repository {
             // Another founder was faster.
             return Ok(registration.founding);
         }
-        let revision = self.first_revision(&registrations, generation, revision)?;
+        let revision = revision_above(self.highest_of(&registrations, generation, revision)?);
         Ok(Founding { generation, revision, id })
     }
 
-    /// The first revision of a cluster that an operator restores to `revision`. Writes nothing.
+    /// The highest revision that the location shows, or `revision` if that is higher.
     ///
     /// `id` names the restore, and is the same on all its machines. They agree although some have
     /// registered already (GENERATION-2), until a cluster begins to use that generation.
     ///
     /// # Errors
     /// Those of the store.
-    pub fn plan_restore(&self, id: u64, revision: u64) -> Result<u64, BackupError> {
+    pub fn highest_revision(&self, id: u64, revision: u64) -> Result<u64, BackupError> {
         let (mut registrations, next) = self.registrations()?;
         if self.unused(&registrations)?.is_some_and(|last| last.founding.id == id) {
             registrations.pop();
         }
-        self.first_revision(&registrations, next, revision)
+        self.highest_of(&registrations, next, revision)
     }
 
-    /// A revision above `highest`, the `registrations`, and the generations before `generation`.
-    fn first_revision(
+    /// Raises `highest` to the `registrations`, and to the generations before `generation`.
+    fn highest_of(
         &self,
         registrations: &[Registration],
         generation: Generation,
@@ -140,7 +140,7 @@ impl Repository {
                 highest = copied.chain(logged).fold(highest, u64::max);
             }
         }
-        Ok(revision_above(highest))
+        Ok(highest)
     }
 
     /// The last registration, unless a cluster has begun to use its generation.
@@ -173,7 +173,7 @@ impl Repository {
     }
 
     /// Registers a cluster that an operator has restored, once for each member. `id` is that of
-    /// [`Self::plan_restore`], and `revision` its first one.
+    /// [`Self::highest_revision`], and `revision` its first one.
     ///
     /// # Errors
     /// As [`Self::register`].

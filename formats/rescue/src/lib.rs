@@ -23,8 +23,8 @@
 //! RESCUE-2: no entry is skipped, and no two histories are merged.
 //! RESCUE-3: nothing changes if the intact voters are a quorum, or a silent voter shows life.
 //! RESCUE-4: the new cluster serves only after every server that has responded is fenced.
-//! RESCUE-5: it starts [`quorate_backup::REVISION_BUMP`] or more above any revision that a source
-//!     shows, with its history compacted.
+//! RESCUE-5: it starts above any revision that a source shows, with its history compacted: by
+//!     [`quorate_backup::REVISION_BUMP`] or more, unless the operator has chosen the jump.
 //!
 //! Promise: P11 in docs/promises.md. Source: docs/decisions/025-rescue.md.
 
@@ -36,6 +36,7 @@ mod plan;
 mod rebuild;
 mod rescue;
 mod restoration;
+mod revisions;
 mod server;
 mod source;
 mod survey;
@@ -46,5 +47,6 @@ pub use plan::{Plan, Refusal};
 pub use rebuild::{Rebuilt, Segments};
 pub use rescue::{Outcome, rescue};
 pub use restoration::{Restoration, RestoreSettings};
+pub use revisions::ReusedRevisions;
 pub use server::{Activity, Host, Request, Transport, proof, respond};
 pub use survey::{Given, Mode, Options, Settings, Site};

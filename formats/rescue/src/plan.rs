@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use quorate_backup::{Point, revision_above};
+use quorate_backup::Point;
 use quorate_log::FoundEntry;
 use quorate_member::{Advice, Fence};
 use quorate_planted::planted;
@@ -16,6 +16,7 @@ use crate::WriteError;
 use crate::history::History;
 use crate::losses::{Items, expiring_keys};
 use crate::rebuild::{Rebuilt, Replay, Segments};
+use crate::revisions::{ReusedRevisions, first_revision, overflow_warning};
 use crate::server::Activity;
 use crate::source::{Source, Summary};
 use crate::survey::{Contact, Mode, Options, Settings, Survey, Survivor};
@@ -78,6 +79,9 @@ pub enum Refusal {
     /// The operator has named a server as lost that has data, or is no silent voter.
     #[error("{0} is not one of the silent voters: remove it from --lost")]
     NotLost(String),
+    /// The operator's jump is too small.
+    #[error(transparent)]
+    ReusedRevisions(ReusedRevisions),
     /// The disk has too little free space: the MiB that are needed beyond it.
     #[error(
         "the disk needs {0} MiB more for the new files, because the old ones are kept. Expand it, or \
@@ -131,7 +135,11 @@ impl Planner<'_> {
             return Ok((Plan { refusal: works, items, ..plan }, None));
         }
         self.list_losses(&mut plan, histories, history, rebuilt)?;
-        plan.revision = self.first_revision(rebuilt)?;
+        let revision = rebuilt.state_machine.store().revision().get();
+        plan.revision = match self.first_revision(revision, self.highest_revision(revision)?) {
+            Ok(first) => first,
+            Err(refusal) => return Ok((Plan { refusal: Some(refusal), ..plan }, None)),
+        };
         let name = self.name(history);
         let summary = Summary::of(&rebuilt.state_machine);
         plan.lines.push(format!(
@@ -141,6 +149,8 @@ impl Planner<'_> {
             self.survey.servers[0].server.name,
             plan.revision
         ));
+        let warning = overflow_warning(revision, plan.revision);
+        plan.lines.extend(warning.map(|text| format!("Note: {text}.")));
         let silent = self.all_silent_voters(histories);
         plan.lines.extend(self.describe_silent(&silent));
         plan.silent = silent.iter().map(member_name).collect::<BTreeSet<_>>().into_iter().collect();
@@ -425,9 +435,8 @@ impl Planner<'_> {
         Ok(items)
     }
 
-    /// The first revision of the new cluster, above all that clients may have seen (RESCUE-5).
-    fn first_revision(&self, rebuilt: &Rebuilt) -> Result<u64, WriteError> {
-        let revision = rebuilt.state_machine.store().revision().get();
+    /// The highest revision that clients may have seen, as far as the sources show.
+    fn highest_revision(&self, revision: u64) -> Result<u64, WriteError> {
         let summarized = self.survey.sources.iter().filter(|source| source.summary.revision > 0);
         let source_revisions = summarized.map(|source| {
             // Each entry that a source could not apply may have had a revision.
@@ -436,18 +445,22 @@ impl Planner<'_> {
         });
         // The cluster of an earlier rescue may have served, and be lost.
         let earlier = self.earlier_fences().map(|fence| fence.revision);
-        let highest = source_revisions.chain(earlier).fold(revision, u64::max);
-        let mut first = revision_above(highest);
-        first = first.max(revision.saturating_add(self.options.bump_revision));
-        // This rescue's own fences have replaced the earlier ones.
-        first = self.survey.fences.iter().map(|(_, fence)| fence.revision).fold(first, u64::max);
+        let mut highest = source_revisions.chain(earlier).fold(revision, u64::max);
         for (location, _) in &self.survey.locations {
-            first = first.max(location.plan_founding(self.settings.random, highest)?.revision);
+            highest = location.highest_revision(self.settings.random, highest)?;
         }
+        Ok(highest)
+    }
+
+    /// The first revision of the new cluster, whose data is at `revision` (RESCUE-5).
+    fn first_revision(&self, revision: u64, highest: u64) -> Result<u64, Refusal> {
         if planted!(RescueKeepsRevisions) {
             return Ok(revision);
         }
-        Ok(first)
+        let first = first_revision(revision, highest, self.options.bump_revision)
+            .map_err(Refusal::ReusedRevisions)?;
+        // This rescue's own fences have replaced the earlier ones, and are above them.
+        Ok(self.survey.fences.iter().map(|(_, fence)| fence.revision).fold(first, u64::max))
     }
 
     /// The fences of other rescues.

@@ -257,8 +257,7 @@ fn command(settings: &Settings, options: &Options) -> String {
     let values = values.filter_map(|(flag, value)| Some((flag, value.as_ref()?)));
     let values = values.chain(options.from.iter().map(|from| ("from", from)));
     words.extend(values.map(|(flag, value)| format!("--{flag}={}", shell::quote(value))));
-    let bump = Some(options.bump_revision).filter(|count| *count > 0);
-    words.extend(bump.map(|count| format!("--bump-revision={count}")));
+    words.extend(options.bump_revision.map(|count| format!("--bump-revision={count}")));
     let switches = [
         ("--ignore-backup", options.ignores_backup),
         ("--without-leased-keys", options.omits_leased_keys),

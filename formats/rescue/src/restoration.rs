@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_backup::{Generation, REVISION_BUMP, Repository, Restored, revision_above};
+use quorate_backup::{Generation, REVISION_BUMP, Repository, Restored};
 use quorate_etcd_files::{Import, Imported, Options};
 use quorate_log::{Disk, Journal};
 use quorate_member::handshake::cluster_id;
@@ -19,6 +19,7 @@ use quorate_store::{Key, MemberInfo};
 
 use crate::directory::{FirstState, NewCluster, WriteError, renew_leases};
 use crate::losses::expiring_keys;
+use crate::revisions::{first_revision, overflow_warning};
 
 /// Number of leased keys that a note names.
 const LISTED_KEYS: usize = 20;
@@ -26,7 +27,8 @@ const LISTED_KEYS: usize = 20;
 /// What the operator has asked for.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RestoreSettings {
-    /// The changes to revisions, users and leases. With `protects_clients`, the bump is a minimum.
+    /// The changes to revisions, users and leases. With `protects_clients`, a bump of 0 is the
+    /// default jump.
     pub options: Options,
     /// Whether to choose a revision that no client has seen. etcd's tools do not.
     pub protects_clients: bool,
@@ -121,32 +123,40 @@ impl Restoration {
         let id = cluster_id(&[self.empty_id, revision]);
         let mut options = self.settings.options;
         if self.settings.protects_clients {
-            let plan = |location: Repository| {
-                location.plan_restore(id, revision).map_err(|error| error.to_string())
-            };
-            let first = match self.location.clone().map(|location| plan(location?)) {
-                Some(Ok(first)) => first,
-                Some(Err(error)) if options.bump_revision == 0 => {
-                    return Err(format!(
-                        "cannot read from the backup location which revisions clients have seen: \
-                         {error}. Fix that, or pass a --bump-revision that exceeds all of them"
-                    )
-                    .into());
-                }
-                Some(Err(_)) | None => revision_above(revision),
-            };
-            options.bump_revision = options.bump_revision.max(first - revision);
+            let bump = (options.bump_revision > 0).then_some(options.bump_revision);
+            let first = first_revision(revision, self.highest_revision(id, revision)?, bump)?;
+            options.bump_revision = bump.unwrap_or(first - revision);
             options.mark_compacted = true;
-            let first = revision.saturating_add(options.bump_revision);
             self.notes.push(format!(
                 "warning: if you have restored this cluster before, check that its clients have not \
                  seen revision {first} or higher. If they may have, restore again with \
                  `quorate restore` and a larger --bump-revision, such as {}",
-                first.saturating_add(2 * REVISION_BUMP)
+                options.bump_revision.saturating_add(bump.unwrap_or(2 * REVISION_BUMP))
             ));
+            self.notes
+                .extend(overflow_warning(revision, first).map(|text| format!("warning: {text}")));
         }
         self.start = (id, revision.saturating_add(options.bump_revision));
         Ok(options)
+    }
+
+    /// The highest revision that the source or the backup location shows.
+    fn highest_revision(&self, id: u64, revision: u64) -> Result<u64, WriteError> {
+        let Some(location) = self.location.clone() else {
+            return Ok(revision);
+        };
+        let highest = location.and_then(|location| {
+            location.highest_revision(id, revision).map_err(|error| error.to_string())
+        });
+        match highest {
+            Ok(highest) => Ok(highest),
+            Err(_) if self.settings.options.bump_revision > 0 => Ok(revision),
+            Err(error) => Err(format!(
+                "cannot read from the backup location which revisions clients have seen: {error}. \
+                 Fix that, or pass a --bump-revision that exceeds all of them"
+            )
+            .into()),
+        }
     }
 
     /// Adds a note about keys with a lease.

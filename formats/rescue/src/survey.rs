@@ -124,8 +124,8 @@ pub struct Options {
     pub omits_leased_keys: bool,
     /// Continue although the old cluster works, or may.
     pub accepts_split_brain: bool,
-    /// The least number of revisions that the new cluster skips.
-    pub bump_revision: u64,
+    /// The exact number of revisions that the new cluster skips; `None` for the default jump.
+    pub bump_revision: Option<u64>,
 }
 
 wire! { enum Mode as u8 { Rescue, Force, Flag } else "mode of a rescue" }

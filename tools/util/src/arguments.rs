@@ -16,8 +16,9 @@ use quorate_etcd_files::{Options, SnapshotStatus};
 use quorate_rescue::RestoreSettings;
 
 /// The help for `--bump-revision` in `quorate restore`.
-const MINIMUM_BUMP: &str = "Increase the revision by at least this amount. 0 keeps the revisions \
-    and the history, which is only safe for a cluster that old clients do not use";
+const EXACT_BUMP: &str = "Increase the revision by exactly this amount, instead of 10,000,000,000 \
+    or more. 0 keeps the revisions and the history, which is only safe for a cluster that old \
+    clients do not use";
 
 /// Tools for setup, repair, snapshots and data directories.
 #[derive(Debug, Parser)]
@@ -234,13 +235,14 @@ pub struct Import {
 /// covers. To restore a cluster, run this for each member with the same --from, --at, --generation
 /// and --initial-cluster.
 ///
-/// The new cluster starts at least 10,000,000,000 revisions above the source and every generation
-/// of the backup, with its history compacted. Watches then fail, so that clients reload their keys.
+/// By default, the new cluster starts at least 10,000,000,000 revisions above the source and every
+/// generation of the backup, with its history compacted. Watches then fail, so that clients reload
+/// their keys.
 ///
 /// For the new cluster's backups, either pass --new-generation or use an empty location.
 #[derive(Clone, Debug, Eq, Parser, PartialEq)]
 #[command(name = "quorate restore", bin_name = "quorate restore", disable_version_flag = true)]
-#[command(mut_arg("bump_revision", |arg| arg.requires(Resettable::<Id>::Reset).help(MINIMUM_BUMP)))]
+#[command(mut_arg("bump_revision", |arg| arg.requires(Resettable::<Id>::Reset).help(EXACT_BUMP)))]
 pub struct RestoreBackup {
     /// A snapshot file, or the directory or URL of a continuous backup.
     ///

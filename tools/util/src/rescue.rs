@@ -43,10 +43,9 @@ pub struct Rescue {
     /// Neither read the server's backup nor continue it.
     #[arg(long)]
     ignore_backup: bool,
-    /// Raise the revision by at least this much, instead of 10,000,000,000.
-    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
-    #[arg(value_parser = clap::value_parser!(u64).range(..1 << 53))]
-    bump_revision: u64,
+    /// Raise the revision by exactly this amount, instead of 10,000,000,000 or more.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..1 << 53))]
+    bump_revision: Option<u64>,
     /// Skip all leases, and the keys with a lease or TTL, such as locks and Patroni's leader key.
     #[arg(long)]
     without_leased_keys: bool,

@@ -61,12 +61,12 @@ fn of_two_clusters_that_plan_the_same_generation_one_plans_again() {
 fn a_repeated_manual_restore_gets_a_generation_and_revisions_of_its_own() {
     let mut source = Source::filled();
     let register = |source: &Source| {
-        let revision = source.repository.plan_restore(5, 30).unwrap();
+        let revision = crate::revision_above(source.repository.highest_revision(5, 30).unwrap());
         let generation = source.repository.register_restored(8, 5, revision).unwrap();
         (generation.0, revision / REVISION_BUMP)
     };
     assert_eq!([register(&source), register(&source)], [(2, 2); 2]);
-    assert_eq!(source.repository.plan_restore(6, 20).unwrap(), 4 * REVISION_BUMP);
+    assert_eq!(source.repository.highest_revision(6, 20).unwrap(), 2 * REVISION_BUMP);
     use_generation(&mut source, 2, 8);
     assert_eq!([register(&source), register(&source)], [(3, 4); 2]);
     assert_eq!(look_up(&source, 8), Some((3, None)));

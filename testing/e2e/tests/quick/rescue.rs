@@ -161,6 +161,18 @@ fn the_holder_of_a_lock_that_was_left_out_loses_its_lease() {
     assert_eq!(member.call("lease/timetolive", json!({"ID": 7}))["TTL"], "-1");
 }
 
+/// RESCUE-5
+#[test]
+fn a_rescue_obeys_a_bump_exactly_and_says_when_the_default_passes_32_bits() {
+    let [member, mut lost] = cluster(&[FAST]);
+    let revision = member.put("key", "value");
+    lost.kill();
+    wait_until("the note", || rescue(&member, &[]).text.contains("is above 2^31"));
+    let plan = follow_plan(&member, &["--bump-revision=1000"]);
+    assert!(!plan.contains("2^31"), "{plan}");
+    assert_eq!(member.revision(), revision + 1_000);
+}
+
 /// ADVICE-1
 #[test]
 fn a_rescue_brings_back_files_that_were_moved_aside_by_mistake() {

@@ -154,7 +154,7 @@ fn only_quorate_restore_bumps_the_revision_by_default() {
     let protected = (2 * REVISION_BUMP, 20_000_000_000);
     for (flags, expected) in [
         (&[][..], protected),
-        (&["--bump-revision=1000", "--mark-compacted"], protected),
+        (&["--bump-revision=1000", "--mark-compacted"], (1_006, 1_006)),
         (&["--bump-revision=30000000000"], (30_000_000_006, 30_000_000_006)),
         (&["--bump-revision=0"], (6, 3)),
     ] {
@@ -177,6 +177,17 @@ fn machines_agree_on_a_restore_and_the_next_one_starts_above_it() {
     assert_eq!(location.path().read_dir().unwrap().count(), 0);
     assert_eq!([restore("--new-generation"), restore("--new-generation")], [trial; 2]);
     assert!(restore("--initial-cluster-token=other").1 >= trial.1 + REVISION_BUMP);
+}
+
+#[test]
+fn a_bump_is_refused_if_the_backup_location_shows_that_it_reuses_revisions() {
+    let location = tempfile::tempdir().unwrap();
+    let backup_to = format!("--backup-to={}", location.path().display());
+    restore_sample(&[&backup_to, "--bump-revision=100", "--new-generation"]).unwrap();
+    let restore = |bump| restore_sample(&[&backup_to, "--initial-cluster-token=other", bump]);
+    let error = restore("--bump-revision=100").unwrap_err();
+    assert!(error.contains("would reuse revisions") && error.contains("at least 101"), "{error}");
+    assert_eq!(restore("--bump-revision=101").unwrap().1, 107);
 }
 
 #[test]
