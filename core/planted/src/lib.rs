@@ -376,6 +376,12 @@ bugs! {
     SkipsFence,
     /// A fenced member runs again after a restart.
     ForgetsFence,
+    /// A rescue stops every server that it can read.
+    StopsUnrelatedServers,
+    /// A rescue stops a server that has a leader, although the command does not name it.
+    StopsUnnamedServers,
+    /// If the chosen one of two histories works, its cluster continues with its own revisions.
+    KeepsChosenCluster,
 }
 
 /// Whether this thread's runs have the bug.

@@ -2,9 +2,9 @@
 //!
 //! Two sources belong to different histories if their cluster ids differ, or if they cannot both be
 //! right about what was committed. That happens after disks were rolled back, or after a cluster
-//! was created twice with one id. A source that has lost its cluster's id belongs to no other one
-//! without a proof. A source from before the fork belongs to both sides, and so does the part of
-//! any other one that precedes the fork.
+//! was created twice with one id. Sources in which members have started belong to one history only
+//! with a proof. A source from before the fork belongs to both sides, and so does the part of any
+//! other one that precedes the fork.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -18,7 +18,9 @@ use crate::source::{Mark, Source};
 
 /// The sources of one history.
 pub(crate) struct History {
-    /// The source after which the history is named. No earlier history has it.
+    /// The name of one of its sources, by which the operator chooses it.
+    pub(crate) name: String,
+    /// The position of the source with its newest entry. No earlier history has it.
     pub(crate) newest: usize,
     /// The positions of all its sources, in ascending order.
     pub(crate) sources: Vec<usize>,
@@ -71,10 +73,37 @@ fn group(sources: &[Source], forks: &BTreeSet<(usize, usize)>) -> Vec<History> {
             }
         }
         group.sort_unstable();
-        let is_optional = group.iter().all(|at| sources[*at].is_optional);
-        histories.push(History { newest, sources: group, rebuilt: None, is_optional });
+        let is_optional = group.iter().all(|at| sources[*at].is_optional)
+            || has_no_writes_after_rescue(sources, &group);
+        let name = String::new();
+        histories.push(History { name, newest, sources: group, rebuilt: None, is_optional });
+    }
+    for position in 0..histories.len() {
+        histories[position].name = name(sources, &histories, &histories[position]);
     }
     histories
+}
+
+/// Whether a finished rescue has read all entries of these sources. A member that it missed, and that
+/// has only returned since, then leaves nothing to choose.
+fn has_no_writes_after_rescue(sources: &[Source], group: &[usize]) -> bool {
+    let group = || group.iter().map(|position| &sources[*position]);
+    let rescued = group().filter(|source| source.is_rescued && source.damage.is_empty());
+    let Some(rescued_tip) = rescued.map(Source::tip).max() else {
+        return false;
+    };
+    group().all(|source| source.tip() <= rescued_tip)
+}
+
+/// Names a history after the first source that no other history has. Which source is the newest
+/// changes with each write, but the name must last from the plan to `--apply`.
+fn name(sources: &[Source], histories: &[History], history: &History) -> String {
+    let is_shared = |position: &usize| {
+        histories.iter().filter(|other| other.sources.contains(position)).count() > 1
+    };
+    let exclusive = history.sources.iter().copied().filter(|position| !is_shared(position));
+    let first = exclusive.min_by_key(|position| (sources[*position].is_optional, *position));
+    sources[first.unwrap_or(history.newest)].name.clone()
 }
 
 impl History {
@@ -122,12 +151,7 @@ impl History {
 
 /// Whether `other` cannot belong to the history in which the entries of `one` were committed.
 fn contradicts(one: &Source, other: &Source) -> bool {
-    let is_same_cluster = match (one.cluster, other.cluster) {
-        (Some(one), Some(other)) => one == other,
-        _ => seems_same_cluster(one, other),
-    };
-
-    if !is_same_cluster {
+    if !is_same_cluster(one, other) {
         return true;
     }
     if planted!(MergesForks) {
@@ -152,13 +176,16 @@ fn contradicts(one: &Source, other: &Source) -> bool {
     has_other_directory || has_other_entry || (index > 0 && lacks_committed)
 }
 
-/// Whether two sources, of which one has lost its cluster id, belong to the same cluster.
-fn seems_same_cluster(one: &Source, other: &Source) -> bool {
-    if planted!(GuessesCluster) {
-        return true;
-    }
-    // Logs of different clusters need not contradict each other.
-    one.is_related(other)
+/// Whether two sources belong to the same cluster. That needs a proof: equal settings give equal
+/// ids, and the logs of different clusters need not contradict each other.
+fn is_same_cluster(one: &Source, other: &Source) -> bool {
+    let Some((one_id, other_id)) = one.cluster.zip(other.cluster) else {
+        if planted!(GuessesCluster) {
+            return true;
+        }
+        return one.is_related(other);
+    };
+    one_id == other_id && (one.is_blank() || other.is_blank() || one.is_related(other))
 }
 
 /// Whether two runs have different entries with one term, or different committed ones.

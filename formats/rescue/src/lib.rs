@@ -10,9 +10,9 @@
 //!    and index wins, as in an election. `chain` follows the log back from there, and takes the
 //!    entries that one source lacks from another. `rebuild` replays them on a checkpoint.
 //! 3. [`Plan`] lists what that loses, and what it brings back.
-//! 4. It refuses if the cluster can recover by itself, or a lost member shows life.
-//! 5. Every server that responds is *fenced*: it stops its member for good. Then everything is read
-//!    again, because only now can no further write be acknowledged.
+//! 4. It refuses if the cluster can recover by itself, or a lost member shows life (`voters`).
+//! 5. Every related server that responds (`relatives`) is *fenced*: it stops its member for good.
+//!    Then everything is read again, because only now can no further write be acknowledged.
 //! 6. `directory` writes the first member of a new cluster. Restores and imports use it, too.
 //!
 //! All functions block. They reach the world only through [`Site`], which the server implements
@@ -21,10 +21,14 @@
 //! RESCUE-1: if an acknowledged write and all before it are intact in the sources of the chosen
 //!     history, the new cluster has it. Other writes that a source shows are listed in the plan.
 //! RESCUE-2: no entry is skipped, and no two histories are merged.
-//! RESCUE-3: nothing changes if the intact voters are a quorum, or a silent voter shows life.
-//! RESCUE-4: the new cluster serves only after every server that has responded is fenced.
+//! RESCUE-3: nothing changes if the intact voters of the only history are a quorum, or a missing
+//!     voter shows life.
+//! RESCUE-4: the new cluster serves only after every related server that has responded is fenced.
 //! RESCUE-5: it starts above any revision that a source shows, with its history compacted: by
 //!     [`quorate_backup::REVISION_BUMP`] or more, unless the operator has chosen the jump.
+//! RESCUE-6: it stops no server of an unrelated cluster, and one that has a leader only if the
+//!     command names it.
+//! RESCUE-7: choosing one of two histories always ends in a new cluster, above both.
 //!
 //! Promise: P11 in docs/promises.md. Source: docs/decisions/025-rescue.md.
 
@@ -34,12 +38,15 @@ mod history;
 mod losses;
 mod plan;
 mod rebuild;
+mod relatives;
+mod report;
 mod rescue;
 mod restoration;
 mod revisions;
 mod server;
 mod source;
 mod survey;
+mod voters;
 
 pub use directory::{ClusterId, FirstState, NewCluster, NewMember, WriteError};
 pub use losses::Items;

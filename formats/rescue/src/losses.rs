@@ -3,10 +3,17 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use quorate_log::FoundEntry;
+use quorate_planted::planted;
 use quorate_store::command::{Op, Txn};
 use quorate_store::{
     Command, Key, KeyEnd, KeyRange, KeyVersion, Operation, Revision, Store, Value, ValueAt,
 };
+
+use crate::WriteError;
+use crate::history::History;
+use crate::rebuild::{Rebuilt, Replay, Segments};
+use crate::source::Source;
 
 /// The most items that are printed of a list of losses, and of any other list.
 const MAX_PRINTED_LOSSES: usize = 10_000;
@@ -28,7 +35,7 @@ impl Items {
         Self { heading: heading.into(), ..Self::default() }
     }
 
-    pub(crate) fn lost(reason: impl fmt::Display) -> Self {
+    fn lost(reason: impl fmt::Display) -> Self {
         Self { are_lost: true, ..Self::new(format!("LOST, because {reason}")) }
     }
 
@@ -41,7 +48,7 @@ impl Items {
     }
 
     /// Adds what a command may have changed.
-    pub(crate) fn add_command(&mut self, command: &Command) {
+    fn add_command(&mut self, command: &Command) {
         let item = match &command.operation {
             Operation::Put(put) => return self.add_key(&put.key),
             Operation::DeleteRange(delete) => deletion(&delete.range),
@@ -77,7 +84,7 @@ impl Items {
 
     /// Adds what `one` has and `other` lacks. With `has_changes`, also what they have in different
     /// versions.
-    pub(crate) fn add_surplus(&mut self, one: &Store, other: &Store, has_changes: bool) {
+    fn add_surplus(&mut self, one: &Store, other: &Store, has_changes: bool) {
         let all = KeyRange { start: Default::default(), end: KeyEnd::Open };
         for row in one.scan(&all, one.revision()) {
             let theirs = other.live_version(row.key).map(content);
@@ -96,6 +103,118 @@ impl Items {
         for lease in one.leases().keys().filter(|id| !other.leases().contains_key(id)) {
             self.add(format!("lease {lease:x}"));
         }
+    }
+}
+
+/// Finds the writes that a source shows, but that the new cluster will lack (RESCUE-1).
+pub(crate) struct Losses<'a> {
+    pub(crate) sources: &'a [Source],
+    pub(crate) chosen: &'a History,
+    /// The state of `chosen`.
+    pub(crate) rebuilt: &'a Rebuilt,
+}
+
+impl Losses<'_> {
+    /// What the chosen history loses to damage.
+    pub(crate) fn of_damage(&self) -> Result<Vec<Items>, WriteError> {
+        let mut corrupt = Items::lost("no source has an intact copy of its value");
+        self.rebuilt.lost_values.iter().for_each(|key| corrupt.add_key(key));
+        let revision = self.rebuilt.state_machine.store().revision();
+        let mut cut_off = Items::lost(format!("the log is damaged after revision {revision}"));
+        self.add_cut_off(&mut cut_off, self.chosen, |_| true)?;
+        Ok(vec![corrupt, cut_off])
+    }
+
+    /// What keeping the chosen history means for the clients of the others. Losses come first.
+    /// `is_replaced` tells which of them the new cluster replaces.
+    pub(crate) fn of_others(
+        &self,
+        histories: &[History],
+        is_replaced: impl Fn(&History) -> bool,
+    ) -> Result<Vec<Items>, WriteError> {
+        let store = self.rebuilt.state_machine.store();
+        let is_kept = |entry: &FoundEntry| {
+            self.chosen.sources.iter().any(|position| self.sources[*position].has(entry))
+        };
+        let mut items = Vec::new();
+        for other in histories.iter().filter(|other| !std::ptr::eq(*other, self.chosen)) {
+            let name = &other.name;
+            let mut lost = Items::lost(format!("only the history of {name} has it"));
+            if !is_replaced(other) {
+                lost.heading =
+                    format!("Not included, because only the separate history of {name} has it");
+            }
+            let mut returning =
+                Items::new(format!("Comes back, but the history of {name} lacks it"));
+            let mut cut_off =
+                Items::lost(format!("it follows the damage in the history of {name}"));
+            if let Some(rebuilt) = &other.rebuilt {
+                let other_store = rebuilt.state_machine.store();
+                lost.add_surplus(other_store, store, true);
+                returning.add_surplus(store, other_store, false);
+            }
+            let mut lists_log = other.rebuilt.is_some() || !other.is_optional;
+            if planted!(ForgetsOtherLog) {
+                lists_log = false;
+            }
+            if lists_log {
+                self.add_cut_off(&mut cut_off, other, |entry| !is_kept(entry))?;
+            }
+            items.extend([lost, cut_off, returning]);
+        }
+        items.sort_by_key(|items| !items.are_lost);
+        Ok(items)
+    }
+
+    /// The writes that are kept, although no source knows that they were committed. A log learns that
+    /// only with its next write, so the last acknowledged write is usually among them.
+    pub(crate) fn unconfirmed(&self) -> Result<Items, WriteError> {
+        let mut items =
+            Items::new("Kept: the last writes, whose clients got either a success or an error");
+        if self.rebuilt.voters().len() > 1 {
+            let indexes = self.chosen.committed(self.sources).1 + 1..=self.rebuilt.mark().1;
+            self.add_commands(&mut items, self.chosen, |entry| indexes.contains(&entry.index))?;
+        }
+        Ok(items)
+    }
+
+    /// Adds the writes of a history that its replay does not reach, if they pass `filter`.
+    fn add_cut_off(
+        &self,
+        items: &mut Items,
+        history: &History,
+        filter: impl Fn(&FoundEntry) -> bool,
+    ) -> Result<(), WriteError> {
+        let reached = history.rebuilt.as_ref().map_or((0, 0), Rebuilt::mark);
+        let is_later = |entry: &FoundEntry| (entry.term, entry.index) > reached && filter(entry);
+        self.add_commands(items, history, is_later)?;
+        let is_cut_off = |source: &Source| {
+            let hides_entries = source.damage.iter().any(|damage| source.may_hide_entries(damage));
+            source.tip() > reached || source.tip() == reached && hides_entries
+        };
+        if history.sources.iter().any(|position| is_cut_off(&self.sources[*position])) {
+            items.add(
+                "any writes in the damaged part, whose number and keys are unknown".to_owned(),
+            );
+        }
+        Ok(())
+    }
+
+    fn add_commands(
+        &self,
+        items: &mut Items,
+        history: &History,
+        filter: impl Fn(&FoundEntry) -> bool,
+    ) -> Result<(), WriteError> {
+        let replay = Replay::new(self.sources, &history.sources);
+        let mut values = Segments::new(self.sources, 0);
+        for (source, entry) in replay.chain.entries().filter(|(_, entry)| filter(entry)) {
+            let Some(entry) = values.entry(source, entry)? else { continue };
+            if let Ok(command) = Command::decode(&entry.data) {
+                items.add_command(&command);
+            }
+        }
+        Ok(())
     }
 }
 

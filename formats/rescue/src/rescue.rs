@@ -50,7 +50,7 @@ pub fn rescue(
         if names.is_empty() {
             return error;
         }
-        format!("{error}. {names} stay fenced until a rescue succeeds: repeat the command").into()
+        format!("{error}. {names} stay stopped until a rescue succeeds: repeat the command").into()
     })
 }
 
@@ -60,20 +60,20 @@ fn attempt(
     options: &Options,
     fenced_names: &mut BTreeSet<String>,
 ) -> Result<Outcome, WriteError> {
-    let mut known_urls = BTreeSet::new();
+    let mut fenced_urls = BTreeSet::new();
     for _ in 0..MAX_SURVEYS {
-        let (survey, mut histories) = Survey::take(site, settings, options, &known_urls)?;
-        let (plan, chosen) = Planner { survey: &survey, settings, options }.plan(&histories)?;
+        let (survey, mut histories) = Survey::take(site, settings, options, &fenced_urls)?;
+        let plan = Planner { survey: &survey, histories: &histories, settings, options }.plan()?;
         let is_alone = survey.is_alone();
         let fenced = fenced_names.iter().cloned().collect();
         let acts = options.applies && !(is_alone && options.mode == Mode::Flag);
-        let chosen = match chosen {
+        let chosen = match plan.chosen {
             Some(chosen) if acts && plan.refusal.is_none() => chosen,
             _ => return Ok(Outcome { plan, cluster: None, fenced, is_alone }),
         };
-        let server = survey.servers[0].server.name.clone();
+        let server = survey.local().server.name.clone();
         let fence = Fence { successor: settings.random, server, revision: plan.revision };
-        let servers = survey.servers.iter().take(if plan.splits { 1 } else { usize::MAX });
+        let servers = plan.stopping.iter().map(|position| &survey.servers[*position]);
         let mut unfenced: Vec<_> = servers.filter(|one| one.needs(&fence)).collect();
         if planted!(SkipsFence) {
             unfenced.clear();
@@ -90,9 +90,11 @@ fn attempt(
             survivor.stop(site, &fence)?;
             fenced_names.insert(survivor.server.name.clone());
         }
-        let contacts = survey.contacts.into_iter();
-        let surveyed = contacts.filter(|(_, contact)| matches!(contact, Contact::Surveyed));
-        known_urls.extend(surveyed.map(|(url, _)| url));
+        for (url, contact) in survey.contacts {
+            if matches!(contact, Contact::Surveyed(position) if plan.stopping.contains(&position)) {
+                fenced_urls.insert(url);
+            }
+        }
     }
     Err("further servers keep appearing".into())
 }
@@ -101,16 +103,16 @@ impl Survivor {
     /// Whether the server must still be fenced before the new cluster serves (RESCUE-4).
     fn needs(&self, fence: &Fence) -> bool {
         let is_stopped = self.server.activity == Activity::Stopped;
-        self.has_files && (self.fence.as_ref() != Some(fence) || !is_stopped)
+        self.fence.as_ref() != Some(fence) || !is_stopped
     }
 
     /// Fences the server, and waits until its member has stopped.
     fn stop(&self, site: &mut impl Site, fence: &Fence) -> Result<(), WriteError> {
         let client = &self.server.client;
         let name = &self.server.name;
-        let failed = |error| format!("cannot fence {name}: {error}");
+        let failed = |error| format!("cannot stop {name}: {error}");
         if !client.fence(fence.clone(), self.fence.clone()).map_err(failed)? {
-            return Err(failed("another rescue has just fenced it".to_owned()).into());
+            return Err(failed("another rescue has just stopped it".to_owned()).into());
         }
         for _ in 0..MAX_PAUSES {
             if client.describe().map_err(failed)?.activity == Activity::Stopped {
@@ -166,22 +168,20 @@ fn write<S: Site>(
                  after which the new cluster needs another --backup-to"
             )
         };
+        if plan.leaves_backup {
+            let note = "the backup location belongs to another cluster: change --backup-to";
+            cluster.notes.push(note.to_owned());
+            return Ok(cluster);
+        }
         // Before the cluster serves, so that the next restore starts above its revisions.
         for (location, usage) in &survey.locations {
-            match usage {
-                LocationUse::Configured { owner }
-                    if owner.zip(old_id).is_none_or(|(owner, id)| owner == id) =>
-                {
-                    let planned = location.plan_founding(cluster.id, revision).map_err(failed)?;
-                    let founding = Founding { revision: plan.revision, ..planned };
-                    location.register(founding, cluster.id).map_err(failed)?;
-                    cluster.notes.push(format!("the backup continues in {}", planned.generation));
-                }
-                LocationUse::Configured { .. } => cluster.notes.push(
-                    "the backup location belongs to another cluster: change --backup-to".to_owned(),
-                ),
-                LocationUse::SourceOnly => {}
+            if matches!(usage, LocationUse::SourceOnly) {
+                continue;
             }
+            let planned = location.plan_founding(cluster.id, revision).map_err(failed)?;
+            let founding = Founding { revision: plan.revision, ..planned };
+            location.register(founding, cluster.id).map_err(failed)?;
+            cluster.notes.push(format!("the backup continues in {}", planned.generation));
         }
         Ok(cluster)
     })
@@ -189,7 +189,7 @@ fn write<S: Site>(
 
 /// This server as a member. As with etcd's `--force-new-cluster`, it keeps its id and peer URLs.
 fn new_member(settings: &Settings, survey: &Survey, old_members: &[MemberInfo]) -> MemberInfo {
-    let Survivor { server, source, .. } = &survey.servers[0];
+    let Survivor { server, source, .. } = survey.local();
     let id = source.and_then(|source| survey.sources[source].member);
     let old = old_members.iter().find(|old| Some(old.id) == id && !old.peer_urls.is_empty());
     let has_join = settings.cluster_size.is_some();
@@ -213,7 +213,7 @@ impl Outcome {
         let Self { plan, fenced, .. } = self;
         let changed = match &fenced[..] {
             [] => "Nothing was changed".to_owned(),
-            names => format!("No cluster was created, but {} stay fenced", names.join(", ")),
+            names => format!("No cluster was created, but {} stay stopped", names.join(", ")),
         };
         let next = match (&self.cluster, &plan.refusal) {
             (Some(cluster), _) => done(cluster, settings),
@@ -232,13 +232,14 @@ impl Outcome {
 
     /// The options that carry out the plan.
     pub fn next_options(&self, options: &Options) -> Options {
-        Options { applies: true, lost: self.plan.silent.clone(), ..options.clone() }
+        let Plan { missing, working, .. } = &self.plan;
+        Options { applies: true, lost: missing.clone(), stop: working.clone(), ..options.clone() }
     }
 }
 
 fn done(cluster: &NewCluster, settings: &Settings) -> String {
     let others = match settings.cluster_size {
-        Some(_) => "Empty and fenced servers join it by themselves",
+        Some(_) => "Empty servers and those that were stopped join it by themselves",
         None => "Without --join, add further members with `quoratectl member add`",
     };
     let notes: String = cluster.notes.iter().map(|note| format!("Note: {note}.\n")).collect();
@@ -253,7 +254,8 @@ fn done(cluster: &NewCluster, settings: &Settings) -> String {
 fn command(settings: &Settings, options: &Options) -> String {
     let mut words = vec![format!("quorate rescue --data-dir={} --apply", settings.data_dir)];
     let lost = Some(options.lost.join(",")).filter(|names| !names.is_empty());
-    let values = [("lost", &lost), ("history", &options.history)].into_iter();
+    let stop = Some(options.stop.join(",")).filter(|names| !names.is_empty());
+    let values = [("lost", &lost), ("stop", &stop), ("history", &options.history)].into_iter();
     let values = values.filter_map(|(flag, value)| Some((flag, value.as_ref()?)));
     let values = values.chain(options.from.iter().map(|from| ("from", from)));
     words.extend(values.map(|(flag, value)| format!("--{flag}={}", shell::quote(value))));

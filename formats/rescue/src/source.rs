@@ -35,6 +35,8 @@ pub(crate) struct Source {
     pub(crate) backup: Option<(Repository, Catalog)>,
     /// The operator has given it up before, or nobody has written to it.
     pub(crate) is_optional: bool,
+    /// A rescue has fenced it, and another source has that rescue's cluster.
+    pub(crate) is_rescued: bool,
     pub(crate) summary: Summary,
 }
 
@@ -136,6 +138,7 @@ impl Source {
             damage: Vec::new(),
             backup: None,
             is_optional: false,
+            is_rescued: false,
             summary: Summary::default(),
         }
     }
@@ -211,6 +214,14 @@ impl Source {
         last < Some(EntryAt { segment, offset: damage.offset as u32 })
     }
 
+    /// Whether it has only the first state of a new or restored cluster, in which no member has
+    /// started yet. Nothing in it tells that cluster from another one with the same id.
+    pub(crate) fn is_blank(&self) -> bool {
+        self.backup.is_none()
+            && self.summary.members.iter().all(|member| member.storage.directory == 0)
+            && self.commands().next().is_none()
+    }
+
     /// Whether it has entries that [`Self::summary`] lacks.
     pub(crate) fn may_have_later_writes(&self) -> bool {
         !self.damage.is_empty() || self.tip().1 > self.summary.applied
@@ -245,7 +256,7 @@ impl Source {
             let count = run.entries.partition_point(|entry| entry.index <= index);
             Run { entries: run.entries[..count].to_vec(), commit: run.commit.min(index) }
         });
-        let name = format!("{} up to entry {index}", self.name);
+        let name = format!("{} before the histories diverged", self.name);
         Self {
             cluster: self.cluster,
             checkpoints: self.checkpoints.iter().copied().filter(|base| base.1 <= index).collect(),

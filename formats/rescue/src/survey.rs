@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_backup::{BackupError, Repository};
-use quorate_log::{Disk, Files, Journal, LogError};
+use quorate_log::{Disk, Files, Identity, Journal, LogError, directory_id};
 use quorate_member::Fence;
 use quorate_member::handshake::is_outdated;
 use quorate_planted::planted;
@@ -99,7 +99,7 @@ pub enum Mode {
     /// `quorate rescue`: the operator names the lost members.
     #[default]
     Rescue = 0,
-    /// `quorate util force-new-cluster`: all silent members count as lost.
+    /// `quorate util force-new-cluster`: all missing members count as lost.
     Force = 1,
     /// `--force-new-cluster`: the same, and an only voter also leaves its learners.
     Flag = 2,
@@ -114,6 +114,8 @@ pub struct Options {
     pub applies: bool,
     /// The names of the members that are lost.
     pub lost: Vec<String>,
+    /// The names of the servers that may stop although they have a leader.
+    pub stop: Vec<String>,
     /// The name of a source of the history to keep.
     pub history: Option<String>,
     /// Further directories, snapshots and backups.
@@ -126,13 +128,15 @@ pub struct Options {
     pub accepts_split_brain: bool,
     /// The exact number of revisions that the new cluster skips; `None` for the default jump.
     pub bump_revision: Option<u64>,
+    /// Also print the last entry and term of each source.
+    pub is_verbose: bool,
 }
 
 wire! { enum Mode as u8 { Rescue, Force, Flag } else "mode of a rescue" }
 wire! {
     struct Options {
-        mode, applies, lost, history, from, ignores_backup, omits_leased_keys, accepts_split_brain,
-        bump_revision
+        mode, applies, lost, stop, history, from, ignores_backup, omits_leased_keys,
+        accepts_split_brain, bump_revision, is_verbose
     }
 }
 
@@ -142,8 +146,8 @@ pub(crate) enum Contact {
     Silent(String),
     /// Something does, but cannot be surveyed, with this error.
     Alive(String),
-    /// A server of [`Survey::servers`].
-    Surveyed,
+    /// The server at this position in [`Survey::servers`].
+    Surveyed(usize),
 }
 
 /// A server that has responded, and what its data directory has.
@@ -156,6 +160,9 @@ pub(crate) struct Survivor {
     /// It has a member, even if that has no state yet, or nothing of it can be read.
     pub(crate) has_files: bool,
     pub(crate) fence: Option<Fence>,
+    /// The id of its directory, as a cluster records it; `None` if no file shows that.
+    pub(crate) directory: Option<u128>,
+    pub(crate) identity: Option<Identity>,
     /// Its member can vote with this directory.
     pub(crate) is_intact: bool,
     /// Its log shows no other member, also where it is not known to be committed.
@@ -166,8 +173,12 @@ pub(crate) struct Survivor {
 pub(crate) enum LocationUse {
     /// The operator has named it, and the rescue only reads it.
     SourceOnly,
-    /// The server backs up to it. `owner` is the id of its last cluster, if that is known.
-    Configured { owner: Option<u64> },
+    /// The server backs up to it, and no other cluster has a claim to it.
+    Free,
+    /// The server backs up to it. The cluster with this id has claimed it, but uploaded no data.
+    Claimed(u64),
+    /// The server backs up to it, and it has the source at this position.
+    Written(usize),
 }
 
 #[derive(Default)]
@@ -183,12 +194,12 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
-    /// `known_urls` have responded a moment ago, and must do so again.
+    /// The servers at `fenced_urls` have been fenced a moment ago, and must respond again.
     pub(crate) fn take(
         site: &mut impl Site,
         settings: &Settings,
         options: &Options,
-        known_urls: &BTreeSet<String>,
+        fenced_urls: &BTreeSet<String>,
     ) -> Result<(Self, Vec<History>), WriteError> {
         let mut survey = Self::default();
         survey.add_server(Client { transport: site.local(), proof: 0 }.describe()?)?;
@@ -204,7 +215,8 @@ impl Survey {
                     Given::Backup(location) => backups.push((name.clone(), location)),
                 }
             }
-            survey.add_peers(site, settings, known_urls)?;
+            let mut urls: BTreeSet<_> = settings.other_urls.iter().cloned().collect();
+            survey.add_peers(site, &urls, fenced_urls)?;
             if let Some(location) = site.backup()
                 && !options.ignores_backup
             {
@@ -218,27 +230,50 @@ impl Survey {
                 }
                 survey.add_backup(site, Some(name), location)?;
             }
-            // A backup may know of members that no directory does.
-            survey.add_peers(site, settings, known_urls)?;
+            // A backup may know of members that no directory does, and have the only proof for them.
+            urls.extend(fenced_urls.iter().cloned());
+            survey.add_peers(site, &urls, fenced_urls)?;
         }
         survey.relate_sources();
         let histories = survey.sort(site, options.history.as_deref())?;
         Ok((survey, histories))
     }
 
-    /// Whether this server has the only member of its cluster, and that is intact.
-    pub(crate) fn is_alone(&self) -> bool {
-        self.servers[0].is_intact && self.servers[0].is_only_member
+    /// The server on which the rescue runs.
+    pub(crate) fn local(&self) -> &Survivor {
+        &self.servers[0]
     }
 
-    fn add_server(&mut self, server: Server) -> Result<(), WriteError> {
-        if self.servers.iter().any(|known| known.server.process == server.process) {
-            return Ok(());
+    /// Whether this server has the only member of its cluster, and that is intact.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.local().is_intact && self.local().is_only_member
+    }
+
+    pub(crate) fn has_cluster(&self, id: u64) -> bool {
+        self.sources.iter().any(|source| source.cluster == Some(id))
+    }
+
+    /// The fences of other rescues than the one with these settings.
+    pub(crate) fn earlier_fences(&self, settings: &Settings) -> impl Iterator<Item = &Fence> {
+        let fences = self.fences.iter().map(|(_, fence)| fence);
+        fences.filter(|fence| fence.successor != settings.random)
+    }
+
+    /// Returns its position. One server may respond at several URLs.
+    fn add_server(&mut self, server: Server) -> Result<usize, WriteError> {
+        let mut known = self.servers.iter();
+        if let Some(position) = known.position(|known| known.server.process == server.process) {
+            return Ok(position);
         }
         let (_, files) = server.directories.first().ok_or("a server has no data directory")?;
         let source = self.add_directory(server.name.clone(), files.clone())?;
         let fence = Fence::load(files)?;
         let has_files = !files.list()?.is_empty();
+        let directory = directory_id(files)?.map(|id| u128::from_be_bytes(id.0));
+        let identity = match Identity::load(files) {
+            Err(LogError::Corrupt(_)) => None,
+            identity => identity?,
+        };
         let (is_sound, is_only_member) = match source {
             Some(source) => self.is_sound(source, server.activity)?,
             None => (false, false),
@@ -260,10 +295,12 @@ impl Survey {
             moved,
             has_files,
             fence,
+            directory,
+            identity,
             is_intact,
             is_only_member,
         });
-        Ok(())
+        Ok(self.servers.len() - 1)
     }
 
     /// Whether the member of a source can vote, and needs no repair that its peers cannot make.
@@ -313,17 +350,16 @@ impl Survey {
         Ok(position)
     }
 
-    /// Calls all servers that the flags or the sources know, and then those that these know.
+    /// Calls the servers at `listed_urls` and all that the sources know, and then those that these know.
     fn add_peers(
         &mut self,
         site: &mut impl Site,
-        settings: &Settings,
-        known_urls: &BTreeSet<String>,
+        listed_urls: &BTreeSet<String>,
+        fenced_urls: &BTreeSet<String>,
     ) -> Result<(), WriteError> {
         loop {
             let recorded = self.members().flat_map(|member| &member.peer_urls);
-            let urls: BTreeSet<_> =
-                recorded.chain(&settings.other_urls).chain(known_urls).collect();
+            let urls: BTreeSet<_> = recorded.chain(listed_urls).collect();
             let is_new = |url: &&String| !self.contacts.contains_key(*url);
             let urls: Vec<_> = urls.into_iter().filter(is_new).cloned().collect();
             if urls.is_empty() {
@@ -331,12 +367,12 @@ impl Survey {
             }
             let probes = site.probe(&urls);
             for (url, probe) in urls.into_iter().zip(probes) {
-                let is_known = known_urls.contains(&url);
+                let is_fenced = fenced_urls.contains(&url);
                 let contact = match probe {
-                    Err(error) if !is_known => Contact::Silent(error),
+                    Err(error) if !is_fenced => Contact::Silent(error),
                     _ => self.add_peer(site, &url)?,
                 };
-                if is_known && let Contact::Alive(error) = &contact {
+                if is_fenced && let Contact::Alive(error) = &contact {
                     return Err(format!("{url} has stopped responding: {error}").into());
                 }
                 self.contacts.insert(url, contact);
@@ -352,20 +388,17 @@ impl Survey {
         if ids.len() != 1 {
             ids.insert(0);
         }
-        let mut contact = Contact::Surveyed;
+        let mut last_error = String::new();
         for id in ids.into_iter().rev() {
             match (Client { transport: site.remote(url), proof: proof(id) }).describe() {
-                Ok(server) => return self.add_server(server).map(|()| Contact::Surveyed),
-                Err(error) => {
-                    if planted!(TakesFailedHandshakeForLoss) {
-                        contact = Contact::Silent(error);
-                        continue;
-                    }
-                    contact = Contact::Alive(error);
-                }
+                Ok(server) => return self.add_server(server).map(Contact::Surveyed),
+                Err(error) => last_error = error,
             }
         }
-        Ok(contact)
+        if planted!(TakesFailedHandshakeForLoss) {
+            return Ok(Contact::Silent(last_error));
+        }
+        Ok(Contact::Alive(last_error))
     }
 
     /// Adds the generation that a restore would use. The server's own location has no `name`.
@@ -379,9 +412,11 @@ impl Survey {
         let generations = location.generations()?.into_iter().filter(|one| *one >= newest);
         let clusters = generations.map(|generation| location.cluster_of(generation));
         let clusters = clusters.collect::<Result<Vec<_>, _>>()?;
-        let usage = match name {
-            Some(_) => LocationUse::SourceOnly,
-            None => LocationUse::Configured { owner: clusters[0] },
+        let is_configured = name.is_none();
+        let usage = match clusters[0] {
+            _ if !is_configured => LocationUse::SourceOnly,
+            Some(owner) => LocationUse::Claimed(owner),
+            None => LocationUse::Free,
         };
         self.locations.push((location.clone(), usage));
         let indexes: Vec<_> = self.sources.iter().map(|source| source.committed().1).collect();
@@ -393,9 +428,10 @@ impl Survey {
         // Its successor exists, but has not taken a full copy yet.
         let is_successor = |id: &Option<u64>| self.sources.iter().any(|one| one.cluster == *id);
         backup.is_optional = clusters[1..].iter().any(is_successor);
-        if backup.is_optional {
-            self.locations.last_mut().expect("it was just added").1 =
-                LocationUse::Configured { owner: None };
+        if is_configured {
+            let written = LocationUse::Written(self.sources.len());
+            let (_, usage) = self.locations.last_mut().expect("it was just added");
+            *usage = if backup.is_optional { LocationUse::Free } else { written };
         }
         let last = backup.runs.last().and_then(|run| run.entries.last());
         let last = last.filter(|last| Some(last.index) == backup.last_backed_up());
@@ -421,9 +457,13 @@ impl Survey {
             self.sources[position].cluster = Some(cluster);
         }
         // A rescue that has succeeded has read all that it has fenced.
-        for (at, fence) in &self.fences {
-            let is_rescued = self.sources.iter().any(|one| one.cluster == Some(fence.successor));
-            at.iter().for_each(|at| self.sources[*at].is_optional |= is_rescued);
+        for (position, fence) in &self.fences {
+            if let Some(position) = *position
+                && self.has_cluster(fence.successor)
+            {
+                self.sources[position].is_rescued = true;
+                self.sources[position].is_optional = true;
+            }
         }
         // Files that were moved aside count if their cluster still exists.
         let current = self.sources.iter().filter(|source| !source.is_optional);

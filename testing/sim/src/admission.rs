@@ -24,7 +24,7 @@ mod servers;
 mod site;
 mod writes;
 
-pub use disaster::{disaster, loss_during_promotion};
+pub use disaster::{disaster, disaster_beside_other_cluster, loss_during_promotion};
 pub use join::join;
 pub(crate) use moves::{moved_hosts, reused_addresses};
 pub use peers::peer_admission;

@@ -35,7 +35,8 @@ mod workload;
 mod world;
 
 pub use admission::{
-    AdmissionStats, disaster, join, loss_during_promotion, peer_admission, write_admission,
+    AdmissionStats, disaster, disaster_beside_other_cluster, join, loss_during_promotion,
+    peer_admission, write_admission,
 };
 pub use backup::{BackupStats, backup, backup_on_raft};
 pub use cluster::{ClusterPlan, ClusterStats, KeepAliveStats, cluster, keep_alive_streams};

@@ -5,7 +5,9 @@ use std::fmt;
 use clap::ValueEnum;
 use quorate_planted::Bug;
 
-use crate::admission::{disaster, join, peer_admission, write_admission};
+use crate::admission::{
+    disaster, disaster_beside_other_cluster, join, peer_admission, write_admission,
+};
 use crate::backup::{backup, backup_on_raft};
 use crate::cluster::keep_alive_streams;
 use crate::migration;
@@ -26,6 +28,8 @@ pub enum Scenario {
     Join,
     /// Members and backups that are damaged or lost, and an operator who follows all advice.
     Rescue,
+    /// The same beside a second cluster, with which the first shares a backup location.
+    TwoClusters,
     /// Writes that fill the quota or a disk.
     Space,
     /// Watch streams of both APIs, while the state changes.
@@ -58,6 +62,7 @@ impl Scenario {
             Self::Peers => peer_admission(seed, trace).tally,
             Self::Join => join(seed, trace).tally,
             Self::Rescue => disaster(seed, trace).tally,
+            Self::TwoClusters => disaster_beside_other_cluster(seed, trace).tally,
             Self::Space => write_admission(seed, trace).tally,
             Self::Watches => crate::watch::run(seed, trace),
             Self::KeepAlives => keep_alive_streams(seed, trace).tally,
@@ -158,6 +163,9 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::RescueKeepsRevisions => (Rescue, 247),
         Bug::SkipsFence => (Rescue, 247),
         Bug::ForgetsFence => (Rescue, 247),
+        Bug::StopsUnrelatedServers => (TwoClusters, 0),
+        Bug::StopsUnnamedServers => (Rescue, 0),
+        Bug::KeepsChosenCluster => (Rescue, 0),
 
         // Small sites.
         Bug::TimesOutDuringSync => (Sites, 2240),

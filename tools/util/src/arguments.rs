@@ -37,7 +37,7 @@ pub enum UtilCommand {
         /// The server's --data-dir.
         data_dir: PathBuf,
     },
-    /// Like `quorate rescue --apply`, but treats all silent voters as lost.
+    /// Like `quorate rescue --apply`, but treats all missing members as lost.
     #[command(alias = "recover", hide = true)]
     ForceNewCluster {
         /// The server's --data-dir.

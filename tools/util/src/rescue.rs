@@ -16,8 +16,8 @@ use crate::owner::act_as_owner;
 /// servers and the backup, and prints a plan: which data it found, and what would be lost. Without
 /// --apply, it changes nothing.
 ///
-/// With --apply, it stops the old members that respond, and makes this server the only member of a
-/// new cluster. The old files are kept. It refuses if the cluster can recover by itself.
+/// With --apply, it stops the old members that the plan names, and makes this server the only member
+/// of a new cluster. The old files are kept. It refuses if the cluster can recover by itself.
 ///
 /// If the server is not running, its settings are read from the ETCD_* variables.
 #[derive(Clone, Debug, Eq, Parser, PartialEq)]
@@ -29,9 +29,12 @@ pub struct Rescue {
     /// Carry out the plan.
     #[arg(long)]
     apply: bool,
-    /// Confirm that these silent voters are lost.
+    /// Confirm that these missing members are lost.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     lost: Vec<String>,
+    /// Confirm that these servers may be stopped, although they have a leader.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    stop: Vec<String>,
     /// If there are several histories, keep the one with this source.
     #[arg(long, value_name = "NAME")]
     history: Option<String>,
@@ -49,11 +52,14 @@ pub struct Rescue {
     /// Skip all leases, and the keys with a lease or TTL, such as locks and Patroni's leader key.
     #[arg(long)]
     without_leased_keys: bool,
-    /// Proceed even if the old cluster works, or a silent voter shows life.
+    /// Proceed even if the old cluster works, or a missing member shows life.
     ///
     /// Two clusters may then accept writes.
     #[arg(long)]
     accept_split_brain: bool,
+    /// Also print the last log entry and Raft term of each source.
+    #[arg(long)]
+    verbose: bool,
 }
 
 /// Executes `quorate rescue`.
@@ -70,12 +76,14 @@ pub fn rescue(command: &Rescue) -> Done {
         mode: Mode::Rescue,
         applies: command.apply,
         lost: command.lost.clone(),
+        stop: command.stop.clone(),
         history: command.history.clone(),
         from: command.from.iter().map(absolute).collect(),
         ignores_backup: command.ignore_backup,
         omits_leased_keys: command.without_leased_keys,
         bump_revision: command.bump_revision,
         accepts_split_brain: command.accept_split_brain,
+        is_verbose: command.verbose,
     };
     perform(&command.data_dir, &Task::Rescue(options))
 }

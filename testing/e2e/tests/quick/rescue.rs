@@ -107,7 +107,7 @@ fn two_damaged_logs_complete_each_other_on_a_stale_member() {
 
 /// RESCUE-3
 #[test]
-fn a_rescue_needs_the_names_of_silent_voters_and_is_refused_while_one_shows_life() {
+fn a_rescue_needs_the_names_of_missing_members_and_is_refused_while_one_shows_life() {
     let location = tempfile::tempdir().unwrap();
     let mut servers = form::<3>(&[FAST, &format!("--backup-to={}", location.path().display())]);
     servers[0].stop();
@@ -406,6 +406,62 @@ fn a_replaced_directory_without_an_identity_still_counts_as_a_side_of_a_fork() {
     wait_complete(&mut servers);
     let refusal = rescue(&servers[0], &[]).failure();
     assert!(refusal.contains("--history=q-2/removed-0-1"), "{refusal}");
+}
+
+/// RESCUE-6
+#[test]
+fn a_rescue_leaves_a_cluster_alone_whose_backup_location_was_copied() {
+    let location = tempfile::tempdir().unwrap();
+    let backup_to = format!("--backup-to={}", location.path().display());
+    let [production] = cluster(&[&backup_to]);
+    wait_for_backup(location.path(), production.put("owner", "production"));
+    let [staging, mut lost] = cluster(&[FAST, &backup_to]);
+    staging.put("owner", "staging");
+    lost.kill();
+    let plan = follow_plan(&staging, &[&format!("--history={}", staging.name)]);
+    assert!(plan.contains("These stay in a separate cluster"), "{plan}");
+    assert_eq!(staging.get("owner").as_deref(), Some("staging"));
+    assert_eq!(production.get("owner").as_deref(), Some("production"));
+    wait_for_backup(location.path(), production.put("later", "value"));
+}
+
+/// RESCUE-6, RESCUE-7
+#[test]
+fn keeping_the_old_side_of_a_split_brain_raises_its_revisions_above_the_rescued_side() {
+    let mut servers = form::<3>(&[FAST]);
+    servers.iter_mut().for_each(Member::kill);
+    follow_plan(&servers[0], &[]);
+    let [rescued, old @ ..] = &mut servers;
+    rescued.restart();
+    rescued.wait_ready();
+    let highest = rescued.put("side", "rescued");
+    rescued.kill();
+    old.iter_mut().for_each(Member::restart);
+    wait_until("a write", || old[0].ctl(&["put", "side", "old"]).code == Some(0));
+    rescued.restart();
+    rescued.wait_ready();
+    let history = format!("--history={}", old[0].name);
+    let refusal = rescue(&old[0], &["--apply", &history]).failure();
+    assert!(refusal.contains("would stop a working cluster"), "{refusal}");
+    follow_plan(&old[0], &[&history]);
+    wait_complete(&mut servers);
+    assert_eq!(servers[0].get("side").as_deref(), Some("old"));
+    assert!(servers[0].revision() > highest);
+}
+
+#[test]
+fn a_lost_member_that_returns_without_further_writes_leaves_nothing_to_choose() {
+    let mut members = cluster::<3>(&[FAST]);
+    members[0].put("key", "value");
+    members[2].stop();
+    wait_until("a write", || members[0].ctl(&["put", "key", "later"]).code == Some(0));
+    members[1].kill();
+    follow_plan(&members[0], &[]);
+    members[2].restart();
+    wait_until("the advice", || {
+        let advice = rescue(&members[2], &[]).failure();
+        advice.contains("needs no rescue") && advice.contains("move-aside")
+    });
 }
 
 #[test]

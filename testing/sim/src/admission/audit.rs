@@ -98,18 +98,9 @@ impl Site {
             missing.is_empty(),
             "RESCUE-1: the rescue on host {index} silently loses {missing:?}"
         );
-        for (other, host) in self.hosts.iter().enumerate().filter(|(other, _)| *other != index) {
-            let is_cut = self.cuts.contains(&(other.min(index), other.max(index)));
-            let is_silent = outcome.plan.silent.contains(&self.name(other));
-            let must_stop =
-                surveyed.contains(&other) || is_silent && !is_cut && host.has_expired_certificate;
-            assert!(
-                host.process.is_none() || !must_stop,
-                "RESCUE-3, RESCUE-4: host {other} still runs"
-            );
-        }
-        let fenced: Vec<_> =
-            current.iter().filter_map(|disk| Some(identity(disk)?.directory.0)).collect();
+        self.check_stopped(index, outcome, surveyed, &keys_of(&state));
+        let fenced = current.iter().copied().filter(was_fenced);
+        let fenced: Vec<_> = fenced.filter_map(|disk| Some(identity(disk)?.directory.0)).collect();
         let count = self.hosts.len();
         let promise = self.promise();
         // The plan cannot name the writes in a damaged part, but has said that they are lost.
@@ -120,7 +111,41 @@ impl Site {
         promise.fenced.extend(fenced);
         promise.unsurveyed.extend((0..count).filter(|other| !surveyed.contains(other)));
         promise.rescuer = Some(index);
+        promise.has_rescued = true;
         promise.revisions.insert(cluster.id, cluster.revision);
+    }
+
+    /// RESCUE-3, RESCUE-4: no member of the old cluster still runs, if the rescue could reach it.
+    /// A member is a relative if it has one of `rescued_keys` that is written only once.
+    fn check_stopped(
+        &self,
+        rescuer: usize,
+        outcome: &Outcome,
+        surveyed: &BTreeSet<usize>,
+        rescued_keys: &Keys,
+    ) {
+        let promise = self.promise.as_ref().expect("the scenario has disasters");
+        let old_disk = self.hosts[rescuer].moved.last();
+        let old_identity = old_disk.and_then(|disk| Identity::load(disk).ok().flatten());
+        for (other, host) in self.hosts.iter().enumerate().filter(|(other, _)| *other != rescuer) {
+            let Some(process) = &host.process else { continue };
+            let is_cut = self.cuts.contains(&(other.min(rescuer), other.max(rescuer)));
+            let is_missing = outcome.plan.missing.contains(&self.name(other));
+            assert!(
+                !is_missing || is_cut || !host.has_expired_certificate,
+                "RESCUE-3: host {other} still runs"
+            );
+            let keys = keys_of(&host.member().state_machine);
+            let is_unique = |key: &String| key.starts_with('w') || key.starts_with("marker");
+            let shares_key = keys.intersection(rescued_keys).any(is_unique);
+            // A second disaster may destroy the fences that relate a cluster to its successor.
+            let has_proof = !promise.has_rescued
+                || old_identity.as_ref().is_some_and(|old| old.cluster == process.identity.cluster);
+            assert!(
+                !(surveyed.contains(&other) && shares_key && has_proof),
+                "RESCUE-4: host {other} still runs"
+            );
+        }
     }
 
     /// RESCUE-5: the new cluster on `rescuer` starts far above the states of the surveyed hosts. It

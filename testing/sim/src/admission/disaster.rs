@@ -8,12 +8,13 @@
 use quorate_log::{Disk as _, file_exists};
 use quorate_member::handshake::set_moved_aside;
 use quorate_store::command::Blob;
-use quorate_store::{MemberChange, Operation, Role};
+use quorate_store::{MemberChange, MemberInfo, Operation, Role};
 
 use super::host::{Fate, NEVER, Server, url};
-use super::promise::{Keys, Promise};
+use super::promise::{Keys, Promise, keys_of};
 use super::site::{AdmissionStats, Site, peers_of};
 use crate::disk::{Crash, SimDisk};
+use crate::member::first_member;
 use crate::plan::Plan;
 use crate::tally::Fault;
 use crate::trace::Trace;
@@ -101,6 +102,51 @@ pub fn disaster(seed: u64, trace: Trace) -> AdmissionStats {
         site.check_promise(leader);
     }
     site.count(if leader.is_some() { "ends with a cluster" } else { "ends without a cluster" });
+    site.stats.tally.ms = site.now_ms;
+    site.stats
+}
+
+/// A disaster strikes a cluster whose `--backup-to` was copied from another one. That one has a
+/// single member, and in half of the runs the same cluster id.
+///
+/// # Panics
+/// If the other cluster stops, or loses its data or its backup location (RESCUE-6).
+pub fn disaster_beside_other_cluster(seed: u64, trace: Trace) -> AdmissionStats {
+    const OTHER_HISTORY: u64 = 1;
+    let mut site = Site::new(Plan { chunk_keys: 16, ..Plan::draw(seed) }, 3, 20, trace);
+    site.promise = Some(Promise::default());
+    let other = site.size;
+    let member = other as u64 + 1;
+    let cluster = if site.rng.one_in(2) { site.initial_cluster_id() } else { site.next_number() };
+    let disk = site.create_directory(cluster, member);
+    site.install(other, disk, OTHER_HISTORY);
+    let founder = MemberInfo { name: String::new(), ..first_member(member) };
+    site.hosts[other].node.bootstrap.members = vec![founder];
+    site.bystander = Some(other);
+    site.settle(OTHER_HISTORY);
+    site.execute(OTHER_HISTORY, &put("other", 200));
+    site.settle(OTHER_HISTORY);
+    site.back_up(other);
+    // The revisions and keys that the operator cares about are the first cluster's.
+    site.promise().backed_up = Default::default();
+    site.settle(0);
+    for index in 0..site.size {
+        site.execute(0, &put(&format!("marker{index}"), 200));
+        site.settle(0);
+    }
+    let copies = site.copy_disks();
+    site.write_for(2_000);
+    let keys = keys_of(&site.hosts[other].member().state_machine);
+    let kinds = *site.rng.pick(&DISASTERS);
+    let servers = site.strike(kinds, copies, true);
+    site.operate(servers, true);
+
+    let host = &site.hosts[other];
+    assert!(host.is_ready() && host.identity().cluster == cluster, "RESCUE-6: it has stopped");
+    assert!(keys_of(&host.member().state_machine) == keys, "RESCUE-6: its keys have changed");
+    site.execute(OTHER_HISTORY, &put("afterwards", 200));
+    let location = site.promise().backup.clone().expect("it has a backup");
+    assert!(location.of_cluster(cluster).is_ok(), "RESCUE-6: its backup location was taken");
     site.stats.tally.ms = site.now_ms;
     site.stats
 }

@@ -65,9 +65,19 @@ impl Site {
                 // Reading the plan takes a while.
                 let reading_ms = self.rng.below(500);
                 self.write_for(reading_ms);
+                if !outcome.plan.working.is_empty() {
+                    self.count("stops a working cluster");
+                }
                 self.follow(index, outcome.next_options(&options), servers);
             }
-            Some(Refusal::Fork(names)) if options.history.is_none() => {
+            Some(Refusal::Fork(mut names)) if options.history.is_none() => {
+                // The operator knows that the backup is the other cluster's.
+                if self.bystander.is_some() {
+                    names.retain(|name| name != "backup");
+                }
+                if names.is_empty() {
+                    return;
+                }
                 self.count("chooses a history");
                 // An earlier disaster may have left another history, which the operator may prefer.
                 if self.stats.decisions.contains_key("strikes again") {
@@ -77,6 +87,9 @@ impl Site {
                 self.follow(index, Options { history, ..options }, servers);
             }
             Some(Refusal::Works { advice: Some(Advice::Rejoin), .. }) => {
+                if options.history.is_some() {
+                    self.check_revisions_rise(index, servers);
+                }
                 self.rejoin(index, servers)
             }
             Some(Refusal::Alive { url, .. }) => {
@@ -93,6 +106,7 @@ impl Site {
                     servers.retain(|server| *server != other);
                 }
             }
+            Some(Refusal::HasLeader(_)) => self.count("finds a leader that it has not named"),
             Some(Refusal::Begun(name)) => {
                 self.count("finds another rescue");
                 let other = servers.iter().find(|other| self.name(**other) == name);
@@ -105,6 +119,25 @@ impl Site {
                 self.hosts[index].node.starts_ms = self.now_ms;
             }
             Some(_) => {}
+        }
+    }
+
+    /// RESCUE-7: the clients of a history that the operator gives up never see their revision fall.
+    fn check_revisions_rise(&self, index: usize, servers: &[usize]) {
+        let revision = |index: usize| {
+            let host = Some(&self.hosts[index]).filter(|host| host.is_ready())?;
+            Some(host.state().store().revision())
+        };
+        let Some(given_up) = revision(index) else { return };
+        let others = servers.iter().filter(|other| **other != index);
+        let cluster = self.hosts[index].process().identity.cluster;
+        for other in others.filter(|other| self.hosts[**other].is_ready()) {
+            let is_kept = self.hosts[*other].process().identity.cluster != cluster
+                && self.hosts[*other].member().leads();
+            assert!(
+                !is_kept || revision(*other) >= Some(given_up),
+                "RESCUE-7: host {index} joins host {other}, which is below revision {given_up}"
+            );
         }
     }
 

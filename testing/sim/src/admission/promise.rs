@@ -41,6 +41,8 @@ pub(super) struct Promise {
     pub(super) fenced: BTreeSet<[u8; 16]>,
     /// A disaster may have left two histories with one cluster id.
     pub(super) may_fork: bool,
+    /// A rescue has succeeded, in this disaster or an earlier one.
+    pub(super) has_rescued: bool,
     /// The host of the last rescue.
     pub(super) rescuer: Option<usize>,
 }

@@ -30,6 +30,9 @@ struct Rescue {
     steps_left: RefCell<u64>,
     /// The hosts that have described themselves.
     surveyed: RefCell<BTreeSet<usize>>,
+    /// Those of them that had a leader when they last did so.
+    working: RefCell<BTreeSet<usize>>,
+    options: Options,
 }
 
 #[derive(Clone)]
@@ -49,8 +52,14 @@ impl Site {
         let is_killed = self.promise.is_some() && options.applies && self.rng.one_in(4);
         let steps_left = if is_killed { self.rng.below(400) } else { u64::MAX }.into();
         let site = std::mem::replace(self, Self::new(Plan::draw(0), 0, 0, Trace::Silent)).into();
-        let mut rescuer =
-            Rescuer(Rc::new(Rescue { site, index, steps_left, surveyed: Default::default() }));
+        let mut rescuer = Rescuer(Rc::new(Rescue {
+            site,
+            index,
+            steps_left,
+            surveyed: RefCell::default(),
+            working: RefCell::default(),
+            options: options.clone(),
+        }));
         let result = quorate_rescue::rescue(&mut rescuer, &settings, options);
         let Rescue { site, surveyed, .. } =
             Rc::into_inner(rescuer.0).expect("the rescue has ended");
@@ -226,6 +235,9 @@ impl quorate_rescue::Host for Survivor<'_> {
                 if has_leader { Activity::Working } else { Activity::Leaderless }
             }
         };
+        let mut working = rescue.working.borrow_mut();
+        working.remove(&index);
+        working.extend((activity == Activity::Working).then_some(index));
         (site.name(index), index as u64, activity)
     }
 
@@ -240,7 +252,15 @@ impl quorate_rescue::Host for Survivor<'_> {
     }
 
     fn fence(&self, fence: &Fence, expected: Option<&Fence>) -> Result<bool, WriteError> {
-        let site = &mut *self.0.site.borrow_mut();
+        let Self(rescue, index) = *self;
+        let site = &mut *rescue.site.borrow_mut();
+        assert!(Some(index) != site.bystander, "RESCUE-6: the rescue stops another cluster");
+        let is_named = rescue.options.stop.contains(&site.name(index))
+            || index == rescue.index && rescue.options.mode != Mode::Rescue;
+        assert!(
+            is_named || !rescue.working.borrow().contains(&index),
+            "RESCUE-6: host {index} has a leader, and the command does not name it"
+        );
         let (due_ms, host) = (site.now_ms + site.rng.below(300), &mut site.hosts[self.1]);
         let is_fenced = fence.replace(&host.node.disk, expected)?;
         if is_fenced && host.is_up() && host.force.is_none() {

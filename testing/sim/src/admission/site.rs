@@ -88,6 +88,8 @@ pub(super) struct Site {
     pub(super) stats: AdmissionStats,
     /// Set once a disaster may have given hosts any history.
     pub(super) promise: Option<Promise>,
+    /// The host of a second cluster, which only shares the backup location with the first.
+    pub(super) bystander: Option<usize>,
 }
 
 impl Site {
@@ -114,6 +116,7 @@ impl Site {
             deployment: Deployment::default(),
             stats: AdmissionStats::default(),
             promise: None,
+            bystander: None,
             plan,
         };
         (0..size).for_each(|index| site.install_initial(index, 0));

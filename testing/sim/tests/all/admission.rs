@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use quorate_sim::{
-    AdmissionStats, Trace, disaster, join, loss_during_promotion, peer_admission, write_admission,
+    AdmissionStats, Trace, disaster, disaster_beside_other_cluster, join, loss_during_promotion,
+    peer_admission, write_admission,
 };
 
 fn assert_reached(run: fn(u64, Trace) -> AdmissionStats, seeds: u64, decisions: &[&str]) {
@@ -60,6 +61,7 @@ fn the_operator_meets_every_obstacle_and_follows_every_advice() {
         "rescues",
         "repeats a failed rescue",
         "chooses a history",
+        "stops a working cluster",
         "renews a certificate",
         "stops a server that cannot be surveyed",
         "moves files aside",
@@ -69,6 +71,12 @@ fn the_operator_meets_every_obstacle_and_follows_every_advice() {
         "strikes again",
     ];
     assert_reached(disaster, 200, &decisions);
+}
+
+/// RESCUE-6
+#[test]
+fn a_rescue_succeeds_beside_a_cluster_that_shares_its_backup_location() {
+    assert_reached(disaster_beside_other_cluster, 8, &["chooses a history", "rescues"]);
 }
 
 /// FORK-1: in this run, a leader that was rolled back sends its state to a quarantined member.

@@ -1,0 +1,120 @@
+//! Finds the servers that a rescue may stop (RESCUE-6).
+//!
+//! These are the servers of this server's cluster, of the chosen one, and of their predecessors and
+//! successors. Only random numbers prove such a relation:
+//!
+//! - Two sources of one cluster know the same directory, or have the same command.
+//! - A fence names the cluster that succeeds its directory's, and a rescue draws that id at random.
+//!
+//! A shared backup location, join secret or address proves nothing, because settings get copied.
+//! Neither does any other cluster id, because equal settings give equal ids.
+
+use std::collections::BTreeSet;
+
+use quorate_planted::planted;
+use quorate_store::MemberInfo;
+
+use crate::history::History;
+use crate::survey::{Survey, Survivor};
+
+/// The sources that are related to this server or to the chosen history.
+pub(crate) struct Relatives<'a> {
+    survey: &'a Survey,
+    /// Their positions.
+    sources: BTreeSet<usize>,
+    /// The ids of the clusters that rescues have created from them, or have begun to create.
+    successors: BTreeSet<u64>,
+}
+
+impl<'a> Relatives<'a> {
+    pub(crate) fn of(survey: &'a Survey, chosen: &History) -> Self {
+        let local = survey.local();
+        let mut relatives = Self {
+            survey,
+            sources: [chosen.newest].into_iter().chain(local.source).collect(),
+            successors: local.fence.iter().map(|fence| fence.successor).collect(),
+        };
+        // A corrupt fence names no cluster.
+        relatives.successors.remove(&0);
+        while relatives.grow() {}
+        relatives
+    }
+
+    /// Adds what is directly related to the relatives so far. Returns whether there was any.
+    fn grow(&mut self) -> bool {
+        let count = self.sources.len() + self.successors.len();
+        let Survey { sources, fences, .. } = self.survey;
+        for (position, fence) in fences.iter().filter(|(_, fence)| fence.successor != 0) {
+            let is_on_relative = position.is_some_and(|position| self.sources.contains(&position));
+            let names_relative =
+                self.sources.iter().any(|at| sources[*at].cluster == Some(fence.successor));
+            if is_on_relative || names_relative {
+                self.successors.insert(fence.successor);
+            }
+            if self.successors.contains(&fence.successor) {
+                self.sources.extend(*position);
+            }
+        }
+        for (position, source) in sources.iter().enumerate() {
+            if self.sources.contains(&position) {
+                continue;
+            }
+            let is_successor = source.cluster.is_some_and(|id| self.successors.contains(&id));
+            if is_successor || self.sources.iter().any(|at| sources[*at].is_related(source)) {
+                self.sources.insert(position);
+            }
+        }
+        self.sources.len() + self.successors.len() > count
+    }
+
+    /// Only its newest source counts. Another one may have so little data that it fits into the
+    /// histories of several clusters with one id.
+    pub(crate) fn has_history(&self, history: &History) -> bool {
+        self.sources.contains(&history.newest)
+    }
+
+    /// Whether the server's current directory is related. Those that it has moved aside do not
+    /// count: it may have joined any cluster since.
+    pub(crate) fn has_server(&self, server: &Survivor) -> bool {
+        if planted!(StopsUnrelatedServers) {
+            return true;
+        }
+        if std::ptr::eq(server, self.survey.local()) {
+            return true;
+        }
+        if server.source.is_some_and(|position| self.sources.contains(&position)) {
+            return true;
+        }
+        // The directory may be too damaged, or too new, to be a source.
+        if server.fence.as_ref().is_some_and(|fence| self.successors.contains(&fence.successor)) {
+            return true;
+        }
+        if self.members().any(|(_, member)| Some(member.storage.directory) == server.directory) {
+            return true;
+        }
+        self.is_unstarted_member(server)
+    }
+
+    /// Whether a related cluster would admit the server as a member that has never started. Its ids
+    /// are then all that can be compared, and no client has written to it.
+    fn is_unstarted_member(&self, server: &Survivor) -> bool {
+        if server.source.is_some_and(|position| !self.survey.sources[position].is_blank()) {
+            return false;
+        }
+        let Some(identity) = &server.identity else {
+            return false;
+        };
+        self.members().any(|(cluster, member)| {
+            cluster == Some(identity.cluster)
+                && member.id == identity.member
+                && member.storage.directory == 0
+        })
+    }
+
+    /// The members that the relatives know, each with the id of its cluster.
+    fn members(&self) -> impl Iterator<Item = (Option<u64>, &'a MemberInfo)> {
+        let survey = self.survey;
+        let sources = self.sources.iter().map(move |position| &survey.sources[*position]);
+        sources.flat_map(|source| source.summary.members.iter().map(|one| (source.cluster, one)))
+    }
+}

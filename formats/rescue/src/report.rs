@@ -1,0 +1,106 @@
+//! Puts a survey into words for the operator. Decides nothing.
+
+use std::collections::BTreeSet;
+
+use quorate_backup::Point;
+use quorate_store::MemberInfo;
+
+use crate::history::History;
+use crate::source::{Source, Summary};
+use crate::survey::{Contact, Options, Settings, Survey};
+use crate::voters::member_name;
+
+/// The number of damaged places that are printed for each source.
+const MAX_PRINTED_DAMAGE: usize = 3;
+
+/// The histories with their sources, and what could not be read.
+pub(crate) fn sources(
+    survey: &Survey,
+    histories: &[History],
+    settings: &Settings,
+    options: &Options,
+) -> Vec<String> {
+    let mut lines = Vec::new();
+    for history in histories {
+        let sources = || history.sources.iter().map(|position| &survey.sources[*position]);
+        let cluster = sources().find_map(|source| source.cluster);
+        let cluster = cluster.map_or("unknown".to_owned(), |id| format!("{id:x}"));
+        let remark = if history.is_optional { "; used only with --history" } else { "" };
+        lines.push(format!("History of {} (cluster {cluster}{remark}):", history.name));
+        lines.extend(sources().flat_map(|source| describe_source(source, options.is_verbose)));
+    }
+    for empty in survey.servers.iter().filter(|server| server.source.is_none()) {
+        lines.push(format!("{} has no readable data.", empty.server.name));
+    }
+    for (url, contact) in &survey.contacts {
+        if let Contact::Alive(reason) = contact {
+            lines.push(format!(
+                "The server at {url} could not be read: {reason}. Run the command there, too."
+            ));
+        }
+    }
+    let unknown =
+        survey.earlier_fences(settings).filter(|fence| !survey.has_cluster(fence.successor));
+    for name in unknown.map(|fence| &fence.server).collect::<BTreeSet<_>>() {
+        lines.push(format!(
+            "A rescue had begun on {name}. If it finished, its cluster's writes are not here."
+        ));
+    }
+    if settings.are_guessed {
+        let remark = "The server is not running, so its settings come from the ETCD_* variables. \
+            If it has peer certificates, --join or a backup, set them, or start it first.";
+        lines.push(remark.to_owned());
+    }
+    if survey.locations.is_empty() {
+        let remark = "No backup was read. If there is one, pass it with --from. If another rescue \
+            or restore of this data has run and is lost, too, pass a --bump-revision above the \
+            revision that it reached.";
+        lines.push(remark.to_owned());
+    }
+    lines
+}
+
+fn describe_source(source: &Source, is_verbose: bool) -> Vec<String> {
+    let mut line = format!("  {}: {}", source.name, moment(&source.summary));
+    if is_verbose {
+        let (term, index) = source.tip();
+        line += &format!("; log up to entry {index} (term {term})");
+    }
+    let damage = source.damage.iter().take(MAX_PRINTED_DAMAGE);
+    [line].into_iter().chain(damage.map(|damage| format!("    {damage}"))).collect()
+}
+
+/// One line for each voter, and what their absence means.
+pub(crate) fn missing_voters(survey: &Survey, voters: &[MemberInfo]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for voter in voters {
+        let errors = voter.peer_urls.iter().map(|url| match survey.contacts.get(url) {
+            Some(Contact::Silent(error) | Contact::Alive(error)) => format!("{url}: {error}"),
+            Some(Contact::Surveyed(_)) | None => format!("{url} does not have its data"),
+        });
+        let errors = errors.collect::<Vec<_>>().join("; ");
+        let reason = if errors.is_empty() { "its address is unknown" } else { &errors };
+        lines.push(format!("Missing member: {} ({reason})", member_name(voter)));
+    }
+    if !voters.is_empty() {
+        let warning = "Writes that reached only missing members are lost, unless you pass a copy \
+            of their directories with --from. The rescue cannot stop these members: if a majority \
+            of them is behind a partition, or returns, two clusters accept writes.";
+        lines.push(warning.to_owned());
+    }
+    lines
+}
+
+/// A line with a list of servers, unless that is empty.
+pub(crate) fn servers(heading: &str, names: &[String]) -> Option<String> {
+    (!names.is_empty()).then(|| format!("{heading}: {}.", names.join(", ")))
+}
+
+/// The last revision of a state, with its time if that is known.
+pub(crate) fn moment(summary: &Summary) -> String {
+    match (summary.revision, summary.last_write) {
+        (0, _) => "no state".to_owned(),
+        (revision, Some(time)) => Point { index: 0, revision, time }.to_string(),
+        (revision, None) => format!("revision {revision}"),
+    }
+}
