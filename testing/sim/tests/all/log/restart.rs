@@ -8,8 +8,9 @@ const SEGMENT_BYTES: u32 = 4096;
 fn new_journal() -> Journal<SimDisk> {
     let disk = SimDisk::new();
     let config = Config::fixed(SEGMENT_BYTES);
-    let directory = Identity::create(&disk, config, [1; 16], 1, 1).unwrap().directory;
-    Journal::open(disk, directory, config, None).unwrap().0
+    let directory =
+        Identity::create(&disk, config, [1; 16], 1, 1).expect("an intact disk").directory;
+    Journal::open(disk, directory, config, None).expect("an intact disk").0
 }
 
 /// A segment has space for three of these.
