@@ -451,6 +451,9 @@ impl Planner<'_> {
         if *mode == Mode::Rescue && !plan.missing.iter().all(|name| lost.contains(name)) {
             return Err(Refusal::Unnamed(plan.missing.join(",")));
         }
+        if planted!(ForcesDespiteLeader) {
+            return Ok(());
+        }
         if planted!(StopsUnnamedServers) {
             return Ok(());
         }

@@ -74,7 +74,8 @@ impl Site {
         };
         let others = surveyed
             .iter()
-            .filter(|other| **other != index)
+            // An unrelated member keeps running, and may have newer keys by now.
+            .filter(|other| **other != index && self.hosts[**other].process.is_none())
             .map(|other| &self.hosts[*other].node.disk);
         let current: Vec<_> =
             others.chain(self.hosts[index].moved.last().filter(was_fenced)).collect();

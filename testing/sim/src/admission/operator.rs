@@ -65,10 +65,15 @@ impl Site {
                 // Reading the plan takes a while.
                 let reading_ms = self.rng.below(500);
                 self.write_for(reading_ms);
-                if !outcome.plan.working.is_empty() {
-                    self.count("stops a working cluster");
+                let mut next = outcome.next_options(&options);
+                if !next.stop.is_empty() {
+                    self.count("is asked to stop a working cluster");
+                    // The command may be that of an earlier plan.
+                    if self.rng.one_in(4) {
+                        next.stop.clear();
+                    }
                 }
-                self.follow(index, outcome.next_options(&options), servers);
+                self.follow(index, next, servers);
             }
             Some(Refusal::Fork(mut names)) if options.history.is_none() => {
                 // The operator knows that the backup is the other cluster's.

@@ -61,7 +61,7 @@ fn the_operator_meets_every_obstacle_and_follows_every_advice() {
         "rescues",
         "repeats a failed rescue",
         "chooses a history",
-        "stops a working cluster",
+        "is asked to stop a working cluster",
         "renews a certificate",
         "stops a server that cannot be surveyed",
         "moves files aside",
