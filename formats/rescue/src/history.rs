@@ -84,8 +84,8 @@ fn group(sources: &[Source], forks: &BTreeSet<(usize, usize)>) -> Vec<History> {
     histories
 }
 
-/// Whether a finished rescue has read all entries of these sources. A member that it missed, and that
-/// has only returned since, then leaves nothing to choose.
+/// Whether a finished rescue has read all entries of these sources. A member that it missed, and
+/// that has only returned since, then leaves nothing to choose.
 fn has_no_writes_after_rescue(sources: &[Source], group: &[usize]) -> bool {
     let group = || group.iter().map(|position| &sources[*position]);
     let rescued = group().filter(|source| source.is_rescued && source.damage.is_empty());
@@ -185,7 +185,9 @@ fn is_same_cluster(one: &Source, other: &Source) -> bool {
         }
         return one.is_related(other);
     };
-    one_id == other_id && (one.is_blank() || other.is_blank() || one.is_related(other))
+    // A backup shows its members only once it is downloaded, which happens before its data is used.
+    let fits_any = |source: &Source| source.is_blank() || source.needs_download();
+    one_id == other_id && (fits_any(one) || fits_any(other) || one.is_related(other))
 }
 
 /// Whether two runs have different entries with one term, or different committed ones.

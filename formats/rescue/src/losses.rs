@@ -166,8 +166,8 @@ impl Losses<'_> {
         Ok(items)
     }
 
-    /// The writes that are kept, although no source knows that they were committed. A log learns that
-    /// only with its next write, so the last acknowledged write is usually among them.
+    /// The writes that are kept, although no source knows that they were committed. A log learns
+    /// that only with its next write, so the last acknowledged write is usually among them.
     pub(crate) fn unconfirmed(&self) -> Result<Items, WriteError> {
         let mut items =
             Items::new("Kept: the last writes, whose clients got either a success or an error");

@@ -55,9 +55,11 @@ pub enum Refusal {
     #[error(
         "something accepts connections at {url}, but cannot be read: {reason}. It may have \
          newer data, so run `quorate rescue` there, too, and compare. To keep that data, follow the \
-         plan there; if that cluster works, run `quorate util move-aside` here, and join it. To keep \
-         the data shown here, fix that error or stop that server, and repeat the command. If it is \
-         only a proxy, run `quorate rescue` with --accept-split-brain"
+         plan there. If that cluster works and this server's data belongs to it, run `quorate util \
+         move-aside` here, and join it. If this server has served another cluster, copy its data \
+         directory there and pass it with --from, so that the revisions rise above both. To keep the \
+         data shown here, fix that error or stop that server, and repeat the command. If it is only \
+         a proxy, run `quorate rescue` with --accept-split-brain"
     )]
     Alive {
         /// The peer URL.
@@ -79,10 +81,16 @@ pub enum Refusal {
     Unnamed(String),
     /// The operator has not named these servers, which have a leader.
     #[error(
-        "the rescue would stop a working cluster on {0}. Repeat the command without --apply to see \
-         what that loses, or confirm it with --stop={0}"
+        "the rescue would stop a working cluster on {0}. Run `quorate rescue` without --apply to \
+         see what that loses, and the command that confirms it with --stop={0}"
     )]
     HasLeader(String),
+    /// The chosen data has no members, and this listed server has data that is not related to it.
+    #[error(
+        "{0} is in this server's settings, and has data that this rescue would not replace, so two \
+         clusters could accept writes. Run the command there, or add --accept-split-brain"
+    )]
+    Unreplaced(String),
     /// The operator's jump is too small.
     #[error(transparent)]
     ReusedRevisions(ReusedRevisions),
@@ -155,7 +163,7 @@ impl Planner<'_> {
         let of_others = losses.of_others(histories, |other| relatives.has_history(other))?;
 
         // Leave a cluster alone that can recover by itself.
-        let works = self.works(chosen, rebuilt);
+        let works = self.works(chosen, rebuilt, &relatives);
         let leaves_cluster_running = works.is_some();
         if let Some(refusal) = works
             && !options.accepts_split_brain
@@ -218,12 +226,12 @@ impl Planner<'_> {
     }
 
     /// The refusal, if the chosen history needs no new cluster (RESCUE-3).
-    fn works(&self, chosen: &History, rebuilt: &Rebuilt) -> Option<Refusal> {
+    fn works(&self, chosen: &History, rebuilt: &Rebuilt, relatives: &Relatives) -> Option<Refusal> {
         if planted!(ForcesDespiteLeader) {
             return None;
         }
         // The clients of the other history may have seen higher revisions (RESCUE-7).
-        let mut gives_up_history = self.candidates().len() > 1;
+        let mut gives_up_history = self.gives_up_history(chosen, relatives);
         if planted!(KeepsChosenCluster) {
             gives_up_history = false;
         }
@@ -239,6 +247,20 @@ impl Planner<'_> {
         let reason = voters.proof_of_quorum()?;
         let must_rejoin = self.survey.local().has_files && !voters.has_local_server();
         Some(Refusal::Works { reason, advice: must_rejoin.then_some(Advice::Rejoin) })
+    }
+
+    /// Whether the operator chooses between two histories with this command.
+    fn gives_up_history(&self, chosen: &History, relatives: &Relatives) -> bool {
+        let candidates = self.candidates().into_iter().map(|at| &self.histories[at]);
+        let mut others = candidates.filter(|other| !std::ptr::eq(*other, chosen));
+        let cluster = self.survey.sources[chosen.newest].cluster;
+        let fence = self.survey.local().fence.as_ref();
+        if fence.is_some_and(|fence| Some(fence.successor) == cluster) {
+            // The rescue that has stopped this server has chosen already, and has left the
+            // unrelated histories where they are.
+            return others.any(|other| relatives.has_history(other));
+        }
+        others.next().is_some()
     }
 
     fn list_leased_keys(&self, plan: &mut Plan, rebuilt: &Rebuilt) {
@@ -349,8 +371,8 @@ impl Planner<'_> {
         plan.lines.extend(report::servers("These stay in a separate cluster", &running));
     }
 
-    /// The missing voters of all related histories. If none has members, as a snapshot has none, any
-    /// server that the flags name may be one.
+    /// The missing voters of all related histories. If none has members, as a snapshot has none,
+    /// any server that the flags name may be one.
     fn missing_voters(&self, relatives: &Relatives) -> Vec<MemberInfo> {
         let mut missing = Vec::new();
         let mut knows_voters = false;
@@ -382,7 +404,8 @@ impl Planner<'_> {
             && voter.name == self.survey.local().server.name
     }
 
-    /// The last checks, before anything changes. May add to the names that the operator must confirm.
+    /// The last checks, before anything changes. May add to the names that the operator must
+    /// confirm.
     fn check(
         &self,
         plan: &mut Plan,
@@ -391,6 +414,7 @@ impl Planner<'_> {
         rebuilt: &Rebuilt,
     ) -> Result<(), Refusal> {
         self.check_signs_of_life(missing)?;
+        self.check_listed_servers(relatives, rebuilt)?;
         for name in self.lost_rescuers(relatives)? {
             if !plan.missing.contains(&name) {
                 plan.missing.push(name);
@@ -419,6 +443,27 @@ impl Planner<'_> {
         Ok(())
     }
 
+    /// A snapshot on an empty server is related to nothing, so no old member would stop. Refuses if
+    /// the settings list a server that has data.
+    fn check_listed_servers(
+        &self,
+        relatives: &Relatives,
+        rebuilt: &Rebuilt,
+    ) -> Result<(), Refusal> {
+        let has_relatives = !rebuilt.voters().is_empty() || self.survey.local().source.is_some();
+        if has_relatives || self.options.accepts_split_brain {
+            return Ok(());
+        }
+        for url in &self.settings.other_urls {
+            let Some(Contact::Surveyed(position)) = self.survey.contacts.get(url) else { continue };
+            let server = &self.survey.servers[*position];
+            if server.source.is_some() && !relatives.has_server(server) {
+                return Err(Refusal::Unreplaced(server.server.name.clone()));
+            }
+        }
+        Ok(())
+    }
+
     /// The names of the servers that have begun another rescue, and have not responded. Refuses if
     /// such a server is still there.
     fn lost_rescuers(&self, relatives: &Relatives) -> Result<Vec<String>, Refusal> {
@@ -426,6 +471,11 @@ impl Planner<'_> {
         let related: Vec<&Survivor> =
             servers.filter(|server| server.has_files && relatives.has_server(server)).collect();
         let fences = related.iter().filter_map(|server| server.fence.as_ref());
+        // The cluster of a finished rescue is one of the histories between which the operator
+        // chooses.
+        let is_choice = self.candidates().len() > 1;
+        let fences =
+            fences.filter(|fence| !(is_choice && self.survey.has_cluster(fence.successor)));
         let rescuers: Vec<_> = fences.map(|fence| &fence.server).collect();
         let local = &self.survey.local().server.name;
         let has_begun_here = rescuers.contains(&local);

@@ -230,7 +230,8 @@ impl Survey {
                 }
                 survey.add_backup(site, Some(name), location)?;
             }
-            // A backup may know of members that no directory does, and have the only proof for them.
+            // A backup may know of members that no directory does, and have the only proof for
+            // them.
             urls.extend(fenced_urls.iter().cloned());
             survey.add_peers(site, &urls, fenced_urls)?;
         }
@@ -350,7 +351,8 @@ impl Survey {
         Ok(position)
     }
 
-    /// Calls the servers at `listed_urls` and all that the sources know, and then those that these know.
+    /// Calls the servers at `listed_urls` and all that the sources know, and then those that these
+    /// know.
     fn add_peers(
         &mut self,
         site: &mut impl Site,

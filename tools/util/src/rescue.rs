@@ -16,8 +16,9 @@ use crate::owner::act_as_owner;
 /// servers and the backup, and prints a plan: which data it found, and what would be lost. Without
 /// --apply, it changes nothing.
 ///
-/// With --apply, it stops the old members that the plan names, and makes this server the only member
-/// of a new cluster. The old files are kept. It refuses if the cluster can recover by itself.
+/// With --apply, it stops the old members that the plan names, and makes this server the only
+/// member of a new cluster. The old files are kept. It refuses if the cluster can recover by
+/// itself.
 ///
 /// If the server is not running, its settings are read from the ETCD_* variables.
 #[derive(Clone, Debug, Eq, Parser, PartialEq)]

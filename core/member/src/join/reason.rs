@@ -77,8 +77,7 @@ pub enum WaitReason {
     #[error(
         "split brain: {0} and {1} belong to two clusters that both have a leader, so this server \
          joins neither. Compare them with `quorate rescue --data-dir=DIR` on a member's host, \
-         which changes nothing. Then run `quorate util move-aside --data-dir=DIR` on the servers \
-         of the side that you give up"
+         which changes nothing. Then choose one with --history, and run the command that it prints"
     )]
     TwoClusters(String, String),
     #[error("the cluster has not admitted this server yet: {0}")]

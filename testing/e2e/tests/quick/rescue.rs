@@ -415,14 +415,29 @@ fn a_rescue_leaves_a_cluster_alone_whose_backup_location_was_copied() {
     let backup_to = format!("--backup-to={}", location.path().display());
     let [production] = cluster(&[&backup_to]);
     wait_for_backup(location.path(), production.put("owner", "production"));
-    let [staging, mut lost] = cluster(&[FAST, &backup_to]);
+    let [staging, stopped, mut lost @ ..] = cluster::<4>(&[FAST, &backup_to]);
     staging.put("owner", "staging");
-    lost.kill();
-    let plan = follow_plan(&staging, &[&format!("--history={}", staging.name)]);
+    lost.iter_mut().for_each(Member::kill);
+    let history = format!("--history={}", staging.name);
+    let plan = follow_plan(&staging, &[&history]);
     assert!(plan.contains("These stay in a separate cluster"), "{plan}");
     assert_eq!(staging.get("owner").as_deref(), Some("staging"));
     assert_eq!(production.get("owner").as_deref(), Some("production"));
     wait_for_backup(location.path(), production.put("later", "value"));
+    let advice = rescue(&stopped, &[&history]).failure();
+    assert!(advice.contains("needs no rescue") && advice.contains("move-aside"), "{advice}");
+}
+
+#[test]
+fn a_snapshot_on_an_empty_server_starts_no_cluster_beside_the_old_members() {
+    let mut servers = form::<3>(&[FAST]);
+    let snapshot = servers[0].path("snapshot.db").display().to_string();
+    servers[0].ctl(&["snapshot", "save", &snapshot]).success();
+    servers[..2].iter_mut().for_each(wipe);
+    servers[0].restart();
+    let flags = ["--from", &snapshot, "--history", &snapshot];
+    wait_until("the refusal", || rescue(&servers[0], &flags).text.contains("would not replace"));
+    follow_plan(&servers[2], &flags);
 }
 
 /// RESCUE-6, RESCUE-7
