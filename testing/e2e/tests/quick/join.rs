@@ -168,7 +168,9 @@ fn two_empty_servers_form_no_cluster_and_one_command_recovers_the_third() {
     servers[0].restart();
     servers[0].process().wait_for_log("ready to serve");
     let refusal = recover(&servers[0]).failure();
-    assert!(refusal.contains("different histories"), "{refusal}");
+    for expected in ["History of q-0 ", "History of q-2 ", "Nothing was changed"] {
+        assert!(refusal.contains(expected), "{refusal}");
+    }
     servers[..2].iter_mut().for_each(wipe);
     servers[..2].iter_mut().for_each(Member::restart);
     wait_complete(&mut servers);
