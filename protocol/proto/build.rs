@@ -44,7 +44,8 @@ fn unary_methods(files: &FileDescriptorSet, package: &str) -> String {
     for service in files.flat_map(|file| &file.service) {
         let methods = service.method.iter();
         for method in methods.filter(|m| !m.client_streaming() && !m.server_streaming()) {
-            let (request, response) = (message(method.input_type()), message(method.output_type()));
+            let request = message(method.input_type());
+            let response = message(method.output_type());
             let path = format!("/{package}.{}/{}", service.name(), method.name());
             let _ = writeln!(code, "impl crate::Unary for {request} {{");
             let _ = writeln!(code, "type Response = {response};");

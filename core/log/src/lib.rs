@@ -70,8 +70,11 @@
 //!     segment_name,
 //! };
 //!
-//! let (disk, config) = (MemoryDisk::default(), Config::fixed(4096));
-//! let (random, cluster, member) = ([7; 16], 1, 1);
+//! let disk = MemoryDisk::default();
+//! let config = Config::fixed(4096);
+//! let random = [7; 16];
+//! let cluster = 1;
+//! let member = 1;
 //! let directory = Identity::create(&disk, config, random, cluster, member)?.directory;
 //! let open = || Journal::open(disk.clone(), directory, config, None);
 //!

@@ -80,11 +80,13 @@
 //! use quorate_store::command::{Operation, Proposal, RequestId};
 //!
 //! // Create a data directory, and start from it.
-//! let (disk, config) = (MemoryDisk::default(), Config::fixed(4096));
+//! let disk = MemoryDisk::default();
+//! let config = Config::fixed(4096);
 //! let directory = Identity::create(&disk, config, [7; 16], 1, 1)?.directory;
 //! let members = [quorate_store::MemberInfo { id: 1, ..Default::default() }];
 //! write_genesis(disk.clone(), directory, members)?;
-//! let (values, now) = (DiskValues(disk.clone()), Now::default());
+//! let values = DiskValues(disk.clone());
+//! let now = Now::default();
 //! let mut opened = Opened::read(disk, directory, config, 0, &values, &mut |_| {})?;
 //! # let settings = Settings {
 //! #     member: 1,
@@ -114,7 +116,8 @@
 //! let id = RequestId { member: 1, incarnation: 1, counter: 1 };
 //! let grant = Proposal::new(id, UnixMs(0), &Operation::LeaseGrant { id: 7, ttl_s: 60 });
 //! let mut inputs = VecDeque::from([Input::Propose(vec![grant])]);
-//! let (mut effects, mut outcomes) = (Vec::new(), Vec::new());
+//! let mut effects = Vec::new();
+//! let mut outcomes = Vec::new();
 //! while let Some(input) = inputs.pop_front() {
 //!     member.step(now, input, &mut effects)?;
 //!     for effect in effects.drain(..) {

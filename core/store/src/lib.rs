@@ -101,8 +101,11 @@
 //! }
 //!
 //! let put = |value: &'static str| {
-//!     let (key, value) = (Bytes::from("a"), Blob::new(Bytes::from(value)));
-//!     let (prev_kv, ignore_value, ignore_lease) = (false, false, false);
+//!     let key = Bytes::from("a");
+//!     let value = Blob::new(Bytes::from(value));
+//!     let prev_kv = false;
+//!     let ignore_value = false;
+//!     let ignore_lease = false;
 //!     Operation::Put(Put { key, value, lease: 0, prev_kv, ignore_value, ignore_lease })
 //! };
 //! let get = |store: &Store, log: &Log, revision| {
@@ -110,7 +113,8 @@
 //!     store.range_reply(&range, log).map(|reply| reply.kvs[0].value.clone())
 //! };
 //!
-//! let (mut store, mut log) = (Store::default(), Log(Vec::new()));
+//! let mut store = Store::default();
+//! let mut log = Log(Vec::new());
 //! assert_eq!(commit(&mut store, &mut log, put("one")).get(), 2);
 //! assert_eq!(commit(&mut store, &mut log, put("two, which stays in the log")).get(), 3);
 //!

@@ -76,17 +76,22 @@
 //! #     }
 //! # }
 //! # fn put(store: &mut Store, key: &'static str) {
-//! #     let (key, value) = (key.into(), Blob::new("value".into()));
-//! #     let (prev_kv, ignore_value, ignore_lease) = (false, false, false);
+//! #     let key = key.into();
+//! #     let value = Blob::new("value".into());
+//! #     let prev_kv = false;
+//! #     let ignore_value = false;
+//! #     let ignore_lease = false;
 //! #     let put = Put { key, value, lease: 0, prev_kv, ignore_value, ignore_lease };
 //! #     let id = RequestId { member: 1, incarnation: 1, counter: 1 };
 //! #     let entry = Proposal::new(id, UnixMs(0), &Operation::Put(put)).stamp(ClusterTime(0));
 //! #     store.apply(Command::decode(&entry).unwrap(), LogPosition::default(), &NoLog).unwrap();
 //! # }
 //!
-//! let (mut store, hubs) = (Store::default(), Arc::new(Hubs::default()));
+//! let mut store = Store::default();
+//! let hubs = Arc::new(Hubs::default());
 //! let mut stream = WatchStream::new(hubs.clone(), WatchLimits::new(1 << 20), 0);
-//! let (mut output, waker) = (Lines(Vec::new()), Waker::noop());
+//! let mut output = Lines(Vec::new());
+//! let waker = Waker::noop();
 //!
 //! // The client watches one key from now on.
 //! stream.request(Request::Create(Create::new(KeyRange::point("color".into()))));

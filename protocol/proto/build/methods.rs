@@ -13,9 +13,13 @@ pub(crate) fn generate(files: &FileDescriptorSet) -> String {
     files.sort_by_key(|file| file.package() != "etcdserverpb");
     let services =
         files.iter().flat_map(|file| file.service.iter().map(|service| (file.package(), service)));
-    let (mut code, mut unary, mut streams, mut rows) = (String::new(), vec![], vec![], vec![]);
+    let mut code = String::new();
+    let mut unary = vec![];
+    let mut streams = vec![];
+    let mut rows = vec![];
     for (package, service) in services {
-        let (name, mut variants) = (service.name().replace("KV", "Kv"), vec![]);
+        let name = service.name().replace("KV", "Kv");
+        let mut variants = vec![];
         for method in &service.method {
             let (value, kind) = if method.server_streaming() {
                 let variant = format!("{name}{}", method.name().trim_start_matches(&name));
@@ -47,7 +51,9 @@ fn enumeration(name: &str, variants: &str) -> String {
 
 /// `rows` has the expression of each method, and that of its service, name and kind.
 fn tables(rows: &[(String, String)]) -> String {
-    let (mut all, mut signatures, mut indexes) = (String::new(), String::new(), String::new());
+    let mut all = String::new();
+    let mut signatures = String::new();
+    let mut indexes = String::new();
     for (index, (method, signature)) in rows.iter().enumerate() {
         let _ = writeln!(all, "{method},");
         let _ = writeln!(signatures, "{signature},");
