@@ -24,15 +24,23 @@ fn rescue(member: &Member, flags: &[&str]) -> Output {
 #[track_caller]
 fn follow_plan(member: &Member, flags: &[&str]) -> String {
     let mut plan = String::new();
-    wait_until("a plan", || {
+    wait_until("a rescue", || {
         let output = rescue(member, flags);
         println!("{}", output.text);
         plan = output.text;
-        output.code == Some(0)
+        if output.code != Some(0) {
+            return false;
+        }
+        let command = plan.lines().last().expect("a command").replace('\'', "");
+        let output = run(program("quorate").args(command.split_whitespace().skip(1)));
+        // The plan was made during an election, so it does not name all servers with a leader.
+        if output.text.contains("would stop a working cluster") {
+            return false;
+        }
+        let result = output.success();
+        assert!(result.contains("Rescued: "), "{result}");
+        true
     });
-    let command = plan.lines().last().expect("a command").replace('\'', "");
-    let result = run(program("quorate").args(command.split_whitespace().skip(1))).success();
-    assert!(result.contains("Rescued: "), "{result}");
     plan
 }
 
