@@ -541,7 +541,8 @@ fn a_leader_appends_an_entry_after_it_has_applied_a_removal() {
 /// Otherwise a wrong state would not be detected in an idle cluster.
 #[test]
 fn a_member_reports_the_digest_of_a_loaded_state_before_it_applies_an_entry() {
-    let (mut consensus, now) = (crate::common::consensus(3), Now::default());
+    let mut consensus = crate::common::consensus(3);
+    let now = Now::default();
     step(&mut consensus, now, response(2, HEARTBEAT, 0));
     let mut frame = vec![DIGEST_REQUEST_FRAME];
     frame.u64(1);
@@ -555,7 +556,8 @@ fn a_member_reports_the_digest_of_a_loaded_state_before_it_applies_an_entry() {
 /// A peer that has just restarted is ready once it reaches the leader, and may connect later.
 #[test]
 fn a_stopping_member_waits_three_election_timeouts_for_silent_peers() {
-    let (mut consensus, mut now) = (crate::common::consensus(3), Now::default());
+    let mut consensus = crate::common::consensus(3);
+    let mut now = Now::default();
     step(&mut consensus, now, Input::Stopping);
     for _ in 0..30 {
         assert!(!consensus.may_stop(), "it stops after {} ms", now.monotonic.0);

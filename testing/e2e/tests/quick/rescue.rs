@@ -169,7 +169,7 @@ fn the_holder_of_a_lock_that_was_left_out_loses_its_lease() {
     assert_eq!(member.call("lease/timetolive", json!({"ID": 7}))["TTL"], "-1");
 }
 
-/// RESCUE-5
+/// The operator may choose a jump that clients with 32-bit revisions survive (RESCUE-5).
 #[test]
 fn a_rescue_obeys_a_bump_exactly_and_says_when_the_default_passes_32_bits() {
     let [member, mut lost] = cluster(&[FAST]);
@@ -416,7 +416,7 @@ fn a_replaced_directory_without_an_identity_still_counts_as_a_side_of_a_fork() {
     assert!(refusal.contains("--history=q-2/removed-0-1"), "{refusal}");
 }
 
-/// RESCUE-6
+/// The backup has production's addresses and directory ids, but proves no relation (RESCUE-6).
 #[test]
 fn a_rescue_leaves_a_cluster_alone_whose_backup_location_was_copied() {
     let location = tempfile::tempdir().unwrap();
@@ -448,7 +448,7 @@ fn a_snapshot_on_an_empty_server_starts_no_cluster_beside_the_old_members() {
     follow_plan(&servers[2], &flags);
 }
 
-/// RESCUE-6, RESCUE-7
+/// Both sides have a leader, so the command must name their servers (RESCUE-6, RESCUE-7).
 #[test]
 fn keeping_the_old_side_of_a_split_brain_raises_its_revisions_above_the_rescued_side() {
     let mut servers = form::<3>(&[FAST]);

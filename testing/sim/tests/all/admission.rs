@@ -73,7 +73,7 @@ fn the_operator_meets_every_obstacle_and_follows_every_advice() {
     assert_reached(disaster, 200, &decisions);
 }
 
-/// RESCUE-6
+/// The scenario checks the other cluster (RESCUE-6), which proves nothing unless a rescue runs.
 #[test]
 fn a_rescue_succeeds_beside_a_cluster_that_shares_its_backup_location() {
     assert_reached(disaster_beside_other_cluster, 8, &["chooses a history", "rescues"]);
