@@ -42,6 +42,7 @@ impl ClusterView<'_> {
             | MemberChange::Announce { .. }
             | MemberChange::BecomeReplica
             | MemberChange::Resize { .. }
+            | MemberChange::NameHistory { .. }
             | MemberChange::Alone => Ok(()),
         }
     }

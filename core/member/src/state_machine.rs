@@ -18,7 +18,7 @@ use bytes::Bytes;
 use quorate_log::{CopyLocation, EntryAt};
 use quorate_planted::test_assert;
 use quorate_store::codec::{DecodeError, Read, Write};
-use quorate_store::command::{FORMAT, JOIN_FORMAT, Operation, RequestId};
+use quorate_store::command::{FORMAT, JOIN_FORMAT, ORIGIN_FORMAT, Operation, RequestId};
 use quorate_store::mirror::Change;
 use quorate_store::{
     ClusterTime, Command, LeaseTime, Loader, LogPosition, MemberInfo, Membership, Outcome, Paused,
@@ -583,6 +583,9 @@ impl StateMachine {
             |member: &MemberInfo| member.has_started() && member.storage.directory == 0;
         let has_founder = state.members().values().any(is_founder);
         let format = if has_founder { format.max(JOIN_FORMAT) } else { format };
+        // The first state of a restored cluster has an origin that no command has written.
+        let has_origin = state.membership().origin().is_some();
+        let format = if has_origin { format.max(ORIGIN_FORMAT) } else { format };
         Ok(Self { state, applied, time, format, ..Self::default() })
     }
 }

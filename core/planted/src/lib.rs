@@ -304,8 +304,6 @@ bugs! {
     CopiesByOneClockReading,
     /// A running member encrypts with the new content of its key file.
     UsesReplacedKey,
-    /// A conditional write claims the location, although the store ignores conditions.
-    TrustsIgnoredConditions,
     /// A leader compares the backup with its log before it has applied all committed entries.
     ComparesBackupWhileBehind,
     /// The status counts on a full copy although the log after it has a gap.
@@ -319,7 +317,15 @@ bugs! {
     /// Expiry is not repeated while the store is full.
     ExpiresOnlyAfterCopy,
     /// A restore chooses its first revision only by what earlier clusters have uploaded.
-    ForgetsGenerationWithoutCopy,
+    ForgetsHistoryWithoutCopy,
+    /// A restore takes a history although the one that it replaces has written since.
+    IgnoresWritesOfReplacedHistory,
+    /// A cluster whose record was deleted does not recognize its folder.
+    NeedsRecordForIdentity,
+    /// A rescue reads the backup that a restore would take, and not its own cluster's.
+    RescueReadsLatestBackup,
+    /// A cluster backs up to a location that only an unrelated one has used.
+    SharesLocationWithStranger,
     /// A leader compares only the last chunk with its log, and so misses those of a clone.
     IgnoresChunksOfClone,
 

@@ -10,7 +10,8 @@ use quorate_planted::planted;
 
 use crate::chain::{Chain, Versioned};
 use crate::codec::row::{
-    ALARM, AUTH, CLOCK_TIMES, DIR, HEAD, KEY, LEASE, MEMBER, MIRROR, REMOVED, ROLE, SIZE, USER,
+    ALARM, AUTH, CLOCK_TIMES, DIR, HEAD, KEY, LEASE, MEMBER, MIRROR, ORIGIN, REMOVED, ROLE, SIZE,
+    USER,
 };
 use crate::codec::{DecodeError, Read, Wire as _};
 use crate::digest;
@@ -128,6 +129,7 @@ impl Loader {
             }
             REMOVED => _ = self.membership.removed.insert(read.u64()?),
             SIZE => self.membership.size = Some(crate::ClusterSize::decode(&mut read)?),
+            ORIGIN => self.membership.origin = Some(crate::Origin::decode(&mut read)?),
             ALARM => {
                 let alarm = Alarm::decode(&mut read)?;
                 self.store.alarms.insert(alarm, AlarmBy::decode(&mut read)?);

@@ -121,15 +121,23 @@ pub enum MemberChange {
         /// See [`ClusterSize::voters`].
         voters: u32,
     },
+    /// Gives the cluster's history an id, unless it has one. The id of the member is 0.
+    NameHistory {
+        /// See [`crate::Origin::history`].
+        history: u64,
+    },
 }
 
 impl MemberChange {
-    /// Whether a member may propose this at its start. Such a change leaves the voters as they are,
+    /// Whether a member may propose this by itself. Such a change leaves the voters as they are,
     /// so it need not wait for an earlier one. If it did, its repetitions on slow disks would each
     /// block all writes for one commit.
     pub fn is_self_report(&self) -> bool {
-        use MemberChange::{Announce, BecomeReplica, Publish, Update};
-        matches!(self, Publish { .. } | Update { .. } | Announce { .. } | BecomeReplica)
+        use MemberChange::{Announce, BecomeReplica, NameHistory, Publish, Update};
+        matches!(
+            self,
+            Publish { .. } | Update { .. } | Announce { .. } | BecomeReplica | NameHistory { .. }
+        )
     }
 }
 
@@ -186,6 +194,7 @@ wire! {
         9 => Resize { voters as Voters },
         10 => Join { is_replica: true, name, peer_urls },
         11 => BecomeReplica,
+        12 => NameHistory { history },
     } else "change of a member"
 }
 

@@ -128,8 +128,8 @@ impl ReplicatedState {
         self.store.digest()
     }
 
-    /// Like [`Self::digest`], but also covers the past versions, the compacted revision and the
-    /// alarms.
+    /// Like [`Self::digest`], but also covers the past versions, the compacted revision, the
+    /// alarms and the origin.
     ///
     /// Visits all versions, so it is meant for a state that does not serve clients.
     pub fn digest_with_history(&self) -> u64 {
@@ -149,6 +149,10 @@ impl ReplicatedState {
         }
         for alarm in store.alarms.keys() {
             add(parts([alarm.member, alarm.kind as u64]));
+        }
+        if let Some(origin) = self.membership.origin() {
+            add(origin.history);
+            origin.replaced.iter().for_each(|one| add(parts([one.history, one.last_index])));
         }
         digest
     }

@@ -15,9 +15,9 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::path::Path;
 use object_store::{
-    Error, GetResult, GetResultPayload, ObjectStore, ObjectStoreExt as _, PutMode, PutPayload,
+    Error, GetResult, GetResultPayload, ObjectStore, ObjectStoreExt as _, PutPayload,
 };
-use quorate_backup::{BackupError, FOLDERS, GENERATION_FOLDERS, Request, Response, StoreResult};
+use quorate_backup::{BackupError, Request, Response, StoreResult};
 use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -58,14 +58,12 @@ impl quorate_backup::ObjectStore for StoreClient {
         let connection = &self.connection;
         connection.runtime.block_on(async {
             match request {
-                Request::Put(name, content) => self.put(name, content, PutMode::Overwrite).await,
-                Request::PutIfAbsent(name, content) => {
-                    self.put(name, content, PutMode::Create).await
-                }
+                Request::Put(name, content) => self.put(name, content).await,
                 Request::Get(name) => {
                     connection.open(&name, read(connection.request(&name).await).await)
                 }
                 Request::List(folder, after) => self.list(&folder, after, on_progress).await,
+                Request::ListFolders(folder) => self.list_folders(&folder).await,
                 Request::Delete(names) => self.delete(names, on_progress).await,
             }
         })
@@ -130,22 +128,21 @@ impl Connection {
 }
 
 impl StoreClient {
-    async fn put(&self, name: String, content: Vec<u8>, mode: PutMode) -> StoreResult {
-        // Otherwise the write would create a deleted directory, which everybody could read.
-        self.directory.as_deref().map_or(Ok(()), create_folders)?;
-        let payload = PutPayload::from_iter(self.connection.envelope.seal(
-            &name,
-            content,
-            (self.may_compress)(),
-        ));
-        let path = Path::from(name);
-        let is_conditional = mode == PutMode::Create;
-        match self.connection.store.put_opts(&path, payload.clone(), mode.into()).await {
-            Ok(_) => Ok(Response::Done),
-            Err(Error::AlreadyExists { .. }) if is_conditional => Ok(Response::AlreadyExists),
-            Err(Error::NotImplemented { .. }) if is_conditional => Ok(Response::ConditionsDisabled),
-            Err(error) => Err(store_error(error)),
+    async fn put(&self, name: String, content: Vec<u8>) -> StoreResult {
+        // Otherwise the write would create directories that everybody could read.
+        if let Some(directory) = &self.directory {
+            let (folder, _) = name.split_once('/').unwrap_or_default();
+            create_private(&directory.join(folder))?;
         }
+        let stored = self.connection.envelope.seal(&name, content, (self.may_compress)());
+        let put = self.connection.store.put(&name.into(), PutPayload::from_iter(stored)).await;
+        put.map(|_| Response::Done).map_err(store_error)
+    }
+
+    async fn list_folders(&self, folder: &str) -> StoreResult {
+        let listing = self.connection.store.list_with_delimiter(Some(&folder.into())).await;
+        let folders = listing.map_err(store_error)?.common_prefixes;
+        Ok(Response::Names(folders.into_iter().map(String::from).collect()))
     }
 
     async fn list(&self, folder: &str, after: String, on_progress: &dyn Fn()) -> StoreResult {
@@ -188,14 +185,10 @@ async fn read(
     stored.map_err(|error| BackupError::Store(format!("cannot read {}: {error}", path.display())))
 }
 
-/// Creates the missing directories of a local backup, which only their owner can read.
-pub(crate) fn create_folders(directory: &std::path::Path) -> Result<(), BackupError> {
-    for name in FOLDERS.iter().chain(&GENERATION_FOLDERS) {
-        let path = directory.join(name);
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
-        created.map_err(|error| BackupError::File(path, error))?;
-    }
-    Ok(())
+/// Creates a directory of a local backup, if it is missing. Only its owner can read it.
+pub(crate) fn create_private(directory: &std::path::Path) -> Result<(), BackupError> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    created.map_err(|error| BackupError::File(directory.to_owned(), error))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use object_store::prefix::PrefixStore;
 use quorate_backup::{BackupError, KeyFile, Repository};
 use tokio::runtime::Builder;
 
-use crate::client::{Connection, DOWNLOADS, StoreClient, create_folders};
+use crate::client::{Connection, DOWNLOADS, StoreClient, create_private};
 use crate::envelope::Envelope;
 use crate::provider::Provider;
 use crate::secrets::store_error;
@@ -50,9 +50,9 @@ impl Location {
         file.map_or(Ok(()), |file| file.check_unchanged(&|path| std::fs::read(path)))
     }
 
-    /// Whether the store may lack conditional writes. Only stores that imitate S3 do.
-    pub fn needs_probe(&self) -> bool {
-        matches!(self.parse(), Ok((Some(Provider::S3), ..)))
+    /// Whether it is a directory, and not an object store.
+    pub fn is_directory(&self) -> bool {
+        matches!(self.directory(), Ok(Some(_)))
     }
 
     /// Prepares requests. A directory must exist.
@@ -97,7 +97,7 @@ impl Location {
         &self,
         may_compress: impl Fn() -> bool + 'static,
     ) -> Result<Repository, BackupError> {
-        self.directory()?.map_or(Ok(()), create_folders)?;
+        self.directory()?.map_or(Ok(()), create_private)?;
         self.connect(Box::new(may_compress))
     }
 

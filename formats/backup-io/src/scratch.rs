@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_log::{Config, Disk, DiskError, DiskErrorKind, Identity, Journal, LogError};
+
+/// The error of a bad block.
+const EIO: i32 = 5;
 
 /// Files that have no names in their directory. So nothing is left if the process is killed, and
 /// nothing needs to be synced.
@@ -29,13 +32,39 @@ impl ScratchDisk {
     /// If it cannot be written.
     pub fn journal_in(directory: &Path) -> Result<Journal<Self>, LogError> {
         let disk = Self(Arc::new((directory.to_owned(), Mutex::default())));
+        // A rescue takes two sources with the same directory id for relatives.
+        let mut id = [0; 16];
+        aws_lc_rs::rand::fill(&mut id).expect("the system has random numbers");
         // The first segment is short, because it is filled with zeros and then read.
-        let identity = Identity::create(&disk, Config::fixed(4096), [1; 16], 0, 0)?;
+        let identity = Identity::create(&disk, Config::fixed(4096), id, 0, 0)?;
         // Growing would reserve spare files.
         let config = Config::fixed(Config::default().segment_bytes);
         let (mut journal, _) = Journal::open(disk, identity.directory, config, None)?;
         journal.defer_syncs();
         Ok(journal)
+    }
+
+    /// Opens the files of an existing directory, to read them. They stay readable if the process
+    /// gives up its rights.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    pub fn of_directory(directory: &Path) -> io::Result<Self> {
+        let mut files = BTreeMap::new();
+        for entry in std::fs::read_dir(directory)? {
+            let entry = entry?;
+            let listed = entry.metadata()?;
+            if !listed.is_file() {
+                continue;
+            }
+            let file = File::open(entry.path())?;
+            // The directory's owner could have put a link there since.
+            let opened = file.metadata()?;
+            if (opened.dev(), opened.ino()) == (listed.dev(), listed.ino()) {
+                files.insert(entry.file_name().to_string_lossy().into_owned(), file);
+            }
+        }
+        Ok(Self(Arc::new((directory.to_owned(), Mutex::new(files)))))
     }
 
     fn files(&self) -> MutexGuard<'_, BTreeMap<String, File>> {
@@ -58,6 +87,7 @@ impl ScratchDisk {
             kind: match error.kind() {
                 io::ErrorKind::NotFound => DiskErrorKind::NotFound,
                 io::ErrorKind::StorageFull => DiskErrorKind::Full,
+                _ if error.raw_os_error() == Some(EIO) => DiskErrorKind::Unreadable,
                 _ => DiskErrorKind::Other,
             },
             operation,

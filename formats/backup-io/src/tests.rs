@@ -118,13 +118,13 @@ fn a_hung_key_file_is_reported_and_its_key_stays_in_use() {
 }
 
 #[test]
-fn a_directory_supports_conditions_listing_and_deleting() {
+fn a_directory_supports_listing_and_deleting() {
     let directory = TempDir::new().unwrap();
     let repository = open(&directory, None);
     let execute = |request| repository.0.execute(request).unwrap();
-    let create = |name: &str| execute(Request::PutIfAbsent(name.into(), Vec::new()));
+    let create = |name: &str| execute(Request::Put(name.into(), Vec::new()));
     assert_eq!(["log/1", "log/3", "log/4"].map(create), [const { Response::Done }; 3]);
-    assert_eq!(create("log/1"), Response::AlreadyExists);
+    assert_eq!(execute(Request::ListFolders(String::new())), Response::Names(vec!["log".into()]));
     execute(Request::Delete(vec!["log/0".into(), "log/4".into()]));
     assert_eq!(execute(Request::Get("log/4".into())), Response::Object(None));
     let names = execute(Request::List("log".into(), "log/2".into()));

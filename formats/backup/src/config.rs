@@ -2,8 +2,12 @@
 
 use std::time::Duration;
 
-/// A running cluster changes [`crate::Survey::activity`] at least this often, also when idle.
-pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+/// After this number of heartbeats without a change, no leader seems to write to a location.
+pub(crate) const MISSED_HEARTBEATS: u32 = 4;
+/// A running cluster changes the result of [`crate::Repository::survey`] several times in this period, also when
+/// it is idle.
+pub const QUIET_PERIOD: Duration = HEARTBEAT_INTERVAL.saturating_mul(MISSED_HEARTBEATS);
 
 /// The settings of a [`crate::BackupWriter`]. [`Default`] has the values of the server.
 #[derive(Clone, Copy, Debug)]
@@ -12,8 +16,8 @@ pub struct WriterConfig {
     pub copy_interval: Duration,
     /// How far back a restore must be possible, in cluster time. `None`: nothing expires.
     pub retention: Option<Duration>,
-    /// Whether the store may lack conditional writes. Only stores that imitate S3 do.
-    pub needs_probe: bool,
+    /// Whether the location is a directory, which the members may not share.
+    pub is_directory: bool,
     /// Pause between two uploads of the log, and before a retry.
     pub upload_interval: Duration,
     /// Maximum time between two heartbeats, if the store responds at once.
@@ -37,7 +41,7 @@ impl Default for WriterConfig {
         Self {
             copy_interval: Duration::MAX,
             retention: None,
-            needs_probe: false,
+            is_directory: false,
             upload_interval: Duration::from_secs(1),
             heartbeat_interval: HEARTBEAT_INTERVAL,
             follower_interval: Duration::from_millis(100),

@@ -8,9 +8,10 @@ use crate::backlog::Backlog;
 use crate::catalog::Point;
 use crate::error::BackupError;
 use crate::expiry::Expiry;
-use crate::generation::Generation;
+use crate::history::HistoryId;
 use crate::job::BackupJob;
 use crate::object::{Request, StoreResult};
+use crate::owner::Owner;
 
 /// What the driver must do next. Each variant names the [`Input`] that follows it.
 #[derive(Debug)]
@@ -19,12 +20,15 @@ pub enum Effect {
     Store(Request),
     /// Wait until the member has applied all entries that are committed now. Then `Response`.
     ReadIndex,
+    /// Propose [`quorate_store::MemberChange::NameHistory`], and wait until it is applied or
+    /// refused. Then `Response`.
+    NameHistory(HistoryId),
     /// Call [`crate::KeyFile::check_unchanged`], if there is a key. Then `Response`.
     CheckKey,
     /// In the background, commit an empty command, and pass the state after it to a
-    /// [`crate::CopyUpload`] for this generation. Then `Tick` at once, and `CopyEnded` during a
+    /// [`crate::CopyUpload`] for this history. Then `Tick` at once, and `CopyEnded` during a
     /// later `Wait`.
-    TakeFullCopy(BackupJob, Generation),
+    TakeFullCopy(BackupJob, HistoryId),
     /// Run this in the background. Then `Tick` at once, and `ExpiryEnded` during a later `Wait`.
     Expire(BackupJob, Expiry),
     /// Wait for any input other than `Response`. After this time, `Tick`.
@@ -67,16 +71,16 @@ pub struct MemberView<'a> {
     pub now: Duration,
     /// Its role.
     pub role: MemberRole,
+    /// Whether it knows a leader.
+    pub has_leader: bool,
     /// The applied state, with the wall clock.
     pub applied: Point,
     /// The digest of its store.
     pub digest: u64,
     /// The cluster time of the last applied command.
     pub cluster_time: ClusterTime,
-    /// The id of its cluster.
-    pub cluster_id: u64,
-    /// The ids of all members' data directories; 0 for a member that has not started yet.
-    pub directories: Vec<u128>,
+    /// Its cluster.
+    pub owner: Owner,
     /// The positions of the applied entries in `log`.
     pub backlog: &'a Backlog,
     /// Its write-ahead log.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use quorate_log::LogError;
 use quorate_store::retired::TENANTS_REMOVED;
 
+use crate::history::HistoryId;
 use crate::target::RecoveryTarget;
 
 /// Why a backup cannot be written or restored.
@@ -19,18 +20,6 @@ pub enum BackupError {
     /// An environment variable is invalid.
     #[error("cannot use environment variable {0}: {1}")]
     Variable(String, String),
-    /// The store refuses conditional writes, with this error.
-    #[error(
-        "the object store rejects conditional writes: set AWS_CONDITIONAL_PUT=disabled on all \
-         members ({0})"
-    )]
-    NoConditionalWrites(String),
-    /// Another cluster has written this object to claim an empty location.
-    #[error(
-        "another cluster is claiming this location: set --backup-to to a new location, or delete \
-         the object {0} if that cluster is no longer running; it contains no data"
-    )]
-    Contested(String),
     /// The key file no longer has the key that this process encrypts with (BACKUP-7).
     #[error(
         "the key file {} {}, but a restore needs the key this server started with: put that key \
@@ -56,47 +45,48 @@ pub enum BackupError {
     /// This object has data of a retired feature. It is not corrupt, so no other one replaces it.
     #[error("backup object {0} has tenant data: {TENANTS_REMOVED}")]
     Retired(String),
-    /// Another cluster owns the location (BACKUP-4).
+    /// The location has only unrelated histories (HISTORY-1).
     #[error(
         "this location contains backups of another cluster, or of this one from before a restore \
          or data loss. Keep them: `quorate rescue --data-dir=DIR` compares them with this \
          cluster, and changes nothing. To back up this cluster as it is, set --backup-to to a new \
-         location, or restore with --new-generation"
+         location, or restore with --continue-backup"
     )]
     OtherCluster,
+    /// A follower does not see the leader's heartbeats.
+    #[error(
+        "this member does not see the leader's uploads in its directory. All members must share \
+         that directory, for example over NFS, and have the same key"
+    )]
+    NotShared,
     /// BACKUP-4: the location is this cluster's, but has another log, which ends at this state.
     #[error(
         "the backup has newer writes than this cluster, up to {0}. Keep the backup, and run \
          `quorate rescue --data-dir=DIR` on a member's host, which changes nothing without --apply"
     )]
     NewerWrites(String),
-    /// A restored cluster has a full copy in the first of these generations. Uploads to the second
-    /// one continue.
+    /// Several histories are open (HISTORY-2). Each is described by its id and its end.
     #[error(
-        "a restore would use the newer generation {0} at this location, but this cluster is \
-         writing generation {1}: this cluster may have been replaced. Compare the two with \
-         `quorate rescue --data-dir=DIR`, which changes nothing. To keep both, set --backup-to to \
-         a new location"
+        "the backup has several histories, and none replaces all the others: {}. Choose one with `quorate \
+         restore --history=ID` (quoratectl: --backup-history; server: --restore-history), or move \
+         the folders of the others out of the location", .0.join("; ")
     )]
-    NewerGeneration(u64, u64),
-    /// Two clusters were restored at the same time.
-    #[error("another cluster just registered generation {0} at this location: try again")]
-    GenerationTaken(u64),
+    NoLatestHistory(Vec<String>),
     /// Objects were deleted after the founders of a cluster had chosen this log index.
     #[error("the backup no longer contains the state at log index {0}")]
     IndexNotCovered(u64),
     /// There is nothing to restore from.
     #[error("there is no restorable backup at this location")]
     NoCopy,
-    /// The location has no generation with this number.
-    #[error("this location has no generation {0}: see `quorate restore --list`")]
-    NoGeneration(u64),
+    /// The location has no history with this id.
+    #[error("this location has no history {0}: see `quorate restore --list`")]
+    NoHistory(HistoryId),
     /// It is unknown which cluster served at this time.
     #[error(
-        "no generation of the backup covers {0}. Find the one that was in use then with `quorate \
-         restore --list`, and select it with --generation (for a server: --restore-generation)"
+        "no single history of the backup covers {0}. Find the one that was in use then with \
+         `quorate restore --list`, and choose it with --history (server: --restore-history)"
     )]
-    NoGenerationAt(RecoveryTarget),
+    NoHistoryAt(RecoveryTarget),
     /// The moment is before or after the backup, or in a gap.
     #[error("the backup does not contain {0}")]
     NotCovered(RecoveryTarget),

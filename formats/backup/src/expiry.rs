@@ -16,7 +16,7 @@ use quorate_store::ClusterTime;
 use crate::catalog::{FullCopy, LogChunk};
 use crate::copy::cluster_time_of;
 use crate::error::BackupError;
-use crate::generation::Generation;
+use crate::history::HistoryId;
 use crate::job::Leftovers;
 use crate::object::{Exchange, FULL, LOG, PARTS, Request, StoreResult, if_readable, name};
 
@@ -24,8 +24,8 @@ use crate::object::{Exchange, FULL, LOG, PARTS, Request, StoreResult, if_readabl
 #[derive(Debug, Default)]
 pub struct Expiry {
     state: ExpiryState,
-    /// No other generation is touched: its cluster times mean something else.
-    generation: Generation,
+    /// No other history is touched: its cluster times mean something else.
+    history: HistoryId,
     /// The start of the retention period. `None`: only the leftovers are deleted.
     oldest: Option<ClusterTime>,
     /// This process has not written the newest copy, which may be damaged. So it is not the base.
@@ -64,8 +64,8 @@ impl Expiry {
         self
     }
 
-    pub(crate) fn in_generation(self, generation: Generation) -> Self {
-        Self { generation, ..self }
+    pub(crate) fn in_history(self, history: HistoryId) -> Self {
+        Self { history, ..self }
     }
 
     /// Takes the outcome of the previous request to the whole location; see [`Exchange`].
@@ -77,9 +77,9 @@ impl Expiry {
             let parts = std::mem::take(&mut self.leftovers.parts);
             return Ok(Exchange::Send(Request::Delete(parts)));
         }
-        let generation = self.generation;
-        Ok(match self.advance(generation.strip_prefix(response))? {
-            Exchange::Send(request) => Exchange::Send(generation.add_prefix(request)),
+        let history = self.history;
+        Ok(match self.advance(history.strip_prefix(response))? {
+            Exchange::Send(request) => Exchange::Send(history.add_prefix(request)),
             Exchange::Done(()) => {
                 self.state = ExpiryState::PutListing;
                 self.leftovers.listing.take().map_or(Exchange::Done(()), Exchange::Send)

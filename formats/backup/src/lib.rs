@@ -11,7 +11,7 @@
 //!     returned the digest of the copied state.
 //! BACKUP-3: a restore returns the keys of exactly the requested moment, or fails. A time after the
 //!     end of the backup means its end, because an idle cluster uploads nothing.
-//! BACKUP-4: only one cluster writes to a repository, which is one `generation` of a location.
+//! BACKUP-4: only one cluster writes to a repository, which is one `history` of a location.
 //! BACKUP-5: expiry keeps everything that is needed to restore a moment within the retention
 //!     period.
 //! BACKUP-6: no decision rests on a single reading of a wall clock.
@@ -26,19 +26,19 @@ mod copy;
 mod effect;
 mod error;
 mod expiry;
-mod generation;
-mod heartbeat;
+mod histories;
+mod history;
 mod job;
 mod key;
 mod log;
-mod lookup;
 mod object;
 mod observer;
 mod owner;
-mod registry;
+mod record;
 mod repository;
 mod restore;
 mod resume;
+mod scan;
 mod schedule;
 mod search;
 mod sizes;
@@ -52,21 +52,22 @@ mod writer;
 
 pub use backlog::Backlog;
 pub use catalog::{Catalog, FullCopy, LogChunk, Point};
-pub use config::{HEARTBEAT_INTERVAL, WriterConfig};
+pub use config::{QUIET_PERIOD, WriterConfig};
 pub use copy::CopyUpload;
 pub use effect::{Effect, Input, MemberRole, MemberView};
 pub use error::BackupError;
 pub use expiry::Expiry;
-pub use generation::{GENERATION_FOLDERS, Generation};
+pub use histories::{Histories, History};
+pub use history::HistoryId;
 pub use job::BackupJob;
 pub use key::KeyFile;
 pub use object::{Exchange, FOLDERS, ObjectStore, Request, Response, StoreResult};
 pub use observer::Download;
-pub use registry::{Founding, REVISION_BUMP, revision_above};
+pub use owner::Owner;
 pub use repository::Repository;
 pub use restore::{Restored, replay, restore};
 pub use status::{Progress, WriterStatus};
-pub use survey::{Survey, restore_index};
+pub use survey::restore_index;
 pub use target::RecoveryTarget;
 pub use verify::{Verified, verify};
 pub use writer::BackupWriter;

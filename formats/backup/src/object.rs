@@ -15,12 +15,12 @@ pub const FOLDERS: [&str; 3] = [FULL, LOG, PARTS];
 pub enum Request {
     /// Writes the named object atomically and durably.
     Put(String, Vec<u8>),
-    /// As `Put`, on the condition that the object does not exist.
-    PutIfAbsent(String, Vec<u8>),
     /// Reads an object.
     Get(String),
     /// Lists the objects of a folder whose names sort after the given one.
     List(String, String),
+    /// Lists the folders directly in a folder, or at the root for an empty name.
+    ListFolders(String),
     /// Deletes objects, if they exist. Not atomic.
     Delete(Vec<String>),
 }
@@ -30,13 +30,9 @@ pub enum Request {
 pub enum Response {
     /// The request has succeeded, and has no result.
     Done,
-    /// `PutIfAbsent` has found the object.
-    AlreadyExists,
-    /// `PutIfAbsent` was not sent, because the operator has turned conditions off.
-    ConditionsDisabled,
     /// The result of `Get`; `None` if the object does not exist.
     Object(Option<Bytes>),
-    /// The result of `List`, in any order.
+    /// The result of `List` or `ListFolders`, in any order.
     Names(Vec<String>),
 }
 
@@ -101,13 +97,18 @@ impl Response {
         content.ok_or_else(|| BackupError::corrupt(name, "it is missing"))
     }
 
+    /// The result of a `List` or a `ListFolders`.
+    pub(crate) fn names(self) -> Vec<String> {
+        match self {
+            Self::Names(names) => names,
+            other => unreachable!("{other:?} is not the response to a list"),
+        }
+    }
+
     /// The numbers in the names of a `List`, sorted. Ignores objects with other names.
     pub(crate) fn numbers<const N: usize>(self, folder: &str) -> Vec<[u64; N]> {
-        let Self::Names(names) = self else {
-            unreachable!("{self:?} is not the response to a list")
-        };
         let mut numbers: Vec<_> =
-            names.iter().filter_map(|text| parse_name(folder, text)).collect();
+            self.names().iter().filter_map(|text| parse_name(folder, text)).collect();
         numbers.sort_unstable();
         numbers
     }

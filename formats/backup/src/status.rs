@@ -25,6 +25,8 @@ pub struct Progress {
     pub error: String,
     /// See [`WriterStatus::newer_write`].
     pub(crate) newer_write: Option<Point>,
+    /// See [`WriterStatus::other_history`].
+    pub(crate) other_history: Option<String>,
     pub(crate) sizes: Sizes,
 }
 
@@ -40,6 +42,8 @@ pub struct WriterStatus {
     pub error: String,
     /// The end of the backup, if that has writes that the cluster lacks.
     pub newer_write: Option<Point>,
+    /// Describes another history in the location that a restore may take. Uploads continue.
+    pub other_history: Option<String>,
     /// Estimates of the bytes that a restore of `end` writes, and of its duration.
     pub restore: (u64, Duration),
 }
@@ -64,6 +68,7 @@ impl Progress {
             Some(_) => self.sizes.estimate(end.index.saturating_sub(copy.index)),
             None => (0, Duration::ZERO),
         };
-        WriterStatus { copy, end, error, newer_write: self.newer_write, restore }
+        let other_history = self.other_history.clone();
+        WriterStatus { copy, end, error, newer_write: self.newer_write, other_history, restore }
     }
 }

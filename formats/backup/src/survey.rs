@@ -2,74 +2,48 @@
 
 use bytes::Bytes;
 use quorate_log::{Disk, Journal};
+use quorate_member::join::{Backup, RestorePoint};
 use sha2::{Digest as _, Sha256};
 
-use crate::catalog::{Catalog, LogChunk};
+use crate::catalog::LogChunk;
 use crate::error::BackupError;
-use crate::generation::Generation;
-use crate::heartbeat;
 use crate::log::LogEntries;
-use crate::object::{LOG, Request};
 use crate::repository::Repository;
 use crate::restore::{Restored, restore};
 use crate::target::RecoveryTarget;
 
-/// The newest moment of a location that can be restored.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Survey {
-    /// The newest generation with a full copy.
-    pub generation: Generation,
-    /// The last log index that this copy and the log after it lead to.
-    pub index: u64,
-    /// Changes while any cluster writes to the location (GENERATION-3). A registration does not
-    /// change it, so founders do not disturb each other.
-    pub activity: u64,
-}
-
 impl Repository {
-    /// Examines a whole location. Returns `None` if it has no full copy.
+    /// The end of the latest history of a whole location; `None` if it has no full copy.
     ///
     /// # Errors
-    /// [`BackupError::Store`], [`BackupError::Key`].
-    pub fn survey(&self) -> Result<Option<Survey>, BackupError> {
-        let generation = self.newest_generation()?;
-        let tail = self.generation(generation).tail()?;
-        let Some((_, end)) = tail.periods().pop() else {
+    /// [`BackupError::NoLatestHistory`], and those of the store.
+    pub fn survey(&self) -> Result<Option<Backup>, BackupError> {
+        let histories = self.histories()?;
+        let Some(latest) = histories.latest()? else {
             return Ok(None);
         };
-        let heartbeat = match self.0.execute(Request::Get(heartbeat::NAME.into())) {
-            // A running cluster replaces it.
-            Err(BackupError::Corrupt(..)) => None,
-            response => response?.object(),
+        let end = RestorePoint {
+            history: latest.id.0,
+            index: latest.end().expect("it has a full copy").index,
+            predecessors: histories.predecessors(None),
         };
-        // Earlier versions write no heartbeat, but their uploads count.
-        let uploads = [generation.0, tail.last_index()].map(u64::to_le_bytes);
-        let hash = Sha256::new_with_prefix(uploads.concat());
-        let hash = hash.chain_update(heartbeat.unwrap_or_default()).finalize();
+        // Version 0.1.0 writes no record, but its uploads change the predecessors.
+        let records = histories.iter().flat_map(|history| &history.record);
+        let hash = Sha256::digest(records.flat_map(|record| record.to_bytes()).collect::<Vec<_>>());
         let bytes = hash[..].first_chunk().expect("a hash has 32 bytes");
-        Ok(Some(Survey { generation, index: end.index, activity: u64::from_le_bytes(*bytes) }))
+        Ok(Some(Backup { end, activity: u64::from_le_bytes(*bytes) }))
     }
 
-    /// The term and command of each entry in a log chunk of a generation.
+    /// The term and command of each entry in a log chunk of a history.
     ///
     /// # Errors
     /// Those of the store; [`BackupError::Corrupt`].
     pub fn entries_of(&self, chunk: &LogChunk) -> Result<Vec<(u64, Bytes)>, BackupError> {
         Ok(LogEntries::decode(chunk, self.get(&chunk.name())?)?.entries)
     }
-
-    /// Lists the newest full copy of a generation, and the log from there on.
-    pub(crate) fn tail(&self) -> Result<Catalog, BackupError> {
-        let copy = self.copies()?.pop();
-        let from = copy.map_or(0, |copy| copy.point.index);
-        Ok(Catalog {
-            copies: copy.into_iter().collect(),
-            log: LogChunk::listed(self.0.execute(Request::list(LOG, from))?),
-        })
-    }
 }
 
-/// Restores the state of a generation at [`Survey::index`], whatever was uploaded since.
+/// Restores the state of a history at a log index, whatever was uploaded since.
 ///
 /// # Errors
 /// [`BackupError::IndexNotCovered`], and those of [`restore()`].

@@ -14,11 +14,10 @@ use quorate_store::{BytesError, ClusterTime, Operation, Store, UnixMs, ValueAt, 
 use super::RecoveryTarget::{Latest, Revision, Time};
 use super::*;
 use crate::log::LogEntries;
-use crate::owner::{Claim, ConditionalWrites, Owner};
 use crate::resume::{Comparison, TailListing};
 
 mod clocks;
-mod generations;
+mod histories;
 mod limits;
 mod members;
 mod retired;
@@ -58,11 +57,16 @@ impl ObjectStore for MemoryStore {
     fn execute(&self, request: Request) -> StoreResult {
         let mut objects = self.0.borrow_mut();
         match request {
-            Request::PutIfAbsent(name, _) if objects.contains_key(&name) => {
-                return Ok(Response::AlreadyExists);
-            }
-            Request::Put(name, content) | Request::PutIfAbsent(name, content) => {
-                objects.insert(name, Ok(content.into()));
+            Request::Put(name, content) => drop(objects.insert(name, Ok(content.into()))),
+            Request::ListFolders(parent) => {
+                let depth = usize::from(!parent.is_empty());
+                let inside = objects.keys().filter(|name| name.starts_with(&parent));
+                let folders = inside.filter_map(|name| {
+                    Some(name[..name.match_indices('/').nth(depth)?.0].to_owned())
+                });
+                let mut folders: Vec<_> = folders.collect();
+                folders.dedup();
+                return Ok(Response::Names(folders));
             }
             Request::Get(name) => {
                 let object = objects.get(&name).cloned().transpose();
@@ -204,12 +208,6 @@ impl Source {
     fn newest(&self) -> Catalog {
         let mut listing = TailListing::default();
         self.repository.run(|response| listing.step(response)).unwrap()
-    }
-
-    fn claims(&self, cluster_id: u64, directories: &[u128]) -> bool {
-        let owner = Owner::new(cluster_id, directories).unwrap();
-        let mut claim = Claim::new(owner, ConditionalWrites::Supported);
-        self.repository.run(|response| claim.step(response)).is_ok()
     }
 
     /// Whether a member that has applied this index, and has an empty backlog, may continue.
@@ -376,25 +374,6 @@ fn backup_5_expiry_keeps_the_copy_before_the_period() {
     source.expire(u64::MAX);
     assert_eq!(counts(), [1, 2, 2]);
     assert_eq!(source.revision_at(Latest), Some(30));
-}
-
-#[test]
-fn backup_4_the_owner_must_have_a_member_in_common() {
-    let source = Source::new();
-    let attempts: [&[u128]; 5] = [&[0, 1, 2], &[0, 3], &[2, 3], &[1], &[3]];
-    let results = attempts.map(|directories| source.claims(7, directories));
-    assert_eq!(results, [true, false, true, false, true]);
-}
-
-#[test]
-fn backup_4_a_forced_cluster_does_not_take_over_the_location() {
-    let source = Source::new();
-    let claim = |cluster_id| source.claims(cluster_id, &[1]);
-    assert_eq!([7, 8, 7].map(claim), [true, false, true]);
-    // An owner from an earlier build has no cluster id, and gets one.
-    let hashes = source.repository.get("owner").unwrap()[32..].to_vec();
-    source.repository.put("owner", hashes).unwrap();
-    assert_eq!([8, 7].map(claim), [true, false]);
 }
 
 #[test]

@@ -1,12 +1,14 @@
 //! Steps 1 and 2 of a round: checks the repository if that is due, and uploads the new entries.
 //!
 //! ```text
-//! after a failure   when a check is due                                        otherwise
-//!    |              |                                                              |
-//! Probing --> LookingUp --> Claiming --> Listing --> CatchingUp --> Comparing --> Uploading
-//!                                                                                  |  |
-//!                                                                                Heartbeat
+//! after a failure, or when a check is due                                        otherwise
+//!    |                                                                               |
+//! Scanning --> Listing --> CatchingUp --> Comparing --> Naming ----------------> Uploading
+//!    |          |                            |                                    |  |  |
+//!    +-Proving--+                            +-----> PuttingOwner ----------------+ Heartbeat
 //! ```
+//!
+//! Only a numbered history has the lower path. A check needs no successful write (BACKUP-13).
 
 use std::mem;
 use std::time::Duration;
@@ -17,13 +19,14 @@ use crate::catalog::{Catalog, LogChunk, Point};
 use crate::config::WriterConfig;
 use crate::effect::{Effect, MemberRole, MemberView};
 use crate::error::BackupError;
-use crate::generation::Generation;
-use crate::heartbeat::Heartbeat;
+use crate::histories::{Histories, Placement};
+use crate::history::HistoryId;
 use crate::log::LogEntries;
-use crate::lookup::{Lookup, Placement};
-use crate::object::{Exchange, Response, StoreResult};
-use crate::owner::{Claim, ConditionalWrites, Owner, Probe};
-use crate::resume::{Comparison, TailListing};
+use crate::object::{Exchange, Request, Response, StoreResult};
+use crate::owner::{self, Owner};
+use crate::record::Heartbeat;
+use crate::resume::{Comparison, TailListing, matches_log};
+use crate::scan::Scan;
 use crate::sizes::Sizes;
 
 /// The next check is due after this multiple of the time that the last one took.
@@ -36,18 +39,21 @@ pub(crate) struct Uploader {
     phase: Phase,
     /// `None` until a check has succeeded.
     position: Option<UploadPosition>,
-    conditional_writes: ConditionalWrites,
-    /// The result of the last lookup.
-    placement: Placement,
+    /// The result of the last scan.
+    history: HistoryId,
+    /// The history of the last upload.
+    previous: Option<HistoryId>,
+    /// It is a numbered history whose `owner` is missing or names other members.
+    is_owner_outdated: bool,
+    /// Describes an open history of the location that is not this cluster's.
+    pub(crate) other_history: Option<String>,
     heartbeat: Heartbeat,
-    /// A write of the check has failed. The check continues, and then fails with this (BACKUP-13).
-    write_error: Option<BackupError>,
     /// Whether the last check has shown that the repository has this cluster's history.
     has_passed_check: bool,
     check_began: Duration,
     next_check: Duration,
-    /// The members' data directories when the last check began.
-    directories: Vec<u128>,
+    /// The cluster when the last check began.
+    owner: Owner,
     /// Later writes may not be restorable from full copies up to this log index.
     damaged_index: u64,
     /// The end of the repository, if the last comparison has found writes that the cluster lacks.
@@ -76,12 +82,14 @@ pub(crate) struct Upload {
 enum Phase {
     #[default]
     Idle,
-    Probing(Probe),
-    LookingUp(Lookup),
-    Claiming(Claim),
+    Scanning(Scan),
+    /// Gets the last chunk of a numbered history without an owner.
+    Proving(LogChunk),
     Listing(TailListing),
     CatchingUp(Catalog),
     Comparing(Comparison),
+    Naming,
+    PuttingOwner,
     Uploading(Upload),
     Heartbeat(Upload),
 }
@@ -101,15 +109,9 @@ impl Uploader {
         self.has_passed_check
     }
 
-    /// The generation that this cluster owns, if it [`Self::has_passed_check`].
-    pub(crate) fn generation(&self) -> Generation {
-        self.placement.current
-    }
-
-    /// The error to report if a restore would not take that generation.
-    pub(crate) fn superseded(&self) -> Option<BackupError> {
-        let Placement { current, newer } = self.placement;
-        newer.map(|newer| BackupError::NewerGeneration(newer.0, current.0))
+    /// The history that this cluster writes, if it [`Self::has_passed_check`].
+    pub(crate) fn history(&self) -> HistoryId {
+        self.history
     }
 
     /// Stops counting on the full copies up to a log index, so that a new one is taken.
@@ -140,51 +142,31 @@ impl Uploader {
         response: StoreResult,
         member: &MemberView<'_>,
     ) -> Result<Exchange<Upload, Effect>, BackupError> {
-        let step = self.advance(response, member);
-        step.map_err(|error| self.write_error.take().unwrap_or(error))
-    }
-
-    fn advance(
-        &mut self,
-        response: StoreResult,
-        member: &MemberView<'_>,
-    ) -> Result<Exchange<Upload, Effect>, BackupError> {
-        let generation = match self.phase {
-            // The root of the location.
-            Phase::Probing(_) | Phase::LookingUp(_) => Generation::FIRST,
-            _ => self.placement.current,
-        };
-        let response = generation.strip_prefix(response);
-        let send = |request| Ok(Exchange::Send(Effect::Store(generation.add_prefix(request))));
+        let is_scanning = matches!(self.phase, Phase::Scanning(_));
+        let folder = if is_scanning { HistoryId::ROOT } else { self.history };
+        let response = folder.strip_prefix(response);
         self.phase = match &mut self.phase {
             Phase::Idle => self.first_phase(member)?,
-            Phase::Probing(probe) => match probe.step(response) {
-                Ok(Exchange::Send(request)) => return send(request),
-                Ok(Exchange::Done(writes)) => self.end_probe(writes, member)?,
-                Err(error @ BackupError::Store(_)) => {
-                    self.write_error = Some(error);
-                    begin_lookup(member)?
-                }
-                Err(error) => return Err(error),
+            Phase::Scanning(scan) => match scan.step(response)? {
+                Exchange::Send(request) => return Ok(Exchange::Send(Effect::Store(request))),
+                Exchange::Done(histories) => match self.end_scan(&histories, member)? {
+                    Some(chunk) => {
+                        self.phase = Phase::Proving(chunk);
+                        return self.send(Request::Get(chunk.name()));
+                    }
+                    None => Phase::Listing(TailListing::default()),
+                },
             },
-            Phase::LookingUp(lookup) => match lookup.step(response)? {
-                Exchange::Send(request) => return send(request),
-                Exchange::Done(placement) => self.end_lookup(placement, member)?,
-            },
-            Phase::Claiming(claim) if claim.is_updating() && response.is_err() => {
-                self.write_error = response.err();
-                Phase::Listing(TailListing::default())
-            }
-            Phase::Claiming(claim) => match claim.step(response)? {
-                Exchange::Send(request) => return send(request),
-                Exchange::Done(()) => Phase::Listing(TailListing::default()),
+            Phase::Proving(chunk) => match matches_log(chunk, response, member.backlog)? {
+                Some(true) => Phase::Listing(TailListing::default()),
+                Some(false) | None => return Err(BackupError::OtherCluster),
             },
             Phase::Listing(listing) => match listing.step(response)? {
-                Exchange::Send(request) => return send(request),
+                Exchange::Send(request) => return self.send(request),
                 Exchange::Done(catalog) => {
                     self.phase = Phase::CatchingUp(catalog);
                     if planted!(ComparesBackupWhileBehind) {
-                        return self.advance(Ok(Response::Done), member);
+                        return self.step(Ok(Response::Done), member);
                     }
                     // Afterwards, this member has applied all that other leaders had uploaded.
                     return Ok(Exchange::Send(Effect::ReadIndex));
@@ -203,9 +185,30 @@ impl Uploader {
                     self.newer_write = Some(comparison.end());
                 }
                 match step? {
-                    Exchange::Send(request) => return send(request),
-                    Exchange::Done((catalog, end)) => self.end_check(&catalog, end, member)?,
+                    Exchange::Send(request) => return self.send(request),
+                    Exchange::Done((catalog, end)) => self.end_check(&catalog, end, member),
                 }
+                if self.is_owner_outdated {
+                    self.phase = Phase::PuttingOwner;
+                    return self.send(Request::Put(owner::NAME.into(), member.owner.encode()));
+                }
+                self.phase = Phase::Naming;
+                if member.owner.origin.is_none() && !self.history.is_numbered() {
+                    return Ok(Exchange::Send(Effect::NameHistory(self.history)));
+                }
+                return self.step(Ok(Response::Done), member);
+            }
+            // A refusal is harmless: a member is down or outdated. The next check tries again.
+            Phase::Naming => match &member.owner.origin {
+                // An earlier leader has chosen another id, which this member had not applied yet.
+                Some(origin) if !self.history.is_numbered() && origin.history != self.history.0 => {
+                    self.begin_scan(member)
+                }
+                Some(_) | None => begin_upload(member)?,
+            },
+            Phase::PuttingOwner => {
+                response?;
+                begin_upload(member)?
             }
             &mut Phase::Uploading(upload) => {
                 return response.and_then(|_| self.put(upload, member));
@@ -216,75 +219,59 @@ impl Uploader {
             }
         };
         // The new phase has no request in flight yet.
-        self.advance(Ok(Response::Done), member)
+        self.step(Ok(Response::Done), member)
+    }
+
+    fn send(&self, request: Request) -> Result<Exchange<Upload, Effect>, BackupError> {
+        Ok(Exchange::Send(Effect::Store(self.history.add_prefix(request))))
     }
 
     fn first_phase(&mut self, member: &MemberView<'_>) -> Result<Phase, BackupError> {
-        // BACKUP-4 recognizes a cluster by its members, so `owner` must follow each change before
-        // the last member that it names is gone.
-        if self.directories != member.directories && self.next_check < Duration::MAX {
-            self.directories.clone_from(&member.directories);
+        // Without an origin, a cluster is recognized by its members. So a check must follow each
+        // change, before the last member that it knows is gone.
+        if self.owner != member.owner && self.next_check < Duration::MAX {
+            self.owner.clone_from(&member.owner);
             self.check_soon();
         }
         self.check_began = member.now;
         self.has_passed_check = self.position.is_some() && member.now < self.next_check;
-        match self.position {
-            None if self.config.needs_probe => Ok(Phase::Probing(Probe::Start)),
-            Some(_) if self.has_passed_check => begin_upload(member),
-            None | Some(_) => begin_lookup(member),
-        }
+        if self.has_passed_check { begin_upload(member) } else { Ok(self.begin_scan(member)) }
     }
 
-    fn end_probe(
-        &mut self,
-        writes: ConditionalWrites,
-        member: &MemberView<'_>,
-    ) -> Result<Phase, BackupError> {
-        let previous = mem::replace(&mut self.conditional_writes, writes);
-        if writes == ConditionalWrites::Ignored && previous != writes {
-            tracing::warn!(
-                "object store ignores conditional writes, continuing without them: set \
-                 AWS_CONDITIONAL_PUT=disabled on all members"
-            );
-        }
-        begin_lookup(member)
+    fn begin_scan(&mut self, member: &MemberView<'_>) -> Phase {
+        self.has_passed_check = false;
+        let replaced = member.owner.origin.iter().flat_map(|origin| &origin.replaced);
+        let replaced = replaced.map(|one| (HistoryId(one.history), one.last_index));
+        // The next phase lists this cluster's own log.
+        let local = self.previous.filter(|id| !id.is_numbered());
+        let local = local.map(|id| (id, member.applied.index));
+        Phase::Scanning(Scan::new(replaced.chain(local).collect()))
     }
 
-    fn end_lookup(
+    /// Returns a chunk that must still prove that the history is this cluster's.
+    fn end_scan(
         &mut self,
-        placement: Placement,
+        histories: &Histories,
         member: &MemberView<'_>,
-    ) -> Result<Phase, BackupError> {
-        if mem::replace(&mut self.placement, placement).current != placement.current {
-            let generation = placement.current.0;
-            tracing::info!(generation, "found this cluster's backup generation");
+    ) -> Result<Option<LogChunk>, BackupError> {
+        self.other_history = None;
+        let (history, proof) = match histories.place(&member.owner, self.previous)? {
+            Placement::Certain(history) => (history, None),
+            Placement::IfLogHas(history, chunk) => (history, Some(chunk)),
+        };
+        if mem::replace(&mut self.history, history) != history {
             self.position = None;
         }
-        self.begin_claim(member)
-    }
-
-    fn begin_claim(&self, member: &MemberView<'_>) -> Result<Phase, BackupError> {
-        let owner = Owner::new(member.cluster_id, &member.directories);
-        let owner = owner.ok_or(BackupError::NotLeader)?;
-        let writes = match self.write_error {
-            Some(_) => ConditionalWrites::Unknown,
-            None => self.conditional_writes,
-        };
-        Ok(Phase::Claiming(Claim::new(owner, writes)))
+        let stored = histories.get(history).and_then(|history| history.owner.as_deref());
+        self.is_owner_outdated = history.is_numbered() && stored != Some(&member.owner.encode());
+        self.other_history = histories.describe_rival(history, member.owner.origin.as_ref());
+        Ok(proof)
     }
 
     /// Continues the log after `end`.
-    fn end_check(
-        &mut self,
-        catalog: &Catalog,
-        end: Point,
-        member: &MemberView<'_>,
-    ) -> Result<Phase, BackupError> {
+    fn end_check(&mut self, catalog: &Catalog, end: Point, member: &MemberView<'_>) {
         self.has_passed_check = true;
         self.newer_write = None;
-        if let Some(error) = self.write_error.take() {
-            return Err(error);
-        }
         let copy = catalog.periods().pop().and_then(|(copy, last)| {
             if planted!(IgnoresGapInBackup) {
                 return Some(copy);
@@ -298,7 +285,6 @@ impl Uploader {
         let (min, max) = self.config.check_interval;
         let pause = (member.now - self.check_began) * CHECK_FACTOR;
         self.next_check = member.now + pause.clamp(min, max);
-        begin_upload(member)
     }
 
     /// Sends the next chunk of an upload, if there is one.
@@ -307,13 +293,14 @@ impl Uploader {
         upload: Upload,
         member: &MemberView<'_>,
     ) -> Result<Exchange<Upload, Effect>, BackupError> {
-        if let Some(request) = self.heartbeat.request(member) {
+        if let Some(request) = self.heartbeat.request(self.history, member) {
             self.phase = Phase::Heartbeat(upload);
-            return Ok(Exchange::Send(Effect::Store(request)));
+            return self.send(request);
         }
         let position = self.position.as_mut().expect("a check has succeeded");
         if position.end.index >= upload.end.index {
             self.phase = Phase::Idle;
+            self.previous = Some(self.history);
             return Ok(Exchange::Done(upload));
         }
         let first = position.end.index + 1;
@@ -333,16 +320,8 @@ impl Uploader {
         let chunk = LogChunk { first, end };
         position.end = end;
         self.sizes.add_chunk(end.index + 1 - first, content.len() as u64);
-        let request = LogEntries::put(&chunk, content, is_last.then_some(upload.digest));
-        let request = self.placement.current.add_prefix(request);
-        Ok(Exchange::Send(Effect::Store(request)))
+        self.send(LogEntries::put(&chunk, content, is_last.then_some(upload.digest)))
     }
-}
-
-fn begin_lookup(member: &MemberView<'_>) -> Result<Phase, BackupError> {
-    let owner = Owner::new(member.cluster_id, &member.directories);
-    let owner = owner.ok_or(BackupError::NotLeader)?;
-    Ok(Phase::LookingUp(Lookup::new(member.cluster_id, owner)))
 }
 
 fn begin_upload(member: &MemberView<'_>) -> Result<Phase, BackupError> {

@@ -1,14 +1,14 @@
 //! The state machine that writes a backup. The server and the simulator both run it.
 //!
 //! Every member has a [`BackupWriter`]. Its driver calls [`BackupWriter::step`] with an [`Input`],
-//! performs the [`Effect`] that it returns, and calls it again. A follower's writer only waits.
+//! performs the [`Effect`] that it returns, and calls it again. A follower's writer only reads.
 //! The leader's runs one *round* per second:
 //!
 //! 1. If it has just become the leader, after a failure, and from time to time, it checks the
-//!    repository: which generation is this cluster's (`lookup`), that the cluster owns it
-//!    (`owner`), and where the log in it ends (`resume`).
+//!    repository: which folder is this cluster's (`histories`), and where the log in it ends
+//!    (`resume`).
 //! 2. It uploads the entries that the member has applied since then (`upload`), and from time to
-//!    time a `heartbeat`.
+//!    time the history's `record`.
 //! 3. It checks that the key file is unchanged (`key`), and updates its status (`status`).
 //! 4. It starts a full copy, or the deletion of expired objects (`expiry`), if one is due
 //!    (`schedule`). Such a `job` runs beside the next rounds.
@@ -33,6 +33,7 @@ use crate::config::WriterConfig;
 use crate::effect::{Effect, Input, MemberRole, MemberView};
 use crate::error::BackupError;
 use crate::object::{Exchange, Response, StoreResult};
+use crate::record::DirectoryCheck;
 use crate::schedule::{JobKind, Schedule};
 use crate::status::Progress;
 use crate::upload::Uploader;
@@ -46,6 +47,7 @@ pub struct BackupWriter {
     state: WriterState,
     uploader: Uploader,
     schedule: Schedule,
+    directory_check: DirectoryCheck,
     /// The member's cluster time, and when the writer first saw it.
     cluster_time: (ClusterTime, Duration),
     progress: Progress,
@@ -63,6 +65,8 @@ enum WriterState {
     CheckingKey(Option<BackupError>),
     /// The last upload of a member that has stopped, or no longer leads.
     Leaving,
+    /// A follower reads the record.
+    CheckingDirectory,
 }
 
 impl BackupWriter {
@@ -73,6 +77,7 @@ impl BackupWriter {
             state: WriterState::Idle,
             uploader: Uploader::new(config),
             schedule: Schedule::new(config),
+            directory_check: DirectoryCheck::default(),
             cluster_time: Default::default(),
             progress: Progress::default(),
             next_round: Duration::ZERO,
@@ -126,21 +131,37 @@ impl BackupWriter {
         if member.role == MemberRole::Leader && !self.is_stopping {
             self.state = WriterState::Uploading;
             self.progress.busy_since = Some(member.now);
+            self.directory_check = DirectoryCheck::default();
         } else if self.uploader.skip_check() {
             // The next leader may stop before its first upload, so upload the rest.
             self.state = WriterState::Leaving;
         } else if self.is_stopping {
             return Effect::Exit;
         } else {
-            // Only the leader reports failures.
-            self.progress.error.clear();
-            self.progress.newer_write = None;
-            return Effect::Wait(self.config.follower_interval);
+            return self.follow(member);
         }
         self.continue_round(Ok(Response::Done), member)
     }
 
+    /// A follower reports only whether it could continue the leader's backup.
+    fn follow(&mut self, member: &MemberView<'_>) -> Effect {
+        if let Some(request) = self.directory_check.request(member, &self.config) {
+            self.state = WriterState::CheckingDirectory;
+            return Effect::Store(request);
+        }
+        let error = self.directory_check.error();
+        self.progress.error = error.map(|error| error.to_string()).unwrap_or_default();
+        self.progress.newer_write = None;
+        self.progress.other_history = None;
+        Effect::Wait(self.config.follower_interval)
+    }
+
     fn continue_round(&mut self, response: StoreResult, member: &MemberView<'_>) -> Effect {
+        if matches!(self.state, WriterState::CheckingDirectory) {
+            self.directory_check.record(response);
+            self.state = WriterState::Idle;
+            return self.maybe_start_round(member);
+        }
         if let WriterState::CheckingKey(upload_error) = &mut self.state {
             let upload_error = upload_error.take();
             return self.end_round(upload_error, response.err(), member);
@@ -181,8 +202,7 @@ impl BackupWriter {
         self.next_round = member.now + self.config.upload_interval;
         // A changed key file stops nothing, so that putting the old key back is enough.
         let job = self.maybe_start_job(upload_error.is_some(), member);
-        let error = upload_error.or(key_error).or(self.uploader.superseded());
-        let error = error.as_ref().map(BackupError::to_string);
+        let error = upload_error.or(key_error).as_ref().map(BackupError::to_string);
         self.report(error.or(self.schedule.error(member.now)), member.now);
         job.unwrap_or(Effect::Wait(self.config.upload_interval))
     }
@@ -197,15 +217,15 @@ impl BackupWriter {
         let may_expire = self.uploader.has_passed_check() && member.role == MemberRole::Leader;
         let is_expiry_due = may_expire && self.schedule.is_expiry_due(has_failed, now);
         let (kind, job) = self.schedule.maybe_start(is_copy_due, is_expiry_due, now)?;
-        let generation = self.uploader.generation();
+        let history = self.uploader.history();
         Some(match kind {
-            JobKind::Copy => Effect::TakeFullCopy(job, generation),
+            JobKind::Copy => Effect::TakeFullCopy(job, history),
             JobKind::Expiry => {
                 // BACKUP-6: cluster time never runs faster than real time. An idle cluster does not
                 // log it, so the monotonic clock continues it.
                 let (time, since) = self.cluster_time;
                 let time = ClusterTime(time.0 + (now - since).as_millis() as u64);
-                Effect::Expire(job, self.schedule.expiry(time).in_generation(generation))
+                Effect::Expire(job, self.schedule.expiry(time).in_history(history))
             }
         })
     }
@@ -221,6 +241,12 @@ impl BackupWriter {
         }
         self.progress.error = error.unwrap_or_default();
         self.progress.newer_write = self.uploader.newer_write;
+        if self.progress.other_history.is_none()
+            && let Some(other) = &self.uploader.other_history
+        {
+            tracing::warn!("{other}");
+        }
+        self.progress.other_history.clone_from(&self.uploader.other_history);
         self.progress.busy_since = None;
     }
 }

@@ -5,12 +5,12 @@
 use std::collections::BTreeSet;
 use std::error::Error;
 
-use quorate_backup::Restored;
+use quorate_backup::{BackupError, HistoryId, Repository, Restored};
 use quorate_etcd_files::Options;
 use quorate_log::{Config, Disk, Identity, Journal};
 use quorate_member::handshake::restored_cluster_id;
 use quorate_member::{DiskValues, Opened, StateMachine, begin_restored};
-use quorate_store::{ClusterSize, Cursor, Head, Key, MemberInfo, key_versions};
+use quorate_store::{ClusterSize, Cursor, Head, Key, MemberInfo, Origin, key_versions};
 
 /// A text for the operator.
 pub type WriteError = Box<dyn Error + Send + Sync>;
@@ -46,6 +46,8 @@ pub struct NewCluster {
     pub id: u64,
     /// Its first revision.
     pub revision: u64,
+    /// Its history, if it continues a backup.
+    pub origin: Option<Origin>,
     /// Warnings for the operator.
     pub notes: Vec<String>,
 }
@@ -57,6 +59,8 @@ pub struct FirstState {
     pub members: Vec<MemberInfo>,
     /// The size that the cluster keeps by itself, if any.
     pub size: Option<ClusterSize>,
+    /// The new history, if the cluster continues a backup.
+    pub origin: Option<Origin>,
     /// The changes to revisions and users.
     pub options: Options,
     /// Keys that are left out, with all their versions.
@@ -91,11 +95,27 @@ impl<D: Disk> NewMember<D> {
             identity.set_cluster(&disk, id)?;
         }
         let revision = state_machine.store().revision().get();
-        Ok(NewCluster { id, revision, notes })
+        let origin = state_machine.membership().origin().cloned();
+        Ok(NewCluster { id, revision, origin, notes })
     }
 }
 
 impl NewCluster {
+    /// Records its history in the backup location, if it continues one. This must precede its first
+    /// start, so that the next restore starts above its revisions (HISTORY-5).
+    ///
+    /// # Errors
+    /// Those of the location. The caller must discard the directory.
+    pub fn announce(&mut self, location: &Repository) -> Result<(), BackupError> {
+        if let Some(origin) = &self.origin {
+            location.announce(self.id, origin.clone())?;
+            let history = HistoryId(origin.history);
+            self.notes
+                .push(format!("the backup continues in the same location, as history {history}"));
+        }
+        Ok(())
+    }
+
     /// The revision and the ID, for a message.
     #[must_use]
     pub fn summary(&self) -> String {
@@ -136,7 +156,7 @@ impl FirstState {
                 one with --at";
             return Err(error.into());
         }
-        let Self { members, size, options, omitted } = self;
+        let Self { members, size, origin, options, omitted } = self;
         // A loader would drop the compacted versions, so they are not written.
         let compacted =
             if options.mark_compacted { head.revision.to_wire() } else { head.compacted };
@@ -146,6 +166,7 @@ impl FirstState {
             members,
             removed: Vec::new(),
             size,
+            origin,
             alarms: Vec::new(),
             mirror: None,
             ..head

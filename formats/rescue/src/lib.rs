@@ -25,15 +25,17 @@
 //!     voter shows life.
 //! RESCUE-4: the new cluster serves only after every related server that has responded is fenced.
 //! RESCUE-5: it starts above any revision that a source shows, with its history compacted: by
-//!     [`quorate_backup::REVISION_BUMP`] or more, unless the operator has chosen the jump.
+//!     [`REVISION_BUMP`] or more, unless the operator has chosen the jump.
 //! RESCUE-6: it stops no server of an unrelated cluster, and one that has a leader only if the
 //!     command names it.
 //! RESCUE-7: choosing one of two histories always ends in a new cluster, above both.
 //!
 //! Promise: P11 in docs/promises.md. Source: docs/decisions/025-rescue.md.
 
+mod backups;
 mod chain;
 mod directory;
+mod given;
 mod history;
 mod losses;
 mod plan;
@@ -49,11 +51,12 @@ mod survey;
 mod voters;
 
 pub use directory::{ClusterId, FirstState, NewCluster, NewMember, WriteError};
+pub use given::{Given, download, has_no_data};
 pub use losses::Items;
 pub use plan::{Plan, Refusal};
 pub use rebuild::{Rebuilt, Segments};
 pub use rescue::{Outcome, rescue};
-pub use restoration::{Restoration, RestoreSettings};
-pub use revisions::ReusedRevisions;
+pub use restoration::{Past, Restoration, RestoreSettings};
+pub use revisions::{REVISION_BUMP, ReusedRevisions};
 pub use server::{Activity, Host, Request, Transport, proof, respond};
-pub use survey::{Given, Mode, Options, Settings, Site};
+pub use survey::{Mode, Options, Settings, Site};

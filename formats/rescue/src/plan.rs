@@ -9,7 +9,7 @@ use std::fmt;
 
 use quorate_member::Advice;
 use quorate_planted::planted;
-use quorate_store::{Key, MemberInfo};
+use quorate_store::{Key, MemberInfo, Replaced};
 
 use crate::history::History;
 use crate::losses::{Items, Losses, expiring_keys};
@@ -18,9 +18,9 @@ use crate::relatives::Relatives;
 use crate::revisions::{ReusedRevisions, first_revision, overflow_warning};
 use crate::server::Activity;
 use crate::source::Summary;
-use crate::survey::{Contact, LocationUse, Mode, Options, Settings, Survey, Survivor};
+use crate::survey::{Contact, Mode, Options, Settings, Survey, Survivor};
 use crate::voters::{Voters, member_name};
-use crate::{WriteError, report};
+use crate::{WriteError, backups, report};
 
 /// Why a rescue does not act.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -124,8 +124,8 @@ pub struct Plan {
     pub(crate) omitted: BTreeSet<Key>,
     /// All leases are left out with them.
     pub(crate) omits_leases: bool,
-    /// The server's backup location belongs to an unrelated cluster, and must stay as it is.
-    pub(crate) leaves_backup: bool,
+    /// The backup histories that the new cluster replaces.
+    pub(crate) replaced: Vec<Replaced>,
     /// The sources, the result and the servers, as lines.
     lines: Vec<String>,
 }
@@ -180,12 +180,12 @@ impl Planner<'_> {
 
         // Choose its first revision.
         let revision = rebuilt.state_machine.store().revision().get();
-        plan.revision = match self.first_revision(revision, self.highest_revision(revision)?) {
+        plan.revision = match self.first_revision(revision, self.highest_revision(revision)) {
             Ok(first) => first,
             Err(refusal) => return Ok(plan.refuse(refusal)),
         };
         self.describe_result(&mut plan, chosen, rebuilt);
-        plan.leaves_backup = self.is_backup_foreign(&relatives, chosen);
+        plan.replaced = backups::replaced(survey, &relatives, chosen);
 
         // Name the servers that will stop, and those that cannot be stopped.
         self.list_servers(&mut plan, &relatives, leaves_cluster_running);
@@ -283,7 +283,7 @@ impl Planner<'_> {
     }
 
     /// The highest revision that clients may have seen, as far as the sources show.
-    fn highest_revision(&self, revision: u64) -> Result<u64, WriteError> {
+    fn highest_revision(&self, revision: u64) -> u64 {
         let summarized = self.survey.sources.iter().filter(|source| source.summary.revision > 0);
         let source_revisions = summarized.map(|source| {
             // Each entry that a source could not apply may have had a revision.
@@ -292,11 +292,9 @@ impl Planner<'_> {
         });
         // The cluster of an earlier rescue may have served, and be lost.
         let earlier = self.survey.earlier_fences(self.settings).map(|fence| fence.revision);
-        let mut highest = source_revisions.chain(earlier).fold(revision, u64::max);
-        for (location, _) in &self.survey.locations {
-            highest = location.highest_revision(self.settings.random, highest)?;
-        }
-        Ok(highest)
+        let backed_up = self.survey.location.iter().map(|(_, all)| all.highest_revision());
+        let others = earlier.chain(backed_up).chain([self.options.from_revision]);
+        source_revisions.chain(others).fold(revision, u64::max)
     }
 
     /// The first revision of the new cluster, whose data is at `revision` (RESCUE-5).
@@ -325,21 +323,6 @@ impl Planner<'_> {
         ));
         let warning = overflow_warning(summary.revision, plan.revision);
         plan.lines.extend(warning.map(|text| format!("Note: {text}.")));
-    }
-
-    /// Whether the server's backup location belongs to an unrelated cluster.
-    fn is_backup_foreign(&self, relatives: &Relatives, chosen: &History) -> bool {
-        let mut clusters = chosen.sources.iter().filter_map(|at| self.survey.sources[*at].cluster);
-        let cluster = clusters.next();
-        self.survey.locations.iter().any(|(_, usage)| match usage {
-            LocationUse::SourceOnly | LocationUse::Free => false,
-            // Without data, the id is all that can be compared.
-            LocationUse::Claimed(owner) => cluster.is_some_and(|id| id != *owner),
-            LocationUse::Written(position) => {
-                let mut related = self.histories.iter().filter(|one| relatives.has_history(one));
-                !related.any(|history| history.sources.contains(position))
-            }
-        })
     }
 
     /// Decides which servers stop (RESCUE-4, RESCUE-6). With `leaves_cluster_running`, the operator

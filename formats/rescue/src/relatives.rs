@@ -15,6 +15,7 @@ use quorate_planted::planted;
 use quorate_store::MemberInfo;
 
 use crate::history::History;
+use crate::source::Source;
 use crate::survey::{Survey, Survivor};
 
 /// The sources that are related to this server or to the chosen history.
@@ -111,10 +112,14 @@ impl<'a> Relatives<'a> {
         })
     }
 
+    pub(crate) fn sources(&self) -> impl Iterator<Item = &'a Source> {
+        let survey = self.survey;
+        self.sources.iter().map(move |position| &survey.sources[*position])
+    }
+
     /// The members that the relatives know, each with the id of its cluster.
     fn members(&self) -> impl Iterator<Item = (Option<u64>, &'a MemberInfo)> {
-        let survey = self.survey;
-        let sources = self.sources.iter().map(move |position| &survey.sources[*position]);
-        sources.flat_map(|source| source.summary.members.iter().map(|one| (source.cluster, one)))
+        self.sources()
+            .flat_map(|source| source.summary.members.iter().map(|one| (source.cluster, one)))
     }
 }

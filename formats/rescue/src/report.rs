@@ -51,7 +51,7 @@ pub(crate) fn sources(
             If it has peer certificates, --join or a backup, set them, or start it first.";
         lines.push(remark.to_owned());
     }
-    if survey.locations.is_empty() {
+    if survey.location.is_none() && options.from_revision == 0 {
         let remark = "No backup was read. If there is one, pass it with --from. If another rescue \
             or restore of this data has run and is lost, too, pass a --bump-revision above the \
             revision that it reached.";

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use quorate_backup::Founding;
+use quorate_backup::HistoryId;
 use quorate_etcd_files::Options as Changes;
 use quorate_member::Fence;
 use quorate_planted::planted;
 use quorate_proto::shell;
-use quorate_store::{ClusterSize, MemberInfo};
+use quorate_store::{ClusterSize, MemberInfo, Origin};
 
 use crate::history::History;
 use crate::plan::{Plan, Planner, Refusal};
 use crate::server::Activity;
-use crate::survey::{Contact, LocationUse, Mode, Options, Settings, Site, Survey, Survivor};
-use crate::{ClusterId, FirstState, NewCluster, NewMember, WriteError};
+use crate::survey::{Contact, Mode, Options, Settings, Site, Survey, Survivor};
+use crate::{ClusterId, FirstState, NewCluster, NewMember, WriteError, backups};
 
 /// Surveys after which a rescue gives up if it still finds servers that are not fenced.
 const MAX_SURVEYS: usize = 5;
@@ -140,7 +140,13 @@ fn write<S: Site>(
     let member = new_member(settings, survey, &rebuilt.state_machine.members());
     let size = rebuilt.state_machine.membership().cluster_size().map(|size| size.voters);
     let size = size.or(settings.cluster_size);
+    let origin = Origin {
+        history: HistoryId::derive([fence.successor]).0,
+        first_revision: plan.revision,
+        replaced: plan.replaced.clone(),
+    };
     let first = FirstState {
+        origin: Some(origin),
         members: vec![member.clone()],
         size: size.map(|voters| ClusterSize { voters, ..ClusterSize::default() }),
         options: Changes {
@@ -162,26 +168,18 @@ fn write<S: Site>(
         }
         let mut cluster =
             NewMember { cluster, ..new_member }.write(|journal| rebuilt.write(first, journal))?;
-        let failed = |error| {
-            format!(
-                "cannot write to the backup location: {error}. Fix that, or add --ignore-backup, \
-                 after which the new cluster needs another --backup-to"
-            )
-        };
-        if plan.leaves_backup {
-            let note = "the backup location belongs to another cluster: change --backup-to";
-            cluster.notes.push(note.to_owned());
-            return Ok(cluster);
-        }
-        // Before the cluster serves, so that the next restore starts above its revisions.
-        for (location, usage) in &survey.locations {
-            if matches!(usage, LocationUse::SourceOnly) {
-                continue;
+        match &survey.location {
+            Some((_, histories)) if backups::is_foreign(histories, &plan.replaced) => {
+                let note = "the backup location belongs to another cluster: change --backup-to";
+                cluster.notes.push(note.to_owned());
             }
-            let planned = location.plan_founding(cluster.id, revision).map_err(failed)?;
-            let founding = Founding { revision: plan.revision, ..planned };
-            location.register(founding, cluster.id).map_err(failed)?;
-            cluster.notes.push(format!("the backup continues in {}", planned.generation));
+            Some((location, _)) => cluster.announce(location).map_err(|error| {
+                format!(
+                    "cannot write to the backup location: {error}. Fix that, or add --ignore-backup"
+                )
+            })?,
+            // Its leader announces it as soon as it reaches the location.
+            None => {}
         }
         Ok(cluster)
     })
@@ -255,7 +253,10 @@ fn command(settings: &Settings, options: &Options) -> String {
     let mut words = vec![format!("quorate rescue --data-dir={} --apply", settings.data_dir)];
     let lost = Some(options.lost.join(",")).filter(|names| !names.is_empty());
     let stop = Some(options.stop.join(",")).filter(|names| !names.is_empty());
-    let values = [("lost", &lost), ("stop", &stop), ("history", &options.history)].into_iter();
+    let Options { history, key_file, .. } = options;
+    let values =
+        [("lost", &lost), ("stop", &stop), ("history", history), ("backup-key-file", key_file)];
+    let values = values.into_iter();
     let values = values.filter_map(|(flag, value)| Some((flag, value.as_ref()?)));
     let values = values.chain(options.from.iter().map(|from| ("from", from)));
     words.extend(values.map(|(flag, value)| format!("--{flag}={}", shell::quote(value))));

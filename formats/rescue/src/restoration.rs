@@ -1,25 +1,25 @@
-//! Protects the clients of the old cluster when an operator restores a backup or a snapshot.
+//! Starts a new cluster from a backup, a snapshot or etcd's directory, and protects the clients of
+//! the old one.
 //!
-//! A client that has seen a revision misses changes silently if the new cluster uses that revision
-//! again. So the new cluster starts far above the revisions that the source and the backup location
-//! show, and its history is compacted: watches fail, and clients reload. The result depends on no
-//! clock, because all machines of the new cluster must get the same state.
+//! The commands, `--restore-if-empty` and `--restore-from` all take this path. The result depends
+//! on no clock, because all machines of the new cluster must get the same state.
 //!
 //! A key with a lease comes back with its old owner, who may have given it up since. Such keys are
 //! listed, and can be left out. The leases must then go, too: many holders of a lock only renew
 //! their lease, and would not notice that the key is gone.
+//!
+//! HISTORY-5: the founders of a restored cluster agree on its history and its first revision, which
+//!     is above all revisions that earlier clusters of the location have served, unless one has
+//!     made [`REVISION_BUMP`] writes that it did not upload.
 
-use std::collections::BTreeSet;
-
-use quorate_backup::{Generation, REVISION_BUMP, Repository, Restored};
+use quorate_backup::{Histories, HistoryId, Restored};
 use quorate_etcd_files::{Import, Imported, Options};
 use quorate_log::{Disk, Journal};
-use quorate_member::handshake::cluster_id;
-use quorate_store::{Key, MemberInfo};
+use quorate_store::{Key, MemberInfo, Origin, Predecessors};
 
-use crate::directory::{FirstState, NewCluster, WriteError, renew_leases};
+use crate::directory::{FirstState, WriteError, renew_leases};
 use crate::losses::expiring_keys;
-use crate::revisions::{first_revision, overflow_warning};
+use crate::revisions::{REVISION_BUMP, first_revision, overflow_warning};
 
 /// Number of leased keys that a note names.
 const LISTED_KEYS: usize = 20;
@@ -34,6 +34,18 @@ pub struct RestoreSettings {
     pub protects_clients: bool,
     /// The source has the cluster's latest state, so its locks have their current holders.
     pub is_current: bool,
+    /// The new cluster replaces the histories of the backup location, and continues there.
+    pub continues_backup: bool,
+}
+
+/// What is known about earlier clusters, besides the source.
+pub enum Past {
+    /// Nothing.
+    Unknown,
+    /// The histories of the old cluster's backup location, or why that cannot be read.
+    Location(Result<Histories, String>),
+    /// Founders with `--join` have agreed on this.
+    Agreed(Predecessors),
 }
 
 /// The restore of one member.
@@ -42,24 +54,19 @@ pub struct Restoration {
     /// The id that the cluster would have without data.
     empty_id: u64,
     members: Vec<MemberInfo>,
-    /// The old cluster's backup location, or why it cannot be opened.
-    location: Option<Result<Repository, String>>,
-    /// The id of the restore and its first revision, once they are chosen.
-    start: (u64, u64),
-    notes: Vec<String>,
+    past: Past,
 }
 
 impl Restoration {
     /// Prepares the restore of a cluster with these members, and this id if it had no data.
-    /// `location` is the old cluster's backup, if that is known.
     #[must_use]
     pub fn new(
         settings: RestoreSettings,
         empty_id: u64,
         members: Vec<MemberInfo>,
-        location: Option<Result<Repository, String>>,
+        past: Past,
     ) -> Self {
-        Self { settings, empty_id, members, location, start: (0, 0), notes: Vec::new() }
+        Self { settings, empty_id, members, past }
     }
 
     /// Writes the first state from a continuous backup. Returns notes for the operator.
@@ -67,117 +74,131 @@ impl Restoration {
     /// # Errors
     /// As [`FirstState::write`], and if the location cannot be read.
     pub fn write_backup<D: Disk>(
-        &mut self,
+        &self,
         restored: Restored,
         journal: &mut Journal<D>,
     ) -> Result<Vec<String>, WriteError> {
-        let options = self.options(restored.head.revision.get())?;
-        let leased = expiring_keys(restored.state_machine.store(), restored.head.revision);
-        self.list_leased(leased.iter());
-        let mut omitted = BTreeSet::new();
-        if self.settings.options.without_leases {
-            omitted.extend(leased);
-        }
-        let first = FirstState { members: self.members.clone(), size: None, options, omitted };
-        let mut notes = first.write(restored, journal)?;
-        notes.append(&mut self.notes);
-        Ok(notes)
+        let revision = restored.head.revision;
+        let leased = expiring_keys(restored.state_machine.store(), revision);
+        let (first, warnings) = self.first_state(revision.get(), leased)?;
+        Ok([first.write(restored, journal)?, warnings].concat())
     }
 
     /// Writes the first state from a snapshot, or from etcd's data directory.
     ///
     /// # Errors
     /// As [`Import::write`], and if the location cannot be read.
-    pub fn write_import<D: Disk>(
-        &mut self,
-        mut import: Import<'_, D>,
-    ) -> Result<Imported, WriteError> {
-        let options = self.options(import.head.revision.get())?;
-        let leased = import.leased_keys();
-        self.list_leased(leased.iter());
-        if self.settings.options.without_leases {
-            leased.iter().for_each(|key| import.omit(key));
-        }
+    pub fn write_import<D: Disk>(&self, mut import: Import<'_, D>) -> Result<Imported, WriteError> {
+        let (first, warnings) =
+            self.first_state(import.head.revision.get(), import.leased_keys())?;
+        first.omitted.iter().for_each(|key| import.omit(key));
         if self.settings.protects_clients {
             renew_leases(&mut import.head);
         }
-        let mut imported = import.write(self.members.clone(), options)?;
-        imported.notes.append(&mut self.notes);
+        import.head.origin = first.origin;
+        let mut imported = import.write(first.members, first.options)?;
+        imported.notes.extend(warnings);
         Ok(imported)
     }
 
-    /// Gives the cluster that was written the next generation of the location. Later restores then
-    /// start above it.
+    /// Decides how the new cluster differs from data at `revision`, which has these keys with a
+    /// lease. Also returns notes for the operator.
     ///
     /// # Errors
-    /// Those of the location.
-    pub fn register(&self, cluster: &NewCluster) -> Result<Generation, WriteError> {
-        let location =
-            self.location.clone().ok_or("--new-generation requires ETCD_BACKUP_TO")??;
-        let (id, revision) = self.start;
-        Ok(location.register_restored(cluster.id, id, revision)?)
-    }
-
-    /// Chooses the bump for a store that is at `revision`.
-    fn options(&mut self, revision: u64) -> Result<Options, WriteError> {
-        let id = cluster_id(&[self.empty_id, revision]);
-        let mut options = self.settings.options;
-        if self.settings.protects_clients {
+    /// If the location cannot be read, or a chosen bump would reuse revisions.
+    pub fn first_state(
+        &self,
+        revision: u64,
+        leased: Vec<Key>,
+    ) -> Result<(FirstState, Vec<String>), WriteError> {
+        let RestoreSettings { mut options, protects_clients, continues_backup, .. } = self.settings;
+        let (history, Predecessors { highest_revision, replaced }) = self.predecessors(revision)?;
+        let mut notes = Vec::new();
+        if protects_clients {
             let bump = (options.bump_revision > 0).then_some(options.bump_revision);
-            let first = first_revision(revision, self.highest_revision(id, revision)?, bump)?;
-            options.bump_revision = bump.unwrap_or(first - revision);
+            let first = first_revision(revision, highest_revision.max(revision), bump)?;
+            options.bump_revision = first - revision;
             options.mark_compacted = true;
-            self.notes.push(format!(
-                "warning: if you have restored this cluster before, check that its clients have not \
-                 seen revision {first} or higher. If they may have, restore again with \
-                 `quorate restore` and a larger --bump-revision, such as {}",
-                options.bump_revision.saturating_add(bump.unwrap_or(2 * REVISION_BUMP))
-            ));
-            self.notes
-                .extend(overflow_warning(revision, first).map(|text| format!("warning: {text}")));
+            if !matches!(self.past, Past::Agreed(_)) {
+                notes.push(repetition_warning(first, options.bump_revision, bump));
+            }
+            notes.extend(overflow_warning(revision, first).map(|text| format!("warning: {text}")));
         }
-        self.start = (id, revision.saturating_add(options.bump_revision));
-        Ok(options)
-    }
-
-    /// The highest revision that the source or the backup location shows.
-    fn highest_revision(&self, id: u64, revision: u64) -> Result<u64, WriteError> {
-        let Some(location) = self.location.clone() else {
-            return Ok(revision);
+        notes.extend(self.describe_leased(&leased));
+        let first_revision = revision.saturating_add(options.bump_revision);
+        let origin = Origin { history: history.0, first_revision, replaced };
+        let first = FirstState {
+            members: self.members.clone(),
+            size: None,
+            origin: continues_backup.then_some(origin),
+            options,
+            omitted: if options.without_leases { leased } else { Vec::new() }.into_iter().collect(),
         };
-        let highest = location.and_then(|location| {
-            location.highest_revision(id, revision).map_err(|error| error.to_string())
-        });
-        match highest {
-            Ok(highest) => Ok(highest),
-            Err(_) if self.settings.options.bump_revision > 0 => Ok(revision),
-            Err(error) => Err(format!(
-                "cannot read from the backup location which revisions clients have seen: {error}. \
-                 Fix that, or pass a --bump-revision that exceeds all of them"
-            )
-            .into()),
-        }
+        Ok((first, notes))
     }
 
-    /// Adds a note about keys with a lease.
-    fn list_leased<'a>(&mut self, keys: impl ExactSizeIterator<Item = &'a Key>) {
+    /// The id of the new history, and those before it (HISTORY-5).
+    fn predecessors(&self, revision: u64) -> Result<(HistoryId, Predecessors), WriteError> {
+        let seed = [self.empty_id, revision];
+        let histories = match &self.past {
+            Past::Agreed(predecessors) => {
+                return Ok((HistoryId::derive(seed), predecessors.clone()));
+            }
+            Past::Location(Ok(histories)) => histories,
+            Past::Location(Err(error)) if self.settings.continues_backup => {
+                return Err(format!("cannot continue the backup: {error}").into());
+            }
+            Past::Location(Err(error)) if self.settings.options.bump_revision == 0 => {
+                return Err(format!(
+                    "cannot read from the backup location which revisions clients have seen: \
+                     {error}. Fix that, or pass a --bump-revision that exceeds all of them"
+                )
+                .into());
+            }
+            Past::Unknown | Past::Location(Err(_)) => &Histories::default(),
+        };
+        // Machines that restore separately get the same id, until a cluster begins to use it.
+        let used = histories.iter().filter(|history| history.is_used());
+        let mut used: Vec<_> = used.map(|history| history.id.0).collect();
+        used.sort_unstable();
+        let id = HistoryId::derive(seed.into_iter().chain(used));
+        let mut predecessors = histories.predecessors(Some(id));
+        // The old cluster may have uploaded more since the first machine has looked.
+        if let Some(announced) = histories.get(id).and_then(|history| history.origin()) {
+            predecessors.replaced.clone_from(&announced.replaced);
+        }
+        Ok((id, predecessors))
+    }
+
+    /// A note about the keys with a lease, if they need one.
+    fn describe_leased(&self, keys: &[Key]) -> Option<String> {
         let count = keys.len();
         let mut note = if self.settings.options.without_leases {
             format!("left out all leases, and the keys with a lease or TTL ({count}):")
         } else if self.settings.is_current {
-            return;
+            return None;
         } else {
             format!(
                 "restored keys with a lease or TTL ({count}). Locks and leader keys name their old \
                  holders again; --without-leased-keys leaves them out:"
             )
         };
-        for key in keys.take(LISTED_KEYS) {
+        for key in keys.iter().take(LISTED_KEYS) {
             note += &format!("\n  {}", key.escape_ascii());
         }
         if count > LISTED_KEYS {
             note += &format!("\n  and {} more", count - LISTED_KEYS);
         }
-        self.notes.extend((count > 0).then_some(note));
+        (count > 0).then_some(note)
     }
+}
+
+/// `jump` leads to the revision `first`. `bump` is the operator's `--bump-revision`.
+fn repetition_warning(first: u64, jump: u64, bump: Option<u64>) -> String {
+    format!(
+        "warning: if you have restored this cluster before, check that its clients have not seen \
+         revision {first} or higher. If they may have, restore again with `quorate restore` and a \
+         larger --bump-revision, such as {}",
+        jump.saturating_add(bump.unwrap_or(2 * REVISION_BUMP))
+    )
 }

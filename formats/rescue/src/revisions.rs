@@ -4,8 +4,9 @@
 //! again. By default, the new cluster starts far above all revisions that the sources show, because
 //! the old one may have had later writes. The operator may choose the exact jump instead.
 
-use quorate_backup::revision_above;
-
+/// The minimum distance between the first revision of a new cluster and the highest one that its
+/// sources show: more than a day of 100,000 writes per second.
+pub const REVISION_BUMP: u64 = 10_000_000_000;
 /// The highest revision that a client with signed 32-bit revisions can use.
 const MAX_32_BITS: u64 = i32::MAX as u64;
 
@@ -29,12 +30,12 @@ pub(crate) fn first_revision(
     bump: Option<u64>,
 ) -> Result<u64, ReusedRevisions> {
     assert!(revision <= highest, "the data is one of the sources");
-    let Some(bump) = bump else {
-        return Ok(revision_above(highest));
-    };
-    let first = revision.saturating_add(bump);
+    // Rounded up, so that a late upload that only some founders see changes nothing.
+    let default = (highest / REVISION_BUMP + 2).saturating_mul(REVISION_BUMP);
+    let first = bump.map_or(default, |bump| revision.saturating_add(bump));
     if first <= highest {
-        return Err(ReusedRevisions { bump, highest, min_bump: highest - revision + 1 });
+        let min_bump = (highest - revision).saturating_add(1);
+        return Err(ReusedRevisions { bump: first - revision, highest, min_bump });
     }
     Ok(first)
 }
@@ -61,6 +62,7 @@ mod tests {
         assert_eq!(first_revision(5, 5, Some(1)), Ok(6));
         let refusal = first_revision(5, 9, Some(4));
         assert_eq!(refusal, Err(ReusedRevisions { bump: 4, highest: 9, min_bump: 5 }));
+        first_revision(5, u64::MAX, None).unwrap_err();
     }
 
     #[test]

@@ -1,15 +1,18 @@
-//! One place that has data of a cluster: a data directory, or a generation of a backup.
+//! One place that has data of a cluster: a data directory, or one history of a backup.
 
 use std::collections::BTreeSet;
 
-use quorate_backup::{BackupError, Catalog, RecoveryTarget, Repository, restore, restore_index};
+use quorate_backup::{
+    BackupError, Catalog, History, HistoryId, Owner, RecoveryTarget, Repository, restore,
+    restore_index,
+};
 use quorate_log::{
     CheckpointWriter, CopyLocation, Corrupt, DirectoryId, Disk, EntryAt, Files, FoundEntry,
     HardState, Journal, MemoryDisk, Position, Run, scan, segment_number,
 };
 use quorate_member::{StateMachine, write_rows};
 use quorate_planted::planted;
-use quorate_store::{Cursor, LastWrites, MemberInfo, Revision, UnixMs};
+use quorate_store::{Cursor, LastWrites, MemberInfo, Origin, Revision, UnixMs};
 
 use crate::WriteError;
 
@@ -33,6 +36,8 @@ pub(crate) struct Source {
     pub(crate) copies: Vec<CopyLocation>,
     pub(crate) damage: Vec<Corrupt>,
     pub(crate) backup: Option<(Repository, Catalog)>,
+    /// Its folder in the server's backup location.
+    pub(crate) folder: Option<HistoryId>,
     /// The operator has given it up before, or nobody has written to it.
     pub(crate) is_optional: bool,
     /// A rescue has fenced it, and another source has that rescue's cluster.
@@ -45,6 +50,7 @@ pub(crate) struct Source {
 pub(crate) struct Summary {
     pub(crate) applied: u64,
     pub(crate) members: Vec<MemberInfo>,
+    pub(crate) origin: Option<Origin>,
     /// 0 if it has no state.
     pub(crate) revision: u64,
     pub(crate) last_write: Option<UnixMs>,
@@ -59,6 +65,7 @@ impl Summary {
         Self {
             applied: state_machine.applied().0,
             members: state_machine.members(),
+            origin: state_machine.membership().origin().cloned(),
             revision: store.revision().get(),
             last_write: store.newest_wall().filter(|wall| wall.0 > 0),
             writes: LastWrites::of(store),
@@ -93,10 +100,11 @@ impl Source {
     /// can be compared with it. Returns `None` if the backup is empty.
     pub(crate) fn of_backup(
         name: String,
-        repository: Repository,
-        cluster: Option<u64>,
+        location: &Repository,
+        folder: &History,
         indexes: &[u64],
     ) -> Result<Option<Self>, BackupError> {
+        let repository = location.history(folder.id);
         let catalog = repository.catalog()?;
         let mut source = Self::new(name, Files::of(MemoryDisk::default()), DirectoryId([0; 16]));
         let last = catalog.log.last().map_or(0, |chunk| chunk.end.index);
@@ -120,7 +128,8 @@ impl Source {
         };
         source.summary.revision = end.revision;
         source.summary.last_write = Some(end.time);
-        source.cluster = cluster;
+        source.cluster = folder.cluster_id();
+        source.folder = Some(folder.id);
         source.backup = Some((repository, catalog));
         Ok(Some(source))
     }
@@ -137,10 +146,17 @@ impl Source {
             copies: Vec::new(),
             damage: Vec::new(),
             backup: None,
+            folder: None,
             is_optional: false,
             is_rescued: false,
             summary: Summary::default(),
         }
+    }
+
+    /// What its cluster would recognize its backup by.
+    pub(crate) fn owner(&self) -> Owner {
+        let Summary { members, origin, .. } = &self.summary;
+        Owner::new(self.cluster.unwrap_or(0), members, origin.as_ref())
     }
 
     /// Whether it is a backup whose state was not downloaded yet.

@@ -2,18 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_backup::{BackupError, Repository};
+use quorate_backup::{BackupError, Histories, Repository};
 use quorate_log::{Disk, Files, Identity, Journal, LogError, directory_id};
 use quorate_member::Fence;
 use quorate_member::handshake::is_outdated;
 use quorate_planted::planted;
 use quorate_store::{MemberInfo, wire};
 
+use crate::given::{self, has_no_data};
 use crate::history::{History, histories};
 use crate::rebuild::Replay;
 use crate::server::{Activity, Client, Server, Transport, proof};
 use crate::source::{Source, Summary};
-use crate::{NewCluster, NewMember, WriteError};
+use crate::{NewCluster, NewMember, WriteError, backups};
 
 /// The server on which a rescue runs, and the world around it.
 pub trait Site {
@@ -34,11 +35,11 @@ pub trait Site {
     /// Opens the server's backup location, if it has one.
     fn backup(&mut self) -> Option<Result<Repository, BackupError>>;
 
-    /// Opens one of [`Options::from`].
+    /// Reaches it on the command, for its [`crate::Given`] sources.
     ///
     /// # Errors
     /// The text for the operator.
-    fn open(&mut self, from: &str) -> Result<Given, WriteError>;
+    fn command(&mut self) -> Result<Transport, WriteError>;
 
     /// An empty journal that lasts as long as its handles.
     ///
@@ -62,14 +63,6 @@ pub trait Site {
         member: u64,
         write: &mut dyn FnMut(NewMember<Self::Disk>) -> Result<NewCluster, WriteError>,
     ) -> Result<NewCluster, WriteError>;
-}
-
-/// A source that the operator has named.
-pub enum Given {
-    /// A data directory, or an imported snapshot.
-    Directory(Files),
-    /// The location of a continuous backup.
-    Backup(Repository),
 }
 
 /// The settings of the server on which a rescue runs.
@@ -120,7 +113,11 @@ pub struct Options {
     pub history: Option<String>,
     /// Further directories, snapshots and backups.
     pub from: Vec<String>,
-    /// Neither read the server's backup location, nor continue there.
+    /// The key file of those backups.
+    pub key_file: Option<String>,
+    /// The highest revision that the records in those backups show; 0 if there are none.
+    pub from_revision: u64,
+    /// Do not read the server's backup location.
     pub ignores_backup: bool,
     /// Leave out all leases, and the keys that have a lease or a TTL.
     pub omits_leased_keys: bool,
@@ -136,7 +133,7 @@ wire! { enum Mode as u8 { Rescue, Force, Flag } else "mode of a rescue" }
 wire! {
     struct Options {
         mode, applies, lost, stop, history, from, ignores_backup, omits_leased_keys,
-        accepts_split_brain, bump_revision, is_verbose
+        accepts_split_brain, bump_revision, is_verbose, key_file, from_revision
     }
 }
 
@@ -169,18 +166,6 @@ pub(crate) struct Survivor {
     is_only_member: bool,
 }
 
-/// What a rescue does with a backup location.
-pub(crate) enum LocationUse {
-    /// The operator has named it, and the rescue only reads it.
-    SourceOnly,
-    /// The server backs up to it, and no other cluster has a claim to it.
-    Free,
-    /// The server backs up to it. The cluster with this id has claimed it, but uploaded no data.
-    Claimed(u64),
-    /// The server backs up to it, and it has the source at this position.
-    Written(usize),
-}
-
 #[derive(Default)]
 pub(crate) struct Survey {
     /// This server comes first.
@@ -189,8 +174,8 @@ pub(crate) struct Survey {
     /// The fences of all directories, with their positions among the sources if they have data.
     pub(crate) fences: Vec<(Option<usize>, Fence)>,
     pub(crate) contacts: BTreeMap<String, Contact>,
-    /// All backup locations.
-    pub(crate) locations: Vec<(Repository, LocationUse)>,
+    /// The server's backup location, if it was read.
+    pub(crate) location: Option<(Repository, Histories)>,
 }
 
 impl Survey {
@@ -205,14 +190,9 @@ impl Survey {
         survey.add_server(Client { transport: site.local(), proof: 0 }.describe()?)?;
         // Tools for etcd set the flag on single members that have nothing to rescue.
         if options.mode != Mode::Flag || !survey.is_alone() {
-            let mut backups = Vec::new();
-            for name in &options.from {
-                match site.open(name)? {
-                    Given::Directory(files) => {
-                        let source = survey.add_directory(name.clone(), files)?;
-                        source.ok_or_else(|| has_no_data(name))?;
-                    }
-                    Given::Backup(location) => backups.push((name.clone(), location)),
+            if !options.from.is_empty() {
+                for (name, files) in given::list(site.command()?, &options.from)? {
+                    survey.add_directory(name.clone(), files)?.ok_or_else(|| has_no_data(&name))?;
                 }
             }
             let mut urls: BTreeSet<_> = settings.other_urls.iter().cloned().collect();
@@ -221,14 +201,8 @@ impl Survey {
                 && !options.ignores_backup
             {
                 let added = location.map_err(Into::into);
-                let added = added.and_then(|location| survey.add_backup(site, None, location));
+                let added = added.and_then(|location| survey.add_backup(site, location));
                 added.map_err(unreadable_backup)?;
-            }
-            for (name, location) in backups {
-                if location.survey()?.is_none() {
-                    return Err(has_no_data(&name));
-                }
-                survey.add_backup(site, Some(name), location)?;
             }
             // A backup may know of members that no directory does, and have the only proof for
             // them.
@@ -403,44 +377,29 @@ impl Survey {
         Ok(Contact::Alive(last_error))
     }
 
-    /// Adds the generation that a restore would use. The server's own location has no `name`.
-    fn add_backup(
-        &mut self,
-        site: &mut impl Site,
-        name: Option<String>,
-        location: Repository,
-    ) -> Result<(), WriteError> {
-        let newest = location.newest_generation()?;
-        let generations = location.generations()?.into_iter().filter(|one| *one >= newest);
-        let clusters = generations.map(|generation| location.cluster_of(generation));
-        let clusters = clusters.collect::<Result<Vec<_>, _>>()?;
-        let is_configured = name.is_none();
-        let usage = match clusters[0] {
-            _ if !is_configured => LocationUse::SourceOnly,
-            Some(owner) => LocationUse::Claimed(owner),
-            None => LocationUse::Free,
-        };
-        self.locations.push((location.clone(), usage));
+    /// Adds the histories in the server's backup location that concern the sources so far.
+    fn add_backup(&mut self, site: &mut impl Site, location: Repository) -> Result<(), WriteError> {
+        let histories = location.histories()?;
         let indexes: Vec<_> = self.sources.iter().map(|source| source.committed().1).collect();
-        let repository = location.generation(newest);
-        let name = name.unwrap_or_else(|| "backup".to_owned());
-        let Some(mut backup) = Source::of_backup(name, repository, clusters[0], &indexes)? else {
-            return Ok(());
-        };
-        // Its successor exists, but has not taken a full copy yet.
-        let is_successor = |id: &Option<u64>| self.sources.iter().any(|one| one.cluster == *id);
-        backup.is_optional = clusters[1..].iter().any(is_successor);
-        if is_configured {
-            let written = LocationUse::Written(self.sources.len());
-            let (_, usage) = self.locations.last_mut().expect("it was just added");
-            *usage = if backup.is_optional { LocationUse::Free } else { written };
+        let folders = backups::to_read(&histories, &self.sources);
+        for folder in &folders {
+            let name = if folders.len() == 1 {
+                "backup".to_owned()
+            } else {
+                format!("backup/{}", folder.id)
+            };
+            let Some(mut backup) = Source::of_backup(name, &location, folder, &indexes)? else {
+                continue;
+            };
+            backup.is_optional = backups::is_closed(folder, &histories, &self.sources);
+            let last = backup.runs.last().and_then(|run| run.entries.last());
+            let last = last.filter(|last| Some(last.index) == backup.last_backed_up());
+            if !last.is_some_and(|last| self.sources.iter().any(|source| source.has(last))) {
+                backup.download(site.scratch()?)?;
+            }
+            self.sources.push(backup);
         }
-        let last = backup.runs.last().and_then(|run| run.entries.last());
-        let last = last.filter(|last| Some(last.index) == backup.last_backed_up());
-        if !last.is_some_and(|last| self.sources.iter().any(|source| source.has(last))) {
-            backup.download(site.scratch()?)?;
-        }
-        self.sources.push(backup);
+        self.location = Some((location, histories));
         Ok(())
     }
 
@@ -518,14 +477,6 @@ impl Survey {
             parts.into_iter().try_for_each(|part| self.add_source(part).map(drop))?;
         }
     }
-}
-
-fn has_no_data(from: &str) -> WriteError {
-    format!(
-        "--from={from} has no readable data. Pass a snapshot file, a backup location, or a data \
-         directory: the one with the file `identity`, not its parent"
-    )
-    .into()
 }
 
 fn unreadable_backup(error: WriteError) -> WriteError {

@@ -104,8 +104,9 @@ impl Site for Server {
         None
     }
 
-    fn open(&mut self, _: &str) -> Result<Given, WriteError> {
-        Ok(Given::Directory(Files::of(self.given.clone())))
+    fn command(&mut self) -> Result<Transport, WriteError> {
+        let given = Given(vec![("given".to_owned(), self.given.clone())]);
+        Ok(Rc::new(move |request| Ok(respond(&given, request.into(), true).into())))
     }
 
     fn scratch(&mut self) -> Result<Journal<MemoryDisk>, LogError> {

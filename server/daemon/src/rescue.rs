@@ -3,10 +3,12 @@
 //!
 //! A running server does the work itself, because it has the settings and the lock of its directory
 //! ([`crate::local_request`]). Otherwise the command does, with the settings in its environment.
+//! The sources in `--from` are always opened by the command (`given`).
 //!
 //! Neither moves the files of a running member. It records its decision in the directory, and the
 //! server then restarts its member, as it would after a crash.
 
+mod given;
 mod local;
 mod site;
 
@@ -15,11 +17,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_backup_io::ScratchDisk;
 use quorate_member::handshake::set_moved_aside;
 use quorate_net::tls::Tls;
 use quorate_node::data_dir::{self, aside};
 use quorate_node::disk::{DirLock, FsDisk};
-use quorate_rescue::{Mode, Options, Outcome, WriteError};
+use quorate_rescue::{Given, Mode, Options, Outcome, WriteError};
 use quorate_store::codec::{Read, Wire as _};
 use quorate_store::wire;
 
@@ -46,16 +49,19 @@ pub enum Task {
 wire! { enum Task { 1 => Rescue(options), 2 => MoveAside(may_create), } else "task of a command" }
 
 /// Performs a task on the `--data-dir` at `root`. Returns whether it was not refused, and the text
-/// for the operator. `read_config` is called only if no server runs.
+/// for the operator. `given` has the sources in `--from`. `read_config` is called only if no server runs.
 ///
 /// # Errors
 /// The text for the operator.
 pub fn execute(
     root: &Path,
     task: &Task,
+    given: Given<ScratchDisk>,
     read_config: impl FnOnce() -> Result<Config, WriteError>,
 ) -> Result<(bool, String), WriteError> {
     let path = layout::files(root).map_err(|error| error.to_string())?;
+    let listening = (!given.0.is_empty()).then(|| given::listen(&path, given)).transpose();
+    let _listening = listening.map_err(|error| format!("{}: {error}", path.display()))?;
     let mut request = Vec::new();
     task.encode(&mut request);
     if let Some(result) = RESCUE.send(&path, &request)? {

@@ -6,14 +6,13 @@ use std::error::Error;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_backup::{BackupError, Catalog, Generation, RecoveryTarget};
+use quorate_backup::{BackupError, Catalog, HistoryId, RecoveryTarget};
 use quorate_backup_io::Location;
-use quorate_etcd_files::Options;
 use quorate_log::{Config as JournalConfig, Journal};
 use quorate_member::join::{Backup, RestorePoint};
 use quorate_node::disk::FsDisk;
 use quorate_node::{Plan, random};
-use quorate_rescue::{ClusterId, FirstState, NewCluster, NewMember, Restoration, RestoreSettings};
+use quorate_rescue::{ClusterId, NewCluster, NewMember, Past, Restoration, RestoreSettings};
 
 use crate::config::RestoreSource;
 
@@ -23,9 +22,8 @@ pub type RestoreError = Box<dyn Error + Send + Sync>;
 /// Time within which a running cluster is expected to have uploaded a write.
 const UPLOAD_DELAY: Duration = Duration::from_secs(60);
 
-/// The newest moment of a location that can be restored. Its `activity` changes at least every
-/// [`quorate_backup::HEARTBEAT_INTERVAL`] while any cluster writes to the location.
-/// [`restore_founder`] does not change it.
+/// The end of a location's latest history. It changes several times in each
+/// [`quorate_backup::QUIET_PERIOD`] while any cluster writes to the location.
 ///
 /// Returns `None` if the location has no restorable data. A missing directory is an error: its
 /// file system may not be mounted (JOIN-6).
@@ -36,52 +34,39 @@ pub(crate) fn survey(location: &Location) -> Result<Option<Backup>, RestoreError
         }
         error => RestoreError::from(error),
     })?;
-    Ok(repository.survey()?.map(|survey| Backup {
-        end: RestorePoint { generation: survey.generation.0, index: survey.index },
-        activity: survey.activity,
-    }))
+    Ok(repository.survey()?)
 }
 
 /// Restores a moment from [`survey`] into the empty directory `path`, at a revision that no earlier
-/// cluster has served, and registers the new cluster as the next generation. Returns a summary.
+/// cluster has served, and announces the new history in the location. Returns a summary.
 ///
 /// All founders get the same state and cluster id, which is not `plan.cluster_id`. That id tells
 /// their attempt from others, so **it must be new for each forming**. After an error, the call may
 /// be repeated with an empty directory.
 pub(crate) fn restore_founder(
     location: &Location,
-    RestorePoint { generation, index }: RestorePoint,
+    point: RestorePoint,
     plan: &Plan,
     path: &Path,
 ) -> Result<String, RestoreError> {
     let location = location.create()?;
-    let source = Generation(generation);
-    let mut founding = None;
-    let cluster = write(plan, path, |journal| {
-        let restored = quorate_backup::restore_index(&location.generation(source), index, journal)?;
-        let revision = restored.head.revision.get();
-        // The lost cluster may have served revisions that never reached the backup, so the new one
-        // starts above the restored revision.
-        let first = founding.insert(location.plan_founding(plan.cluster_id, revision)?);
-        let options = Options {
-            // If another founder has restored another moment, the registration fails.
-            bump_revision: first.revision.saturating_sub(revision),
-            // Watchers that resume from an old revision must fail instead of missing the rollback.
-            mark_compacted: true,
-            ..Options::default()
-        };
-        let members = plan.first_members().collect();
-        FirstState { members, options, ..FirstState::default() }.write(restored, journal)
+    let source = HistoryId(point.history);
+    let settings =
+        RestoreSettings { protects_clients: true, continues_backup: true, ..Default::default() };
+    let members = plan.first_members().collect();
+    let restoration =
+        Restoration::new(settings, plan.cluster_id, members, Past::Agreed(point.predecessors));
+    let mut cluster = write(plan, path, |journal| {
+        let restored =
+            quorate_backup::restore_index(&location.history(source), point.index, journal);
+        restoration.write_backup(restored?, journal)
     })?;
-    let founding = founding.expect("the restore has succeeded");
-    // Register last, because the cluster ID depends on the restored state.
-    location.register(founding, cluster.id)?;
+    // Last, because the cluster ID depends on the restored state.
+    cluster.announce(&location)?;
     for note in &cluster.notes {
         tracing::warn!("{note}");
     }
-    let summary = cluster.summary();
-    let next = founding.generation;
-    Ok(format!("{source} of the backup at {summary}; the new cluster will write {next}"))
+    Ok(format!("history {source} of the backup at {}", cluster.summary()))
 }
 
 /// Restores `--restore-from` into the empty directory `path`, and returns a summary. The cluster id
@@ -93,7 +78,8 @@ pub(crate) fn restore_source(
 ) -> Result<String, RestoreError> {
     let location = source.location.open()?;
     let at = source.at;
-    let (_, repository, catalog) = location.select(source.generation.map(Generation), at)?;
+    let histories = location.histories()?;
+    let (history, catalog) = location.select(&histories, source.history, at)?;
     // A founder that reads the backup a moment later could find more writes.
     if is_beyond_end(at, &catalog, UPLOAD_DELAY) {
         let periods = periods(&catalog);
@@ -103,10 +89,10 @@ pub(crate) fn restore_source(
     }
     let settings = RestoreSettings { protects_clients: true, ..RestoreSettings::default() };
     let first_members = plan.first_members().collect();
-    let mut restoration =
-        Restoration::new(settings, plan.cluster_id, first_members, Some(Ok(location)));
+    let past = Past::Location(Ok(histories));
+    let restoration = Restoration::new(settings, plan.cluster_id, first_members, past);
     let cluster = write(plan, path, |journal| {
-        let restored = quorate_backup::restore(&repository, &catalog, at, journal);
+        let restored = quorate_backup::restore(&location.history(history), &catalog, at, journal);
         let restored = restored.map_err(|error| format!("{error}\n{}", periods(&catalog)))?;
         restoration.write_backup(restored, journal)
     })?;

@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_api::grpc::Api;
-use quorate_backup::{BackupError, Catalog, KeyFile, RecoveryTarget, Repository};
+use quorate_backup::{BackupError, Catalog, KeyFile, Owner, RecoveryTarget, Repository};
 use quorate_backup_io::{Location, ScratchDisk};
 use quorate_member::DiskValues;
 use quorate_net::redact;
@@ -41,7 +41,7 @@ static TURN: Semaphore = Semaphore::const_new(1);
 #[derive(Clone)]
 pub(crate) struct BackupAccess {
     location: Location,
-    cluster_id: u64,
+    owner: Owner,
     data_dir: PathBuf,
     /// A replay ends once the process has more anonymous memory, in bytes.
     max_memory_bytes: u64,
@@ -85,9 +85,10 @@ impl BackupAccess {
         let location = node.config().backup.as_ref()?.location.clone();
         let is_root =
             |store: &Store| (store.auth().rights(requester)).is_ok_and(|rights| rights.is_root());
+        let owner = node.backups().owner().await;
         api.view(is_root).await.then(|| Self {
             location,
-            cluster_id: node.cluster_id(),
+            owner,
             data_dir: node.config().data_dir.clone(),
             // Well before the member begins to close connections.
             max_memory_bytes: MemoryBudget::of(node.config()).bytes / 4 * 3,
@@ -143,7 +144,7 @@ impl BackupAccess {
         let min_free_bytes = MIN_FREE_BYTES.max(free_bytes() / 2);
         let max_bytes = self.max_memory_bytes;
         let advice = command.clone();
-        let repository = self.location.open()?.of_cluster(self.cluster_id)?;
+        let repository = self.location.open()?.of_cluster(&self.owner)?;
         // Abort the replay before it exhausts memory or disk space (LOOKBACK-1).
         let repository = repository.observed(move |download| {
             if !is_needed() {
@@ -283,7 +284,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let access = BackupAccess {
             location: Location { url: directory.path().display().to_string(), key_file: None },
-            cluster_id: 1,
+            owner: Owner::default(),
             data_dir: directory.path().to_owned(),
             max_memory_bytes: u64::MAX,
             is_failing: false,

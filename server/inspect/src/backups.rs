@@ -1,7 +1,7 @@
 //! Lists and verifies the backups for clients, which need neither the credentials of the repository
 //! nor its key.
 
-use quorate_backup::{BackupError, Point};
+use quorate_backup::{BackupError, Owner, Point};
 use quorate_backup_io::Location;
 use quorate_net::redact;
 use quorate_node::Node;
@@ -36,11 +36,12 @@ impl InspectApi<'_> {
         };
         let turn = TURN.acquire().await;
         let node = self.api.node.clone();
+        let owner = node.backups().owner().await;
         let (sender, receiver) = tokio::sync::oneshot::channel();
         // Not a thread of the runtime, which would delay a shutdown.
         std::thread::spawn(move || {
             // The client may have disconnected.
-            let _ = sender.send(read(&node, &config.location, request.verify));
+            let _ = sender.send(read(&node, &config.location, &owner, request.verify));
             // The thread holds the permit, because it keeps running if the call is canceled.
             drop(turn);
         });
@@ -52,12 +53,17 @@ impl InspectApi<'_> {
     }
 }
 
-fn read(node: &Node, location: &Location, verify: bool) -> Result<BackupsResponse, BackupError> {
+fn read(
+    node: &Node,
+    location: &Location,
+    owner: &Owner,
+    verify: bool,
+) -> Result<BackupsResponse, BackupError> {
     let (catalog, restored_revision, problems) = if verify {
-        let verified = node.backups().verify_backup(location)?;
+        let verified = node.backups().verify_backup(location, owner)?;
         (verified.catalog, verified.revision, verified.problems)
     } else {
-        (location.open()?.newest()?.catalog()?, 0, Vec::new())
+        (location.open()?.of_cluster(owner)?.catalog()?, 0, Vec::new())
     };
     let copies = catalog.copies.iter().map(|copy| BackupCopy {
         revision: copy.point.revision,

@@ -13,10 +13,13 @@ use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use quorate_backup::{Backlog, BackupError, Input, MemberRole, Progress, Verified, WriterStatus};
+use quorate_backup::{
+    Backlog, BackupError, Input, MemberRole, Owner, Progress, Verified, WriterStatus,
+};
 use quorate_backup_io::{Location, ScratchDisk};
 use quorate_net::redact;
 use quorate_proto::inspect::{BackupStatus, LastWrite};
+use quorate_store::Membership;
 
 use crate::base::Base;
 use crate::mutex::Mutex;
@@ -61,7 +64,7 @@ impl Backups {
         let location = &self.base.process.config().backup.as_ref()?.location;
         let now = self.started.elapsed();
         let wall = wall_clock();
-        let WriterStatus { copy, end, error, newer_write, restore } =
+        let WriterStatus { copy, end, error, newer_write, other_history, restore } =
             self.progress.lock().status(now, wall);
         let (restore_bytes, restore_time) = restore;
         Some(BackupStatus {
@@ -73,6 +76,7 @@ impl Backups {
             restore_bytes,
             restore_ms: restore_time.as_millis() as u64,
             error: redact(&error).into_owned(),
+            other_history: other_history.unwrap_or_default(),
             newer_write: newer_write.map(|end| LastWrite {
                 revision: end.revision,
                 written_at: end.time.0,
@@ -81,17 +85,32 @@ impl Backups {
         })
     }
 
-    /// Verifies a backup, with a trial restore into temporary files. After a problem, a
+    /// What the cluster recognizes its history by.
+    pub async fn owner(&self) -> Owner {
+        self.base.state.view(|state_machine| self.owner_in(state_machine.membership())).await
+    }
+
+    fn owner_in(&self, membership: &Membership) -> Owner {
+        let cluster_id = self.base.process.cluster_id();
+        Owner::new(cluster_id, membership.members().values(), membership.origin())
+    }
+
+    /// Verifies the backup of `owner`, with a trial restore into temporary files. After a problem, a
     /// leader takes a full copy. Blocks.
     ///
     /// # Errors
     /// As [`quorate_backup::verify`], and those of the files.
-    pub fn verify_backup(&self, location: &Location) -> Result<Verified, BackupError> {
+    pub fn verify_backup(
+        &self,
+        location: &Location,
+        owner: &Owner,
+    ) -> Result<Verified, BackupError> {
         location.check_key()?;
         let mut journal = ScratchDisk::journal()?;
         // Read this before listing the backup, or a concurrent upload would look like missing data.
         let uploaded = self.progress.lock().status(self.started.elapsed(), wall_clock()).end.index;
-        let mut verified = quorate_backup::verify(&location.open()?.newest()?, &mut journal)?;
+        let repository = location.open()?.of_cluster(owner)?;
+        let mut verified = quorate_backup::verify(&repository, &mut journal)?;
         if !verified.problems.is_empty() {
             self.notify(Input::Damaged);
         }

@@ -8,8 +8,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_proto::SPLIT_BRAIN_ADVICE;
 use quorate_proto::inspect::{LastWrite, Member, MemberStatus, Problem};
+use quorate_proto::{OTHER_BACKUP_ADVICE, TWO_HISTORIES, TWO_HISTORIES_ADVICE};
 
 const ALIVE: &str = "A missing member is running, and may have newer writes. Keep its data, and \
     fix the cause that is shown for it.";
@@ -59,10 +59,19 @@ pub fn problems(members: &[Member]) -> Vec<Problem> {
     for theirs in statuses().flat_map(|status| &status.other_histories) {
         clusters.entry(theirs.cluster_id).or_default().insert(theirs.member_id, *theirs);
     }
-    let splits = clusters.values().map(|theirs| split_brain(members, ours, theirs));
+    let splits = clusters.values().map(|theirs| other_cluster(members, ours, theirs));
     let mut problems: Vec<_> = splits.collect();
     if let Some(end) = statuses().find_map(|status| status.backup.as_ref()?.newer_write) {
         problems.push(newer_backup(ours, end));
+    }
+    let mut backups = statuses().flat_map(|status| &status.backup);
+    if let Some(backup) = backups.find(|backup| !backup.other_history.is_empty()) {
+        problems.push(Problem {
+            name: TWO_HISTORIES.to_owned(),
+            cause: backup.other_history.clone(),
+            action: OTHER_BACKUP_ADVICE.to_owned(),
+            is_conflict: true,
+        });
     }
     if !has_leader(members) {
         for member in members {
@@ -84,7 +93,11 @@ fn name(members: &[Member], id: u64) -> String {
 }
 
 /// `others` are the members of one other cluster, by id.
-fn split_brain(members: &[Member], ours: LastWrite, others: &BTreeMap<u64, LastWrite>) -> Problem {
+fn other_cluster(
+    members: &[Member],
+    ours: LastWrite,
+    others: &BTreeMap<u64, LastWrite>,
+) -> Problem {
     let theirs = others.values().max_by_key(|write| write.revision).copied().unwrap_or_default();
     let names: Vec<_> = others.keys().map(|id| name(members, *id)).collect();
     let cluster = match theirs.cluster_id {
@@ -92,22 +105,27 @@ fn split_brain(members: &[Member], ours: LastWrite, others: &BTreeMap<u64, LastW
         id if id == ours.cluster_id => "another cluster with the same ID".to_owned(),
         id => format!("another cluster ({id:x})"),
     };
+    let activity = if others.values().all(|theirs| theirs.is_stopped) {
+        "has stopped, with entries that this one lacks,"
+    } else {
+        "is running"
+    };
     Problem {
-        name: "Split brain".to_owned(),
+        name: TWO_HISTORIES.to_owned(),
         cause: format!(
-            "{cluster} is running on {}. Its last write is {theirs}; that of this cluster ({:x}) \
+            "{cluster} {activity} on {}. Its last write is {theirs}; that of this cluster ({:x}) \
              is {ours}",
             names.join(", "),
             ours.cluster_id
         ),
-        action: SPLIT_BRAIN_ADVICE.to_owned(),
+        action: TWO_HISTORIES_ADVICE.to_owned(),
         is_conflict: true,
     }
 }
 
 fn newer_backup(ours: LastWrite, end: LastWrite) -> Problem {
     Problem {
-        name: "Newer backup".to_owned(),
+        name: TWO_HISTORIES.to_owned(),
         cause: format!(
             "the backup has newer writes, up to {end}, which this cluster lacks; its own last \
              write is {ours}. Its disks may have been rolled back, or a copy of it may be running"
@@ -198,10 +216,16 @@ mod tests {
     }
 
     #[test]
-    fn a_split_brain_is_reported_once_with_the_last_write_of_each_side() {
+    fn another_cluster_is_reported_once_with_the_last_write_of_each_side() {
         let mut members = voters("LFD");
         for (member, (member_id, revision)) in members.iter_mut().zip([(3, 9), (0xa, 8)]) {
-            let theirs = LastWrite { cluster_id: 7, member_id, revision, written_at: 1_000 };
+            let theirs = LastWrite {
+                cluster_id: 7,
+                member_id,
+                revision,
+                written_at: 1_000,
+                is_stopped: false,
+            };
             member.status.as_mut().unwrap().other_histories.push(theirs);
         }
         let causes: Vec<_> = problems(&members).into_iter().map(|one| one.cause).collect();

@@ -171,6 +171,7 @@ impl Inspector {
             member_id: self.base.process.member_id(),
             revision: store.revision().get(),
             written_at: change.map_or(0, |change| change.wall.0),
+            is_stopped: false,
         }
     }
 

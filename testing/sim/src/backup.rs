@@ -8,14 +8,13 @@
 //! The writers have two kinds of clusters below them. In `raft`, they run on the members of a
 //! `crate::cluster`. Otherwise a cluster is only one committed log (`history`), which its members
 //! apply with any delay, and any of them may believe that it leads (`member`). That is cheap enough
-//! for long runs with several clusters (`clone`, `generations`).
+//! for long runs with several clusters (`clone`, `successors`).
 
 mod audit;
 mod bucket;
 mod clone;
 mod driver;
 mod faults;
-mod generations;
 mod history;
 mod jobs;
 mod member;
@@ -23,8 +22,10 @@ mod plan;
 mod raft;
 mod run;
 mod stats;
+mod successors;
 mod world;
 
+pub(crate) use bucket::folders_in;
 pub use raft::backup_on_raft;
 pub use run::backup;
 pub use stats::BackupStats;

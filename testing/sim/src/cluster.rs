@@ -514,7 +514,8 @@ impl Cluster {
             | MemberChange::Announce { .. }
             | MemberChange::Join { .. }
             | MemberChange::BecomeReplica
-            | MemberChange::Resize { .. } => {}
+            | MemberChange::Resize { .. }
+            | MemberChange::NameHistory { .. } => {}
         }
     }
 

@@ -180,14 +180,16 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::RestoresByOneTimestamp => (Backup, 51224),
         Bug::CopiesByOneClockReading => (Backup, 279),
         Bug::UsesReplacedKey => (Backup, 51224),
-        Bug::TrustsIgnoredConditions => (Backup, 32),
+        Bug::SharesLocationWithStranger | Bug::NeedsRecordForIdentity => (Backup, 0),
+        Bug::IgnoresWritesOfReplacedHistory => (Backup, 0),
+        Bug::RescueReadsLatestBackup => (TwoClusters, 0),
         Bug::ComparesBackupWhileBehind => (Backup, 79),
         Bug::IgnoresGapInBackup => (Backup, 299),
         Bug::WaitsForHungCopy => (Backup, 48),
         Bug::ExpiresOnlyAfterCopy => (Backup, 112),
         Bug::ExpiresBaseCopy => (Backup, 295),
         Bug::DeletesPartsOfLateCopy => (Backup, 315),
-        Bug::ForgetsGenerationWithoutCopy => (Backup, 7),
+        Bug::ForgetsHistoryWithoutCopy => (Backup, 7),
         Bug::IgnoresChunksOfClone => (Backup, 15),
 
         // Migration.

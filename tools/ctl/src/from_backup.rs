@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use quorate_backup::{
-    BackupError, Catalog, Generation, KeyFile, Point, RecoveryTarget, Repository, Restored, replay,
+    BackupError, Catalog, HistoryId, KeyFile, Point, RecoveryTarget, Repository, Restored, replay,
     restore,
 };
 use quorate_backup_io::{Location, ScratchDisk};
@@ -36,25 +36,26 @@ pub(crate) struct FromBackup {
     /// Defaults to ETCD_BACKUP_KEY_FILE.
     #[arg(long, value_name = "FILE")]
     backup_key_file: Option<PathBuf>,
-    /// Backup generation to read [default: latest].
+    /// The history to read, as `quorate restore --list` names it [default: the latest].
     ///
-    /// Older generations hold the history from before a `quorate restore`.
-    #[arg(long, value_name = "NUMBER", requires = "from_backup")]
-    backup_generation: Option<u64>,
+    /// Each restore or rescue begins a new history in the backup.
+    #[arg(long, value_name = "ID", requires = "from_backup")]
+    backup_history: Option<HistoryId>,
 }
 
 /// What the flags select.
 pub(crate) struct BackupLocation {
     location: Location,
-    generation: Option<Generation>,
+    history: Option<HistoryId>,
 }
 
-/// One generation of a backup.
+/// One history of a backup.
 pub(crate) struct Backup {
     repository: Repository,
     progress: Rc<RefCell<Progress>>,
     catalog: Catalog,
-    generation: Generation,
+    /// A restore or a rescue has begun it.
+    has_predecessors: bool,
     /// The first revision that a replay has skipped because of damage.
     first_damaged: Cell<Option<Revision>>,
 }
@@ -81,7 +82,7 @@ impl FromBackup {
                 url: self.from_backup.clone()?,
                 key_file: key_file.map(KeyFile::new),
             },
-            generation: self.backup_generation.map(Generation),
+            history: self.backup_history,
         })
     }
 }
@@ -91,8 +92,8 @@ impl BackupLocation {
     pub(crate) fn flags(&self) -> Vec<String> {
         let Location { url, key_file } = &self.location;
         let mut flags = quorate_recorder::backup_flags(url, key_file.as_ref().map(KeyFile::path));
-        if let Some(Generation(number)) = self.generation {
-            flags.extend(["--backup-generation".to_owned(), number.to_string()]);
+        if let Some(history) = self.history {
+            flags.extend(["--backup-history".to_owned(), history.to_string()]);
         }
         flags
     }
@@ -110,18 +111,20 @@ pub(crate) async fn read<T: Send + 'static>(
 impl Backup {
     fn open(selected: &BackupLocation) -> Result<Self, BackupError> {
         let all = selected.location.open()?;
-        let (generation, repository, catalog) =
-            all.select(selected.generation, RecoveryTarget::Latest)?;
+        let histories = all.histories()?;
+        let (history, catalog) =
+            all.select(&histories, selected.history, RecoveryTarget::Latest)?;
+        let origin = histories.get(history).and_then(|history| history.origin());
         let progress = Rc::new(RefCell::new(Progress::new("")));
         let bar = progress.clone();
         Ok(Self {
-            repository: repository.observed(move |download| {
+            repository: all.history(history).observed(move |download| {
                 bar.borrow_mut().transfer(download.action(), download.bytes, download.total_bytes);
                 Ok(())
             }),
             progress,
             catalog,
-            generation,
+            has_predecessors: origin.is_some_and(|origin| !origin.replaced.is_empty()),
             first_damaged: Cell::new(None),
         })
     }
@@ -156,14 +159,13 @@ impl Backup {
         &self,
         moment: Option<Moment>,
     ) -> Result<(Restored, DiskValues<ScratchDisk>), Failure> {
-        let generation = self.generation;
         let start = self.start().time;
         let target = match moment {
             None => RecoveryTarget::Latest,
             Some(Moment::Revision(revision)) => RecoveryTarget::Revision(revision.get()),
             // Its first state is the result of a restore, not the state at that time.
-            Some(Moment::Time(time)) if time < start && generation != Generation::FIRST => {
-                let error = format!("{generation} began later: use an earlier --backup-generation");
+            Some(Moment::Time(time)) if time < start && self.has_predecessors => {
+                let error = "this history began later: choose an earlier one with --backup-history";
                 return Err(failed(error));
             }
             Some(Moment::Time(time)) => RecoveryTarget::Time(time),
@@ -262,8 +264,8 @@ impl Backup {
     /// After damage, that is not certain, so this gives it one. After a restore, it notes where the
     /// earlier history is.
     pub(crate) fn blame_damage(&self, gaps: &mut [Gap]) {
-        if self.generation != Generation::FIRST && gaps.iter().any(|gap| gap.first_revision == 0) {
-            note("history from before the last restore is in an older --backup-generation");
+        if self.has_predecessors && gaps.iter().any(|gap| gap.first_revision == 0) {
+            note("for changes from before the last restore, choose an earlier --backup-history");
         }
         if let Some(first) = self.first_damaged.get() {
             for gap in gaps.iter_mut().filter(|gap| gap.first_revision == 0) {

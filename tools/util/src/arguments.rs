@@ -8,7 +8,7 @@ use std::str::FromStr;
 use clap::builder::Resettable;
 use clap::{Args, Id, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use quorate_backup::KeyFile;
+use quorate_backup::{HistoryId, KeyFile};
 use quorate_backup_io::Location;
 use quorate_client::cli::time::MOMENT;
 use quorate_daemon::config::Config;
@@ -43,7 +43,7 @@ pub enum UtilCommand {
         /// The server's --data-dir.
         #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", hide_env_values = true)]
         data_dir: PathBuf,
-        /// Neither read the server's backup nor continue it.
+        /// Do not read the server's backup.
         #[arg(long)]
         ignore_backup: bool,
     },
@@ -232,14 +232,14 @@ pub struct Import {
 /// Create a data directory from a snapshot file or a continuous backup.
 ///
 /// A continuous backup (--backup-to) can be restored to any revision or point in time that it
-/// covers. To restore a cluster, run this for each member with the same --from, --at, --generation
+/// covers. To restore a cluster, run this for each member with the same --from, --at, --history
 /// and --initial-cluster.
 ///
 /// By default, the new cluster starts at least 10,000,000,000 revisions above the source and every
-/// generation of the backup, with its history compacted. Watches then fail, so that clients reload
+/// history in the backup, with its history compacted. Watches then fail, so that clients reload
 /// their keys.
 ///
-/// For the new cluster's backups, either pass --new-generation or use an empty location.
+/// For the new cluster's backups, either pass --continue-backup or use an empty location.
 #[derive(Clone, Debug, Eq, Parser, PartialEq)]
 #[command(name = "quorate restore", bin_name = "quorate restore", disable_version_flag = true)]
 #[command(mut_arg("bump_revision", |arg| arg.requires(Resettable::<Id>::Reset).help(EXACT_BUMP)))]
@@ -255,11 +255,11 @@ pub struct RestoreBackup {
     /// several members in --initial-cluster, a duration only prints the timestamp to use for all.
     #[arg(long, value_name = MOMENT, default_value = "latest")]
     pub at: String,
-    /// The backup generation to restore (default: the newest that covers the time in --at).
-    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
-    pub generation: Option<u64>,
+    /// The history to restore, as --list names it (default: the latest, or the one in use at --at).
+    #[arg(long, value_name = "ID")]
+    pub history: Option<HistoryId>,
     /// List the restorable ranges of a continuous backup and exit.
-    #[arg(long, conflicts_with_all = ["at", "generation", "new_generation"])]
+    #[arg(long, conflicts_with_all = ["at", "history", "continue_backup"])]
     pub list: bool,
     /// Restore a snapshot even if its SHA-256 is missing or wrong.
     #[arg(long)]
@@ -280,7 +280,7 @@ impl RestoreBackup {
     pub(crate) fn backup_only_flag(&self) -> Option<&'static str> {
         let flags = [
             ("--at", self.at != "latest"),
-            ("--generation", self.generation.is_some()),
+            ("--history", self.history.is_some()),
             ("--list", self.list),
         ];
         flags.into_iter().find_map(|(flag, is_set)| is_set.then_some(flag))
@@ -338,12 +338,12 @@ pub struct Restore {
     /// resize`.
     #[arg(long)]
     pub alone: bool,
-    /// Start a new generation in the old cluster's backup location.
+    /// Replace the old cluster in its backup location. Omit this for a trial restore.
     ///
-    /// Later restores use that generation by default. When restoring a snapshot, set ETCD_BACKUP_TO
-    /// to the location.
-    #[arg(long)]
-    pub new_generation: bool,
+    /// The new cluster backs up there as a new history, which later restores use by default. When
+    /// restoring a snapshot, set ETCD_BACKUP_TO to the location.
+    #[arg(long, alias = "new-generation")]
+    pub continue_backup: bool,
     /// Key file for an encrypted backup.
     #[arg(long, value_name = "FILE", env = "ETCD_BACKUP_KEY_FILE", hide_env_values = true)]
     pub backup_key_file: Option<PathBuf>,
@@ -410,6 +410,7 @@ impl Restore {
             },
             protects_clients: protects_by_default && self.bump_revision != Some(0),
             is_current: false,
+            continues_backup: self.continue_backup,
         }
     }
 }

@@ -16,7 +16,7 @@ use quorate_etcd_files::{self as etcd_files, DataDir, FileError, HashCheck, Impo
 use quorate_log::LogError;
 use quorate_node::disk::FsDisk;
 use quorate_node::{Plan, data_dir, random};
-use quorate_rescue::{Mode, Options, Restoration, RestoreSettings};
+use quorate_rescue::{Mode, Options, Past, Restoration, RestoreSettings};
 
 use crate::arguments::{Import, Restore, SnapshotCommand, UtilCommand, WriteOut};
 use crate::export::export;
@@ -27,7 +27,7 @@ use crate::{certificates, secret};
 
 const ABANDONS_BACKUP: &str = "ETCD_BACKUP_TO points to the old cluster's backup. The new cluster \
     would be unable to write there, and --restore-if-empty could later bring back the old data. \
-    Pass --new-generation, or unset ETCD_BACKUP_TO if this is a test";
+    Pass --continue-backup, or unset ETCD_BACKUP_TO if this is a test";
 
 /// Executes a command and prints its result. `command_line` describes the whole program, for the
 /// completion scripts.
@@ -48,13 +48,10 @@ pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Do
         }) => restore_snapshot(file, target, target.settings(false), *skip_hash_check),
         UtilCommand::ForceNewCluster { data_dir, ignore_backup } => {
             let options = Options { ignores_backup: *ignore_backup, ..Options::default() };
-            perform(
-                data_dir,
-                &Task::Rescue(Options { mode: Mode::Force, applies: true, ..options }),
-            )
+            perform(data_dir, Task::Rescue(Options { mode: Mode::Force, applies: true, ..options }))
         }
         UtilCommand::MoveAside { data_dir, new_cluster } => {
-            perform(data_dir, &Task::MoveAside(*new_cluster))
+            perform(data_dir, Task::MoveAside(*new_cluster))
         }
         UtilCommand::ResetRootPassword { data_dir } => {
             let path = layout::files(&act_as_owner(data_dir)?.dir)?;
@@ -160,22 +157,24 @@ fn restore(
     let plan = bootstrap::plan_offline(&config)?;
     let directory = &config.member.data_dir;
     let has_backup = !command.backup_to.is_empty();
-    if command.new_generation && !has_backup {
-        return Err("--new-generation requires ETCD_BACKUP_TO".into());
+    if command.continue_backup && !has_backup {
+        return Err("--continue-backup requires ETCD_BACKUP_TO".into());
     }
-    if has_backup && !command.new_generation && !command.join.is_empty() {
+    if has_backup && !command.continue_backup && !command.join.is_empty() {
         return Err(ABANDONS_BACKUP.into());
     }
     // The source is open already, so root's rights are no longer needed for it.
     let owner = act_as_owner(directory)?;
-    let open =
-        || owner.open(&command.location(&command.backup_to)).map_err(|error| error.to_string());
-    let is_needed = settings.protects_clients || command.new_generation;
-    let location = (is_needed && has_backup).then(open);
-    let first_members = plan.first_members().collect();
-    let mut restoration = Restoration::new(settings, plan.cluster_id, first_members, location);
+    let is_needed = has_backup && (settings.protects_clients || settings.continues_backup);
+    let location = is_needed.then(|| owner.open(&command.location(&command.backup_to)));
+    let past = location.as_ref().map_or(Past::Unknown, |location| {
+        let location = location.as_ref().map_err(ToString::to_string);
+        Past::Location(location.and_then(|all| all.histories().map_err(|error| error.to_string())))
+    });
     // An import continues etcd's cluster, whose terms it keeps.
     let plan = if settings.is_current { plan } else { with_new_id_if_alone(plan) };
+    let restoration =
+        Restoration::new(settings, plan.cluster_id, plan.first_members().collect(), past);
     let mut keys = 0;
     let mut leases = 0;
     let mut compacted = 0;
@@ -191,10 +190,9 @@ fn restore(
                 Ok(imported.notes)
             })
         })?;
-        let cluster = written.map_err(|error| explain(&*error, file, directory))?;
-        if command.new_generation {
-            let generation = restoration.register(&cluster).map_err(|error| error.to_string())?;
-            note(format!("the new cluster will write backup {generation}"));
+        let mut cluster = written.map_err(|error| explain(&*error, file, directory))?;
+        if let Some(Ok(location)) = &location {
+            cluster.announce(location)?;
         }
         Ok(cluster)
     })?;

@@ -10,6 +10,7 @@ mod certificates;
 mod commands;
 pub mod etcdutl;
 mod export;
+mod given;
 mod output;
 mod owner;
 mod rescue;

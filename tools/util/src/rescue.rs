@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use clap::Parser;
 use quorate_daemon::config::{self, ParsedFlags};
 use quorate_daemon::rescue::{Task, execute};
-use quorate_rescue::{Mode, Options};
+use quorate_rescue::{Given, Mode, Options};
 
+use crate::given;
 use crate::output::{Done, print};
 use crate::owner::act_as_owner;
 
@@ -41,10 +42,13 @@ pub struct Rescue {
     history: Option<String>,
     /// Also read this data directory, snapshot or continuous backup.
     ///
-    /// May be repeated. The server's user must be able to read it.
+    /// May be repeated. This command reads it, so the server needs no access.
     #[arg(long, value_name = "DIR|FILE|URL")]
     from: Vec<String>,
-    /// Neither read the server's backup nor continue it.
+    /// Key file for an encrypted backup in --from.
+    #[arg(long, value_name = "FILE", env = "ETCD_BACKUP_KEY_FILE", hide_env_values = true)]
+    backup_key_file: Option<String>,
+    /// Do not read the server's backup.
     #[arg(long)]
     ignore_backup: bool,
     /// Raise the revision by exactly this amount, instead of 10,000,000,000 or more.
@@ -68,11 +72,12 @@ pub struct Rescue {
 /// # Errors
 /// The text for the operator.
 pub fn rescue(command: &Rescue) -> Done {
-    // The server has another working directory.
+    // The printed command must work from any directory.
     let absolute = |from: &String| match std::path::absolute(from) {
         Ok(path) if !from.contains("://") => path.display().to_string(),
         _ => from.clone(),
     };
+    let key_file = if command.from.is_empty() { None } else { command.backup_key_file.as_ref() };
     let options = Options {
         mode: Mode::Rescue,
         applies: command.apply,
@@ -80,17 +85,23 @@ pub fn rescue(command: &Rescue) -> Done {
         stop: command.stop.clone(),
         history: command.history.clone(),
         from: command.from.iter().map(absolute).collect(),
+        key_file: key_file.map(absolute),
+        from_revision: 0,
         ignores_backup: command.ignore_backup,
         omits_leased_keys: command.without_leased_keys,
         bump_revision: command.bump_revision,
         accepts_split_brain: command.accept_split_brain,
         is_verbose: command.verbose,
     };
-    perform(&command.data_dir, &Task::Rescue(options))
+    perform(&command.data_dir, Task::Rescue(options))
 }
 
-pub(crate) fn perform(data_dir: &Path, task: &Task) -> Done {
+pub(crate) fn perform(data_dir: &Path, mut task: Task) -> Done {
     let owner = act_as_owner(data_dir)?;
+    let given = match &mut task {
+        Task::Rescue(options) => given::open(&owner, options).map_err(|error| error.to_string())?,
+        Task::MoveAside(_) => Given(Vec::new()),
+    };
     let read_config = || {
         let read_file = |path: &Path| owner.as_root(|| std::fs::read_to_string(path));
         match config::parse(Vec::new(), std::env::vars_os(), read_file) {
@@ -100,6 +111,6 @@ pub(crate) fn perform(data_dir: &Path, task: &Task) -> Done {
         }
     };
     let (is_ok, text) =
-        execute(&owner.dir, task, read_config).map_err(|error| error.to_string())?;
+        execute(&owner.dir, &task, given, read_config).map_err(|error| error.to_string())?;
     print(quorate_net::redact(&text)).map(|_| is_ok)
 }

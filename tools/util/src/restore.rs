@@ -6,14 +6,12 @@ use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_backup::{BackupError, Catalog, Generation, RecoveryTarget, Repository};
+use quorate_backup::{BackupError, Catalog, RecoveryTarget, Repository};
 use quorate_client::cli::progress::Progress;
 use quorate_daemon::config::parse_recovery_target;
 use quorate_daemon::restore::{RestoreError, is_beyond_end, periods, write};
 use quorate_daemon::{bootstrap, layout};
-use quorate_log::Journal;
-use quorate_node::disk::FsDisk;
-use quorate_rescue::Restoration;
+use quorate_rescue::{Past, Restoration};
 
 use crate::arguments::RestoreBackup;
 use crate::commands::{restore_snapshot, with_new_id_if_alone};
@@ -67,27 +65,24 @@ fn restore_backup(command: &RestoreBackup) -> Done {
     let plan = bootstrap::plan_offline(&config)?;
     let at = parse_recovery_target(&command.at, plan.first_members().count() > 1)?;
     let location = owner.open(&command.location())?;
-    let (generation, repository, catalog) =
-        location.select(command.generation.map(Generation), at)?;
-    if let count @ 2.. = location.generations()?.len() {
-        note(format!("restoring {generation} of {count}; use --list to see them all"));
+    let histories = location.histories()?;
+    let (history, catalog) = location.select(&histories, command.history, at)?;
+    if let count @ 2.. = histories.iter().count() {
+        note(format!("restoring history {history}; use --list to see all {count}"));
     }
     if is_beyond_end(at, &catalog, Duration::ZERO) {
         return Err(format!("{at} is in the future: check the time zone").into());
     }
     let name = &config.member.name;
     let directory = &config.member.data_dir;
-    let first_members = plan.first_members().collect();
-    let mut restoration = Restoration::new(
-        command.member.settings(true),
-        plan.cluster_id,
-        first_members,
-        Some(Ok(location)),
-    );
     let plan = with_new_id_if_alone(plan);
-    let restore = |restoration: &mut Restoration, journal: &mut Journal<FsDisk>| {
+    let settings = command.member.settings(true);
+    let past = Past::Location(Ok(histories));
+    let restoration =
+        Restoration::new(settings, plan.cluster_id, plan.first_members().collect(), past);
+    let restore = |journal: &mut _| {
         let progress = RefCell::new(Progress::new(""));
-        let repository = repository.clone().observed(move |download| {
+        let repository = location.history(history).observed(move |download| {
             progress.borrow_mut().transfer(download.action(), download.bytes, download.total_bytes);
             Ok(())
         });
@@ -100,47 +95,47 @@ fn restore_backup(command: &RestoreBackup) -> Done {
         restoration.write_backup(restored, journal)
     };
     let created = layout::create(&owner.dir, |path| -> Result<_, RestoreError> {
-        // Register the generation inside the closure: if that fails, no data directory is left.
-        let cluster = write(&plan, path, |journal| restore(&mut restoration, journal))?;
-        let next = command.member.new_generation.then(|| restoration.register(&cluster));
-        let next = next.transpose()?;
-        Ok((cluster, next))
+        let mut cluster = write(&plan, path, restore)?;
+        // Inside the closure: if this fails, no data directory is left.
+        cluster.announce(&location)?;
+        Ok(cluster)
     });
-    let (cluster, next) = created.map_err(|error| error as Box<dyn Error>)?;
-    let backup_to = next.map_or("an empty location for --backup-to".to_owned(), |next| {
-        format!("the same location for --backup-to, where the cluster will write {next}")
-    });
+    let cluster = created.map_err(|error| error as Box<dyn Error>)?;
+    let backup_to = if settings.continues_backup { "the same" } else { "an empty" };
     let summary = cluster.summary();
     cluster.notes.into_iter().for_each(note);
     print(format!(
-        "Created {} at {summary}.\n{}\nUse {backup_to}.",
+        "Created {} at {summary}.\n{}\nUse {backup_to} location for --backup-to.",
         directory.display(),
         command.member.next_step(name, plan.first_members().count())
     ))
 }
 
-/// The periods of all generations, with headings if there are several.
+/// The periods of all histories, with headings if there are several.
 fn list(location: &Repository) -> Result<String, BackupError> {
-    let generations = location.generations()?;
-    let newest = location.newest_generation()?;
+    let histories = location.histories()?;
+    let open: Vec<_> = histories.open().map(|history| history.id).collect();
+    let periods_of = |id| location.history(id).catalog().map(|catalog| periods(&catalog));
+    match open[..] {
+        [] => return Err(BackupError::NoCopy),
+        [only] if histories.iter().count() == 1 => return periods_of(only),
+        _ => {}
+    }
     let mut lines = Vec::new();
-    for &generation in &generations {
-        let catalog = location.generation(generation).catalog()?;
-        let is_newest = generation == newest;
-        let has_copy = !catalog.copies.is_empty();
-        if is_newest && !has_copy {
-            return Err(BackupError::NoCopy);
-        }
-        let line = if generations.len() == 1 {
-            periods(&catalog)
-        } else if !has_copy {
-            format!("{generation}: no full copy")
-        } else if is_newest {
-            format!("{generation} (the default):\n{}", periods(&catalog))
+    for history in histories.iter() {
+        let id = history.id;
+        lines.push(if history.end().is_none() {
+            format!("history {id}: no full copy")
+        } else if open == [id] {
+            format!("history {id} (the latest):\n{}", periods_of(id)?)
+        } else if open.contains(&id) {
+            format!("history {id}:\n{}", periods_of(id)?)
         } else {
-            format!("{generation}:\n{}", periods(&catalog))
-        };
-        lines.push(line);
+            format!("history {id} (replaced):\n{}", periods_of(id)?)
+        });
+    }
+    if open.len() > 1 {
+        lines.push("No history replaces all the others, so a restore needs --history.".to_owned());
     }
     Ok(lines.join("\n"))
 }
@@ -154,7 +149,7 @@ fn explain(error: &BackupError, catalog: &Catalog) -> String {
             None => error.to_string(),
         },
         BackupError::NotCovered(_) => {
-            format!("{error}: choose another --at or --generation\n{}", periods(catalog))
+            format!("{error}: choose another --at or --history\n{}", periods(catalog))
         }
         _ => error.to_string(),
     }

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use quorate_log::{Corrupt, Disk, Identity, LogError, file_exists, read_file, replace_file};
-use quorate_store::MemberInfo;
 use quorate_store::codec::{DecodeError, Read, Wire, Write as _};
+use quorate_store::{MemberInfo, Predecessors};
 use sha2::{Digest as _, Sha256};
 
 use crate::open::has_no_state;
@@ -20,13 +20,15 @@ pub struct Forming {
     pub restore: Option<RestorePoint>,
 }
 
-/// A moment of a continuous backup.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+/// A moment of a continuous backup, and what the cluster that starts from it replaces.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct RestorePoint {
-    /// The generation in the backup's location.
-    pub generation: u64,
+    /// The id of a history in the backup's location.
+    pub history: u64,
     /// The index of the last log entry.
     pub index: u64,
+    /// All histories of that location. They decide the first revision.
+    pub predecessors: Predecessors,
 }
 
 /// A founder's promise that its token takes part in no other forming.
@@ -64,15 +66,19 @@ impl Forming {
 impl Wire for Forming {
     fn encode(&self, out: &mut Vec<u8>) {
         self.founders.encode(out);
-        self.restore.map(|point| point.generation).encode(out);
-        self.restore.map(|point| point.index).encode(out);
+        let restore = self.restore.as_ref();
+        restore.map(|point| point.history).encode(out);
+        restore.map(|point| point.index).encode(out);
+        restore.iter().for_each(|point| point.predecessors.encode(out));
     }
 
     fn decode(read: &mut Read) -> Result<Self, DecodeError> {
         let founders = Vec::decode(read)?;
-        let restore = Option::decode(read)?.zip(Option::decode(read)?);
-        let restore = restore.map(|(generation, index)| RestorePoint { generation, index });
-        Ok(Self { founders, restore })
+        let Some((history, index)) = Option::decode(read)?.zip(Option::decode(read)?) else {
+            return Ok(Self { founders, restore: None });
+        };
+        let predecessors = Predecessors::decode(read)?;
+        Ok(Self { founders, restore: Some(RestorePoint { history, index, predecessors }) })
     }
 }
 

@@ -56,7 +56,7 @@ pub enum BackupPolicy {
 }
 
 /// The data in a backup location.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Backup {
     /// Its newest moment.
     pub end: RestorePoint,
@@ -305,14 +305,14 @@ impl Joiner {
         let previous = self.backup.take();
         let outdated_since = self.outdated_since.take();
         let restore = match (result, self.settings.backup) {
-            // JOIN-6: a location that cannot be read is not an empty one.
+            // JOIN-6: a location that cannot be read, or has no latest history, is not empty.
             (Err(error), _) => return JoinStep::Wait(WaitReason::BackupUnreadable(error)),
             (Ok(None), _) => None,
             (Ok(Some(backup)), BackupPolicy::RestoreAfter(quiet_ms)) => {
                 // From the end of the first survey to the start of this one, nothing was written.
                 let same = previous.filter(|(previous, _)| *previous == backup);
                 let since = same.map_or(now, |(_, since)| since);
-                self.backup = Some((backup, since));
+                self.backup = Some((backup.clone(), since));
                 let mut may_be_in_use = began.0 < since.0 + quiet_ms;
                 if planted!(RestoresBesideWriter) {
                     may_be_in_use = false;
@@ -530,7 +530,7 @@ impl Joiner {
                 JoinStep::Wait(WaitReason::Agreeing)
             };
         };
-        if agreement.forming.restore == restore && is_open(&agreement.forming, founders) {
+        if agreement.forming.restore == forming.restore && is_open(&agreement.forming, founders) {
             return JoinStep::Wait(WaitReason::Agreeing);
         }
         // Giving up is always safe. But another founder may be about to complete the forming with

@@ -75,7 +75,7 @@ pub enum WaitReason {
     )]
     SlowStep { activity: &'static str, seconds: u64 },
     #[error(
-        "split brain: {0} and {1} belong to two clusters that both have a leader, so this server \
+        "two histories: {0} and {1} belong to two clusters that both have a leader, so this server \
          joins neither. Compare them with `quorate rescue --data-dir=DIR` on a member's host, \
          which changes nothing. Then choose one with --history, and run the command that it prints"
     )]
@@ -86,7 +86,7 @@ pub enum WaitReason {
     Removed(String),
     #[error("{0}")]
     NoRoom(String),
-    #[error("all servers are empty, but the backup location cannot be read: {0}")]
+    #[error("all servers are empty, but the backup location cannot be restored: {0}")]
     BackupUnreadable(String),
     #[error(
         "all servers are empty, but the backup location has data. To restore it, restart them with \

@@ -22,8 +22,10 @@ use super::{
 /// supports it, and a newer format is used only after all members have announced that they can read
 /// it.
 ///
-/// Format 5 is retired (020), but members still announce it, and the next format is 6.
-pub const FORMAT: u8 = retired::COMMAND_FORMAT;
+/// Format 5 is retired (020).
+pub const FORMAT: u8 = ORIGIN_FORMAT;
+/// The format that has an [`crate::Origin`].
+pub const ORIGIN_FORMAT: u8 = 6;
 /// The format of the membership changes of `--join`.
 pub const JOIN_FORMAT: u8 = 4;
 /// Versions that read commands of this format also read compressed backups and states.
@@ -244,6 +246,7 @@ impl Operation {
                     | MemberChange::Resize { .. },
                 ..
             } => JOIN_FORMAT,
+            Self::Member { change: MemberChange::NameHistory { .. }, .. } => ORIGIN_FORMAT,
             _ => 1,
         }
     }

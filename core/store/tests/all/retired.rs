@@ -1,7 +1,7 @@
 //! The commands and rows of tenants, as commit 1fee46a0 wrote them, are refused as retired.
 
 use bytes::Bytes;
-use quorate_store::command::{DecodeError, FORMAT, Proposal};
+use quorate_store::command::{DecodeError, Proposal};
 use quorate_store::retired::TENANTS_REMOVED;
 use quorate_store::{Command, Loader};
 
@@ -23,7 +23,6 @@ fn commands_of_format_5_are_retired() {
         assert_eq!(Proposal::received(&entry).err(), Some(DecodeError::Retired));
     }
     assert!(DecodeError::Retired.to_string().ends_with(TENANTS_REMOVED));
-    assert_eq!(FORMAT, 5, "members announce the same format as that commit");
 }
 
 #[test]

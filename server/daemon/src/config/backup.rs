@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_backup::{KeyFile, RecoveryTarget};
+use quorate_backup::{HistoryId, KeyFile, RecoveryTarget};
 use quorate_backup_io::Location;
 use quorate_client::cli::time::moment;
 use quorate_node::config::BackupConfig;
@@ -21,8 +21,8 @@ pub struct RestoreSource {
     pub location: Location,
     /// Never the latest write, which could differ between the founders.
     pub at: RecoveryTarget,
-    /// `None` for the newest.
-    pub generation: Option<u64>,
+    /// `None` for the latest.
+    pub history: Option<HistoryId>,
 }
 
 /// Parses `latest`, or a point in time. `is_shared` means that several members parse this text, and
@@ -75,7 +75,7 @@ pub(super) fn read(settings: &mut Settings) -> Result<Option<BackupConfig>, Sett
 /// Returns `None` without `--restore-from`.
 pub(super) fn read_source(settings: &mut Settings) -> Result<Option<RestoreSource>, SettingError> {
     let Some(url) = settings.optional::<String>("restore-from") else {
-        settings.warn_without("restore-from", &["restore-at", "restore-generation"]);
+        settings.warn_without("restore-from", &["restore-at", "restore-history"]);
         return Ok(None);
     };
     if settings.text("join").is_empty() {
@@ -94,12 +94,10 @@ pub(super) fn read_source(settings: &mut Settings) -> Result<Option<RestoreSourc
     let at =
         at.or_else(|error| invalid(format!("--restore-from requires --restore-at: {error}")))?;
     let key_file = settings.optional("backup-key-file").map(KeyFile::new);
-    let generation: u64 = settings.get("restore-generation");
-    Ok(Some(RestoreSource {
-        location: Location { url, key_file },
-        at,
-        generation: (generation > 0).then_some(generation),
-    }))
+    let history = settings.optional::<String>("restore-history").map(|text| text.parse());
+    let history =
+        history.transpose().or_else(|error| invalid(format!("--restore-history: {error}")))?;
+    Ok(Some(RestoreSource { location: Location { url, key_file }, at, history }))
 }
 
 #[cfg(test)]

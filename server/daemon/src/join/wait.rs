@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_api::join::{APPLY, Waiting};
-use quorate_backup::{BackupError, HEARTBEAT_INTERVAL};
+use quorate_backup::{BackupError, QUIET_PERIOD};
 use quorate_log::LogError;
 use quorate_member::Monotonic;
 use quorate_member::join::{
@@ -35,8 +35,6 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 const SLOW_STEP: Duration = Duration::from_secs(30);
 /// How long a reason is not logged again.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// Heartbeats that a backup location must have missed before it is restored.
-const MISSED_HEARTBEATS: u32 = 4;
 
 /// Why a server with `--join` cannot become a member.
 #[derive(Debug, thiserror::Error)]
@@ -59,7 +57,7 @@ pub enum JoinError {
     Restore(Box<dyn Error + Send + Sync>),
     /// The moment that the founders have agreed on is damaged or gone.
     #[error(
-        "cannot restore the backup: {0}. Find an earlier restore point or generation with \
+        "cannot restore the backup: {0}. Find an earlier restore point or history with \
          `quorate restore --list`, and restore it on one machine with --alone. To start without \
          data, set --backup-to to an empty location"
     )]
@@ -96,7 +94,6 @@ impl WaitingServer {
 
     fn settings(config: &Config, join: &Join) -> JoinSettings {
         let member = &config.member;
-        let quiet = MISSED_HEARTBEATS * HEARTBEAT_INTERVAL;
         JoinSettings {
             name: member.name.clone(),
             peer_urls: member.advertise_peer_urls.iter().map(Url::to_string).collect(),
@@ -106,7 +103,7 @@ impl WaitingServer {
             backup: match (&member.backup, join.restore_if_empty) {
                 (None, _) => BackupPolicy::Unused,
                 (Some(_), false) => BackupPolicy::Wait,
-                (Some(_), true) => BackupPolicy::RestoreAfter(quiet.as_millis() as u64),
+                (Some(_), true) => BackupPolicy::RestoreAfter(QUIET_PERIOD.as_millis() as u64),
             },
             listen_ms: LISTEN.as_millis() as u64,
             // A lookup, and then a request.
@@ -270,7 +267,7 @@ async fn create(
     // A running cluster, and a backup of this one, are newer than `--restore-from`.
     let has_newer_data = plan.joining || restore.is_some();
     let source = if has_newer_data { None } else { config.restore_source.clone() };
-    let action = match (plan.joining, restore) {
+    let action = match (plan.joining, &restore) {
         (true, _) => "joining a cluster",
         (false, None) if source.is_some() => "forming a cluster from --restore-from",
         (false, None) => "forming a cluster",
@@ -291,7 +288,7 @@ async fn create(
             tracing::info!("restored {summary}");
             return Ok(MemberDir::open(&config)?);
         }
-        let Some((point, backup)) = restore.zip(config.backup.as_ref()) else {
+        let Some((point, backup)) = restore.clone().zip(config.backup.as_ref()) else {
             if restore.is_some() {
                 // Otherwise every restart would fail on the same agreement.
                 Agreement::remove(dir.disk())?;

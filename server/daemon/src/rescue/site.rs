@@ -3,7 +3,6 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,9 +10,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate_api::join::RESCUE;
 use quorate_backup::{BackupError, Repository};
-use quorate_backup_io::{Location, ScratchDisk};
-use quorate_etcd_files::{HashCheck, Import};
-use quorate_log::{Disk as _, Files, Journal, LogError};
+use quorate_backup_io::ScratchDisk;
+use quorate_log::{Disk as _, Journal, LogError};
 use quorate_member::Fence;
 use quorate_member::handshake::record_force_flag;
 use quorate_member::join::JoinSettings;
@@ -23,18 +21,17 @@ use quorate_node::data_dir::aside;
 use quorate_node::disk::FsDisk;
 use quorate_node::{journal_config, random};
 use quorate_rescue::{
-    ClusterId, Given, Host as _, NewCluster, NewMember, Settings, Site, Transport, WriteError,
-    respond,
+    ClusterId, Host as _, NewCluster, NewMember, Settings, Site, Transport, WriteError, respond,
 };
 use tokio::time::timeout;
 
+use super::given;
 use super::local::{LocalServer, lock};
 use crate::bootstrap::client::Client;
 use crate::config::InitialCluster;
 use crate::join::probe::{PostError, post, resolve};
-use crate::layout;
 
-/// Timeout of a connection, after which a server counts as silent. It allows for a lost packet.
+/// Timeout of a connection, after which a server counts as missing. It allows for a lost packet.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout of a request, which may have to read or sync a slow disk.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -48,11 +45,12 @@ pub(super) struct ServerSite {
     server: Arc<LocalServer>,
     /// The URLs that have responded.
     known_urls: Rc<RefCell<BTreeSet<String>>>,
+    command: Option<Transport>,
 }
 
 impl ServerSite {
     pub(super) fn new(server: Arc<LocalServer>) -> Self {
-        Self { server, known_urls: Rc::default() }
+        Self { server, known_urls: Rc::default(), command: None }
     }
 
     pub(super) fn settings(&self, data_dir: String) -> Result<Settings, WriteError> {
@@ -152,27 +150,12 @@ impl Site for ServerSite {
         self.server.config.member.backup.as_ref().map(|backup| backup.location.open())
     }
 
-    fn open(&mut self, from: &str) -> Result<Given, WriteError> {
-        let path = Path::new(from);
-        let backup = self.server.config.member.backup.as_ref();
-        let open = || {
-            if path.is_file() {
-                let database = quorate_etcd_files::open(path, HashCheck::Required)?;
-                let mut journal = ScratchDisk::journal()?;
-                let import = Import::read(&database, None, &mut journal, false)?;
-                import.write(Vec::new(), Default::default())?;
-                return Ok(Given::Directory(Files::of(journal.disk().clone())));
-            }
-            if path.is_dir() {
-                let files = layout::files(path).map_err(|error| error.to_string())?;
-                if aside::has_member_files(&files)? {
-                    return Ok(Given::Directory(Files::of(FsDisk::open(&files)?)));
-                }
-            }
-            let key_file = backup.and_then(|backup| backup.location.key_file.clone());
-            Ok(Given::Backup(Location { url: from.to_owned(), key_file }.open()?))
-        };
-        open().map_err(|error: WriteError| format!("--from={from}: {error}").into())
+    fn command(&mut self) -> Result<Transport, WriteError> {
+        if self.command.is_none() {
+            let failed = |error| format!("cannot reach the command for its --from: {error}");
+            self.command = Some(given::connect(self.server.path()).map_err(failed)?);
+        }
+        Ok(self.command.clone().expect("it is connected"))
     }
 
     fn scratch(&mut self) -> Result<Journal<ScratchDisk>, LogError> {

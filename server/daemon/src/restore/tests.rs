@@ -1,14 +1,15 @@
 use std::fs;
 
-use quorate_backup::{KeyFile, REVISION_BUMP};
+use quorate_backup::KeyFile;
 use quorate_log::Identity;
 use quorate_member::{DiskValues, Opened};
+use quorate_rescue::REVISION_BUMP;
 use quorate_store::MemberInfo;
 use tempfile::TempDir;
 
 use super::*;
 
-/// A copy of a backup from before there were generations. It ends with revision 30, at index 36.
+/// A copy of a backup that version 0.1.0 has written. It ends with revision 30, at index 36.
 fn sample_location(directory: &Path) -> Location {
     let sample =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../../formats/backup-io/testdata/format-1");
@@ -26,7 +27,7 @@ fn sample_location(directory: &Path) -> Location {
 }
 
 /// Restores one of two founders. Returns its cluster id and revision.
-fn found(location: &Location, backup: Backup, cluster_id: u64, member_id: u64) -> (u64, u64) {
+fn found(location: &Location, backup: &Backup, cluster_id: u64, member_id: u64) -> (u64, u64) {
     let member = |id| MemberInfo {
         id,
         peer_urls: vec![format!("http://member-{id}:2380")],
@@ -40,7 +41,7 @@ fn found(location: &Location, backup: Backup, cluster_id: u64, member_id: u64) -
         has_agreed_names: true,
     };
     let directory = TempDir::new().unwrap();
-    restore_founder(location, backup.end, &plan, directory.path()).unwrap();
+    restore_founder(location, backup.end.clone(), &plan, directory.path()).unwrap();
     let disk = FsDisk::open(directory.path()).unwrap();
     let identity = Identity::load(&disk).unwrap().unwrap();
     let config = JournalConfig::default();
@@ -54,23 +55,24 @@ fn found(location: &Location, backup: Backup, cluster_id: u64, member_id: u64) -
     (identity.cluster, store.revision().get())
 }
 
-/// GENERATION-2
+/// Founders that see different locations at their restores still agree (HISTORY-5).
 #[test]
 fn founders_agree_and_start_above_a_cluster_that_has_uploaded_nothing() {
     let directory = TempDir::new().unwrap();
     let location = sample_location(directory.path());
     let end = survey(&location).unwrap().unwrap();
-    assert_eq!((end.end.generation, end.end.index), (1, 36));
+    assert_eq!((end.end.history, end.end.index), (1, 36));
     let (first_id, first_revision) = std::thread::scope(|scope| {
-        let other = scope.spawn(|| found(&location, end, 7, 2));
-        let first_cluster = found(&location, end, 7, 1);
+        let other = scope.spawn(|| found(&location, &end, 7, 2));
+        let first_cluster = found(&location, &end, 7, 1);
         assert_eq!(first_cluster, other.join().unwrap());
         first_cluster
     });
     assert!(first_revision >= 30 + REVISION_BUMP);
 
-    assert_eq!(survey(&location).unwrap(), Some(end));
-    let (second_id, second_revision) = found(&location, end, 8, 1);
+    let next = survey(&location).unwrap().unwrap();
+    assert_eq!((next.end.history, next.end.index), (1, 36));
+    let (second_id, second_revision) = found(&location, &next, 8, 1);
     assert!(second_revision >= first_revision + REVISION_BUMP);
     assert_ne!(first_id, second_id);
 }

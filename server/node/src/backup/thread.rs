@@ -8,12 +8,12 @@ use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
 use quorate_backup::{
-    BackupError, BackupJob, BackupWriter, Effect, Expiry, Generation, Input, MemberView, Point,
+    BackupError, BackupJob, BackupWriter, Effect, Expiry, HistoryId, Input, MemberView, Point,
     Repository, Request, Response, StoreResult, WriterConfig,
 };
 use quorate_backup_io::{KeyCheck, Location};
 use quorate_store::command::COMPRESSION_FORMAT;
-use quorate_store::{BytesError, ValueAt, Values};
+use quorate_store::{BytesError, MemberChange, Operation, Requester, ValueAt, Values};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
@@ -56,7 +56,7 @@ impl BackupThread {
             config: WriterConfig {
                 copy_interval: config.interval,
                 retention: config.retention,
-                needs_probe: config.location.needs_probe(),
+                is_directory: config.location.is_directory(),
                 follower_interval: backups.base.process.config().heartbeat_interval,
                 ..WriterConfig::default()
             },
@@ -114,9 +114,15 @@ impl BackupDriver {
                     let confirmed = self.runtime.block_on(self.backups.reader.read_index());
                     respond(confirmed.map_err(BackupError::member))
                 }
+                Effect::NameHistory(HistoryId(history)) => {
+                    let change = MemberChange::NameHistory { history };
+                    let operation = Operation::Member { id: 0, change };
+                    let proposal = self.backups.proposer.propose(&Requester::Member, operation);
+                    respond(self.runtime.block_on(proposal).map(drop).map_err(BackupError::member))
+                }
                 Effect::CheckKey => respond(key_check.run(&self.location)),
-                Effect::TakeFullCopy(job, generation) => {
-                    self.spawn(move |driver, unlocked| driver.copy(job, generation, unlocked))
+                Effect::TakeFullCopy(job, history) => {
+                    self.spawn(move |driver, unlocked| driver.copy(job, history, unlocked))
                 }
                 Effect::Expire(job, expiry) => self.spawn(|driver, _| driver.expire(job, expiry)),
                 Effect::Wait(time) => inputs.recv_timeout(time).unwrap_or(Input::Tick),
@@ -130,8 +136,7 @@ impl BackupDriver {
         let state_machine = self.backups.base.state.read(unlocked);
         let applied = Point::of(&state_machine, wall_clock());
         let digest = state_machine.state().digest();
-        let members = state_machine.membership().members().values();
-        let directories = members.map(|member| member.storage.directory).collect();
+        let owner = backups.owner_in(state_machine.membership());
         let now = backups.started.elapsed();
         let cluster_time = state_machine.time();
         // `role` locks the state again (LOCKS-1).
@@ -143,8 +148,8 @@ impl BackupDriver {
             applied,
             digest,
             cluster_time,
-            cluster_id: backups.base.process.cluster_id(),
-            directories,
+            has_leader: backups.base.cluster.status().leader.is_some(),
+            owner,
             backlog: &backups.backlog,
             log: &LogReader { state: &backups.base.state, unlocked: RefCell::new(unlocked) },
         };
@@ -175,11 +180,11 @@ impl BackupDriver {
         Input::Tick
     }
 
-    fn copy(&self, job: BackupJob, generation: Generation, unlocked: &mut Unlocked) -> Input {
+    fn copy(&self, job: BackupJob, history: HistoryId, unlocked: &mut Unlocked) -> Input {
         let index = self.with_repository(&job, |repository| {
             take_full_copy(
                 &self.backups,
-                repository.generation(generation),
+                repository.history(history),
                 &job,
                 // A part is in memory several times while it is compressed and encrypted.
                 self.config.object_bytes / 2,

@@ -42,6 +42,7 @@ fn adds_member(entry: &Entry) -> bool {
         | MemberChange::Publish { .. }
         | MemberChange::Announce { .. }
         | MemberChange::BecomeReplica
-        | MemberChange::Resize { .. } => false,
+        | MemberChange::Resize { .. }
+        | MemberChange::NameHistory { .. } => false,
     }
 }

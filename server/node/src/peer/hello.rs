@@ -38,6 +38,7 @@ const KEEPALIVES: HeaderName = HeaderName::from_static("x-quorate-keepalives");
 const HINT: HeaderName = HeaderName::from_static("x-quorate-hint");
 const REVISION: HeaderName = HeaderName::from_static("x-quorate-revision");
 const WRITTEN_AT: HeaderName = HeaderName::from_static("x-quorate-written-at");
+const STOPPED: HeaderName = HeaderName::from_static("x-quorate-stopped");
 
 /// Writes a hello to the headers of a request or a response.
 pub(super) fn write(hello: &Hello, headers: &mut HeaderMap) {
@@ -95,9 +96,12 @@ pub(super) fn read(headers: &HeaderMap) -> Option<Hello> {
 /// Writes the sender's cluster and last write to a hello or a refusal, for the operator of a peer
 /// that has another history.
 pub fn write_last_write(headers: &mut HeaderMap, ours: &LastWrite) {
-    for (name, number) in
-        [(CLUSTER, ours.cluster_id), (REVISION, ours.revision), (WRITTEN_AT, ours.written_at)]
-    {
+    for (name, number) in [
+        (CLUSTER, ours.cluster_id),
+        (REVISION, ours.revision),
+        (WRITTEN_AT, ours.written_at),
+        (STOPPED, ours.is_stopped.into()),
+    ] {
         let value = HeaderValue::from_str(&format!("{number:x}"));
         headers.insert(name, value.expect("a number is visible text"));
     }
@@ -111,6 +115,7 @@ pub(super) fn read_last_write(headers: &HeaderMap, member_id: u64) -> LastWrite 
         member_id,
         revision: number(REVISION).unwrap_or(0),
         written_at: number(WRITTEN_AT).unwrap_or(0),
+        is_stopped: number(STOPPED) == Some(1),
     }
 }
 

@@ -36,6 +36,8 @@ impl Model {
                 }
                 size.voters = *voters;
             }
+            // No client can see the origin.
+            (_, MemberChange::NameHistory { .. }) => {}
             (None, _) => return Err(Refusal::MemberNotFound { id }),
             (Some(member), change) => self.change_known(member, change)?,
         }
@@ -49,7 +51,10 @@ impl Model {
     ) -> Result<(), Refusal> {
         let id = member.id;
         match change {
-            MemberChange::Add { .. } | MemberChange::Join { .. } | MemberChange::Resize { .. } => {
+            MemberChange::Add { .. }
+            | MemberChange::Join { .. }
+            | MemberChange::Resize { .. }
+            | MemberChange::NameHistory { .. } => {
                 unreachable!("the caller handles these")
             }
             MemberChange::Announce { peer_urls } => {

@@ -5,10 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use quorate_backup::REVISION_BUMP;
 use quorate_log::{Identity, scan};
 use quorate_member::{Committed, DiskValues, Fence, Opened, has_no_state};
-use quorate_rescue::Outcome;
+use quorate_rescue::{Outcome, REVISION_BUMP};
 use quorate_store::{Command, Operation, ValueAt, Values as _};
 
 use super::promise::{Keys, Promise, keys_of};

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_backup::{
-    Backlog, BackupWriter, CopyUpload, Effect, Input, MemberRole, MemberView, ObjectStore, Point,
-    Repository, Request, Response, StoreResult, WriterConfig,
+    Backlog, BackupWriter, CopyUpload, Effect, HistoryId, Input, MemberRole, MemberView,
+    ObjectStore, Owner, Point, Repository, Request, Response, StoreResult, WriterConfig,
 };
 use quorate_log::scan;
 use quorate_member::transfer::Sending;
@@ -17,6 +17,8 @@ use quorate_store::{UnixMs, ValueAt, Values as _};
 
 use super::promise::keys_of;
 use super::site::Site;
+use crate::backup::folders_in;
+use crate::cluster::Barrier;
 use crate::disk::{Crash, SimDisk};
 
 impl Site {
@@ -30,15 +32,16 @@ impl Site {
         let (values, cluster_id) = (DiskValues(disk), self.hosts[index].identity().cluster);
         let new_repository = || Repository(Rc::new(MemoryStore::default()));
         let repository = self.promise().backup.get_or_insert_with(new_repository).clone();
-        let members = state_machine.members();
+        let membership = state_machine.membership();
+        let owner = Owner::new(cluster_id, membership.members().values(), membership.origin());
         let member = MemberView {
             now: Duration::ZERO,
             role: MemberRole::Leader,
             applied: Point::of(&state_machine, UnixMs(self.now_ms)),
             digest: state_machine.state().digest(),
             cluster_time: state_machine.time(),
-            cluster_id,
-            directories: members.iter().map(|member| member.storage.directory).collect(),
+            has_leader: true,
+            owner: owner.clone(),
             backlog: &backlog(&values, state_machine.applied().0),
             log: &values,
         };
@@ -48,8 +51,15 @@ impl Site {
             input = match writer.step(input, &member) {
                 Effect::Store(request) => Input::Response(repository.0.execute(request)),
                 Effect::ReadIndex | Effect::CheckKey => Input::Response(Ok(Response::Done)),
-                Effect::TakeFullCopy(_, generation) => {
-                    let repository = repository.generation(generation);
+                Effect::NameHistory(HistoryId(history)) => {
+                    let operation = Barrier::NameHistory(history).operation();
+                    if self.hosts[index].is_ready() && !self.rng.one_in(4) {
+                        self.submit(index, operation.expect("it is a command"));
+                    }
+                    Input::Response(Ok(Response::Done))
+                }
+                Effect::TakeFullCopy(_, history) => {
+                    let repository = repository.history(history);
                     let upload =
                         CopyUpload::new(repository, member.applied, member.digest, 1 << 16);
                     break copy(upload, &mut state_machine, &values);
@@ -57,7 +67,7 @@ impl Site {
                 Effect::Expire(..) | Effect::Wait(_) | Effect::Exit => break,
             };
         }
-        let catalog = repository.of_cluster(cluster_id).and_then(|backup| backup.catalog());
+        let catalog = repository.of_cluster(&owner).and_then(|backup| backup.catalog());
         let period = catalog.ok().and_then(|catalog| catalog.periods().pop());
         if let Some((start, end)) = period.filter(|(_, end)| end.index == member.applied.index) {
             self.count(if start.index < end.index { "backs up the log" } else { "takes a copy" });
@@ -104,11 +114,9 @@ impl ObjectStore for MemoryStore {
     fn execute(&self, request: Request) -> StoreResult {
         let mut objects = self.0.borrow_mut();
         match request {
-            Request::PutIfAbsent(name, _) if objects.contains_key(&name) => {
-                return Ok(Response::AlreadyExists);
-            }
-            Request::Put(name, content) | Request::PutIfAbsent(name, content) => {
-                drop(objects.insert(name, content.into()))
+            Request::Put(name, content) => drop(objects.insert(name, content.into())),
+            Request::ListFolders(folder) => {
+                return Ok(Response::Names(folders_in(&folder, objects.keys())));
             }
             Request::Get(name) => return Ok(Response::Object(objects.get(&name).cloned())),
             Request::List(folder, after) => {

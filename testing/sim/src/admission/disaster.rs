@@ -146,7 +146,8 @@ pub fn disaster_beside_other_cluster(seed: u64, trace: Trace) -> AdmissionStats 
     assert!(keys_of(&host.member().state_machine) == keys, "RESCUE-6: its keys have changed");
     site.execute(OTHER_HISTORY, &put("afterwards", 200));
     let location = site.promise().backup.clone().expect("it has a backup");
-    assert!(location.of_cluster(cluster).is_ok(), "RESCUE-6: its backup location was taken");
+    let count = location.histories().expect("a store in memory").iter().count();
+    assert!(count == 1, "RESCUE-6: its backup location was taken");
     site.stats.tally.ms = site.now_ms;
     site.stats
 }

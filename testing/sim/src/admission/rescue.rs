@@ -179,8 +179,9 @@ impl quorate_rescue::Site for Rescuer {
         self.0.site.borrow().promise.as_ref()?.backup.clone().map(Ok)
     }
 
-    fn open(&mut self, from: &str) -> Result<Given, WriteError> {
-        unreachable!("the operator does not pass {from}")
+    fn command(&mut self) -> Result<Transport, WriteError> {
+        let given = Given(self.0.site.borrow().given.clone());
+        Ok(Rc::new(move |request| Ok(respond(&given, request.into(), true).into())))
     }
 
     fn scratch(&mut self) -> Result<Journal<SimDisk>, LogError> {

@@ -260,7 +260,7 @@ impl Site {
             JoinStep::Wait(_) => {}
             JoinStep::Survey => {
                 let backup = self.deployment.backup.as_ref().map(|(state, writes_ms)| Backup {
-                    end: RestorePoint { generation: 0, index: state.applied().0 },
+                    end: RestorePoint { index: state.applied().0, ..RestorePoint::default() },
                     activity: now_ms.min(*writes_ms) / 1_000,
                 });
                 let result = if self.rng.one_in(40) { Err(String::new()) } else { Ok(backup) };

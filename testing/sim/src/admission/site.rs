@@ -90,6 +90,8 @@ pub(super) struct Site {
     pub(super) promise: Option<Promise>,
     /// The host of a second cluster, which only shares the backup location with the first.
     pub(super) bystander: Option<usize>,
+    /// The copies of directories that the operator passes with `--from`.
+    pub(super) given: Vec<(String, SimDisk)>,
 }
 
 impl Site {
@@ -117,6 +119,7 @@ impl Site {
             stats: AdmissionStats::default(),
             promise: None,
             bystander: None,
+            given: Vec::new(),
             plan,
         };
         (0..size).for_each(|index| site.install_initial(index, 0));

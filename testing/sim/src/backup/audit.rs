@@ -11,7 +11,6 @@ use quorate_store::UnixMs;
 use super::bucket::Sender;
 use super::history::{EPOCH_MS, History};
 use super::member::ORIGINAL_KEY;
-use super::plan::Conditions;
 use super::world::BackupWorld;
 use crate::cluster::Cluster;
 use crate::compare::check_revision;
@@ -58,18 +57,17 @@ impl BackupWorld {
             !error.is_empty() || member.key_on_disk == ORIGINAL_KEY,
             "BACKUP-7: the status is fine, but the key in the file restores nothing"
         );
-        let mut bucket = self.bucket.borrow_mut();
-        if error.contains("AWS_CONDITIONAL_PUT") && bucket.conditions == Conditions::Refused {
-            bucket.conditions = Conditions::Disabled;
-        }
+        let bucket = self.bucket.borrow();
         let is_rolled_back = self.stats.refused_rollbacks > 0;
         assert!(
-            is_rolled_back || bucket.has_clone || !bucket.objects.contains_key("conflict"),
+            is_rolled_back
+                || bucket.has_clone
+                || !bucket.objects.keys().any(|name| name.ends_with("conflict")),
             "BACKUP-9: the owner takes its own backup for that of another cluster"
         );
         drop(bucket);
         self.stats.lost_entries += u64::from(error.contains("removed from the log"));
-        self.stats.contested_claims += u64::from(error.contains("is claiming"));
+        self.stats.refused_strangers += u64::from(error.contains("backups of another cluster"));
         self.stats.key_reports += u64::from(error.contains("has changed"));
         self.note(format_args!("member {id}: round has ended: {error:?}"));
     }
@@ -89,8 +87,8 @@ impl BackupWorld {
     /// The backup as an operator with the original key reads it.
     pub(super) fn repository(&self) -> Repository {
         let (cluster, key) = (self.owner().unwrap_or(0), ORIGINAL_KEY);
-        let generation = self.bucket.borrow().generation();
-        Repository(self.client(Sender { cluster, key }, false)).generation(generation)
+        let history = self.bucket.borrow().history();
+        Repository(self.client(Sender { cluster, key }, false)).history(history)
     }
 
     fn history(&self) -> &History {
@@ -117,8 +115,8 @@ impl BackupWorld {
         let bucket = self.bucket.borrow();
         for copy in &catalog.copies {
             let (index, time) = (copy.point.index, copy.point.time.0);
-            let prefix = bucket.generation().prefix();
-            let name = |number| format!("{prefix}parts/{index:020}-{time}-{number}");
+            let prefix = bucket.prefix("parts");
+            let name = |number| format!("{prefix}{index:020}-{time}-{number}");
             assert!(
                 self.history().entry(index).time_ms <= self.oldest_ms()
                     || (0..copy.parts).all(|number| bucket.objects.contains_key(&name(number))),

@@ -1,5 +1,5 @@
-//! An object store that is slow, fails, loses replies, applies writes after they have timed out,
-//! and refuses or ignores conditions. It also checks that only one cluster writes data (BACKUP-4).
+//! An object store that is slow, fails, loses replies, and applies writes after they have timed
+//! out. It also checks that each cluster writes one folder, and no other cluster does (BACKUP-4).
 //!
 //! Objects are not encrypted: each records its key, and a client with another key cannot read it.
 
@@ -10,10 +10,10 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use quorate_backup::{
-    BackupError, FOLDERS, Generation, ObjectStore, Request, Response, StoreResult,
+    BackupError, FOLDERS, HistoryId, ObjectStore, Request, Response, StoreResult,
 };
 
-use super::plan::{BackupPlan, Conditions, StoreFaults};
+use super::plan::{BackupPlan, StoreFaults};
 use crate::rng::Rng;
 
 /// Maximum delay of a write that has timed out.
@@ -35,17 +35,16 @@ pub(super) struct StoredObject {
 
 pub(super) struct Bucket {
     pub(super) objects: BTreeMap<String, StoredObject>,
-    /// The clusters of the generations after the first.
-    pub(super) restored_clusters: Vec<usize>,
-    pub(super) conditions: Conditions,
+    /// The folder of each cluster that has one.
+    pub(super) folders: BTreeMap<usize, HistoryId>,
+    /// The cluster whose backup is audited: the first, its last successor, or its clone.
+    pub(super) audited: usize,
     pub(super) faults: StoreFaults,
     /// All requests fail until this time.
     pub(super) down_until: u64,
     /// The store is full: it accepts a write only while its objects have fewer bytes than this.
     pub(super) capacity_bytes: Option<usize>,
-    /// The cluster that has written data.
-    pub(super) data_cluster: Option<usize>,
-    /// Whether a clone of that cluster runs, which may write, too.
+    /// Whether a clone of the audited cluster runs, which may write, too.
     pub(super) has_clone: bool,
     /// Whether one of the two has replaced a chunk of the other.
     pub(super) has_replaced_chunk: bool,
@@ -53,7 +52,6 @@ pub(super) struct Bucket {
     pub(super) late_writes: u64,
     /// Writes that have timed out, and when they take effect.
     delayed: Vec<(u64, Request, Sender)>,
-    has_rival: bool,
     round_ms: u64,
     now: u64,
     rng: Rng,
@@ -82,18 +80,16 @@ impl Bucket {
     pub(super) fn new(plan: &BackupPlan, rng: Rng) -> Self {
         Self {
             objects: BTreeMap::new(),
-            restored_clusters: Vec::new(),
-            conditions: plan.conditions,
+            folders: BTreeMap::new(),
+            audited: 0,
             faults: plan.store_faults,
             down_until: 0,
             capacity_bytes: None,
-            data_cluster: None,
             has_clone: false,
             has_replaced_chunk: false,
             injected_faults: 0,
             late_writes: 0,
             delayed: Vec::new(),
-            has_rival: plan.has_rival,
             round_ms: plan.round_ms,
             now: 0,
             rng,
@@ -120,21 +116,14 @@ impl Bucket {
         contents.map(Bytes::len).sum()
     }
 
-    /// The newest generation, which is the one that is audited.
-    pub(super) fn generation(&self) -> Generation {
-        Generation(1 + self.restored_clusters.len() as u64)
+    /// The history that is audited.
+    pub(super) fn history(&self) -> HistoryId {
+        self.folders.get(&self.audited).copied().unwrap_or_default()
     }
 
-    /// Who has written the object `owner` of that generation.
-    pub(super) fn owner(&self) -> Option<Sender> {
-        let name = self.generation().prefix() + "owner";
-        self.objects.get(&name).map(|object| object.sender)
-    }
-
-    /// Whether two clusters race for a store without conditional writes. The protocol for that
-    /// assumes that no write outlives the attempt that sent it (docs/decisions/014-backups.md).
-    pub(super) fn is_racing(&self) -> bool {
-        self.has_rival && self.conditions != Conditions::Supported && self.data_cluster.is_none()
+    /// The names of its objects in a folder begin with this.
+    pub(super) fn prefix(&self, folder: &str) -> String {
+        format!("{}{folder}/", self.history().prefix())
     }
 
     /// The time that a request or a response is in transit, in milliseconds.
@@ -157,7 +146,7 @@ impl Bucket {
             return Err(store_error("unavailable"));
         }
         // The write that lists a full copy is rare, and matters most.
-        let lists_copy = matches!(&request, Request::Put(name, _) if name.starts_with("full/"));
+        let lists_copy = matches!(&request, Request::Put(name, _) if name.contains("full/"));
         let late = self.faults.late.min(if lists_copy { 3 } else { u64::MAX });
         if self.draw(late) {
             self.abandon(request, sender);
@@ -173,7 +162,7 @@ impl Bucket {
 
     /// Executes a request later, although its sender no longer waits for it.
     pub(super) fn abandon(&mut self, request: Request, sender: Sender) {
-        if !self.is_racing() && !matches!(request, Request::Get(_) | Request::List(..)) {
+        if matches!(request, Request::Put(..) | Request::Delete(_)) {
             let at = self.now + self.rng.below(MAX_LATE_ROUNDS * self.round_ms);
             self.delayed.push((at, request, sender));
         }
@@ -188,20 +177,13 @@ impl Bucket {
     fn apply(&mut self, request: Request, sender: Sender) -> StoreResult {
         let is_full = |capacity| self.used_bytes() >= capacity;
         match request {
-            Request::Put(..) | Request::PutIfAbsent(..)
-                if self.capacity_bytes.is_some_and(is_full) =>
-            {
+            Request::Put(..) if self.capacity_bytes.is_some_and(is_full) => {
                 return Err(store_error("no space left"));
             }
             Request::Put(name, content) => self.put(name, content, sender),
-            Request::PutIfAbsent(name, content) => match self.conditions {
-                Conditions::Refused => return Err(store_error("501 Not Implemented")),
-                Conditions::Disabled => return Ok(Response::ConditionsDisabled),
-                Conditions::Supported if self.objects.contains_key(&name) => {
-                    return Ok(Response::AlreadyExists);
-                }
-                Conditions::Supported | Conditions::Ignored => self.put(name, content, sender),
-            },
+            Request::ListFolders(folder) => {
+                return Ok(Response::Names(folders_in(&folder, self.objects.keys())));
+            }
             Request::Get(name) => return self.get(&name, sender),
             Request::List(folder, after) => {
                 let names = self.objects.range((Excluded(after), Unbounded));
@@ -219,24 +201,27 @@ impl Bucket {
     }
 
     fn put(&mut self, name: String, content: Vec<u8>, sender: Sender) {
-        if !self.has_clone && FOLDERS.iter().any(|folder| name.starts_with(folder)) {
-            let first = *self.data_cluster.get_or_insert(sender.cluster);
-            assert_eq!(first, sender.cluster, "BACKUP-4: two clusters write data");
-        }
-        if let ("owner", Some(owner)) = (&name[..], self.objects.get("owner")) {
-            let (owner, cluster) = (owner.sender, sender.cluster);
-            assert_eq!(owner.cluster, cluster, "BACKUP-4: the owner is replaced");
-        }
-        for (number, cluster) in (2..).zip(&self.restored_clusters) {
-            assert!(
-                sender.cluster == *cluster || !name.starts_with(&Generation(number).prefix()),
-                "GENERATION-1: cluster {} writes {name}",
-                sender.cluster
-            );
+        let (folder, _) = name.split_once('/').unwrap_or_default();
+        let history = folder.parse().unwrap_or(HistoryId::ROOT);
+        let has_data = |history: HistoryId| {
+            let prefixes = FOLDERS.map(|folder| history.prefix() + folder);
+            self.objects.keys().any(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)))
+        };
+        match self.folders.get(&sender.cluster).copied() {
+            Some(known) if known == history => {}
+            // A leader may have been deposed before it had named the history.
+            Some(_) if name.ends_with("record") && !has_data(history) => {}
+            Some(known) if has_data(known) => {
+                panic!("HISTORY-3: {sender:?} leaves {known} for {name}")
+            }
+            _ => {
+                assert_eq!(sender.cluster, 0, "HISTORY-1: an unrelated cluster writes {name}");
+                self.folders.insert(0, history);
+            }
         }
         let is_foreign = |old: &StoredObject| old.sender.cluster != sender.cluster;
         self.has_replaced_chunk |=
-            name.starts_with("log/") && self.objects.get(&name).is_some_and(is_foreign);
+            name.contains("log/") && self.objects.get(&name).is_some_and(is_foreign);
         let content = Some(content.into());
         self.objects.insert(name, StoredObject { sender, content });
     }
@@ -249,6 +234,15 @@ impl Bucket {
             Some(object) => Ok(Response::Object(object.content.clone())),
         }
     }
+}
+
+/// The folders directly in `parent`, in a store with these objects.
+pub(crate) fn folders_in<'a>(parent: &str, names: impl Iterator<Item = &'a String>) -> Vec<String> {
+    let prefix = if parent.is_empty() { String::new() } else { format!("{parent}/") };
+    let children = names.filter_map(|name| name.strip_prefix(&prefix)?.split_once('/'));
+    let mut folders: Vec<_> = children.map(|(child, _)| format!("{prefix}{child}")).collect();
+    folders.dedup();
+    folders
 }
 
 fn store_error(text: &str) -> BackupError {

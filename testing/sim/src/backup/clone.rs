@@ -36,10 +36,8 @@ impl BackupWorld {
             let wall = member.wall(self.now);
             self.histories[member.cluster].commit(&Operation::Tick, self.now, wall);
         }
-        let (cluster, mut bucket) = (self.members[survivor].cluster, self.bucket.borrow_mut());
-        let owner = bucket.objects.get_mut("owner").expect("it has caught up");
-        owner.sender.cluster = cluster;
-        drop(bucket);
+        let cluster = self.members[survivor].cluster;
+        self.bucket.borrow_mut().audited = cluster;
         // The moments before the fork are still promised.
         self.audit(2);
         if self.can_recognize_clone(cluster) {
@@ -68,7 +66,11 @@ impl BackupWorld {
         }
         // The list of the backup no longer promises anything.
         (self.is_damaged, self.has_two_writers) = (true, true);
-        self.bucket.borrow_mut().has_clone = true;
+        let mut bucket = self.bucket.borrow_mut();
+        let history = bucket.history();
+        bucket.has_clone = true;
+        bucket.folders.insert(clusters[1], history);
+        drop(bucket);
         self.stats.tally.add(Fault::Clone, 1);
         self.note(format_args!("member 1 is a clone of member 0"));
     }
@@ -117,6 +119,7 @@ impl BackupWorld {
         let catalog = self.repository().catalog().expect("no faults");
         let bucket = self.bucket.borrow();
         let newest = |folder: &str| {
+            let folder = &bucket.prefix(folder);
             let objects = bucket.objects.iter().rev();
             let mut objects = objects.filter(|(name, _)| name.starts_with(folder));
             let found = objects.find(|(_, object)| object.sender.cluster != cluster);
@@ -124,7 +127,7 @@ impl BackupWorld {
         };
         // A chunk of the refused cluster at or after its copy exposes that, too.
         let FullCopy { point, .. } = catalog.copies.last().expect("there is a copy");
-        let is_exposed = newest("log/") >= Some(point.index);
-        !bucket.has_replaced_chunk && (newest("full/") < Some(point.index) || is_exposed)
+        let is_exposed = newest("log") >= Some(point.index);
+        !bucket.has_replaced_chunk && (newest("full") < Some(point.index) || is_exposed)
     }
 }

@@ -3,13 +3,12 @@
 use std::mem;
 
 use quorate_backup::{
-    BackupError, BackupJob, CopyUpload, Effect, Exchange, Expiry, Generation, Input, MemberRole,
+    BackupError, BackupJob, CopyUpload, Effect, Exchange, Expiry, HistoryId, Input, MemberRole,
     Point, Repository, Request, Response, StoreResult,
 };
 use quorate_member::transfer::Sending;
 use quorate_member::{HoldPurpose, StateMachine};
 use quorate_store::Values;
-use quorate_store::command::Operation;
 
 use super::member::{Call, Confirmation, CopyJob, JobStage, WriterEvent};
 use super::raft::member_id;
@@ -29,11 +28,11 @@ impl BackupWorld {
                 return;
             }
             WriterEvent::Call(Call::Returning(response)) => Input::Response(response),
-            WriterEvent::ReadIndex(mut read) => match self.confirm(id, Barrier::Read, &mut read) {
+            WriterEvent::Confirm(barrier, mut wait) => match self.confirm(id, barrier, &mut wait) {
                 Some(true) => Input::Response(Ok(Response::Done)),
                 Some(false) => Input::Response(Err(no_quorum())),
                 None => {
-                    self.members[id].process.next = (now + 1, WriterEvent::ReadIndex(read));
+                    self.members[id].process.next = (now + 1, WriterEvent::Confirm(barrier, wait));
                     return;
                 }
             },
@@ -48,8 +47,14 @@ impl BackupWorld {
         }
         let (now, member) = (self.now, &mut self.members[id]);
         let history = &mut self.histories[member.cluster];
-        if matches!(barrier, Barrier::Write) && now >= member.isolated_until {
-            history.commit(&Operation::Tick, now, member.wall(now));
+        // A member may be down, so that nobody knows whether it can read the command.
+        if matches!(barrier, Barrier::NameHistory(_)) && self.rng.one_in(2) {
+            return Some(false);
+        }
+        if let Some(operation) = barrier.operation()
+            && now >= member.isolated_until
+        {
+            history.commit(&operation, now, member.wall(now));
         }
         Some(member.catch_up(history, now))
     }
@@ -76,15 +81,18 @@ impl BackupWorld {
         }
         self.members[id].process.next = match effect {
             Effect::Store(request) => (self.arrival(), WriterEvent::Call(Call::Sent(request))),
-            Effect::ReadIndex => (self.arrival(), WriterEvent::ReadIndex(wait)),
+            Effect::ReadIndex => (self.arrival(), WriterEvent::Confirm(Barrier::Read, wait)),
+            Effect::NameHistory(HistoryId(history)) => {
+                (self.arrival(), WriterEvent::Confirm(Barrier::NameHistory(history), wait))
+            }
             Effect::CheckKey => {
                 let result = self.members[id].check_key().map(|()| Response::Done);
                 self.step_writer(id, Input::Response(result));
                 return self.check_round(id);
             }
-            Effect::TakeFullCopy(job, generation) => {
+            Effect::TakeFullCopy(job, history) => {
                 self.check_copy_is_due(id);
-                return self.start_job(id, job, JobStage::Propose(wait, generation));
+                return self.start_job(id, job, JobStage::Propose(wait, history));
             }
             Effect::Expire(job, expiry) => {
                 let start = Call::Returning(Ok(Response::Done));
@@ -112,17 +120,17 @@ impl BackupWorld {
     fn execute(&mut self, id: usize, request: Request) -> (u64, Call) {
         let sender = self.members[id].sender();
         match &request {
-            Request::Put(name, _) | Request::PutIfAbsent(name, _) => {
+            Request::Put(name, _) => {
                 let is_stale = self.histories[sender.cluster].leader != id;
-                self.stats.stale_uploads += u64::from(is_stale && name.starts_with("log/"));
+                self.stats.stale_uploads += u64::from(is_stale && name.contains("log/"));
                 self.note(format_args!("member {id}: put {name}"));
             }
             Request::Delete(names) => {
-                let copies = names.iter().filter(|name| name.starts_with("full/"));
+                let copies = names.iter().filter(|name| name.contains("full/"));
                 self.stats.expired_copies += copies.count() as u64;
                 self.note(format_args!("member {id}: delete {names:?}"));
             }
-            Request::Get(_) | Request::List(..) => {
+            Request::Get(_) | Request::List(..) | Request::ListFolders(_) => {
                 self.note(format_args!("member {id}: {request:?}"));
             }
         }
@@ -140,11 +148,11 @@ impl BackupWorld {
             job.advance();
         }
         let next = match stage {
-            JobStage::Propose(mut wait, generation) => {
+            JobStage::Propose(mut wait, history) => {
                 match self.confirm(id, Barrier::Write, &mut wait) {
-                    Some(true) => self.begin_copy(id, &job, wait.began_ms, generation),
+                    Some(true) => self.begin_copy(id, &job, wait.began_ms, history),
                     Some(false) => self.end_copy(id, &job, wait.began_ms, Err(no_quorum())),
-                    None => Some((self.now + 1, JobStage::Propose(wait, generation))),
+                    None => Some((self.now + 1, JobStage::Propose(wait, history))),
                 }
             }
             JobStage::Copy(copy) => self.copy_frame(id, &job, copy),
@@ -166,7 +174,7 @@ impl BackupWorld {
         id: usize,
         job: &BackupJob,
         began_ms: u64,
-        generation: Generation,
+        history: HistoryId,
     ) -> Option<(u64, JobStage)> {
         let client = self.client(self.members[id].sender(), true);
         let wall = self.members[id].wall(self.now);
@@ -179,7 +187,7 @@ impl BackupWorld {
         let mut copy = CopyJob {
             began_ms,
             sending,
-            upload: CopyUpload::new(repository.generation(generation), point, digest, part_bytes),
+            upload: CopyUpload::new(repository.history(history), point, digest, part_bytes),
             client,
         };
         let added = copy.upload.add(&copy.sending.head());

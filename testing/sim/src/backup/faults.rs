@@ -6,7 +6,7 @@ use quorate_backup::{FOLDERS, Input};
 
 use super::member::{Call, JobStage, ORIGINAL_KEY, Process, WriterEvent};
 use super::plan::{BackupFault, STALL_ROUNDS, StoreFaults};
-use super::world::BackupWorld;
+use super::world::{BackupWorld, KEPT_OBJECT};
 use crate::tally::Fault;
 
 impl BackupWorld {
@@ -23,14 +23,13 @@ impl BackupWorld {
         };
         let until = self.within_rounds(8);
         self.note(format_args!("{fault:?} at member {id}, until {until}"));
-        let (cluster, is_racing) = (self.members[id].cluster, self.bucket.borrow().is_racing());
+        let cluster = self.members[id].cluster;
         match fault {
             BackupFault::ClockJump => self.move_clock(id, until),
             BackupFault::StoreOutage => self.bucket.borrow_mut().down_until = until,
             // Before there is an owner, any key is as good as the original one.
             BackupFault::ReplacedKey if self.owner().is_none() => {}
             BackupFault::ReplacedKey => self.members[id].key_on_disk ^= 3,
-            BackupFault::LeaderChange | BackupFault::Quarantine if is_racing => {}
             BackupFault::LeaderChange => self.change_leader(cluster),
             BackupFault::Quarantine => {
                 let member = &mut self.members[id];
@@ -113,11 +112,17 @@ impl BackupWorld {
         }
     }
 
-    /// Deletes some or all objects of one folder.
+    /// Deletes the record, and some or all objects of one folder.
     fn delete_objects(&mut self) {
-        let (folder, one_in) = (*self.rng.pick(&FOLDERS), *self.rng.pick(&[1, 5]));
-        let objects = &mut self.bucket.borrow_mut().objects;
-        objects.retain(|name, _| !(name.starts_with(folder) && self.rng.one_in(one_in)));
+        let folder = *self.rng.pick(&FOLDERS);
+        let one_in = *self.rng.pick(&[1, 5]);
+        let mut bucket = self.bucket.borrow_mut();
+        let prefix = bucket.prefix(folder);
+        bucket.objects.retain(|name, _| {
+            let is_drawn = name.starts_with(&prefix) && self.rng.one_in(one_in);
+            name == KEPT_OBJECT || !(is_drawn || name.ends_with("record"))
+        });
+        drop(bucket);
         (self.is_damaged, self.is_damage_recent) = (true, true);
         self.promises.clear();
         self.stats.tally.add(Fault::Corruption, 1);

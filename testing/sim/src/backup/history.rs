@@ -21,6 +21,8 @@ pub(super) const EPOCH_MS: u64 = 1_800_000_000_000;
 pub(super) struct History {
     pub(super) cluster_id: u64,
     pub(super) directories: Vec<u128>,
+    /// That of a restored cluster. Any other one gets its origin from the log.
+    pub(super) origin: Option<quorate_store::Origin>,
     pub(super) model: Model,
     pub(super) entries: Vec<HistoryEntry>,
     /// The position of the leader among the members of the run, and its term.
@@ -50,6 +52,7 @@ impl History {
         let mut history = Self {
             cluster_id,
             directories,
+            origin: None,
             model: Model::default(),
             entries: Vec::new(),
             leader,

@@ -91,7 +91,8 @@ impl BackupWorld {
         let catalog = self.repository().catalog().expect("no faults");
         let next = catalog.copies.last().map_or(0, |copy| copy.point.index + 1);
         let bucket = self.bucket.borrow();
-        let objects = bucket.objects.range(format!("parts/{next:020}").."parts0".to_owned());
+        let prefix = bucket.prefix("parts");
+        let objects = bucket.objects.range(format!("{prefix}{next:020}")..format!("{prefix}a"));
         objects.map(|(name, _)| name.clone()).collect()
     }
 }

@@ -7,8 +7,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quorate_backup::{
-    Backlog, BackupError, BackupJob, BackupWriter, CopyUpload, Effect, Expiry, Generation, Input,
-    KeyFile, MemberRole, MemberView, Point, Request, StoreResult, WriterStatus,
+    Backlog, BackupError, BackupJob, BackupWriter, CopyUpload, Effect, Expiry, HistoryId, Input,
+    KeyFile, MemberRole, MemberView, Owner, Point, Request, StoreResult, WriterStatus,
 };
 use quorate_member::transfer::Sending;
 use quorate_member::{Purged, StateMachine};
@@ -17,7 +17,7 @@ use quorate_store::{UnixMs, Values};
 use super::bucket::{BucketClient, Sender};
 use super::history::{EPOCH_MS, FIRST_INDEX, History, MemberLog};
 use super::plan::BackupPlan;
-use crate::cluster::Ticket;
+use crate::cluster::{Barrier, Ticket};
 use crate::member::SimMember;
 
 /// The content of each key file at the start of a run is 32 times this byte.
@@ -64,7 +64,7 @@ pub(super) struct Process {
 pub(super) enum WriterEvent {
     Wake,
     Call(Call),
-    ReadIndex(Confirmation),
+    Confirm(Barrier, Confirmation),
 }
 
 /// A read or an empty command, for which a thread waits.
@@ -83,7 +83,7 @@ pub(super) enum Call {
 #[allow(clippy::large_enum_variant, reason = "a member has only a few jobs")]
 pub(super) enum JobStage {
     /// Waits for the empty command of a full copy.
-    Propose(Confirmation, Generation),
+    Propose(Confirmation, HistoryId),
     Copy(Box<CopyJob>),
     Expire(Expiry, Call),
 }
@@ -205,7 +205,12 @@ impl BackupMember {
         let (role, reclaimed_index) = (self.role(now), self.reclaimed_index);
         let log = MemberLog { history, reclaimed_index };
         let state_machine = real.map_or(&self.state_machine, |real| &real.state_machine);
-        let members = state_machine.membership().members().values();
+        let membership = state_machine.membership();
+        let origin = history.origin.as_ref().or(membership.origin());
+        let mut owner = Owner::new(history.cluster_id, membership.members().values(), origin);
+        if real.is_none() {
+            owner.directories.clone_from(&history.directories);
+        }
         let view = MemberView {
             now: self.process.uptime(now),
             role,
@@ -213,11 +218,8 @@ impl BackupMember {
             // If a quarantined member uploads this, restores fail.
             digest: state_machine.state().digest() ^ u64::from(role == MemberRole::Quarantined),
             cluster_time: state_machine.time(),
-            cluster_id: history.cluster_id,
-            directories: match real {
-                Some(_) => members.map(|member| member.storage.directory).collect(),
-                None => history.directories.clone(),
-            },
+            has_leader: now >= self.isolated_until,
+            owner,
             backlog: (real.and_then(|real| real.backlog.as_ref())).unwrap_or(&self.process.backlog),
             log: real.map_or(&log as &dyn Values, |real| &real.values),
         };

@@ -12,16 +12,6 @@ pub(super) const HEARTBEAT_ROUNDS: u64 = 5;
 /// `WriterConfig::stall_timeout`: longer than a slow request and its response.
 pub(super) const STALL_ROUNDS: u64 = 5;
 
-/// What the store does with a conditional write.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Conditions {
-    Supported,
-    Ignored,
-    /// Until the operator reads the error, and disables them.
-    Refused,
-    Disabled,
-}
-
 /// A fault of members or of the operator. Those of the store are in [`StoreFaults`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum BackupFault {
@@ -60,7 +50,8 @@ pub(super) struct BackupPlan {
     /// Maximum number of versions and bytes in a frame of a full copy.
     pub(super) frame_limits: (usize, usize),
     pub(super) workload: Plan,
-    pub(super) conditions: Conditions,
+    /// An earlier version has begun the backup, at the root of the location.
+    pub(super) is_numbered: bool,
     pub(super) store_faults: StoreFaults,
     pub(super) faults: Vec<BackupFault>,
     /// Whether there is one leader throughout, which loses no entries or objects (BACKUP-10).
@@ -69,15 +60,13 @@ pub(super) struct BackupPlan {
 
 impl BackupPlan {
     pub(super) fn draw(rng: &mut Rng) -> Self {
-        use Conditions::{Disabled, Ignored, Refused, Supported};
         let round_ms = *rng.pick(&[200, 1_000, 1_000, 3_000]);
-        let conditions = *rng.pick(&[Supported, Supported, Ignored, Ignored, Refused, Disabled]);
         let is_lossless = rng.one_in(4);
         let mut rate = || *rng.pick(&[0, 0, 200, 60, 20]);
         let store_faults =
             StoreFaults { slow: rate() / 4, failed: rate(), lost_reply: rate(), late: rate() };
         Self {
-            writer: draw_writer(rng, round_ms, conditions),
+            writer: draw_writer(rng, round_ms),
             round_ms,
             rounds: 30 + rng.below(70),
             members: *rng.pick(&[1, 2, 3, 3]),
@@ -89,7 +78,7 @@ impl BackupPlan {
             },
             frame_limits: (*rng.pick(&[3, 20, 512]), *rng.pick(&[200, 2_000, 1 << 19])),
             workload: Plan { longest_value: *rng.pick(&[40, 300]), ..Plan::default() },
-            conditions,
+            is_numbered: rng.one_in(5),
             store_faults,
             faults: draw_faults(rng, is_lossless),
             is_lossless,
@@ -97,13 +86,13 @@ impl BackupPlan {
     }
 }
 
-fn draw_writer(rng: &mut Rng, round_ms: u64, conditions: Conditions) -> WriterConfig {
+fn draw_writer(rng: &mut Rng, round_ms: u64) -> WriterConfig {
     let rounds = |count: u64| Duration::from_millis(count * round_ms);
     let min_check = rounds(1 + rng.below(6));
     WriterConfig {
         copy_interval: rounds(*rng.pick(&[3, 6, 12, 25])),
         retention: (!rng.one_in(5)).then(|| rounds(*rng.pick(&[0, 4, 10, 20, 40]))),
-        needs_probe: conditions != Conditions::Supported || rng.one_in(2),
+        is_directory: rng.one_in(2),
         upload_interval: rounds(1),
         heartbeat_interval: rounds(HEARTBEAT_ROUNDS),
         follower_interval: rounds(1) / 2,
@@ -122,7 +111,7 @@ fn draw_faults(rng: &mut Rng, is_lossless: bool) -> Vec<BackupFault> {
     if !is_lossless {
         faults.extend([LeaderChange, LeaderChange, Kill, Shutdown, Quarantine]);
         faults.extend([ReclaimedLog, ReclaimedLog, HungJob]);
-        faults.extend(rng.one_in(4).then_some(DeletedObjects));
+        faults.extend(rng.one_in(3).then_some(DeletedObjects));
     }
     faults.retain(|_| rng.one_in(2));
     faults

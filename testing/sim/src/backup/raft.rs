@@ -3,8 +3,6 @@
 //! The cluster's steps advance the time. After each, the history and the members of the run are
 //! updated from it, so that the driver and the audit are the same as without Raft.
 
-use sha2::{Digest as _, Sha256};
-
 use super::history::EPOCH_MS;
 use super::member::{BackupMember, Confirmation, JobStage};
 use super::plan::{BackupFault, BackupPlan, StoreFaults};
@@ -71,7 +69,9 @@ impl BackupWorld {
         while plan.round_ms > 1_000 {
             plan = BackupPlan::draw(&mut rng);
         }
-        (plan.has_rival, plan.is_lossless) = (false, false);
+        plan.has_rival = false;
+        plan.is_lossless = false;
+        plan.is_numbered = false;
         plan.faults = vec![BackupFault::StoreOutage, BackupFault::HungJob];
         // Its state is much larger than without Raft, and a request takes one of its steps.
         plan.backlog_entries = plan.backlog_entries.saturating_mul(64);
@@ -152,33 +152,7 @@ impl BackupWorld {
                 return self.restore_latest();
             }
             assert!(round < MAX_CATCH_UP_ROUNDS, "BACKUP-9: {status:?}");
-            self.delete_outdated_owner(&status.error);
         }
-    }
-
-    /// Does what the guide advises if the error names an owner or a claim whose members were all
-    /// removed before a leader could update it. The writer cannot tell that from another cluster.
-    fn delete_outdated_owner(&mut self, error: &str) {
-        let claim = error.split(' ').find(|word| word.starts_with("claims/"));
-        let owner = error.contains("backups of another cluster");
-        let Some(name) = claim.or(owner.then_some("owner")) else {
-            return;
-        };
-        let mut bucket = self.bucket.borrow_mut();
-        let object = bucket.objects.get(name);
-        let Some(content) = object.and_then(|object| object.content.clone()) else {
-            return;
-        };
-        let cluster = self.raft.as_ref().expect("the run has Raft");
-        for member in cluster.ledger().state().members().values() {
-            let hash = Sha256::digest(member.storage.directory.to_le_bytes());
-            let is_named = content.chunks(hash.len()).any(|other| *other == hash[..]);
-            // The error may be older than the object. If it is not, the backup never catches up.
-            if is_named {
-                return;
-            }
-        }
-        bucket.objects.remove(name);
     }
 
     /// Stops the next full copy while it has its hold, and waits until a later one is listed.

@@ -52,7 +52,10 @@ impl BackupWorld {
     pub(super) fn run_until(&mut self, end: u64) {
         loop {
             let members = self.members.iter().enumerate();
-            let awake = members.filter(|(_, member)| !member.is_asleep);
+            // Of two clusters that find a location empty, both would write.
+            let is_empty = self.bucket.borrow().objects.is_empty();
+            let awake = members
+                .filter(|(_, member)| !member.is_asleep && (member.cluster == 0 || !is_empty));
             let threads = awake.flat_map(|(id, member)| {
                 let jobs = member.process.jobs.iter().enumerate();
                 let jobs = jobs.map(move |(position, (at, ..))| (*at, id, Some(position)));
@@ -171,7 +174,7 @@ impl BackupWorld {
                         && status.end.index == history.last_index()
                         && self.now - history.entry(status.copy.index).time_ms <= max_age_ms
                 }
-                (true, false) if status.error.contains("newer generation") => true,
+                (true, false) if status.other_history.is_some() => true,
                 (true, false) if status.newer_write.is_some() => true,
                 (true, false) => status.error.contains("backups of another cluster"),
                 (false, _) => member.role(self.now) == MemberRole::Follower,
@@ -187,7 +190,7 @@ impl BackupWorld {
             self.run_until(self.now + self.plan.round_ms / 10);
         }
         for (name, object) in &mut self.bucket.borrow_mut().objects {
-            object.content.take_if(|_| name.starts_with("parts/"));
+            object.content.take_if(|_| name.contains("parts/"));
         }
         (self.is_damaged, self.is_damage_recent) = (true, true);
         self.promises.clear();

@@ -29,14 +29,14 @@ pub struct BackupStats {
     pub stale_uploads: u64,
     /// Writes that took effect after their client had given up.
     pub late_writes: u64,
-    /// Clusters that were restored into a new generation.
+    /// Clusters that were restored as a new history.
     pub restored_clusters: u64,
-    /// Restores that skipped the generation of a cluster without a full copy.
-    pub skipped_generations: u64,
-    /// Clusters that continued although another one had a newer generation.
+    /// Restores that skipped the history of a cluster without a full copy.
+    pub skipped_histories: u64,
+    /// Clusters that continued although another one had replaced them.
     pub superseded_clusters: u64,
-    /// Rounds that found the claim of another cluster.
-    pub contested_claims: u64,
+    /// Rounds that were refused the location of another cluster.
+    pub refused_strangers: u64,
     /// Rounds that reported a changed key file.
     pub key_reports: u64,
     /// Clusters that were refused because they had lost writes.

@@ -1,7 +1,7 @@
 //! What the backup of a simulated cluster needs from it. `crate::backup::raft` runs the writers.
 
-use quorate_store::Requester;
 use quorate_store::command::{Operation, RequestId};
+use quorate_store::{MemberChange, Requester};
 
 use super::{Cluster, ClusterStats};
 use crate::ledger::Ledger;
@@ -14,6 +14,21 @@ pub(crate) enum Barrier {
     Read,
     /// An empty command.
     Write,
+    /// The command that gives the history this id.
+    NameHistory(u64),
+}
+
+impl Barrier {
+    /// Its command; `None` for a read.
+    pub(crate) fn operation(self) -> Option<Operation> {
+        match self {
+            Self::Read => None,
+            Self::Write => Some(Operation::Tick),
+            Self::NameHistory(history) => {
+                Some(Operation::Member { id: 0, change: MemberChange::NameHistory { history } })
+            }
+        }
+    }
 }
 
 /// A [`Barrier`] that was sent.
@@ -52,9 +67,8 @@ impl Cluster {
     pub(crate) fn send_barrier(&mut self, id: u64, barrier: Barrier) -> Option<Ticket> {
         match barrier {
             Barrier::Read => self.start_read(id).map(Ticket::Read),
-            Barrier::Write => {
-                let tick = Operation::Tick;
-                let request = self.propose_as(&Requester::Member, id, &tick);
+            Barrier::Write | Barrier::NameHistory(_) => {
+                let request = self.propose_as(&Requester::Member, id, &barrier.operation()?);
                 request.map(Ticket::Write)
             }
         }

@@ -9,9 +9,9 @@ fn every_promised_moment_is_restored_despite_faults() {
     let check = |event: &str, count: fn(&BackupStats) -> u64| {
         assert!(runs.iter().any(|run| count(run) > 0), "no run has {event}");
     };
-    // GENERATION-1, GENERATION-2, GENERATION-3
+    // HISTORY-1, HISTORY-2, HISTORY-3, HISTORY-4, HISTORY-5
     check("restored clusters", |run| run.restored_clusters);
-    check("skipped generations", |run| run.skipped_generations);
+    check("skipped histories", |run| run.skipped_histories);
     check("superseded clusters", |run| run.superseded_clusters);
     check("restores by revision", |run| run.revision_restores);
     check("restores by time", |run| run.time_restores);
@@ -25,7 +25,7 @@ fn every_promised_moment_is_restored_despite_faults() {
     check("lost entries", |run| run.lost_entries);
     check("uploads of a former leader", |run| run.stale_uploads);
     check("late writes", |run| run.late_writes);
-    check("contested claims", |run| run.contested_claims);
+    check("a refused cluster", |run| run.refused_strangers);
     check("a clone", |run| run.survived_clones);
     check("a replaced key", |run| run.key_reports);
     check("a cluster that has lost writes", |run| run.refused_rollbacks);

@@ -3,6 +3,7 @@ use std::time::Duration;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::progress::duration;
 use quorate_client::{Client, Settings};
+use quorate_proto::OTHER_BACKUP_ADVICE;
 use quorate_proto::etcdserverpb::StatusRequest;
 use quorate_proto::inspect::{BackupCopy, BackupsRequest, BackupsResponse, Member, MembersRequest};
 use quorate_proto::time::rfc3339;
@@ -101,6 +102,9 @@ fn status(
         );
         return Err(Failure::error(reason));
     };
+    if !backup.other_history.is_empty() {
+        problems.push(format!("{}\n    {OTHER_BACKUP_ADVICE}", backup.other_history));
+    }
     if problems.is_empty() && backup.complete_at == 0 {
         problems.push("the backup is not complete yet".to_owned());
     }

@@ -12,7 +12,7 @@ use quorate_client::Reason;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::note;
 use quorate_proto::inspect::{Member, MembersRequest, MembersResponse, Problem, ResizeRequest};
-use quorate_proto::{SPLIT_BRAIN_ADVICE, duration};
+use quorate_proto::{TWO_HISTORIES, TWO_HISTORIES_ADVICE, duration};
 
 use crate::context::Context;
 
@@ -75,8 +75,8 @@ pub(super) async fn status(context: &Context) -> Result<(), Failure> {
         Err(failure) => return Err(diagnosis::explain_login(client, failure).await),
     };
     if let Some(cause) = split {
-        let name = "Split brain".to_owned();
-        let action = SPLIT_BRAIN_ADVICE.to_owned();
+        let name = TWO_HISTORIES.to_owned();
+        let action = TWO_HISTORIES_ADVICE.to_owned();
         status.problems.push(Problem { name, cause, action, is_conflict: true });
     }
     context.print.response(&status, |out| out.line(describe(&status)))?;

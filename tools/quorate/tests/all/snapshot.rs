@@ -55,7 +55,7 @@ fn restore(file: &Path, data_dir: &Path) {
         without_auth: false,
         without_leased_keys: false,
         alone: false,
-        new_generation: false,
+        continue_backup: false,
         backup_key_file: None,
         backup_to: String::new(),
         join: String::new(),

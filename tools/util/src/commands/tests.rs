@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::time::UNIX_EPOCH;
 
 use clap::{CommandFactory as _, Parser as _};
-use quorate_backup::REVISION_BUMP;
 use quorate_daemon::config::Config;
 use quorate_daemon::serve;
 use quorate_log::{Config as JournalConfig, DiskError, DiskErrorKind};
 use quorate_member::{Opened, StateMachine};
+use quorate_rescue::REVISION_BUMP;
 
 use super::*;
 use crate::{RestoreBackup, Util};
@@ -175,7 +175,9 @@ fn machines_agree_on_a_restore_and_the_next_one_starts_above_it() {
     let restore = |flag| restore_sample(&[&backup_to, members, flag]).unwrap();
     let trial = restore("--name=default");
     assert_eq!(location.path().read_dir().unwrap().count(), 0);
-    assert_eq!([restore("--new-generation"), restore("--new-generation")], [trial; 2]);
+    let first = restore("--continue-backup");
+    assert_eq!(restore("--continue-backup"), first);
+    assert_eq!(first.1, trial.1);
     assert!(restore("--initial-cluster-token=other").1 >= trial.1 + REVISION_BUMP);
 }
 
@@ -183,7 +185,7 @@ fn machines_agree_on_a_restore_and_the_next_one_starts_above_it() {
 fn a_bump_is_refused_if_the_backup_location_shows_that_it_reuses_revisions() {
     let location = tempfile::tempdir().unwrap();
     let backup_to = format!("--backup-to={}", location.path().display());
-    restore_sample(&[&backup_to, "--bump-revision=100", "--new-generation"]).unwrap();
+    restore_sample(&[&backup_to, "--bump-revision=100", "--continue-backup"]).unwrap();
     let restore = |bump| restore_sample(&[&backup_to, "--initial-cluster-token=other", bump]);
     let error = restore("--bump-revision=100").unwrap_err();
     assert!(error.contains("would reuse revisions") && error.contains("at least 101"), "{error}");
@@ -220,7 +222,7 @@ fn leases_of_a_snapshot_can_be_left_out_with_their_keys() {
 fn restore_rejects_a_missing_source_and_flags_that_do_not_apply() {
     for (source, flag, expected) in [
         (SNAPSHOT, "--at=3", "--at requires a continuous backup"),
-        (SNAPSHOT, "--generation=1", "--generation requires"),
+        (SNAPSHOT, "--history=1", "--history requires"),
         (SNAPSHOT, "--list", "--list requires"),
         ("/", "--skip-hash-check", "requires a snapshot file"),
         ("s3://a/b", "--skip-hash-check", "requires a snapshot file"),

@@ -6,7 +6,7 @@ mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_proto::SPLIT_BRAIN_ADVICE;
+use quorate_proto::TWO_HISTORIES_ADVICE;
 use quorate_proto::inspect::{BackupStatus, Certificate, MemberStatus, MembersResponse};
 
 use crate::commands::endpoint::different_clusters;
@@ -171,7 +171,7 @@ impl Cluster {
     fn different_clusters(&self) -> Option<Finding> {
         let endpoints = self.endpoints.iter().map(|(endpoint, id)| (endpoint, *id));
         let problem = self.split.clone().or_else(|| different_clusters(endpoints))?;
-        Some(finding("members", problem, SPLIT_BRAIN_ADVICE))
+        Some(finding("members", problem, TWO_HISTORIES_ADVICE))
     }
 
     fn has_leader(&self) -> bool {
@@ -346,7 +346,16 @@ pub(crate) fn backups(cluster: &MembersResponse) -> Vec<Finding> {
     let statuses =
         members.filter_map(|member| Some((member.name.clone(), member.status.as_ref()?)));
     let statuses: BTreeMap<_, _> = statuses.collect();
+    // While the leader cannot write, its followers do not see it write, either.
+    let leader = cluster.members.iter().find(|member| member.is_leader);
+    let leader = leader.filter(|leader| {
+        let backup = leader.status.as_ref().and_then(|status| status.backup.as_ref());
+        backup.is_none_or(|backup| !backup.error.is_empty())
+    });
     let failing = statuses.iter().filter_map(|(name, status)| {
+        if leader.is_some_and(|leader| leader.name != *name) {
+            return None;
+        }
         let BackupStatus { url, error, newer_write, .. } = status.backup.as_ref()?;
         let problem = format!("{name} cannot write the backup to {url}: {error}");
         let action = match newer_write {

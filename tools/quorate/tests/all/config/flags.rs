@@ -101,7 +101,7 @@ fn companions(flag: &Flag) -> Vec<&'static str> {
         "restore-if-empty" => vec!["--join=x", "--join-secret-file=s", "--backup-to=b"],
         "restore-from" => vec!["--join=x", "--join-secret-file=s", "--restore-at=1"],
         "restore-at" => vec!["--join=x", "--join-secret-file=s", "--restore-from=b"],
-        "restore-generation" => {
+        "restore-history" => {
             vec!["--join=x", "--join-secret-file=s", "--restore-from=b", "--restore-at=1"]
         }
         "discovery-srv-name" => vec!["--discovery-srv=d.example"],

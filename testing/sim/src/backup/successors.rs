@@ -1,12 +1,15 @@
-//! The cluster loses all its data, up to three times in a row, and its founders restore it into a
-//! new generation of the same location.
+//! The cluster loses all its data, up to three times in a row, and its founders restore it as a new
+//! history of the same location.
 //!
 //! The founders call the production code, as `quorate_daemon::restore::restore_founder` does. The
 //! model cannot skip revisions, so a restored cluster continues with those that it has restored,
 //! and the bump is only added to the revisions that it counts as served.
 
-use quorate_backup::{Founding, Generation, Repository, Survey, restore_index};
+use quorate_backup::{BackupError, HistoryId, Repository, restore_index};
 use quorate_member::DiskValues;
+use quorate_member::join::{Backup, RestorePoint};
+use quorate_rescue::{Past, Restoration, RestoreSettings};
+use quorate_store::Origin;
 use quorate_store::command::Operation;
 
 use super::audit::empty_journal;
@@ -22,18 +25,17 @@ const SILENT_HEARTBEATS: u64 = 4;
 
 /// The clusters of the location so far.
 struct Succession {
-    /// The cluster of each generation, and the bump of its revisions.
+    /// The cluster of each history, oldest first, and the bump of its revisions.
     clusters: Vec<(usize, u64)>,
-    /// The last generation and log index that a status or a listing has called restorable.
-    promised: (Generation, u64),
+    /// The last cluster and log index that a status or a listing has called restorable.
+    promised: (usize, u64),
 }
 
 impl BackupWorld {
     pub(super) fn lose_clusters(&mut self) {
         self.plan.is_lossless = false;
         let mut cluster = self.owner().expect("it has caught up");
-        let mut succession =
-            Succession { clusters: vec![(cluster, 0)], promised: (Generation::FIRST, 0) };
+        let mut succession = Succession { clusters: vec![(cluster, 0)], promised: (cluster, 0) };
         self.check_heartbeats();
         for _ in 0..=self.rng.below(3) {
             self.serve_with_faults(cluster);
@@ -51,15 +53,14 @@ impl BackupWorld {
             // It was only cut off from the store while the founders waited.
             self.found_cluster(&mut succession);
             self.settle();
-            self.check_superseded(cluster, Generation(succession.clusters.len() as u64 - 1));
+            self.check_superseded(cluster);
         }
     }
 
     /// Whether a later cluster has taken the place of this one.
     pub(super) fn is_superseded(&self, cluster: usize) -> bool {
-        let bucket = self.bucket.borrow();
-        let newest = bucket.restored_clusters.last();
-        newest.is_some_and(|newest| *newest != cluster)
+        let audited = self.bucket.borrow().audited;
+        self.histories[audited].origin.is_some() && audited != cluster
     }
 
     /// The whole location, as a founder of the next cluster sees it.
@@ -68,8 +69,8 @@ impl BackupWorld {
         Repository(self.client(Sender { cluster, key }, has_faults))
     }
 
-    fn survey(&self) -> Survey {
-        let survey = self.location(false).survey().expect("no faults");
+    fn survey(&self) -> Backup {
+        let survey = self.location(false).survey().expect("HISTORY-2: there is a latest history");
         survey.expect("the first cluster has taken a full copy")
     }
 
@@ -81,10 +82,10 @@ impl BackupWorld {
 
     fn check_heartbeats(&mut self) {
         for _ in 0..3 {
-            let before = self.survey().activity;
+            let before = self.survey();
             self.run_rounds(HEARTBEAT_ROUNDS);
-            let after = self.survey().activity;
-            assert_ne!(before, after, "GENERATION-3: an idle cluster looks dead");
+            let after = self.survey();
+            assert_ne!(before, after, "HISTORY-4: an idle cluster looks dead");
         }
     }
 
@@ -113,11 +114,11 @@ impl BackupWorld {
     }
 
     fn await_silence(&mut self) {
-        let (mut activity, mut silent_rounds) = (self.survey().activity, 0);
+        let (mut activity, mut silent_rounds) = (self.survey(), 0);
         for round in 0.. {
             self.run_rounds(1);
             silent_rounds += 1;
-            let previous = std::mem::replace(&mut activity, self.survey().activity);
+            let previous = std::mem::replace(&mut activity, self.survey());
             if previous != activity {
                 assert!(round <= MAX_LATE_ROUNDS, "a lost cluster looks alive");
                 silent_rounds = 0;
@@ -129,44 +130,46 @@ impl BackupWorld {
 
     /// Restores the end of the backup as a new cluster, starts it, and returns it.
     fn found_cluster(&mut self, succession: &mut Succession) -> usize {
-        let survey = self.survey();
-        let current = self.bucket.borrow().generation();
+        let point = self.survey().end;
+        let bucket = self.bucket.borrow();
+        let current = bucket.audited;
+        let source = bucket.folders.iter().find(|(_, folder)| folder.0 == point.history);
+        let source = *source.expect("a cluster has written it").0;
+        drop(bucket);
         let promised = self.promises.values().map(|(last, _)| (current, *last));
         succession.promised = promised.fold(succession.promised, Ord::max);
         assert!(
-            (survey.generation, survey.index) >= succession.promised,
-            "BACKUP-8: {survey:?} lacks {:?}",
+            (source, point.index) >= succession.promised,
+            "BACKUP-8: {point:?} lacks {:?}",
             succession.promised
         );
-        let (source, _) = succession.clusters[survey.generation.0 as usize - 1];
-        let revision = self.restore_survey(survey, source);
+        let revision = self.restore_point(&point, source);
         let cluster_id = self.rng.next();
-        let founding = self.register(cluster_id, revision);
-        self.note(format_args!("restores {survey:?} as {founding:?}"));
+        let origin = self.announce(cluster_id, &point, revision);
+        self.note(format_args!("restores {point:?} as {origin:?}"));
         let clusters = succession.clusters.iter();
         let served = clusters.map(|(cluster, bump)| self.histories[*cluster].model.revision + bump);
         let served = served.max().expect("there was a cluster");
         assert!(
-            founding.revision > served,
-            "GENERATION-2: {founding:?}, but revision {served} was served"
+            origin.first_revision > served,
+            "HISTORY-5: {origin:?}, but revision {served} was served"
         );
-        assert_eq!(founding.generation.0, current.0 + 1, "GENERATION-2");
         self.stats.restored_clusters += 1;
-        self.stats.skipped_generations += u64::from(survey.generation < current);
-        let cluster = self.start_restored(source, survey.index, cluster_id);
-        let bump = founding.revision - revision;
+        self.stats.skipped_histories += u64::from(source < current);
+        let bump = origin.first_revision - revision;
+        let cluster = self.start_restored(source, point.index, cluster_id, origin);
         succession.clusters.push((cluster, bump));
         cluster
     }
 
     /// Compares the restored keys with the model's, and returns their revision.
-    fn restore_survey(&mut self, survey: Survey, source: usize) -> u64 {
+    fn restore_point(&mut self, point: &RestorePoint, source: usize) -> u64 {
         let (mut journal, history) = (empty_journal(), &self.histories[source]);
-        let repository = self.location(false).generation(survey.generation);
-        let restored = restore_index(&repository, survey.index, &mut journal);
-        let restored = restored.unwrap_or_else(|error| panic!("BACKUP-8: {survey:?}: {error}"));
+        let repository = self.location(false).history(HistoryId(point.history));
+        let restored = restore_index(&repository, point.index, &mut journal);
+        let restored = restored.unwrap_or_else(|error| panic!("BACKUP-8: {point:?}: {error}"));
         journal.sync().expect("memory does not fail");
-        let revision = history.entry(survey.index).revision;
+        let revision = history.entry(point.index).revision;
         assert_eq!(restored.head.revision.get(), revision, "BACKUP-3");
         let values = DiskValues(journal.disk().clone());
         let store = restored.state_machine.store();
@@ -174,31 +177,38 @@ impl BackupWorld {
         revision
     }
 
-    /// The founders plan and register in any order. After an error, one starts again.
-    fn register(&mut self, cluster_id: u64, revision: u64) -> Founding {
-        self.bucket.borrow_mut().faults = self.plan.store_faults;
-        let location = self.location(true);
-        let (mut plans, mut registered) = (vec![None; self.plan.members], Vec::new());
-        while !plans.is_empty() {
-            let founder = self.rng.below(plans.len() as u64) as usize;
-            match plans[founder].take() {
-                None => plans[founder] = location.plan_founding(cluster_id, revision).ok(),
-                Some(founding) if location.register(founding, cluster_id).is_ok() => {
-                    plans.swap_remove(founder);
-                    registered.push(founding);
-                }
-                Some(_) => {}
-            }
+    /// Each founder announces the history. After an error, it starts again.
+    fn announce(&mut self, cluster_id: u64, point: &RestorePoint, revision: u64) -> Origin {
+        let settings = RestoreSettings {
+            protects_clients: true,
+            continues_backup: true,
+            ..Default::default()
+        };
+        let past = Past::Agreed(point.predecessors.clone());
+        let restoration = Restoration::new(settings, cluster_id, Vec::new(), past);
+        let (first, _) = restoration.first_state(revision, Vec::new()).expect("no bump is chosen");
+        let origin = first.origin.expect("it continues the backup");
+        let mut bucket = self.bucket.borrow_mut();
+        bucket.faults = self.plan.store_faults;
+        bucket.folders.insert(self.histories.len(), HistoryId(origin.history));
+        drop(bucket);
+        for _ in 0..self.plan.members {
+            while self.location(true).announce(cluster_id, origin.clone()).is_err() {}
         }
-        registered.dedup();
-        assert_eq!(registered.len(), 1, "GENERATION-2: {registered:?}");
-        registered[0]
+        origin
     }
 
-    fn start_restored(&mut self, source: usize, index: u64, cluster_id: u64) -> usize {
+    fn start_restored(
+        &mut self,
+        source: usize,
+        index: u64,
+        cluster_id: u64,
+        origin: Origin,
+    ) -> usize {
         let (cluster, leader) = (self.histories.len(), self.members.len());
         let mut history = self.histories[source].up_to(index);
         history.cluster_id = cluster_id;
+        history.origin = Some(origin);
         history.directories = vec![u128::from(self.rng.next())];
         history.elect(leader, self.now);
         for _ in 0..self.plan.members {
@@ -208,25 +218,30 @@ impl BackupWorld {
         }
         self.members[leader].leads_until = u64::MAX;
         self.histories.push(history);
-        self.bucket.borrow_mut().restored_clusters.push(cluster);
+        self.bucket.borrow_mut().audited = cluster;
         self.promises.clear();
         cluster
     }
 
-    /// A cluster that has a successor reports that, and continues its own generation.
-    fn check_superseded(&mut self, cluster: usize, generation: Generation) {
-        let leader = self.histories[cluster].leader;
-        let wall = self.members[leader].wall(self.now);
+    /// A cluster that has a successor continues its own history. Both report the other, and a
+    /// restore no longer chooses by itself.
+    fn check_superseded(&mut self, cluster: usize) {
+        let successor = self.owner().expect("it has settled");
+        let leaders = [cluster, successor].map(|cluster| self.histories[cluster].leader);
+        let wall = self.members[leaders[0]].wall(self.now);
         self.histories[cluster].commit(&Operation::Tick, self.now, wall);
-        let (index, repository) =
-            (self.histories[cluster].last_index(), self.location(false).generation(generation));
+        let index = self.histories[cluster].last_index();
+        let history = self.bucket.borrow().folders[&cluster];
+        let repository = self.location(false).history(history);
         let has_continued = (0..MAX_CATCH_UP_ROUNDS).any(|_| {
             self.run_rounds(1);
-            let error = self.members[leader].status(self.now).error;
-            let catalog = repository.catalog().expect("no faults");
-            error.contains("newer generation") && catalog.last_index() >= index
+            let statuses = leaders.map(|leader| self.members[leader].status(self.now));
+            statuses.iter().all(|status| status.other_history.is_some())
+                && repository.catalog().expect("no faults").last_index() >= index
         });
-        assert!(has_continued, "BACKUP-9: {generation} has ended");
+        assert!(has_continued, "BACKUP-9, HISTORY-2: history {history} has ended, or is ignored");
+        let survey = self.location(false).survey();
+        assert!(matches!(survey, Err(BackupError::NoLatestHistory(_))), "HISTORY-2: {survey:?}");
         self.stats.superseded_clusters += 1;
     }
 }

@@ -1,0 +1,144 @@
+//! The object that says how a history has begun, and shows that its cluster still runs.
+//!
+//! A restore or a rescue writes it before the cluster serves, so the next one starts above that
+//! cluster even if it has uploaded nothing. The leader then replaces it every few seconds, from its
+//! state. That repairs a deleted record, and serves as a heartbeat: a reader only notices that the
+//! content changes, so no clocks need to agree (BACKUP-6).
+//!
+//! HISTORY-4: while a cluster has a leader that reaches the store, its record changes within each
+//!     [`WriterConfig::heartbeat_interval`].
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_store::codec::{Read, Wire as _};
+use quorate_store::{Origin, wire};
+
+use crate::config::{MISSED_HEARTBEATS, WriterConfig};
+use crate::effect::{MemberRole, MemberView};
+use crate::error::BackupError;
+use crate::history::HistoryId;
+use crate::object::{Request, Response, StoreResult};
+use crate::repository::Repository;
+
+pub(crate) const NAME: &str = "record";
+
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(crate) struct Record {
+    pub(crate) cluster_id: u64,
+    pub(crate) origin: Origin,
+    /// The leader's wall clock, in milliseconds; 0 if no leader has written the record.
+    wall_ms: u64,
+    /// Its monotonic clock, so that the content differs even if the wall clock has stopped.
+    uptime_us: u64,
+}
+
+wire! { struct Record { cluster_id, origin, wall_ms, uptime_us } }
+
+/// Decides when a leader writes the record.
+#[derive(Default)]
+pub(crate) struct Heartbeat {
+    due: Duration,
+    is_failing: bool,
+}
+
+/// Lets a follower find out whether it has the directory to which its leader writes.
+#[derive(Default)]
+pub(crate) struct DirectoryCheck {
+    due: Duration,
+    content: Option<Bytes>,
+    /// The number of reads in a row that have found no new content.
+    misses: u32,
+}
+
+impl Record {
+    /// Ignores further bytes, which a later version may add.
+    pub(crate) fn decode(content: Bytes) -> Option<Self> {
+        quorate_store::codec::Wire::decode(&mut Read::new(content)).ok()
+    }
+
+    pub(crate) fn is_from_leader(&self) -> bool {
+        self.wall_ms != 0 || self.uptime_us != 0
+    }
+
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        let mut content = Vec::new();
+        self.encode(&mut content);
+        content
+    }
+}
+
+impl Repository {
+    /// Begins the history of a new cluster in this location. All its founders may do so.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub fn announce(&self, cluster_id: u64, origin: Origin) -> Result<(), BackupError> {
+        let history = self.history(HistoryId(origin.history));
+        history.put(NAME, Record { cluster_id, origin, ..Record::default() }.to_bytes())
+    }
+}
+
+impl Heartbeat {
+    /// The request to the history `id`, if one is due.
+    pub(crate) fn request(&self, id: HistoryId, member: &MemberView<'_>) -> Option<Request> {
+        if member.role != MemberRole::Leader || member.now < self.due {
+            return None;
+        }
+        let origin = member.owner.origin.clone().filter(|origin| origin.history == id.0);
+        let record = Record {
+            cluster_id: member.owner.cluster_id,
+            origin: origin.unwrap_or(Origin { history: id.0, ..Origin::default() }),
+            wall_ms: member.applied.time.0,
+            uptime_us: member.now.as_micros() as u64,
+        };
+        Some(Request::Put(NAME.into(), record.to_bytes()))
+    }
+
+    /// Takes the outcome of that request. A failure must not stop the backup, because a store with
+    /// a retention policy may refuse to replace any object.
+    pub(crate) fn record(&mut self, response: &StoreResult, now: Duration, config: &WriterConfig) {
+        // The next one waits for a round, and perhaps for a check.
+        let margin = config.upload_interval * 3 / 2;
+        let pause = config.heartbeat_interval.saturating_sub(margin);
+        self.due = now + pause.max(config.upload_interval);
+        if let Err(error) = response
+            && !self.is_failing
+        {
+            tracing::warn!(%error, "cannot write backup heartbeat");
+        }
+        self.is_failing = response.is_err();
+    }
+}
+
+impl DirectoryCheck {
+    /// The request to the whole location, if one is due.
+    pub(crate) fn request(
+        &mut self,
+        member: &MemberView<'_>,
+        config: &WriterConfig,
+    ) -> Option<Request> {
+        if !config.is_directory || !member.has_leader {
+            self.misses = 0;
+            return None;
+        }
+        let history = HistoryId(member.owner.origin.as_ref()?.history);
+        if member.now < self.due {
+            return None;
+        }
+        self.due = member.now + config.heartbeat_interval;
+        Some(history.add_prefix(Request::Get(NAME.into())))
+    }
+
+    /// Takes the outcome of that request.
+    pub(crate) fn record(&mut self, response: StoreResult) {
+        let content = response.ok().and_then(Response::object);
+        let has_changed = content.is_some() && content != self.content;
+        self.misses = if has_changed { 0 } else { self.misses.saturating_add(1) };
+        self.content = content;
+    }
+
+    pub(crate) fn error(&self) -> Option<BackupError> {
+        (self.misses > MISSED_HEARTBEATS).then_some(BackupError::NotShared)
+    }
+}

@@ -1,0 +1,78 @@
+//! The sources that the operator names with `--from`.
+//!
+//! The command opens them, because a running server may not see them: its unit hides `/tmp` and
+//! `/home`. The command turns each into a directory, and then responds to the server's reads as a
+//! peer would.
+
+use quorate_backup::{History, Repository};
+use quorate_log::{Corrupt, Disk, DiskError, Files, Identity, Journal, MemoryDisk};
+use quorate_member::Fence;
+
+use crate::WriteError;
+use crate::server::{Activity, Client, Host, Transport};
+use crate::source::Source;
+
+/// The command's side: each directory with the name by which the operator chooses it.
+pub struct Given<D>(pub Vec<(String, D)>);
+
+impl<D: Disk + 'static> Host for Given<D> {
+    type Disk = Files;
+
+    fn introduce(&self) -> (String, u64, Activity) {
+        (String::new(), 0, Activity::Stopped)
+    }
+
+    fn moved_directories(&self) -> Vec<String> {
+        self.0.iter().map(|(name, _)| name.clone()).collect()
+    }
+
+    fn open(&self, directory: &str) -> Result<Files, DiskError> {
+        let found = self.0.iter().find(|(name, _)| name == directory);
+        Ok(found.map_or(Files::of(MemoryDisk::default()), |(_, disk)| Files::of(disk.clone())))
+    }
+
+    fn fence(&self, _: &Fence, _: Option<&Fence>) -> Result<bool, WriteError> {
+        Err("a source in --from is only read".into())
+    }
+}
+
+/// The server's side: the directories that the command has made of `from`.
+pub(crate) fn list(transport: Transport, from: &[String]) -> Result<Vec<(String, Files)>, String> {
+    let mut directories = Client { transport, proof: 0 }.describe()?.directories;
+    directories.retain(|(name, _)| from.iter().any(|from| name.starts_with(from)));
+    let is_listed = |from: &String| directories.iter().any(|(name, _)| name.starts_with(from));
+    if !from.iter().all(is_listed) {
+        return Err("another command has replaced this one's sources: repeat it".to_owned());
+    }
+    Ok(directories)
+}
+
+/// Turns the end of a history in a backup `location` into a directory on the disk of `scratch`.
+/// Returns the corrupt object at which it ends early, if there is one.
+///
+/// # Errors
+/// Those of the location and of the disk.
+pub fn download<D: Disk + 'static>(
+    location: &Repository,
+    history: &History,
+    scratch: Journal<D>,
+) -> Result<Option<Corrupt>, WriteError> {
+    let disk = scratch.disk().clone();
+    let source = Source::of_backup(String::new(), location, history, &[])?;
+    let mut source = source.ok_or(quorate_backup::BackupError::NoCopy)?;
+    source.download(scratch)?;
+    if let Some(mut identity) = Identity::load(&disk)? {
+        identity.set_cluster(&disk, history.cluster_id().unwrap_or(0))?;
+    }
+    Ok(source.damage.pop())
+}
+
+/// The error for a `--from` in which nothing was found.
+#[must_use]
+pub fn has_no_data(from: &str) -> WriteError {
+    format!(
+        "--from={from} has no readable data. Pass a snapshot file, a backup location, or a data \
+         directory: the one with the file `identity`, not its parent"
+    )
+    .into()
+}
