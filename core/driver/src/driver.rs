@@ -68,6 +68,9 @@ pub struct Driver {
     /// Results of tasks that needed no job, for the next turn.
     done: Vec<Done>,
     problems: Vec<Problem>,
+    /// Ticks for which the member may still wait for its first dials (HANDSHAKE-6).
+    first_dial_ticks: u64,
+    awaits_peers: bool,
 }
 
 /// The part of the driver that transfers borrow.
@@ -116,6 +119,8 @@ impl Driver {
             applied_bytes: 0,
             done: Vec::new(),
             problems: Vec::new(),
+            first_dial_ticks: settings.ticks(settings.election_ms),
+            awaits_peers: false,
         }
     }
 
@@ -213,6 +218,7 @@ impl Driver {
             "DRIVER-2: silent connections are closed"
         );
         self.peers.links.tick();
+        self.first_dial_ticks = self.first_dial_ticks.saturating_sub(1);
         self.outgoing.tick(&mut self.peers.context(host));
         if let Some(incoming) = &mut self.incoming {
             incoming.tick(&mut self.peers.context(host));
@@ -501,6 +507,10 @@ impl Driver {
     fn update_links(&mut self, host: &mut impl Host) -> Result<(), Halt> {
         let peers = &mut self.peers;
         (peers.links).connect(host, &mut peers.connections, &mut peers.inputs);
+        let awaits_peers = self.first_dial_ticks > 0 && peers.links.has_untried();
+        if std::mem::replace(&mut self.awaits_peers, awaits_peers) != awaits_peers {
+            peers.inputs.push(Input::AwaitsPeers(awaits_peers));
+        }
         for input in take(&mut peers.inputs) {
             self.step(host, input)?;
         }

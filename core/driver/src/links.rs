@@ -41,6 +41,8 @@ struct Link {
     /// Ticks since the last dial began.
     dial_ticks: u64,
     liveness: Liveness,
+    /// A dial has ended, with or without success.
+    is_tried: bool,
 }
 
 /// What the connections say about the peer's process (DRIVER-6).
@@ -55,6 +57,11 @@ struct Liveness {
 impl Links {
     pub(crate) fn is_up(&self, member: u64) -> bool {
         self.0.get(&member).is_some_and(|link| link.writer.is_some())
+    }
+
+    /// Whether the first dial of some peer is still open.
+    pub(crate) fn has_untried(&self) -> bool {
+        self.0.values().any(|link| !link.is_tried)
     }
 
     /// Keeps links to these peers only. Returns the connections to close. A removed member that has
@@ -104,6 +111,7 @@ impl Links {
             // once would dial each other in a tight loop.
             link.pause_ticks = link.pause_ticks.min(1);
             if !is_accepted {
+                link.is_tried = true;
                 link.failures = 0;
                 link.errors.clear();
             }
@@ -163,6 +171,7 @@ impl Links {
         let Some(url) = connection.url.filter(is_current) else {
             return;
         };
+        link.is_tried = true;
         let pause_ms = (FIRST_PAUSE_MS << link.failures.min(8)).min(MAX_PAUSE_MS);
         link.pause_ticks = settings.ticks(pause_ms);
         if connection.peer.is_some() && link.dial_ticks > 1 {

@@ -331,6 +331,11 @@ impl Consensus {
         }
     }
 
+    /// The last entry in its log.
+    pub fn last_entry(&self) -> crate::EntryId {
+        crate::EntryId { term: self.raft.last_term(), index: self.raft.last_index() }
+    }
+
     /// Term, vote and commit index, for a log that continues after a received state.
     pub fn hard(&self) -> quorate_log::HardState {
         self.raft.hard()
@@ -408,6 +413,7 @@ impl Consensus {
         }
         match input {
             Input::Stopping => self.begin_stop(now, out),
+            Input::AwaitsPeers(is_waiting) => self.raft.awaits_peers = is_waiting,
             Input::Throttle(is_throttled) => self.raft.is_throttled = is_throttled,
             _ => {}
         }
@@ -433,7 +439,10 @@ impl Consensus {
                 self.raft.give_up_leader()?;
             }
             Input::Gone { .. } => {}
-            Input::Reachable { .. } | Input::Stopping | Input::Throttle(_) => {}
+            Input::Reachable { .. }
+            | Input::Stopping
+            | Input::AwaitsPeers(_)
+            | Input::Throttle(_) => {}
             Input::StateSent { member, ok } => {
                 self.repair.sending.remove(&member);
                 self.raft.state_sent(member, ok);

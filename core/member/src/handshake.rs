@@ -13,17 +13,18 @@
 //!
 //! The order of the checks matters. The first question is whether both belong to the same cluster:
 //! by its id, and by its [`Lineage`] if a cluster was created twice with one id. If they do not,
-//! neither knows which of them the operator wants, so both keep running. Only then does the
+//! neither knows which of them the operator wants, so both keep running, unless one proves
+//! that a rescue has replaced the other's cluster (`rescued`). Only then does the
 //! recipient compare the caller with its records: removed members, the id of each directory, the
 //! number of its starts, and the entries that it has acknowledged. These refusals stop the caller.
 //!
 //! [`Handshake`] makes these decisions, and chooses the peers to connect to. Its owner has the
-//! sockets. [`Startup`] creates the records, and [`restored_cluster_id`] gives a cluster that is
+//! sockets. [`Announcement`] creates the records, and [`restored_cluster_id`] gives a cluster that is
 //! restored a new id.
 //!
 //! HANDSHAKE-1: members with different histories exchange no messages. A wiped directory is another
 //!     history, and so is a copy that is at least two starts behind the recorded one.
-//! HANDSHAKE-2: a refusal by a stale member or another cluster never stops a legitimate member.
+//! HANDSHAKE-2: a refusal by a stale member or an unrelated cluster never stops a legitimate member.
 //!     Nor does a copy of its directory, while the member is connected to all others.
 //! HANDSHAKE-3: a removed, wiped or outdated member stops once it reaches its cluster, and so does
 //!     a copy beside its connected original.
@@ -35,14 +36,14 @@
 //! [`crate::Halt::LostEntries`]). Once refused, it stays so ([`mark_outdated`]).
 
 mod addresses;
-mod force;
+mod announcement;
 mod hello;
 mod ids;
 mod lineage;
 mod outdated;
-mod startup;
+mod rescued;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_log::Identity;
 use quorate_planted::{planted, test_assert};
@@ -50,15 +51,15 @@ use quorate_store::command::FORMAT;
 use quorate_store::{MemberInfo, Membership, Refusal, Role, StorageId};
 
 use self::addresses::{Addresses, with_hints};
-pub use self::force::{FORCE_MARKER, is_force_armed, record_force_flag};
+pub use self::announcement::Announcement;
 use self::hello::proof;
 pub use self::hello::{Hello, PROTOCOL, PeerRefusal};
 pub use self::ids::{cluster_id, member_id, restored_cluster_id};
 pub use self::lineage::Lineage;
-pub use self::outdated::{
-    MOVED_MARKER, OUTDATED_MARKER, is_moved_aside, is_outdated, mark_outdated, set_moved_aside,
-};
-pub use self::startup::Startup;
+pub(crate) use self::outdated::set_marker;
+pub use self::outdated::{OUTDATED_MARKER, is_outdated, mark_outdated};
+pub use self::rescued::RescueProof;
+use crate::RescuedDirectory;
 use crate::clocks::{Monotonic, Now};
 use crate::consensus::Consensus;
 use crate::progress::quorum;
@@ -86,6 +87,7 @@ pub struct MemberView<'a> {
 pub struct Dial {
     /// The hello to send.
     pub hello: Hello,
+    url: String,
     // These follow from the same state as the hello, which may change before the response arrives.
     is_trusted: bool,
     /// The state records this very directory.
@@ -152,6 +154,7 @@ pub struct Handshake {
     /// Where peers with `--join` were last seen. Without a quorum, the state cannot record that.
     locations: BTreeMap<u64, Vec<String>>,
     addresses: Addresses,
+    rescued: BTreeSet<RescuedDirectory>,
 }
 
 impl Handshake {
@@ -179,6 +182,7 @@ impl Handshake {
             is_duplex: false,
             locations: BTreeMap::new(),
             addresses: Addresses::default(),
+            rescued: BTreeSet::new(),
         }
     }
 
@@ -186,6 +190,12 @@ impl Handshake {
     #[must_use]
     pub fn duplex(self) -> Self {
         Self { is_duplex: true, ..self }
+    }
+
+    /// The handshake of a member whose cluster has replaced those of these earlier directories.
+    #[must_use]
+    pub fn after_rescues(self, rescued: BTreeSet<RescuedDirectory>) -> Self {
+        Self { rescued, ..self }
     }
 
     /// The handshake of a member without `--join`, which has these peer URLs in its flags: its
@@ -334,6 +344,7 @@ impl Handshake {
         let hint = (is_hint && !self.is_duplex).then(|| url.to_owned());
         Dial {
             hello: Hello { recipient: peer, hint, ..self.hello(view, peer) },
+            url: url.to_owned(),
             is_trusted: self.trusts(view.membership(), peer),
             is_recorded,
             if_outdated,
@@ -351,7 +362,9 @@ impl Handshake {
         theirs: &Hello,
         peer_urls: Vec<String>,
     ) -> Result<Hello, PeerRefusal> {
-        self.check_cluster(view, theirs)?;
+        if let Err(refusal) = self.check_cluster(view, theirs) {
+            return Err(self.prove_rescue(view, theirs).unwrap_or(refusal));
+        }
         if theirs.recipient != self.member {
             return Err(PeerRefusal::WrongMember { ours: self.member });
         }
@@ -524,6 +537,7 @@ impl Handshake {
             lineage: Lineage::of(members.values()),
             is_duplex: self.is_duplex,
             has_keepalives: true,
+            has_leader: view.active_leader(self.member).is_some(),
         }
     }
 
@@ -608,10 +622,13 @@ impl MemberView<'_> {
         if planted!(RefusesNewLeader) {
             return false;
         }
-        // A learner remembers its last leader until another leader contacts it.
+        self.active_leader(local_id).is_none_or(|leader| leader == peer)
+    }
+
+    /// A learner remembers its last leader until another leader contacts it, so that is not enough.
+    fn active_leader(&self, local_id: u64) -> Option<u64> {
         let is_active = |id: &u64| *id == local_id || self.consensus.heard_from(self.now, *id);
-        let leader = self.consensus.status().leader.filter(is_active);
-        leader.is_none_or(|leader| leader == peer)
+        self.consensus.status().leader.filter(is_active)
     }
 }
 

@@ -65,6 +65,9 @@ pub enum Input {
     /// Whether a received state is being installed. Until the consensus layer restarts from it, the
     /// log takes no entries and no election starts.
     Installing(bool),
+    /// Whether the member has just started, and still waits for its first dial of some peer. It
+    /// takes part in no election meanwhile (HANDSHAKE-6).
+    AwaitsPeers(bool),
     /// This member's memory for its state, in bytes. Repeat it at each tick.
     Memory(u64),
     /// Whether the log must take no new commands, because the state would outgrow the memory.

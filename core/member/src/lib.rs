@@ -170,6 +170,7 @@ mod clocks;
 mod conf;
 mod consensus;
 mod effect;
+mod fence;
 mod frame;
 pub mod handshake;
 mod hold;
@@ -181,7 +182,6 @@ mod log_writer;
 mod logged;
 mod maintenance;
 mod member;
-mod obstacle;
 mod open;
 mod ordinal;
 mod progress;
@@ -189,6 +189,7 @@ mod quarantine;
 mod raw_raft;
 mod reclaim;
 mod schedule;
+pub mod startup;
 mod state_machine;
 mod storage;
 pub mod transfer;
@@ -204,6 +205,7 @@ pub use checkpoint::{Checkpoint, CheckpointJob, Walk};
 pub use clocks::{ClusterClock, Monotonic, Now};
 pub use consensus::Consensus;
 pub use effect::{Committed, Effect, LeaseRemaining, NotDone, ReadId, Renewal, Status, Task};
+pub use fence::{EntryId, FENCE_FILE, Fence, RescuedDirectory};
 pub use hold::{Hold, HoldPurpose, Revoker};
 pub use input::Input;
 pub use lease_call::{LeaseCall, LeaseQuery, LeaseStep};
@@ -213,7 +215,6 @@ pub use maintenance::{
     Shortage, Space, StateLimits,
 };
 pub use member::{Conditions, Done, Member, Reclaimed, Sizes};
-pub use obstacle::{FENCE_FILE, Fence, Obstacle, Previous, Start};
 pub use open::{
     OpenError, Opened, begin_restored, has_no_state, load_checkpoint, write_genesis, write_rows,
 };

@@ -81,6 +81,8 @@ pub(crate) struct RawRaft {
     role: (u64, StateRole),
     /// A received state is about to replace this member's.
     installing: bool,
+    /// See [`crate::Input::AwaitsPeers`].
+    pub(crate) awaits_peers: bool,
     /// See [`crate::Input::Throttle`]. The leader sends the dropped entries again.
     pub(crate) is_throttled: bool,
     /// See [`crate::Notice::is_paused`].
@@ -148,6 +150,7 @@ impl RawRaft {
             random: boot.settings.seed,
             role,
             installing: false,
+            awaits_peers: false,
             is_throttled: false,
             is_paused: false,
             non_electable: false,
@@ -320,15 +323,6 @@ impl RawRaft {
         }
     }
 
-    /// Forgets a leader that has been silent for an election timeout.
-    pub(crate) fn forget_silent_leader(&mut self) {
-        let raft = &self.node.raft;
-        if self.leader().is_some() && raft.election_elapsed >= raft.election_timeout() {
-            self.node.raft.become_follower(self.term(), 0);
-            self.draw_election_timeout();
-        }
-    }
-
     /// Starts an election. A lone voter wins it at once, so nothing may be waiting for the disk.
     pub(crate) fn campaign(&mut self) -> Result<(), Halt> {
         assert!(self.outstanding.is_empty(), "no election while a sync is out");
@@ -414,7 +408,7 @@ impl RawRaft {
         if self.acknowledges_too_much(&message) || self.is_early_pre_vote(&message) {
             return Ok(None);
         }
-        if self.outranks(&message)? {
+        if self.precedes_first_dials(&message) || self.outranks(&message)? {
             return Ok(None);
         }
         let kind = message.get_msg_type();

@@ -382,6 +382,24 @@ bugs! {
     SkipsFence,
     /// A fenced member runs again after a restart.
     ForgetsFence,
+    /// A member that returns after a rescue keeps running, although a peer has proved the rescue.
+    IgnoresProofOfRescue,
+    /// A member stops for any rescued peer, without a proof that this was of its cluster.
+    StopsForAnyRescue,
+    /// A member that has a leader stops for a proof of a rescue.
+    StopsDespiteLeader,
+    /// A member that returns with further writes joins the rescued cluster without a word.
+    HidesLaterEntries,
+    /// A member votes before it has tried to reach its peers.
+    VotesBeforeDialling,
+    /// An empty server forms a cluster although a peer or its backup has data.
+    BelievesEmptyDirectory,
+    /// A server whose identity is unreadable joins any cluster that has its secret.
+    JoinsAnyCluster,
+    /// A rescue takes a `--from` without data for an empty source.
+    IgnoresEmptySource,
+    /// A rescue makes the default jump although the operator has chosen one.
+    IgnoresChosenBump,
     /// A rescue stops every server that it can read.
     StopsUnrelatedServers,
     /// A rescue stops a server that has a leader, although the command does not name it.

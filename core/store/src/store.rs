@@ -252,6 +252,11 @@ impl Store {
         state ^ mix(self.written.unwrap_or(0) ^ mix(self.revision.get()))
     }
 
+    /// Whether it has never had a key, and has no user or role.
+    pub fn is_unused(&self) -> bool {
+        self.revision == Revision::FIRST && self.auth.is_empty()
+    }
+
     /// The raised alarms, and who raised them.
     pub fn alarms(&self) -> &BTreeMap<Alarm, AlarmBy> {
         &self.alarms

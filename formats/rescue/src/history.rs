@@ -88,8 +88,7 @@ fn group(sources: &[Source], forks: &BTreeSet<(usize, usize)>) -> Vec<History> {
 /// that has only returned since, then leaves nothing to choose.
 fn has_no_writes_after_rescue(sources: &[Source], group: &[usize]) -> bool {
     let group = || group.iter().map(|position| &sources[*position]);
-    let rescued = group().filter(|source| source.is_rescued && source.damage.is_empty());
-    let Some(rescued_tip) = rescued.map(Source::tip).max() else {
+    let Some(rescued_tip) = group().filter_map(|source| source.rescued_up_to).max() else {
         return false;
     };
     group().all(|source| source.tip() <= rescued_tip)

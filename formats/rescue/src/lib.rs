@@ -29,6 +29,7 @@
 //! RESCUE-6: it stops no server of an unrelated cluster, and one that has a leader only if the
 //!     command names it.
 //! RESCUE-7: choosing one of two histories always ends in a new cluster, above both.
+//! RESCUE-8: a source that the operator names, and that has no data, is an error.
 //!
 //! Promise: P11 in docs/promises.md. Source: docs/decisions/025-rescue.md.
 

@@ -114,10 +114,14 @@ pub struct Plan {
     pub working: Vec<String>,
     /// Why it must not be carried out.
     pub refusal: Option<Refusal>,
+    /// The name of the history to keep; empty if there is none.
+    pub history: String,
     /// The position of the history to keep, if there is one with a state.
     pub(crate) chosen: Option<usize>,
     /// The positions of the servers that must stop.
     pub(crate) stopping: Vec<usize>,
+    /// The operator has accepted that the old cluster keeps running.
+    pub(crate) leaves_cluster_running: bool,
     /// The first revision of the new cluster.
     pub(crate) revision: u64,
     /// The keys that the operator wants to leave out.
@@ -157,6 +161,7 @@ impl Planner<'_> {
         };
         plan.chosen = Some(position);
         let chosen = &histories[position];
+        plan.history.clone_from(&chosen.name);
         let rebuilt = chosen.rebuilt.as_ref().expect("a history is chosen only with a state");
         let relatives = Relatives::of(survey, chosen);
         let losses = Losses { sources: &survey.sources, chosen, rebuilt };
@@ -164,7 +169,7 @@ impl Planner<'_> {
 
         // Leave a cluster alone that can recover by itself.
         let works = self.works(chosen, rebuilt, &relatives);
-        let leaves_cluster_running = works.is_some();
+        plan.leaves_cluster_running = works.is_some();
         if let Some(refusal) = works
             && !options.accepts_split_brain
         {
@@ -188,7 +193,7 @@ impl Planner<'_> {
         plan.replaced = backups::replaced(survey, &relatives, chosen);
 
         // Name the servers that will stop, and those that cannot be stopped.
-        self.list_servers(&mut plan, &relatives, leaves_cluster_running);
+        self.list_servers(&mut plan, &relatives);
         let missing = self.missing_voters(&relatives);
         plan.lines.extend(report::missing_voters(survey, &missing));
         let others = missing.iter().filter(|voter| !self.is_local(voter));
@@ -325,9 +330,9 @@ impl Planner<'_> {
         plan.lines.extend(warning.map(|text| format!("Note: {text}.")));
     }
 
-    /// Decides which servers stop (RESCUE-4, RESCUE-6). With `leaves_cluster_running`, the operator
-    /// has accepted a split brain, so only this server does.
-    fn list_servers(&self, plan: &mut Plan, relatives: &Relatives, leaves_cluster_running: bool) {
+    /// Decides which servers stop (RESCUE-4, RESCUE-6). If the old cluster keeps running, only this
+    /// server does.
+    fn list_servers(&self, plan: &mut Plan, relatives: &Relatives) {
         let mut stopping = Vec::new();
         let mut running = Vec::new();
         for (position, server) in self.survey.servers.iter().enumerate() {
@@ -336,7 +341,7 @@ impl Planner<'_> {
             }
             let is_local = position == 0;
             let name = server.server.name.clone();
-            if !relatives.has_server(server) || leaves_cluster_running && !is_local {
+            if !relatives.has_server(server) || plan.leaves_cluster_running && !is_local {
                 running.extend(server.source.map(|_| name));
                 continue;
             }

@@ -75,7 +75,7 @@ pub(crate) fn missing_voters(survey: &Survey, voters: &[MemberInfo]) -> Vec<Stri
     let mut lines = Vec::new();
     for voter in voters {
         let errors = voter.peer_urls.iter().map(|url| match survey.contacts.get(url) {
-            Some(Contact::Silent(error) | Contact::Alive(error)) => format!("{url}: {error}"),
+            Some(Contact::Unreachable(error) | Contact::Alive(error)) => format!("{url}: {error}"),
             Some(Contact::Surveyed(_)) | None => format!("{url} does not have its data"),
         });
         let errors = errors.collect::<Vec<_>>().join("; ");

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use quorate_backup::HistoryId;
 use quorate_etcd_files::Options as Changes;
-use quorate_member::Fence;
+use quorate_member::{EntryId, Fence};
 use quorate_planted::planted;
 use quorate_proto::shell;
 use quorate_store::{ClusterSize, MemberInfo, Origin};
 
 use crate::history::History;
 use crate::plan::{Plan, Planner, Refusal};
+use crate::rebuild::Rebuilt;
 use crate::server::Activity;
 use crate::survey::{Contact, Mode, Options, Settings, Site, Survey, Survivor};
 use crate::{ClusterId, FirstState, NewCluster, NewMember, WriteError, backups};
@@ -72,7 +73,12 @@ fn attempt(
             _ => return Ok(Outcome { plan, cluster: None, fenced, is_alone }),
         };
         let server = survey.local().server.name.clone();
-        let fence = Fence { successor: settings.random, server, revision: plan.revision };
+        let fence = Fence {
+            successor: settings.random,
+            server,
+            revision: plan.revision,
+            ..Fence::default()
+        };
         let servers = plan.stopping.iter().map(|position| &survey.servers[*position]);
         let mut unfenced: Vec<_> = servers.filter(|one| one.needs(&fence)).collect();
         if planted!(SkipsFence) {
@@ -87,7 +93,9 @@ fn attempt(
         // Of two rescues at once, only the one that fences the first server continues.
         unfenced.sort_by_key(|survivor| (&survivor.server.name, survivor.server.process));
         for survivor in unfenced {
-            survivor.stop(site, &fence)?;
+            let is_final = !plan.leaves_cluster_running;
+            let last_entry = is_final.then(|| survivor.last_rescued_entry(&histories, chosen));
+            survivor.stop(site, &Fence { last_entry, ..fence.clone() })?;
             fenced_names.insert(survivor.server.name.clone());
         }
         for (url, contact) in survey.contacts {
@@ -103,7 +111,20 @@ impl Survivor {
     /// Whether the server must still be fenced before the new cluster serves (RESCUE-4).
     fn needs(&self, fence: &Fence) -> bool {
         let is_stopped = self.server.activity == Activity::Stopped;
-        self.fence.as_ref() != Some(fence) || !is_stopped
+        !is_stopped || self.fence.as_ref().is_none_or(|current| !current.is_same_rescue(fence))
+    }
+
+    /// Up to which entry the plan keeps or lists the writes of this server's history. A member that
+    /// returns with later ones may have the only copy of them.
+    fn last_rescued_entry(&self, histories: &[History], chosen: usize) -> EntryId {
+        let has_server =
+            |history: &&History| self.source.is_none_or(|at| history.sources.contains(&at));
+        let history = [&histories[chosen]].into_iter().chain(histories).find(has_server);
+        let rebuilt = history.and_then(|history| history.rebuilt.as_ref());
+        // Any member may have an intact copy of a lost value.
+        let complete = rebuilt.filter(|rebuilt| rebuilt.lost_values.is_empty());
+        let (term, index) = complete.map(Rebuilt::mark).unwrap_or_default();
+        EntryId { term, index }
     }
 
     /// Fences the server, and waits until its member has stopped.

@@ -4,6 +4,8 @@
 //! again. By default, the new cluster starts far above all revisions that the sources show, because
 //! the old one may have had later writes. The operator may choose the exact jump instead.
 
+use quorate_planted::planted;
+
 /// The minimum distance between the first revision of a new cluster and the highest one that its
 /// sources show: more than a day of 100,000 writes per second.
 pub const REVISION_BUMP: u64 = 10_000_000_000;
@@ -30,6 +32,9 @@ pub(crate) fn first_revision(
     bump: Option<u64>,
 ) -> Result<u64, ReusedRevisions> {
     assert!(revision <= highest, "the data is one of the sources");
+    if planted!(IgnoresChosenBump) && bump.is_some() {
+        return first_revision(revision, highest, None);
+    }
     // Rounded up, so that a late upload that only some founders see changes nothing.
     let default = (highest / REVISION_BUMP + 2).saturating_mul(REVISION_BUMP);
     let first = bump.map_or(default, |bump| revision.saturating_add(bump));

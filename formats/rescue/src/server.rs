@@ -136,7 +136,12 @@ fn try_respond(host: &impl Host, request: Bytes, is_trusted: bool) -> Result<Res
         let id = host.open(&directory).and_then(|disk| directory_id(&disk)).ok().flatten();
         id.is_some_and(|id| proof(u128::from_be_bytes(id.0)) == request.proof)
     };
-    if !is_trusted && !directories().any(is_proven) {
+    // An empty server has nothing to hide. If it refused, a rescue would have to assume data there.
+    let is_empty = |directory: String| {
+        host.open(&directory).and_then(|disk| list(&disk)).is_ok_and(|files| files.is_empty())
+    };
+    let is_public = matches!(request.call, Call::Describe) && directories().all(is_empty);
+    if !is_trusted && !is_public && !directories().any(is_proven) {
         return Err("it lets only members of its own cluster read its files".into());
     }
     Ok(match request.call {

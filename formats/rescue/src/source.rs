@@ -12,7 +12,7 @@ use quorate_log::{
 };
 use quorate_member::{StateMachine, write_rows};
 use quorate_planted::planted;
-use quorate_store::{Cursor, LastWrites, MemberInfo, Origin, Revision, UnixMs};
+use quorate_store::{Cursor, LastWrites, MemberInfo, Origin, UnixMs};
 
 use crate::WriteError;
 
@@ -40,8 +40,9 @@ pub(crate) struct Source {
     pub(crate) folder: Option<HistoryId>,
     /// The operator has given it up before, or nobody has written to it.
     pub(crate) is_optional: bool,
-    /// A rescue has fenced it, and another source has that rescue's cluster.
-    pub(crate) is_rescued: bool,
+    /// If a rescue has fenced it, and another source has that rescue's cluster: the last entry that
+    /// the rescue has read.
+    pub(crate) rescued_up_to: Option<Mark>,
     pub(crate) summary: Summary,
 }
 
@@ -69,7 +70,7 @@ impl Summary {
             revision: store.revision().get(),
             last_write: store.newest_wall().filter(|wall| wall.0 > 0),
             writes: LastWrites::of(store),
-            is_unused: store.revision() == Revision::FIRST && store.auth().is_empty(),
+            is_unused: store.is_unused(),
         }
     }
 }
@@ -148,7 +149,7 @@ impl Source {
             backup: None,
             folder: None,
             is_optional: false,
-            is_rescued: false,
+            rescued_up_to: None,
             summary: Summary::default(),
         }
     }

@@ -140,7 +140,7 @@ wire! {
 /// What is at a peer URL.
 pub(crate) enum Contact {
     /// Nothing accepts connections, with this error.
-    Silent(String),
+    Unreachable(String),
     /// Something does, but cannot be surveyed, with this error.
     Alive(String),
     /// The server at this position in [`Survey::servers`].
@@ -192,7 +192,13 @@ impl Survey {
         if options.mode != Mode::Flag || !survey.is_alone() {
             if !options.from.is_empty() {
                 for (name, files) in given::list(site.command()?, &options.from)? {
-                    survey.add_directory(name.clone(), files)?.ok_or_else(|| has_no_data(&name))?;
+                    let mut has_data = survey.add_directory(name.clone(), files)?.is_some();
+                    if planted!(IgnoresEmptySource) {
+                        has_data = true;
+                    }
+                    if !has_data {
+                        return Err(has_no_data(&name));
+                    }
                 }
             }
             let mut urls: BTreeSet<_> = settings.other_urls.iter().cloned().collect();
@@ -345,7 +351,7 @@ impl Survey {
             for (url, probe) in urls.into_iter().zip(probes) {
                 let is_fenced = fenced_urls.contains(&url);
                 let contact = match probe {
-                    Err(error) if !is_fenced => Contact::Silent(error),
+                    Err(error) if !is_fenced => Contact::Unreachable(error),
                     _ => self.add_peer(site, &url)?,
                 };
                 if is_fenced && let Contact::Alive(error) = &contact {
@@ -372,7 +378,7 @@ impl Survey {
             }
         }
         if planted!(TakesFailedHandshakeForLoss) {
-            return Ok(Contact::Silent(last_error));
+            return Ok(Contact::Unreachable(last_error));
         }
         Ok(Contact::Alive(last_error))
     }
@@ -421,9 +427,12 @@ impl Survey {
         for (position, fence) in &self.fences {
             if let Some(position) = *position
                 && self.has_cluster(fence.successor)
+                && !fence.has_later_entries()
             {
-                self.sources[position].is_rescued = true;
-                self.sources[position].is_optional = true;
+                let source = &mut self.sources[position];
+                let recorded = fence.last_entry.map(|entry| (entry.term, entry.index));
+                source.rescued_up_to = recorded.max(source.damage.is_empty().then(|| source.tip()));
+                source.is_optional = true;
             }
         }
         // Files that were moved aside count if their cluster still exists.

@@ -1,6 +1,6 @@
 //! Determines the cluster and the member id of a member without data.
 //!
-//! [`plan`] evaluates the settings, and asks the other members, a discovery service or the DNS. If
+//! [`evaluate`] reads the settings, and asks the other members, a discovery service or the DNS. If
 //! the data directory already has a member, these settings are ignored, as in etcd, but `data`
 //! finds data that cannot be meant.
 //!
@@ -9,8 +9,6 @@
 //! register or start has none.
 //!
 //! BOOT-1: the members of a plan have different ids and URLs, and this member is one of them.
-//! BOOT-2: planning fails if the cluster knows this member as started: the member has then lost its
-//!         data, including votes and entries that it acknowledged.
 //!
 //! Source: docs/spec/v2-api.md §3.1, §4; docs/spec/v3-api.md §2.11, §3.
 
@@ -31,6 +29,7 @@ use std::sync::Arc;
 use client::Client;
 use discovery::{Keys, Tree};
 use domain::resolv::StubResolver;
+use quorate_member::startup::PeerReport;
 use quorate_net::tls::Tls;
 use quorate_node::Plan;
 use quorate_store::MemberInfo;
@@ -42,16 +41,22 @@ pub use data::{check_alone, check_first_settings};
 pub use discovery::DiscoveryError;
 pub use error::BootError;
 
-/// Plans the start of a member without data.
-///
-/// With a discovery service, this waits until all members have registered; otherwise it takes up to
-/// about 30 s. `is_retry` means that an earlier start was interrupted after planning, so this
-/// member may be registered already.
+/// Plans a member without data, for a server that cannot wait for data that is elsewhere.
 ///
 /// # Errors
 /// [`BootError`].
 pub async fn plan(config: &Config, is_retry: bool, tls: &Arc<Tls>) -> Result<Plan, BootError> {
-    let plan = make_plan(config, is_retry, &Client(tls.clone())).await?;
+    let plan = evaluate(config, is_retry, tls).await?;
+    let reports = if plan.joining { Vec::new() } else { ask(tls, &plan).await? };
+    Ok(plan.reconcile(&reports)?)
+}
+
+/// Asks the other members of a new cluster what they have. Takes up to a second.
+pub(crate) async fn ask(tls: &Arc<Tls>, plan: &Plan) -> Result<Vec<PeerReport>, BootError> {
+    peers::ask(&Client(tls.clone()), plan).await
+}
+
+pub(crate) fn log_plan(plan: &Plan) {
     let text = |one: &MemberInfo| format!("{:x}={}={}", one.id, one.name, one.peer_urls.join("|"));
     tracing::info!(
         cluster_id = format!("{:x}", plan.cluster_id),
@@ -60,10 +65,18 @@ pub async fn plan(config: &Config, is_retry: bool, tls: &Arc<Tls>) -> Result<Pla
         "{}",
         if plan.joining { "joining a cluster" } else { "creating a cluster" }
     );
-    Ok(plan)
 }
 
-async fn make_plan(config: &Config, is_retry: bool, client: &Client) -> Result<Plan, BootError> {
+/// The member that the settings describe.
+///
+/// With a discovery service, this waits until all members have registered; otherwise it takes up to
+/// about 30 s. `is_retry` means that an earlier start was interrupted after planning, so this
+/// member may be registered already.
+///
+/// # Errors
+/// [`BootError`].
+pub async fn evaluate(config: &Config, is_retry: bool, tls: &Arc<Tls>) -> Result<Plan, BootError> {
+    let client = &Client(tls.clone());
     let name = &config.member.name;
     let local_peer_urls =
         || PeerUrls::from([(name.clone(), config.member.advertise_peer_urls.clone())]);
@@ -92,11 +105,6 @@ async fn make_plan(config: &Config, is_retry: bool, client: &Client) -> Result<P
         return peers::join(client, &new).await;
     }
     rules::check_advertised(config, &members).await?;
-    // A cluster restored from a snapshot has a different ID than the flags yield. Join it and fetch
-    // its state, instead of starting from an empty one.
-    if let Some(cluster_id) = peers::refuse_running(client, &new).await? {
-        return Ok(Plan { cluster_id, joining: true, ..new });
-    }
     let discovered = match &config.initial_cluster {
         InitialCluster::Static(_) | InitialCluster::Srv { .. } => return Ok(new),
         InitialCluster::Discovery(url) => {

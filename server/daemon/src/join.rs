@@ -14,7 +14,7 @@ use quorate_member::Advice;
 use quorate_node::{Node, data_dir};
 
 pub(crate) use address::fill_defaults;
-pub(crate) use wait::{JoinError, WaitingServer, blocking, wait};
+pub(crate) use wait::{JoinError, WaitingServer, blocking, create, wait};
 
 /// Pause between two searches; it doubles up to [`LONGEST_PAUSE`] while peers stay away.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);

@@ -33,7 +33,7 @@ pub(crate) struct Takeover {
 }
 
 impl Takeover {
-    /// Creates and locks `root`, and imports etcd's data if that is all it has.
+    /// Creates and locks `root`. If that has only etcd's data, [`Self::import`] must follow.
     pub(crate) fn begin(root: &Path, config: &Config) -> Result<Self, LayoutError> {
         let mut builder = fs::DirBuilder::new();
         let created = builder.recursive(true).mode(0o700).create(root);
@@ -57,19 +57,20 @@ impl Takeover {
                 dir.wal_dir = std::path::absolute(wal_dir)?;
                 start.guard_wal_dir(paths::has_other_log(root, wal_dir)?)?;
             }
-            // Build the guard before running the steps, so that a failed import is cleaned up on
-            // drop.
-            let mut takeover = Self {
-                dir,
-                before_serving: start.before_serving,
-                is_import: start.before_opening.contains(&SwapStep::Import),
-            };
-            takeover.dir.run(&start.before_opening)?;
-            takeover.dir.create_dir(takeover.files())?;
-            // Only the marker is left to write, unless etcd's files must be moved.
-            takeover.dir.skips_syncs = config.member.unsafe_no_fsync && !contents.has_etcd_log;
+            let mut takeover =
+                Self { dir, before_serving: start.before_serving, is_import: start.needs_import };
+            if !takeover.is_import {
+                takeover.dir.create_dir(takeover.files())?;
+                // Only the marker is left to write, unless etcd's files must be moved.
+                takeover.dir.skips_syncs = config.member.unsafe_no_fsync && !contents.has_etcd_log;
+            }
             Ok(takeover)
         })
+    }
+
+    /// Copies etcd's data into Quorate's files.
+    pub(crate) fn import(&mut self) -> Result<(), LayoutError> {
+        in_dir("use", &self.dir.root.clone(), || self.dir.run(&[SwapStep::Import]))
     }
 
     /// The directory of Quorate's files.

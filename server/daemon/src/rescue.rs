@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_backup_io::ScratchDisk;
-use quorate_member::handshake::set_moved_aside;
+use quorate_member::startup::Intent;
 use quorate_net::tls::Tls;
 use quorate_node::data_dir::{self, aside};
 use quorate_node::disk::{DirLock, FsDisk};
@@ -100,10 +100,13 @@ pub fn execute(
 
 fn move_aside(path: &Path, may_create: bool) -> Result<(bool, String), WriteError> {
     if may_create || aside::has_member_files(path)? {
-        set_moved_aside(&FsDisk::open(path)?, !may_create)?;
+        let intent = if may_create { Intent::NewCluster } else { Intent::MovedAside };
+        intent.save(&FsDisk::open(path)?)?;
     }
     let Some(moved) = aside::begin_move(path)? else {
-        return Ok((true, format!("{} has no member, so nothing was moved.", path.display())));
+        let remark = if may_create { " The server may now create an empty cluster." } else { "" };
+        let text = format!("{} has no member, so nothing was moved.{remark}", path.display());
+        return Ok((true, text));
     };
     let mut text = format!(
         "Moved the member's files to {}. `quorate rescue` still reads them there. Keep them until \

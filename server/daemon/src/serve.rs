@@ -2,16 +2,17 @@
 //!
 //! `quorate_net` serves the connections, and `quorate_api` answers the requests.
 //!
-//! A member goes through these phases. The process may repeat them: after a rescue, or with
-//! `--join`.
+//! [`Startup`] decides when a member runs. A process may have several in turn: after a rescue, or
+//! with `--join`. Each goes through these phases:
 //!
-//! 1. `Server::run_once` locks the data directory, joins or bootstraps a cluster if the member is
-//!    new, and starts the member. If that must not run, the server waits with open ports.
+//! 1. `steps` locks the data directory, and joins or forms a cluster if the member is new. If the
+//!    member must not run, the server waits there with open ports.
 //! 2. `become_ready` waits for a leader, and opens the client port.
 //! 3. `wait_for_end` waits for a halt, a stop or a restart, which may also interrupt phase 2.
 //! 4. `shut_down` transfers leadership, and stops the member and its ports.
 
 mod ports;
+mod steps;
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -20,24 +21,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::grpc;
-use quorate_log::{Files, LogError};
-use quorate_member::handshake::{FORCE_MARKER, is_force_armed};
-use quorate_member::join::Agreement;
-use quorate_member::{Obstacle, Previous, Start};
+use quorate_log::LogError;
+use quorate_member::startup::{Contents, Event, Startup, Step};
 use quorate_net::limits::Role;
 use quorate_net::tls::{Tls, TlsError};
 use quorate_net::{ClientThreads, ListenError, Listener, Scheme};
-use quorate_node::data_dir::aside;
 use quorate_node::{MemberDir, Node, OpenError, Running};
 use quorate_proto::inspect::LastWrite;
-use quorate_rescue::Rebuilt;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use self::ports::{Listeners, Ports};
+use self::steps::Attempt;
 use crate::bootstrap::{self, BootError};
-use crate::config::{Config, Console, InitialCluster};
-use crate::join::{self, JoinError, WaitingServer};
+use crate::config::{Config, Console};
+use crate::join::{self, JoinError};
 use crate::layout::{LayoutError, Takeover};
 use crate::rescue::{LocalServer, MemberState};
 use crate::root_password::{RootPassword, RootPasswordError, serve_resets};
@@ -99,7 +97,7 @@ impl ServeError {
     /// The exit code of the server, which tells a supervisor whether to restart it.
     pub fn exit_code(&self) -> u8 {
         match self {
-            // As in etcd. Not for `BootError::Removed`: a server without data is not the removed
+            // As in etcd. Not for `Conflict::Removed`: a server without data is not the removed
             // member, and only has wrong settings.
             Self::Removed(_) => 0,
             // A retry would act as soon as the other members have an outage.
@@ -138,23 +136,20 @@ fn boxed<'a>(
     Box::pin(serve(config, stop, ready))
 }
 
-/// How one run of a member has ended, without an error.
-#[derive(Eq, PartialEq)]
+/// How one run of a member has ended, unless the process must end with an error.
 enum End {
     /// The server was asked to stop.
     Stopped,
-    /// With `--join`: the cluster no longer accepts the data directory.
-    Expelled,
-    /// The member must not run with its files. It has made this last write, if it has run.
-    Blocked(Obstacle, Option<LastWrite>),
-    /// The next member may have other files.
-    Restart,
+    /// The cluster no longer accepts the data directory, for this reason.
+    Expelled(ServeError),
+    /// [`Event::Blocked`] or [`Event::Changed`].
+    Event(Event),
 }
 
 /// What lasts as long as the process, while members may come and go.
 struct Server<'a> {
     /// Its data directory is that of Quorate's files, which may be below `data_dir`.
-    config: Config,
+    config: Arc<Config>,
     /// The value of `--data-dir`.
     data_dir: PathBuf,
     root_password: Option<RootPassword>,
@@ -167,6 +162,10 @@ struct Server<'a> {
     requests: JoinSet<Infallible>,
     /// Signals a fence, or a decision to replace the member's files.
     restarts: (watch::Sender<()>, watch::Receiver<()>),
+    /// That of the previous member, if it has run.
+    last_write: Option<LastWrite>,
+    /// Why the cluster has refused the previous member.
+    expulsion: Option<ServeError>,
 }
 
 async fn serve<'a>(
@@ -188,7 +187,7 @@ async fn serve<'a>(
     let _traces = config.traces.as_ref().map(Provider::start).transpose()?;
     let mut server = Server {
         data_dir: config.member.data_dir.clone(),
-        config,
+        config: Arc::new(config),
         root_password,
         threads: Arc::new(threads.map_err(ServeError::Threads)?),
         stop,
@@ -196,66 +195,69 @@ async fn serve<'a>(
         local: None,
         requests: JoinSet::new(),
         restarts: watch::channel(()),
+        last_write: None,
+        expulsion: None,
     };
-    let mut end = End::Restart;
-    while end != End::Stopped {
-        end = server.run_once(end).await?;
+    let mut startup =
+        Startup::new(server.config.join.is_some(), server.config.member.force_new_cluster);
+    while let Some(event) = server.run_once(&mut startup).await? {
+        if let Step::Exit(exit) = startup.step(event) {
+            return Err(server.exit_error(exit));
+        }
     }
     Ok(())
 }
 
 impl Server<'_> {
-    /// Finds or creates the member, and runs it.
-    async fn run_once(&mut self, previous: End) -> Result<End, ServeError> {
+    /// Performs the steps from one [`Step::Lock`] to the next. Returns the event that ends them, or
+    /// `None` if the server was asked to stop.
+    async fn run_once(&mut self, startup: &mut Startup) -> Result<Option<Event>, ServeError> {
         // The end of the previous member says nothing about files that were replaced since.
-        let previous =
-            if self.restarts.1.borrow_and_update().has_changed() { End::Restart } else { previous };
-        // Bind the ports first, so that a second server fails before it touches the data directory.
-        let mut listeners = Listeners::bind(&self.config)?;
-        let mut takeover = Takeover::begin(&self.data_dir, &self.config)?;
-        self.config.member.data_dir = takeover.files().to_owned();
-        let (settings, mut dir, tls) = open(&self.config, &self.data_dir)?;
-        let is_first = self.local.is_none();
-        let local = self.local.get_or_insert_with(|| {
-            aside::discard_leftovers(&self.config.member.data_dir);
-            let local =
-                LocalServer::new(self.config.clone(), tls.clone(), Some(self.restarts.0.clone()));
-            self.requests.spawn(local.clone().serve_requests());
-            local
-        });
-        let local = local.clone();
-        // Only the start of the process counts, and not each of its members.
-        if is_first && is_force_due(&self.config, &dir)? {
-            if let Some(end) = self.force(&local, &tls, listeners).await? {
-                return Ok(end);
+        if self.restarts.1.borrow_and_update().has_changed() {
+            return Ok(Some(Event::Changed));
+        }
+        let mut attempt = self.lock()?;
+        let mut step = startup.step(Event::Locked { needs_import: attempt.takeover.is_import() });
+        let end = loop {
+            if step == Step::Run {
+                break None;
             }
-            listeners = Listeners::bind(&self.config)?;
+            match self.perform(step, &mut attempt).await? {
+                None => return Ok(None),
+                Some(Event::Changed) => break Some(Event::Changed),
+                Some(event) => step = startup.step(event),
+            }
+        };
+        // The accept tasks of a waiting server own the sockets, so a member binds them again.
+        attempt.stop_waiting().await;
+        self.local().set_member(MemberState::Changing);
+        if end.is_some() {
+            return Ok(end);
         }
-        if let Some(server) = waiting_server(&self.config, &dir, previous)? {
-            let server = Arc::new(server);
-            let threads = self.threads.clone();
-            let ports = Ports::waiting(&self.config, &tls, threads, &local, listeners, &server);
-            // A supervisor must not give up on a server that waits for the others.
-            systemd::notify_ready();
-            let restart = async { drop(self.restarts.1.changed().await) };
-            let joined = tokio::select! {
-                joined = join::wait(&server, &self.config, &tls, dir, restart) => joined,
-                () = &mut self.stop => return Ok(End::Stopped),
-            };
-            // The waiting server's accept tasks own the sockets, so close them and bind again for
-            // the member.
-            ports.close().await;
-            local.set_member(MemberState::Changing);
-            let Some(joined) = joined? else {
-                return Ok(End::Restart);
-            };
-            (dir, listeners) = (joined, Listeners::bind(&self.config)?);
-            // The member's files exist now, so a restart no longer needs the agreement.
-            Agreement::remove(dir.disk())?;
-        }
-        let running = match start_in(&self.config, settings, dir, tls, Some(&mut takeover)).await {
+        let end = self.start_member(attempt).await;
+        self.local().set_member(MemberState::Changing);
+        Ok(match end? {
+            End::Stopped => None,
+            End::Expelled(error) => {
+                self.expulsion = Some(error);
+                Some(Event::Expelled)
+            }
+            End::Event(event) => Some(event),
+        })
+    }
+
+    fn local(&self) -> &Arc<LocalServer> {
+        self.local.as_ref().expect("the directory was inspected")
+    }
+
+    async fn start_member(&mut self, attempt: Attempt) -> Result<End, ServeError> {
+        let Attempt { listeners, mut takeover, dir, tls, .. } = attempt;
+        let listeners = listeners.map_or_else(|| Listeners::bind(&self.config), Ok)?;
+        let dir = dir.expect("the directory was inspected");
+        self.last_write = None;
+        let running = match start_in(&self.config, dir, tls).await {
             Err(ServeError::Open(OpenError::Blocked(obstacle, _))) => {
-                return Ok(End::Blocked(obstacle, None));
+                return Ok(End::Event(Event::Blocked(obstacle)));
             }
             started => started?,
         };
@@ -264,38 +266,9 @@ impl Server<'_> {
             return end;
         }
         drop(takeover);
+        let local = self.local().clone();
         local.set_member(MemberState::Running(running.node.clone()));
-        let end = self.run_member(running, &local, listeners).await;
-        local.set_member(MemberState::Changing);
-        end
-    }
-
-    /// Performs `--force-new-cluster`. Returns `None` if the member is a cluster of one already.
-    async fn force(
-        &mut self,
-        local: &Arc<LocalServer>,
-        tls: &Arc<Tls>,
-        listeners: Listeners,
-    ) -> Result<Option<End>, ServeError> {
-        // Another server may have the flag, too, and must see this one.
-        let reason = Some("--force-new-cluster is surveying the other members".to_owned());
-        let server = Arc::new(WaitingServer::new(&self.config, None, reason));
-        let ports =
-            Ports::waiting(&self.config, tls, self.threads.clone(), local, listeners, &server);
-        let forced = tokio::select! {
-            forced = local.force() => forced,
-            () = &mut self.stop => return Ok(Some(End::Stopped)),
-        };
-        ports.close().await;
-        local.set_member(MemberState::Changing);
-        let (outcome, text) = forced.map_err(|error| ServeError::Force(error.to_string()))?;
-        if outcome.cluster.is_none() && !outcome.is_alone {
-            return Err(ServeError::Force(format!("{text}\nRemove the flag to start the member")));
-        }
-        tracing::warn!(
-            "this member is the only one of its cluster; remove --force-new-cluster now"
-        );
-        Ok(outcome.cluster.map(|_| End::Restart))
+        self.run_member(running, &local, listeners).await
     }
 
     /// Locks etcd out, unless an imported member fails or is stopped before it works (SWAP-2).
@@ -350,62 +323,17 @@ impl Server<'_> {
         let startup = become_ready(config, &running, self.root_password.as_ref(), open_client_port);
         let end =
             wait_for_end(config, &node, self.stop.as_mut(), &mut self.restarts.1, startup).await;
-        let is_restart = end.as_ref().is_ok_and(|end| *end != End::Stopped);
+        let is_restart = end.as_ref().is_ok_and(|end| match end {
+            End::Stopped => false,
+            End::Expelled(_) => config.join.is_some(),
+            End::Event(_) => true,
+        });
+        if matches!(end, Ok(End::Event(Event::Blocked(_)))) {
+            self.last_write = Some(node.inspector().last_write().await);
+        }
         shut_down(running, ports, is_restart).await;
         end
     }
-}
-
-/// Whether this start performs `--force-new-cluster` (FORCE-1).
-fn is_force_due(config: &Config, dir: &MemberDir) -> Result<bool, LogError> {
-    match (config.member.force_new_cluster, dir.has_member()) {
-        (false, _) => {}
-        (true, false) => {
-            tracing::warn!("--force-new-cluster is ignored: the data directory is new")
-        }
-        (true, true) if is_force_armed(dir.disk())? => return Ok(true),
-        (true, true) => tracing::warn!(
-            marker = %config.member.data_dir.join(FORCE_MARKER).display(),
-            "--force-new-cluster is ignored because it was also set on the previous start; remove \
-             the flag. To force a new cluster again, delete the marker file and restart"
-        ),
-    }
-    Ok(false)
-}
-
-/// The server that runs in place of a member, if the directory has none that may start.
-fn waiting_server(
-    config: &Config,
-    dir: &MemberDir,
-    previous: End,
-) -> Result<Option<WaitingServer>, ServeError> {
-    let (previous, fork) = match previous {
-        End::Blocked(obstacle, fork) => (Previous::Blocked(obstacle), fork),
-        End::Expelled => (Previous::Expelled, None),
-        End::Stopped | End::Restart => (Previous::None, None),
-    };
-    let blocked = |obstacle| OpenError::blocked(obstacle, &config.member.data_dir);
-    let has_peers = || may_have_peers(config, dir);
-    match Start::decide(dir.disk(), previous, config.join.is_some(), has_peers)? {
-        Start::Run => Ok(None),
-        Start::Join(directory) => Ok(Some(WaitingServer::new(config, Some(directory), None))),
-        Start::Exit(obstacle) => Err(blocked(obstacle).into()),
-        Start::Wait(obstacle, directory) => {
-            let fork = if matches!(obstacle, Obstacle::Fork(_)) { fork } else { None };
-            let error = blocked(obstacle);
-            tracing::error!("{error}");
-            let mut server = WaitingServer::new(config, directory, Some(error.to_string()));
-            server.fork = fork;
-            Ok(Some(server))
-        }
-    }
-}
-
-fn may_have_peers(config: &Config, dir: &MemberDir) -> bool {
-    let is_alone =
-        matches!(&config.initial_cluster, InitialCluster::Static(named) if named.len() == 1);
-    let rebuilt = || Rebuilt::of_directory(Files::of(dir.disk().clone())).ok().flatten();
-    !is_alone || rebuilt().is_some_and(|(rebuilt, _)| rebuilt.state_machine.members().len() > 1)
 }
 
 /// Publishes the member, and calls `open_client_port` once clients may be served.
@@ -460,36 +388,37 @@ async fn wait_for_end(
     let end = tokio::select! {
         // Check for a halt first, because a halt also makes `startup` fail.
         biased;
-        reason = node.halted() => end_of_halt(node, reason, has_join).await,
+        reason = node.halted() => end_of_halt(node, reason).await,
         () = stopping => Ok(End::Stopped),
         // If it succeeds, the wait continues: the ports run in their own tasks.
         Err(error) = startup => match error {
-            ServeError::Open(OpenError::Refused(..)) if has_join => Ok(End::Expelled),
+            ServeError::Open(OpenError::Refused(..)) => Ok(End::Expelled(error)),
             error => Err(error),
         },
-        _ = restarts.changed() => Ok(End::Restart),
+        _ = restarts.changed() => Ok(End::Event(Event::Changed)),
         never = serve_resets(node, config.root_password_file.as_deref()) => match never {},
         never = join::search(node), if has_join => match never {},
     };
     // The member may have ended for another reason while it waited for the quorum.
-    end.map(|end| if is_stopping { End::Stopped } else { end })
-}
-
-/// What it means for the server that its member has halted.
-async fn end_of_halt(node: &Node, reason: String, has_join: bool) -> Result<End, ServeError> {
-    if let Some(obstacle) = node.members().obstacle() {
-        Ok(End::Blocked(obstacle, Some(node.inspector().last_write().await)))
-    } else if node.members().is_expelled() && has_join {
-        Ok(End::Expelled)
-    } else if node.members().is_removed().await {
-        Err(ServeError::Removed(reason))
-    } else {
-        Err(ServeError::Halted(reason))
+    match end? {
+        End::Expelled(error) if !has_join => Ok(End::Expelled(error)),
+        _ if is_stopping => Ok(End::Stopped),
+        end => Ok(end),
     }
 }
 
+/// What it means for the server that its member has halted.
+async fn end_of_halt(node: &Node, reason: String) -> Result<End, ServeError> {
+    if let Some(obstacle) = node.members().obstacle() {
+        return Ok(End::Event(Event::Blocked(obstacle)));
+    }
+    let is_removed = node.members().is_removed().await;
+    let error = if is_removed { ServeError::Removed(reason) } else { ServeError::Halted(reason) };
+    if node.members().is_expelled() { Ok(End::Expelled(error)) } else { Err(error) }
+}
+
 /// Stops the member and its ports. With `is_restart`, this process then starts another member.
-async fn shut_down(running: Running, ports: Ports<'_>, is_restart: bool) {
+async fn shut_down(running: Running, ports: Ports, is_restart: bool) {
     let node = running.node.clone();
     // Transfer leadership while the ports are still open, so that clients need not wait for an
     // election timeout.
@@ -546,58 +475,52 @@ async fn publish(config: &Config, running: &Running) -> Result<(), ServeError> {
     Ok(())
 }
 
-/// Starts the member in the data directory, or a new one. Ignores `--join` and [`crate::layout`].
+/// Starts the member in the data directory, or a new one, for tests. Ignores `--join` and
+/// [`crate::layout`], and fails where a server would wait.
 ///
 /// # Errors
 /// [`ServeError`].
 pub async fn start(config: &Config) -> Result<Running, ServeError> {
-    let (settings, dir, tls) = open(config, &config.member.data_dir)?;
-    start_in(config, settings, dir, tls, None).await
+    let (mut dir, tls) = open(config, &config.member.data_dir)?;
+    let mut startup = Startup::new(false, false);
+    startup.step(Event::Locked { needs_import: false });
+    match startup.step(Event::Inspected(Contents::read(dir.disk())?)) {
+        Step::Run => {}
+        Step::Plan => {
+            let plan = bootstrap::plan(config, dir.is_retry(), &tls).await?;
+            dir.create_member(&config.member, &plan)?;
+        }
+        step => return Err(ServeError::Halted(format!("a server would not run it: {step:?}"))),
+    }
+    start_in(config, dir, tls).await
 }
 
 /// Locks the data directory, and reads the certificates. As in etcd, self-signed ones are in
 /// `root`, the value of `--data-dir`.
-fn open(
-    config: &Config,
-    root: &Path,
-) -> Result<(quorate_node::Config, MemberDir, Arc<Tls>), ServeError> {
-    let settings = quorate_node::Config {
-        network_listeners: config.network_listeners(),
-        import_flags: bootstrap::import_flags(config),
-        ..config.member.clone()
-    };
+fn open(config: &Config, root: &Path) -> Result<(MemberDir, Arc<Tls>), ServeError> {
+    let settings = member_settings(config);
     let dir = MemberDir::open(&settings)?;
     let urls = [&config.listen_client_urls[..], &config.listen_peer_urls];
     let tls = Tls::load(&config.tls, root, urls)?;
     for warning in tls.wrong_hosts(&settings.advertise_client_urls, &settings.advertise_peer_urls) {
         tracing::warn!("{warning}");
     }
-    Ok((settings, dir, tls))
+    Ok((dir, tls))
 }
 
-async fn start_in(
-    config: &Config,
-    settings: quorate_node::Config,
-    mut dir: MemberDir,
-    tls: Arc<Tls>,
-    takeover: Option<&mut Takeover>,
-) -> Result<Running, ServeError> {
-    match (&config.join, dir.has_member()) {
-        // With --join, `join::wait` has already created the member.
-        (Some(_), _) => {}
-        (None, true) => bootstrap::warn_of_ignored(config),
-        (None, false) => {
-            let plan = bootstrap::plan(config, dir.is_retry(), &tls).await?;
-            if let Some(obstacle) = Obstacle::of_bootstrap(dir.disk(), plan.joining)? {
-                return Err(OpenError::blocked(obstacle, &settings.data_dir).into());
-            }
-            dir.check_room(&settings)?;
-            // If this start failed and etcd took over, the empty member would later hide its data.
-            takeover.map(Takeover::lock_out_etcd).transpose()?;
-            dir.create_member(&settings, &plan)?;
-        }
+fn member_settings(config: &Config) -> quorate_node::Config {
+    quorate_node::Config {
+        network_listeners: config.network_listeners(),
+        import_flags: bootstrap::import_flags(config),
+        ..config.member.clone()
     }
-    let running = Running::start(settings, dir, tls).await?;
+}
+
+async fn start_in(config: &Config, dir: MemberDir, tls: Arc<Tls>) -> Result<Running, ServeError> {
+    if config.join.is_none() && dir.has_member() {
+        bootstrap::warn_of_ignored(config);
+    }
+    let running = Running::start(member_settings(config), dir, tls).await?;
     if let Some(warning) = bootstrap::check_first_settings(config, &running.node).await {
         tracing::warn!("{warning}");
     }

@@ -18,7 +18,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quorate_driver::{Chunks, Driver, NetworkInput, Turn};
-use quorate_member::{Committed, Halt, Input, Obstacle};
+use quorate_member::startup::Obstacle;
+use quorate_member::{Committed, Halt, Input};
 use quorate_store::command::RequestId;
 use quorate_store::{Outcome, Reply, Role, auth};
 use tokio::sync::oneshot;

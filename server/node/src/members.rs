@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use quorate_member::Obstacle;
 use quorate_member::join::{self, Application, ServerStatus, Standing, Verdict};
+use quorate_member::startup::Obstacle;
 use quorate_os::random;
 use quorate_proto::inspect::LastWrite;
 use quorate_store::{MemberChange, MemberInfo, Operation, Refusal, Requester, Role};

@@ -9,10 +9,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use quorate_audit::AuditLog;
-use quorate_member::handshake::{
-    Startup, is_outdated, mark_outdated, record_force_flag, set_moved_aside,
-};
-use quorate_member::{Advice, Obstacle};
+use quorate_member::Advice;
+use quorate_member::handshake::{Announcement, mark_outdated};
+use quorate_member::startup::prepare_member;
 use quorate_net::tls::Tls;
 use quorate_store::Requester;
 use tokio::sync::oneshot;
@@ -25,7 +24,8 @@ use crate::disk::DirLock;
 use crate::error::Unavailable;
 use crate::node::Node;
 pub use error::OpenError;
-pub use member_dir::{MemberDir, Plan, common_command_bytes, journal_config};
+pub use member_dir::{MemberDir, common_command_bytes, journal_config};
+pub use quorate_member::startup::Plan;
 use replayed::ReplayedMember;
 
 /// A running member with its tasks.
@@ -35,13 +35,14 @@ pub struct Running {
     stop: oneshot::Sender<()>,
     driver: JoinHandle<()>,
     backup: Option<BackupThread>,
-    startup: Startup,
+    announcement: Announcement,
     /// Held as long as the member runs.
     _lock: DirLock,
 }
 
 impl Running {
-    /// Replays the log, and runs the member until [`Self::stop`].
+    /// Replays the log, and runs the member until [`Self::stop`]. This is the last step of
+    /// [`quorate_member::startup::Startup`].
     ///
     /// Must be called within a Tokio runtime, which then drives the member.
     ///
@@ -52,20 +53,12 @@ impl Running {
     pub async fn start(config: Config, dir: MemberDir, tls: Arc<Tls>) -> Result<Self, OpenError> {
         let began = Instant::now();
         let MemberDir { disk, lock, journal, identity, others, .. } = dir;
-        if let Some(obstacle) = Obstacle::read(&disk)? {
-            return Err(OpenError::blocked(obstacle, &config.data_dir));
-        }
         let identity = identity.expect("the caller has created a member");
-        // Check this before replaying or contacting peers: a member that lost data must not vote.
-        if is_outdated(&disk)? {
-            return Err(OpenError::Outdated(advise(Advice::Rescue, &config.data_dir)));
-        }
         let audit_log = config.audit.as_ref().map(open_audit_log).transpose()?;
-        set_moved_aside(&disk, false)?;
-        record_force_flag(&disk, config.force_new_cluster)?;
+        prepare_member(&disk, config.force_new_cluster)?;
         let mut replayed = ReplayedMember::read(config, identity, disk, journal).await?;
         replayed.choose_syncs()?;
-        let (handshake, startup) = replayed.introduce(others);
+        let (handshake, announcement) = replayed.introduce(others);
         replayed.log_opened(began);
         let (member, driver) = replayed.boot()?;
         let (node, event_loop) = replayed.assemble(member, handshake, tls, audit_log)?;
@@ -77,7 +70,7 @@ impl Running {
             node,
             stop,
             driver,
-            startup,
+            announcement,
             _lock: lock,
         })
     }
@@ -95,20 +88,20 @@ impl Running {
             OpenError::Refused(refusal, advise(Advice::Rejoin, &config.data_dir))
         };
         let state = node.state();
-        let mut startup = self.startup.clone();
+        let mut announcement = self.announcement.clone();
         let mut last_error = None;
-        while !startup.is_done() {
+        while !announcement.is_done() {
             let is_quarantined = state.quarantine().is_some();
             let command =
-                state.view(|state_machine| startup.command(state_machine, is_quarantined));
+                state.view(|state_machine| announcement.command(state_machine, is_quarantined));
             let Some(operation) = command.await else {
                 tokio::time::sleep(config.heartbeat_interval).await;
                 continue;
             };
             match node.proposer().propose(&Requester::Member, operation).await {
                 Ok(outcome) => match outcome.result {
-                    Ok(_) => startup.applied(&admission.handshake()),
-                    Err(refusal) if startup.refused() => return Err(refused(refusal)),
+                    Ok(_) => announcement.applied(&admission.handshake()),
+                    Err(refusal) if announcement.refused() => return Err(refused(refusal)),
                     Err(error) => tracing::warn!(
                         %error,
                         "could not record this member's new peer URL, so `member list` shows the \
@@ -124,7 +117,9 @@ impl Running {
                         URLs yet; retrying");
                     }
                     tokio::time::sleep(config.heartbeat_interval).await;
-                    state.view(|machine| startup.timed_out(machine, &admission.handshake())).await;
+                    state
+                        .view(|machine| announcement.timed_out(machine, &admission.handshake()))
+                        .await;
                 }
             }
         }

@@ -27,8 +27,11 @@ use quorate_member::handshake::PROTOCOL;
 use crate::inbox::PeerInput;
 
 pub(crate) use admission::Admission;
-pub use connect::{EtcdMember, confirm_leader, is_etcd};
-pub use hello::{LEADER, LINK, PULL_STATE, STATE, write_last_write};
+pub use connect::{EtcdMember, confirm_leader, is_etcd, report_stop};
+pub use hello::{
+    DATA, HAS_FILES, HAS_WRITES, LEADER, LINK, PULL_STATE, STATE, write_last_write,
+    write_rescue_proof,
+};
 pub use peers::Peers;
 pub use quorate_member::handshake::PeerRefusal;
 pub(crate) use sockets::{Pipe, Sockets};
@@ -62,6 +65,8 @@ pub async fn accept(
     if let Some(theirs) = &theirs
         && theirs.hint.is_none()
         && result.as_ref().is_err_and(PeerRefusal::is_other_cluster)
+        // It is about to stop, and calls again only if it has further writes.
+        && (theirs.has_leader || !matches!(result, Err(PeerRefusal::Rescued(_))))
     {
         let theirs = hello::read_last_write(headers, theirs.member);
         peers.inspector.contacts.lock().note_other(Instant::now(), theirs);

@@ -8,6 +8,7 @@
 
 mod audit;
 mod backup;
+mod bystander;
 mod clients;
 mod disaster;
 mod flood;
@@ -20,13 +21,17 @@ mod peers;
 mod promise;
 mod rescue;
 mod restore;
+mod returns;
 mod servers;
 mod site;
+mod startup;
 mod writes;
 
-pub use disaster::{disaster, disaster_beside_other_cluster, loss_during_promotion};
+pub use bystander::disaster_beside_other_cluster;
+pub use disaster::{disaster, loss_during_promotion};
 pub use join::join;
 pub(crate) use moves::{moved_hosts, reused_addresses};
 pub use peers::peer_admission;
+pub use returns::return_after_rescue;
 pub use site::AdmissionStats;
 pub use writes::write_admission;

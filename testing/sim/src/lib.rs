@@ -36,7 +36,7 @@ mod world;
 
 pub use admission::{
     AdmissionStats, disaster, disaster_beside_other_cluster, join, loss_during_promotion,
-    peer_admission, write_admission,
+    peer_admission, return_after_rescue, write_admission,
 };
 pub use backup::{BackupStats, backup, backup_on_raft};
 pub use cluster::{ClusterPlan, ClusterStats, KeepAliveStats, cluster, keep_alive_streams};

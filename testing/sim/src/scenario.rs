@@ -6,7 +6,8 @@ use clap::ValueEnum;
 use quorate_planted::Bug;
 
 use crate::admission::{
-    disaster, disaster_beside_other_cluster, join, peer_admission, write_admission,
+    disaster, disaster_beside_other_cluster, join, peer_admission, return_after_rescue,
+    write_admission,
 };
 use crate::backup::{backup, backup_on_raft};
 use crate::cluster::keep_alive_streams;
@@ -30,6 +31,8 @@ pub enum Scenario {
     Rescue,
     /// The same beside a second cluster, with which the first shares a backup location.
     TwoClusters,
+    /// The members that a rescue has missed come back, with or without a leader.
+    Returns,
     /// Writes that fill the quota or a disk.
     Space,
     /// Watch streams of both APIs, while the state changes.
@@ -63,6 +66,7 @@ impl Scenario {
             Self::Join => join(seed, trace).tally,
             Self::Rescue => disaster(seed, trace).tally,
             Self::TwoClusters => disaster_beside_other_cluster(seed, trace).tally,
+            Self::Returns => return_after_rescue(seed, trace).tally,
             Self::Space => write_admission(seed, trace).tally,
             Self::Watches => crate::watch::run(seed, trace),
             Self::KeepAlives => keep_alive_streams(seed, trace).tally,
@@ -166,6 +170,15 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::StopsUnrelatedServers => (TwoClusters, 0),
         Bug::StopsUnnamedServers => (Rescue, 20),
         Bug::KeepsChosenCluster => (Rescue, 737),
+        Bug::IgnoresProofOfRescue => (Returns, 0),
+        Bug::StopsForAnyRescue => (Returns, 0),
+        Bug::StopsDespiteLeader => (Returns, 0),
+        Bug::HidesLaterEntries => (Returns, 0),
+        Bug::VotesBeforeDialling => (Returns, 0),
+        Bug::IgnoresEmptySource => (Returns, 0),
+        Bug::IgnoresChosenBump => (Returns, 0),
+        Bug::BelievesEmptyDirectory => (Rescue, 0),
+        Bug::JoinsAnyCluster => (TwoClusters, 0),
 
         // Small sites.
         Bug::TimesOutDuringSync => (Sites, 2240),

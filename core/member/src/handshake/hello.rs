@@ -6,12 +6,13 @@ use quorate_store::StorageId;
 use sha2::{Digest as _, Sha256};
 
 use super::lineage::Lineage;
+use super::rescued::RescueProof;
 
 /// The name and version of the protocol between members.
 pub const PROTOCOL: &str = "quorate-1";
 
 /// How a member identifies itself.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Hello {
     /// The id of its cluster.
     pub cluster: u64,
@@ -40,6 +41,8 @@ pub struct Hello {
     pub is_duplex: bool,
     /// It sends empty frames on idle connections, and accepts them. Version 0.1.0 does not.
     pub has_keepalives: bool,
+    /// It has a leader, and so does not stop for a [`RescueProof`].
+    pub has_leader: bool,
 }
 
 /// Why a member is refused.
@@ -71,6 +74,11 @@ pub enum PeerRefusal {
          of them may have the only copy of the data"
     )]
     Lineage { member: u64 },
+    #[error(
+        "cluster ID mismatch: a rescue has replaced the caller's cluster with cluster {:x}",
+        .0.cluster
+    )]
+    Rescued(RescueProof),
     #[error("this is member {ours:x}, not the expected one: check the peer URLs")]
     WrongMember { ours: u64 },
     /// The state does not contain it, perhaps not yet.
@@ -121,7 +129,10 @@ impl PeerRefusal {
         match self {
             Self::InvalidHello => 400,
             Self::NoUpgrade => 426,
-            Self::Cluster { .. } | Self::Lineage { .. } | Self::WrongMember { .. } => 412,
+            Self::Cluster { .. }
+            | Self::Lineage { .. }
+            | Self::Rescued(_)
+            | Self::WrongMember { .. } => 412,
             Self::UnrecordedUrl => 421,
             Self::Duplicate => 423,
             Self::Unknown { .. } => Self::UNKNOWN,
@@ -133,7 +144,7 @@ impl PeerRefusal {
 
     /// Whether the two members belong to different clusters.
     pub fn is_other_cluster(&self) -> bool {
-        matches!(self, Self::Cluster { .. } | Self::Lineage { .. })
+        matches!(self, Self::Cluster { .. } | Self::Lineage { .. } | Self::Rescued(_))
     }
 }
 

@@ -35,6 +35,16 @@ impl Lineage {
         self.0.get(&member).is_some_and(|recorded| *recorded != hash(directory))
     }
 
+    /// Whether it has a directory with this [`Self::hash`].
+    pub(crate) fn has_hash(&self, hash: u64) -> bool {
+        self.0.values().any(|recorded| *recorded == hash)
+    }
+
+    /// What any server may learn about the id of a directory.
+    pub(crate) fn hash(directory: u128) -> u64 {
+        hash(directory)
+    }
+
     pub(super) fn insert(&mut self, member: u64, directory: u128) {
         self.0.insert(member, hash(directory));
     }

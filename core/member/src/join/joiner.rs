@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use quorate_log::{Disk, Identity, LogError};
 use quorate_planted::planted;
 use quorate_store::MemberInfo;
 
@@ -11,9 +10,9 @@ use super::forming::{Agreement, Forming, RestorePoint, hash};
 use super::messages::{Application, ServerStatus, Standing, Verdict};
 use super::reason::WaitReason;
 use crate::clocks::Monotonic;
-use crate::handshake::{is_moved_aside, is_outdated};
-use crate::open::has_no_state;
+use crate::handshake::Lineage;
 use crate::ordinal::split_ordinal;
+use crate::startup::{Intent, Plan};
 
 /// How long the address of a server is tried after the last contact, in milliseconds.
 const MEMORY_MS: u64 = 10_000;
@@ -35,6 +34,8 @@ pub struct JoinSettings {
     pub size: u32,
     /// It joins as a replica, and is never a founder.
     pub is_replica: bool,
+    /// What the operator has said about its directory.
+    pub intent: Intent,
     /// What founders do about the backup location.
     pub backup: BackupPolicy,
     /// The time after which the owner ends a round, in milliseconds.
@@ -73,13 +74,16 @@ pub enum Directory {
     Agreed(Agreement),
     /// A member that cannot run.
     Retired {
-        /// The id of the cluster that it may join; `None` if its identity is unreadable or
-        /// was moved aside.
+        /// The id of the cluster that it may join; `None` if its files were moved aside, or none
+        /// can be read.
         cluster: Option<u64>,
         /// Its id, if it was stopped before it received its first state, and so may continue.
         /// `None` if it was removed, or is outdated.
         joining: Option<u64>,
     },
+    /// A member whose identity is unreadable, with the id of its directory. It may join only a
+    /// cluster that knows that directory (JOIN-2).
+    Unidentified(u128),
 }
 
 /// A response of one round.
@@ -105,18 +109,9 @@ pub enum JoinStep {
     /// Save the agreement, or remove its file. Then call [`Joiner::recorded`], and begin another
     /// round.
     Record(Option<Agreement>),
-    /// Create the data directory of a founder, and run it.
-    Found(Agreement),
-    /// Remove the agreement, and move the files of another member aside. Then create a data
-    /// directory without a state, and run it.
-    Join {
-        /// The id of the cluster.
-        cluster: u64,
-        /// The id of this member.
-        member: u64,
-        /// All members.
-        members: Vec<MemberInfo>,
-    },
+    /// Create this member, from this backup if there is one. If it joins a cluster, first remove
+    /// the agreement, and move the files of another member aside.
+    Create(Plan, Option<RestorePoint>),
 }
 
 /// Decides whether a server forms a cluster, joins one, or waits. See the [module](super).
@@ -147,32 +142,6 @@ pub struct Joiner {
     clusters: BTreeMap<u64, (String, Monotonic)>,
 }
 
-impl Directory {
-    /// Reads a directory. Returns `None` if it has a member that may run. `is_refused` means that
-    /// the cluster has just refused this member for good.
-    ///
-    /// # Errors
-    /// Those of the disk.
-    pub fn read(disk: &impl Disk, is_refused: bool) -> Result<Option<Self>, LogError> {
-        let identity = Identity::load(disk)?;
-        let is_refused = is_refused || is_outdated(disk)?;
-        let retired = |has_state: bool| {
-            identity.as_ref().map(|identity| Self::Retired {
-                cluster: Some(identity.cluster),
-                joining: (!has_state && !is_refused).then_some(identity.member),
-            })
-        };
-        if identity.is_some() && !has_no_state(disk)? {
-            // The founder is a member now. With the file, it could become that member again.
-            Agreement::remove(disk)?;
-            return Ok(if is_refused { retired(true) } else { None });
-        }
-        let agreed = Agreement::load(disk)?.map(Self::Agreed);
-        let moved = is_moved_aside(disk)?.then_some(Self::Retired { cluster: None, joining: None });
-        Ok(Some(agreed.or(retired(false)).or(moved).unwrap_or(Self::Empty)))
-    }
-}
-
 impl JoinSettings {
     /// Whether `addresses` is one name for all servers, of which each IP address must be probed.
     pub fn is_dns_name(addresses: &[String]) -> bool {
@@ -186,7 +155,9 @@ impl Joiner {
         let token = match &directory {
             Directory::Agreed(agreement) => agreement.token,
             Directory::Retired { joining: Some(member), .. } => *member,
-            Directory::Empty | Directory::Retired { .. } => hash(&seed.to_le_bytes()),
+            Directory::Empty | Directory::Retired { .. } | Directory::Unidentified(_) => {
+                hash(&seed.to_le_bytes())
+            }
         };
         Self {
             settings,
@@ -217,7 +188,7 @@ impl Joiner {
             known_urls: self.met.keys().cloned().collect(),
             standing: match &self.directory {
                 Directory::Empty | Directory::Agreed(_) => Standing::Empty { token, size, forming },
-                Directory::Retired { .. } => Standing::Retired,
+                Directory::Retired { .. } | Directory::Unidentified(_) => Standing::Retired,
             },
         }
     }
@@ -275,11 +246,11 @@ impl Joiner {
             None if self.settings.is_replica => return JoinStep::Wait(WaitReason::NoCluster),
             None => {}
         }
-        if matches!(self.directory, Directory::Retired { .. }) {
+        if matches!(self.directory, Directory::Retired { .. } | Directory::Unidentified(_)) {
             return JoinStep::Wait(WaitReason::NoMember);
         }
         if let Some(agreement) = self.agreement().filter(|one| self.have_all_agreed(one, probes)) {
-            return JoinStep::Found(agreement.clone());
+            return found(agreement);
         }
         let founders = match self.founders(probes) {
             Ok(founders) => founders,
@@ -288,7 +259,9 @@ impl Joiner {
         if is_listening {
             return JoinStep::Wait(WaitReason::Starting);
         }
-        if self.settings.backup == BackupPolicy::Unused {
+        let is_overridden = self.settings.backup == BackupPolicy::Wait
+            && self.settings.intent == Intent::NewCluster;
+        if self.settings.backup == BackupPolicy::Unused || is_overridden {
             return self.agree(now, &founders, None, outdated_since);
         }
         self.survey = Some((founders, now));
@@ -337,9 +310,13 @@ impl Joiner {
 
     /// Takes the response to [`JoinStep::Apply`].
     pub fn applied(&mut self, application: &Application, verdict: Verdict) -> JoinStep {
-        let cluster = application.cluster;
+        let cluster_id = application.cluster;
         match verdict {
-            Verdict::Admitted { member, members } => JoinStep::Join { cluster, member, members },
+            Verdict::Admitted { member: member_id, members } => {
+                let plan =
+                    Plan { cluster_id, member_id, members, joining: true, has_agreed_names: true };
+                JoinStep::Create(plan, None)
+            }
             Verdict::Refused(reason) => JoinStep::Wait(WaitReason::Refused(reason)),
             Verdict::Removed(advice) => JoinStep::Wait(WaitReason::Removed(advice)),
             // The agreement belongs to the old token.
@@ -376,11 +353,11 @@ impl Joiner {
                 && members.contains(&agreement.member_id())
             {
                 // A founder has seen that all have agreed.
-                return Some(JoinStep::Found(agreement.clone()));
+                return Some(found(agreement));
             }
             let mut former_cluster = match &self.directory {
                 Directory::Retired { cluster, .. } => *cluster,
-                Directory::Empty | Directory::Agreed(_) => None,
+                Directory::Empty | Directory::Agreed(_) | Directory::Unidentified(_) => None,
             };
             if planted!(MovesForeignData) {
                 former_cluster = None;
@@ -418,6 +395,10 @@ impl Joiner {
             name: self.settings.name.clone(),
             peer_urls: self.settings.peer_urls.clone(),
             is_replica: self.settings.is_replica,
+            former_directory: match self.directory {
+                Directory::Unidentified(directory) => Some(Lineage::hash(directory)),
+                Directory::Empty | Directory::Agreed(_) | Directory::Retired { .. } => None,
+            },
         };
         Some(JoinStep::Apply(url, application))
     }
@@ -542,6 +523,17 @@ impl Joiner {
             JoinStep::Wait(WaitReason::Agreeing)
         }
     }
+}
+
+fn found(agreement: &Agreement) -> JoinStep {
+    let plan = Plan {
+        cluster_id: agreement.forming.id(),
+        member_id: agreement.member_id(),
+        members: agreement.forming.members(),
+        joining: false,
+        has_agreed_names: true,
+    };
+    JoinStep::Create(plan, agreement.forming.restore.clone())
 }
 
 /// Whether each of the founders has agreed to this forming, or would compute it.

@@ -1,9 +1,11 @@
 //! The part of a running member: it admits servers, and finds peers whose addresses have changed.
 
+use quorate_planted::planted;
 use quorate_store::{MemberChange, MemberInfo, Operation, Refusal, Role};
 
 use super::messages::{Application, ServerStatus, Standing, Verdict};
-use crate::handshake::{Handshake, MemberView};
+use crate::Advice;
+use crate::handshake::{Handshake, Lineage, MemberView};
 
 /// A member's status, for a request or for the response to `caller`.
 pub fn member_status(
@@ -76,7 +78,7 @@ pub fn consider(
     view: MemberView<'_>,
     application: &Application,
 ) -> Result<Verdict, Box<Operation>> {
-    let Application { cluster, token, name, peer_urls, is_replica } = application;
+    let Application { cluster, token, name, peer_urls, is_replica, former_directory } = application;
     let membership = view.state_machine.membership();
     let admit = |member| {
         // The ids of directories are secrets of the members.
@@ -98,6 +100,16 @@ pub fn consider(
         Some(member) if is_unused(member) => return admit(member.id),
         None if !membership.removed().contains(token) => {}
         Some(_) | None => return Ok(Verdict::UsedToken),
+    }
+    // The secret may have been copied from another cluster, whose data the server has (JOIN-2).
+    let lineage = Lineage::of(membership.members().values());
+    let mut is_stranger = former_directory.is_some_and(|hash| !lineage.has_hash(hash));
+    if planted!(JoinsAnyCluster) {
+        is_stranger = false;
+    }
+    if is_stranger {
+        let reason = "none of its members has had this server's damaged data directory";
+        return Ok(Verdict::Refused(format!("{reason}. {}", Advice::Rescue)));
     }
     // An operator has added a member with this address.
     if let Some(added) = membership.members().values().filter(is_added).find(|one| is_unused(one)) {

@@ -61,6 +61,8 @@ pub struct Application {
     pub peer_urls: Vec<String>,
     /// Whether it has `--replica`.
     pub is_replica: bool,
+    /// If it has data, but does not know of which cluster: a hash of its directory's id.
+    pub former_directory: Option<u64>,
 }
 
 /// The response to an [`Application`].
@@ -90,7 +92,7 @@ wire! {
     } else "standing of a server"
 }
 
-wire! { struct Application { cluster, token, name, peer_urls, is_replica } }
+wire! { struct Application { cluster, token, name, peer_urls, is_replica, former_directory } }
 wire! {
     enum Verdict {
         0 => Admitted { member, members },
@@ -126,7 +128,8 @@ impl Application {
     /// # Errors
     /// [`DecodeError`], also for an empty name or the token 0.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
-        let application: Self = Wire::decode(&mut Read::new(bytes))?;
+        // Earlier versions do not send the last field.
+        let application: Self = Wire::decode(&mut Read::new([&bytes, &[0][..]].concat().into()))?;
         if application.token == 0 || application.name.is_empty() {
             Err(DecodeError::Bad("application"))
         } else {

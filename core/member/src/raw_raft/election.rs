@@ -48,6 +48,33 @@ impl RawRaft {
         message.get_msg_type() == MessageType::MsgRequestPreVote && !self.is_term_durable()
     }
 
+    /// Whether a message is part of an election in which this member must not take part yet: a peer
+    /// may be about to prove that a rescue has replaced the cluster (HANDSHAKE-6).
+    pub(super) fn precedes_first_dials(&mut self, message: &Message) -> bool {
+        if planted!(VotesBeforeDialling) {
+            return false;
+        }
+        // With a leader, it would not stop anyway.
+        self.awaits_peers &= self.leader().is_none();
+        self.awaits_peers
+            && matches!(
+                message.get_msg_type(),
+                MessageType::MsgRequestPreVote
+                    | MessageType::MsgRequestPreVoteResponse
+                    | MessageType::MsgRequestVote
+                    | MessageType::MsgRequestVoteResponse
+            )
+    }
+
+    /// Forgets a leader that has been silent for an election timeout.
+    pub(crate) fn forget_silent_leader(&mut self) {
+        let raft = &self.node.raft;
+        if self.leader().is_some() && raft.election_elapsed >= raft.election_timeout() {
+            self.node.raft.become_follower(self.term(), 0);
+            self.draw_election_timeout();
+        }
+    }
+
     /// Forgets the votes when a candidacy begins or ends.
     pub(super) fn reset_votes(&mut self, is_new_term: bool) {
         match self.node.raft.state {

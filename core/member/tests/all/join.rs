@@ -6,6 +6,7 @@ use quorate_member::join::{
     Agreement, BackupPolicy, Directory, JoinSettings, JoinStep, Joiner, Probe, ServerStatus,
     Standing, WaitReason,
 };
+use quorate_member::startup::Intent;
 
 const ROUND_MS: u64 = 1_000;
 
@@ -23,6 +24,7 @@ fn server_with(name: &str, seed: u64, size: u32, listen_ms: u64) -> Joiner {
         listen_ms,
         backup: BackupPolicy::Unused,
         round_ms: ROUND_MS,
+        intent: Intent::None,
     };
     Joiner::new(settings, Directory::Empty, seed << 32)
 }
@@ -70,13 +72,21 @@ fn two_servers_of_one_name_cannot_complete_two_formings() {
             .map(|server| round(server, now_ms, &statuses.each_ref()))
             .collect::<Vec<_>>();
     }
-    let [JoinStep::Found(one), JoinStep::Found(other), JoinStep::Found(_)] = &steps[..] else {
+    let [JoinStep::Create(one, _), JoinStep::Create(other, _), JoinStep::Create(..)] = &steps[..]
+    else {
         panic!("{steps:?}");
     };
-    assert_eq!(one.forming, other.forming);
+    assert_eq!(one.cluster_id, other.cluster_id);
+    assert_eq!(one.members, other.members);
+}
+
+#[test]
+fn an_agreement_survives_a_restart() {
+    let step = round(&mut server_with("q-0", 1, 1, 0), 0, &[]);
+    let JoinStep::Record(Some(agreement)) = step else { panic!("{step:?}") };
     let disk = MemoryDisk::default();
-    one.save(&disk).unwrap();
-    assert_eq!(Agreement::load(&disk).unwrap().as_ref(), Some(one));
+    agreement.save(&disk).unwrap();
+    assert_eq!(Agreement::load(&disk).unwrap(), Some(agreement));
 }
 
 #[test]
@@ -140,7 +150,7 @@ fn founders_wait_for_a_server_with_data_until_it_is_empty() {
             assert_eq!(round(&mut founder, now_ms, &[]), wait);
         }
         let step = round(&mut founder, 86_400_001, &[&empty]);
-        assert!(matches!(step, JoinStep::Record(Some(_)) | JoinStep::Found(_)), "{step:?}");
+        assert!(matches!(step, JoinStep::Record(Some(_)) | JoinStep::Create(..)), "{step:?}");
     }
 }
 
@@ -155,7 +165,7 @@ fn one_founder_that_has_met_a_server_with_data_holds_back_the_other() {
     assert_eq!(round(&mut b, 1, &[&a.status()]), JoinStep::Wait(WaitReason::Agreeing));
 
     round(&mut a, 2, &[&empty]);
-    assert!(matches!(round(&mut b, 2, &[&a.status()]), JoinStep::Found(_)));
+    assert!(matches!(round(&mut b, 2, &[&a.status()]), JoinStep::Create(..)));
 }
 
 #[test]

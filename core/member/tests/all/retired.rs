@@ -8,10 +8,10 @@ use quorate_log::{
     CheckpointWriter, Config, DirectoryId, Disk, Entry, EntryAt, EntryKind, HardState, Identity,
     Journal, LogError, MemoryDisk, read_file, segment_name,
 };
+use quorate_member::startup::Obstacle;
 use quorate_member::transfer::{Receiving, Sending};
 use quorate_member::{
-    DiskValues, Halt, HoldPurpose, Input, Now, Obstacle, OpenError, Opened, StateMachine,
-    write_genesis,
+    DiskValues, Halt, HoldPurpose, Input, Now, OpenError, Opened, StateMachine, write_genesis,
 };
 use quorate_store::codec::{DecodeError, Write as _};
 use quorate_store::command::{Operation, Proposal, RequestId};

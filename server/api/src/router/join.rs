@@ -46,6 +46,9 @@ pub trait Waiting: Send + Sync + 'static {
 
     /// The last write of its member, if that has stopped because its leader has another history.
     fn fork(&self) -> Option<LastWrite>;
+
+    /// Whether it has files that may have clients' writes.
+    fn has_data(&self) -> bool;
 }
 
 /// Serves one port of a [`Waiting`] server: it is alive, and not ready.
@@ -144,7 +147,10 @@ impl Handler for WaitingRouter {
             Role::Peer => ("this server is not a member yet\n".to_owned(), false),
         };
         let reason = if is_removed { Reason::MemberRemoved } else { Reason::NotMember };
-        let response = text_response(StatusCode::SERVICE_UNAVAILABLE, text);
+        let mut response = text_response(StatusCode::SERVICE_UNAVAILABLE, text);
+        if self.role == Role::Peer && self.server.has_data() {
+            response.headers_mut().insert(peer::DATA, peer::HAS_FILES);
+        }
         with_reason(response, Some(reason))
     }
 

@@ -4,7 +4,7 @@
 
 use axum_core::body::Body;
 use http::{Method, Response, StatusCode};
-use quorate_node::Node;
+use quorate_node::{Node, peer};
 use quorate_store::{MemberInfo, ReplicatedState, Role};
 
 use crate::web::json::{encode, list};
@@ -18,7 +18,13 @@ pub(super) async fn peer_members(node: &Node, method: &Method) -> Response<Body>
     }
     let members = |state: &ReplicatedState| list(state.members().values().map(peer_member));
     let members = node.view_cluster(members).await;
-    json_response(node, StatusCode::OK, members + "\n")
+    let mut response = json_response(node, StatusCode::OK, members + "\n");
+    if node.state().quarantine().is_some() {
+        response.headers_mut().insert(peer::DATA, peer::HAS_FILES);
+    } else if !node.view_cluster(|state| state.store().is_unused()).await {
+        response.headers_mut().insert(peer::DATA, peer::HAS_WRITES);
+    }
+    response
 }
 
 /// Encodes a member for other members: the id is a number, and empty fields are omitted.

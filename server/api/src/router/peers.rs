@@ -22,7 +22,12 @@ pub(super) async fn respond(node: &Node, request: Request<Body>) -> Response<Bod
             match peer::accept(node.peers(), request).await {
                 Ok(response) => response,
                 Err(reason) if reason.is_other_cluster() => {
-                    refuse_other_history(&node.inspector().last_write().await, &reason.to_string())
+                    let ours = node.inspector().last_write().await;
+                    let mut response = refuse_other_history(&ours, &reason.to_string());
+                    if let PeerRefusal::Rescued(proof) = &reason {
+                        peer::write_rescue_proof(response.headers_mut(), proof);
+                    }
+                    response
                 }
                 Err(reason) => {
                     let status = StatusCode::from_u16(reason.status());

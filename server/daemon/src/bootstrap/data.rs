@@ -20,7 +20,7 @@
 use quorate_member::handshake;
 use quorate_node::Node;
 use quorate_node::data_dir::flag_value;
-use quorate_store::{MemberInfo, ReplicatedState, Revision};
+use quorate_store::{MemberInfo, ReplicatedState};
 
 use super::{BootError, rules};
 use crate::config::{ClusterState, Config, InitialCluster, PeerUrls, peer_urls_text};
@@ -60,7 +60,7 @@ fn check_only_member(
     // The flags may have been updated ahead of `member add`.
     let may_grow =
         config.initial_cluster_state == ClusterState::Existing && contains(named, local_member);
-    if is_unused(state) && !may_grow {
+    if state.store().is_unused() && !may_grow {
         return Err(BootError::OtherData { directory, member, setting });
     }
     Ok(Some(format!(
@@ -81,7 +81,7 @@ fn check_size(
     let ids: Vec<_> = state.members().keys().copied().collect();
     // A cluster that was formed with --join has a random id.
     let is_unconfigured = ids.len() == 1 && cluster_id == handshake::cluster_id(&ids);
-    if is_unconfigured && founders > 1 && is_unused(state) {
+    if is_unconfigured && founders > 1 && state.store().is_unused() {
         return Err(BootError::Unconfigured(flag_value(&config.member.data_dir)));
     }
     let size = (state.membership().cluster_size()).map_or(founders, |size| size.voters);
@@ -133,11 +133,6 @@ fn compared_setting(config: &Config, cluster_id: u64) -> Option<&PeerUrls> {
     let is_same = planned.is_ok_and(|plan| plan.cluster_id == cluster_id);
     let is_ignored = config.member.force_new_cluster || config.join.is_some();
     (named.len() > 1 && !is_same && !is_ignored).then_some(named)
-}
-
-/// Whether nothing was ever written by clients.
-fn is_unused(state: &ReplicatedState) -> bool {
-    state.store().revision() == Revision::FIRST && state.store().auth().users().is_empty()
 }
 
 /// Whether one of these members has a peer URL of `local_member`.

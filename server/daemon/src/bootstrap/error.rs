@@ -1,5 +1,6 @@
 //! Why a new member cannot find or join its cluster.
 
+use quorate_member::startup::Conflict;
 use quorate_node::peer::EtcdMember;
 
 use super::discovery::DiscoveryError;
@@ -10,42 +11,9 @@ pub enum BootError {
     /// The settings contradict each other.
     #[error("{0}")]
     Settings(String),
-    /// According to the cluster, this member has already started once.
-    #[error(
-        "member {id:x} has already been bootstrapped: the cluster at {url} reports that it has \
-         started before, but its data directory is empty. If the data is lost, remove the member, \
-         add it again, and start it with --initial-cluster-state=existing"
-    )]
-    Bootstrapped {
-        /// This member.
-        id: u64,
-        /// A peer URL of the cluster.
-        url: String,
-    },
-    /// The cluster no longer has this member.
-    #[error(
-        "member {id:x} was removed from its cluster, according to {url}. Add it again and start it with \
-         --initial-cluster-state=existing"
-    )]
-    Removed {
-        /// This member.
-        id: u64,
-        /// A peer URL of the cluster.
-        url: String,
-    },
-    /// Another cluster is running at the URLs of the other members.
-    #[error(
-        "cluster {theirs:x} is already running at {url}, and this member would create cluster {ours:x}. To join \
-         the running cluster, add this member to it and start with --initial-cluster-state=existing"
-    )]
-    OtherCluster {
-        /// A peer URL of the running cluster.
-        url: String,
-        /// The id of the running cluster.
-        theirs: u64,
-        /// The id of the cluster that the settings describe.
-        ours: u64,
-    },
+    /// A cluster at the URLs of the other members does not accept this one.
+    #[error(transparent)]
+    Conflict(#[from] Conflict),
     /// The server ran before it was configured, and created a cluster of its own.
     #[error(
         "the data in {directory} was created for another cluster, whose only member is {member}, \

@@ -4,7 +4,9 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_node::peer::{EtcdMember, is_etcd};
+use http::HeaderValue;
+use quorate_member::startup::{Conflict, PeerReport};
+use quorate_node::peer::{self, EtcdMember, is_etcd};
 use quorate_store::MemberInfo;
 use serde_json::Value;
 use tokio::task::JoinSet;
@@ -27,6 +29,8 @@ pub(super) struct ClusterInfo {
     /// Sorted by id.
     pub(super) members: Vec<MemberInfo>,
     is_etcd: bool,
+    /// The value of [`peer::DATA`].
+    data: Option<HeaderValue>,
 }
 
 /// Why a member does not provide a [`ClusterInfo`].
@@ -34,8 +38,8 @@ pub(super) struct ClusterInfo {
 pub(super) enum InfoError {
     #[error(transparent)]
     Request(#[from] RequestError),
-    #[error("status {0}")]
-    Status(u16),
+    #[error("status {status}")]
+    Status { status: u16, has_data: bool },
     #[error("no cluster ID: not an etcd peer URL")]
     NoClusterId,
     #[error("invalid member list")]
@@ -44,33 +48,27 @@ pub(super) enum InfoError {
     NoMembers,
 }
 
-/// Whether a member has started. A member publishes its client URLs when it starts.
-fn is_started(member: &MemberInfo) -> bool {
-    !member.client_urls.is_empty()
-}
-
-/// Fails if a cluster is already running at the URLs of the members, unless that cluster is waiting
-/// for this member.
-///
-/// Returns that cluster's id if it was restored for the same members, and so has another id than
-/// the settings give.
-pub(super) async fn refuse_running(client: &Client, new: &Plan) -> Result<Option<u64>, BootError> {
+/// Asks the other members of a new cluster what they have. Most have not started yet, and are left
+/// out.
+pub(super) async fn ask(client: &Client, new: &Plan) -> Result<Vec<PeerReport>, BootError> {
     let mut requests = request_info(client, new, NEW_TIMEOUT);
-    let mut restored_id = None;
+    let mut reports = Vec::new();
     while let Some(response) = requests.join_next().await {
-        // Unreachable peers are normal while a new cluster starts.
-        let Ok((_, Ok(info))) = response else {
-            continue;
-        };
-        refuse_etcd(new, &info)?;
-        check_running(new, &info)?;
-        let id = |member: &MemberInfo| member.id;
-        let has_same_members = info.members.iter().map(id).eq(new.members.iter().map(id));
-        if has_same_members && info.cluster_id != new.cluster_id {
-            restored_id = Some(info.cluster_id);
+        match response {
+            Ok((url, Ok(info))) => {
+                refuse_etcd(new, &info)?;
+                let is_intact = info.data != Some(peer::HAS_FILES);
+                let cluster = is_intact.then_some((info.cluster_id, info.members));
+                reports.push(PeerReport { url, has_data: info.data.is_some(), cluster });
+            }
+            Ok((url, Err(InfoError::Status { has_data, .. }))) => {
+                reports.push(PeerReport { url, has_data, cluster: None });
+            }
+            Ok((_, Err(_))) | Err(_) => {}
         }
     }
-    Ok(restored_id)
+    reports.sort_by(|one, other| one.url.cmp(&other.url));
+    Ok(reports)
 }
 
 /// Fails for etcd, which answers `GET /members` like Quorate, but uses another protocol between
@@ -80,20 +78,6 @@ fn refuse_etcd(plan: &Plan, info: &ClusterInfo) -> Result<(), BootError> {
         Err(BootError::Etcd(EtcdMember { url: info.url.clone(), flags: super::flags_of(plan) }))
     } else {
         Ok(())
-    }
-}
-
-fn check_running(new: &Plan, info: &ClusterInfo) -> Result<(), BootError> {
-    let id = new.member_id;
-    let url = info.url.clone();
-    let local_member = info.members.iter().find(|one| one.id == id);
-    match local_member {
-        Some(local_member) if is_started(local_member) => Err(BootError::Bootstrapped { id, url }),
-        Some(_) => Ok(()),
-        // The other members are new, too.
-        None if !info.members.iter().any(is_started) => Ok(()),
-        None if info.cluster_id == new.cluster_id => Err(BootError::Removed { id, url }),
-        None => Err(BootError::OtherCluster { url, theirs: info.cluster_id, ours: new.cluster_id }),
     }
 }
 
@@ -189,8 +173,8 @@ pub(super) fn joining_plan(
     let member_id = local_member.id;
     // The member has run before, but its data is not here. Reusing its ID could let it vote twice
     // in one term.
-    if is_started(local_member) {
-        return Err(BootError::Bootstrapped { id: member_id, url: info.url.clone() });
+    if !local_member.client_urls.is_empty() {
+        return Err(Conflict::Bootstrapped { id: member_id, url: info.url.clone() }.into());
     }
     Ok(Plan { cluster_id, member_id, members, joining: true, has_agreed_names: false })
 }
@@ -269,8 +253,9 @@ fn request_info(
 
 /// Decodes the response to `GET /members`.
 pub(super) fn read(url: &str, response: &Response) -> Result<ClusterInfo, InfoError> {
+    let data = response.headers.get(peer::DATA).cloned();
     if response.status != 200 {
-        return Err(InfoError::Status(response.status));
+        return Err(InfoError::Status { status: response.status, has_data: data.is_some() });
     }
     let cluster = response.headers.get("X-Etcd-Cluster-ID");
     let cluster = cluster.and_then(|id| u64::from_str_radix(id.to_str().ok()?, 16).ok());
@@ -283,7 +268,7 @@ pub(super) fn read(url: &str, response: &Response) -> Result<ClusterInfo, InfoEr
         return Err(InfoError::NoMembers);
     }
     members.sort_by_key(|one| one.id);
-    Ok(ClusterInfo { url: url.to_owned(), cluster_id, members, is_etcd: false })
+    Ok(ClusterInfo { url: url.to_owned(), cluster_id, members, is_etcd: false, data })
 }
 
 fn read_member(value: &Value) -> Option<MemberInfo> {

@@ -2,6 +2,7 @@
 
 pub(super) mod server;
 
+use quorate_member::startup::Conflict;
 use quorate_net::tls::Tls;
 
 use super::{BootError, Plan, plan, plan_offline};
@@ -180,7 +181,7 @@ fn a_member_does_not_create_a_second_cluster() {
         let error = plan(&settings(&with_other(&url)), false, &Tls::anonymous())
             .await
             .expect_err("it was removed");
-        assert!(matches!(error, BootError::Removed { .. }), "{error}");
+        assert!(matches!(error, BootError::Conflict(Conflict::Removed { .. })), "{error}");
     });
 }
 

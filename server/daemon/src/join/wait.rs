@@ -13,6 +13,7 @@ use quorate_member::join::{
     Agreement, Application, BackupPolicy, Directory, JoinSettings, JoinStep, Joiner, RestorePoint,
     ServerStatus, Verdict, WaitReason,
 };
+use quorate_member::startup::{Intent, Obstacle};
 use quorate_net::Url;
 use quorate_net::tls::Tls;
 use quorate_node::{MemberDir, OpenError, Plan, data_dir, random};
@@ -71,28 +72,48 @@ pub(crate) struct WaitingServer {
     joiner: Option<Mutex<Joiner>>,
     reason: Mutex<WaitReason>,
     /// Why its own member does not run, if it has one.
-    obstacle: Option<String>,
+    pub(crate) obstacle: Option<Obstacle>,
+    /// That, or `--force-new-cluster`, in words.
+    text: Option<String>,
     /// See [`Waiting::fork`].
     pub(crate) fork: Option<LastWrite>,
 }
 
 impl WaitingServer {
-    /// It tries to join if it has `--join` and a `directory`.
+    /// It tries to join if it has `--join` and a `directory`. Logs the obstacle.
     pub(crate) fn new(
         config: &Config,
         directory: Option<Directory>,
-        obstacle: Option<String>,
+        intent: Intent,
+        obstacle: Option<Obstacle>,
     ) -> Self {
         let joiner = config.join.as_ref().zip(directory).map(|(join, directory)| {
-            let settings = Self::settings(config, join);
+            let settings = Self::settings(config, join, intent);
             let seed = u64::from_le_bytes(random());
             Mutex::new(Joiner::new(settings, directory, seed))
         });
-        let reason = Mutex::new(WaitReason::Starting);
-        Self { started: Instant::now(), joiner, reason, obstacle, fork: None }
+        let explain = |obstacle| OpenError::blocked(obstacle, &config.member.data_dir).to_string();
+        let text = obstacle.clone().map(explain).inspect(|text| tracing::error!("{text}"));
+        Self { joiner, obstacle, text, ..Self::for_force(String::new()) }
     }
 
-    fn settings(config: &Config, join: &Join) -> JoinSettings {
+    /// A server that has data, and is busy with it for this reason.
+    pub(crate) fn for_force(text: String) -> Self {
+        Self {
+            started: Instant::now(),
+            joiner: None,
+            reason: Mutex::new(WaitReason::Starting),
+            obstacle: None,
+            text: Some(text),
+            fork: None,
+        }
+    }
+
+    pub(crate) fn is_joining(&self) -> bool {
+        self.joiner.is_some()
+    }
+
+    fn settings(config: &Config, join: &Join, intent: Intent) -> JoinSettings {
         let member = &config.member;
         JoinSettings {
             name: member.name.clone(),
@@ -100,6 +121,7 @@ impl WaitingServer {
             addresses: member.join_urls.iter().map(Url::authority).collect(),
             size: join.size,
             is_replica: member.is_replica,
+            intent,
             backup: match (&member.backup, join.restore_if_empty) {
                 (None, _) => BackupPolicy::Unused,
                 (Some(_), false) => BackupPolicy::Wait,
@@ -161,29 +183,26 @@ impl Waiting for WaitingServer {
         self.fork
     }
 
+    fn has_data(&self) -> bool {
+        self.obstacle.as_ref().map_or(self.text.is_some(), Obstacle::has_data)
+    }
+
     fn reason(&self) -> (String, bool) {
         let reason = self.reason.lock().unwrap_or_else(PoisonError::into_inner);
         let joining =
             self.joiner.as_ref().map(|_| format!("this server is not a member yet: {reason}"));
-        let lines = self.obstacle.iter().chain(&joining).map(|line| format!("{line}\n"));
+        let lines = self.text.iter().chain(&joining).map(|line| format!("{line}\n"));
         (lines.collect(), matches!(*reason, WaitReason::Removed(_)))
     }
 }
 
-/// Returns the data directory once it has a member, or `None` after `interruption`. That is awaited
-/// only between two rounds, when no thread writes to the directory.
+/// Returns the member that the server may create, and the backup on which founders have agreed.
 pub(crate) async fn wait(
     server: &WaitingServer,
     config: &Config,
     tls: &Arc<Tls>,
-    dir: MemberDir,
-    interruption: impl Future<Output = ()>,
-) -> Result<Option<MemberDir>, JoinError> {
-    if server.joiner.is_none() {
-        interruption.await;
-        return Ok(None);
-    }
-    let mut interruption = pin!(interruption);
+    dir: &MemberDir,
+) -> Result<(Plan, Option<RestorePoint>), JoinError> {
     let mut logged: Vec<(String, Instant)> = Vec::new();
     loop {
         let (mut step, failures) = server.round(config, tls).await;
@@ -212,30 +231,7 @@ pub(crate) async fn wait(
                     server.joiner().recorded(agreement);
                     break WaitReason::Agreeing;
                 }
-                JoinStep::Found(agreement) => {
-                    let plan = Plan {
-                        cluster_id: agreement.forming.id(),
-                        member_id: agreement.member_id(),
-                        members: agreement.forming.members(),
-                        joining: false,
-                        has_agreed_names: true,
-                    };
-                    return create(server, config, dir, plan, agreement.forming.restore)
-                        .await
-                        .map(Some);
-                }
-                JoinStep::Join { cluster, member, members } => {
-                    // Joining a running cluster supersedes any agreement to form a new one.
-                    Agreement::remove(dir.disk())?;
-                    let plan = Plan {
-                        cluster_id: cluster,
-                        member_id: member,
-                        members,
-                        joining: true,
-                        has_agreed_names: true,
-                    };
-                    return create(server, config, dir, plan, None).await.map(Some);
-                }
+                JoinStep::Create(plan, restore) => return Ok((plan, restore)),
             };
         };
         // Remember all recent lines, not just the last: reasons can alternate from round to round.
@@ -249,14 +245,12 @@ pub(crate) async fn wait(
         *server.reason.lock().unwrap_or_else(PoisonError::into_inner) = reason;
         let is_early = server.started.elapsed() < FIRST_PAUSES_FOR;
         let pause = if is_early { FIRST_PAUSE } else { LATER_PAUSE };
-        if tokio::time::timeout(pause, &mut interruption).await.is_ok() {
-            return Ok(None);
-        }
+        tokio::time::sleep(pause).await;
     }
 }
 
 /// Writes the files on another thread, so that the other founders still get this one's status.
-async fn create(
+pub(crate) async fn create(
     server: &WaitingServer,
     config: &Config,
     mut dir: MemberDir,
@@ -276,6 +270,10 @@ async fn create(
     tracing::info!(member_id = format!("{:x}", plan.member_id), members = names, "{action}");
     let config = config.member.clone();
     let created = blocking(move || {
+        if plan.joining {
+            // Joining a running cluster supersedes any agreement to form a new one.
+            Agreement::remove(dir.disk())?;
+        }
         // An expelled member's files may still be here. They are moved aside, not deleted.
         dir.make_room_for(&config, &plan)?;
         if let Some(source) = source {

@@ -96,7 +96,7 @@ pub(super) enum Conflict {
 /// The steps of a server's start.
 #[derive(Debug, Default)]
 pub(super) struct Start {
-    pub(super) before_opening: Vec<SwapStep>,
+    pub(super) needs_import: bool,
     pub(super) before_serving: Vec<SwapStep>,
 }
 
@@ -146,13 +146,13 @@ pub(super) fn start(contents: Contents, may_import: bool) -> Result<Start, Confl
     match contents.data {
         Data::Absent if is_of_etcd && !may_import => Ok(Start::default()),
         Data::Absent if contents.has_etcd_log => {
-            Ok(Start { before_opening: vec![SwapStep::Import], before_serving: lock_out(contents) })
+            Ok(Start { needs_import: true, before_serving: lock_out(contents) })
         }
         Data::Absent if is_of_etcd => Err(Conflict::NoLog),
         // `recover` has resolved both states unless etcd's log is missing.
         Data::Provisional | Data::Exported => Err(Conflict::NoLog),
         Data::Absent | Data::Live => {
-            Ok(Start { before_opening: Vec::new(), before_serving: lock_out(contents) })
+            Ok(Start { needs_import: false, before_serving: lock_out(contents) })
         }
     }
 }

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use crate::config::Config;
 use crate::join::WaitingServer;
 use crate::logging;
-use crate::rescue::{LocalServer, MemberState};
+use crate::rescue::LocalServer;
 
 /// Time for open requests to end when the server stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,8 +38,8 @@ impl Listeners {
 }
 
 /// The tasks that accept connections.
-pub(super) struct Ports<'a> {
-    config: &'a Config,
+pub(super) struct Ports {
+    config: Arc<Config>,
     tls: Arc<Tls>,
     counters: Arc<Counters>,
     client_threads: Arc<ClientThreads>,
@@ -48,9 +48,9 @@ pub(super) struct Ports<'a> {
     pub(super) stopping: watch::Sender<bool>,
 }
 
-impl<'a> Ports<'a> {
+impl Ports {
     pub(super) fn new(
-        config: &'a Config,
+        config: &Arc<Config>,
         tls: &Arc<Tls>,
         counters: Arc<Counters>,
         client_threads: Arc<ClientThreads>,
@@ -58,7 +58,7 @@ impl<'a> Ports<'a> {
     ) -> Self {
         crate::memory::guard(&counters);
         Self {
-            config,
+            config: config.clone(),
             tls: tls.clone(),
             counters,
             client_threads,
@@ -69,7 +69,7 @@ impl<'a> Ports<'a> {
     }
 
     pub(super) fn listen_member(&mut self, role: Role, listeners: Vec<Listener>, grpc: &grpc::Api) {
-        let config = self.config;
+        let config = &self.config;
         let api = quorate_api::Config {
             advertise_urls: [
                 &config.member.advertise_client_urls[..],
@@ -101,14 +101,13 @@ impl<'a> Ports<'a> {
 
     /// Opens the ports of a server whose member does not run.
     pub(super) fn waiting(
-        config: &'a Config,
+        config: &Arc<Config>,
         tls: &Arc<Tls>,
         client_threads: Arc<ClientThreads>,
         local: &Arc<LocalServer>,
         listeners: Listeners,
         server: &Arc<WaitingServer>,
     ) -> Self {
-        local.set_member(MemberState::Stopped);
         let mut ports = Self::new(config, tls, Arc::default(), client_threads, local.clone());
         let Listeners { clients, peers, metrics } = listeners;
         for (role, listeners) in

@@ -5,10 +5,11 @@ use std::path::Path;
 
 use quorate_auth::KeyError;
 use quorate_log::LogError;
-use quorate_member::{Advice, Halt, Obstacle};
+use quorate_member::startup::Obstacle;
+use quorate_member::{Advice, Halt};
 use quorate_store::Refusal;
 
-use crate::data_dir::{NotDataDir, advise};
+use crate::data_dir::{NotDataDir, advise, flag_value};
 use crate::disk::LockError;
 use crate::error::Unavailable;
 
@@ -100,8 +101,24 @@ impl OpenError {
     /// The error of the member whose files are in `path`.
     pub fn blocked(obstacle: Obstacle, path: &Path) -> Self {
         let mut advice = advise(Advice::Rescue, path);
-        if matches!(obstacle, Obstacle::Damage(_)) {
-            advice += ". `quorate util export` saves the intact data of this directory alone";
+        match obstacle {
+            Obstacle::Damage(_) => {
+                advice += ". `quorate util export` saves the intact data of this directory alone";
+            }
+            Obstacle::MovedAside
+            | Obstacle::PeerHasData { conflict: None, .. }
+            | Obstacle::BackupHasData => {
+                advice += &format!(
+                    ". To create an empty cluster anyway, run `quorate util move-aside \
+                     --new-cluster --data-dir={}`, which allows that once",
+                    flag_value(path)
+                );
+            }
+            Obstacle::PeerHasData { conflict: Some(_), .. } => {
+                advice += ". To create an empty cluster instead, run `quorate util move-aside \
+                           --new-cluster` on all servers, which allows that once";
+            }
+            Obstacle::Fork(_) | Obstacle::Fence(_) => {}
         }
         Self::Blocked(obstacle, advice)
     }

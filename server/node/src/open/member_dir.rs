@@ -6,9 +6,9 @@ use quorate_log::{
     Config as JournalConfig, Disk as _, DiskError, DiskErrorKind, Identity, LogError, retired,
 };
 use quorate_member::handshake::PeerUrls;
+use quorate_member::startup::Plan;
 use quorate_member::{Advice, has_no_state, write_genesis};
 use quorate_os::random;
-use quorate_store::MemberInfo;
 
 use super::OpenError;
 use crate::config::Config;
@@ -23,34 +23,6 @@ const SEGMENTS_NEEDED: u64 = 6;
 const MIN_SEGMENT_BYTES: u64 = 4 << 20;
 /// Length of the first segment with `--unsafe-no-fsync`. A start reads all of it.
 const UNSYNCED_SEGMENT_BYTES: u32 = 1 << 20;
-
-/// The cluster and the id of a new member.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Plan {
-    /// The cluster's id.
-    pub cluster_id: u64,
-    /// This member's id.
-    pub member_id: u64,
-    /// All members with their peer URLs, sorted by id. Other members found through DNS have a
-    /// number as their name.
-    pub members: Vec<MemberInfo>,
-    /// Whether the cluster already exists and has this member.
-    pub joining: bool,
-    /// Whether all members have agreed on these names, as founders with `--join` have.
-    pub has_agreed_names: bool,
-}
-
-impl Plan {
-    /// The members of the initial state. That must be equal on all members, but their settings may
-    /// give one member different names. So unless these were agreed, they are left out, and each
-    /// member publishes its own once it runs.
-    pub fn first_members(&self) -> impl Iterator<Item = MemberInfo> + '_ {
-        self.members.iter().map(|member| MemberInfo {
-            name: if self.has_agreed_names { member.name.clone() } else { String::new() },
-            ..member.clone()
-        })
-    }
-}
 
 /// The data directory of a member that is about to start, locked against other processes.
 pub struct MemberDir {
@@ -95,7 +67,7 @@ impl MemberDir {
             .map_err(|error| OpenError::Directory { path: path.display().to_string(), error })?;
         data_dir::check_finished(path)?;
         let (mut identity, has_state) = match Identity::load(&disk) {
-            // `Obstacle::read` reports it.
+            // The start-up reports it.
             Err(LogError::Corrupt(_)) => (None, true),
             Ok(Some(identity)) => (Some(identity), !has_no_state(&disk)?),
             other => (other?, false),

@@ -10,8 +10,9 @@ use quorate_auth::Identities;
 use quorate_backup::Backlog;
 use quorate_driver::Driver;
 use quorate_log::{Config as JournalConfig, Disk as _, Identity, LogError};
-use quorate_member::handshake::{Handshake, PeerUrls, Startup};
-use quorate_member::{Maintenance, Member, Obstacle, Opened, Settings, Sizes, StateLimits};
+use quorate_member::handshake::{Announcement, Handshake, PeerUrls};
+use quorate_member::startup::Obstacle;
+use quorate_member::{Maintenance, Member, Opened, RescuedDirectory, Settings, Sizes, StateLimits};
 use quorate_net::tls::Tls;
 use quorate_os::random;
 use quorate_store::{Alarm, AlarmBy, AlarmKind};
@@ -22,6 +23,7 @@ use crate::backup::BACKLOG_ENTRIES;
 use crate::base::Base;
 use crate::budget::MemoryBudget;
 use crate::config::Config;
+use crate::data_dir::aside;
 use crate::disk::{FsDisk, LogQueue, LogThread, ReserveOptions, Segments, stays_alone};
 use crate::driver::{CHUNKS, EventLoop, Jobs};
 use crate::metrics::DiskTimes;
@@ -131,22 +133,26 @@ impl ReplayedMember {
 
     /// What this member announces to its peers when they connect, and to the cluster through the
     /// log.
-    pub(super) fn introduce(&self, others: PeerUrls) -> (Handshake, Startup) {
+    pub(super) fn introduce(&self, others: PeerUrls) -> (Handshake, Announcement) {
         let Self { config, identity, opened, .. } = self;
         let process_id = u64::from_le_bytes(random());
-        let mut handshake = Handshake::new(identity, process_id, others, MAX_UNKNOWN_PEERS);
+        let moved = aside::moved(&config.data_dir).into_iter();
+        let moved = moved.filter_map(|name| FsDisk::open(&config.data_dir.join(name)).ok());
+        let rescued = RescuedDirectory::update(&self.disk, identity.cluster, moved);
+        let mut handshake =
+            Handshake::new(identity, process_id, others, MAX_UNKNOWN_PEERS).after_rescues(rescued);
         let urls = config.advertise_client_urls.iter().map(ToString::to_string);
-        let mut startup = Startup::new(identity, config.name.clone(), urls.collect());
+        let mut announcement = Announcement::new(identity, config.name.clone(), urls.collect());
         if config.join_urls.is_empty() {
             let mut hints = config.peer_hints.clone();
             handshake = handshake.with_flags(hints.remove(&config.name).unwrap_or_default(), hints);
         } else {
             let urls = config.advertise_peer_urls.iter().map(ToString::to_string);
             handshake = handshake.duplex();
-            startup = startup.announcing(urls.collect());
+            announcement = announcement.announcing(urls.collect());
         }
         if config.is_replica {
-            startup = startup.becoming_replica();
+            announcement = announcement.becoming_replica();
             if opened.state_machine.membership().voters().any(|id| id == identity.member) {
                 tracing::warn!(
                     "--replica is ignored because this member is a voter; remove it from the \
@@ -154,7 +160,7 @@ impl ReplayedMember {
                 );
             }
         }
-        (handshake, startup)
+        (handshake, announcement)
     }
 
     pub(super) fn log_opened(&self, began: Instant) {

@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_member::handshake::{Handshake, Hello, MemberView, PeerRefusal};
-use quorate_member::{Advice, Obstacle};
+use quorate_member::startup::Obstacle;
+use quorate_member::{Advice, Fence};
 use quorate_net::RecentErrors;
 
 use crate::base::Base;
@@ -128,6 +129,14 @@ impl Admission {
                  wait until it can rejoin, then move the old data aside"
                 .to_owned()
         });
+    }
+
+    /// Stops this member, because a peer has proved that a rescue has replaced its cluster.
+    pub(crate) fn retire(&self, fence: Fence) {
+        let obstacle = Obstacle::Fence(fence);
+        let reason = obstacle.to_string();
+        let _ = self.obstacle.set(Some(obstacle));
+        self.base.inbox.halt(reason);
     }
 
     /// Whether the cluster has removed this member, as far as it knows.

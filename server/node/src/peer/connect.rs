@@ -22,7 +22,7 @@ use crate::reader::Reader;
 use quorate_net::tls::{Tls, peer_refusal};
 use quorate_net::{Url, dns};
 use quorate_proto::Reason;
-use quorate_proto::inspect::DialFailure;
+use quorate_proto::inspect::{DialFailure, LastWrite};
 
 /// Timeout for connecting to a peer, from the end of the DNS lookup to its hello.
 pub(super) const CONNECT_TIMEOUT: Duration =
@@ -206,6 +206,33 @@ async fn open(tls: &Arc<Tls>, url: &Url) -> Result<http1::SendRequest<Empty<Byte
     Ok(sender)
 }
 
+fn hello_request(
+    url: &Url,
+    path: &'static str,
+    ours: &Hello,
+    last_write: &LastWrite,
+) -> io::Result<Request<Empty<Bytes>>> {
+    let request = Request::get(path).header(HOST, url.authority());
+    let request = request.header(CONNECTION, "upgrade").header(UPGRADE, PROTOCOL);
+    let mut request = request.body(Empty::new()).map_err(invalid)?;
+    hello::write(ours, request.headers_mut());
+    hello::write_last_write(request.headers_mut(), last_write);
+    Ok(request)
+}
+
+/// Tells the member at `url`, which has another history, that a stopped one has `ours`. That member
+/// only reports it, for some seconds.
+pub async fn report_stop(tls: &Arc<Tls>, url: &str, ours: &LastWrite) {
+    let hello = Hello { cluster: ours.cluster_id, member: ours.member_id, ..Hello::default() };
+    let report = async {
+        let url = resolve(url).await?;
+        let request = hello_request(&url, hello::LINK, &hello, ours)?;
+        Ok::<_, LinkError>(open(tls, &url).await?.send_request(request).await?)
+    };
+    // The response is always a refusal.
+    let _ = tokio::time::timeout(CONNECT_TIMEOUT, report).await;
+}
+
 async fn exchange_hellos(
     peers: &Peers,
     dial: &Dial,
@@ -214,16 +241,13 @@ async fn exchange_hellos(
 ) -> Result<(Connected, Hello), LinkError> {
     let admission = &peers.admission;
     let mut sender = open(peers.tls(), url).await?;
-    let mut request = Request::get(path)
-        .header(HOST, url.authority())
-        .header(CONNECTION, "upgrade")
-        .header(UPGRADE, PROTOCOL)
-        .body(Empty::<Bytes>::new())
-        .map_err(invalid)?;
-    hello::write(&dial.hello, request.headers_mut());
+    let mut request = hello_request(url, path, &dial.hello, &peers.inspector.last_write().await)?;
     hello::write_urls(request.headers_mut(), &admission.peer_urls().await);
-    hello::write_last_write(request.headers_mut(), &peers.inspector.last_write().await);
     let mut response = sender.send_request(request).await?;
+    if let Some(theirs) = hello::read_rescue_proof(response.headers()) {
+        let check = admission.decide(|handshake, view| handshake.check_rescue(view, dial, &theirs));
+        check.await.into_iter().for_each(|fence| admission.retire(fence));
+    }
     let last_write = hello::read_last_write(response.headers(), dial.hello.recipient);
     let other_cluster = |error| {
         if dial.hello.hint.is_none() {

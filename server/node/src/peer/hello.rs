@@ -4,7 +4,8 @@
 //! readable error.
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
-use quorate_member::handshake::{Hello, Lineage};
+use quorate_member::EntryId;
+use quorate_member::handshake::{Hello, Lineage, RescueProof};
 use quorate_proto::inspect::LastWrite;
 use quorate_store::StorageId;
 
@@ -12,6 +13,13 @@ use quorate_store::StorageId;
 pub const LINK: &str = "/quorate/link";
 /// Path that responds with 204 once a quorum has confirmed a leader, and with 503 if none does.
 pub const LEADER: &str = "/quorate/leader";
+/// The header by which a server tells empty peers whether it has clients' writes: see
+/// [`HAS_WRITES`] and [`HAS_FILES`].
+pub const DATA: HeaderName = HeaderName::from_static("x-quorate-data");
+/// The server's member has such writes.
+pub const HAS_WRITES: HeaderValue = HeaderValue::from_static("writes");
+/// The server has files that may have some, but no intact state.
+pub const HAS_FILES: HeaderValue = HeaderValue::from_static("files");
 /// Path for sending a state.
 pub const STATE: &str = "/quorate/state";
 /// Path for receiving a state from a member that cannot connect to the caller.
@@ -35,6 +43,8 @@ const LINEAGE: HeaderName = HeaderName::from_static("x-quorate-lineage");
 const PROCESS: HeaderName = HeaderName::from_static("x-quorate-process");
 const DUPLEX: HeaderName = HeaderName::from_static("x-quorate-duplex");
 const KEEPALIVES: HeaderName = HeaderName::from_static("x-quorate-keepalives");
+const LEADER_KNOWN: HeaderName = HeaderName::from_static("x-quorate-has-leader");
+const RESCUED: HeaderName = HeaderName::from_static("x-quorate-rescued");
 const HINT: HeaderName = HeaderName::from_static("x-quorate-hint");
 const REVISION: HeaderName = HeaderName::from_static("x-quorate-revision");
 const WRITTEN_AT: HeaderName = HeaderName::from_static("x-quorate-written-at");
@@ -55,6 +65,7 @@ pub(super) fn write(hello: &Hello, headers: &mut HeaderMap) {
         (FORMAT, u128::from(hello.format)),
         (DUPLEX, u128::from(hello.is_duplex)),
         (KEEPALIVES, u128::from(hello.has_keepalives)),
+        (LEADER_KNOWN, u128::from(hello.has_leader)),
     ] {
         let value = HeaderValue::from_str(&format!("{number:x}"));
         headers.insert(name, value.expect("a number is visible text"));
@@ -86,6 +97,8 @@ pub(super) fn read(headers: &HeaderMap) -> Option<Hello> {
         format: number(FORMAT).map_or(1, |format| format.try_into().unwrap_or(u8::MAX)),
         is_duplex: number(DUPLEX) == Some(1),
         has_keepalives: number(KEEPALIVES) == Some(1),
+        // Older versions never stop for a rescue.
+        has_leader: number(LEADER_KNOWN) != Some(0),
         lineage: match headers.get(LINEAGE) {
             Some(value) => Lineage::decode(value.to_str().ok()?)?,
             None => Lineage::default(),
@@ -119,6 +132,21 @@ pub(super) fn read_last_write(headers: &HeaderMap, member_id: u64) -> LastWrite 
     }
 }
 
+/// Adds the proof of a rescue to a refusal.
+pub fn write_rescue_proof(headers: &mut HeaderMap, rescue: &RescueProof) {
+    let RescueProof { cluster, revision, last_entry: EntryId { term, index }, proof } = rescue;
+    let value = format!("{cluster:x},{revision:x},{term:x},{index:x},{proof:x}");
+    headers.insert(RESCUED, HeaderValue::from_str(&value).expect("numbers are visible text"));
+}
+
+pub(super) fn read_rescue_proof(headers: &HeaderMap) -> Option<RescueProof> {
+    let (numbers, proof) = headers.get(RESCUED)?.to_str().ok()?.rsplit_once(',')?;
+    let numbers = numbers.split(',').map(|text| u64::from_str_radix(text, 16).ok());
+    let [cluster, revision, term, index] = numbers.collect::<Option<Vec<_>>>()?.try_into().ok()?;
+    let proof = u128::from_str_radix(proof, 16).ok()?;
+    Some(RescueProof { cluster, revision, last_entry: EntryId { term, index }, proof })
+}
+
 pub(super) fn write_urls(headers: &mut HeaderMap, urls: &[String]) {
     let value = HeaderValue::from_str(&urls.join(","));
     headers.insert(URLS, value.expect("a URL is visible text"));
@@ -148,6 +176,7 @@ mod tests {
             format: 3,
             is_duplex: true,
             has_keepalives: true,
+            has_leader: false,
             hint: Some("http://a:1".to_owned()),
             lineage: Lineage::decode("1=a,2=b").expect("a valid lineage"),
         }

@@ -113,7 +113,8 @@ impl Site {
         let process = host.process.as_mut().expect("it is up");
         let Some(ticket) = process.startup_ticket else {
             let (process, member) = (host.process(), host.member());
-            let command = process.startup.command(&member.state_machine, member.is_quarantined());
+            let command =
+                process.announcement.command(&member.state_machine, member.is_quarantined());
             let is_due = process.startup_ms <= self.now_ms;
             if let Some(operation) = command.filter(|_| is_due) {
                 self.hosts[index].process_mut().startup_ticket =
@@ -127,14 +128,14 @@ impl Site {
         (process.startup_ticket, process.startup_ms) = (None, self.now_ms + 100);
         if let Response::Applied(outcome) = response {
             match outcome.result {
-                Ok(_) => process.startup.applied(&process.handshake),
-                Err(refusal) if process.startup.refused() => {
+                Ok(_) => process.announcement.applied(&process.handshake),
+                Err(refusal) if process.announcement.refused() => {
                     self.stop(index, format_args!("{refusal}"))
                 }
                 Err(_) => {}
             }
         } else {
-            process.startup.timed_out(&host.node.running().state_machine, &process.handshake);
+            process.announcement.timed_out(&host.node.running().state_machine, &process.handshake);
         }
     }
 

@@ -6,15 +6,14 @@
 //! some runs, a second disaster strikes after a rescue, even before the other servers have joined.
 
 use quorate_log::{Disk as _, file_exists};
-use quorate_member::handshake::set_moved_aside;
+use quorate_member::startup::Intent;
 use quorate_store::command::Blob;
-use quorate_store::{MemberChange, MemberInfo, Operation, Role};
+use quorate_store::{MemberChange, Operation, Role};
 
 use super::host::{Fate, NEVER, Server, url};
-use super::promise::{Keys, Promise, keys_of};
+use super::promise::{Keys, Promise};
 use super::site::{AdmissionStats, Site, peers_of};
 use crate::disk::{Crash, SimDisk};
-use crate::member::first_member;
 use crate::plan::Plan;
 use crate::tally::Fault;
 use crate::trace::Trace;
@@ -22,7 +21,7 @@ use crate::workload;
 
 /// What happens to one host.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Damage {
+pub(super) enum Damage {
     None,
     /// The machine is gone.
     Lost,
@@ -44,7 +43,7 @@ enum Damage {
 }
 
 /// The kinds of damage that one run draws from.
-const DISASTERS: [&[Damage]; 8] = {
+pub(super) const DISASTERS: [&[Damage]; 8] = {
     use Damage::*;
     [
         &[None, Lost, Lost],
@@ -79,21 +78,9 @@ pub fn disaster(seed: u64, trace: Trace) -> AdmissionStats {
     let mut site = Site::new(plan, size, 20, trace);
     site.promise = Some(Promise::default());
     let has_join = site.rng.one_in(2);
-    for index in (0..size).filter(|_| has_join) {
-        site.install(index, SimDisk::new(), 0);
-        let server = Server { name: format!("q-{index}"), seat: index, ..Server::default() };
-        (site.hosts[index].server, site.deployment.founders) = (Some(server), size);
-    }
-    site.wait("a cluster forms", |site| site.hosts[..size].iter().all(|host| host.is_ready()));
-    let history = site.hosts[0].history;
-    // Each of these writes is a batch of its own on all members.
-    for index in 0..size {
-        site.settle(history);
-        site.execute(history, &put(&format!("marker{index}"), 200));
-    }
-    site.settle(history);
+    let history = site.form_cluster(has_join);
     let copies = site.run_before_disaster(history);
-    let servers = site.strike(DISASTERS[(seed / 5 % 8) as usize], copies, true);
+    let servers = site.strike(DISASTERS[(seed / 5 % 8) as usize], copies, true, false);
     let (strikes_again, strikes_early) = (seed / 40 % 4 >= 2, seed / 40 % 4 == 3);
     let mut leader = site.operate(servers, strikes_early);
     site.check_promise(leader);
@@ -102,52 +89,6 @@ pub fn disaster(seed: u64, trace: Trace) -> AdmissionStats {
         site.check_promise(leader);
     }
     site.count(if leader.is_some() { "ends with a cluster" } else { "ends without a cluster" });
-    site.stats.tally.ms = site.now_ms;
-    site.stats
-}
-
-/// A disaster strikes a cluster whose `--backup-to` was copied from another one. That one has a
-/// single member, and in half of the runs the same cluster id.
-///
-/// # Panics
-/// If the other cluster stops, or loses its data or its backup location (RESCUE-6).
-pub fn disaster_beside_other_cluster(seed: u64, trace: Trace) -> AdmissionStats {
-    const OTHER_HISTORY: u64 = 1;
-    let mut site = Site::new(Plan { chunk_keys: 16, ..Plan::draw(seed) }, 3, 20, trace);
-    site.promise = Some(Promise::default());
-    let other = site.size;
-    let member = other as u64 + 1;
-    let cluster = if site.rng.one_in(2) { site.initial_cluster_id() } else { site.next_number() };
-    let disk = site.create_directory(cluster, member);
-    site.install(other, disk, OTHER_HISTORY);
-    let founder = MemberInfo { name: String::new(), ..first_member(member) };
-    site.hosts[other].node.bootstrap.members = vec![founder];
-    site.bystander = Some(other);
-    site.settle(OTHER_HISTORY);
-    site.execute(OTHER_HISTORY, &put("other", 200));
-    site.settle(OTHER_HISTORY);
-    site.back_up(other);
-    // The revisions and keys that the operator cares about are the first cluster's.
-    site.promise().backed_up = Default::default();
-    site.settle(0);
-    for index in 0..site.size {
-        site.execute(0, &put(&format!("marker{index}"), 200));
-        site.settle(0);
-    }
-    let copies = site.copy_disks();
-    site.write_for(2_000);
-    let keys = keys_of(&site.hosts[other].member().state_machine);
-    let kinds = *site.rng.pick(&DISASTERS);
-    let servers = site.strike(kinds, copies, true);
-    site.operate(servers, true);
-
-    let host = &site.hosts[other];
-    assert!(host.is_ready() && host.identity().cluster == cluster, "RESCUE-6: it has stopped");
-    assert!(keys_of(&host.member().state_machine) == keys, "RESCUE-6: its keys have changed");
-    site.execute(OTHER_HISTORY, &put("afterwards", 200));
-    let location = site.promise().backup.clone().expect("it has a backup");
-    let count = location.histories().expect("a store in memory").iter().count();
-    assert!(count == 1, "RESCUE-6: its backup location was taken");
     site.stats.tally.ms = site.now_ms;
     site.stats
 }
@@ -178,12 +119,34 @@ pub fn loss_during_promotion(seed: u64, trace: Trace) -> AdmissionStats {
 }
 
 /// The value repeats the key, so that it can be found on a disk.
-fn put(key: &str, value_bytes: u64) -> Operation {
+pub(super) fn put(key: &str, value_bytes: u64) -> Operation {
     let value: Vec<_> = format!("<{key}>").bytes().cycle().take(value_bytes as usize).collect();
     Operation::Put(workload::put(key.to_owned(), Blob::new(value.into())))
 }
 
 impl Site {
+    /// Starts the cluster, and gives it a marker for each host. Returns its history.
+    pub(super) fn form_cluster(&mut self, has_join: bool) -> u64 {
+        let size = self.size;
+        if has_join {
+            self.deployment.founders = size;
+            for index in 0..size {
+                self.install(index, SimDisk::new(), 0);
+                let name = format!("q-{index}");
+                self.hosts[index].server = Some(Server { name, seat: index, ..Server::default() });
+            }
+        }
+        self.wait("a cluster forms", |site| site.hosts[..size].iter().all(|host| host.is_ready()));
+        let history = self.hosts[0].history;
+        // Each of these writes is a batch of its own on all members.
+        for index in 0..size {
+            self.settle(history);
+            self.execute(history, &put(&format!("marker{index}"), 200));
+        }
+        self.settle(history);
+        history
+    }
+
     /// Sends a new key to a random host, if that serves clients.
     pub(super) fn write_somewhere(&mut self) {
         let index = self.rng.below(self.size as u64) as usize;
@@ -225,7 +188,7 @@ impl Site {
     }
 
     /// Makes the members differ. Returns an earlier copy of each directory.
-    fn run_before_disaster(&mut self, history: u64) -> Vec<SimDisk> {
+    pub(super) fn run_before_disaster(&mut self, history: u64) -> Vec<SimDisk> {
         let (mut copies, mut stale) = (self.copy_disks(), Vec::new());
         for _ in 0..1 + self.rng.below(4) {
             let (leader, index) = (self.leader(history), self.rng.below(self.size as u64) as usize);
@@ -283,16 +246,17 @@ impl Site {
             // Directories of two clusters, some of which no longer say to which they belong.
             kinds = &[Damage::None, Damage::Identity, Damage::Identity];
         }
-        let servers = self.strike(kinds, copies, is_one_history);
+        let servers = self.strike(kinds, copies, is_one_history, false);
         self.operate(servers, false)
     }
 
     /// Damages all hosts, and records what is left. Returns those that the operator can reach.
-    fn strike(
+    pub(super) fn strike(
         &mut self,
         kinds: &[Damage],
         mut copies: Vec<SimDisk>,
         is_one_history: bool,
+        recycles_address: bool,
     ) -> Vec<usize> {
         let mut damages: Vec<_> = (0..self.size).map(|_| *self.rng.pick(kinds)).collect();
         for ((damage, host), copy) in damages.iter_mut().zip(&self.hosts).zip(&copies) {
@@ -341,6 +305,10 @@ impl Site {
             let keys: Keys = promise.required.drain(..).flat_map(|(_, keys)| keys).collect();
             promise.required.extend((!servers.is_empty()).then(|| (servers.clone(), keys)));
         }
+        let lost = damages.iter().position(|damage| *damage == Damage::Lost);
+        if recycles_address && let Some(lost) = lost {
+            self.recycle_address(lost);
+        }
         self.write_for(6_000);
         servers
     }
@@ -373,18 +341,19 @@ impl Site {
             Damage::Emptied | Damage::MovedAside => {
                 // Without --join, its flags make it an initial member again.
                 let is_static = self.hosts[index].server.is_none();
-                let empty = is_static
-                    .then(|| self.create_directory(self.initial_cluster_id(), index as u64 + 1));
                 let (members, host) = (self.initial_members(), &mut self.hosts[index]);
                 if is_static {
                     host.initial_peers = peers_of(index as u64 + 1, &members);
                     host.node.bootstrap.members = members;
                 }
-                host.move_aside(empty.unwrap_or_default());
+                host.move_aside(SimDisk::new());
                 host.moved.retain(|_| damage == Damage::MovedAside);
-                // Otherwise the operator has passed --new-cluster.
-                let is_marked = damage == Damage::MovedAside && self.now_ms.is_multiple_of(2);
-                set_moved_aside(&host.node.disk, is_marked).expect("an intact disk");
+                let intent = match damage {
+                    Damage::Emptied => Intent::None,
+                    _ if self.now_ms.is_multiple_of(2) => Intent::MovedAside,
+                    _ => Intent::NewCluster,
+                };
+                intent.save(&host.node.disk).expect("an intact disk");
             }
             Damage::RolledBack => self.hosts[index].node.disk = copy,
             Damage::Random => (0..1 + self.rng.below(3)).for_each(|_| self.damage_any_file(&disk)),

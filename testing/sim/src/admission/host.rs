@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_log::{Disk as _, Identity};
-use quorate_member::Obstacle;
-use quorate_member::handshake::{Dial, Handshake, Hello, MemberView, PeerUrls, Startup};
+use quorate_member::handshake::{
+    Announcement, Dial, Handshake, Hello, MemberView, PeerUrls, RescueProof,
+};
 use quorate_member::join::{Application, Joiner, Probe, ServerStatus};
+use quorate_member::startup::{Obstacle, Plan, Startup};
 use quorate_store::{Outcome, ReplicatedState};
 
 use crate::disk::SimDisk;
@@ -47,6 +49,12 @@ pub(super) struct Host {
     /// Its advertised peer URL, if that is not [`url`], and `--initial-cluster` by name.
     pub(super) advertised: Option<String>,
     pub(super) initial_cluster: BTreeMap<String, Vec<String>>,
+    /// Set while its server runs, with or without a member.
+    pub(super) startup: Option<Startup>,
+    /// When it asks the peers of this plan again.
+    pub(super) asks: Option<(u64, Plan)>,
+    /// The URLs of the peers that have responded to this process, and really had data.
+    pub(super) witnesses: BTreeSet<String>,
     pub(super) process: Option<Process>,
     /// Set if it runs with `--join`.
     pub(super) server: Option<Server>,
@@ -71,8 +79,6 @@ pub(super) struct Server {
     pub(super) is_replica: bool,
     /// Set while it is not a member.
     pub(super) joiner: Option<Joiner>,
-    /// The cluster has just refused its member.
-    pub(super) is_refused: bool,
     pub(super) exchange: Exchange,
     /// The exchange ends, or the next one begins, at this time.
     pub(super) due_ms: u64,
@@ -98,8 +104,8 @@ pub(super) enum Exchange {
 pub(super) struct Process {
     pub(super) identity: Identity,
     pub(super) handshake: Handshake,
-    pub(super) startup: Startup,
-    /// The write with the current command of `startup`, and the earliest time for the next one.
+    pub(super) announcement: Announcement,
+    /// The write with the current command of `announcement`, and the earliest time for the next one.
     pub(super) startup_ticket: Option<u64>,
     pub(super) startup_ms: u64,
     /// The dials in progress.
@@ -137,6 +143,8 @@ pub(super) enum CallStage {
     Admitted(Hello),
     /// A refusal with this status is in flight.
     Refused(u16),
+    /// A refusal with the proof of a rescue is in flight.
+    Rescued(RescueProof),
     /// After a refusal with this status, the peer runs the linearizable read with this id.
     Probing(u16, u64),
 }
@@ -193,13 +201,12 @@ impl Host {
     /// Whether it has published its start, and so serves clients.
     pub(super) fn is_ready(&self) -> bool {
         let process = self.process.as_ref();
-        process.is_some_and(|process| process.startup.is_done())
+        process.is_some_and(|process| process.announcement.is_done())
     }
 
     /// Whether its server runs, with or without a member.
     pub(super) fn is_up(&self) -> bool {
-        let is_joining = self.server.as_ref().is_some_and(|server| server.joiner.is_some());
-        self.process.is_some() || self.obstacle.is_some() || is_joining
+        self.startup.is_some()
     }
 
     /// Keeps its files, and continues with this directory.

@@ -3,7 +3,8 @@
 //! [`Handshake`]: quorate_member::handshake::Handshake
 
 use quorate_driver::Purpose;
-use quorate_member::handshake::{Hello, PeerRefusal, Reaction};
+use quorate_member::handshake::{Hello, PeerRefusal, Reaction, RescueProof};
+use quorate_member::startup::{Event, Obstacle};
 
 use super::host::{Call, CallStage, Endpoint, address, url};
 use super::site::Site;
@@ -11,6 +12,8 @@ use crate::network::Dial;
 
 /// How long a member waits for a leader before it reports that it has none, in milliseconds.
 const PROBE_TIMEOUT_MS: u64 = 4_000;
+/// The delay of each hello of [`Site::slow_host`], in milliseconds.
+const SLOW_HELLO_MS: u64 = 250;
 
 impl Site {
     /// Breaks the connections that are cut, and delivers frames on the others.
@@ -100,13 +103,16 @@ impl Site {
             dial,
             to,
             stage: CallStage::Dialing,
-            due_ms: self.now_ms + self.hello_delay_ms(),
+            due_ms: self.now_ms + self.hello_delay_ms(to.host),
         };
         self.hosts[index].process_mut().calls.push(call);
     }
 
     /// The states of both sides may change while a hello is in flight.
-    fn hello_delay_ms(&mut self) -> u64 {
+    fn hello_delay_ms(&mut self, to: usize) -> u64 {
+        if let Some(slow) = self.slow_host {
+            return if slow == to { SLOW_HELLO_MS } else { 0 };
+        }
         let max_ms = if self.rng.one_in(8) { 1_500 } else { self.max_delay_ms };
         self.rng.below(max_ms + 1)
     }
@@ -126,6 +132,10 @@ impl Site {
                 return false;
             }
             CallStage::Admitted(_) => None,
+            CallStage::Rescued(proof) => {
+                self.check_rescue_proof(index, call, &proof);
+                None
+            }
             CallStage::Refused(_) if call.dial.purpose != Purpose::Link => None,
             CallStage::Refused(status) => self.react(index, call, status, None),
             CallStage::Probing(status, read) => {
@@ -139,7 +149,7 @@ impl Site {
         };
         let delay_ms = match next {
             CallStage::Probing(..) => self.rng.below(PROBE_TIMEOUT_MS),
-            _ => self.hello_delay_ms(),
+            _ => self.hello_delay_ms(to.host),
         };
         (call.stage, call.due_ms) = (next, self.now_ms + delay_ms);
         true
@@ -170,9 +180,24 @@ impl Site {
                 let name = name(&refusal);
                 self.count(name);
                 self.note(format_args!("host {to} to host {caller}: {name}"));
-                CallStage::Refused(refusal.status())
+                match refusal {
+                    PeerRefusal::Rescued(proof) => CallStage::Rescued(proof),
+                    _ => CallStage::Refused(refusal.status()),
+                }
             }
         }
+    }
+
+    fn check_rescue_proof(&mut self, index: usize, call: &Call, proof: &RescueProof) {
+        let (handshake, view) = self.hosts[index].handshake(self.now_ms);
+        let Some(fence) = handshake.check_rescue(view, &call.hello, proof) else { return };
+        let host = &self.hosts[index];
+        assert!(!host.member().leads(), "HANDSHAKE-5: host {index} leads, and stops");
+        let is_related = self.is_bystander(index) == self.is_bystander(call.to.host)
+            && self.replaced.contains(&host.history);
+        assert!(is_related, "HANDSHAKE-5: host {index} stops for another cluster's rescue");
+        self.count("learns of a rescue");
+        self.notify(index, Event::Blocked(Obstacle::Fence(fence)));
     }
 
     /// Returns whether the caller accepts the response.
@@ -226,6 +251,7 @@ fn name(refusal: &PeerRefusal) -> &'static str {
         PeerRefusal::InvalidHello | PeerRefusal::NoUpgrade => "refuses an invalid hello",
         PeerRefusal::Cluster { .. } => "refuses another cluster",
         PeerRefusal::Lineage { .. } => "refuses another lineage",
+        PeerRefusal::Rescued(_) => "proves a rescue",
         PeerRefusal::WrongMember { .. } => "refuses a call for another member",
         PeerRefusal::Unknown { .. } => "refuses an unknown member",
         PeerRefusal::Removed { .. } => "refuses a removed member",

@@ -4,11 +4,11 @@
 //! picks any of them. Where a plan leaves a choice, the operator chooses at random.
 
 use quorate_member::Advice;
-use quorate_member::handshake::set_moved_aside;
+use quorate_member::startup::{Intent, Obstacle};
 use quorate_rescue::{Options, Refusal};
 use quorate_store::{MemberChange, Operation, Role};
 
-use super::host::{NEVER, Response, address, url};
+use super::host::{NEVER, Response, url};
 use super::site::{Site, peers_of};
 use crate::disk::SimDisk;
 
@@ -33,7 +33,13 @@ impl Site {
                 break;
             }
             let index = *self.rng.pick(&outsiders);
-            self.follow(index, Options::default(), &mut servers);
+            match self.hosts[index].obstacle {
+                // Its message says to add it to the cluster that its peer has.
+                Some(Obstacle::PeerHasData { conflict: Some(_), .. }) if leader.is_some() => {
+                    self.rejoin(index, &servers);
+                }
+                _ => self.follow(index, Options::default(), &mut servers),
+            }
         }
         self.write_for(ROUND_MS);
         self.main_leader(&servers)
@@ -61,6 +67,8 @@ impl Site {
         };
         match outcome.plan.refusal.clone() {
             None if outcome.cluster.is_some() => self.count("rescues"),
+            // The only history is the other cluster's.
+            None if options.history.is_none() && self.is_of_bystander(&outcome.plan.history) => {}
             None => {
                 // Reading the plan takes a while.
                 let reading_ms = self.rng.below(500);
@@ -76,10 +84,7 @@ impl Site {
                 self.follow(index, next, servers);
             }
             Some(Refusal::Fork(mut names)) if options.history.is_none() => {
-                // The operator knows that the backup is the other cluster's.
-                if self.bystander.is_some() {
-                    names.retain(|name| name != "backup");
-                }
+                names.retain(|name| !self.is_of_bystander(name));
                 if names.is_empty() {
                     return;
                 }
@@ -91,6 +96,7 @@ impl Site {
                 let history = Some(self.rng.pick(&names).clone());
                 self.follow(index, Options { history, ..options }, servers);
             }
+            Some(Refusal::Works { .. }) if self.is_of_bystander(&outcome.plan.history) => {}
             Some(Refusal::Works { advice: Some(Advice::Rejoin), .. }) => {
                 if options.history.is_some() {
                     self.check_revisions_rise(index, servers);
@@ -98,10 +104,14 @@ impl Site {
                 self.rejoin(index, servers)
             }
             Some(Refusal::Alive { url, .. }) => {
-                let other = address(&url);
+                let other = self.route(&url);
                 if [index, other].iter().any(|at| self.hosts[*at].has_expired_certificate) {
                     self.count("renews a certificate");
                     self.hosts.iter_mut().for_each(|host| host.has_expired_certificate = false);
+                } else if self.is_bystander(other) {
+                    // "If it is only a proxy": it is not the missing member, in any case.
+                    self.count("finds another cluster at an address");
+                    self.follow(index, Options { accepts_split_brain: true, ..options }, servers);
                 } else if self.key_count(other) > self.key_count(index) && self.rng.one_in(2) {
                     self.count("continues on a server with more data");
                     self.follow(other, Options::default(), servers);
@@ -157,7 +167,7 @@ impl Site {
             self.count("moves files aside");
             self.kill(index, self.now_ms);
             let disk = SimDisk::new();
-            set_moved_aside(&disk, true).expect("an empty disk");
+            Intent::MovedAside.save(&disk).expect("an empty disk");
             return self.hosts[index].move_aside(disk);
         }
         let Some(leader) = self.main_leader(servers).filter(|leader| *leader != index) else {

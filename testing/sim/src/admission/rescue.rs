@@ -9,14 +9,14 @@ use std::rc::Rc;
 
 use quorate_backup::{BackupError, Repository};
 use quorate_log::{DiskError, Identity, Journal, LogError};
-use quorate_member::handshake::record_force_flag;
-use quorate_member::{Fence, Obstacle};
+use quorate_member::Fence;
+use quorate_member::startup::record_force_flag;
 use quorate_rescue::{
     Activity, ClusterId, Given, Mode, NewCluster, NewMember, Options, Outcome, Settings, Transport,
     WriteError, respond,
 };
 
-use super::host::{address, url};
+use super::host::{Fate, NEVER, url};
 use super::site::Site;
 use crate::disk::SimDisk;
 use crate::plan::Plan;
@@ -67,35 +67,41 @@ impl Site {
         match &result {
             Ok(outcome) => {
                 self.note(format_args!("host {index}: {}", outcome.text(&settings, options)));
-                self.check_rescue(index, outcome, &surveyed.into_inner());
+                if !self.is_bystander(index) {
+                    self.check_rescue(index, options, outcome, &surveyed.into_inner());
+                }
             }
             Err(error) => self.note(format_args!("host {index}: the rescue fails: {error}")),
         }
         result
     }
 
-    /// Performs `--force-new-cluster`. The member starts at the next step.
-    pub(super) fn start_with_force(&mut self, index: usize) {
+    /// Performs `--force-new-cluster`. Returns whether the member was alone already. Otherwise the
+    /// process has ended.
+    pub(super) fn start_with_force(&mut self, index: usize) -> bool {
         let accepts_split_brain = self.hosts[index].force == Some(true);
         let options = Options { applies: true, accepts_split_brain, ..Options::default() };
-        // It is up, and does not start meanwhile.
-        self.hosts[index].obstacle = Some(Obstacle::Damage(String::new()));
-        let outcome = self.rescue(index, &Options { mode: Mode::Flag, ..options });
-        self.hosts[index].obstacle = None;
-        match outcome {
-            Ok(outcome) if outcome.cluster.is_some() || outcome.is_alone => {
+        match self.rescue(index, &Options { mode: Mode::Flag, ..options }) {
+            Ok(outcome) if outcome.cluster.is_some() => {
                 record_force_flag(&self.hosts[index].node.disk, true).expect("an intact disk");
             }
+            Ok(outcome) if outcome.is_alone => return true,
             outcome => {
-                self.stop(index, format_args!("--force-new-cluster is refused: {outcome:?}"))
+                let may_stop = self.hosts[index].fate != Fate::Runs;
+                assert!(may_stop, "--force-new-cluster is refused on host {index}: {outcome:?}");
+                self.kill(index, NEVER);
             }
         }
+        false
     }
 
     fn rescue_settings(&mut self, index: usize) -> Settings {
         let has_join = self.hosts[index].server.is_some();
         let is_listed = |other: &usize| {
-            if has_join { self.hosts[*other].server.is_some() } else { *other < self.size }
+            let is_bystander = self.is_bystander(*other);
+            let is_static = *other < self.size || is_bystander;
+            is_bystander == self.is_bystander(index)
+                && if has_join { self.hosts[*other].server.is_some() } else { is_static }
         };
         let others = (0..self.hosts.len()).filter(|other| *other != index).filter(is_listed);
         Settings {
@@ -103,7 +109,7 @@ impl Site {
             are_guessed: false,
             peer_urls: vec![url(index)],
             other_urls: others.map(url).collect(),
-            cluster_size: has_join.then_some(self.deployment.founders as u32),
+            cluster_size: has_join.then_some(self.founders(index) as u32),
             free_bytes: u64::MAX,
             empty_bytes: 0,
             random: self.rng.next().max(1),
@@ -152,7 +158,7 @@ impl quorate_rescue::Site for Rescuer {
     }
 
     fn remote(&mut self, url: &str) -> Transport {
-        let (rescue, to) = (self.0.clone(), address(url));
+        let (rescue, to) = (self.0.clone(), self.0.site.borrow().route(url));
         Rc::new(move |request| {
             rescue.step(false)?;
             let site = rescue.site.borrow();
@@ -172,7 +178,7 @@ impl quorate_rescue::Site for Rescuer {
             let accepts = site.hosts[to].is_up() && !is_cut && to != from;
             if accepts { Ok(()) } else { Err("connection refused".to_owned()) }
         };
-        urls.iter().map(|url| probe(address(url))).collect()
+        urls.iter().map(|url| probe(site.route(url))).collect()
     }
 
     fn backup(&mut self) -> Option<Result<Repository, BackupError>> {
@@ -255,7 +261,9 @@ impl quorate_rescue::Host for Survivor<'_> {
     fn fence(&self, fence: &Fence, expected: Option<&Fence>) -> Result<bool, WriteError> {
         let Self(rescue, index) = *self;
         let site = &mut *rescue.site.borrow_mut();
-        assert!(Some(index) != site.bystander, "RESCUE-6: the rescue stops another cluster");
+        let is_related = site.is_bystander(index) == site.is_bystander(rescue.index);
+        assert!(is_related, "RESCUE-6: the rescue stops another cluster");
+        site.replaced.insert(site.hosts[index].history);
         let is_named = rescue.options.stop.contains(&site.name(index))
             || index == rescue.index && rescue.options.mode != Mode::Rescue;
         assert!(

@@ -5,9 +5,10 @@ use quorate_member::join::{
     self, Agreement, Application, Backup, BackupPolicy, Directory, JoinSettings, JoinStep, Joiner,
     Probe, RestorePoint, ServerStatus, Verdict,
 };
-use quorate_member::{Monotonic, Obstacle, Previous, has_no_state, write_genesis};
+use quorate_member::startup::{Contents, Event, Obstacle, Plan};
+use quorate_member::{Monotonic, has_no_state, write_genesis};
 
-use super::host::{Endpoint, Exchange, Fate, NEVER, Response, Server, StatusRequest, address, url};
+use super::host::{Endpoint, Exchange, Fate, NEVER, Response, Server, StatusRequest, url};
 use super::site::{Site, peers_of};
 use crate::disk::SimDisk;
 
@@ -37,12 +38,13 @@ impl Site {
         let (host, now_ms) = (&self.hosts[index], self.now_ms);
         if !host.is_up() {
             if host.node.starts_ms <= now_ms {
-                self.start_server(index);
+                self.start(index);
             }
             return;
         }
         // A server with another history waits for the operator.
-        if host.node.paused_ms > now_ms || matches!(host.obstacle, Some(Obstacle::Fork(_))) {
+        let is_joining = host.server.as_ref().is_some_and(|server| server.joiner.is_some());
+        if host.node.paused_ms > now_ms || host.process.is_none() && !is_joining {
             return;
         }
         if host.process.is_some() {
@@ -75,13 +77,6 @@ impl Site {
         }
     }
 
-    fn start_server(&mut self, index: usize) {
-        let is_refused = self.server(index).is_refused;
-        if self.may_run(index, if is_refused { Previous::Expelled } else { Previous::None }) {
-            self.start(index);
-        }
-    }
-
     pub(super) fn begin_joining(&mut self, index: usize, directory: Directory) {
         let deployment = &self.deployment;
         let addresses = if deployment.has_dns_name {
@@ -90,7 +85,8 @@ impl Site {
             (0..SEATS).map(|seat| format!("seat{seat}:2380")).collect()
         };
         let settings = JoinSettings {
-            size: deployment.founders as u32,
+            size: self.founders(index) as u32,
+            intent: Contents::read(&self.hosts[index].node.disk).expect("it has power").intent,
             backup: match (&deployment.backup, deployment.may_restore) {
                 (None, _) => BackupPolicy::Unused,
                 (Some(_), false) => BackupPolicy::Wait,
@@ -108,6 +104,11 @@ impl Site {
         self.server(index).joiner = Some(Joiner::new(settings, directory, self.rng.next()));
     }
 
+    /// The `--cluster-size` of a server.
+    pub(super) fn founders(&self, index: usize) -> usize {
+        if self.is_bystander(index) { self.bystander.hosts.len() } else { self.deployment.founders }
+    }
+
     pub(super) fn status(&mut self, index: usize, caller: Option<&ServerStatus>) -> ServerStatus {
         if let Some(joiner) = &self.server(index).joiner {
             return joiner.status();
@@ -118,9 +119,13 @@ impl Site {
     }
 
     /// The entries of `--join`, each with a host to which it resolves.
-    fn resolve(&mut self) -> Vec<(Option<usize>, usize)> {
+    fn resolve(&mut self, caller: usize) -> Vec<(Option<usize>, usize)> {
         let hosts = self.hosts.iter().enumerate();
-        let hosts = hosts.filter_map(|(index, host)| Some((host.server.as_ref()?.seat, index)));
+        let hosts =
+            hosts.filter(|(index, _)| self.is_bystander(*index) == self.is_bystander(caller));
+        let hosts = hosts.filter_map(|(index, host)| {
+            Some((host.server.as_ref()?.seat, self.route(&url(index))))
+        });
         let mut hosts: Vec<_> = hosts.collect();
         if self.deployment.lists_only_founders {
             hosts.retain(|(seat, _)| *seat < self.deployment.founders);
@@ -149,8 +154,8 @@ impl Site {
             None if join::is_searching(self.hosts[index].handshake(self.now_ms).1) => Vec::new(),
             None => return self.server(index).due_ms = self.now_ms + 300,
         };
-        let mut targets = self.resolve();
-        targets.extend(learned.iter().map(|url| (None, address(url))));
+        let mut targets = self.resolve(index);
+        targets.extend(learned.iter().map(|url| (None, self.route(url))));
         let requests = targets.into_iter().map(|(entry, host)| {
             let delay_ms = if self.rng.one_in(12) { ROUND_MS } else { self.max_delay_ms };
             (entry, host, self.now_ms + self.rng.below(delay_ms))
@@ -175,9 +180,8 @@ impl Site {
             *at_ms <= now_ms && !is_cut && self.hosts[*to].node.paused_ms <= now_ms
         };
         for (entry, to, _) in requests.extract_if(.., has_arrived).collect::<Vec<_>>() {
-            if self.hosts[to].process.is_some()
-                || self.server_of(to).is_some_and(|to| to.joiner.is_some())
-            {
+            let has_member = self.hosts[to].process.is_some();
+            if self.server_of(to).is_some_and(|to| has_member || to.joiner.is_some()) {
                 self.hear(to, &local_status, None);
                 let (url, status) = (url(to), self.status(to, Some(&local_status)));
                 probes.push(Probe { entry, url, status });
@@ -268,7 +272,7 @@ impl Site {
                 self.perform(index, step);
             }
             JoinStep::Apply(url, application) => {
-                let to: Option<Endpoint> = self.reach(index, address(&url));
+                let to: Option<Endpoint> = self.reach(index, self.route(&url));
                 if let Some(to) = to {
                     let read = self.hosts[to.host].read();
                     let server = self.server(index);
@@ -284,31 +288,31 @@ impl Site {
                 written.expect("an intact disk");
                 self.joiner(index).recorded(agreement);
             }
-            JoinStep::Found(agreement) => self.found(index, &agreement),
-            JoinStep::Join { cluster, member, members } => {
-                self.count("joins");
-                Agreement::remove(&disk).expect("an intact disk");
-                self.create_identity(index, cluster, member);
-                self.hosts[index].initial_peers = peers_of(member, &members);
-                self.start_member(index);
-            }
+            JoinStep::Create(plan, restore) => self.notify(index, Event::Planned(plan, restore)),
         }
     }
 
-    fn found(&mut self, index: usize, agreement: &Agreement) {
-        let (cluster, member, members) =
-            (agreement.forming.id(), agreement.member_id(), agreement.forming.members());
+    /// Creates the files of a server with `--join`. Its process may be killed meanwhile.
+    pub(super) fn create_member(&mut self, index: usize, plan: &Plan, is_restored: bool) {
+        let Plan { cluster_id: cluster, member_id: member, .. } = *plan;
+        if plan.joining {
+            self.count("joins");
+            Agreement::remove(&self.hosts[index].node.disk).expect("an intact disk");
+            self.create_identity(index, cluster, member);
+            self.hosts[index].initial_peers = peers_of(member, &plan.members);
+            return;
+        }
         if let Some((state, writes_ms)) = self.deployment.backup.take() {
             let is_allowed = self.deployment.may_restore && self.now_ms > writes_ms;
             assert!(
-                is_allowed && agreement.forming.restore.is_some(),
+                is_allowed && is_restored,
                 "JOIN-6: host {index} forms a cluster beside a backup"
             );
             self.count("restores");
             self.hosts[index].node.disk =
-                self.restore_directory((cluster, member), members, &state);
+                self.restore_directory((cluster, member), plan.members.clone(), &state);
             self.deployment.backup = Some((state, writes_ms));
-            return self.start_member(index);
+            return;
         }
         let identity = self.create_identity(index, cluster, member);
         if self.deployment.is_dns_faulty && self.rng.one_in(8) {
@@ -316,9 +320,7 @@ impl Site {
         }
         self.count("founds");
         let disk = self.hosts[index].node.disk.clone();
-        write_genesis(disk.clone(), identity.directory, members).expect("an intact disk");
-        Agreement::remove(&disk).expect("an intact disk");
-        self.start_member(index);
+        write_genesis(disk, identity.directory, plan.first_members()).expect("an intact disk");
     }
 
     /// Moves the files of another member aside, and creates the identity unless it exists.
@@ -340,6 +342,11 @@ impl Site {
                 old.is_none_or(|old| old.cluster == cluster) || is_successor || !has_state,
                 "JOIN-2: host {index} moves the data of another cluster"
             );
+            let is_bystander = |at: &usize| self.hosts[*at].history == cluster;
+            assert!(
+                self.is_bystander(index) || !self.bystander.hosts.iter().any(is_bystander),
+                "JOIN-2: host {index} has data, and joins an unrelated cluster"
+            );
             self.count("moves its data aside");
             let (host, agreement) = (&mut self.hosts[index], Agreement::load(&disk));
             host.move_aside(SimDisk::new());
@@ -350,12 +357,5 @@ impl Site {
         let (disk, random) =
             (&self.hosts[index].node.disk, u128::from(self.rng.next()).to_be_bytes());
         Identity::create(disk, self.log_config(), random, cluster, member).expect("an intact disk")
-    }
-
-    fn start_member(&mut self, index: usize) {
-        let server = self.server(index);
-        (server.joiner, server.is_refused) = (None, false);
-        self.hosts[index].obstacle = None;
-        self.start(index);
     }
 }

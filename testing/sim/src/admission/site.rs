@@ -6,18 +6,17 @@ use std::fmt::Arguments;
 use bytes::Bytes;
 use quorate_log::{Config, Identity};
 use quorate_member::admission::QueueLimits;
-use quorate_member::handshake::{
-    Handshake, PeerUrls, Startup, cluster_id, is_force_armed, is_outdated, mark_outdated,
-    record_force_flag, set_moved_aside,
-};
+use quorate_member::handshake::{PeerUrls, cluster_id, mark_outdated};
 use quorate_member::join::Joiner;
-use quorate_member::{Committed, Obstacle, Previous, Start, StateMachine, has_no_state};
+use quorate_member::startup::Event;
+use quorate_member::{Committed, StateMachine};
 use quorate_store::{MemberInfo, Operation};
 
-use super::host::{Exchange, Fate, Host, NEVER, Process, Response, url};
+use super::bystander::Bystander;
+use super::host::{Exchange, Fate, Host, NEVER, Response, address};
 use super::promise::Promise;
 use crate::disk::{Crash, SimDisk};
-use crate::member::{Bootstrap, MemberEvent, StopReason, first_member};
+use crate::member::{Bootstrap, MemberEvent, first_member};
 use crate::network::Network;
 use crate::node::SimNode;
 use crate::plan::Plan;
@@ -88,8 +87,12 @@ pub(super) struct Site {
     pub(super) stats: AdmissionStats,
     /// Set once a disaster may have given hosts any history.
     pub(super) promise: Option<Promise>,
-    /// The host of a second cluster, which only shares the backup location with the first.
-    pub(super) bystander: Option<usize>,
+    /// The histories of the hosts that a rescue has fenced.
+    pub(super) replaced: BTreeSet<u64>,
+    /// A second cluster, if the scenario has one.
+    pub(super) bystander: Bystander,
+    /// Handshakes with this host take most of an election timeout, and no others are slow.
+    pub(super) slow_host: Option<usize>,
     /// The copies of directories that the operator passes with `--from`.
     pub(super) given: Vec<(String, SimDisk)>,
 }
@@ -118,7 +121,9 @@ impl Site {
             deployment: Deployment::default(),
             stats: AdmissionStats::default(),
             promise: None,
-            bystander: None,
+            bystander: Bystander::default(),
+            slow_host: None,
+            replaced: BTreeSet::new(),
             given: Vec::new(),
             plan,
         };
@@ -195,9 +200,14 @@ impl Site {
         let linked: Vec<usize> = self.linked_hosts(index).collect();
         let host = &mut self.hosts[index];
         host.node.end(crash, starts_ms);
-        (host.obstacle, host.restarts_ms) = (None, None);
+        host.startup = None;
+        host.obstacle = None;
+        host.restarts_ms = None;
+        host.asks = None;
+        host.witnesses.clear();
         if let Some(server) = &mut host.server {
-            (server.joiner, server.exchange, server.is_refused) = (None, Exchange::None, false);
+            server.joiner = None;
+            server.exchange = Exchange::None;
         }
         if let Some(process) = host.process.take() {
             // Its peers see its connections end.
@@ -225,11 +235,12 @@ impl Site {
             let _ = mark_outdated(&host.node.disk);
         }
         self.note(format_args!("host {index} stops: {reason}"));
-        self.kill(index, NEVER);
-        let host = &mut self.hosts[index];
-        if let Some(server) = &mut host.server {
-            (server.is_refused, host.node.starts_ms) = (true, self.now_ms);
-        }
+        self.notify(index, Event::Expelled);
+    }
+
+    /// The host to which a peer URL leads.
+    pub(super) fn route(&self, url: &str) -> usize {
+        self.routes.get(url).copied().unwrap_or_else(|| address(url))
     }
 
     pub(super) fn is_awake(&self, index: usize) -> bool {
@@ -318,8 +329,9 @@ impl Site {
         self.now_ms += 1 + self.rng.below(30);
         for index in 0..self.hosts.len() {
             if self.hosts[index].restarts_ms.is_some_and(|due_ms| due_ms <= self.now_ms) {
-                self.kill(index, self.now_ms);
+                self.notify(index, Event::Changed);
             }
+            self.ask_again(index);
             let host = &self.hosts[index];
             if host.server.is_some() {
                 self.run_server(index);
@@ -336,63 +348,6 @@ impl Site {
                 }
             }
         }
-    }
-
-    pub(super) fn start(&mut self, index: usize) {
-        let process = self.now_ms << 8 | index as u64;
-        let (disk, force) = (self.hosts[index].node.disk.clone(), self.hosts[index].force);
-        let is_new = has_no_state(&disk).expect("an intact disk");
-        if force.is_some() && !is_new && is_force_armed(&disk).expect("an intact disk") {
-            return self.start_with_force(index);
-        }
-        if self.hosts[index].server.is_none() {
-            let is_joining = self.hosts[index].node.bootstrap.members.is_empty();
-            let obstacle = Obstacle::of_bootstrap(&disk, is_joining).expect("a disk with power");
-            if !self.may_run(index, obstacle.map_or(Previous::None, Previous::Blocked)) {
-                return;
-            }
-        }
-        let host = &mut self.hosts[index];
-        host.node.counter = 0;
-        if is_outdated(&host.node.disk).expect("an intact disk") {
-            return self.stop(index, format_args!("its directory is marked as outdated"));
-        }
-        set_moved_aside(&disk, false).expect("an intact disk");
-        record_force_flag(&disk, force.is_some()).expect("an intact disk");
-        if let Err(reason) = host.node.start(self.now_ms, 1_000, &mut self.rng) {
-            return self.halt(index, &reason);
-        }
-        let identity = host.identity();
-        self.promise.iter().for_each(|promise| promise.check_start(index, &identity));
-        let initial_peers = if is_new { host.initial_peers.clone() } else { Vec::new() };
-        let max_unknown_peers = 1 + self.rng.below(3) as usize;
-        let mut handshake = Handshake::new(&identity, process, initial_peers, max_unknown_peers);
-        let name = host.server.as_ref().map_or(format!("m{index}"), |server| server.name.clone());
-        let mut startup = Startup::new(&identity, name, vec![url(index)]);
-        if host.server.is_some() {
-            (handshake, startup) = (handshake.duplex(), startup.announcing(vec![url(index)]));
-            // These ids are random, so each is a history of its own.
-            host.history = identity.cluster;
-        } else {
-            let advertised = vec![host.advertised.clone().unwrap_or(url(index))];
-            handshake = handshake.with_flags(advertised, host.initial_cluster.clone());
-        }
-        host.process = Some(Process {
-            handshake,
-            startup,
-            startup_ticket: None,
-            // Members publish their starts in any order, sometimes long after an election.
-            startup_ms: self.now_ms + *self.rng.pick(&[0, 0, 500, 3_000]),
-            calls: Vec::new(),
-            peers: Vec::new(),
-            are_links_stale: true,
-            writes: Vec::new(),
-            proposals: BTreeMap::new(),
-            confirmed_reads: BTreeSet::new(),
-            identity: identity.clone(),
-        });
-        let (member, cluster) = (identity.member, identity.cluster);
-        self.note(format_args!("host {index} starts as {member} of {cluster:x}"));
     }
 
     fn run_member(&mut self, index: usize) {
@@ -414,52 +369,6 @@ impl Site {
         if let Err(reason) = result {
             self.halt(index, &reason);
         }
-    }
-
-    /// Handles a member that cannot start or continue, as `daemon::serve` does.
-    fn halt(&mut self, index: usize, reason: &StopReason) {
-        let obstacle = match reason {
-            StopReason::Open(error) => Obstacle::of_start(error),
-            StopReason::Halt(halt) => Obstacle::of_halt(halt),
-            StopReason::Log(_) => None,
-        };
-        match obstacle.filter(|_| self.hosts[index].fate != Fate::Runs && self.promise.is_some()) {
-            Some(obstacle) => _ = self.may_run(index, Previous::Blocked(obstacle)),
-            None => self.stop(index, format_args!("{reason}")),
-        }
-    }
-
-    /// Returns whether a server may start its member. Otherwise lets it wait, or exit.
-    pub(super) fn may_run(&mut self, index: usize, previous: Previous) -> bool {
-        let (disk, has_join) = (&self.hosts[index].node.disk, self.hosts[index].server.is_some());
-        let start = Start::decide(disk, previous, has_join, || self.size > 1);
-        match start.expect("a disk with power") {
-            Start::Run => return true,
-            Start::Join(directory) => self.begin_joining(index, directory),
-            Start::Wait(obstacle, directory) => {
-                self.block(index, obstacle);
-                directory.into_iter().for_each(|directory| self.begin_joining(index, directory));
-            }
-            Start::Exit(obstacle) => {
-                self.note(format_args!("host {index} exits: {obstacle}"));
-                self.count("exits with damaged files");
-                self.kill(index, NEVER);
-            }
-        }
-        false
-    }
-
-    /// Leaves a server running without its member.
-    fn block(&mut self, index: usize, obstacle: Obstacle) {
-        self.note(format_args!("host {index}: {obstacle}"));
-        self.count(match obstacle {
-            Obstacle::Damage(_) => "waits with damaged files",
-            Obstacle::MovedAside => "waits instead of founding",
-            Obstacle::Fork(_) => "waits with another history",
-            Obstacle::Fence(_) => "waits behind a fence",
-        });
-        self.kill(index, self.now_ms);
-        self.hosts[index].obstacle = Some(obstacle);
     }
 
     fn handle(&mut self, index: usize, event: MemberEvent) {

@@ -299,7 +299,7 @@ fn a_running_member_reports_its_cluster() {
         assert!(parts.iter().all(|part| text.contains(part)), "{text}");
         let error = bootstrap::plan(&settings(&line), false, &Tls::anonymous()).await;
         let error = error.expect_err("a cluster runs there");
-        assert!(matches!(error, BootError::OtherCluster { .. }), "{error}");
+        assert!(error.to_string().contains("is already running at"), "{error}");
     });
 }
 

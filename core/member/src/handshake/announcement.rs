@@ -12,13 +12,13 @@ use crate::state_machine::StateMachine;
 
 /// The progress of one start.
 #[derive(Clone, Debug)]
-pub struct Startup {
+pub struct Announcement {
     member: u64,
     /// The changes that are not applied yet; the last is next.
     changes: Vec<MemberChange>,
 }
 
-impl Startup {
+impl Announcement {
     /// Begins a start of this member.
     pub fn new(identity: &Identity, name: String, client_urls: Vec<String>) -> Self {
         let publish = MemberChange::Publish { name, client_urls, storage: storage_id(identity) };
