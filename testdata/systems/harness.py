@@ -184,6 +184,25 @@ class Database:
         command = [program, "--endpoints", ",".join(self.urls), *self.client_flags, *words]
         return wait_for(f"result of etcdctl {words[0]}", lambda: run(*command, errors="replace"))
 
+    def await_backup(self):
+        """Waits until the continuous backup has all writes so far. Returns the revision at which it ends."""
+        quoratectl = os.environ["QUORATECTL"]
+        revision = json.loads(self.etcdctl("get", "none", "--write-out=json", program=quoratectl))["header"]["revision"]
+
+        def covered():
+            end = int(re.search(r"complete up to revision (\d+),", self.etcdctl("backup", "status", program=quoratectl))[1])
+            return end >= int(revision) and end
+
+        return wait_for("backup", covered)
+
+    def restore(self, *options):
+        """Replaces the directories of all members, which must be down. Returns the output of the last restore."""
+        for member in self.members:
+            os.rename(member.name, f"{member.name}.old")
+            identity = [flag for flag in member.command if flag.startswith(("--name", "--data-dir", "--initial-"))]
+            output = run(member.command[0], "restore", *options, *identity, stderr=subprocess.STDOUT)
+        return output
+
     def usage(self):
         """Sums over the members. Resident memory includes mapped files, which the kernel can evict."""
         memory = [member.child.memory_info() for member in self.members]

@@ -41,10 +41,47 @@ def on_replicas(program):
 
 
 def rescue(program):
-    """Only a stale member is left. The API server keeps running, and an informer follows it."""
-    api = ApiServer(Database(program, tls=True))
-    (stale, *lost), path = api.database.members, api.namespace("rescue")
-    seen, cursor = set(), {}
+    """Only a stale member is left."""
+    database = Database(program, tls=True)
+    stale, *lost = database.members
+
+    def disaster(write):
+        wait_for("write on the stale member", lambda: run(
+            os.environ["QUORATECTL"], "--endpoints", database.urls[0], *database.client_flags,
+            "get", "--keys-only", "/registry/configmaps/rescue/before").strip())
+        stale.kill()
+        write()
+        for member in lost:
+            member.kill()
+        stale.start()
+        plan = wait_for("plan", lambda: run(program, "rescue", f"--data-dir={stale.name}"))
+        print(run(program, *shlex.split(plan.splitlines()[-1])[1:]))
+
+    return {"informer current after the rescue, s": lose_write(ApiServer(database), disaster)}
+
+
+def restore_from_s3(program):
+    """All members are restored to an earlier revision, and continue the backup."""
+    location = "s3://backups/kubernetes"
+    database = Database(program, tls=True, backup_to=location)
+
+    def disaster(write):
+        revision = database.await_backup()
+        write()
+        with database.without(*database.members):
+            print(database.restore(f"--from={location}", f"--at={revision}", "--continue-backup"))
+
+    recovery_s = lose_write(ApiServer(database), disaster)
+    database.await_backup()
+    return {"informer current after the restore, s": recovery_s}
+
+
+def lose_write(api, disaster):
+    """The API server keeps running, and an informer follows it. Returns the seconds until that is current again.
+
+    `disaster` gets a function that makes a write, and replaces the database by one without that write."""
+    path = api.namespace("rescue")
+    seen, cursor, lost_versions = set(), {}, []
 
     def inform():
         with contextlib.suppress(*BROKEN, AssertionError):
@@ -64,25 +101,19 @@ def rescue(program):
         wait_for("write", lambda: api.request("POST", path, {"metadata": {"name": name}})[0] in (201, 409))
         return version(wait_for("read", lambda: api.call("GET", f"{path}/{name}")))
 
+    def write():
+        lost_versions.append(create("missed"))
+        wait_for("event", lambda: "missed" in seen)
+
     with repeating(inform, 0.1):
         create("before")
-        wait_for("write on the stale member", lambda: run(
-            os.environ["QUORATECTL"], "--endpoints", api.database.urls[0], *api.database.client_flags,
-            "get", "--keys-only", "/registry/configmaps/rescue/before").strip())
-        stale.kill()
-        missed = create("missed")
-        wait_for("event", lambda: "missed" in seen)
-        for member in lost:
-            member.kill()
-        stale.start()
-        plan = wait_for("plan", lambda: run(program, "rescue", f"--data-dir={stale.name}"))
-        print(run(program, *shlex.split(plan.splitlines()[-1])[1:]))
+        disaster(write)
         began = time.monotonic()
-        assert create("after") > missed
-        wait_for("informer with the rescued state", lambda: seen == {"before", "after"})
+        assert create("after") > max(lost_versions)
+        wait_for("informer with the recovered state", lambda: seen == {"before", "after"})
         recovery_s = time.monotonic() - began
         assert set(names(api.call("GET", f"{path}?resourceVersion=0"))) == seen, "the cache is stale"
-    return {"informer current after the rescue, s": recovery_s}
+    return recovery_s
 
 
 def whole(program):

@@ -3,7 +3,6 @@
 import contextlib
 import os
 import signal
-import subprocess
 import time
 
 import psutil
@@ -134,26 +133,32 @@ def faults(database, nodes):
     return {"failover, s": failover_s, "primary after the outage, s": recovery_s}
 
 
-def check_restore(program, mode):
-    """Follows "Restore a backup" in the guide, with a snapshot whose leader key names a node that has fallen behind."""
-    database = Database(program, tls=True, size=1)
+def check_restore(program, mode, **options):
+    """Follows "Restore a backup" in the guide, with a backup whose leader key names a node that has fallen behind.
+
+    That is a snapshot, or with `backup_to`, a revision of the continuous backup."""
+    database = Database(program, tls=True, size=1, **options)
     nodes = [start(node, mode, database) for node in NODES]
     try:
         with repeating(at_most_one_primary, 0.2):
-            return restore(database, nodes)
+            return restore(database, nodes, options.get("backup_to"))
     finally:
         for node in nodes:
             crash(node)
 
 
-def restore(database, nodes):
+def restore(database, nodes, location):
     def stop(node):
         nodes[node].child.terminate()
         nodes[node].child.wait()
 
     stale = settled("start")
     primary, other = (stale + 1) % 3, (stale + 2) % 3
-    database.etcdctl("snapshot", "save", "backup.db", program=os.environ["QUORATECTL"])
+    if location:
+        source = [f"--from={location}", f"--at={database.await_backup()}", "--continue-backup"]
+    else:
+        database.etcdctl("snapshot", "save", "backup.db", program=os.environ["QUORATECTL"])
+        source = ["--from=backup.db"]
     run("patronictl", "--config-file=pg0.yaml", "switchover", f"--candidate=pg{primary}", "--force")
     assert settled("switchover") == primary
     stop(stale)
@@ -163,10 +168,7 @@ def restore(database, nodes):
     with database.without(member):
         stop(other)
         stop(primary)
-        os.rename(member.name, "old")
-        identity = [flag for flag in member.command if flag.startswith(("--name", "--data-dir", "--initial-"))]
-        output = run(member.command[0], "restore", "--from=backup.db", "--without-leased-keys", *identity,
-                     stderr=subprocess.STDOUT)
+        output = database.restore(*source, "--without-leased-keys")
         assert "/service/test/leader" in output, output
     nodes[primary].start()
     recovery_s = seconds_until_primary()
@@ -174,4 +176,6 @@ def restore(database, nodes):
     nodes[other].start()
     assert settled("restore") == primary
     assert query(stale, "select count(*) from steps where name = 'missed'")
+    if location:
+        database.await_backup()
     return {"primary after the restore, s": recovery_s}

@@ -24,6 +24,7 @@ scenario = {
     "kubernetes-short": kubernetes.short,
     "kubernetes-replicas": kubernetes.on_replicas,
     "kubernetes-rescue": kubernetes.rescue,
+    "kubernetes-restore-s3": kubernetes.restore_from_s3,
     "kubernetes": kubernetes.whole,
     "kubernetes-failover": kubernetes_failover.measure,
     "kubernetes-flood": kubernetes_flood.measure,
@@ -39,10 +40,11 @@ scenario = {
     "patroni-v3": lambda program: postgres.check(program, "etcd3"),
     "patroni-restore-v2": lambda program: postgres.check_restore(program, "etcd"),
     "patroni-restore-v3": lambda program: postgres.check_restore(program, "etcd3"),
+    "patroni-restore-s3": lambda program: postgres.check_restore(program, "etcd3", backup_to="s3://backups/patroni"),
 }.get(system) or (lambda program: others.check(program, getattr(others, system)))
 only_quorate = ["kubernetes-migration", "kubernetes-recovery", "kubernetes-redeployment", "kubernetes-replicas",
                 "kubernetes-rescue", "kubernetes-trial", "kubernetes-verification", "patroni-restore-v2",
-                "patroni-restore-v3", "patroni-guide", "trial"]
+                "patroni-restore-v3", "patroni-guide", "trial", "kubernetes-restore-s3", "patroni-restore-s3"]
 programs = [quorate] if system in only_quorate else [quorate, *etcd]
 
 # etcd 3.6 refuses the flag, but ignores the variable.

@@ -19,13 +19,13 @@
 //! number of its starts, and the entries that it has acknowledged. These refusals stop the caller.
 //!
 //! [`Handshake`] makes these decisions, and chooses the peers to connect to. Its owner has the
-//! sockets. [`Announcement`] creates the records, and [`restored_cluster_id`] gives a cluster that is
-//! restored a new id.
+//! sockets. [`Announcement`] creates the records, and [`restored_cluster_id`] gives a cluster that
+//! is restored a new id.
 //!
 //! HANDSHAKE-1: members with different histories exchange no messages. A wiped directory is another
 //!     history, and so is a copy that is at least two starts behind the recorded one.
-//! HANDSHAKE-2: a refusal by a stale member or an unrelated cluster never stops a legitimate member.
-//!     Nor does a copy of its directory, while the member is connected to all others.
+//! HANDSHAKE-2: a refusal by a stale member or an unrelated cluster never stops a legitimate
+//! member.     Nor does a copy of its directory, while the member is connected to all others.
 //! HANDSHAKE-3: a removed, wiped or outdated member stops once it reaches its cluster, and so does
 //!     a copy beside its connected original.
 //! HANDSHAKE-4: a legitimate member is admitted eventually, also by one that missed its addition.

@@ -31,7 +31,6 @@ pub(crate) mod row {
     pub(crate) const SIZE: u8 = 13;
     // 14 to 16 are retired (020).
     pub(crate) const ORIGIN: u8 = 17;
-    // 14 to 16 are retired (020).
 }
 
 /// Why bytes cannot be decoded.

@@ -5,8 +5,8 @@ use std::time::Duration;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// After this number of heartbeats without a change, no leader seems to write to a location.
 pub(crate) const MISSED_HEARTBEATS: u32 = 4;
-/// A running cluster changes the result of [`crate::Repository::survey`] several times in this period, also when
-/// it is idle.
+/// A running cluster changes the result of [`crate::Repository::survey`] several times in this
+/// period, also when it is idle.
 pub const QUIET_PERIOD: Duration = HEARTBEAT_INTERVAL.saturating_mul(MISSED_HEARTBEATS);
 
 /// The settings of a [`crate::BackupWriter`]. [`Default`] has the values of the server.

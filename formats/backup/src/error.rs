@@ -45,7 +45,7 @@ pub enum BackupError {
     /// This object has data of a retired feature. It is not corrupt, so no other one replaces it.
     #[error("backup object {0} has tenant data: {TENANTS_REMOVED}")]
     Retired(String),
-    /// The location has only unrelated histories (HISTORY-1).
+    /// The location has only unrelated histories (FOLDER-1).
     #[error(
         "this location contains backups of another cluster, or of this one from before a restore \
          or data loss. Keep them: `quorate rescue --data-dir=DIR` compares them with this \
@@ -65,11 +65,12 @@ pub enum BackupError {
          `quorate rescue --data-dir=DIR` on a member's host, which changes nothing without --apply"
     )]
     NewerWrites(String),
-    /// Several histories are open (HISTORY-2). Each is described by its id and its end.
+    /// Several histories are open (FOLDER-2). Each is described by its id and its end.
     #[error(
-        "the backup has several histories, and none replaces all the others: {}. Choose one with `quorate \
-         restore --history=ID` (quoratectl: --backup-history; server: --restore-history), or move \
-         the folders of the others out of the location", .0.join("; ")
+        "the backup has several histories, and none replaces all the others: {}. Choose one with \
+         `quorate restore --history=ID` (quoratectl: --backup-history; a server: --restore-from \
+         with --restore-history), or move the folders of the others out of the location",
+        .0.join("; ")
     )]
     NoLatestHistory(Vec<String>),
     /// Objects were deleted after the founders of a cluster had chosen this log index.

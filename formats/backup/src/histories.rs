@@ -6,16 +6,16 @@
 //! restore, or if a replaced cluster has kept running, there are several, and only the operator can
 //! choose. No clock decides (BACKUP-6).
 //!
-//! HISTORY-1: a cluster begins no folder in a location that has only unrelated histories.
-//! HISTORY-2: without a choice, a restore takes only a history that replaces all others, none of
+//! FOLDER-1: a cluster begins no folder in a location that has only unrelated histories.
+//! FOLDER-2: without a choice, a restore takes only a history that replaces all others, none of
 //!     which has written since.
-//! HISTORY-3: a cluster keeps its folder, whichever objects are deleted.
+//! FOLDER-3: a cluster keeps its folder, whichever objects are deleted.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_planted::planted;
-use quorate_store::{Origin, Predecessors, Replaced};
+use quorate_store::{Origin, Predecessors, Replaced, Revision};
 
 use crate::catalog::{Catalog, LogChunk, Point};
 use crate::error::BackupError;
@@ -34,7 +34,7 @@ pub struct History {
     pub tail: Catalog,
     /// `None` if the object is missing or unreadable.
     pub(crate) record: Option<Record>,
-    /// The content of `owner`, in a numbered history.
+    /// The content of `owner`, if it has one.
     pub(crate) owner: Option<Bytes>,
     /// Why the key cannot read its objects.
     pub(crate) key_error: Option<&'static str>,
@@ -119,10 +119,14 @@ impl Histories {
     pub fn open(&self) -> impl Iterator<Item = &History> {
         let restorable = self.iter().filter(|history| history.end().is_some());
         let origins = restorable.clone().filter_map(History::origin);
-        restorable.filter(move |history| !origins.clone().any(|one| history.is_closed_by(one)))
+        // Earlier versions stopped a backup once the location had a higher number.
+        let last_number = restorable.clone().map(|one| one.id).filter(|id| id.is_numbered()).max();
+        restorable
+            .filter(move |history| !history.id.is_numbered() || Some(history.id) == last_number)
+            .filter(move |history| !origins.clone().any(|one| history.is_closed_by(one)))
     }
 
-    /// The history that a restore takes by default (HISTORY-2); `None` if none has a full copy.
+    /// The history that a restore takes by default (FOLDER-2); `None` if none has a full copy.
     ///
     /// # Errors
     /// [`BackupError::NoLatestHistory`], [`BackupError::Key`].
@@ -141,6 +145,11 @@ impl Histories {
     /// The highest revision that any of them is known to have reached; 0 if there is none.
     pub fn highest_revision(&self) -> u64 {
         self.iter().map(History::highest_revision).max().unwrap_or(0)
+    }
+
+    /// Whether any of them is known to have had clients' writes.
+    pub fn has_writes(&self) -> bool {
+        self.highest_revision() > Revision::FIRST.get()
     }
 
     /// What a new history needs that replaces all of them. Ignores an announcement of `id` itself.
@@ -169,20 +178,23 @@ impl Histories {
     }
 
     /// The history that a cluster has begun here, if any. The name of its folder is enough to
-    /// recognize it (HISTORY-3).
+    /// recognize it (FOLDER-3).
     pub fn of(&self, owner: &Owner) -> Option<&History> {
         let is_owned = |one: &&History| one.owner.as_ref().is_some_and(|stored| owner.is(stored));
-        let numbered = self.iter().filter(is_owned).max_by_key(|history| history.id);
+        // An earlier leader may have left an `owner` in a folder that the cluster has not kept.
+        let is_eligible = |one: &&History| one.id.is_numbered() || owner.origin.is_none();
+        let owned = self.iter().filter(is_owned).filter(is_eligible);
+        let owned = owned.max_by_key(|history| (history.last_index() > 0, history.id));
         if planted!(NeedsRecordForIdentity) {
             return self.iter().find(|one| one.record.is_some() && owner.ids().contains(&one.id));
         }
-        numbered.or_else(|| owner.ids().into_iter().find_map(|id| self.get(id)))
+        owned.or_else(|| owner.ids().into_iter().find_map(|id| self.get(id)))
     }
 
     /// Chooses the folder of a leader. `previous` is the one to which it has uploaded before.
     ///
     /// # Errors
-    /// [`BackupError::OtherCluster`] (HISTORY-1), [`BackupError::Key`].
+    /// [`BackupError::OtherCluster`] (FOLDER-1), [`BackupError::Key`].
     pub(crate) fn place(
         &self,
         owner: &Owner,

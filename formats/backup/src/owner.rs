@@ -4,7 +4,8 @@
 //! derives one from a data directory's random id, and its leader then writes that to the state, so
 //! that it outlasts the directory.
 //!
-//! A numbered history has the object `owner` instead, with the cluster id and all directories.
+//! That needs all members to be up to date. Until then, and in a numbered history, the object
+//! `owner` has the cluster id and all directories.
 
 use quorate_store::{MemberInfo, Origin};
 use sha2::{Digest as _, Sha256};

@@ -5,7 +5,7 @@
 //! state. That repairs a deleted record, and serves as a heartbeat: a reader only notices that the
 //! content changes, so no clocks need to agree (BACKUP-6).
 //!
-//! HISTORY-4: while a cluster has a leader that reaches the store, its record changes within each
+//! FOLDER-4: while a cluster has a leader that reaches the store, its record changes within each
 //!     [`WriterConfig::heartbeat_interval`].
 
 use std::time::Duration;

@@ -36,6 +36,8 @@ pub(crate) struct TailListing {
     catalog: Catalog,
     /// The log index at which the listing of the log starts.
     from: u64,
+    /// The record is missing, so only the copy can show that the key is wrong (BACKUP-7).
+    checks_key: bool,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -49,6 +51,10 @@ enum ListingState {
 }
 
 impl TailListing {
+    pub(crate) fn new(checks_key: bool) -> Self {
+        Self { checks_key, ..Self::default() }
+    }
+
     pub(crate) fn step(&mut self, response: StoreResult) -> Result<Exchange<Catalog>, BackupError> {
         let Catalog { copies, log } = &mut self.catalog;
         let request;
@@ -76,6 +82,9 @@ impl TailListing {
                 }
             }
             ListingState::GetCopy => {
+                if let (true, Err(BackupError::Key(reason))) = (self.checks_key, &response) {
+                    return Err(BackupError::Key(reason));
+                }
                 let content = if_readable(response)?.and_then(|response| response.object());
                 if content.is_none() {
                     copies.clear();

@@ -93,13 +93,8 @@ impl Scan {
             return Exchange::Done(Histories::new(mem::take(&mut self.found)));
         };
         self.current.id = id;
-        let name;
-        (self.state, name) = if id.is_numbered() {
-            (ScanState::GetOwner, owner::NAME)
-        } else {
-            (ScanState::GetRecord, record::NAME)
-        };
-        Exchange::Send(id.add_prefix(Request::Get(name.into())))
+        self.state = ScanState::GetOwner;
+        Exchange::Send(id.add_prefix(Request::Get(owner::NAME.into())))
     }
 
     /// An object that cannot be read counts as missing: it may be another cluster's.

@@ -13,14 +13,15 @@ use crate::restore::{Restored, restore};
 use crate::target::RecoveryTarget;
 
 impl Repository {
-    /// The end of the latest history of a whole location; `None` if it has no full copy.
+    /// The end of the latest history of a whole location; `None` if it has neither a full copy
+    /// nor clients' writes.
     ///
     /// # Errors
-    /// [`BackupError::NoLatestHistory`], and those of the store.
+    /// [`BackupError::NoLatestHistory`], [`BackupError::NoCopy`], and those of the store.
     pub fn survey(&self) -> Result<Option<Backup>, BackupError> {
         let histories = self.histories()?;
         let Some(latest) = histories.latest()? else {
-            return Ok(None);
+            return if histories.has_writes() { Err(BackupError::NoCopy) } else { Ok(None) };
         };
         let end = RestorePoint {
             history: latest.id.0,

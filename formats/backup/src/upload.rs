@@ -4,11 +4,11 @@
 //! after a failure, or when a check is due                                        otherwise
 //!    |                                                                               |
 //! Scanning --> Listing --> CatchingUp --> Comparing --> Naming ----------------> Uploading
-//!    |          |                            |                                    |  |  |
-//!    +-Proving--+                            +-----> PuttingOwner ----------------+ Heartbeat
+//!    |          |                                         |                       |  |  |
+//!    +-Proving--+                                         +--> PuttingOwner ------+ Heartbeat
 //! ```
 //!
-//! Only a numbered history has the lower path. A check needs no successful write (BACKUP-13).
+//! Most histories never take the lower paths. A check needs no successful write (BACKUP-13).
 
 use std::mem;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::catalog::{Catalog, LogChunk, Point};
 use crate::config::WriterConfig;
 use crate::effect::{Effect, MemberRole, MemberView};
 use crate::error::BackupError;
-use crate::histories::{Histories, Placement};
+use crate::histories::{Histories, History, Placement};
 use crate::history::HistoryId;
 use crate::log::LogEntries;
 use crate::object::{Exchange, Request, Response, StoreResult};
@@ -43,7 +43,7 @@ pub(crate) struct Uploader {
     history: HistoryId,
     /// The history of the last upload.
     previous: Option<HistoryId>,
-    /// It is a numbered history whose `owner` is missing or names other members.
+    /// Its `owner` is missing or names other members.
     is_owner_outdated: bool,
     /// Describes an open history of the location that is not this cluster's.
     pub(crate) other_history: Option<String>,
@@ -144,6 +144,7 @@ impl Uploader {
     ) -> Result<Exchange<Upload, Effect>, BackupError> {
         let is_scanning = matches!(self.phase, Phase::Scanning(_));
         let folder = if is_scanning { HistoryId::ROOT } else { self.history };
+        let is_numbered = self.history.is_numbered();
         let response = folder.strip_prefix(response);
         self.phase = match &mut self.phase {
             Phase::Idle => self.first_phase(member)?,
@@ -154,7 +155,10 @@ impl Uploader {
                         self.phase = Phase::Proving(chunk);
                         return self.send(Request::Get(chunk.name()));
                     }
-                    None => Phase::Listing(TailListing::default()),
+                    None => {
+                        let record = histories.get(self.history).and_then(History::origin);
+                        Phase::Listing(TailListing::new(record.is_none()))
+                    }
                 },
             },
             Phase::Proving(chunk) => match matches_log(chunk, response, member.backlog)? {
@@ -188,12 +192,8 @@ impl Uploader {
                     Exchange::Send(request) => return self.send(request),
                     Exchange::Done((catalog, end)) => self.end_check(&catalog, end, member),
                 }
-                if self.is_owner_outdated {
-                    self.phase = Phase::PuttingOwner;
-                    return self.send(Request::Put(owner::NAME.into(), member.owner.encode()));
-                }
                 self.phase = Phase::Naming;
-                if member.owner.origin.is_none() && !self.history.is_numbered() {
+                if member.owner.origin.is_none() && !is_numbered {
                     return Ok(Exchange::Send(Effect::NameHistory(self.history)));
                 }
                 return self.step(Ok(Response::Done), member);
@@ -201,8 +201,12 @@ impl Uploader {
             // A refusal is harmless: a member is down or outdated. The next check tries again.
             Phase::Naming => match &member.owner.origin {
                 // An earlier leader has chosen another id, which this member had not applied yet.
-                Some(origin) if !self.history.is_numbered() && origin.history != self.history.0 => {
+                Some(origin) if !is_numbered && origin.history != self.history.0 => {
                     self.begin_scan(member)
+                }
+                origin if self.is_owner_outdated && (origin.is_none() || is_numbered) => {
+                    self.phase = Phase::PuttingOwner;
+                    return self.send(Request::Put(owner::NAME.into(), member.owner.encode()));
                 }
                 Some(_) | None => begin_upload(member)?,
             },
@@ -263,7 +267,7 @@ impl Uploader {
             self.position = None;
         }
         let stored = histories.get(history).and_then(|history| history.owner.as_deref());
-        self.is_owner_outdated = history.is_numbered() && stored != Some(&member.owner.encode());
+        self.is_owner_outdated = stored != Some(&member.owner.encode());
         self.other_history = histories.describe_rival(history, member.owner.origin.as_ref());
         Ok(proof)
     }

@@ -68,7 +68,7 @@ pub(crate) fn replaced(survey: &Survey, relatives: &Relatives, chosen: &History)
     entries.map(|(history, last_index)| Replaced { history, last_index }).collect()
 }
 
-/// Whether the location has only histories that the new cluster does not replace (HISTORY-1).
+/// Whether the location has only histories that the new cluster does not replace (FOLDER-1).
 pub(crate) fn is_foreign(location: &Histories, replaced: &[Replaced]) -> bool {
     let is_replaced = |folder: &Folder| replaced.iter().any(|one| one.history == folder.id.0);
     location.iter().next().is_some() && !location.iter().any(is_replaced)

@@ -102,7 +102,7 @@ impl<D: Disk> NewMember<D> {
 
 impl NewCluster {
     /// Records its history in the backup location, if it continues one. This must precede its first
-    /// start, so that the next restore starts above its revisions (HISTORY-5).
+    /// start, so that the next restore starts above its revisions (FOLDER-5).
     ///
     /// # Errors
     /// Those of the location. The caller must discard the directory.

@@ -54,12 +54,12 @@ pub enum Refusal {
     /// A missing voter may be at this URL.
     #[error(
         "something accepts connections at {url}, but cannot be read: {reason}. It may have \
-         newer data, so run `quorate rescue` there, too, and compare. To keep that data, follow the \
-         plan there. If that cluster works and this server's data belongs to it, run `quorate util \
-         move-aside` here, and join it. If this server has served another cluster, copy its data \
-         directory there and pass it with --from, so that the revisions rise above both. To keep the \
-         data shown here, fix that error or stop that server, and repeat the command. If it is only \
-         a proxy, run `quorate rescue` with --accept-split-brain"
+         newer data, so run `quorate rescue` there, too, and compare. To keep that data, follow \
+         the plan there. If that cluster works and this server's data belongs to it, run `quorate \
+         util move-aside` here, and join it. If this server has served another cluster, copy its \
+         data directory there and pass it with --from, so that the revisions rise above both. To \
+         keep the data shown here, fix that error or stop that server, and repeat the command. If \
+         it is only a proxy, run `quorate rescue` with --accept-split-brain"
     )]
     Alive {
         /// The peer URL.
@@ -69,8 +69,8 @@ pub enum Refusal {
     },
     /// The server of this name has begun another rescue.
     #[error(
-        "a rescue has already begun on {0}. If it did not finish, run `quorate rescue` there again. \
-         If it did, this server can join its cluster"
+        "a rescue has already begun on {0}. If it did not finish, run `quorate rescue` there \
+         again. If it did, this server can join its cluster"
     )]
     Begun(String),
     /// The operator has not named these members as lost.
@@ -96,8 +96,8 @@ pub enum Refusal {
     ReusedRevisions(ReusedRevisions),
     /// The disk has too little free space: the MiB that are needed beyond it.
     #[error(
-        "the disk needs {0} MiB more for the new files, because the old ones are kept. Expand it, or \
-         run the command on another server"
+        "the disk needs {0} MiB more for the new files, because the old ones are kept. Expand it, \
+         or run the command on another server"
     )]
     NoRoom(u64),
 }

@@ -8,7 +8,7 @@
 //! listed, and can be left out. The leases must then go, too: many holders of a lock only renew
 //! their lease, and would not notice that the key is gone.
 //!
-//! HISTORY-5: the founders of a restored cluster agree on its history and its first revision, which
+//! FOLDER-5: the founders of a restored cluster agree on its history and its first revision, which
 //!     is above all revisions that earlier clusters of the location have served, unless one has
 //!     made [`REVISION_BUMP`] writes that it did not upload.
 
@@ -137,7 +137,7 @@ impl Restoration {
         Ok((first, notes))
     }
 
-    /// The id of the new history, and those before it (HISTORY-5).
+    /// The id of the new history, and those before it (FOLDER-5).
     fn predecessors(&self, revision: u64) -> Result<(HistoryId, Predecessors), WriteError> {
         let seed = [self.empty_id, revision];
         let histories = match &self.past {

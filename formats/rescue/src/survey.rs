@@ -494,8 +494,8 @@ fn unreadable_backup(error: WriteError) -> WriteError {
         return error;
     }
     format!(
-        "the backup may have newer writes, but cannot be read: {error}. To continue without it, run \
-         `quorate rescue` with --ignore-backup"
+        "the backup may have newer writes, but cannot be read: {error}. To continue without it, \
+         run `quorate rescue` with --ignore-backup"
     )
     .into()
 }

@@ -49,7 +49,8 @@ pub enum Task {
 wire! { enum Task { 1 => Rescue(options), 2 => MoveAside(may_create), } else "task of a command" }
 
 /// Performs a task on the `--data-dir` at `root`. Returns whether it was not refused, and the text
-/// for the operator. `given` has the sources in `--from`. `read_config` is called only if no server runs.
+/// for the operator. `given` has the sources in `--from`. `read_config` is called only if no server
+/// runs.
 ///
 /// # Errors
 /// The text for the operator.
@@ -114,8 +115,9 @@ fn move_aside(path: &Path, may_create: bool) -> Result<(bool, String), WriteErro
         moved.display()
     );
     if !may_create {
-        text += "\nThe server now only joins an existing cluster. Without --join, it waits or exits \
-            until you add it with `quoratectl member add`, and restart it with the new settings.";
+        text += "\nThe server now only joins an existing cluster. Without --join, it waits or \
+                 exits until you add it with `quoratectl member add`, and restart it with the new \
+                 settings.";
     }
     Ok((true, text))
 }

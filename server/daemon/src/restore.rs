@@ -13,7 +13,6 @@ use quorate_member::join::{Backup, RestorePoint};
 use quorate_node::disk::FsDisk;
 use quorate_node::{Plan, random};
 use quorate_rescue::{ClusterId, NewCluster, NewMember, Past, Restoration, RestoreSettings};
-use quorate_store::Revision;
 
 use crate::config::RestoreSource;
 
@@ -41,7 +40,7 @@ pub(crate) fn survey(location: &Location) -> Result<Option<Backup>, RestoreError
 /// Whether a location has clients' writes; `None` if it cannot be read.
 pub(crate) fn has_writes(location: &Location) -> Option<bool> {
     let histories = location.open().and_then(|location| location.histories()).ok()?;
-    Some(histories.highest_revision() > Revision::FIRST.get())
+    Some(histories.has_writes())
 }
 
 /// Restores a moment from [`survey`] into the empty directory `path`, at a revision that no earlier

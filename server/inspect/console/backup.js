@@ -91,7 +91,7 @@ export function Backup() {
       <p>${known.members && summary(known)}</p>
       ${self(known)?.status?.backup && html`<${Periods} />`}
       <h2>Restore a snapshot</h2>
-      <p>The command below creates a single-member cluster. Run the command on one machine only; running it on several causes split brain. To restore a larger cluster, see "All members are lost" in the troubleshooting guide.</p>
+      <p>The command below creates a single-member cluster. Run the command on one machine only; each further machine would become a separate cluster. To restore a larger cluster, see "All members are lost" in the troubleshooting guide.</p>
       <pre class="value">quorate restore --from ${saved?.name ?? "FILE"} --data-dir DIR</pre>
       <p>The restored cluster starts at a much higher revision, so clients reload their keys. Stop Vault first. For Patroni, add <code>--without-leased-keys</code>.</p>
       <h2>Save a snapshot from the command line</h2>

@@ -144,7 +144,10 @@ export function memberProblems(member, alarms) {
 /** What is wrong with the continuous backup, as `quoratectl doctor` reports it. */
 export function backupProblems({ members }) {
   const known = (members ?? []).filter((member) => member.status);
-  const found = known.filter(({ status }) => status.backup?.error).map((member) => ({
+  const failing = known.filter(({ status }) => status.backup?.error);
+  // While the leader cannot write, its followers do not see it write, either.
+  const leader = failing.find((member) => member.is_leader);
+  const found = (leader ? [leader] : failing).map((member) => ({
     name: nameOf(member),
     cause: `cannot write the backup to ${member.status.backup.url}: ${member.status.backup.error}.`,
     action: "New writes will not be backed up until this is fixed.",

@@ -95,8 +95,8 @@ impl Backups {
         Owner::new(cluster_id, membership.members().values(), membership.origin())
     }
 
-    /// Verifies the backup of `owner`, with a trial restore into temporary files. After a problem, a
-    /// leader takes a full copy. Blocks.
+    /// Verifies the backup of `owner`, with a trial restore into temporary files. After a problem,
+    /// a leader takes a full copy. Blocks.
     ///
     /// # Errors
     /// As [`quorate_backup::verify`], and those of the files.

@@ -110,10 +110,12 @@ fn other_cluster(
     } else {
         "is running"
     };
+    // A server that has restarted behind its fence has not read its log.
+    let last = if theirs.revision == 0 { "unknown".to_owned() } else { theirs.to_string() };
     Problem {
         name: TWO_HISTORIES.to_owned(),
         cause: format!(
-            "{cluster} {activity} on {}. Its last write is {theirs}; that of this cluster ({:x}) \
+            "{cluster} {activity} on {}. Its last write is {last}; that of this cluster ({:x}) \
              is {ours}",
             names.join(", "),
             ours.cluster_id

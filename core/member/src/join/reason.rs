@@ -34,8 +34,9 @@ pub enum WaitReason {
     DuplicateName(String),
     #[error(
         "no member is responding, but there is data from an earlier cluster on {0}. Start the \
-         members of that cluster, and check that their volumes are mounted. {advice}. Restart the empty servers only if that data is lost \
-         for good: while it is offline, they may then form a cluster without it",
+         members of that cluster, and check that their volumes are mounted. {advice}. Restart the \
+         empty servers only if that data is lost for good: while it is offline, they may then form \
+         a cluster without it",
         advice = Advice::Rescue
     )]
     ServerHasData(String),
@@ -86,12 +87,16 @@ pub enum WaitReason {
     Removed(String),
     #[error("{0}")]
     NoRoom(String),
-    #[error("all servers are empty, but the backup location cannot be restored: {0}")]
+    #[error(
+        "all servers are empty, but the backup location cannot be restored: {0}. To start without \
+         data, choose an empty --backup-to location"
+    )]
     BackupUnreadable(String),
     #[error(
-        "all servers are empty, but the backup location has data. Are their volumes not mounted? To \
-         restore the backup, restart them with --restore-if-empty. To start without data, choose \
-         an empty --backup-to location, or run `quorate util move-aside --new-cluster` on each"
+        "all servers are empty, but the backup location has data. Are their volumes not mounted? \
+         To restore the backup, restart them with --restore-if-empty. To start without data, \
+         choose an empty --backup-to location, or run `quorate util move-aside --new-cluster` on \
+         each"
     )]
     RestoreNotAllowed,
     #[error(

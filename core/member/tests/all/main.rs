@@ -11,3 +11,4 @@ mod mirror;
 mod purge;
 mod retired;
 mod slices;
+mod startup;

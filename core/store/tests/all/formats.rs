@@ -1,6 +1,6 @@
 //! The bytes of commands and rows stay what docs/formats/command.md and state.md say.
 //!
-//! `testdata/golden_v1` holds bytes of format 1, one named line each, `golden_v2` to `golden_v4`
+//! `testdata/golden_v1` holds bytes of format 1, one named line each, `golden_v2` to `golden_v6`
 //! what came with the later formats.
 //! A member of any later version must read them, so a line there is never changed; `UPDATE=1` adds
 //! those that are missing.
@@ -52,6 +52,26 @@ fn command_encoding_is_stable() {
     ];
     let changes = changes.map(|(name, change)| (name, Operation::Member { id: 9, change }));
     commands_are(Golden::open("golden_v4/commands"), changes.into());
+    commands_are(Golden::open("golden_v6/commands"), vec![("name the history", name_history())]);
+}
+
+fn name_history() -> Operation {
+    Operation::Member {
+        id: 0,
+        change: MemberChange::NameHistory { history: 0xfeed_0000_0000_0007 },
+    }
+}
+
+#[test]
+fn origin_row_is_stable() {
+    let mut world = World::default();
+    world.requester = Requester::Member;
+    world.apply(&name_history());
+    let mut golden = Golden::open("golden_v6/state");
+    for (row, number) in rows(&world.state, 100).iter().zip(1_u32..) {
+        assert_eq!(*row, golden.line(&format!("row {number}"), row));
+    }
+    golden.close();
 }
 
 fn commands_are(mut golden: Golden, operations: Vec<(&'static str, Operation)>) {

@@ -24,7 +24,7 @@ fn latest(location: &Repository) -> Result<Option<HistoryId>, BackupError> {
     Ok(location.histories()?.latest()?.map(|history| history.id))
 }
 
-/// The clocks of the histories run backward here, and decide nothing (HISTORY-2).
+/// The clocks of the histories run backward here, and decide nothing (FOLDER-2).
 #[test]
 fn the_latest_history_replaces_all_others_and_none_has_written_since() {
     let location = Source::filled().repository;

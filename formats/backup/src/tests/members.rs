@@ -80,7 +80,7 @@ fn assert_refused(source: &Source, mut owner: Owner) {
     assert_eq!(owner.origin.filter(|origin| origin.replaced.is_empty()), None);
 }
 
-/// Neither the cluster id nor a directory is enough for a stranger (HISTORY-1, HISTORY-3).
+/// Neither the cluster id nor a directory is enough for a stranger (FOLDER-1, FOLDER-3).
 #[test]
 fn a_cluster_keeps_its_folder_without_its_first_members_and_its_record() {
     let source = one_write();
@@ -109,7 +109,7 @@ fn a_backup_begins_while_a_member_is_down_and_is_named_once_that_is_removed() {
     assert_eq!(folders(&source), [HistoryId(owner.origin.unwrap().history)]);
 }
 
-/// A stranger may take a location that was emptied, but does not lock its owner out (HISTORY-3).
+/// A stranger may take a location that was emptied, but does not lock its owner out (FOLDER-3).
 #[test]
 fn a_leader_continues_after_all_its_objects_were_deleted() {
     let source = one_write();
@@ -148,7 +148,7 @@ fn a_cluster_of_an_earlier_version_continues_at_the_root() {
     assert_refused(&source, Owner { origin: Some(origin), ..cluster(9, &[9]) });
 }
 
-/// Only the log can then tell the cluster from a stranger (HISTORY-3).
+/// Only the log can then tell the cluster from a stranger (FOLDER-3).
 #[test]
 fn a_deleted_owner_is_written_again_by_the_cluster_that_has_the_last_chunk() {
     let mut owner = cluster(7, &[1]);

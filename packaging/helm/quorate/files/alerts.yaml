@@ -207,7 +207,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.job }}: {{ $labels.instance }} has met another cluster, at revision {{ printf "%.0f" $value }}'
+          summary: '{{ $labels.job }}: {{ $labels.instance }} has met another history, at revision {{ printf "%.0f" $value }}'
           action: Run `quoratectl status` for the last write of each side, and compare them with `quorate rescue`.
       - alert: QuorateBehindBackup
         expr: max by (job) (quorate_backup_newer_revision{job=~".*(etcd|quorate).*"}) > 0
@@ -259,5 +259,5 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: the leader cannot upload the log or a full copy"
+          summary: "{{ $labels.job }}: an upload fails, or the backup location is not as it should be"
           action: Run `quoratectl backup status` to find the cause.

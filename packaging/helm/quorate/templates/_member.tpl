@@ -53,7 +53,9 @@ Without a checksum in the context, it is the text of which quorate.checksum is t
 {{- if .Values.restore.from }}
 {{- $_ := set $settings "ETCD_RESTORE_FROM" .Values.restore.from }}
 {{- $_ := set $settings "ETCD_RESTORE_AT" (toJson .Values.restore.at | trimAll "\"") }}
-{{- $_ := set $settings "ETCD_RESTORE_GENERATION" (int .Values.restore.generation) }}
+{{- with .Values.restore.history }}
+{{- $_ := set $settings "ETCD_RESTORE_HISTORY" (toString .) }}
+{{- end }}
 {{- end }}
 {{- $usesBackup := or $backup.to .Values.restore.from }}
 {{- if and $usesBackup $backup.encryptionSecret }}

@@ -131,7 +131,8 @@ fn backup(out: &mut Text, node: &Node) {
     let status = node.backups().backup_status();
     out.gauge("quorate_backup_enabled", u8::from(status.is_some()));
     let status = status.unwrap_or_default();
-    out.gauge("quorate_backup_failing", u8::from(!status.error.is_empty()));
+    let is_failing = !status.error.is_empty() || !status.other_history.is_empty();
+    out.gauge("quorate_backup_failing", u8::from(is_failing));
     out.gauge("quorate_backup_revision", status.revision);
     let newer = status.newer_write.unwrap_or_default();
     out.gauge("quorate_backup_newer_revision", newer.revision);

@@ -50,7 +50,8 @@ pub(super) fn connect(path: &Path) -> io::Result<Transport> {
     }))
 }
 
-/// The path of a socket may have only about 100 bytes. The directory's descriptor gives a short one.
+/// The path of a socket may have only about 100 bytes. The directory's descriptor gives a short
+/// one.
 fn at_socket<T>(path: &Path, open: impl Fn(&Path) -> io::Result<T>) -> io::Result<T> {
     match open(&path.join(SOCKET)) {
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => {

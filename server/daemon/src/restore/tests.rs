@@ -55,7 +55,7 @@ fn found(location: &Location, backup: &Backup, cluster_id: u64, member_id: u64) 
     (identity.cluster, store.revision().get())
 }
 
-/// Founders that see different locations at their restores still agree (HISTORY-5).
+/// Founders that see different locations at their restores still agree (FOLDER-5).
 #[test]
 fn founders_agree_and_start_above_a_cluster_that_has_uploaded_nothing() {
     let directory = TempDir::new().unwrap();

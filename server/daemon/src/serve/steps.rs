@@ -280,7 +280,8 @@ impl Server<'_> {
 }
 
 /// Never returns. If the directory has writes that the rescued cluster may lack, keeps telling that
-/// cluster, so that its status says so. `last_write` is known if the member has run in this process.
+/// cluster, so that its status says so. `last_write` is known if the member has run in this
+/// process.
 async fn report(
     attempt: &Attempt,
     obstacle: Obstacle,

@@ -115,8 +115,9 @@ impl OpenError {
                 );
             }
             Obstacle::PeerHasData { conflict: Some(_), .. } => {
-                advice += ". To create an empty cluster instead, run `quorate util move-aside \
-                           --new-cluster` on all servers, which allows that once";
+                advice += ". Only to give up that cluster with all its keys, run `quorate util \
+                           move-aside --new-cluster` on all servers, which allows an empty one \
+                           once";
             }
             Obstacle::Fork(_) | Obstacle::Fence(_) => {}
         }

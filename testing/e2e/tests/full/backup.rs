@@ -191,34 +191,6 @@ fn a_stalled_state_transfer_does_not_block_purging() {
 }
 
 #[test]
-fn a_store_without_conditional_writes_works_with_the_suggested_setting() {
-    let ([mut member], store) = (Member::group(), S3::start(Bucket::default()));
-    store.bucket().refuses_conditions = true;
-    start(&mut member, &store, &[], &[]);
-    assert!(wait_for_error(&member).contains("AWS_CONDITIONAL_PUT=disabled"));
-    member.put("key", "value");
-    start(&mut member, &store, &[("AWS_CONDITIONAL_PUT", "disabled")], &[]);
-    wait_for_backup(&member);
-    assert_eq!(restore(&store, &[]).get("key").unwrap(), "value");
-}
-
-#[test]
-fn only_one_of_two_clusters_owns_a_store_that_ignores_conditional_writes() {
-    let store =
-        S3::start(Bucket { ignores_conditions: true, stalls: Some("/owner"), ..Bucket::default() });
-    let ([mut first], [mut second]) = (Member::group(), Member::group());
-    start(&mut first, &store, &[], &[]);
-    wait_until("the first claim", || store.bucket().has_stalled);
-    start(&mut second, &store, &[], &[]);
-    assert!(wait_for_error(&second).contains("another cluster"));
-    store.bucket().stalls = None;
-    first.put("key", "first");
-    wait_for_backup(&first);
-    first.process().wait_for_log("AWS_CONDITIONAL_PUT=disabled");
-    assert_eq!(restore(&store, &[]).get("key").unwrap(), "first");
-}
-
-#[test]
 fn checksums_are_sent_unless_they_are_disabled() {
     let ([mut member], store) = (Member::group(), S3::start(Bucket::default()));
     store.bucket().needs_checksums = true;

@@ -2,14 +2,16 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use fastrand::Rng;
 use quorate_programs::workspace::walk;
 use quorate_testkit::damage::copy_data;
 use quorate_testkit::states::{self, State};
-use quorate_testkit::{Member, grpc, program, run, seed, wait_until};
+use quorate_testkit::{Member, grpc, program, run, seed, wait_for, wait_until};
+
+use crate::join::{self, servers, wait_for_reason};
 
 /// Starts a member, and returns it with the directory of its backup.
 fn start() -> (Member, PathBuf) {
@@ -18,6 +20,26 @@ fn start() -> (Member, PathBuf) {
     member.start(&[&format!("--backup-to={}", backup.display())]);
     member.wait_ready();
     (member, backup)
+}
+
+/// The IDs of the histories in a location, which may not exist yet.
+fn history_ids(backup: &Path) -> Vec<String> {
+    let entries = fs::read_dir(backup).into_iter().flatten().flatten();
+    entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
+}
+
+/// Waits until a location has a history, and returns its ID. It must be the only one.
+#[track_caller]
+fn history_id(backup: &Path) -> String {
+    let mut ids = wait_for("a history", || Some(history_ids(backup)).filter(|ids| !ids.is_empty()));
+    assert_eq!(ids.len(), 1, "{ids:?}");
+    ids.remove(0)
+}
+
+/// The folder of that history.
+#[track_caller]
+pub(crate) fn history_folder(backup: &Path) -> PathBuf {
+    backup.join(history_id(backup))
 }
 
 /// Sends random writes, waits until they are backed up, and returns the state after each.
@@ -67,13 +89,16 @@ fn a_backup_restores_the_state_at_any_revision() -> Result<()> {
     Ok(())
 }
 
-/// GENERATION-1, GENERATION-3
 #[test]
-fn a_restored_cluster_writes_a_new_generation_only_if_asked() -> Result<()> {
+fn a_restored_cluster_continues_the_backup_only_if_asked_and_two_histories_need_a_choice()
+-> Result<()> {
     let (original, backup) = start();
     original.put("key", "original");
     wait_for_backup(&original);
-    let heartbeat = fs::read(backup.join("heartbeat"))?;
+    let old_id = history_id(&backup);
+    let record = backup.join(&old_id).join("record");
+    let heartbeat = fs::read(&record)?;
+    let backup_to = format!("--backup-to={}", backup.display());
     let command = || {
         let mut command = program("quorate");
         command.args(["restore", "--from"]).arg(&backup);
@@ -82,36 +107,46 @@ fn a_restored_cluster_writes_a_new_generation_only_if_asked() -> Result<()> {
     let restore = |flags: &[&str]| {
         let [mut member] = Member::group();
         run(command().args(flags).args(member.identity_flags())).success();
-        member.start(&[&format!("--backup-to={}", backup.display())]);
+        member.start(&[&backup_to]);
         member.wait_ready();
         member
     };
     wait_for_output(&restore(&[]), "status", "backups of another cluster");
-    let has_changed = || fs::read(backup.join("heartbeat")).is_ok_and(|new| new != heartbeat);
+    let has_changed = || fs::read(&record).is_ok_and(|new| new != heartbeat);
     wait_until("a heartbeat of the idle cluster", has_changed);
 
-    let successor = restore(&["--new-generation"]);
+    let successor = restore(&["--continue-backup"]);
     let revision = successor.put("key", "successor");
     ensure!(revision > 10_000_000_000);
     wait_for_backup(&successor);
     wait_for_output(&successor, "verify", &format!("succeeded: revision {revision}"));
-    ensure!(fs::metadata(backup.join("restored"))?.permissions().mode() & 0o077 == 0);
-    wait_for_output(&original, "status", "the newer generation 2");
+    let new_id = history_ids(&backup).into_iter().find(|id| *id != old_id).unwrap();
+    ensure!(fs::metadata(backup.join(&new_id))?.permissions().mode() & 0o077 == 0);
+    wait_for_output(&original, "status", &format!("history {new_id}, which a restore"));
+    let list = run(command().arg("--list")).success();
+    ensure!(list.contains(&format!("history {old_id} (replaced):\nrestorable")), "{list}");
+    ensure!(list.contains(&format!("history {new_id} (the latest):\nrestorable")), "{list}");
+    ensure!(restore(&[]).get("key").as_deref() == Some("successor"));
+
+    // After this write, neither history is the latest.
     original.put("key", "continued");
     wait_for_backup(&original);
-
-    let list = run(command().arg("--list")).success();
-    ensure!(list.contains("generation 1:\nrestorable"), "{list}");
-    ensure!(list.contains("generation 2 (the default):"), "{list}");
-    ensure!(restore(&[]).get("key").as_deref() == Some("successor"));
-    let second = restore(&["--generation=1"]);
+    let [undecided] = Member::group();
+    let refusal = run(command().args(undecided.identity_flags())).failure();
+    for choice in [&old_id, &new_id] {
+        ensure!(refusal.contains(&format!("{choice}, up to revision")), "{refusal}");
+    }
+    let [mut empty] = servers(&["--cluster-size=1", "--restore-if-empty", &backup_to]);
+    empty.restart();
+    wait_for_reason(&empty, "several histories, and none replaces all the others");
+    let second = restore(&[&format!("--history={old_id}")]);
     ensure!(second.get("key").as_deref() == Some("continued"));
     ensure!(second.revision() >= revision + 10_000_000_000, "it reuses revisions");
     Ok(())
 }
 
 #[test]
-fn a_second_restore_by_time_reads_the_generation_of_that_time() {
+fn a_second_restore_by_time_reads_the_history_of_that_time() {
     let (mut original, backup) = start();
     wait_for_output(&original, "status", "verified by a trial restore");
     let [early, later] = ["early", "later"].map(|value| {
@@ -122,6 +157,7 @@ fn a_second_restore_by_time_reads_the_generation_of_that_time() {
     original.put("key", "mistake");
     wait_for_backup(&original);
     original.kill();
+    let old_history = format!("--backup-history={}", history_id(&backup));
     let restore = |member: &Member, flags: &[&str]| {
         let mut command = program("quorate");
         command.args(["restore", "--from"]).arg(&backup);
@@ -141,14 +177,14 @@ fn a_second_restore_by_time_reads_the_generation_of_that_time() {
     let refusal = restore(&one, &["--at=0s"]).failure();
     assert!(refusal.contains("a different time for each member: use 2"), "{refusal}");
 
-    let first = restored(&["--at", &early, "--new-generation"]);
+    let first = restored(&["--at", &early, "--continue-backup"]);
     assert_eq!(first.get("key").as_deref(), Some("early"));
     wait_for_backup(&first);
     assert_eq!(restored(&["--at", &later]).get("key").as_deref(), Some("later"));
     let from = format!("--from-backup={}", backup.display());
     let refusal = first.ctl(&["recover", "--namespace=a", "--at", &later, &from]).failure();
-    assert!(refusal.contains("use an earlier --backup-generation"), "{refusal}");
-    let get = first.ctl(&["get", "key", "--rev", &later, &from, "--backup-generation=1"]);
+    assert!(refusal.contains("choose an earlier one with --backup-history"), "{refusal}");
+    let get = first.ctl(&["get", "key", "--rev", &later, &from, &old_history]);
     assert!(get.success().contains("key\nlater\n"));
 }
 
@@ -156,11 +192,45 @@ fn a_second_restore_by_time_reads_the_generation_of_that_time() {
 fn a_backup_directory_that_is_created_again_is_private() -> Result<()> {
     let (member, backup) = start();
     wait_for_output(&member, "status", "verified by a trial restore");
+    let folder = history_folder(&backup);
     fs::rename(&backup, member.path("moved"))?;
     member.ctl(&["put", "secret", "value"]).success();
-    wait_until("a new directory", || backup.join("log").exists());
+    wait_until("a new directory", || folder.join("log").exists());
     ensure!(fs::metadata(&backup)?.permissions().mode() & 0o077 == 0);
     Ok(())
+}
+
+/// A bucket's lifecycle rule may delete any object.
+#[test]
+fn a_deleted_record_or_folder_is_repaired_under_the_same_id() -> Result<()> {
+    let (member, backup) = start();
+    let revision = member.put("key", "value");
+    wait_for_backup(&member);
+    let folder = history_folder(&backup);
+    fs::remove_file(folder.join("record"))?;
+    wait_until("a new record", || folder.join("record").exists());
+
+    fs::rename(&folder, member.path("deleted"))?;
+    join::wait_for_backup(&backup, revision);
+    ensure!(history_folder(&backup) == folder);
+    wait_for_output(&member, "verify", &format!("succeeded: revision {revision}"));
+    Ok(())
+}
+
+#[test]
+fn a_directory_that_the_members_do_not_share_is_reported() {
+    let mut members = Member::group::<2>();
+    for member in &mut members {
+        // The flags are equal, as on two machines that each have this path on a local disk.
+        let mut command = member.command(&["--backup-to=backup"]);
+        command.current_dir(member.path(""));
+        member.spawn(&mut command);
+    }
+    members.iter_mut().for_each(Member::wait_ready);
+    let problem = "does not see the leader's uploads";
+    wait_for_output(&members[0], "status", problem);
+    let text = members[0].ctl(&["doctor"]).failure();
+    assert!(text.contains(problem), "{text}");
 }
 
 #[test]
@@ -174,14 +244,15 @@ fn the_leader_replaces_damaged_copies_unless_it_has_lost_writes() -> Result<()> 
     member.wait_ready();
     wait_for_backup(&member);
 
+    let folder = history_folder(&backup);
     let wait_for_copies = |count| {
-        let has_copies = || walk(&backup.join("full")).is_ok_and(|copies| copies.len() >= count);
+        let has_copies = || walk(&folder.join("full")).is_ok_and(|copies| copies.len() >= count);
         wait_until("a new full copy", has_copies);
     };
-    fs::write(&walk(&backup.join("parts"))?[0], "half")?;
+    fs::write(&walk(&folder.join("parts"))?[0], "half")?;
     wait_for_output(&member, "verify", "is corrupt");
     wait_for_copies(2);
-    fs::remove_dir_all(backup.join("parts"))?;
+    fs::remove_dir_all(folder.join("parts"))?;
     wait_for_copies(3);
 
     write(&member, &mut rng)?;
@@ -208,7 +279,8 @@ fn a_lost_or_damaged_last_chunk_is_reported() {
         member.put("key", "value");
         wait_for_backup(&member);
     };
-    let last_chunk = || walk(&backup.join("log")).unwrap().into_iter().max().unwrap();
+    let log = history_folder(&backup).join("log");
+    let last_chunk = || walk(&log).unwrap().into_iter().max().unwrap();
     // The leader also looks for lost objects, and may be first.
     wait_until("a failed verification", || {
         upload();

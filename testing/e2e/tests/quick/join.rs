@@ -10,6 +10,8 @@ use quorate_testkit::{
 };
 use serde_json::json;
 
+use crate::backup::history_folder;
+
 pub(crate) const SECRET: &str = "this secret is only for tests, and long enough";
 
 /// Servers `q-0`, `q-1`, ... with the same settings, not started yet.
@@ -162,18 +164,15 @@ fn two_empty_servers_form_no_cluster_and_one_command_recovers_the_third() {
     wait_complete(&mut servers);
     assert_ne!(servers[0].header_id("cluster_id"), old_id);
 
-    // A second recovery works without a restart. A survivor that has missed it does not join.
+    // A second recovery works without a restart. A survivor that has missed it stops, and joins.
     servers[..2].iter_mut().for_each(Member::kill);
     wait_until("the loss of the leader", || recover(&servers[2]).code == Some(0));
     servers[0].restart();
-    servers[0].process().wait_for_log("ready to serve");
-    let refusal = recover(&servers[0]).failure();
-    for expected in ["History of q-0 ", "History of q-2 ", "Nothing was changed"] {
-        assert!(refusal.contains(expected), "{refusal}");
-    }
-    servers[..2].iter_mut().for_each(wipe);
-    servers[..2].iter_mut().for_each(Member::restart);
+    servers[0].process().wait_for_log("this member has stopped because a rescue on q-2");
+    wipe(&mut servers[1]);
+    servers[1].restart();
     wait_complete(&mut servers);
+    assert_eq!(moved_directories(&servers[0]), 1);
     assert_eq!(servers[0].get("key").as_deref(), Some("value"));
 }
 
@@ -385,7 +384,8 @@ fn founders_give_up_a_corrupt_backup_when_they_get_an_empty_location() {
     let [mut server] =
         servers(&["--cluster-size=1", "--restore-if-empty", &backup_to(location.path())]);
     server.restart();
-    let files = |folder| fs::read_dir(location.path().join(folder)).into_iter().flatten();
+    let history = history_folder(location.path());
+    let files = |folder| fs::read_dir(history.join(folder)).into_iter().flatten();
     wait_until("a full copy", || {
         files("full").any(|file| !file.unwrap().path().to_string_lossy().contains('#'))
     });
@@ -502,8 +502,8 @@ fn a_cluster_that_is_restored_from_a_snapshot_continues_the_backup() {
             .env("ETCD_JOIN", "127.0.0.1")
             .env("ETCD_BACKUP_TO", location.path()))
     };
-    assert!(restore(&[]).failure().contains("--new-generation"));
-    assert!(restore(&["--new-generation"]).success().contains("generation 2"));
+    assert!(restore(&[]).failure().contains("--continue-backup"));
+    assert!(restore(&["--continue-backup"]).success().contains("continues in the same location"));
     start(&mut server);
 }
 

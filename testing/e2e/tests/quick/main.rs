@@ -25,4 +25,5 @@ mod root_password;
 mod security;
 mod shutdown;
 mod small_site;
+mod startup;
 mod websocket;

@@ -44,7 +44,7 @@ fn follow_plan(member: &Member, flags: &[&str]) -> String {
     plan
 }
 
-fn move_aside(member: &Member, flags: &[&str]) {
+pub(crate) fn move_aside(member: &Member, flags: &[&str]) {
     let mut command = program("quorate");
     run(command.args(["util", "move-aside", "--data-dir"]).arg(member.data_dir()).args(flags))
         .success();
@@ -255,7 +255,7 @@ fn a_member_stops_beside_a_rolled_back_majority_and_a_rescue_keeps_its_writes() 
     wait_for_reason(good, "another history");
     wait_until("a loud split brain", || {
         let status = rolled_back[0].ctl(&["status"]);
-        status.code == Some(1) && status.text.to_lowercase().contains("split brain")
+        status.code == Some(1) && status.text.contains("Two histories")
     });
     let plan = follow_plan(good, &[&format!("--history={}", good.name)]);
     assert!(plan.contains("key \"forked\""), "{plan}");
@@ -329,6 +329,23 @@ fn a_source_without_data_is_an_error() {
         let error = rescue(&member, &[&format!("--from={}", source.display())]).failure();
         assert!(error.contains("has no readable data. Pass"), "{error}");
     }
+}
+
+/// The running server has another working directory.
+#[test]
+fn a_source_is_relative_to_the_directory_of_the_command() {
+    let [member, mut lost] = cluster(&[FAST]);
+    member.put("key", "value");
+    lost.kill();
+    let plan = |from: &str| {
+        let mut command = program("quorate");
+        command.args(["rescue", "--from", from, "--data-dir"]).arg(member.data_dir());
+        run(command.current_dir(lost.path("")))
+    };
+    let text = plan("data").text;
+    assert!(text.contains("/data: revision "), "{text}");
+    let error = plan(".").failure();
+    assert!(error.contains("has no readable data. Pass"), "{error}");
 }
 
 /// RESCUE-3
@@ -422,8 +439,10 @@ fn a_rescue_leaves_a_cluster_alone_whose_backup_location_was_copied() {
     let location = tempfile::tempdir().unwrap();
     let backup_to = format!("--backup-to={}", location.path().display());
     let [production] = cluster(&[&backup_to]);
-    wait_for_backup(location.path(), production.put("owner", "production"));
+    wait_for_backup(location.path(), production.revision());
+    // Staging would wait if the backup had writes already.
     let [staging, stopped, mut lost @ ..] = cluster::<4>(&[FAST, &backup_to]);
+    wait_for_backup(location.path(), production.put("owner", "production"));
     staging.put("owner", "staging");
     lost.iter_mut().for_each(Member::kill);
     let history = format!("--history={}", staging.name);
@@ -458,6 +477,7 @@ fn keeping_the_old_side_of_a_split_brain_raises_its_revisions_above_the_rescued_
     rescued.restart();
     rescued.wait_ready();
     let highest = rescued.put("side", "rescued");
+    // The old members would stop if they reached it before they have a leader.
     rescued.kill();
     old.iter_mut().for_each(Member::restart);
     wait_until("a write", || old[0].ctl(&["put", "side", "old"]).code == Some(0));
@@ -469,6 +489,39 @@ fn keeping_the_old_side_of_a_split_brain_raises_its_revisions_above_the_rescued_
     follow_plan(&old[0], &[&history]);
     wait_complete(&mut servers);
     assert_eq!(servers[0].get("side").as_deref(), Some("old"));
+    assert!(servers[0].revision() > highest);
+}
+
+/// HANDSHAKE-5
+#[test]
+fn old_members_that_return_stop_by_themselves_and_a_rescue_can_keep_their_further_writes() {
+    let mut servers = form::<3>(&[FAST]);
+    let [rescued, old @ ..] = &mut servers;
+    rescued.stop();
+    write_range(old, 0..1);
+    old.iter_mut().for_each(Member::kill);
+    follow_plan(rescued, &[]);
+    rescued.restart();
+    rescued.wait_ready();
+    let highest = rescued.put("side", "rescued");
+
+    // One at a time: on a busy machine, two could elect a leader before their first dials end.
+    for server in old.iter_mut() {
+        server.restart();
+        wait_until("a fence", || server.data_dir().join("fenced").exists());
+        wait_for_reason(server, "log entries that the rescue has not seen");
+        assert_eq!(moved_directories(server), 0);
+    }
+    wait_until("the further writes in the status", || {
+        let status = rescued.ctl(&["status"]);
+        status.code == Some(1) && status.text.contains("stopped, with entries that this one lacks")
+    });
+    assert_eq!(count_keys(rescued), 0);
+
+    let plan = follow_plan(&old[0], &[&format!("--history={}", old[0].name)]);
+    assert!(plan.starts_with("LOST") && plan.contains("key \"side\""), "{plan}");
+    wait_complete(&mut servers);
+    assert_eq!(count_keys(&servers[0]), 1);
     assert!(servers[0].revision() > highest);
 }
 
@@ -495,7 +548,7 @@ fn two_clusters_that_were_rescued_apart_report_a_split_brain() {
     follow_plan(&servers[1], &["--bump-revision=30000000000"]);
     servers[..2].iter_mut().for_each(Member::restart);
     for server in &servers[..2] {
-        wait_until("a split brain", || server.ctl(&["status"]).text.contains("Split brain"));
+        wait_until("a split brain", || server.ctl(&["status"]).text.contains("Two histories"));
     }
     assert!(servers[1].revision() > servers[0].revision() + 1_000_000_000);
 }

@@ -133,7 +133,7 @@ fn a_backup_with_a_tenant_is_refused_and_unchanged() {
         fs::create_dir(member.path("empty")).unwrap();
         for line in [
             "restore --from=backup --data-dir=restored",
-            "restore --from=backup --data-dir=restored --new-generation",
+            "restore --from=backup --data-dir=restored --continue-backup",
             "rescue --data-dir=empty --from=backup --apply --lost=m0",
         ] {
             let case = format!("{archive}: {line}");

@@ -189,7 +189,7 @@ impl Test {
     }
 
     /// The restored cluster accepts writes, but may not use the location of the old one (BACKUP-4),
-    /// unless it was restored with `--new-generation`.
+    /// unless it was restored with `--continue-backup`.
     fn restore_cluster(&mut self) -> Result<()> {
         self.members = self.restore::<3>(&[]).into();
         for member in &self.members {
@@ -206,7 +206,7 @@ impl Test {
         self.write()?;
         self.await_backup()?;
         self.members.clear();
-        self.members = self.restore::<3>(&["--new-generation"]).into();
+        self.members = self.restore::<3>(&["--continue-backup"]).into();
         self.restart_all(&[]);
         self.write()?;
         self.await_backup()?;

@@ -8,23 +8,28 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use quorate_programs::needs::{
-    APSCHEDULER, CHROMIUM, COREDNS, ETCD, HELM, IP, KUBERNETES, MILVUS, Need, OPENSSL, POSTGRES,
-    SEAWEEDFS, SYSTEMS, TRAEFIK, VAULT, needs,
+    APSCHEDULER, CHROMIUM, COREDNS, ETCD, HELM, IP, KUBERNETES, MILVUS, MINIO, Need, OPENSSL,
+    POSTGRES, SEAWEEDFS, SYSTEMS, TRAEFIK, VAULT, needs,
 };
 use quorate_programs::search_path;
 use quorate_programs::workspace::{empty_dir, root};
+use quorate_testkit::minio::Minio;
 use quorate_testkit::os::use_own_network;
 use quorate_testkit::{program_path, server, soak_time};
 
 use crate::run_script;
 
-/// Runs a scenario of `run.py`, with directories of programs in `PATH`.
+/// Runs a scenario of `run.py`, with directories of programs in `PATH`. A scenario whose name ends
+/// with `-s3` gets an object store.
 fn run(scenario: &str, programs: &[&Path]) {
     let [venv, etcd] = needs([SYSTEMS, ETCD]);
     // The logs of the system are kept if the test fails.
     let dir = empty_dir(scenario).expect("a directory");
+    let minio_programs = scenario.ends_with("-s3").then(|| needs([MINIO]));
     use_own_network();
+    let minio = minio_programs.map(|[programs]| Minio::start(&programs));
     let mut script = Command::new(venv.join("python"));
+    script.envs(minio.iter().flat_map(Minio::variables));
     script.arg("-uB").arg(root().join("testdata/systems/run.py"));
     script.arg(scenario).arg(server()).current_dir(&dir);
     script.env("QUORATECTL", program_path("quoratectl"));
@@ -75,6 +80,11 @@ fn kubernetes_on_replicas() {
 #[test]
 fn kubernetes_rescue() {
     run_kubernetes("kubernetes-rescue");
+}
+
+#[test]
+fn kubernetes_restore_from_s3() {
+    run_kubernetes("kubernetes-restore-s3");
 }
 
 #[test]
@@ -152,6 +162,11 @@ fn patroni_guide() {
 fn patroni_keeps_its_primary_after_a_restore() {
     run_patroni("patroni-restore-v2");
     run_patroni("patroni-restore-v3");
+}
+
+#[test]
+fn patroni_keeps_its_primary_after_a_restore_from_s3() {
+    run_patroni("patroni-restore-s3");
 }
 
 #[test]

@@ -153,7 +153,7 @@ impl Site {
             Owner::new(host.identity().cluster, membership.members().values(), membership.origin());
         let histories = self.location().histories().expect("a store in memory");
         self.bystander.folder = histories.of(&owner).map(|history| history.id);
-        assert_eq!(self.bystander.folder.is_none(), location == Location::OfStruck, "HISTORY-1");
+        assert_eq!(self.bystander.folder.is_none(), location == Location::OfStruck, "FOLDER-1");
     }
 
     fn location(&mut self) -> Repository {

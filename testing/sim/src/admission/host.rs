@@ -105,7 +105,8 @@ pub(super) struct Process {
     pub(super) identity: Identity,
     pub(super) handshake: Handshake,
     pub(super) announcement: Announcement,
-    /// The write with the current command of `announcement`, and the earliest time for the next one.
+    /// The write with the current command of `announcement`, and the earliest time for the next
+    /// one.
     pub(super) startup_ticket: Option<u64>,
     pub(super) startup_ms: u64,
     /// The dials in progress.

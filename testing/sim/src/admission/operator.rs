@@ -105,7 +105,10 @@ impl Site {
             }
             Some(Refusal::Alive { url, .. }) => {
                 let other = self.route(&url);
-                if [index, other].iter().any(|at| self.hosts[*at].has_expired_certificate) {
+                // The flag would also cover the servers whose handshake fails.
+                let is_affected = |at| self.is_bystander(other) || [index, other].contains(&at);
+                let mut hosts = self.hosts.iter().enumerate();
+                if hosts.any(|(at, host)| is_affected(at) && host.has_expired_certificate) {
                     self.count("renews a certificate");
                     self.hosts.iter_mut().for_each(|host| host.has_expired_certificate = false);
                 } else if self.is_bystander(other) {

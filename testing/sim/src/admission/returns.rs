@@ -15,8 +15,8 @@ use crate::plan::Plan;
 use crate::trace::Trace;
 
 /// # Panics
-/// If the members that return accept a write beside a rescued one that they can reach, stop although
-/// they have a leader or are unrelated, or give up their writes without a word.
+/// If the members that return accept a write beside a rescued one that they can reach, stop
+/// although they have a leader or are unrelated, or give up their writes without a word.
 pub fn return_after_rescue(seed: u64, trace: Trace) -> AdmissionStats {
     let mut site = Site::new(Plan { chunk_keys: 16, ..Plan::draw(seed) }, 3, 20, trace);
     site.promise = Some(Promise::default());
@@ -136,7 +136,8 @@ impl Site {
         self.check_promise(leader);
     }
 
-    /// The first address now has a server that was rescued from another cluster with these settings.
+    /// The first address now has a server that was rescued from another cluster with these
+    /// settings.
     fn return_beside_stranger(&mut self) {
         if self.hosts[0].server.is_some() {
             return self.return_beside_rescued();

@@ -212,10 +212,10 @@ impl Bucket {
             // A leader may have been deposed before it had named the history.
             Some(_) if name.ends_with("record") && !has_data(history) => {}
             Some(known) if has_data(known) => {
-                panic!("HISTORY-3: {sender:?} leaves {known} for {name}")
+                panic!("FOLDER-3: {sender:?} leaves {known} for {name}")
             }
             _ => {
-                assert_eq!(sender.cluster, 0, "HISTORY-1: an unrelated cluster writes {name}");
+                assert_eq!(sender.cluster, 0, "FOLDER-1: an unrelated cluster writes {name}");
                 self.folders.insert(0, history);
             }
         }

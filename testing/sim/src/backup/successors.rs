@@ -70,7 +70,7 @@ impl BackupWorld {
     }
 
     fn survey(&self) -> Backup {
-        let survey = self.location(false).survey().expect("HISTORY-2: there is a latest history");
+        let survey = self.location(false).survey().expect("FOLDER-2: there is a latest history");
         survey.expect("the first cluster has taken a full copy")
     }
 
@@ -85,7 +85,7 @@ impl BackupWorld {
             let before = self.survey();
             self.run_rounds(HEARTBEAT_ROUNDS);
             let after = self.survey();
-            assert_ne!(before, after, "HISTORY-4: an idle cluster looks dead");
+            assert_ne!(before, after, "FOLDER-4: an idle cluster looks dead");
         }
     }
 
@@ -152,7 +152,7 @@ impl BackupWorld {
         let served = served.max().expect("there was a cluster");
         assert!(
             origin.first_revision > served,
-            "HISTORY-5: {origin:?}, but revision {served} was served"
+            "FOLDER-5: {origin:?}, but revision {served} was served"
         );
         self.stats.restored_clusters += 1;
         self.stats.skipped_histories += u64::from(source < current);
@@ -239,9 +239,9 @@ impl BackupWorld {
             statuses.iter().all(|status| status.other_history.is_some())
                 && repository.catalog().expect("no faults").last_index() >= index
         });
-        assert!(has_continued, "BACKUP-9, HISTORY-2: history {history} has ended, or is ignored");
+        assert!(has_continued, "BACKUP-9, FOLDER-2: history {history} has ended, or is ignored");
         let survey = self.location(false).survey();
-        assert!(matches!(survey, Err(BackupError::NoLatestHistory(_))), "HISTORY-2: {survey:?}");
+        assert!(matches!(survey, Err(BackupError::NoLatestHistory(_))), "FOLDER-2: {survey:?}");
         self.stats.superseded_clusters += 1;
     }
 }

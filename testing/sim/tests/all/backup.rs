@@ -9,7 +9,7 @@ fn every_promised_moment_is_restored_despite_faults() {
     let check = |event: &str, count: fn(&BackupStats) -> u64| {
         assert!(runs.iter().any(|run| count(run) > 0), "no run has {event}");
     };
-    // HISTORY-1, HISTORY-2, HISTORY-3, HISTORY-4, HISTORY-5
+    // FOLDER-1, FOLDER-2, FOLDER-3, FOLDER-4, FOLDER-5
     check("restored clusters", |run| run.restored_clusters);
     check("skipped histories", |run| run.skipped_histories);
     check("superseded clusters", |run| run.superseded_clusters);

@@ -331,7 +331,8 @@ fn a_member_first_started_without_its_cluster_flags_does_not_serve_alone() {
         let three = |port: u16| {
             format!(
                 "--name m1 --data-dir {data} --initial-advertise-peer-urls http://127.0.0.1:{port} \
-                 --initial-cluster m1=http://127.0.0.1:{port},m2=http://127.0.0.1:2,m3=http://127.0.0.1:3"
+                 --initial-cluster \
+                 m1=http://127.0.0.1:{port},m2=http://127.0.0.1:2,m3=http://127.0.0.1:3"
             )
         };
         let joining = |port| format!("{} --initial-cluster-state=existing", three(port));

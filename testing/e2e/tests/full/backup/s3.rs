@@ -1,6 +1,6 @@
 //! A small S3 in memory, with the flaws of real stores.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -9,8 +9,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 #[derive(Default)]
 pub(super) struct Bucket {
     pub(super) objects: BTreeMap<String, Vec<u8>>,
-    pub(super) refuses_conditions: bool,
-    pub(super) ignores_conditions: bool,
     pub(super) needs_checksums: bool,
     /// Uploads to names that contain this wait until it is unset.
     pub(super) stalls: Option<&'static str>,
@@ -85,11 +83,8 @@ impl Bucket {
         let target = target.replace("%2F", "/");
         let (path, query) = target.split_once('?').unwrap_or((&target, ""));
         let name = path.trim_start_matches("/bucket/").to_owned();
-        let is_conditional = head.contains("if-none-match:") && !self.ignores_conditions;
         let status = match method {
             Some("PUT") if self.needs_checksums && !head.contains("x-amz-checksum-") => 400,
-            Some("PUT") if is_conditional && self.refuses_conditions => 501,
-            Some("PUT") if is_conditional && self.objects.contains_key(&name) => 412,
             Some("PUT") => {
                 self.objects.insert(name, body);
                 200
@@ -117,15 +112,25 @@ impl Bucket {
             let value = query.split('&').find_map(|pair| pair.strip_prefix(name));
             value.unwrap_or_default()
         };
+        let prefix = parameter("prefix=");
+        let has_delimiter = !parameter("delimiter=").is_empty();
+        let mut folders = BTreeSet::new();
         let mut text = String::from("<ListBucketResult>");
         for (name, object) in &self.objects {
-            if name.starts_with(parameter("prefix=")) && &name[..] > parameter("start-after=") {
+            let Some(rest) = name.strip_prefix(prefix) else { continue };
+            if has_delimiter && let Some((folder, _)) = rest.split_once('/') {
+                folders.insert(folder);
+            } else if &name[..] > parameter("start-after=") {
                 text += &format!(
                     "<Contents><Key>{name}</Key><Size>{}</Size>\
                      <LastModified>2026-01-01T00:00:00Z</LastModified></Contents>",
                     object.len()
                 );
             }
+        }
+        for folder in folders {
+            let element = format!("<Prefix>{prefix}{folder}/</Prefix>");
+            text += &format!("<CommonPrefixes>{element}</CommonPrefixes>");
         }
         text + "</ListBucketResult>"
     }

@@ -95,6 +95,7 @@ fn invalid_values_are_refused_with_their_name() {
         ("logLevel=debug", "ETCD_LOG_LEVEL"),
         ("networkPolicy.allowExternalEgress=false", "for egress"),
         ("restore.from=/a", "restore.at"),
+        ("restore.from=/a,restore.at=1,restore.generation=2", "set restore.history"),
         ("restore.from=/a,restore.at=1,backup.to=/a", "another backup.to"),
         ("restore.from=s3://a/b/,restore.at=1,backup.to=s3://a/b", "another backup.to"),
         ("restore.from=/a,restore.at=1,migration.from=b", "only one of them"),

@@ -160,6 +160,26 @@ fn a_rescue_on_a_stale_pod_completes_two_damaged_logs() {
     assert!(values.lines().eq((0..10).map(value)), "{values}");
 }
 
+/// HANDSHAKE-5
+#[test]
+fn pods_that_return_after_a_rescue_stop_their_members_and_join() {
+    let node = Node::start(Dns::Uncached);
+    let release = Release::install(&node, "");
+    release.ctl(0, "put before 1");
+    node.run("kubectl cordon node; kubectl delete --grace-period=1 pod quorate-1 quorate-2");
+    let plan = node.retry("kubectl exec quorate-0 -- quorate rescue");
+    node.run(&format!("kubectl exec quorate-0 -- {}", plan.lines().last().unwrap()));
+    release.ctl(0, "put rescued 2");
+
+    node.run("kubectl uncordon node");
+    for pod in ["quorate-1", "quorate-2"] {
+        node.retry(&format!("kubectl logs {pod} | grep 'stopped because a rescue on quorate-0'"));
+    }
+    release.wait_for_voters(3);
+    assert_eq!(release.ctl(2, "get --prefix ''"), "before\n1\nrescued\n2\n");
+    release.ctl(0, "cluster status");
+}
+
 /// Scrapes the endpoints of the Services that the chart's monitor selects, once they are `count`.
 fn start_prometheus(node: &Node, count: usize) -> Process {
     let addresses = node.retry(&format!(
