@@ -184,6 +184,7 @@ mod maintenance;
 mod member;
 mod open;
 mod ordinal;
+mod plan;
 mod progress;
 mod quarantine;
 mod raw_raft;

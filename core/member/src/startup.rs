@@ -25,7 +25,6 @@
 
 mod contents;
 mod obstacle;
-mod plan;
 
 use std::collections::BTreeSet;
 
@@ -35,9 +34,9 @@ pub use self::contents::{
     Contents, FORCE_MARKER, INTENT_MARKERS, Intent, prepare_member, record_force_flag,
 };
 pub use self::obstacle::Obstacle;
-pub use self::plan::{Conflict, PeerReport, Plan};
 use crate::Fence;
 use crate::join::{Directory, RestorePoint};
+pub use crate::plan::{Conflict, PeerReport, Plan};
 
 /// What the server does next. Each step names the [`Event`] that ends it. `Changed` may end any.
 #[derive(Clone, Debug, Eq, PartialEq)]

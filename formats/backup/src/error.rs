@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use quorate_log::LogError;
 use quorate_store::retired::TENANTS_REMOVED;
 
-use crate::history::HistoryId;
 use crate::target::RecoveryTarget;
 
 /// Why a backup cannot be written or restored.
@@ -81,7 +80,7 @@ pub enum BackupError {
     NoCopy,
     /// The location has no history with this id.
     #[error("this location has no history {0}: see `quorate restore --list`")]
-    NoHistory(HistoryId),
+    NoHistory(String),
     /// It is unknown which cluster served at this time.
     #[error(
         "no single history of the backup covers {0}. Find the one that was in use then with \

@@ -281,7 +281,7 @@ impl Repository {
         at: RecoveryTarget,
     ) -> Result<(HistoryId, Catalog), BackupError> {
         let chosen = match choice {
-            Some(id) => histories.get(id).ok_or(BackupError::NoHistory(id))?,
+            Some(id) => histories.get(id).ok_or_else(|| BackupError::NoHistory(id.to_string()))?,
             None => histories.latest()?.ok_or(BackupError::NoCopy)?,
         };
         let catalog = self.history(chosen.id).catalog()?;

@@ -82,7 +82,9 @@ impl TailListing {
                 }
             }
             ListingState::GetCopy => {
-                if let (true, Err(BackupError::Key(reason))) = (self.checks_key, &response) {
+                if self.checks_key
+                    && let Err(BackupError::Key(reason)) = response
+                {
                     return Err(BackupError::Key(reason));
                 }
                 let content = if_readable(response)?.and_then(|response| response.object());

@@ -1,19 +1,16 @@
-//! Decides which histories of a backup location a rescue reads, and which the new cluster replaces.
+//! Decides which histories of a backup location a rescue reads.
 //!
 //! A rescue reads its own cluster's folder, and those of related histories that may have further
 //! writes: a successor, or a predecessor that has kept running. If no source has a history in the
 //! location, the disks may all be new, so it reads whatever a restore would offer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_backup::{Histories, History as Folder, HistoryId};
 use quorate_planted::planted;
 use quorate_store::{Origin, Replaced};
 
-use crate::history::History;
-use crate::relatives::Relatives;
 use crate::source::Source;
-use crate::survey::Survey;
 
 /// The folders to read beside these sources.
 pub(crate) fn to_read<'a>(location: &'a Histories, sources: &[Source]) -> Vec<&'a Folder> {
@@ -41,47 +38,21 @@ pub(crate) fn is_closed(folder: &Folder, location: &Histories, sources: &[Source
         || location.open().all(|open| open.id != folder.id)
 }
 
-/// The histories that the new cluster replaces, with their last uploads.
-pub(crate) fn replaced(survey: &Survey, relatives: &Relatives, chosen: &History) -> Vec<Replaced> {
-    let unread = Histories::default();
-    let location = survey.location.as_ref().map_or(&unread, |(_, histories)| histories);
-    let mut last_indexes = BTreeMap::new();
-    let mut raise = |history: u64, index: u64| {
-        let last_index: &mut u64 = last_indexes.entry(history).or_default();
-        *last_index = index.max(*last_index);
-    };
-    for source in chosen.sources.iter().map(|position| &survey.sources[*position]) {
-        // The states know enough even if the location is not read. An upload of entries that the
-        // new cluster has is no further write.
-        if let Some(HistoryId(id)) = own_id(location, source) {
-            raise(id, chosen.committed(&survey.sources).1);
-        }
-        let earlier = source.summary.origin.iter().flat_map(|origin| &origin.replaced);
-        earlier.for_each(|earlier| raise(earlier.history, earlier.last_index));
-    }
-    let ids = relatives.sources().flat_map(|source| history_ids(location, source));
-    let related = location.related(ids.collect());
-    for folder in location.iter().filter(|folder| related.contains(&folder.id.0)) {
-        raise(folder.id.0, folder.last_index());
-    }
-    let entries = last_indexes.into_iter();
-    entries.map(|(history, last_index)| Replaced { history, last_index }).collect()
-}
-
 /// Whether the location has only histories that the new cluster does not replace (FOLDER-1).
 pub(crate) fn is_foreign(location: &Histories, replaced: &[Replaced]) -> bool {
     let is_replaced = |folder: &Folder| replaced.iter().any(|one| one.history == folder.id.0);
     location.iter().next().is_some() && !location.iter().any(is_replaced)
 }
 
-fn own_id(location: &Histories, source: &Source) -> Option<HistoryId> {
+/// The history that a source writes, or is.
+pub(crate) fn folder_id(location: &Histories, source: &Source) -> Option<HistoryId> {
     let found = source.folder.or_else(|| Some(location.of(&source.owner())?.id));
     found.or(source.summary.origin.as_ref().map(|origin| HistoryId(origin.history)))
 }
 
 /// The ids of a source's history and of its predecessors, as far as they are unique.
-fn history_ids(location: &Histories, source: &Source) -> BTreeSet<u64> {
+pub(crate) fn history_ids(location: &Histories, source: &Source) -> BTreeSet<u64> {
     let ancestors = source.summary.origin.iter().flat_map(Origin::histories);
     let ancestors = ancestors.filter(|id| !HistoryId(*id).is_numbered());
-    ancestors.chain(own_id(location, source).map(|id| id.0)).collect()
+    ancestors.chain(folder_id(location, source).map(|id| id.0)).collect()
 }

@@ -20,7 +20,7 @@ use crate::server::Activity;
 use crate::source::Summary;
 use crate::survey::{Contact, Mode, Options, Settings, Survey, Survivor};
 use crate::voters::{Voters, member_name};
-use crate::{WriteError, backups, report};
+use crate::{WriteError, relatives, report};
 
 /// Why a rescue does not act.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -190,7 +190,7 @@ impl Planner<'_> {
             Err(refusal) => return Ok(plan.refuse(refusal)),
         };
         self.describe_result(&mut plan, chosen, rebuilt);
-        plan.replaced = backups::replaced(survey, &relatives, chosen);
+        plan.replaced = relatives::replaced(survey, &relatives, chosen);
 
         // Name the servers that will stop, and those that cannot be stopped.
         self.list_servers(&mut plan, &relatives);

@@ -9,11 +9,13 @@
 //! A shared backup location, join secret or address proves nothing, because settings get copied.
 //! Neither does any other cluster id, because equal settings give equal ids.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_backup::{Histories, HistoryId};
 use quorate_planted::planted;
-use quorate_store::MemberInfo;
+use quorate_store::{MemberInfo, Replaced};
 
+use crate::backups::{folder_id, history_ids};
 use crate::history::History;
 use crate::source::Source;
 use crate::survey::{Survey, Survivor};
@@ -122,4 +124,31 @@ impl<'a> Relatives<'a> {
         self.sources()
             .flat_map(|source| source.summary.members.iter().map(|one| (source.cluster, one)))
     }
+}
+
+/// The histories that the new cluster replaces, with their last uploads.
+pub(crate) fn replaced(survey: &Survey, relatives: &Relatives, chosen: &History) -> Vec<Replaced> {
+    let unread = Histories::default();
+    let location = survey.location.as_ref().map_or(&unread, |(_, histories)| histories);
+    let mut last_indexes = BTreeMap::new();
+    let mut raise = |history: u64, index: u64| {
+        let last_index: &mut u64 = last_indexes.entry(history).or_default();
+        *last_index = index.max(*last_index);
+    };
+    for source in chosen.sources.iter().map(|position| &survey.sources[*position]) {
+        // The states know enough even if the location is not read. An upload of entries that the
+        // new cluster has is no further write.
+        if let Some(HistoryId(id)) = folder_id(location, source) {
+            raise(id, chosen.committed(&survey.sources).1);
+        }
+        let earlier = source.summary.origin.iter().flat_map(|origin| &origin.replaced);
+        earlier.for_each(|earlier| raise(earlier.history, earlier.last_index));
+    }
+    let ids = relatives.sources().flat_map(|source| history_ids(location, source));
+    let related = location.related(ids.collect());
+    for folder in location.iter().filter(|folder| related.contains(&folder.id.0)) {
+        raise(folder.id.0, folder.last_index());
+    }
+    let entries = last_indexes.into_iter();
+    entries.map(|(history, last_index)| Replaced { history, last_index }).collect()
 }

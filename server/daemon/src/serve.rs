@@ -11,6 +11,7 @@
 //! 3. `wait_for_end` waits for a halt, a stop or a restart, which may also interrupt phase 2.
 //! 4. `shut_down` transfers leadership, and stops the member and its ports.
 
+mod error;
 mod ports;
 mod steps;
 
@@ -21,93 +22,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::grpc;
-use quorate_log::LogError;
 use quorate_member::startup::{Contents, Event, Startup, Step};
 use quorate_net::limits::Role;
-use quorate_net::tls::{Tls, TlsError};
-use quorate_net::{ClientThreads, ListenError, Listener, Scheme};
+use quorate_net::tls::Tls;
+use quorate_net::{ClientThreads, Listener, Scheme};
 use quorate_node::{MemberDir, Node, OpenError, Running};
 use quorate_proto::inspect::LastWrite;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+pub use self::error::ServeError;
 use self::ports::{Listeners, Ports};
 use self::steps::Attempt;
-use crate::bootstrap::{self, BootError};
+use crate::bootstrap;
 use crate::config::{Config, Console};
-use crate::join::{self, JoinError};
-use crate::layout::{LayoutError, Takeover};
+use crate::join::{self};
+use crate::layout::Takeover;
 use crate::rescue::{LocalServer, MemberState};
-use crate::root_password::{RootPassword, RootPasswordError, serve_resets};
+use crate::root_password::{RootPassword, serve_resets};
 use crate::shutdown::{self, Phase};
-use crate::traces::{Provider, TracesError};
+use crate::traces::Provider;
 use crate::{memory, systemd};
 
 /// How long to wait for a leader before clients are served without one.
 const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Why the server did not start, or stopped.
-#[derive(Debug, thiserror::Error)]
-pub enum ServeError {
-    /// A port cannot be listened on.
-    #[error(transparent)]
-    Listen(#[from] ListenError),
-    /// The TLS settings cannot be used.
-    #[error(transparent)]
-    Tls(#[from] TlsError),
-    /// The password of root cannot be read.
-    #[error(transparent)]
-    RootPassword(#[from] RootPasswordError),
-    /// The member cannot join or bootstrap its cluster.
-    #[error(transparent)]
-    Boot(#[from] BootError),
-    /// A server with `--join` cannot become a member.
-    #[error(transparent)]
-    Join(#[from] JoinError),
-    /// The data directory cannot be used, or not be taken over from etcd.
-    #[error(transparent)]
-    Layout(#[from] LayoutError),
-    /// The member did not start.
-    #[error(transparent)]
-    Open(#[from] OpenError),
-    /// The data directory cannot be read or written.
-    #[error(transparent)]
-    Log(#[from] LogError),
-    /// `--force-new-cluster` has failed, or was refused.
-    #[error("--force-new-cluster: {0}")]
-    Force(String),
-    /// The member had to stop.
-    #[error("the member stopped: {0}")]
-    Halted(String),
-    /// The threads for clients cannot be created.
-    #[error("cannot start client threads: {0}")]
-    Threads(#[source] std::io::Error),
-    /// Traces cannot be sent.
-    #[error(transparent)]
-    Traces(#[from] TracesError),
-    /// The settings of backups cannot be used.
-    #[error("cannot write backups: {0}")]
-    Backup(#[from] quorate_backup::BackupError),
-    /// The cluster has removed the member.
-    #[error("{0}")]
-    Removed(String),
-}
-
-impl ServeError {
-    /// The exit code of the server, which tells a supervisor whether to restart it.
-    pub fn exit_code(&self) -> u8 {
-        match self {
-            // As in etcd. Not for `Conflict::Removed`: a server without data is not the removed
-            // member, and only has wrong settings.
-            Self::Removed(_) => 0,
-            // A retry would act as soon as the other members have an outage.
-            Self::Force(_) => 3,
-            // No retry can succeed.
-            Self::Open(OpenError::Outdated(..) | OpenError::Log(LogError::Retired { .. })) => 3,
-            _ => 1,
-        }
-    }
-}
 
 /// Runs a member until `stop` resolves or the member halts.
 ///

@@ -284,7 +284,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let access = BackupAccess {
             location: Location { url: directory.path().display().to_string(), key_file: None },
-            owner: Owner::default(),
+            owner: Owner { directories: vec![1], ..Owner::default() },
             data_dir: directory.path().to_owned(),
             max_memory_bytes: u64::MAX,
             is_failing: false,

@@ -25,7 +25,6 @@ mod stats;
 mod successors;
 mod world;
 
-pub(crate) use bucket::folders_in;
 pub use raft::backup_on_raft;
 pub use run::backup;
 pub use stats::BackupStats;

@@ -14,6 +14,7 @@ mod backup;
 pub mod cluster;
 mod compare;
 pub mod disk;
+mod folders;
 mod ledger;
 mod member;
 pub mod migration;

@@ -36,9 +36,10 @@ pub(crate) struct FromBackup {
     /// Defaults to ETCD_BACKUP_KEY_FILE.
     #[arg(long, value_name = "FILE")]
     backup_key_file: Option<PathBuf>,
-    /// The history to read, as `quorate restore --list` names it [default: the latest].
+    /// History to read [default: the latest].
     ///
-    /// Each restore or rescue begins a new history in the backup.
+    /// Each restore or rescue begins a new history in the backup. `quorate restore --list` names
+    /// them.
     #[arg(long, value_name = "ID", requires = "from_backup")]
     backup_history: Option<HistoryId>,
 }

@@ -6,10 +6,23 @@ use quorate_store::StorageId;
 use sha2::{Digest as _, Sha256};
 
 use super::lineage::Lineage;
-use super::rescued::RescueProof;
+use crate::EntryId;
 
 /// The name and version of the protocol between members.
 pub const PROTOCOL: &str = "quorate-1";
+
+/// The part of a refusal that proves a rescue.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct RescueProof {
+    /// The id of the sender's cluster.
+    pub cluster: u64,
+    /// The revision of its store.
+    pub revision: u64,
+    /// See [`crate::Fence::last_entry`].
+    pub last_entry: EntryId,
+    /// Proves the sender's earlier directory to the caller.
+    pub proof: u128,
+}
 
 /// How a member identifies itself.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

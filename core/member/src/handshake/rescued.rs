@@ -12,22 +12,9 @@
 use quorate_planted::planted;
 use quorate_store::StorageId;
 
-use super::hello::{Hello, PeerRefusal, proof};
+use super::hello::{Hello, PeerRefusal, RescueProof, proof};
 use super::{Dial, Handshake, MemberView};
-use crate::{EntryId, Fence};
-
-/// The part of a refusal that proves a rescue.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct RescueProof {
-    /// The id of the sender's cluster.
-    pub cluster: u64,
-    /// The revision of its store.
-    pub revision: u64,
-    /// See [`Fence::last_entry`].
-    pub last_entry: EntryId,
-    /// Proves the sender's earlier directory to the caller.
-    pub proof: u128,
-}
+use crate::Fence;
 
 impl Handshake {
     /// The refusal for a caller whose cluster this member's has replaced.

@@ -12,7 +12,7 @@ use super::reason::WaitReason;
 use crate::clocks::Monotonic;
 use crate::handshake::Lineage;
 use crate::ordinal::split_ordinal;
-use crate::startup::{Intent, Plan};
+use crate::plan::Plan;
 
 /// How long the address of a server is tried after the last contact, in milliseconds.
 const MEMORY_MS: u64 = 10_000;
@@ -34,8 +34,8 @@ pub struct JoinSettings {
     pub size: u32,
     /// It joins as a replica, and is never a founder.
     pub is_replica: bool,
-    /// What the operator has said about its directory.
-    pub intent: Intent,
+    /// The operator has allowed an empty cluster beside a backup with data (STARTUP-1).
+    pub may_start_empty: bool,
     /// What founders do about the backup location.
     pub backup: BackupPolicy,
     /// The time after which the owner ends a round, in milliseconds.
@@ -259,8 +259,8 @@ impl Joiner {
         if is_listening {
             return JoinStep::Wait(WaitReason::Starting);
         }
-        let is_overridden = self.settings.backup == BackupPolicy::Wait
-            && self.settings.intent == Intent::NewCluster;
+        let is_overridden =
+            self.settings.backup == BackupPolicy::Wait && self.settings.may_start_empty;
         if self.settings.backup == BackupPolicy::Unused || is_overridden {
             return self.agree(now, &founders, None, outdated_since);
         }

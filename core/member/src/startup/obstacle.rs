@@ -2,7 +2,7 @@
 
 use quorate_log::LogError;
 
-use super::plan::Conflict;
+use crate::plan::Conflict;
 use crate::{Fence, Halt, OpenError};
 
 /// Why a server does not run a member.

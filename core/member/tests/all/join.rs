@@ -6,7 +6,6 @@ use quorate_member::join::{
     Agreement, BackupPolicy, Directory, JoinSettings, JoinStep, Joiner, Probe, ServerStatus,
     Standing, WaitReason,
 };
-use quorate_member::startup::Intent;
 
 const ROUND_MS: u64 = 1_000;
 
@@ -24,7 +23,7 @@ fn server_with(name: &str, seed: u64, size: u32, listen_ms: u64) -> Joiner {
         listen_ms,
         backup: BackupPolicy::Unused,
         round_ms: ROUND_MS,
-        intent: Intent::None,
+        may_start_empty: false,
     };
     Joiner::new(settings, Directory::Empty, seed << 32)
 }

@@ -58,8 +58,9 @@ fn the_numbered_histories_of_earlier_versions_are_found() {
     location.put("lost+found/1/full/x", Vec::new()).unwrap();
     location.put("2/full/x", Vec::new()).unwrap();
     assert!(location.get("restored/12/full/00000000000000000005-1-20-1-1").is_ok());
-    let ids: Vec<_> = location.histories().unwrap().open().map(|history| history.id.0).collect();
+    let ids: Vec<_> = location.histories().unwrap().iter().map(|history| history.id.0).collect();
     assert_eq!(ids, [1, 12]);
+    assert_eq!(location.histories().unwrap().latest().unwrap().unwrap().id, HistoryId(12));
 }
 
 #[test]

@@ -121,7 +121,7 @@ impl WaitingServer {
             addresses: member.join_urls.iter().map(Url::authority).collect(),
             size: join.size,
             is_replica: member.is_replica,
-            intent,
+            may_start_empty: intent == Intent::NewCluster,
             backup: match (&member.backup, join.restore_if_empty) {
                 (None, _) => BackupPolicy::Unused,
                 (Some(_), false) => BackupPolicy::Wait,

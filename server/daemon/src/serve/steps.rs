@@ -13,8 +13,9 @@ use quorate_node::{MemberDir, OpenError, peer};
 use quorate_proto::inspect::LastWrite;
 use quorate_rescue::{Host as _, Rebuilt};
 
+use super::error::ServeError;
 use super::ports::{Listeners, Ports};
-use super::{ServeError, Server, open};
+use super::{Server, open};
 use crate::bootstrap::{self, BootError};
 use crate::config::InitialCluster;
 use crate::join::{self, WaitingServer, blocking};

@@ -17,9 +17,9 @@ use quorate_store::{UnixMs, ValueAt, Values as _};
 
 use super::promise::keys_of;
 use super::site::Site;
-use crate::backup::folders_in;
 use crate::cluster::Barrier;
 use crate::disk::{Crash, SimDisk};
+use crate::folders::folders_in;
 
 impl Site {
     /// Runs one round of a backup writer, with the state that is committed on this host's disk.

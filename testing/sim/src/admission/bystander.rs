@@ -10,7 +10,7 @@ use quorate_store::{MemberChange, MemberInfo, Operation};
 
 use super::disaster::{DISASTERS, Damage, put};
 use super::host::{Host, NEVER, Response, Server, url};
-use super::promise::{Keys, Promise, keys_of};
+use super::promise::{Promise, keys_of};
 use super::site::{AdmissionStats, Site, peers_of};
 use crate::disk::SimDisk;
 use crate::member::first_member;
@@ -19,18 +19,6 @@ use crate::trace::Trace;
 
 /// The hosts of the cluster that is struck. The bystander's follow them.
 const SIZE: usize = 3;
-
-/// The truth about the second cluster.
-#[derive(Default)]
-pub(super) struct Bystander {
-    pub(super) hosts: Vec<usize>,
-    /// The keys that it has acknowledged.
-    keys: Keys,
-    /// The highest revision that it has served.
-    revision: u64,
-    /// Its folder in the backup location, if it has one.
-    folder: Option<HistoryId>,
-}
 
 /// Who uses the backup location.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_backup::Repository;
+use quorate_backup::{HistoryId, Repository};
 use quorate_log::Identity;
 use quorate_member::StateMachine;
 use quorate_store::{Command, KeyEnd, KeyRange, Operation, Revision};
@@ -109,4 +109,16 @@ pub(super) fn keys_of(state_machine: &StateMachine) -> Keys {
     let store = state_machine.store();
     let all = KeyRange { start: Default::default(), end: KeyEnd::Open };
     store.scan(&all, store.revision()).map(|row| row.key.escape_ascii().to_string()).collect()
+}
+
+/// The truth about the second cluster.
+#[derive(Default)]
+pub(super) struct Bystander {
+    pub(super) hosts: Vec<usize>,
+    /// The keys that it has acknowledged.
+    pub(super) keys: Keys,
+    /// The highest revision that it has served.
+    pub(super) revision: u64,
+    /// Its folder in the backup location, if it has one.
+    pub(super) folder: Option<HistoryId>,
 }

@@ -12,9 +12,8 @@ use quorate_member::startup::Event;
 use quorate_member::{Committed, StateMachine};
 use quorate_store::{MemberInfo, Operation};
 
-use super::bystander::Bystander;
 use super::host::{Exchange, Fate, Host, NEVER, Response, address};
-use super::promise::Promise;
+use super::promise::{Bystander, Promise};
 use crate::disk::{Crash, SimDisk};
 use crate::member::{Bootstrap, MemberEvent, first_member};
 use crate::network::Network;

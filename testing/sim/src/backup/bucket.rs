@@ -14,6 +14,7 @@ use quorate_backup::{
 };
 
 use super::plan::{BackupPlan, StoreFaults};
+use crate::folders::folders_in;
 use crate::rng::Rng;
 
 /// Maximum delay of a write that has timed out.
@@ -234,15 +235,6 @@ impl Bucket {
             Some(object) => Ok(Response::Object(object.content.clone())),
         }
     }
-}
-
-/// The folders directly in `parent`, in a store with these objects.
-pub(crate) fn folders_in<'a>(parent: &str, names: impl Iterator<Item = &'a String>) -> Vec<String> {
-    let prefix = if parent.is_empty() { String::new() } else { format!("{parent}/") };
-    let children = names.filter_map(|name| name.strip_prefix(&prefix)?.split_once('/'));
-    let mut folders: Vec<_> = children.map(|(child, _)| format!("{prefix}{child}")).collect();
-    folders.dedup();
-    folders
 }
 
 fn store_error(text: &str) -> BackupError {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_sim::{
     AdmissionStats, Trace, disaster, disaster_beside_other_cluster, join, loss_during_promotion,
-    peer_admission, write_admission,
+    peer_admission, return_after_rescue, write_admission,
 };
 
 fn assert_reached(run: fn(u64, Trace) -> AdmissionStats, seeds: u64, decisions: &[&str]) {
@@ -65,7 +65,9 @@ fn the_operator_meets_every_obstacle_and_follows_every_advice() {
         "renews a certificate",
         "stops a server that cannot be surveyed",
         "moves files aside",
-        "exits with damaged files",
+        "exits",
+        "waits for a peer with data",
+        "waits for a backup with data",
         "waits instead of founding",
         "backs up the log",
         "strikes again",
@@ -77,6 +79,13 @@ fn the_operator_meets_every_obstacle_and_follows_every_advice() {
 #[test]
 fn a_rescue_succeeds_beside_a_cluster_that_shares_its_backup_location() {
     assert_reached(disaster_beside_other_cluster, 8, &["chooses a history", "rescues"]);
+}
+
+/// HANDSHAKE-5, HANDSHAKE-6
+#[test]
+fn members_that_return_meet_their_successor_or_a_stranger() {
+    let decisions = ["learns of a rescue", "waits with later entries", "meets a rescued stranger"];
+    assert_reached(return_after_rescue, 32, &decisions);
 }
 
 /// FORK-1: in this run, a leader that was rolled back sends its state to a quarantined member.

@@ -42,7 +42,7 @@ fn sample(flag: &Flag) -> &'static str {
         "initial-advertise-peer-urls" => "http://b.example:7002",
         "initial-cluster" => "default=http://localhost:2380,b=http://b.example:2380",
         "heartbeat-interval" => "50",
-        "client-threads" | "restore-at" => "3",
+        "client-threads" | "restore-at" | "restore-history" => "3",
         "log-level" => "warn",
         "log-outputs" => "stdout",
         "auto-compaction-retention" => "8",

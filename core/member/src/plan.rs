@@ -101,7 +101,7 @@ impl Plan {
 
 impl PeerReport {
     /// Whether its cluster is the planned one, and has the planned member.
-    pub(super) fn awaits(&self, plan: &Plan) -> bool {
+    pub(crate) fn awaits(&self, plan: &Plan) -> bool {
         self.cluster.as_ref().is_some_and(|(cluster_id, members)| {
             *cluster_id == plan.cluster_id && members.iter().any(|one| one.id == plan.member_id)
         })
