@@ -58,6 +58,14 @@ wire! { struct EntryId { term, index } }
 wire! { struct Fence { successor, server, revision, last_entry, report_url } }
 wire! { struct RescuedDirectory { id, last_entry } }
 
+impl EntryId {
+    /// Whether a log that ends here may have entries that one up to `other` lacks. A longer log of
+    /// an earlier term counts, because the later leader's disk may have been rolled back.
+    pub fn exceeds(self, other: Self) -> bool {
+        self.term > other.term || self.index > other.index
+    }
+}
+
 impl Fence {
     /// Reads the fence of a directory, if it has one.
     ///

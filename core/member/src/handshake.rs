@@ -13,10 +13,10 @@
 //!
 //! The order of the checks matters. The first question is whether both belong to the same cluster:
 //! by its id, and by its [`Lineage`] if a cluster was created twice with one id. If they do not,
-//! neither knows which of them the operator wants, so both keep running, unless one proves
-//! that a rescue has replaced the other's cluster (`rescued`). Only then does the
-//! recipient compare the caller with its records: removed members, the id of each directory, the
-//! number of its starts, and the entries that it has acknowledged. These refusals stop the caller.
+//! neither knows which of them the operator wants, so both keep running, unless one proves that a
+//! rescue has replaced the other's cluster (`rescued`). Only within a cluster does the recipient
+//! compare the caller with its records: removed members, the id of each directory, the number of
+//! its starts, and the entries that it has acknowledged. These refusals stop the caller.
 //!
 //! [`Handshake`] makes these decisions, and chooses the peers to connect to. Its owner has the
 //! sockets. [`Announcement`] creates the records, and [`restored_cluster_id`] gives a cluster that
@@ -25,7 +25,7 @@
 //! HANDSHAKE-1: members with different histories exchange no messages. A wiped directory is another
 //!     history, and so is a copy that is at least two starts behind the recorded one.
 //! HANDSHAKE-2: a refusal by a stale member or an unrelated cluster never stops a legitimate
-//! member.     Nor does a copy of its directory, while the member is connected to all others.
+//!     member. Nor does a copy of its directory, while the member is connected to all others.
 //! HANDSHAKE-3: a removed, wiped or outdated member stops once it reaches its cluster, and so does
 //!     a copy beside its connected original.
 //! HANDSHAKE-4: a legitimate member is admitted eventually, also by one that missed its addition.

@@ -10,7 +10,8 @@
 //! proposes `MemberChange::Join`. The leader checks that no live member has that name, and the
 //! store that the cluster has room. The server always gets a new member id: whatever it has voted
 //! for or acknowledged under an old one is lost with its old directory. If members of two clusters
-//! respond, and both clusters have a leader, the server waits.
+//! respond, and both clusters have a leader, the server waits. A cluster to which no address in
+//! `--join` leads counts only if all those addresses respond, and have no member.
 //!
 //! # Forming
 //!

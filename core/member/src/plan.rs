@@ -100,10 +100,13 @@ impl Plan {
 }
 
 impl PeerReport {
-    /// Whether its cluster is the planned one, and has the planned member.
+    /// Whether its cluster is the planned one, has begun to work, and has the planned member.
+    /// Version 0.1.0 does not say whether it has data.
     pub(crate) fn awaits(&self, plan: &Plan) -> bool {
         self.cluster.as_ref().is_some_and(|(cluster_id, members)| {
-            *cluster_id == plan.cluster_id && members.iter().any(|one| one.id == plan.member_id)
+            *cluster_id == plan.cluster_id
+                && (self.has_data || members.iter().any(is_started))
+                && members.iter().any(|one| one.id == plan.member_id)
         })
     }
 }

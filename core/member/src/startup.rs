@@ -264,7 +264,7 @@ impl Startup {
         }
         let next = match plan.clone().reconcile(reports) {
             // It is a member that has never started, and gets the data from its cluster.
-            Ok(plan) if reports.iter().any(|report| report.has_data && report.awaits(&plan)) => {
+            Ok(plan) if reports.iter().any(|report| report.awaits(&plan)) => {
                 return Step::Form(plan, None);
             }
             Ok(plan) => Step::Form(plan, None),

@@ -93,11 +93,12 @@
 //!
 //! // What a member does with a write, without Raft: encode it, log it, and apply it.
 //! fn commit(store: &mut Store, log: &mut Log, operation: Operation) -> Revision {
-//!     let entry = Proposal::new(RequestId::default(), UnixMs(0),
-//! &operation).stamp(ClusterTime(0));     let position = LogPosition { segment: 1, offset:
-//! log.0.len() as u32 };     log.0.extend_from_slice(&entry);     let command =
-//! Command::decode(&entry).expect("a valid command");     store.apply(command, position,
-//! log).expect("readable values").revision }
+//!     let entry = Proposal::new(RequestId::default(), UnixMs(0), &operation).stamp(ClusterTime(0));
+//!     let position = LogPosition { segment: 1, offset: log.0.len() as u32 };
+//!     log.0.extend_from_slice(&entry);
+//!     let command = Command::decode(&entry).expect("a valid command");
+//!     store.apply(command, position, log).expect("readable values").revision
+//! }
 //!
 //! let put = |value: &'static str| {
 //!     let key = Bytes::from("a");

@@ -20,7 +20,7 @@ use quorate_store::{Origin, Predecessors, Replaced, Revision};
 use crate::catalog::{Catalog, LogChunk, Point};
 use crate::error::BackupError;
 use crate::history::HistoryId;
-use crate::owner::Owner;
+use crate::owner::{self, Owner};
 use crate::record::Record;
 use crate::repository::Repository;
 use crate::target::RecoveryTarget;
@@ -70,7 +70,7 @@ impl History {
     /// The id of its cluster, if that is known.
     pub fn cluster_id(&self) -> Option<u64> {
         let recorded = self.record.as_ref().map(|record| record.cluster_id);
-        recorded.or(self.owner.as_deref().and_then(crate::owner::cluster_id))
+        recorded.or(self.owner.as_deref().and_then(owner::cluster_id))
     }
 
     /// Whether a leader has written to it. Otherwise, a restore has only announced it.
@@ -80,11 +80,16 @@ impl History {
 
     /// Whether the history with this origin replaces it, and it has not written since.
     pub fn is_closed_by(&self, origin: &Origin) -> bool {
-        let last_index = origin.replaces(self.id.0);
+        let last_index = self.ids().filter_map(|id| origin.replaces(id.0)).max();
         if planted!(IgnoresWritesOfReplacedHistory) {
             return last_index.is_some();
         }
         last_index >= Some(self.last_index())
+    }
+
+    /// The ids by which a successor may name it.
+    pub fn ids(&self) -> impl Iterator<Item = HistoryId> {
+        [self.id].into_iter().chain(self.owner.iter().flat_map(|stored| owner::aliases(stored)))
     }
 
     fn highest_revision(&self) -> u64 {
@@ -166,6 +171,11 @@ impl Histories {
     pub fn related(&self, mut ids: BTreeSet<u64>) -> BTreeSet<u64> {
         loop {
             let count = ids.len();
+            for history in self.iter() {
+                if history.ids().any(|id| ids.contains(&id.0)) {
+                    ids.extend(history.ids().map(|id| id.0));
+                }
+            }
             for origin in self.iter().filter_map(History::origin) {
                 if origin.histories().any(|id| ids.contains(&id)) {
                     ids.extend(origin.histories());

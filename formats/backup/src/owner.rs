@@ -50,6 +50,12 @@ impl Owner {
         self.directories.iter().map(derive).collect()
     }
 
+    /// Stand-ins for the id of its history, for a successor that cannot read the location. They
+    /// match the folder whose `owner` has one of these directories.
+    pub fn aliases(&self) -> Vec<HistoryId> {
+        aliases(&self.encode()).collect()
+    }
+
     /// The content of `owner`.
     pub fn encode(&self) -> Vec<u8> {
         let hashes = self.directories.iter().flat_map(|id| Sha256::digest(id.to_le_bytes()));
@@ -65,6 +71,12 @@ impl Owner {
         (stored.starts_with(cluster) || !stored.starts_with(CLUSTER_TAG))
             && stored.chunks(HASH_BYTES).any(is_local)
     }
+}
+
+/// See [`Owner::aliases`].
+pub(crate) fn aliases(stored: &[u8]) -> impl Iterator<Item = HistoryId> {
+    let hashes = stored.chunks(HASH_BYTES).filter(|hash| !hash.starts_with(CLUSTER_TAG));
+    hashes.map(|hash| HistoryId::derive(hash.iter().map(|byte| u64::from(*byte))))
 }
 
 /// The cluster id in a stored `owner`. Earlier builds wrote none.

@@ -45,6 +45,8 @@ pub(crate) struct Uploader {
     previous: Option<HistoryId>,
     /// Its `owner` is missing or names other members.
     is_owner_outdated: bool,
+    /// Another history has replaced it, and knows its last upload (FOLDER-2).
+    is_closed: bool,
     /// Describes an open history of the location that is not this cluster's.
     pub(crate) other_history: Option<String>,
     heartbeat: Heartbeat,
@@ -193,7 +195,8 @@ impl Uploader {
                     Exchange::Done((catalog, end)) => self.end_check(&catalog, end, member),
                 }
                 self.phase = Phase::Naming;
-                if member.owner.origin.is_none() && !is_numbered {
+                // The command changes no origin, but its upload shows that the cluster still runs.
+                if (member.owner.origin.is_none() || self.is_closed) && !is_numbered {
                     return Ok(Exchange::Send(Effect::NameHistory(self.history)));
                 }
                 return self.step(Ok(Response::Done), member);
@@ -269,6 +272,8 @@ impl Uploader {
         let stored = histories.get(history).and_then(|history| history.owner.as_deref());
         self.is_owner_outdated = stored != Some(&member.owner.encode());
         self.other_history = histories.describe_rival(history, member.owner.origin.as_ref());
+        self.is_closed =
+            self.other_history.is_some() && histories.open().all(|open| open.id != history);
         Ok(proof)
     }
 

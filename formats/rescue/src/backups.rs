@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use quorate_backup::{Histories, History as Folder, HistoryId};
 use quorate_planted::planted;
-use quorate_store::{Origin, Replaced};
+use quorate_store::Origin;
 
 use crate::source::Source;
 
@@ -38,10 +38,13 @@ pub(crate) fn is_closed(folder: &Folder, location: &Histories, sources: &[Source
         || location.open().all(|open| open.id != folder.id)
 }
 
-/// Whether the location has only histories that the new cluster does not replace (FOLDER-1).
-pub(crate) fn is_foreign(location: &Histories, replaced: &[Replaced]) -> bool {
-    let is_replaced = |folder: &Folder| replaced.iter().any(|one| one.history == folder.id.0);
-    location.iter().next().is_some() && !location.iter().any(is_replaced)
+/// Whether the location has only histories that are unrelated to these sources (FOLDER-1).
+pub(crate) fn is_foreign<'a>(
+    location: &Histories,
+    sources: impl Iterator<Item = &'a Source>,
+) -> bool {
+    let related = location.related(sources.flat_map(|one| history_ids(location, one)).collect());
+    location.iter().next().is_some() && !location.iter().any(|one| related.contains(&one.id.0))
 }
 
 /// The history that a source writes, or is.

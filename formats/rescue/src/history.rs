@@ -91,7 +91,7 @@ fn has_no_writes_after_rescue(sources: &[Source], group: &[usize]) -> bool {
     let Some(rescued_tip) = group().filter_map(|source| source.rescued_up_to).max() else {
         return false;
     };
-    group().all(|source| source.tip() <= rescued_tip)
+    group().all(|source| source.tip() <= rescued_tip && source.tip().1 <= rescued_tip.1)
 }
 
 /// Names a history after the first source that no other history has. Which source is the newest

@@ -20,7 +20,7 @@ use crate::server::Activity;
 use crate::source::Summary;
 use crate::survey::{Contact, Mode, Options, Settings, Survey, Survivor};
 use crate::voters::{Voters, member_name};
-use crate::{WriteError, relatives, report};
+use crate::{WriteError, backups, relatives, report};
 
 /// Why a rescue does not act.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -51,6 +51,13 @@ pub enum Refusal {
         /// For a server that cannot be a member with its files.
         advice: Option<Advice>,
     },
+    /// The history with this name belongs to a cluster that this server has nothing to do with.
+    #[error(
+        "the history of {0} belongs to another cluster, whose servers are not in this server's \
+         settings. To replace that cluster, run the command on one of them. To start a separate \
+         cluster here with a copy of its data, add --accept-split-brain"
+    )]
+    Elsewhere(String),
     /// A missing voter may be at this URL.
     #[error(
         "something accepts connections at {url}, but cannot be read: {reason}. It may have \
@@ -130,6 +137,8 @@ pub struct Plan {
     pub(crate) omits_leases: bool,
     /// The backup histories that the new cluster replaces.
     pub(crate) replaced: Vec<Replaced>,
+    /// The server's backup location belongs to another cluster.
+    pub(crate) has_foreign_location: bool,
     /// The sources, the result and the servers, as lines.
     lines: Vec<String>,
 }
@@ -163,7 +172,7 @@ impl Planner<'_> {
         let chosen = &histories[position];
         plan.history.clone_from(&chosen.name);
         let rebuilt = chosen.rebuilt.as_ref().expect("a history is chosen only with a state");
-        let relatives = Relatives::of(survey, chosen);
+        let relatives = Relatives::of(survey, Some(chosen));
         let losses = Losses { sources: &survey.sources, chosen, rebuilt };
         let of_others = losses.of_others(histories, |other| relatives.has_history(other))?;
 
@@ -191,6 +200,9 @@ impl Planner<'_> {
         };
         self.describe_result(&mut plan, chosen, rebuilt);
         plan.replaced = relatives::replaced(survey, &relatives, chosen);
+        let mut location = survey.location.iter();
+        plan.has_foreign_location =
+            location.any(|(_, location)| backups::is_foreign(location, relatives.sources()));
 
         // Name the servers that will stop, and those that cannot be stopped.
         self.list_servers(&mut plan, &relatives);
@@ -241,7 +253,7 @@ impl Planner<'_> {
             gives_up_history = false;
         }
         if gives_up_history {
-            return None;
+            return self.is_elsewhere(chosen).then(|| Refusal::Elsewhere(chosen.name.clone()));
         }
         let voters = Voters::of(self.survey, chosen, rebuilt);
         // With --force-new-cluster, the only voter leaves its learners, as in etcd.
@@ -252,6 +264,21 @@ impl Planner<'_> {
         let reason = voters.proof_of_quorum()?;
         let must_rejoin = self.survey.local().has_files && !voters.has_local_server();
         Some(Refusal::Works { reason, advice: must_rejoin.then_some(Advice::Rejoin) })
+    }
+
+    /// Whether the chosen history has servers that are neither related to this one nor in its
+    /// settings. Only a copied `--backup-to` or `--from` can have led to them (RESCUE-6).
+    fn is_elsewhere(&self, chosen: &History) -> bool {
+        // A source without clients' writes fits into several histories.
+        let is_chosen = |at| chosen.sources.contains(&at) && !self.survey.sources[at].is_blank();
+        let has_history = |server: &Survivor| server.source.is_some_and(is_chosen);
+        let is_listed = |url: &String| {
+            matches!(self.survey.contacts.get(url),
+                Some(Contact::Surveyed(position)) if has_history(&self.survey.servers[*position]))
+        };
+        self.survey.servers.iter().skip(1).any(has_history)
+            && !self.settings.other_urls.iter().any(is_listed)
+            && !Relatives::of(self.survey, None).has_history(chosen)
     }
 
     /// Whether the operator chooses between two histories with this command.
@@ -386,10 +413,11 @@ impl Planner<'_> {
         missing
     }
 
-    /// Whether a voter ran on this server. The operator need not declare that lost.
+    /// Whether a voter ran on this server. The operator need not declare that lost. With `--join`,
+    /// a server keeps its name, but perhaps not its address.
     fn is_local(&self, voter: &MemberInfo) -> bool {
         voter.peer_urls.iter().any(|url| self.settings.peer_urls.contains(url))
-            && voter.name == self.survey.local().server.name
+            || self.settings.cluster_size.is_some() && voter.name == self.survey.local().server.name
     }
 
     /// The last checks, before anything changes. May add to the names that the operator must

@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_backup::{Histories, HistoryId};
+use quorate_backup::Histories;
 use quorate_planted::planted;
 use quorate_store::{MemberInfo, Replaced};
 
@@ -30,11 +30,11 @@ pub(crate) struct Relatives<'a> {
 }
 
 impl<'a> Relatives<'a> {
-    pub(crate) fn of(survey: &'a Survey, chosen: &History) -> Self {
+    pub(crate) fn of(survey: &'a Survey, chosen: Option<&History>) -> Self {
         let local = survey.local();
         let mut relatives = Self {
             survey,
-            sources: [chosen.newest].into_iter().chain(local.source).collect(),
+            sources: chosen.map(|chosen| chosen.newest).into_iter().chain(local.source).collect(),
             successors: local.fence.iter().map(|fence| fence.successor).collect(),
         };
         // A corrupt fence names no cluster.
@@ -47,7 +47,8 @@ impl<'a> Relatives<'a> {
     fn grow(&mut self) -> bool {
         let count = self.sources.len() + self.successors.len();
         let Survey { sources, fences, .. } = self.survey;
-        for (position, fence) in fences.iter().filter(|(_, fence)| fence.successor != 0) {
+        // A rescue that has left its cluster running has only made a copy of it, such as staging.
+        for (position, fence) in fences.iter().filter(|(_, fence)| fence.last_entry.is_some()) {
             let is_on_relative = position.is_some_and(|position| self.sources.contains(&position));
             let names_relative =
                 self.sources.iter().any(|at| sources[*at].cluster == Some(fence.successor));
@@ -135,12 +136,12 @@ pub(crate) fn replaced(survey: &Survey, relatives: &Relatives, chosen: &History)
         let last_index: &mut u64 = last_indexes.entry(history).or_default();
         *last_index = index.max(*last_index);
     };
+    let last_index = chosen.rebuilt.as_ref().map_or(0, |rebuilt| rebuilt.mark().1);
     for source in chosen.sources.iter().map(|position| &survey.sources[*position]) {
         // The states know enough even if the location is not read. An upload of entries that the
         // new cluster has is no further write.
-        if let Some(HistoryId(id)) = folder_id(location, source) {
-            raise(id, chosen.committed(&survey.sources).1);
-        }
+        let ids = folder_id(location, source).map_or(source.owner().aliases(), |id| vec![id]);
+        ids.into_iter().for_each(|id| raise(id.0, last_index));
         let earlier = source.summary.origin.iter().flat_map(|origin| &origin.replaced);
         earlier.for_each(|earlier| raise(earlier.history, earlier.last_index));
     }

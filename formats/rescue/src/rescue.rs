@@ -14,7 +14,7 @@ use crate::plan::{Plan, Planner, Refusal};
 use crate::rebuild::Rebuilt;
 use crate::server::Activity;
 use crate::survey::{Contact, Mode, Options, Settings, Site, Survey, Survivor};
-use crate::{ClusterId, FirstState, NewCluster, NewMember, WriteError, backups};
+use crate::{ClusterId, FirstState, NewCluster, NewMember, WriteError};
 
 /// Surveys after which a rescue gives up if it still finds servers that are not fenced.
 const MAX_SURVEYS: usize = 5;
@@ -189,8 +189,13 @@ fn write<S: Site>(
         }
         let mut cluster =
             NewMember { cluster, ..new_member }.write(|journal| rebuilt.write(first, journal))?;
+        if survey.local().directory.is_none() && !plan.missing.is_empty() {
+            let note = "keep the lost members stopped: this server had no files of their cluster, \
+                        so they will not stop by themselves when they reach it";
+            cluster.notes.push(note.to_owned());
+        }
         match &survey.location {
-            Some((_, histories)) if backups::is_foreign(histories, &plan.replaced) => {
+            Some(_) if plan.has_foreign_location => {
                 let note = "the backup location belongs to another cluster: change --backup-to";
                 cluster.notes.push(note.to_owned());
             }

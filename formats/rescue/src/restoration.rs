@@ -12,7 +12,7 @@
 //!     is above all revisions that earlier clusters of the location have served, unless one has
 //!     made [`REVISION_BUMP`] writes that it did not upload.
 
-use quorate_backup::{Histories, HistoryId, Restored};
+use quorate_backup::{Histories, History, HistoryId, Restored};
 use quorate_etcd_files::{Import, Imported, Options};
 use quorate_log::{Disk, Journal};
 use quorate_store::{Key, MemberInfo, Origin, Predecessors};
@@ -116,7 +116,8 @@ impl Restoration {
         let mut notes = Vec::new();
         if protects_clients {
             let bump = (options.bump_revision > 0).then_some(options.bump_revision);
-            let first = first_revision(revision, highest_revision.max(revision), bump)?;
+            let first = first_revision(revision, highest_revision.max(revision), bump)
+                .map_err(|error| format!("{error}{}", self.describe_unused(history)))?;
             options.bump_revision = first - revision;
             options.mark_compacted = true;
             if !matches!(self.past, Past::Agreed(_)) {
@@ -168,6 +169,22 @@ impl Restoration {
             predecessors.replaced.clone_from(&announced.replaced);
         }
         Ok((id, predecessors))
+    }
+
+    /// Advice on an earlier restore whose cluster has not written to the location.
+    fn describe_unused(&self, new: HistoryId) -> String {
+        let Past::Location(Ok(histories)) = &self.past else {
+            return String::new();
+        };
+        let unused = histories.iter().filter(|history| history.id != new && !history.is_used());
+        let advise = |history: &History| {
+            format!(
+                ". If the cluster of an earlier restore was never started, delete its folder {} \
+                 from the backup location",
+                history.id
+            )
+        };
+        unused.map(advise).collect()
     }
 
     /// A note about the keys with a lease, if they need one.

@@ -117,6 +117,8 @@ pub struct Options {
     pub key_file: Option<String>,
     /// The highest revision that the records in those backups show; 0 if there are none.
     pub from_revision: u64,
+    /// The names of the histories in those backups that an earlier restore or rescue has given up.
+    pub closed: Vec<String>,
     /// Do not read the server's backup location.
     pub ignores_backup: bool,
     /// Leave out all leases, and the keys that have a lease or a TTL.
@@ -133,7 +135,7 @@ wire! { enum Mode as u8 { Rescue, Force, Flag } else "mode of a rescue" }
 wire! {
     struct Options {
         mode, applies, lost, stop, history, from, ignores_backup, omits_leased_keys,
-        accepts_split_brain, bump_revision, is_verbose, key_file, from_revision
+        accepts_split_brain, bump_revision, is_verbose, key_file, from_revision, closed
     }
 }
 
@@ -192,7 +194,11 @@ impl Survey {
         if options.mode != Mode::Flag || !survey.is_alone() {
             if !options.from.is_empty() {
                 for (name, files) in given::list(site.command()?, &options.from)? {
-                    let mut has_data = survey.add_directory(name.clone(), files)?.is_some();
+                    let added = survey.add_directory(name.clone(), files)?;
+                    if let Some(position) = added {
+                        survey.sources[position].is_optional = options.closed.contains(&name);
+                    }
+                    let mut has_data = added.is_some();
                     if planted!(IgnoresEmptySource) {
                         has_data = true;
                     }
@@ -389,7 +395,13 @@ impl Survey {
         let indexes: Vec<_> = self.sources.iter().map(|source| source.committed().1).collect();
         let folders = backups::to_read(&histories, &self.sources);
         for folder in &folders {
-            let name = if folders.len() == 1 {
+            // Among several, only the folder of a source is obviously the right one.
+            let is_of_source = |source: &Source| {
+                histories.of(&source.owner()).is_some_and(|found| found.id == folder.id)
+            };
+            let is_obvious = histories.iter().all(|one| one.id == folder.id || one.end().is_none())
+                || self.sources.iter().any(is_of_source);
+            let name = if folders.len() == 1 && is_obvious {
                 "backup".to_owned()
             } else {
                 format!("backup/{}", folder.id)

@@ -37,12 +37,6 @@ pub(crate) fn survey(location: &Location) -> Result<Option<Backup>, RestoreError
     Ok(repository.survey()?)
 }
 
-/// Whether a location has clients' writes; `None` if it cannot be read.
-pub(crate) fn has_writes(location: &Location) -> Option<bool> {
-    let histories = location.open().and_then(|location| location.histories()).ok()?;
-    Some(histories.has_writes())
-}
-
 /// Restores a moment from [`survey`] into the empty directory `path`, at a revision that no earlier
 /// cluster has served, and announces the new history in the location. Returns a summary.
 ///

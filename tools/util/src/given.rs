@@ -12,7 +12,7 @@ use quorate_rescue::{Given, Options, WriteError, download, has_no_data};
 use crate::output::note;
 use crate::owner::Owner;
 
-/// Turns each source into a directory, and sets [`Options::from_revision`].
+/// Turns each source into a directory, and adds what the backups show to the options.
 pub(crate) fn open(owner: &Owner, options: &mut Options) -> Result<Given<ScratchDisk>, WriteError> {
     let mut directories = Vec::new();
     for from in options.from.clone() {
@@ -48,7 +48,7 @@ fn open_path(owner: &Owner, path: &Path) -> Result<Option<ScratchDisk>, WriteErr
     })
 }
 
-/// Downloads each history of a backup that a restore would offer.
+/// Downloads each history of a backup. Even a closed one may be the server's own.
 fn open_backup(
     owner: &Owner,
     url: &str,
@@ -58,14 +58,18 @@ fn open_backup(
     let location = owner.open(&Location { url: url.to_owned(), key_file })?;
     let histories = location.histories()?;
     options.from_revision = options.from_revision.max(histories.highest_revision());
-    let has_several = histories.open().count() > 1;
+    let restorable = histories.iter().filter(|history| history.end().is_some());
+    let has_several = restorable.clone().count() > 1;
     let mut directories = Vec::new();
-    for history in histories.open() {
+    for history in restorable {
         let name = if has_several { format!("{url}/{}", history.id) } else { url.to_owned() };
         let journal = ScratchDisk::journal()?;
         let disk = journal.disk().clone();
         if let Some(damage) = download(&location, history, journal)? {
             note(format!("warning: the later writes in {name} cannot be read: {damage}"));
+        }
+        if histories.open().all(|open| open.id != history.id) {
+            options.closed.push(name.clone());
         }
         directories.push((name, disk));
     }

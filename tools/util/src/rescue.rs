@@ -87,6 +87,7 @@ pub fn rescue(command: &Rescue) -> Done {
         from: command.from.iter().map(absolute).collect(),
         key_file: key_file.map(absolute),
         from_revision: 0,
+        closed: Vec::new(),
         ignores_backup: command.ignore_backup,
         omits_leased_keys: command.without_leased_keys,
         bump_revision: command.bump_revision,

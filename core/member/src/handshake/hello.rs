@@ -99,7 +99,10 @@ pub enum PeerRefusal {
     Unknown { member: u64 },
     #[error("the member {member:x} has been permanently removed from the cluster")]
     Removed { member: u64 },
-    #[error("this member previously used another data directory and cannot continue with this one")]
+    #[error(
+        "this member previously used another data directory and cannot continue with this one. If \
+         its volume is not mounted, mount it and restart the server"
+    )]
     OtherDirectory,
     #[error(
         "the data directory is older than the last one this member used: it was copied or rolled \

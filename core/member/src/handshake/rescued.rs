@@ -61,7 +61,7 @@ impl Handshake {
             return None;
         }
         // Nobody knows how far a damaged log had reached.
-        let mut has_later_entries = view.consensus.last_entry() > theirs.last_entry
+        let mut has_later_entries = view.consensus.last_entry().exceeds(theirs.last_entry)
             || view.consensus.quarantine().is_some();
         if planted!(HidesLaterEntries) {
             has_later_entries = false;

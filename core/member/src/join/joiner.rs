@@ -367,6 +367,8 @@ impl Joiner {
             {
                 // Joining would move the data of another cluster aside (JOIN-2).
                 reason.get_or_insert(WaitReason::OtherCluster { ours, theirs: *cluster });
+            } else if former_cluster.is_none() && !self.may_join(*cluster, probes) {
+                reason.get_or_insert(WaitReason::Unlisted(url.clone()));
             } else if *has_leader {
                 self.clusters.entry(*cluster).or_insert((status.name.clone(), now)).1 = now;
                 candidates.push((url.clone(), *cluster));
@@ -401,6 +403,20 @@ impl Joiner {
             },
         };
         Some(JoinStep::Apply(url, application))
+    }
+
+    /// A cluster that has only called may be a stranger with a copy of the settings. It counts only
+    /// if each address in `--join` has responded, and none with a member.
+    fn may_join(&self, cluster: u64, probes: &[Probe]) -> bool {
+        let listed = probes.iter().filter(|probe| probe.entry.is_some());
+        let clusters = listed.clone().filter_map(|probe| match probe.status.standing {
+            Standing::Member { cluster, .. } => Some(cluster),
+            Standing::Empty { .. } | Standing::Retired => None,
+        });
+        let clusters: BTreeSet<_> = clusters.collect();
+        let entries: BTreeSet<_> = listed.map(|probe| probe.entry).collect();
+        clusters.contains(&cluster)
+            || clusters.is_empty() && entries.len() == self.settings.addresses.len()
     }
 
     fn have_all_agreed(&self, agreement: &Agreement, probes: &[Probe]) -> bool {

@@ -51,10 +51,16 @@ pub enum WaitReason {
          use --backup-to, check that it points to the same data on all of them"
     )]
     Agreeing,
+    #[error(
+        "the server at {0} has a cluster, but no address in --join leads to it, so it may be a \
+         stranger. Start the servers in --join. If it is the right cluster, add its address there"
+    )]
+    Unlisted(String),
     #[error("waiting for the members to elect a leader")]
     Electing,
     #[error(
-        "{0}'s cluster has no quorum, so this server cannot join it. Start the missing members. {advice}",
+        "{0}'s cluster has no quorum, so this server cannot join it. If this server has had data, \
+         is its volume not mounted? Start the missing members. {advice}",
         advice = Advice::Rescue
     )]
     NoQuorum(String),
@@ -77,7 +83,8 @@ pub enum WaitReason {
     SlowStep { activity: &'static str, seconds: u64 },
     #[error(
         "two histories: {0} and {1} belong to two clusters that both have a leader, so this server \
-         joins neither. Compare them with `quorate rescue --data-dir=DIR` on a member's host, \
+         joins neither. If one is unrelated, give it another --join and secret. Otherwise, compare \
+         them with `quorate rescue --data-dir=DIR` on a member's host, \
          which changes nothing. Then choose one with --history, and run the command that it prints"
     )]
     TwoClusters(String, String),

@@ -114,6 +114,32 @@ fn a_server_probes_a_bounded_number_of_learned_addresses_and_forgets_them() {
     assert_eq!(local.learned_urls(), [""; 0]);
 }
 
+#[test]
+fn an_empty_server_prefers_the_cluster_in_its_settings_to_one_that_has_called() {
+    let probe = |entry, cluster: u64, has_leader| Probe {
+        entry,
+        url: format!("https://{cluster}:2380"),
+        status: ServerStatus {
+            standing: Standing::Member {
+                cluster,
+                member: 1,
+                members: vec![1],
+                has_leader,
+                has_removed_caller: false,
+            },
+            ..server("q-1", cluster).status()
+        },
+    };
+    let stranger = probe(None, 2, true);
+    let decide = |probes: &[Probe]| server("q-0", 9).decide(Monotonic(0), probes);
+    let unlisted = JoinStep::Wait(WaitReason::Unlisted(stranger.url.clone()));
+    assert_eq!(decide(std::slice::from_ref(&stranger)), unlisted);
+    let step = decide(&[stranger.clone(), probe(Some(0), 1, false)]);
+    assert_eq!(step, JoinStep::Wait(WaitReason::Electing));
+    let step = decide(&[stranger, probe(Some(0), 1, true)]);
+    assert!(matches!(&step, JoinStep::Apply(_, to) if to.cluster == 1), "{step:?}");
+}
+
 /// JOIN-1.
 #[test]
 fn a_founder_listens_for_members_before_it_agrees() {

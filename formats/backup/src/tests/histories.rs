@@ -1,6 +1,6 @@
 //! Which history of a location a restore takes.
 
-use quorate_store::Origin;
+use quorate_store::{Origin, Replaced};
 
 use super::*;
 
@@ -61,6 +61,24 @@ fn the_numbered_histories_of_earlier_versions_are_found() {
     let ids: Vec<_> = location.histories().unwrap().iter().map(|history| history.id.0).collect();
     assert_eq!(ids, [1, 12]);
     assert_eq!(location.histories().unwrap().latest().unwrap().unwrap().id, HistoryId(12));
+}
+
+/// FOLDER-1: a rescue with `--ignore-backup` cannot look up the number of its cluster's history.
+#[test]
+fn a_successor_names_a_numbered_history_by_its_directories() {
+    let location = Source::filled().repository;
+    let old = Owner { cluster_id: 5, directories: vec![7, 8], origin: None };
+    location.put("owner", old.encode()).unwrap();
+    let histories = location.histories().unwrap();
+    let root = histories.get(HistoryId::ROOT).unwrap();
+    for (directory, is_successor) in [(8, true), (9, false)] {
+        let alias = Owner { directories: vec![directory], ..old.clone() }.aliases()[0];
+        let replaced = vec![Replaced { history: alias.0, last_index: root.last_index() }];
+        let origin = Origin { history: HistoryId::derive([1]).0, first_revision: 99, replaced };
+        assert_eq!(root.is_closed_by(&origin), is_successor);
+        let new = Owner { cluster_id: 6, directories: vec![10], origin: Some(origin) };
+        assert_eq!(location.of_cluster(&new).is_ok(), is_successor);
+    }
 }
 
 #[test]

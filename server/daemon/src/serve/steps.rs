@@ -4,6 +4,8 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_backup::{BackupError, Request};
+use quorate_backup_io::Location;
 use quorate_log::{Files, Identity};
 use quorate_member::join::{Directory, RestorePoint};
 use quorate_member::startup::{Contents, Event, Exit, FORCE_MARKER, Obstacle, Plan, Step};
@@ -21,7 +23,7 @@ use crate::config::InitialCluster;
 use crate::join::{self, WaitingServer, blocking};
 use crate::layout::Takeover;
 use crate::rescue::{LocalServer, MemberState};
-use crate::{restore, systemd};
+use crate::systemd;
 
 /// Pause of a server that waits, between two requests to its peers.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -110,9 +112,8 @@ impl Server<'_> {
                     return Ok(Some(Event::ReadBackup(Some(false))));
                 };
                 let timeout = if has_timeout { BACKUP_TIMEOUT } else { Duration::MAX };
-                let reading = blocking(move || restore::has_writes(&backup.location));
-                let reading = tokio::time::timeout(timeout, reading);
-                let reading = async { Ok(Event::ReadBackup(reading.await.ok().flatten())) };
+                let reading = has_writes(backup.location, timeout);
+                let reading = async { Ok(Event::ReadBackup(reading.await)) };
                 return self.unless_interrupted(reading).await;
             }
             Step::Join(directory, obstacle) => {
@@ -276,6 +277,26 @@ impl Server<'_> {
             Exit::Outdated => {
                 OpenError::Outdated(advise(quorate_member::Advice::Rescue, path)).into()
             }
+        }
+    }
+}
+
+/// Whether a location has clients' writes; `None` if it cannot be read. Only its first response
+/// must arrive within `timeout`, because a long log takes long to list.
+async fn has_writes(location: Location, timeout: Duration) -> Option<bool> {
+    let probed = location.clone();
+    let probe = blocking(move || probed.open()?.0.execute(Request::ListFolders(String::new())));
+    let result = match tokio::time::timeout(timeout, probe).await {
+        Ok(Ok(_)) => blocking(move || Ok(location.open()?.histories()?.has_writes())).await,
+        Ok(Err(error)) => Err(error),
+        Err(_) => Err(BackupError::Store("it does not respond".to_owned())),
+    };
+    match result {
+        Ok(has_writes) => Some(has_writes),
+        Err(BackupError::Newer { .. }) => Some(true),
+        Err(error) => {
+            tracing::warn!(%error, "cannot check whether the backup location has data");
+            None
         }
     }
 }

@@ -5,7 +5,9 @@
 //! serving its own data, and the usual checks of P11 apply to the cluster that is struck.
 
 use quorate_backup::{HistoryId, Owner, RecoveryTarget, Repository, Request, restore};
-use quorate_rescue::{ClusterId, NewMember, Options, Past, Refusal, Restoration, RestoreSettings};
+use quorate_rescue::{
+    ClusterId, NewMember, Options, Outcome, Past, Refusal, Restoration, RestoreSettings,
+};
 use quorate_store::{MemberChange, MemberInfo, Operation};
 
 use super::disaster::{DISASTERS, Damage, put};
@@ -92,6 +94,18 @@ impl Site {
             |id: HistoryId| name == format!("backup/{id}") || name == "backup" && count == 1;
         self.bystander.hosts.iter().any(|index| self.name(*index) == server)
             || self.bystander.folder.is_some_and(is_folder)
+    }
+
+    /// The operator mistakes the bystander's history for the right one. Unless the settings lead to
+    /// its servers, no printed command may stop them (RESCUE-6).
+    pub(super) fn try_history_of_bystander(&mut self, index: usize, name: &str) {
+        let options = Options { history: Some(name.to_owned()), ..Options::default() };
+        let Ok(Outcome { plan, .. }) = self.rescue(index, &options) else { return };
+        if matches!(plan.refusal, Some(Refusal::Elsewhere(_))) {
+            self.count("is kept from a cluster that is elsewhere");
+        }
+        let stops = self.bystander.hosts.iter().any(|at| plan.working.contains(&self.name(*at)));
+        assert!(!stops || !self.routes.is_empty(), "RESCUE-6: the plan stops the other cluster");
     }
 
     /// Gives the address of a lost host to a server of the bystander.

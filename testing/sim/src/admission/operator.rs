@@ -84,6 +84,9 @@ impl Site {
                 self.follow(index, next, servers);
             }
             Some(Refusal::Fork(mut names)) if options.history.is_none() => {
+                if let Some(name) = names.iter().find(|name| self.is_of_bystander(name)) {
+                    self.try_history_of_bystander(index, name);
+                }
                 names.retain(|name| !self.is_of_bystander(name));
                 if names.is_empty() {
                     return;

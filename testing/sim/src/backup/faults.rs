@@ -4,7 +4,7 @@ use std::mem;
 
 use quorate_backup::{FOLDERS, Input};
 
-use super::member::{Call, JobStage, ORIGINAL_KEY, Process, WriterEvent};
+use super::member::{BackupMember, Call, JobStage, ORIGINAL_KEY, Process, WriterEvent};
 use super::plan::{BackupFault, STALL_ROUNDS, StoreFaults};
 use super::world::{BackupWorld, KEPT_OBJECT};
 use crate::tally::Fault;
@@ -28,7 +28,8 @@ impl BackupWorld {
             BackupFault::ClockJump => self.move_clock(id, until),
             BackupFault::StoreOutage => self.bucket.borrow_mut().down_until = until,
             // Before there is an owner, any key is as good as the original one.
-            BackupFault::ReplacedKey if self.owner().is_none() => {}
+            // Only the record and the full copies show a wrong key.
+            BackupFault::ReplacedKey if !self.has_object("record") => {}
             BackupFault::ReplacedKey => self.members[id].key_on_disk ^= 3,
             BackupFault::LeaderChange => self.change_leader(cluster),
             BackupFault::Quarantine => {
@@ -112,10 +113,24 @@ impl BackupWorld {
         }
     }
 
+    /// Whether the name of an object in the audited history begins with `start`.
+    fn has_object(&self, start: &str) -> bool {
+        let bucket = self.bucket.borrow();
+        let start = bucket.history().prefix() + start;
+        self.owner().is_some() && bucket.objects.keys().any(|name| name.starts_with(&start))
+    }
+
     /// Deletes the record, and some or all objects of one folder.
     fn delete_objects(&mut self) {
         let folder = *self.rng.pick(&FOLDERS);
         let one_in = *self.rng.pick(&[1, 5]);
+        let has_wrong_key = |member: &BackupMember| {
+            member.key_on_disk != ORIGINAL_KEY || member.sender().key != ORIGINAL_KEY
+        };
+        if self.members.iter().any(has_wrong_key) && (folder != "log" || !self.has_object("full/"))
+        {
+            return;
+        }
         let mut bucket = self.bucket.borrow_mut();
         let prefix = bucket.prefix(folder);
         bucket.objects.retain(|name, _| {

@@ -78,7 +78,8 @@ fn the_operator_meets_every_obstacle_and_follows_every_advice() {
 /// The scenario checks the other cluster (RESCUE-6), which proves nothing unless a rescue runs.
 #[test]
 fn a_rescue_succeeds_beside_a_cluster_that_shares_its_backup_location() {
-    assert_reached(disaster_beside_other_cluster, 8, &["chooses a history", "rescues"]);
+    let decisions = ["chooses a history", "rescues", "is kept from a cluster that is elsewhere"];
+    assert_reached(disaster_beside_other_cluster, 32, &decisions);
 }
 
 /// HANDSHAKE-5, HANDSHAKE-6
