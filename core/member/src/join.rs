@@ -11,7 +11,7 @@
 //! store that the cluster has room. The server always gets a new member id: whatever it has voted
 //! for or acknowledged under an old one is lost with its old directory. If members of two clusters
 //! respond, and both clusters have a leader, the server waits. A cluster to which no address in
-//! `--join` leads counts only if all those addresses respond, and have no member.
+//! `--join` leads counts only if all founders respond, and those addresses have no member.
 //!
 //! # Forming
 //!

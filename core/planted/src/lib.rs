@@ -404,6 +404,8 @@ bugs! {
     StopsUnrelatedServers,
     /// A rescue stops a server that has a leader, although the command does not name it.
     StopsUnnamedServers,
+    /// A rescue stops the cluster of which this server has only a copy.
+    StopsDistantServers,
     /// If the chosen one of two histories works, its cluster continues with its own revisions.
     KeepsChosenCluster,
 }

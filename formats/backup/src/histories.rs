@@ -306,7 +306,8 @@ impl Repository {
             return Ok((chosen.id, catalog));
         }
         let mut candidates = Vec::new();
-        for id in earlier.iter().map(|replaced| HistoryId(replaced.history)) {
+        let is_earlier = |id: HistoryId| earlier.iter().any(|replaced| replaced.history == id.0);
+        for &History { id, .. } in histories.iter().filter(|one| one.ids().any(is_earlier)) {
             let catalog = self.history(id).catalog()?;
             let periods = catalog.periods();
             if periods.iter().any(|(first, last)| (first.time..=last.time).contains(&time)) {

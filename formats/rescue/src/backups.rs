@@ -39,11 +39,9 @@ pub(crate) fn is_closed(folder: &Folder, location: &Histories, sources: &[Source
 }
 
 /// Whether the location has only histories that are unrelated to these sources (FOLDER-1).
-pub(crate) fn is_foreign<'a>(
-    location: &Histories,
-    sources: impl Iterator<Item = &'a Source>,
-) -> bool {
-    let related = location.related(sources.flat_map(|one| history_ids(location, one)).collect());
+pub(crate) fn is_foreign(location: &Histories, sources: &[&Source]) -> bool {
+    let related =
+        location.related(sources.iter().flat_map(|one| history_ids(location, one)).collect());
     location.iter().next().is_some() && !location.iter().any(|one| related.contains(&one.id.0))
 }
 

@@ -51,11 +51,12 @@ pub enum Refusal {
         /// For a server that cannot be a member with its files.
         advice: Option<Advice>,
     },
-    /// The history with this name belongs to a cluster that this server has nothing to do with.
+    /// The server with this name is related, but no neighbour.
     #[error(
-        "the history of {0} belongs to another cluster, whose servers are not in this server's \
-         settings. To replace that cluster, run the command on one of them. To start a separate \
-         cluster here with a copy of its data, add --accept-split-brain"
+        "this data is that of the cluster on {0}, but neither this server's address nor its \
+         settings belong to that cluster. To replace it, run the command on one of its servers, or \
+         stop them first. To start a separate cluster here with a copy of the data, add \
+         --accept-split-brain"
     )]
     Elsewhere(String),
     /// A missing voter may be at this URL.
@@ -172,12 +173,15 @@ impl Planner<'_> {
         let chosen = &histories[position];
         plan.history.clone_from(&chosen.name);
         let rebuilt = chosen.rebuilt.as_ref().expect("a history is chosen only with a state");
-        let relatives = Relatives::of(survey, Some(chosen));
+        let relatives = Relatives::of(survey, chosen);
         let losses = Losses { sources: &survey.sources, chosen, rebuilt };
         let of_others = losses.of_others(histories, |other| relatives.has_history(other))?;
 
-        // Leave a cluster alone that can recover by itself.
-        let works = self.works(chosen, rebuilt, &relatives);
+        // Leave a cluster alone that can recover by itself, or of which this server has only a
+        // copy.
+        let distant = relatives.distant_server(self.settings);
+        let elsewhere = distant.map(|survivor| Refusal::Elsewhere(survivor.server.name.clone()));
+        let works = self.works(chosen, rebuilt, &relatives).or(elsewhere);
         plan.leaves_cluster_running = works.is_some();
         if let Some(refusal) = works
             && !options.accepts_split_brain
@@ -199,10 +203,15 @@ impl Planner<'_> {
             Err(refusal) => return Ok(plan.refuse(refusal)),
         };
         self.describe_result(&mut plan, chosen, rebuilt);
-        plan.replaced = relatives::replaced(survey, &relatives, chosen);
-        let mut location = survey.location.iter();
+        // A cluster that keeps running keeps its backup location.
+        let mut backed_up = Vec::new();
+        if !plan.leaves_cluster_running {
+            plan.replaced = relatives::replaced(survey, &relatives, chosen);
+            backed_up.extend(relatives.sources());
+        }
+        let location = survey.location.as_ref();
         plan.has_foreign_location =
-            location.any(|(_, location)| backups::is_foreign(location, relatives.sources()));
+            location.is_some_and(|(_, location)| backups::is_foreign(location, &backed_up));
 
         // Name the servers that will stop, and those that cannot be stopped.
         self.list_servers(&mut plan, &relatives);
@@ -253,7 +262,7 @@ impl Planner<'_> {
             gives_up_history = false;
         }
         if gives_up_history {
-            return self.is_elsewhere(chosen).then(|| Refusal::Elsewhere(chosen.name.clone()));
+            return None;
         }
         let voters = Voters::of(self.survey, chosen, rebuilt);
         // With --force-new-cluster, the only voter leaves its learners, as in etcd.
@@ -264,21 +273,6 @@ impl Planner<'_> {
         let reason = voters.proof_of_quorum()?;
         let must_rejoin = self.survey.local().has_files && !voters.has_local_server();
         Some(Refusal::Works { reason, advice: must_rejoin.then_some(Advice::Rejoin) })
-    }
-
-    /// Whether the chosen history has servers that are neither related to this one nor in its
-    /// settings. Only a copied `--backup-to` or `--from` can have led to them (RESCUE-6).
-    fn is_elsewhere(&self, chosen: &History) -> bool {
-        // A source without clients' writes fits into several histories.
-        let is_chosen = |at| chosen.sources.contains(&at) && !self.survey.sources[at].is_blank();
-        let has_history = |server: &Survivor| server.source.is_some_and(is_chosen);
-        let is_listed = |url: &String| {
-            matches!(self.survey.contacts.get(url),
-                Some(Contact::Surveyed(position)) if has_history(&self.survey.servers[*position]))
-        };
-        self.survey.servers.iter().skip(1).any(has_history)
-            && !self.settings.other_urls.iter().any(is_listed)
-            && !Relatives::of(self.survey, None).has_history(chosen)
     }
 
     /// Whether the operator chooses between two histories with this command.

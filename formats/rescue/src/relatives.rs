@@ -8,6 +8,9 @@
 //!
 //! A shared backup location, join secret or address proves nothing, because settings get copied.
 //! Neither does any other cluster id, because equal settings give equal ids.
+//!
+//! Data gets copied, too. So a relative may stop only if it is also a *neighbour*: this server's
+//! settings lead to it, or to a member of a cluster that it belongs to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,8 +20,9 @@ use quorate_store::{MemberInfo, Replaced};
 
 use crate::backups::{folder_id, history_ids};
 use crate::history::History;
+use crate::rebuild::Rebuilt;
 use crate::source::Source;
-use crate::survey::{Survey, Survivor};
+use crate::survey::{Contact, Settings, Survey, Survivor};
 
 /// The sources that are related to this server or to the chosen history.
 pub(crate) struct Relatives<'a> {
@@ -30,11 +34,11 @@ pub(crate) struct Relatives<'a> {
 }
 
 impl<'a> Relatives<'a> {
-    pub(crate) fn of(survey: &'a Survey, chosen: Option<&History>) -> Self {
+    pub(crate) fn of(survey: &'a Survey, chosen: &History) -> Self {
         let local = survey.local();
         let mut relatives = Self {
             survey,
-            sources: chosen.map(|chosen| chosen.newest).into_iter().chain(local.source).collect(),
+            sources: [chosen.newest].into_iter().chain(local.source).collect(),
             successors: local.fence.iter().map(|fence| fence.successor).collect(),
         };
         // A corrupt fence names no cluster.
@@ -115,6 +119,21 @@ impl<'a> Relatives<'a> {
         })
     }
 
+    /// A related server that is no neighbour of this one, if there is any.
+    pub(crate) fn distant_server(&self, settings: &Settings) -> Option<&'a Survivor> {
+        if planted!(StopsDistantServers) {
+            return None;
+        }
+        let urls = neighbour_urls(self.survey, settings);
+        let is_neighbour = |position: usize| {
+            let mut contacts = urls.iter().filter_map(|url| self.survey.contacts.get(*url));
+            contacts.any(|contact| matches!(contact, Contact::Surveyed(at) if *at == position))
+        };
+        let others = self.survey.servers.iter().enumerate().skip(1);
+        let mut distant = others.filter(|(at, _)| !is_neighbour(*at)).map(|(_, server)| server);
+        distant.find(|server| server.has_files && self.has_server(server))
+    }
+
     pub(crate) fn sources(&self) -> impl Iterator<Item = &'a Source> {
         let survey = self.survey;
         self.sources.iter().map(move |position| &survey.sources[*position])
@@ -127,6 +146,26 @@ impl<'a> Relatives<'a> {
     }
 }
 
+/// The peer URLs in the settings, and those of all members of each cluster that has one of them.
+fn neighbour_urls<'a>(survey: &'a Survey, settings: &'a Settings) -> BTreeSet<&'a String> {
+    let urls_of = |source: &'a Source| source.summary.members.iter().flat_map(|one| &one.peer_urls);
+    let mut urls: BTreeSet<_> = settings.peer_urls.iter().chain(&settings.other_urls).collect();
+    // Without its settings, a stopped server can only be where its files say.
+    let local = survey.local().source.filter(|_| settings.are_guessed);
+    urls.extend(local.into_iter().flat_map(|position| urls_of(&survey.sources[position])));
+    loop {
+        let count = urls.len();
+        for source in &survey.sources {
+            if urls_of(source).any(|url| urls.contains(url)) {
+                urls.extend(urls_of(source));
+            }
+        }
+        if urls.len() == count {
+            return urls;
+        }
+    }
+}
+
 /// The histories that the new cluster replaces, with their last uploads.
 pub(crate) fn replaced(survey: &Survey, relatives: &Relatives, chosen: &History) -> Vec<Replaced> {
     let unread = Histories::default();
@@ -136,7 +175,9 @@ pub(crate) fn replaced(survey: &Survey, relatives: &Relatives, chosen: &History)
         let last_index: &mut u64 = last_indexes.entry(history).or_default();
         *last_index = index.max(*last_index);
     };
-    let last_index = chosen.rebuilt.as_ref().map_or(0, |rebuilt| rebuilt.mark().1);
+    // The leader has usually uploaded one more entry than the survivors know to be committed.
+    let rebuilt = chosen.rebuilt.as_ref().filter(|_| survey.location.is_none());
+    let (_, last_index) = rebuilt.map_or(chosen.committed(&survey.sources), Rebuilt::mark);
     for source in chosen.sources.iter().map(|position| &survey.sources[*position]) {
         // The states know enough even if the location is not read. An upload of entries that the
         // new cluster has is no further write.

@@ -168,6 +168,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::SkipsFence => (Rescue, 247),
         Bug::ForgetsFence => (Rescue, 247),
         Bug::StopsUnrelatedServers => (TwoClusters, 0),
+        Bug::StopsDistantServers => (TwoClusters, 0),
         Bug::StopsUnnamedServers => (Rescue, 20),
         Bug::KeepsChosenCluster => (Rescue, 737),
         Bug::IgnoresProofOfRescue => (Returns, 0),

@@ -65,10 +65,19 @@ fn open_backup(
         let name = if has_several { format!("{url}/{}", history.id) } else { url.to_owned() };
         let journal = ScratchDisk::journal()?;
         let disk = journal.disk().clone();
-        if let Some(damage) = download(&location, history, journal)? {
-            note(format!("warning: the later writes in {name} cannot be read: {damage}"));
+        let is_closed = histories.open().all(|open| open.id != history.id);
+        match download(&location, history, journal) {
+            Ok(None) => {}
+            Ok(Some(damage)) => {
+                note(format!("warning: the later writes in {name} cannot be read: {damage}"));
+            }
+            Err(error) if is_closed => {
+                note(format!("warning: the replaced history {name} cannot be read: {error}"));
+                continue;
+            }
+            Err(error) => return Err(error),
         }
-        if histories.open().all(|open| open.id != history.id) {
+        if is_closed {
             options.closed.push(name.clone());
         }
         directories.push((name, disk));

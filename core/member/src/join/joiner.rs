@@ -406,17 +406,18 @@ impl Joiner {
     }
 
     /// A cluster that has only called may be a stranger with a copy of the settings. It counts only
-    /// if each address in `--join` has responded, and none with a member.
+    /// if all founders have responded, and no address in `--join` with a member.
     fn may_join(&self, cluster: u64, probes: &[Probe]) -> bool {
         let listed = probes.iter().filter(|probe| probe.entry.is_some());
-        let clusters = listed.clone().filter_map(|probe| match probe.status.standing {
+        let clusters = listed.filter_map(|probe| match probe.status.standing {
             Standing::Member { cluster, .. } => Some(cluster),
             Standing::Empty { .. } | Standing::Retired => None,
         });
         let clusters: BTreeSet<_> = clusters.collect();
-        let entries: BTreeSet<_> = listed.map(|probe| probe.entry).collect();
+        let local_status = self.status();
+        let responds = |seat| self.founder(seat, probes, &local_status).is_ok();
         clusters.contains(&cluster)
-            || clusters.is_empty() && entries.len() == self.settings.addresses.len()
+            || clusters.is_empty() && (0..self.settings.size as usize).all(responds)
     }
 
     fn have_all_agreed(&self, agreement: &Agreement, probes: &[Probe]) -> bool {

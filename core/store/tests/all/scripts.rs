@@ -16,7 +16,8 @@ use std::path::{Path, PathBuf};
 use session::Session;
 
 /// Folders of `testdata` that hold other things.
-const OTHERS: [&str; 6] = ["tree", "golden_v1", "golden_v2", "golden_v3", "golden_v4", "golden_v5"];
+const OTHERS: [&str; 7] =
+    ["tree", "golden_v1", "golden_v2", "golden_v3", "golden_v4", "golden_v5", "golden_v6"];
 
 #[test]
 fn scripts() {

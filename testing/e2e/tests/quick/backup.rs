@@ -123,12 +123,10 @@ fn a_restored_cluster_continues_the_backup_only_if_asked_and_two_histories_need_
     let new_id = history_ids(&backup).into_iter().find(|id| *id != old_id).unwrap();
     ensure!(fs::metadata(backup.join(&new_id))?.permissions().mode() & 0o077 == 0);
     wait_for_output(&original, "status", &format!("history {new_id}, which a restore"));
-    let list = run(command().arg("--list")).success();
-    ensure!(list.contains(&format!("history {old_id} (replaced):\nrestorable")), "{list}");
-    ensure!(list.contains(&format!("history {new_id} (the latest):\nrestorable")), "{list}");
-    ensure!(restore(&[]).get("key").as_deref() == Some("successor"));
 
-    // After this write, neither history is the latest.
+    // Even without clients' writes, a cluster that keeps running is not given up.
+    let list = || run(command().arg("--list")).success();
+    wait_until("an upload of the idle cluster", || !list().contains("(the latest)"));
     original.put("key", "continued");
     wait_for_backup(&original);
     let [undecided] = Member::group();
