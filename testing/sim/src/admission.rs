@@ -12,6 +12,7 @@ mod bystander;
 mod clients;
 mod disaster;
 mod flood;
+mod forks;
 mod host;
 mod join;
 mod links;
@@ -29,6 +30,7 @@ mod writes;
 
 pub use bystander::disaster_beside_other_cluster;
 pub use disaster::{disaster, loss_during_promotion};
+pub(crate) use forks::rescue_with_other_history;
 pub use join::join;
 pub(crate) use moves::{moved_hosts, reused_addresses};
 pub use peers::peer_admission;

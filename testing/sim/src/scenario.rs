@@ -6,8 +6,8 @@ use clap::ValueEnum;
 use quorate_planted::Bug;
 
 use crate::admission::{
-    disaster, disaster_beside_other_cluster, join, peer_admission, return_after_rescue,
-    write_admission,
+    disaster, disaster_beside_other_cluster, join, peer_admission, rescue_with_other_history,
+    return_after_rescue, write_admission,
 };
 use crate::backup::{backup, backup_on_raft};
 use crate::cluster::keep_alive_streams;
@@ -64,6 +64,7 @@ impl Scenario {
             Self::Limits => runs::limits(seed, without, trace).tally,
             Self::Peers => peer_admission(seed, trace).tally,
             Self::Join => join(seed, trace).tally,
+            Self::Rescue if seed % 41 == 40 => rescue_with_other_history(seed, trace).tally,
             Self::Rescue => disaster(seed, trace).tally,
             Self::TwoClusters => disaster_beside_other_cluster(seed, trace).tally,
             Self::Returns => return_after_rescue(seed, trace).tally,
@@ -159,8 +160,8 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::NeedsIdentityFile => (Rescue, 34),
         Bug::SkipsDamagedSource => (Rescue, 5290),
         Bug::ComparesOnlyIndexes => (Rescue, 217),
-        Bug::MergesForks => (Rescue, 2181),
-        Bug::GuessesCluster => (Rescue, 2496),
+        Bug::MergesForks => (Rescue, 163),
+        Bug::GuessesCluster => (Rescue, 40),
         Bug::ForgetsOtherLog => (Rescue, 1410),
         Bug::IgnoresMovedFiles => (Rescue, 15),
         Bug::TakesFailedHandshakeForLoss => (Rescue, 36),
@@ -170,7 +171,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::StopsUnrelatedServers => (TwoClusters, 0),
         Bug::StopsDistantServers => (TwoClusters, 0),
         Bug::StopsUnnamedServers => (Rescue, 95),
-        Bug::KeepsChosenCluster => (Rescue, 737),
+        Bug::KeepsChosenCluster => (Returns, 0),
         Bug::IgnoresProofOfRescue => (Returns, 5290),
         Bug::StopsForAnyRescue => (Returns, 108027),
         Bug::StopsDespiteLeader => (Returns, 0),
@@ -178,7 +179,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::VotesBeforeDialling => (Returns, 38),
         Bug::IgnoresEmptySource => (Returns, 108027),
         Bug::IgnoresChosenBump => (Returns, 104000015),
-        Bug::BelievesEmptyDirectory => (Rescue, 0),
+        Bug::BelievesEmptyDirectory => (Rescue, 377),
         Bug::JoinsAnyCluster => (TwoClusters, 108027),
 
         // Small sites.
@@ -194,7 +195,8 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::RestoresByOneTimestamp => (Backup, 1687),
         Bug::CopiesByOneClockReading => (Backup, 39),
         Bug::UsesReplacedKey => (Backup, 108027),
-        Bug::SharesLocationWithStranger | Bug::NeedsRecordForIdentity => (Backup, 0),
+        Bug::SharesLocationWithStranger => (Backup, 0),
+        Bug::NeedsRecordForIdentity => (Backup, 40),
         Bug::IgnoresWritesOfReplacedHistory => (Backup, 7),
         Bug::RescueReadsLatestBackup => (TwoClusters, 33),
         Bug::ComparesBackupWhileBehind => (Backup, 40),

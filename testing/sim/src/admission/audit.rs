@@ -203,7 +203,7 @@ impl Site {
 }
 
 /// The keys of the intact puts that a directory knows to be committed.
-fn logged_keys(disk: &SimDisk) -> Keys {
+pub(super) fn logged_keys(disk: &SimDisk) -> Keys {
     let (values, mut keys) = (DiskValues(disk.survivors(Crash::Clean)), Keys::new());
     for run in scan(&values.0).expect("it has power").into_iter().flat_map(|remains| remains.runs) {
         for entry in run.entries.iter().filter(|entry| entry.index <= run.commit) {

@@ -80,7 +80,12 @@ pub fn disaster(seed: u64, trace: Trace) -> AdmissionStats {
     let has_join = site.rng.one_in(2);
     let history = site.form_cluster(has_join);
     let copies = site.run_before_disaster(history);
-    let servers = site.strike(DISASTERS[(seed / 5 % 8) as usize], copies, true, false);
+    let mut kinds = DISASTERS[(seed / 5 % 8) as usize];
+    if seed / 5 % 64 == 11 {
+        // Mounts are missing, and the only peer with data cannot run its member.
+        kinds = &[Damage::Emptied, Damage::Emptied, Damage::Value];
+    }
+    let servers = site.strike(kinds, copies, true, false);
     let (strikes_again, strikes_early) = (seed / 40 % 4 >= 2, seed / 40 % 4 == 3);
     let mut leader = site.operate(servers, strikes_early);
     site.check_promise(leader);
@@ -222,7 +227,7 @@ impl Site {
         copies
     }
 
-    fn copy_disks(&self) -> Vec<SimDisk> {
+    pub(super) fn copy_disks(&self) -> Vec<SimDisk> {
         self.hosts[..self.size].iter().map(|host| host.node.disk.survivors(Crash::Clean)).collect()
     }
 

@@ -61,7 +61,7 @@ impl Site {
     }
 
     /// Runs `quorate rescue` on a host, and then the command that it prints.
-    fn follow(&mut self, index: usize, options: Options, servers: &mut Vec<usize>) {
+    pub(super) fn follow(&mut self, index: usize, options: Options, servers: &mut Vec<usize>) {
         let Ok(outcome) = self.rescue(index, &options) else {
             return self.count("repeats a failed rescue");
         };

@@ -10,6 +10,7 @@ use quorate_member::startup::{
 use quorate_member::{RescuedDirectory, has_no_state};
 use quorate_store::MemberInfo;
 
+use super::audit::logged_keys;
 use super::host::{Fate, Host, NEVER, Process, url};
 use super::site::Site;
 use crate::member::StopReason;
@@ -166,7 +167,10 @@ impl Site {
                 |member: &MemberInfo| member.id == plan.member_id && member.has_started();
             let knows_host = cluster.as_ref().is_none_or(|(_, all)| all.iter().any(has_started));
             // The truth for STARTUP-1, which the report may hide.
-            let keys = self.keys_on(&peer.node.disk, false);
+            let mut keys = self.keys_on(&peer.node.disk, false);
+            if cluster.is_none() {
+                keys.extend(logged_keys(&peer.node.disk));
+            }
             if knows_host && keys.iter().any(|key| key.starts_with("marker")) {
                 self.hosts[index].witnesses.insert(url.clone());
             } else {
