@@ -10,7 +10,7 @@
 //! proposes `MemberChange::Join`. The leader checks that no live member has that name, and the
 //! store that the cluster has room. The server always gets a new member id: whatever it has voted
 //! for or acknowledged under an old one is lost with its old directory. If members of two clusters
-//! respond, and both clusters have a leader, the server waits. A cluster to which no address in
+//! respond, the server waits, even if only one has a leader. A cluster to which no address in
 //! `--join` leads counts only if all founders respond, and those addresses have no member.
 //!
 //! # Forming

@@ -83,7 +83,7 @@ pub enum BackupError {
     NoHistory(String),
     /// It is unknown which cluster served at this time.
     #[error(
-        "no single history of the backup covers {0}. Find the one that was in use then with \
+        "the latest history of the backup begins after {0}. Find the one that was in use then with \
          `quorate restore --list`, and choose it with --history (server: --restore-history)"
     )]
     NoHistoryAt(RecoveryTarget),

@@ -279,7 +279,8 @@ impl Repository {
     }
 
     /// Chooses a history that has a full copy, to restore `at`. The default is the latest one,
-    /// except for a time before it began: its first state is that of an earlier restore.
+    /// except for a time before it began: then it is the one that this replaces, if there is only
+    /// one.
     ///
     /// # Errors
     /// [`BackupError::NoCopy`], [`BackupError::NoHistory`], [`BackupError::NoLatestHistory`],
@@ -305,18 +306,18 @@ impl Repository {
         if earlier.is_empty() {
             return Ok((chosen.id, catalog));
         }
-        let mut candidates = Vec::new();
         let is_earlier = |id: HistoryId| earlier.iter().any(|replaced| replaced.history == id.0);
-        for &History { id, .. } in histories.iter().filter(|one| one.ids().any(is_earlier)) {
-            let catalog = self.history(id).catalog()?;
-            let periods = catalog.periods();
-            if periods.iter().any(|(first, last)| (first.time..=last.time).contains(&time)) {
-                candidates.push((id, catalog));
-            }
+        let restorable = histories.iter().filter(|one| one.end().is_some());
+        let candidates: Vec<_> = restorable.filter(|one| one.ids().any(is_earlier)).collect();
+        // Of several, one may be a trial that the operator has given up.
+        let [only] = candidates[..] else {
+            return Err(BackupError::NoHistoryAt(at));
+        };
+        let catalog = self.history(only.id).catalog()?;
+        let periods = catalog.periods();
+        if periods.iter().all(|(first, last)| !(first.time..=last.time).contains(&time)) {
+            return Err(BackupError::NoHistoryAt(at));
         }
-        match candidates.pop() {
-            Some(only) if candidates.is_empty() => Ok(only),
-            Some(_) | None => Err(BackupError::NoHistoryAt(at)),
-        }
+        Ok((only.id, catalog))
     }
 }

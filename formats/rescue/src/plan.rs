@@ -53,21 +53,22 @@ pub enum Refusal {
     },
     /// The server with this name is related, but no neighbour.
     #[error(
-        "this data is that of the cluster on {0}, but neither this server's address nor its \
-         settings belong to that cluster. To replace it, run the command on one of its servers, or \
-         stop them first. To start a separate cluster here with a copy of the data, add \
-         --accept-split-brain"
+        "this data is that of the cluster on {0}, and may be a copy: nothing shows that this server \
+         belongs to that cluster. If it does, start it or load its settings. To replace the cluster \
+         from here, stop its servers first. To start a separate cluster with a copy of the data, \
+         run `quorate rescue` with --accept-split-brain"
     )]
     Elsewhere(String),
     /// A missing voter may be at this URL.
     #[error(
-        "something accepts connections at {url}, but cannot be read: {reason}. It may have \
-         newer data, so run `quorate rescue` there, too, and compare. To keep that data, follow \
-         the plan there. If that cluster works and this server's data belongs to it, run `quorate \
-         util move-aside` here, and join it. If this server has served another cluster, copy its \
-         data directory there and pass it with --from, so that the revisions rise above both. To \
-         keep the data shown here, fix that error or stop that server, and repeat the command. If \
-         it is only a proxy, run `quorate rescue` with --accept-split-brain"
+        "something accepts connections at {url}, but cannot be read: {reason}. If it belongs to an \
+         unrelated cluster, or is only a proxy, leave it alone, and run `quorate rescue` with \
+         --accept-split-brain. Otherwise it may have newer data, so run `quorate rescue` there, \
+         too, and compare. To keep that data, follow the plan there. If that cluster works and this \
+         server's data belongs to it, run `quorate util move-aside` here, and join it. If this \
+         server has served another cluster, copy its data directory there and pass it with --from, \
+         so that the revisions rise above both. To keep the data shown here, fix that error or stop \
+         that server, and repeat the command"
     )]
     Alive {
         /// The peer URL.
@@ -179,10 +180,13 @@ impl Planner<'_> {
 
         // Leave a cluster alone that can recover by itself, or of which this server has only a
         // copy.
-        let distant = relatives.distant_server(self.settings);
+        let urls = relatives::neighbour_urls(survey, settings);
+        let distant = relatives.distant_server(&urls);
         let elsewhere = distant.map(|survivor| Refusal::Elsewhere(survivor.server.name.clone()));
         let works = self.works(chosen, rebuilt, &relatives).or(elsewhere);
-        plan.leaves_cluster_running = works.is_some();
+        // The cluster may also run where this server cannot read it.
+        let is_copy = is_of_other_addresses(rebuilt, &urls);
+        plan.leaves_cluster_running = works.is_some() || is_copy && options.accepts_split_brain;
         if let Some(refusal) = works
             && !options.accepts_split_brain
         {
@@ -212,6 +216,9 @@ impl Planner<'_> {
         let location = survey.location.as_ref();
         plan.has_foreign_location =
             location.is_some_and(|(_, location)| backups::is_foreign(location, &backed_up));
+        if is_copy && location.is_some() && !plan.replaced.is_empty() {
+            plan.lines.push(report::TAKES_OVER_BACKUP.to_owned());
+        }
 
         // Name the servers that will stop, and those that cannot be stopped.
         self.list_servers(&mut plan, &relatives);
@@ -361,18 +368,18 @@ impl Planner<'_> {
                 continue;
             }
             let is_local = position == 0;
-            let name = server.server.name.clone();
+            let label = report::server(self.survey, position);
             if !relatives.has_server(server) || plan.leaves_cluster_running && !is_local {
-                running.extend(server.source.map(|_| name));
+                running.extend(server.source.map(|_| label));
                 continue;
             }
             // The older commands are about this server, so they name it.
             let is_named = is_local && self.options.mode != Mode::Rescue;
             if server.server.activity == Activity::Working && !is_named {
-                plan.working.push(name.clone());
+                plan.working.push(server.server.name.clone());
             }
             plan.stopping.push(position);
-            stopping.push(name);
+            stopping.push(label);
         }
         plan.lines.extend(report::servers("These members will stop for good", &stopping));
         let heading = "WARNING: these of them have a leader, and may be serving clients";
@@ -393,9 +400,7 @@ impl Planner<'_> {
         }
         if !knows_voters {
             let urls = self.settings.other_urls.iter();
-            let has_responded = |url: &&String| {
-                matches!(self.survey.contacts.get(*url), Some(Contact::Surveyed(_)))
-            };
+            let has_responded = |url: &&String| self.survey.server_at(url).is_some();
             missing.extend(urls.filter(|url| !has_responded(url)).map(|url| MemberInfo {
                 name: url.clone(),
                 peer_urls: vec![url.clone()],
@@ -465,8 +470,8 @@ impl Planner<'_> {
             return Ok(());
         }
         for url in &self.settings.other_urls {
-            let Some(Contact::Surveyed(position)) = self.survey.contacts.get(url) else { continue };
-            let server = &self.survey.servers[*position];
+            let Some(position) = self.survey.server_at(url) else { continue };
+            let server = &self.survey.servers[position];
             if server.source.is_some() && !relatives.has_server(server) {
                 return Err(Refusal::Unreplaced(server.server.name.clone()));
             }
@@ -481,11 +486,8 @@ impl Planner<'_> {
         let related: Vec<&Survivor> =
             servers.filter(|server| server.has_files && relatives.has_server(server)).collect();
         let fences = related.iter().filter_map(|server| server.fence.as_ref());
-        // The cluster of a finished rescue is one of the histories between which the operator
-        // chooses.
-        let is_choice = self.candidates().len() > 1;
-        let fences =
-            fences.filter(|fence| !(is_choice && self.survey.has_cluster(fence.successor)));
+        // A rescue whose cluster exists has finished.
+        let fences = fences.filter(|fence| !self.survey.has_cluster(fence.successor));
         let rescuers: Vec<_> = fences.map(|fence| &fence.server).collect();
         let local = &self.survey.local().server.name;
         let has_begun_here = rescuers.contains(&local);
@@ -522,6 +524,13 @@ impl Planner<'_> {
         }
         Ok(())
     }
+}
+
+/// Whether a state has members, none of which is at one of these peer URLs.
+fn is_of_other_addresses(rebuilt: &Rebuilt, urls: &BTreeSet<&String>) -> bool {
+    let members = rebuilt.state_machine.members();
+    let mut recorded = members.iter().flat_map(|member| &member.peer_urls);
+    !members.is_empty() && !recorded.any(|url| urls.contains(url))
 }
 
 impl fmt::Display for Plan {

@@ -20,9 +20,8 @@ use quorate_store::{MemberInfo, Replaced};
 
 use crate::backups::{folder_id, history_ids};
 use crate::history::History;
-use crate::rebuild::Rebuilt;
 use crate::source::Source;
-use crate::survey::{Contact, Settings, Survey, Survivor};
+use crate::survey::{Settings, Survey, Survivor};
 
 /// The sources that are related to this server or to the chosen history.
 pub(crate) struct Relatives<'a> {
@@ -119,18 +118,19 @@ impl<'a> Relatives<'a> {
         })
     }
 
-    /// A related server that is no neighbour of this one, if there is any.
-    pub(crate) fn distant_server(&self, settings: &Settings) -> Option<&'a Survivor> {
+    /// A related server that is no neighbour of this one, or has the original of its directory.
+    pub(crate) fn distant_server(&self, urls: &BTreeSet<&String>) -> Option<&'a Survivor> {
         if planted!(StopsDistantServers) {
             return None;
         }
-        let urls = neighbour_urls(self.survey, settings);
-        let is_neighbour = |position: usize| {
-            let mut contacts = urls.iter().filter_map(|url| self.survey.contacts.get(*url));
-            contacts.any(|contact| matches!(contact, Contact::Surveyed(at) if *at == position))
+        let survey = self.survey;
+        let local_directory = survey.local().directory;
+        let is_distant = |(position, server): &(usize, &Survivor)| {
+            urls.iter().all(|url| survey.server_at(url) != Some(*position))
+                || local_directory.is_some() && server.directory == local_directory
         };
-        let others = self.survey.servers.iter().enumerate().skip(1);
-        let mut distant = others.filter(|(at, _)| !is_neighbour(*at)).map(|(_, server)| server);
+        let others = survey.servers.iter().enumerate().skip(1);
+        let mut distant = others.filter(is_distant).map(|(_, server)| server);
         distant.find(|server| server.has_files && self.has_server(server))
     }
 
@@ -146,16 +146,27 @@ impl<'a> Relatives<'a> {
     }
 }
 
-/// The peer URLs in the settings, and those of all members of each cluster that has one of them.
-fn neighbour_urls<'a>(survey: &'a Survey, settings: &'a Settings) -> BTreeSet<&'a String> {
+/// The peer URLs of this server and in its settings, and those of all members of each cluster that
+/// has one of them. Its own files are no evidence: they may be a copy.
+pub(crate) fn neighbour_urls<'a>(
+    survey: &'a Survey,
+    settings: &'a Settings,
+) -> BTreeSet<&'a String> {
     let urls_of = |source: &'a Source| source.summary.members.iter().flat_map(|one| &one.peer_urls);
     let mut urls: BTreeSet<_> = settings.peer_urls.iter().chain(&settings.other_urls).collect();
-    // Without its settings, a stopped server can only be where its files say.
-    let local = survey.local().source.filter(|_| settings.are_guessed);
-    urls.extend(local.into_iter().flat_map(|position| urls_of(&survey.sources[position])));
+    // A directory that was moved aside shows only where its server used to belong.
+    let is_moved = |at: &usize| survey.servers.iter().any(|server| server.moved.contains(at));
+    let positions = (0..survey.sources.len()).filter(|position| !is_moved(position));
+    let sources: Vec<_> = positions.map(|position| &survey.sources[position]).collect();
     loop {
         let count = urls.len();
-        for source in &survey.sources {
+        // A server may respond at several URLs, such as a name and an IP address.
+        let known = urls.iter().filter_map(|url| survey.server_at(url));
+        let servers: BTreeSet<_> = known.chain([0]).collect();
+        let is_alias =
+            |url: &&String| survey.server_at(url).is_some_and(|at| servers.contains(&at));
+        urls.extend(survey.contacts.keys().filter(is_alias));
+        for source in &sources {
             if urls_of(source).any(|url| urls.contains(url)) {
                 urls.extend(urls_of(source));
             }
@@ -175,9 +186,11 @@ pub(crate) fn replaced(survey: &Survey, relatives: &Relatives, chosen: &History)
         let last_index: &mut u64 = last_indexes.entry(history).or_default();
         *last_index = index.max(*last_index);
     };
-    // The leader has usually uploaded one more entry than the survivors know to be committed.
-    let rebuilt = chosen.rebuilt.as_ref().filter(|_| survey.location.is_none());
-    let (_, last_index) = rebuilt.map_or(chosen.committed(&survey.sources), Rebuilt::mark);
+    let (_, last_index) = match &chosen.rebuilt {
+        // The leader has usually uploaded one more entry than the survivors know to be committed.
+        Some(rebuilt) if survey.location.is_none() => rebuilt.mark(),
+        Some(_) | None => chosen.committed(&survey.sources),
+    };
     for source in chosen.sources.iter().map(|position| &survey.sources[*position]) {
         // The states know enough even if the location is not read. An upload of entries that the
         // new cluster has is no further write.

@@ -13,6 +13,11 @@ use crate::voters::member_name;
 /// The number of damaged places that are printed for each source.
 const MAX_PRINTED_DAMAGE: usize = 3;
 
+/// For a new cluster at other addresses than the one whose backup history it replaces.
+pub(crate) const TAKES_OVER_BACKUP: &str = "WARNING: this data is that of a cluster at other \
+    addresses, and the new cluster will replace it in the backup location. If that cluster still \
+    runs, add --accept-split-brain, which only makes a copy.";
+
 /// The histories with their sources, and what could not be read.
 pub(crate) fn sources(
     survey: &Survey,
@@ -89,6 +94,16 @@ pub(crate) fn missing_voters(survey: &Survey, voters: &[MemberInfo]) -> Vec<Stri
         lines.push(warning.to_owned());
     }
     lines
+}
+
+/// The name of the server at a position, with its address if another one has the same name.
+pub(crate) fn server(survey: &Survey, position: usize) -> String {
+    let name = &survey.servers[position].server.name;
+    if survey.servers.iter().filter(|other| other.server.name == *name).count() == 1 {
+        return name.clone();
+    }
+    let url = survey.contacts.keys().find(|url| survey.server_at(url) == Some(position));
+    format!("{name} ({})", url.map_or("this server", String::as_str))
 }
 
 /// A line with a list of servers, unless that is empty.

@@ -13,7 +13,7 @@ use crate::history::History;
 use crate::plan::{Plan, Planner, Refusal};
 use crate::rebuild::Rebuilt;
 use crate::server::Activity;
-use crate::survey::{Contact, Mode, Options, Settings, Site, Survey, Survivor};
+use crate::survey::{Mode, Options, Settings, Site, Survey, Survivor};
 use crate::{ClusterId, FirstState, NewCluster, NewMember, WriteError};
 
 /// Surveys after which a rescue gives up if it still finds servers that are not fenced.
@@ -98,11 +98,9 @@ fn attempt(
             survivor.stop(site, &Fence { last_entry, ..fence.clone() })?;
             fenced_names.insert(survivor.server.name.clone());
         }
-        for (url, contact) in survey.contacts {
-            if matches!(contact, Contact::Surveyed(position) if plan.stopping.contains(&position)) {
-                fenced_urls.insert(url);
-            }
-        }
+        let is_stopped =
+            |url: &&String| survey.server_at(url).is_some_and(|at| plan.stopping.contains(&at));
+        fenced_urls.extend(survey.contacts.keys().filter(is_stopped).cloned());
     }
     Err("further servers keep appearing".into())
 }

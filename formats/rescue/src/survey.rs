@@ -236,6 +236,14 @@ impl Survey {
         self.local().is_intact && self.local().is_only_member
     }
 
+    /// The position of the server that has responded at a peer URL.
+    pub(crate) fn server_at(&self, url: &str) -> Option<usize> {
+        match self.contacts.get(url)? {
+            Contact::Surveyed(position) => Some(*position),
+            Contact::Unreachable(_) | Contact::Alive(_) => None,
+        }
+    }
+
     pub(crate) fn has_cluster(&self, id: u64) -> bool {
         self.sources.iter().any(|source| source.cluster == Some(id))
     }

@@ -84,7 +84,9 @@ impl Members {
 
     /// Takes the status of a server that has called, or has responded at `url`.
     pub async fn note_status(&self, theirs: &ServerStatus, url: Option<&str>) {
-        if let Standing::Member { cluster: cluster_id, member: member_id, .. } = theirs.standing
+        // A member without a leader may be about to stop for a rescue. If not, it keeps dialling.
+        if let Standing::Member { cluster: cluster_id, member: member_id, has_leader: true, .. } =
+            theirs.standing
             && cluster_id != self.base.process.cluster_id()
         {
             let last_write = LastWrite { cluster_id, member_id, ..LastWrite::default() };

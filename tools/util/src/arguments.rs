@@ -255,7 +255,7 @@ pub struct RestoreBackup {
     /// several members in --initial-cluster, a duration only prints the timestamp to use for all.
     #[arg(long, value_name = MOMENT, default_value = "latest")]
     pub at: String,
-    /// The history to restore, as --list names it (default: the latest, or the one in use at --at).
+    /// The history to restore, as --list names it (default: the latest, or its only predecessor).
     #[arg(long, value_name = "ID")]
     pub history: Option<HistoryId>,
     /// List the restorable ranges of a continuous backup and exit.

@@ -138,7 +138,7 @@ pub struct Joiner {
     first_round: Option<Monotonic>,
     /// Since when only members without a leader have responded.
     leaderless_since: Option<Monotonic>,
-    /// The clusters that have recently had a leader: the name of a member, and the last such round.
+    /// The clusters that it may join, and has recently met: the name of a member, and the round.
     clusters: BTreeMap<u64, (String, Monotonic)>,
 }
 
@@ -369,15 +369,18 @@ impl Joiner {
                 reason.get_or_insert(WaitReason::OtherCluster { ours, theirs: *cluster });
             } else if former_cluster.is_none() && !self.may_join(*cluster, probes) {
                 reason.get_or_insert(WaitReason::Unlisted(url.clone()));
-            } else if *has_leader {
-                self.clusters.entry(*cluster).or_insert((status.name.clone(), now)).1 = now;
-                candidates.push((url.clone(), *cluster));
             } else {
-                reason = Some(WaitReason::NoQuorum(status.name.clone()));
+                // The cluster without a leader may be the one to which this server belongs.
+                self.clusters.entry(*cluster).or_insert((status.name.clone(), now)).1 = now;
+                if *has_leader {
+                    candidates.push((url.clone(), *cluster));
+                } else {
+                    reason = Some(WaitReason::NoQuorum(status.name.clone()));
+                }
             }
         }
-        // Only the operator can choose a side. An election or a lost response must not do that, so
-        // a cluster counts for a while after its last leader.
+        // Only the operator can choose a side. A lost response must not do that, so a cluster
+        // counts for a while after its last one.
         self.clusters.retain(|_, (_, at)| now.0 < at.0 + MEMORY_MS);
         let mut names = self.clusters.values().map(|(name, _)| name.clone());
         if let Some(one) = names.next()

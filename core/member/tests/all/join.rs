@@ -233,12 +233,13 @@ fn an_empty_server_waits_while_two_clusters_have_had_a_leader_recently() {
     let joins_new =
         |step| matches!(step, JoinStep::Apply(_, application) if application.cluster == 1);
     let mut empty = server("q-0", 9);
-    assert!(joins_new(round(&mut empty, 0, &[&remnant, &new])));
+    assert!(joins_new(round(&mut empty, 0, &[&new])));
 
     let wait = JoinStep::Wait(WaitReason::TwoClusters("q-1".to_owned(), "q-2".to_owned()));
     assert_eq!(round(&mut empty, 1, &[&old, &new]), wait);
     // Neither a lost response nor an election chooses a side.
     assert_eq!(round(&mut empty, 2, &[&old]), wait);
-    assert_eq!(round(&mut empty, 3, &[&remnant, &new]), wait);
-    assert!(joins_new(round(&mut empty, 60_000, &[&remnant, &new])));
+    // The server may belong to the cluster that has lost its quorum.
+    assert_eq!(round(&mut empty, 60_000, &[&remnant, &new]), wait);
+    assert!(joins_new(round(&mut empty, 120_000, &[&new])));
 }

@@ -455,6 +455,34 @@ fn a_rescue_leaves_a_cluster_alone_whose_backup_location_was_copied() {
     assert!(advice.contains("needs no rescue") && advice.contains("move-aside"), "{advice}");
 }
 
+/// RESCUE-6
+#[test]
+fn a_rehearsal_on_a_copied_directory_stops_no_server_and_replaces_no_backup() {
+    let location = tempfile::tempdir().unwrap();
+    let backup_to = format!("--backup-to={}", location.path().display());
+    let [mut original, survivor, mut lost @ ..] = cluster::<4>(&[FAST, &backup_to]);
+    wait_for_backup(location.path(), survivor.put("owner", "production"));
+    lost.iter_mut().for_each(Member::kill);
+    original.kill();
+    let copy = tempfile::tempdir().unwrap();
+    copy_data(&original.data_dir(), copy.path()).unwrap();
+    let on_copy = |words: &[&str]| {
+        let mut command = program("quorate");
+        command.args(words).arg("--data-dir").arg(copy.path());
+        run(command.env("ETCD_BACKUP_TO", location.path()))
+    };
+    let refusal = on_copy(&["util", "force-new-cluster"]).failure();
+    assert!(refusal.contains("may be a copy"), "{refusal}");
+
+    let lost_names = format!("--lost={},{}", lost[0].name, lost[1].name);
+    let result = on_copy(&["rescue", "--apply", "--accept-split-brain", &lost_names]).success();
+    assert!(result.contains("change --backup-to"), "{result}");
+    original.restart();
+    lost[0].restart();
+    wait_until("a quorum", || survivor.ctl(&["put", "later", "value"]).code == Some(0));
+    wait_for_backup(location.path(), survivor.revision());
+}
+
 #[test]
 fn a_snapshot_on_an_empty_server_starts_no_cluster_beside_the_old_members() {
     let mut servers = form::<3>(&[FAST]);
