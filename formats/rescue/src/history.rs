@@ -177,7 +177,7 @@ fn contradicts(one: &Source, other: &Source) -> bool {
 
 /// Whether two sources belong to the same cluster. That needs a proof: equal settings give equal
 /// ids, and the logs of different clusters need not contradict each other.
-fn is_same_cluster(one: &Source, other: &Source) -> bool {
+pub(crate) fn is_same_cluster(one: &Source, other: &Source) -> bool {
     let Some((one_id, other_id)) = one.cluster.zip(other.cluster) else {
         if planted!(GuessesCluster) {
             return true;

@@ -10,7 +10,7 @@ use quorate_planted::planted;
 use quorate_store::{MemberInfo, wire};
 
 use crate::given::{self, has_no_data};
-use crate::history::{History, histories};
+use crate::history::{History, histories, is_same_cluster};
 use crate::rebuild::Replay;
 use crate::server::{Activity, Client, Server, Transport, proof};
 use crate::source::{Source, Summary};
@@ -456,10 +456,11 @@ impl Survey {
             }
         }
         // Files that were moved aside count if their cluster still exists.
-        let current = self.sources.iter().filter(|source| !source.is_optional);
-        let current: BTreeSet<_> = current.filter_map(|source| source.cluster).collect();
-        for source in &mut self.sources {
-            source.is_optional &= !source.cluster.is_some_and(|id| current.contains(&id));
+        let current: Vec<_> = self.sources.iter().filter(|source| !source.is_optional).collect();
+        let exists = |source: &Source| current.iter().any(|other| is_same_cluster(source, other));
+        let existing: Vec<_> = self.sources.iter().map(exists).collect();
+        for (source, exists) in self.sources.iter_mut().zip(existing) {
+            source.is_optional &= !exists;
             // Entries after the committed state may be a first write.
             source.is_optional |= source.summary.is_unused && !source.may_have_later_writes();
         }
