@@ -8,7 +8,9 @@
 //! BOLT-2: reading ends: the keys of a bucket must be in ascending order, so no page is returned
 //!         twice, and the depth of a tree is limited.
 //! BOLT-3: each page that is written is a meta page, the empty free list, or part of exactly one
-//! bucket.
+//!     bucket.
+//! BOLT-4: in a written tree, keys ascend, each page but the root has one parent, and each branch
+//!     has at least two children. bbolt relies on that, but its own check does not test the last.
 //!
 //! Format: docs/formats/snapshot.md. Source: bbolt's documentation, and files that etcd 3.4.23
 //! wrote.

@@ -22,8 +22,7 @@ struct Level {
     pages: Vec<PageLayout>,
     open: PageLayout,
     open_bytes: u64,
-    /// A branch takes at least two elements, however long their keys are. Otherwise the levels of a
-    /// tree would never get smaller.
+    /// A branch takes at least two elements, however long their keys are (BOLT-4).
     is_branch: bool,
 }
 
@@ -37,12 +36,17 @@ impl Level {
         if self.open.elements >= min_elements && (is_full || self.open.elements == MAX_ELEMENTS) {
             self.close();
         }
+        self.append(key_bytes, value_bytes);
+    }
+
+    /// Adds an element to the open page, even if that needs overflow pages for it.
+    fn append(&mut self, key_bytes: usize, value_bytes: usize) {
         if self.open.elements == 0 {
             self.open.key_bytes = u32::try_from(key_bytes).expect("keys are short");
             self.open_bytes = HEADER_BYTES as u64;
         }
         self.open.elements += 1;
-        self.open_bytes += bytes;
+        self.open_bytes += (ELEMENT_BYTES + key_bytes + value_bytes) as u64;
     }
 
     fn close(&mut self) {
@@ -85,9 +89,12 @@ impl BucketSizes {
         let mut levels = vec![self.0.finish()];
         while let Some(below) = levels.last().filter(|level| level.len() > 1) {
             let mut level = Level { is_branch: true, ..Level::default() };
-            for page in below {
+            let (last, others) = below.split_last().expect("the level has several pages");
+            for page in others {
                 level.add(page.key_bytes as usize, 0);
             }
+            // In a new branch, the last page would be the only child (BOLT-4).
+            level.append(last.key_bytes as usize, 0);
             levels.push(level.finish());
         }
         Tree(levels)

@@ -101,6 +101,23 @@ fn a_tree_has_as_many_levels_as_it_needs() {
     assert_eq!(read(&database).unwrap(), [(b"deep".to_vec(), items)]);
 }
 
+/// BOLT-4. Each value fills a leaf. With the longer keys, a branch has nine children, so there are
+/// up to three levels of branches.
+#[test]
+fn no_branch_has_a_single_child_with_any_number_of_leaves() {
+    for (key_bytes, max_leaves) in [(17, 260), (400, 200)] {
+        for leaves in 1..=max_leaves {
+            let key = |number: u32| [&number.to_be_bytes()[..], &vec![7; key_bytes - 4]].concat();
+            let item = |number| (key(number), vec![1; 4_000 - key_bytes]);
+            let items: KeyValues = (0..leaves).map(item).collect();
+            let bytes = written(&[(b"key", items.clone())]);
+            let mut branches = bytes.chunks(4096).filter(|page| page[8..10] == [1, 0]);
+            assert!(branches.all(|page| page[10] >= 2), "{leaves} leaves");
+            assert!(read(&open(bytes).unwrap()).unwrap() == [(b"key".to_vec(), items)]);
+        }
+    }
+}
+
 /// The names of users and roles are keys.
 #[test]
 fn keys_may_be_longer_than_a_page() {

@@ -105,6 +105,8 @@ impl<W: Write> PageWriter<W> {
 
     /// Writes a branch or a leaf.
     fn elements(&mut self, flags: u16, layout: PageLayout, page: &Elements) -> io::Result<()> {
+        assert_eq!(page.elements.len(), layout.elements as usize, "the elements of the layout");
+        assert!(flags != BRANCH || page.elements.len() >= 2, "BOLT-4: a branch has one child");
         let mut bytes = Vec::with_capacity(HEADER_BYTES + page.elements.len() * ELEMENT_BYTES);
         bytes.extend_from_slice(&self.header(flags, layout.elements, layout.pages));
         for (number, element) in page.elements.iter().enumerate() {
@@ -134,6 +136,8 @@ pub struct BucketWriter<'a, W> {
     open: Elements,
     /// The first keys of all pages of the last complete level, without separators.
     first_keys: Vec<u8>,
+    /// The key of the last item; empty before the first.
+    last_key: Vec<u8>,
     flags: u32,
 }
 
@@ -180,6 +184,7 @@ impl<'a, W: Write> BucketWriter<'a, W> {
             leaf: 0,
             open: Elements::default(),
             first_keys: Vec::new(),
+            last_key: Vec::new(),
             flags,
         }
     }
@@ -190,8 +195,10 @@ impl<'a, W: Write> BucketWriter<'a, W> {
     /// Those of the writer's `out`.
     ///
     /// # Panics
-    /// If the item is not in the layout.
+    /// If the item is not in the layout, or its key is not above the previous one.
     pub fn item(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        assert!(self.last_key.is_empty() || *self.last_key < *key, "BOLT-4: keys ascend");
+        key.clone_into(&mut self.last_key);
         let leaf = self.tree.0[0].get(self.leaf);
         let leaf = *leaf.expect("the layout has this item");
         if self.open.elements.is_empty() {
@@ -257,6 +264,7 @@ impl<'a, W: Write> BucketWriter<'a, W> {
             self.first_keys.extend_from_slice(first);
             self.pages.elements(BRANCH, *layout, &elements)?;
         }
+        assert!(below.next().is_none(), "BOLT-4: a page has no parent");
         Ok(())
     }
 }
