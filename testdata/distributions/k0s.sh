@@ -1,10 +1,13 @@
 # shellcheck shell=bash disable=SC2154
 # What k0s does with etcd. replay.sh runs this.
 #
-# Source: k0sproject/k0s, pkg/component/controller/etcd.go, pkg/etcd and pkg/backup.
+# Source: k0sproject/k0s, pkg/component/controller/etcd.go, pkg/etcd, pkg/backup and
+# pkg/supervisor.
 suites=(TLS_ECDHE_{ECDSA,RSA}_WITH_{AES_128_GCM_SHA256,AES_256_GCM_SHA384,CHACHA20_POLY1305_SHA256})
 openssl genrsa -traditional -out pki/jwt.key 2048
 openssl rsa -in pki/jwt.key -pubout -out pki/jwt.pub
+
+export _K0S_MANAGED=yes
 
 start() {
     local initial=()

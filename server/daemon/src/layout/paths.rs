@@ -34,7 +34,7 @@ pub(super) fn inspect(root: &Path, prefers_nested: bool) -> Result<(PathBuf, Con
     let has_note = root.join(NOTE).exists();
     let has_database = root.join(DATABASE).exists();
     let has_etcd_log = !logs(root)?.is_empty();
-    // The marker includes an empty database file, which is not etcd's.
+    // Under k0s, the marker includes an empty database file, which is not etcd's.
     let has_etcd_database = has_database && !has_note;
     let has_flat_marker = root.join(MEMBER).is_file();
     let (is_nested, data) = match (data(root)?, data(&nested)?) {

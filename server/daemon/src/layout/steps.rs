@@ -25,6 +25,9 @@ const NOTE_TEXT: &str = "This data directory belongs to Quorate. Do not delete t
     etcd from serving an empty store.\nTo go back to etcd with all data, stop the server, and run \
     `quorate util revert --data-dir DIR`. Then start etcd without --wal-dir.\n";
 
+/// k0s sets this for its etcd. It joins its cluster again unless `member/snap/db` exists.
+const K0S_VARIABLE: &str = "_K0S_MANAGED";
+
 /// A data directory in which no other process starts a server or a revert.
 #[derive(Default)]
 pub(super) struct LockedDir {
@@ -208,7 +211,15 @@ impl LockedDir {
             return self.write(&self.path(MEMBER), NOTE_TEXT);
         }
         self.write(&self.path(NOTE), NOTE_TEXT)?;
-        self.write(&self.path(DATABASE), "")
+        let database = self.path(DATABASE);
+        if std::env::var_os(K0S_VARIABLE).is_some() {
+            return self.write(&database, "");
+        }
+        // Earlier versions always created it, and backup scripts would copy it without an error.
+        if database.metadata().is_ok_and(|file| file.is_file() && file.len() == 0) {
+            self.remove(&database)?;
+        }
+        Ok(())
     }
 
     fn export(&mut self) -> Result<(), Cause> {

@@ -27,9 +27,14 @@ fn etcdutl(member: &Member, line: &str) -> Output {
 }
 
 fn assert_restored(member: &mut Member, flags: &[&str]) {
-    assert!(member.data_dir().join("member/snap/db").exists());
+    // An earlier version has left it, and a backup script would copy it.
+    let database = member.data_dir().join("member/snap/db");
+    assert!(!database.exists());
+    std::fs::create_dir_all(member.data_dir().join("member/snap")).expect("a directory");
+    std::fs::write(&database, "").expect("a file");
     member.start(flags);
     member.wait_ready();
+    assert!(!database.exists());
     assert_eq!(member.get("key").as_deref(), Some("new"));
 }
 

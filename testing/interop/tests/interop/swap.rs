@@ -197,7 +197,8 @@ fn short_both_layouts_survive_an_etcd_beside_them() -> Result<()> {
         names.rotate_left(is_nested.into());
         let [first, second] = names;
         assert!(host.serves(first, &[]));
-        assert_eq!(host.path("member/snap/db").exists(), is_nested);
+        assert_eq!(host.path("member/wal/README.wal").exists(), is_nested);
+        assert!(!host.path("member/snap/db").exists());
         assert!(!host.etcd_serves());
         remove(&host.path(marker))?;
         host.member.restart();
