@@ -574,7 +574,7 @@ impl Maintenance {
 
     /// The revision to compact to because history takes too much memory.
     fn full_history(&mut self, store: &Store, leads: bool) -> Option<u64> {
-        let bytes = store.history_bytes();
+        let bytes = store.history_memory_bytes();
         let changes = store.history_len() as u64;
         let limit = self.limits.history_bytes;
         if bytes <= limit {

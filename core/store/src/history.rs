@@ -95,6 +95,15 @@ impl History {
         self.len += 1;
     }
 
+    /// Replaces the key of the newest change by an equal one, unless both are one allocation.
+    pub(crate) fn share_last_key(&mut self, key: &Key) {
+        let last = self.pieces.back_mut().and_then(|piece| piece.last_mut());
+        if let Some(last) = last.filter(|last| last.key.as_ptr() != key.as_ptr()) {
+            assert!(last.key == *key, "CHANGE-2: the change is that of the key");
+            last.key = key.clone();
+        }
+    }
+
     /// Drops the oldest change, if it is before `oldest`.
     pub(crate) fn pop_before(&mut self, oldest: Revision) -> Option<Change> {
         let first = self.pieces.front_mut()?.get_mut(self.dropped)?;

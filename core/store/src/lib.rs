@@ -201,6 +201,7 @@ pub use load::{Loader, key_versions};
 pub use member::{ClusterSize, MemberChange, MemberInfo, Role, StorageId};
 pub use membership::Membership;
 pub use origin::{Origin, Predecessors, Replaced};
+pub use quota::key_memory_bytes;
 pub use range::{Bounds, KeyEnd, KeyRange};
 pub use read::{RangeRows, ReadError, Row};
 pub use refusal::Refusal;

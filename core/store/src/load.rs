@@ -18,7 +18,7 @@ use crate::digest;
 use crate::history::PIECE;
 use crate::mirror::Mirror;
 use crate::obsolete::LoadedObsolete;
-use crate::quota::{dir_bytes, node_memory_bytes};
+use crate::quota::{dir_bytes, key_memory_bytes, node_memory_bytes};
 use crate::retired;
 use crate::walk::unzigzag;
 use crate::{
@@ -221,6 +221,7 @@ impl Loader {
         if self.is_digest_only {
             return Ok(());
         }
+        store.memory += key_memory_bytes(&key);
         for version in chain.iter() {
             store.count(&key, version);
         }
@@ -229,7 +230,7 @@ impl Loader {
             self.obsolete.add(revision, version.quota_bytes(&key), oldest, store.revision);
         }
         if let Some(live) = chain.live() {
-            store.live_memory += live.memory_bytes(&key);
+            store.live_memory += key_memory_bytes(&key) + live.memory_bytes();
             store.add_expiry(&key, &live.expiry);
         }
         let written = chain.newest().revision();

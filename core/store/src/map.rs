@@ -156,6 +156,11 @@ impl<V: Lifetime> KeyMap<V> {
         &self.block(slot).keys.entries[slot.at].1
     }
 
+    /// The stored key that [`Self::find`] has found.
+    pub(crate) fn key_at(&self, slot: Slot) -> &Key {
+        &self.block(slot).keys.entries[slot.at].0
+    }
+
     /// Lets `write` add a version at `revision` to the value that [`Self::find`] has found.
     pub(crate) fn update(&mut self, slot: Slot, revision: Revision, write: impl FnOnce(&mut V)) {
         let block = self.block_mut(slot);

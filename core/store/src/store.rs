@@ -24,7 +24,7 @@ use crate::history::History;
 use crate::map::KeyMap;
 use crate::mirror::Mirror;
 use crate::obsolete::Obsolete;
-use crate::quota::{dir_bytes, node_memory_bytes};
+use crate::quota::{dir_bytes, key_memory_bytes, node_memory_bytes};
 use crate::value::UnsyncedValue;
 use crate::{
     Alarm, AlarmBy, AlarmKind, Change, ClusterTime, Deadline, DirVersion, ExpiresBy, Expiry,
@@ -454,7 +454,7 @@ impl Store {
         let previous = slot.ok().and_then(|slot| self.keys.at(slot).live()).map(|previous| {
             inherit(&mut version, previous);
             self.obsolete.add(revision, previous.quota_bytes(key));
-            self.live_memory -= previous.memory_bytes(key);
+            self.live_memory -= key_memory_bytes(key) + previous.memory_bytes();
             (previous.expiry.clone(), digest::of_key(key, previous))
         });
         // A checkpoint with a higher count would be refused.
@@ -469,12 +469,19 @@ impl Store {
         if version.is_tombstone() {
             self.obsolete.add(revision, version.quota_bytes(key));
         } else {
-            self.live_memory += version.memory_bytes(key);
+            self.live_memory += key_memory_bytes(key) + version.memory_bytes();
             self.digest = self.digest.wrapping_add(digest);
         }
         match slot {
-            Ok(slot) => self.keys.update(slot, revision, |chain| chain.push(version)),
-            Err(slot) => self.keys.insert(slot, key.clone(), Chain::new(version), revision),
+            Ok(slot) => {
+                self.keys.update(slot, revision, |chain| chain.push(version));
+                // The memory of a key counts only once, so its changes must not hold copies.
+                self.history.share_last_key(self.keys.key_at(slot));
+            }
+            Err(slot) => {
+                self.memory += key_memory_bytes(key);
+                self.keys.insert(slot, key.clone(), Chain::new(version), revision);
+            }
         }
         // Detach before attaching: the old and the new version may have the same lease or deadline.
         if let Some((expiry, digest)) = &previous {
@@ -625,6 +632,7 @@ impl Store {
                 let removed = chain.compact(oldest, |version| dropped.push(version.clone()));
                 if removed {
                     self.keys.remove(key);
+                    self.memory -= key_memory_bytes(key);
                 }
                 dropped.iter().for_each(|version| self.uncount(key, version));
             }

@@ -112,7 +112,7 @@ fn leader_clears_only_automatic_alarms_of_silent_members_and_only_with_space() {
         maintenance.clear_orphaned_alarms(at(minute), state.store(), |member| member != 2)
     };
     assert_eq!(cleared(0, 1_000), [], "a new leader has heard nobody yet");
-    assert_eq!(cleared(1, 65), [], "the quota is almost full");
+    assert_eq!(cleared(1, 29), [], "the quota is almost full");
     let clear = no_space(3, false, AlarmBy::Member);
     assert_eq!(cleared(2, 1_000), clear.as_slice());
     assert_eq!(cleared(2, 1_000), [], "it is proposed");

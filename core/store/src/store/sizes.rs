@@ -5,8 +5,9 @@ use crate::quota::LEASE_MEMORY_BYTES;
 use crate::{Change, Key, KeyVersion, Revision, Value};
 
 impl Store {
-    /// Bytes that count against the quota: 256 + key + value for each stored version of a key or
-    /// directory, 64 for each lease, and the size of users and roles.
+    /// Bytes that count against the quota: 36 + key + value for each stored version of a key or
+    /// directory, 28 for each lease, and the size of users and roles. etcd's database needs at
+    /// least as many for the same versions and leases.
     pub fn live_bytes(&self) -> u64 {
         self.live_bytes + self.auth.bytes()
     }
@@ -32,8 +33,7 @@ impl Store {
         self.live_memory + self.leases.len() as u64 * LEASE_MEMORY_BYTES + self.auth.bytes()
     }
 
-    /// The same for the changes and all other versions. It is more than [`Self::history_bytes`],
-    /// because it includes their keys, and unused capacity.
+    /// The same for the changes, all other versions, and the deleted keys.
     pub fn history_memory_bytes(&self) -> u64 {
         self.memory - self.live_memory + (self.history.len() * size_of::<Change>()) as u64
     }
@@ -41,17 +41,6 @@ impl Store {
     /// The sum of both.
     pub fn memory_bytes(&self) -> u64 {
         self.live_memory_bytes() + self.history_memory_bytes()
-    }
-
-    /// Approximate memory used by history, in bytes: its changes, and all versions but the newest
-    /// of each key. Longer values are not in memory.
-    pub fn history_bytes(&self) -> u64 {
-        let keys = self.keys.len() as u64;
-        assert!(self.versions >= keys, "each key has a version");
-        // The newest version of each key is the state itself, and no compaction frees it.
-        let older = self.versions - keys;
-        self.history.len() as u64 * size_of::<Change>() as u64
-            + older * size_of::<KeyVersion>() as u64
     }
 
     /// The number of stored versions of keys, including compacted ones that are not purged yet.
@@ -66,7 +55,7 @@ impl Store {
 
     pub(crate) fn count(&mut self, key: &Key, version: &KeyVersion) {
         self.live_bytes += version.quota_bytes(key);
-        self.memory += version.memory_bytes(key);
+        self.memory += version.memory_bytes();
         self.versions += 1;
         // These counts decide which segments a checkpoint keeps, and which are worth reclaiming.
         match &version.value {
@@ -83,7 +72,7 @@ impl Store {
         self.obsolete.remove(version.quota_bytes(key));
         assert!(self.versions > 0, "each version was counted");
         self.versions -= 1;
-        self.memory -= version.memory_bytes(key);
+        self.memory -= version.memory_bytes();
         if let Value::Logged(at) = &version.value {
             self.forget_bytes(key, at);
         }
@@ -93,5 +82,32 @@ impl Store {
     pub(super) fn subtract_bytes(&mut self, bytes: u64) {
         assert!(self.live_bytes >= bytes, "stored bytes were counted");
         self.live_bytes -= bytes;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::NewVersion;
+    use crate::{ClusterTime, Expiry, LogPosition, UnixMs, V2Event};
+
+    /// A v2 request brings its own copy of the key.
+    #[test]
+    fn all_changes_of_a_key_share_the_one_copy_that_is_counted() {
+        let mut store = Store::default();
+        for _ in 0..3 {
+            let mut batch = store.begin(UnixMs(0), ClusterTime(0), LogPosition::default());
+            let new = NewVersion {
+                value: Value::empty(),
+                expiry: Expiry::NONE,
+                v2_event: V2Event::of_count(1),
+                resets_creation: true,
+            };
+            store.put_key(&mut batch, &Key::from(&[b'k'; 4_000][..]), new);
+            store.finish(&batch);
+        }
+        let first = store.changes(Revision::FIRST).next().unwrap().key.as_ptr();
+        assert!(store.changes(Revision::FIRST).all(|change| change.key.as_ptr() == first));
+        assert_eq!(store.history_memory_bytes(), 2 * 140 + 32);
     }
 }

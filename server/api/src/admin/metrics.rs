@@ -286,7 +286,7 @@ fn state(out: &mut Text, node: &Node, state: &ReplicatedState) {
     out.gauge("etcd_debugging_mvcc_compact_revision", store.compacted());
     out.gauge("etcd_debugging_auth_revision", store.auth().revision());
     out.gauge("quorate_history_entries", store.history_len());
-    out.gauge("quorate_history_bytes", store.history_bytes());
+    out.gauge("quorate_history_bytes", store.history_memory_bytes());
 
     out.gauge("quorate_history_max_bytes", config.history_memory_bytes);
     out.gauge("etcd_server_quota_backend_bytes", config.quota_bytes.unwrap_or(0));

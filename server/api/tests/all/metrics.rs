@@ -202,7 +202,7 @@ fn calls_and_their_effects_are_counted() {
         assert_eq!(after.get("etcd_server_is_leader", &[]), Some(1.0));
         assert_eq!(after.get("etcd_server_proposals_pending", &[]), Some(0.0));
         let live = grew("etcd_mvcc_db_total_size_in_bytes", &[]);
-        assert!(live > 512.0, "two versions of {live} bytes");
+        assert!(live > 72.0, "two versions of {live} bytes");
         for name in [
             "etcd_network_client_grpc_received_bytes_total",
             "etcd_network_client_grpc_sent_bytes_total",

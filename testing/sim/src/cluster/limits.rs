@@ -12,7 +12,7 @@ use crate::tally::Fault;
 use crate::trace::Trace;
 use crate::{watchers, workload};
 
-const QUOTA_BYTES: u64 = 4 << 10;
+const QUOTA_BYTES: u64 = 640;
 
 /// Clients fill the quota, and the member that raised the alarm may stop. Then they free space.
 ///

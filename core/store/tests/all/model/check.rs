@@ -45,7 +45,7 @@ pub(crate) fn everything(world: &World, model: &Model, segments: &Segments, purg
     let min = retained(model, segments, model.compacted);
     let max = retained(model, segments, purged_to);
     let store = world.store();
-    let leases = 64 * model.leases.len() as u64;
+    let leases = 28 * model.leases.len() as u64;
     assert!((min.bytes..=max.bytes).contains(&(store.live_bytes() - leases)));
     assert!(store.live_bytes_after_purge() - leases <= min.bytes + 4096);
     assert!((min.keys..=max.keys).contains(&store.key_count()));
@@ -121,7 +121,7 @@ fn retained(model: &Model, segments: &Segments, compacted: i64) -> Retained {
         retained.keys += usize::from(!versions.is_empty());
         for (_, file) in versions {
             retained.bytes +=
-                256 + key.len() as u64 + file.map_or(0, |file| file.value.len() as u64);
+                36 + key.len() as u64 + file.map_or(0, |file| file.value.len() as u64);
             // Longer values are in the log only.
             let logged = file.filter(|file| file.value.len() > 22);
             retained.segments.extend(logged.map(|file| segments[&file.value_from]));

@@ -249,9 +249,9 @@ fn space_and_writes_are_summed_by_prefix() {
             total_bytes,
         };
         let expected = [
-            usage("/many/", 3_000, 30_000, 0, 3_000 * (256 + 11 + 10)),
-            usage("/few/", 1, 2, 262 + 1 + 262 + 1 + 262, 4 * 262 + 4),
-            usage("alone", 1, 1, 0, 256 + 5 + 1),
+            usage("/many/", 3_000, 30_000, 0, 3_000 * (36 + 11 + 10)),
+            usage("/few/", 1, 2, 42 + 1 + 42 + 1 + 42, 4 * 42 + 4),
+            usage("alone", 1, 1, 0, 36 + 5 + 1),
         ];
         assert_eq!(response.groups, expected);
         let total = response.total.expect("a total");

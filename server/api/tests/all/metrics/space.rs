@@ -138,8 +138,8 @@ fn write_larger_than_the_quota_raises_no_alarm() {
         let mut client = Client::of(&member).await;
         client.put("large", 1000).await.expect_err("it never fits");
         client.put("small", 1).await.expect("this does");
-        client.put("other", 400).await.expect("and this");
-        client.put("more", 400).await.expect_err("no more");
+        client.put("other", 500).await.expect("and this");
+        client.put("more", 500).await.expect_err("no more");
         healthy_again(&member, SICK).await;
         member.stop().await;
     });
@@ -148,12 +148,12 @@ fn write_larger_than_the_quota_raises_no_alarm() {
 #[test]
 fn leases_and_directories_take_space() {
     block_on(async {
-        let quota = 4_000;
+        let quota = 1_000;
         let member = Member::start_with(|config| config.member.quota_bytes = Some(quota)).await;
         let mut leases = LeaseClient::new(member.channel().await);
         let grant = LeaseGrantRequest { id: 0, ttl: 60 };
         let mut granted = Vec::new();
-        for _ in 0..quota / 64 {
+        for _ in 0..quota / 28 {
             let lease = leases.lease_grant(grant).await.expect("there is room");
             granted.push(lease.into_inner().id);
         }
@@ -174,7 +174,7 @@ fn leases_and_directories_take_space() {
             }
             made += 1;
         }
-        assert_eq!(made, quota / (256 + 2 + 1), "names of one digit and two");
+        assert_eq!(made, quota / (36 + 2 + 1), "names of one digit and two");
         healthy_again(&member, SICK).await;
         member.stop().await;
     });

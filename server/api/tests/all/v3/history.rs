@@ -49,7 +49,7 @@ fn history_that_reaches_its_bound_is_compacted_and_the_newest_stays_readable() {
         }
         let reader = member.node.reader();
         // It is checked once per second, without a time limit here.
-        while reader.view(|store| store.history_bytes()).await > bound {
+        while reader.view(|store| store.history_memory_bytes()).await > bound {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         let (oldest, latest) = reader.view(|store| (store.oldest(), store.revision())).await;
