@@ -231,7 +231,7 @@ impl Driver {
         self.step(host, Input::Tick)
     }
 
-    /// Proposes changes of this member's alarm, and compactions.
+    /// Proposes changes of this member's alarm, and compaction.
     fn propose_maintenance(&mut self, host: &mut impl Host) {
         let Some(mut space) = host.take_refusals() else {
             return;
@@ -249,16 +249,16 @@ impl Driver {
         let maintenance = &mut self.maintenance;
         let resources = host.resources();
         self.throttle.state_bytes = resources.state_bytes;
-        let (compactions, mut operations) = host.view(|state, member, now| {
+        let (compaction, mut operations) = host.view(|state, member, now| {
             // The alarm depends on what the check of the resources has measured.
-            let compactions = maintenance.check_resources(now, state, member, resources);
+            let compaction = maintenance.check_resources(now, state, member, resources);
             let operations = maintenance.decide(now, state, member, space);
-            (compactions, operations)
+            (compaction, operations)
         });
-        operations.extend(compactions.iter().map(EarlyCompaction::operation));
+        operations.extend(compaction.iter().map(EarlyCompaction::operation));
         let memory = maintenance.memory_use();
         let kinds = maintenance.kinds();
-        host.report(Event::Resources { memory, kinds, compactions });
+        host.report(Event::Resources { memory, kinds, compaction });
         for operation in operations {
             host.report(Event::Propose(operation));
         }

@@ -125,8 +125,8 @@ pub enum Event {
     PriorityTransfer { to: u64 },
     /// The member has a command of its own. The host proposes it like a client's.
     Propose(Operation),
-    /// See [`quorate_member::Maintenance::check_resources`]. The compactions are proposed next.
-    Resources { memory: MemoryUse, kinds: Arc<KindSizes>, compactions: Vec<EarlyCompaction> },
+    /// See [`quorate_member::Maintenance::check_resources`]. The compaction is proposed next.
+    Resources { memory: MemoryUse, kinds: Arc<KindSizes>, compaction: Option<EarlyCompaction> },
     /// The log takes no new commands for now, because a blocked purge fills the memory (DRIVER-5).
     Throttled,
     /// A checkpoint is durable.

@@ -16,6 +16,7 @@
 //! MAINTENANCE-8: a member that is stuck on a full disk clears its alarm again, unless the quorum
 //!     needs it or another member is short of space, too.
 
+mod compactor;
 mod disk;
 mod memory;
 mod quota;
@@ -30,8 +31,8 @@ use quorate_store::{
     Alarm, AlarmBy, AlarmKind, Operation, Refusal, ReplicatedState, Revision, Store,
 };
 
+use self::compactor::{Compactor, Demand};
 use self::disk::DiskMaintenance;
-use self::memory::MemoryMaintenance;
 pub use self::memory::MemoryUse;
 pub use self::quota::KindSizes;
 use self::quota::{Quota, QuotaMaintenance};
@@ -41,14 +42,10 @@ use crate::clocks::{Monotonic, Now};
 use crate::consensus::Consensus;
 use crate::member::Member;
 
-/// Time for a proposed command to be applied, and between two checks of the history, in
-/// milliseconds.
+/// Time for a proposed alarm to be applied, in milliseconds.
 const INTERVAL_MS: u64 = 1000;
 /// Time between two compactions by revision, in milliseconds. Source: etcd's revision mode.
 const REVISION_INTERVAL_MS: u64 = 5 * 60 * 1000;
-/// Checks with too much history after which a follower compacts it. The leader does so after the
-/// first.
-const FOLLOWER_CHECKS: u32 = 3;
 
 /// Time after which the leader clears the alarm of a member that is out of step, in milliseconds.
 /// It begins one election timeout after that member's last message, or its first missed comparison.
@@ -205,16 +202,14 @@ pub struct Maintenance {
     next_alarm: Monotonic,
     /// Alarms of members that are out of step, and when this leader may clear each.
     orphaned_alarms: BTreeMap<Alarm, Monotonic>,
-    next_history: Monotonic,
-    /// Consecutive checks with too much history.
-    history_checks: u32,
     /// The latest revision at some earlier times, for [`AutoCompaction::Periodic`].
     samples: VecDeque<(Monotonic, u64)>,
     next_sample: Monotonic,
     next_compaction: Monotonic,
     disk: DiskMaintenance,
-    memory: MemoryMaintenance,
+    memory: MemoryUse,
     quota: QuotaMaintenance,
+    compactor: Compactor,
     /// Since when the disk has been low on space.
     low_since: Option<Monotonic>,
 }
@@ -237,69 +232,61 @@ impl Maintenance {
             should_raise: None,
             next_alarm: now,
             orphaned_alarms: BTreeMap::new(),
-            next_history: now,
-            history_checks: 0,
             samples: VecDeque::new(),
             next_sample: now,
             next_compaction: after(now, first_ms),
             disk: DiskMaintenance::default(),
-            memory: MemoryMaintenance::default(),
+            memory: MemoryUse::default(),
             quota: QuotaMaintenance::default(),
+            compactor: Compactor::default(),
             low_since: None,
         }
     }
 
-    /// The compactions to propose now, because the history does not fit.
-    /// Call this before [`Self::decide`].
+    /// The compaction to propose now, because the history does not fit. Call this before
+    /// [`Self::decide`].
     pub fn check_resources(
         &mut self,
         now: Now,
         state: &ReplicatedState,
         local_member: &Member,
         resources: Resources,
-    ) -> Vec<EarlyCompaction> {
+    ) -> Option<EarlyCompaction> {
         let now = now.monotonic;
-        let usage = local_member.disk_use();
+        let store = state.store();
+        if let Some(state_bytes) = resources.state_bytes {
+            self.memory.update(store, state_bytes);
+        }
+        let for_quota = self.check_quota(now, store);
+        if !self.limits_cluster(state) || !self.compactor.is_ready(now, store) {
+            return None;
+        }
         let consensus = local_member.consensus();
-        let local_bytes = resources.state_bytes;
         let leads = consensus.leads();
         let peer_bytes = if leads { consensus.min_peer_state_bytes() } else { None };
-        let store = state.store();
-        let for_memory = local_bytes.and_then(|local_bytes| {
-            let min_bytes = peer_bytes.map_or(local_bytes, |bytes| bytes.min(local_bytes));
-            self.memory.decide(now, store, local_bytes, min_bytes, leads)
-        });
-        let for_quota = self.check_quota(now, store, leads);
-        let frees_history = |compaction: &EarlyCompaction| {
-            can_compact(store) && compaction.revision > store.oldest()
-        };
-        test_assert!(
-            for_memory.iter().all(frees_history),
-            "MAINTENANCE-7: a compaction makes room"
-        );
-        test_assert!(for_quota.iter().all(frees_history), "QUOTA-2: a compaction makes room");
-        if !self.limits_cluster(state) {
-            return Vec::new();
-        }
-        let for_disk = resources.disk.and_then(|disk| self.disk.decide(now, state, disk, usage));
-        [for_memory, for_quota, for_disk].into_iter().flatten().collect()
+        let state_bytes = resources.state_bytes.into_iter().chain(peer_bytes).min();
+        let for_memory =
+            memory::demand(store, state_bytes.unwrap_or(u64::MAX), self.limits.history_bytes);
+        let usage = local_member.disk_use();
+        let for_disk = resources.disk.and_then(|disk| self.disk.demand(now, state, disk, usage));
+        let demands: Vec<_> = [for_memory, for_quota, for_disk].into_iter().flatten().collect();
+        self.compactor.decide(now, store, leads, &demands)
     }
 
     /// Also finds out whether the store may use the reserve beyond its quota.
-    fn check_quota(
-        &mut self,
-        now: Monotonic,
-        store: &Store,
-        leads: bool,
-    ) -> Option<EarlyCompaction> {
+    fn check_quota(&mut self, now: Monotonic, store: &Store) -> Option<Demand> {
         let quota = self.limits.quota()?;
         self.quota.scan(now, quota, store);
+        self.quota.sample(now, store);
         // An alarm lasts until there is a margin, and room for the refused write.
         let is_raised = store.alarms().contains_key(&self.local_alarm);
         let margin = if is_raised { self.refused_bytes.max(quota.bytes / 10) } else { 0 };
         self.reserve_bytes = self.quota.kinds.reserve_bytes(quota, store, margin);
-        let can_make_room = self.reserve_bytes > 0 && can_compact(store);
-        self.quota.compact(now, quota, store, can_make_room, leads)
+        // Without a reserve, the live keys alone fill the quota.
+        if self.reserve_bytes == 0 {
+            return None;
+        }
+        self.quota.demand(now, quota, store)
     }
 
     /// The sizes of the kinds at the last [`Self::check_resources`].
@@ -316,7 +303,7 @@ impl Maintenance {
 
     /// The result of the last [`Self::check_resources`].
     pub fn memory_use(&self) -> MemoryUse {
-        self.memory.usage
+        self.memory
     }
 
     /// The commands to propose now. `local_member` has applied `state`.
@@ -341,7 +328,7 @@ impl Maintenance {
         let now = now.monotonic;
         let is_disk_full = self.check_disk(now, store, consensus, space);
         // A full memory has the same effects as a full disk (MAINTENANCE-7).
-        let is_full = is_disk_full || self.memory.usage.is_full;
+        let is_full = is_disk_full || self.memory.is_full;
         let local_space = Space { is_low_on_space: is_full && self.limits_cluster(state), ..space };
         let orphaned = self.clear_orphaned_alarms(now, store, is_out_of_step);
         // A member that is behind proposes no alarm (MAINTENANCE-2). If it has refused a write, it
@@ -402,23 +389,12 @@ impl Maintenance {
         !fails_alone
     }
 
-    /// The compaction that is due, by the schedule or because the history takes too much memory.
+    /// The compaction that is due by the schedule.
     fn compaction(&mut self, now: Monotonic, store: &Store, leads: bool) -> Option<Operation> {
         // Followers take samples, too, so that a new leader can continue the schedule.
-        let scheduled = self
-            .scheduled_compaction(now, store.revision().get())
-            .map(|revision| revision.min(self.oldest_cheap_revision(store)))
-            .filter(|revision| leads && *revision > store.oldest().get().max(1));
-        // Compacted versions count until they are purged.
-        let history = if store.is_purged() && now >= self.next_history {
-            self.next_history = after(now, INTERVAL_MS);
-            self.full_history(store, leads)
-        } else {
-            None
-        };
-        // The higher revision serves both purposes.
-        let revision = scheduled.max(history)?;
-        if !can_compact(store) {
+        let revision = self.scheduled_compaction(now, store.revision().get())?;
+        let revision = revision.min(self.oldest_cheap_revision(store));
+        if !leads || revision <= store.oldest().get().max(1) || !can_compact(store) {
             return None;
         }
         Some(Operation::Compact { revision: revision as i64 })
@@ -570,31 +546,6 @@ impl Maintenance {
         let revision =
             for_memory.unwrap_or(store.oldest()).max(revision_for(store, latest, max_bytes));
         revision.get().min(latest.get().saturating_sub(CHEAP_REVISIONS))
-    }
-
-    /// The revision to compact to because history takes too much memory.
-    fn full_history(&mut self, store: &Store, leads: bool) -> Option<u64> {
-        let bytes = store.history_memory_bytes();
-        let changes = store.history_len() as u64;
-        let limit = self.limits.history_bytes;
-        if bytes <= limit {
-            self.history_checks = 0;
-            return None;
-        }
-        // Estimate from the average size how many changes fit into three quarters of the limit.
-        let retained_changes = (limit / 4 * 3 / (bytes / changes.max(1))).max(1);
-        let revision = store.revision_at(changes.saturating_sub(retained_changes) as usize);
-        let Some(revision) = revision.filter(|revision| *revision > store.oldest()) else {
-            self.history_checks = 0;
-            return None;
-        };
-        self.history_checks += 1;
-        // Members may have different limits. A follower first gives the leader time to compact.
-        if !leads && self.history_checks < FOLLOWER_CHECKS {
-            return None;
-        }
-        self.history_checks = 0;
-        Some(revision.get())
     }
 }
 

@@ -12,18 +12,22 @@ use tokio::sync::watch;
 use crate::budget::MemoryBudget;
 use crate::mutex::Mutex;
 
-/// Minimum time between two warnings about early compactions, or about one kind.
+/// Minimum time between two warnings about one cause of compactions, or about one kind.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// For each shortage, its label in the metrics and its text in the log.
+const CAUSES: [(Shortage, &str, &str); 4] = [
+    (Shortage::Disk, "disk", "not enough disk space"),
+    (Shortage::Memory, "memory", "the memory limit is too low"),
+    (Shortage::Quota, "quota", "the quota is full"),
+    (Shortage::History, "history", "it exceeds --history-memory-bytes"),
+];
 
 /// The shortages of a member since its start.
 #[derive(Debug)]
 pub struct Shortages {
-    /// Compactions that this member has proposed because its disk is too small for the history.
-    pub disk_compactions: Counter,
-    /// The same for its memory.
-    pub memory_compactions: Counter,
-    /// The same for its quota.
-    pub quota_compactions: Counter,
+    /// The early compactions that this member has proposed, in the order of [`CAUSES`].
+    compactions: [Counter; CAUSES.len()],
     /// Its memory.
     pub budget: MemoryBudget,
     memory_use: Mutex<MemoryUse>,
@@ -31,16 +35,14 @@ pub struct Shortages {
     is_memory_full: AtomicBool,
     disk_size: watch::Receiver<Option<DiskSize>>,
     kinds: Mutex<Arc<KindSizes>>,
-    /// By kind; `None` for early compactions.
-    warnings: Mutex<RecentErrors<Option<String>>>,
+    /// By kind, or by the label of a cause.
+    warnings: Mutex<RecentErrors<String>>,
 }
 
 impl Shortages {
     pub(crate) fn new(disk_size: watch::Receiver<Option<DiskSize>>, budget: MemoryBudget) -> Self {
         Self {
-            disk_compactions: Counter::default(),
-            memory_compactions: Counter::default(),
-            quota_compactions: Counter::default(),
+            compactions: Default::default(),
             budget,
             kinds: Mutex::default(),
             memory_use: Mutex::default(),
@@ -48,6 +50,11 @@ impl Shortages {
             disk_size,
             warnings: Mutex::default(),
         }
+    }
+
+    /// The number of early compactions that this member has proposed, by the label of their cause.
+    pub fn early_compactions(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        CAUSES.iter().zip(&self.compactions).map(|((_, label, _), count)| (*label, count.get()))
     }
 
     /// The memory of the keys at the last tick.
@@ -85,7 +92,7 @@ impl Shortages {
 
     pub(crate) fn publish_kinds(&self, kinds: Arc<KindSizes>) {
         if let Some((kind, bytes)) = kinds.largest()
-            && self.warnings.lock().is_new(Some(kind.clone()), WARNING_INTERVAL, Instant::now())
+            && self.warnings.lock().is_new(kind.clone(), WARNING_INTERVAL, Instant::now())
         {
             tracing::warn!(
                 kind,
@@ -98,14 +105,11 @@ impl Shortages {
     }
 
     pub(crate) fn report(&self, compaction: &EarlyCompaction) {
-        let (counter, cause) = match compaction.shortage {
-            Shortage::Disk => (&self.disk_compactions, "not enough disk space"),
-            Shortage::Memory => (&self.memory_compactions, "the memory limit is too low"),
-            Shortage::Quota => (&self.quota_compactions, "the quota is full"),
-        };
-        counter.increment();
-        let mut warnings = self.warnings.lock();
-        if warnings.is_new(None, WARNING_INTERVAL, Instant::now()) {
+        let mut causes = CAUSES.iter().zip(&self.compactions);
+        let found = causes.find(|((shortage, ..), _)| *shortage == compaction.shortage);
+        let ((_, label, cause), count) = found.expect("all shortages are listed");
+        count.increment();
+        if self.warnings.lock().is_new((*label).to_owned(), WARNING_INTERVAL, Instant::now()) {
             let revision = compaction.revision.get();
             tracing::warn!(revision, "compacting history early: {cause}");
         }

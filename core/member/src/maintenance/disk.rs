@@ -15,7 +15,8 @@ use std::collections::BTreeMap;
 use quorate_planted::test_assert;
 use quorate_store::{Change, KeyKind, Position, ReplicatedState, Revision, Store, Value};
 
-use super::shortage::{APPLY_MS, DiskSize, EarlyCompaction, Shortage, can_compact, previous};
+use super::compactor::Demand;
+use super::shortage::{DiskSize, EarlyCompaction, Shortage, previous};
 use crate::clocks::Monotonic;
 use crate::member::DiskUse;
 
@@ -56,13 +57,14 @@ enum SearchResult {
 }
 
 impl DiskMaintenance {
-    pub(super) fn decide(
+    /// Continues the search for the oldest revision that the disk can afford.
+    pub(super) fn demand(
         &mut self,
         now: Monotonic,
         state: &ReplicatedState,
         disk: DiskSize,
         usage: DiskUse,
-    ) -> Option<EarlyCompaction> {
+    ) -> Option<Demand> {
         if self.search.is_none() && now.0 >= self.next_check_ms {
             self.search = maybe_begin_search(state, disk, usage);
         }
@@ -76,9 +78,10 @@ impl DiskMaintenance {
                     search.segments.values().map(footprint_of).sum::<u64>() <= search.goal,
                     "MAINTENANCE-6: the compaction ends the shortage"
                 );
-                self.next_check_ms = now.0 + APPLY_MS;
-                let revision = search.compaction?;
-                return Some(EarlyCompaction { revision, shortage: Shortage::Disk });
+                let revision = search.compaction.filter(|at| *at > state.store().oldest())?;
+                let compaction = EarlyCompaction { revision, shortage: Shortage::Disk };
+                // The leader does not know this disk.
+                return Some(Demand { compaction, is_urgent: true });
             }
             SearchResult::Insufficient => {
                 self.next_check_ms = now.0 + RETRY_MS;
@@ -124,7 +127,7 @@ impl Search {
             segments,
             goal,
             fallback_goal: None,
-            next: if can_compact(store) { first.map(position_of) } else { None },
+            next: first.map(position_of),
             compaction: None,
             end: store.revision(),
         }

@@ -10,18 +10,10 @@
 //!
 //! Source: docs/decisions/006-full-disk.md.
 
-use quorate_store::{Revision, Store};
+use quorate_store::Store;
 
-use super::shortage::{APPLY_MS, EarlyCompaction, Shortage, can_compact, previous};
-use crate::clocks::Monotonic;
-
-#[derive(Debug, Default)]
-pub(super) struct MemoryMaintenance {
-    pub(super) usage: MemoryUse,
-    next_check_ms: u64,
-    /// The oldest revision when a compaction was proposed, until the next check.
-    proposed_at: Option<Revision>,
-}
+use super::compactor::Demand;
+use super::shortage::{EarlyCompaction, Shortage, can_compact, previous};
 
 /// The approximate memory of the state at the last check, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -34,60 +26,50 @@ pub struct MemoryUse {
     pub is_full: bool,
 }
 
-impl MemoryMaintenance {
-    /// `state_bytes` is this member's memory for the state. The history must fit into `min_bytes`.
-    pub(super) fn decide(
-        &mut self,
-        now: Monotonic,
-        store: &Store,
-        state_bytes: u64,
-        min_bytes: u64,
-        leads: bool,
-    ) -> Option<EarlyCompaction> {
-        // Fast writes can fill the memory again before the time for a compaction is over.
-        let is_applied = self.proposed_at.is_some_and(|oldest| oldest < store.oldest());
-        if now.0 < self.next_check_ms && !is_applied {
-            return None;
-        }
-        self.proposed_at = None;
-        self.next_check_ms = now.0;
-        self.measure(store, state_bytes);
-        // MAINTENANCE-5. Until the purge, another compaction would not help either.
-        if !store.is_purged() || !can_compact(store) {
-            return None;
-        }
-        let max_bytes = min_bytes - store.live_memory_bytes().min(min_bytes - min_bytes / 8);
-        // A follower first gives the leader time to compact.
-        let tolerance = if leads { 0 } else { max_bytes / 8 };
-        if store.history_memory_bytes().saturating_sub(tolerance) <= max_bytes {
-            return None;
-        }
-        self.next_check_ms = now.0 + APPLY_MS;
-        self.proposed_at = Some(store.oldest());
-        shorten(store, max_bytes / 4 * 3)
+impl MemoryUse {
+    /// The part of a member's memory for the state that live keys may take, in bytes.
+    pub fn keys_share(state_bytes: u64) -> u64 {
+        state_bytes - state_bytes / 8
     }
 
-    fn measure(&mut self, store: &Store, state_bytes: u64) {
+    /// `state_bytes` is this member's memory for the state.
+    pub(super) fn update(&mut self, store: &Store, state_bytes: u64) {
         let mut keys_bytes = store.live_memory_bytes();
         if store.is_purged() && !can_compact(store) {
             // Such history raises the alarm only if the state exceeds its memory by a quarter.
             keys_bytes += store.history_memory_bytes().saturating_sub(state_bytes / 8 * 3);
         }
-        let max_keys_bytes = state_bytes - state_bytes / 8;
-        let margin = if self.usage.is_full { max_keys_bytes / 10 } else { 0 };
+        let max_keys_bytes = Self::keys_share(state_bytes);
+        let margin = if self.is_full { max_keys_bytes / 10 } else { 0 };
         let is_full = keys_bytes > max_keys_bytes - margin;
-        self.usage = MemoryUse { keys_bytes, max_keys_bytes, is_full };
+        *self = Self { keys_bytes, max_keys_bytes, is_full };
     }
 }
 
-/// The compaction that leaves about `max_bytes` of history.
-fn shorten(store: &Store, max_bytes: u64) -> Option<EarlyCompaction> {
+/// The oldest revision that the memory can afford, unless all history fits. The state must fit into
+/// `state_bytes`, and its history also into `history_bytes`.
+pub(super) fn demand(store: &Store, state_bytes: u64, history_bytes: u64) -> Option<Demand> {
+    // MAINTENANCE-5. Until the purge, another compaction would not help either.
+    if !store.is_purged() {
+        return None;
+    }
+    let free_bytes =
+        state_bytes - store.live_memory_bytes().min(MemoryUse::keys_share(state_bytes));
+    let max_bytes = free_bytes.min(history_bytes);
     let bytes = store.history_memory_bytes();
-    // Estimate from the average size how many changes exceed the limit.
+    if bytes <= max_bytes {
+        return None;
+    }
+    // Estimate from the average size how many changes exceed three quarters of the limit.
     let change_bytes = (bytes / store.history_len().max(1) as u64).max(1);
-    let excess = bytes.saturating_sub(max_bytes).div_ceil(change_bytes) as usize;
+    let excess = (bytes - max_bytes / 4 * 3).div_ceil(change_bytes) as usize;
     let revision = store.revision_at(excess.min(store.history_len().checked_sub(1)?))?;
     // A client may want to compact the latest revision.
     let revision = revision.min(previous(store.revision()));
-    (revision > store.oldest()).then_some(EarlyCompaction { revision, shortage: Shortage::Memory })
+    if revision <= store.oldest() {
+        return None;
+    }
+    let shortage = if free_bytes < history_bytes { Shortage::Memory } else { Shortage::History };
+    let is_urgent = bytes.saturating_sub(free_bytes / 8) > free_bytes;
+    Some(Demand { compaction: EarlyCompaction { revision, shortage }, is_urgent })
 }

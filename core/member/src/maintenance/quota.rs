@@ -32,6 +32,7 @@ use quorate_planted::{planted, test_assert};
 use quorate_store::command::Put;
 use quorate_store::{Key, KeyEnd, KeyRange, KeyVersion, Operation, Refusal, Revision, Store};
 
+use super::compactor::Demand;
 use super::shortage::{EarlyCompaction, Shortage, revision_for};
 use crate::clocks::Monotonic;
 
@@ -50,10 +51,8 @@ const SCAN_KEYS: usize = 10_000;
 const SCAN_INTERVAL_MS: u64 = 50;
 /// The history that is never compacted for the quota, in milliseconds.
 const RECENT_MS: u64 = 60_000;
-/// Time between two samples of the revision, and between two compactions, in milliseconds.
+/// Time between two samples of the revision, in milliseconds.
 const SAMPLE_INTERVAL_MS: u64 = 1_000;
-/// Samples with a full quota after which a follower compacts. The leader does so at the first.
-const FOLLOWER_SAMPLES: u32 = 3;
 
 /// The settings of the quota.
 #[derive(Clone, Copy, Debug)]
@@ -156,8 +155,6 @@ pub(super) struct QuotaMaintenance {
     next_scan_ms: u64,
     /// The revision at earlier times. Only the first may be older than [`RECENT_MS`].
     samples: VecDeque<(Monotonic, Revision)>,
-    /// Consecutive samples with history that should be compacted.
-    full_samples: u32,
 }
 
 /// One pass over all versions.
@@ -188,50 +185,32 @@ impl QuotaMaintenance {
         }
     }
 
-    /// The compaction that makes room in a full quota, if there is one (QUOTA-2).
-    pub(super) fn compact(
-        &mut self,
-        now: Monotonic,
-        quota: Quota,
-        store: &Store,
-        can_make_room: bool,
-        leads: bool,
-    ) -> Option<EarlyCompaction> {
+    /// Notes the revision now and then, so that the age of history is known.
+    pub(super) fn sample(&mut self, now: Monotonic, store: &Store) {
         let age_ms = |(taken, _): &(Monotonic, Revision)| now.0 - taken.0;
-        if self.samples.back().is_some_and(|last| age_ms(last) < SAMPLE_INTERVAL_MS) {
-            return None;
+        if self.samples.back().is_none_or(|last| age_ms(last) >= SAMPLE_INTERVAL_MS) {
+            self.samples.push_back((now, store.revision()));
         }
-        self.samples.push_back((now, store.revision()));
-        let mut recent_ms = RECENT_MS;
-        if planted!(CompactsLastMinute) {
-            recent_ms = 0;
-        }
-        while self.samples.get(1).is_some_and(|second| age_ms(second) >= recent_ms) {
+        while self.samples.get(1).is_some_and(|second| age_ms(second) >= RECENT_MS) {
             self.samples.pop_front();
         }
-        let is_full =
-            can_make_room && quota.compacts && store.live_bytes_after_purge() > quota.bytes;
-        let oldest_sample = self.samples.front().expect("a sample was just taken");
-        if !is_full || age_ms(oldest_sample) < recent_ms {
-            self.full_samples = 0;
+    }
+
+    /// The oldest revision that a full quota can afford, if a compaction makes room (QUOTA-2).
+    pub(super) fn demand(&self, now: Monotonic, quota: Quota, store: &Store) -> Option<Demand> {
+        if !quota.compacts || store.live_bytes_after_purge() <= quota.bytes {
             return None;
         }
-        let (_, last_old_revision) = *oldest_sample;
+        let oldest_sample = self.samples.front().filter(|(taken, _)| now.0 - taken.0 >= RECENT_MS);
+        let mut last_old_revision = oldest_sample.map(|(_, revision)| *revision);
+        if planted!(CompactsLastMinute) {
+            last_old_revision = Some(store.revision());
+        }
         // With a margin, so that this is not repeated every second.
         let max_bytes = quota.bytes / 8 * 7;
-        let revision = revision_for(store, store.revision().min(last_old_revision), max_bytes);
-        assert!(revision <= last_old_revision, "QUOTA-2: the history of the last minute stays");
-        if revision <= store.oldest() {
-            self.full_samples = 0;
-            return None;
-        }
-        self.full_samples += 1;
-        // Members may have different quotas. A follower first gives the leader time to compact.
-        if !leads && self.full_samples < FOLLOWER_SAMPLES {
-            return None;
-        }
-        self.full_samples = 0;
-        Some(EarlyCompaction { revision, shortage: Shortage::Quota })
+        let revision = revision_for(store, store.revision().min(last_old_revision?), max_bytes);
+        let compaction = EarlyCompaction { revision, shortage: Shortage::Quota };
+        (revision > store.oldest()).then_some(Demand { compaction, is_urgent: false })
     }
 }
 

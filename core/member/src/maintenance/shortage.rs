@@ -2,10 +2,6 @@
 
 use quorate_store::{AlarmKind, Operation, Revision, Store};
 
-/// Time for an early compaction to be applied, in milliseconds. One that is proposed twice is
-/// refused the second time.
-pub(super) const APPLY_MS: u64 = 200;
-
 /// What a member's machine offers.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Resources {
@@ -33,6 +29,8 @@ pub enum Shortage {
     Memory,
     /// The quota.
     Quota,
+    /// The memory that the settings allow for history.
+    History,
 }
 
 /// A compaction before the end of the retention period.

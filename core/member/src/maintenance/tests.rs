@@ -232,8 +232,9 @@ impl Kubernetes {
     fn rest(&mut self, ms: u64) {
         for _ in 0..ms / 100 {
             self.now = after(self.now, 100);
-            let compaction = self.maintenance.check_quota(self.now, self.state.store(), true);
-            compaction.iter().for_each(|early| apply(&mut self.state, Some(early.operation())));
+            if let Some(demand) = self.maintenance.check_quota(self.now, self.state.store()) {
+                apply(&mut self.state, Some(demand.compaction.operation()));
+            }
         }
     }
 
@@ -369,9 +370,8 @@ fn compaction_for_disk(
         is_low_on_space,
     };
     let mut maintenance = DiskMaintenance::default();
-    let compaction =
-        (0..30).find_map(|tick| maintenance.decide(Monotonic(tick), state, disk, usage));
-    compaction.map(|compaction| compaction.revision.get())
+    let demand = (0..30).find_map(|tick| maintenance.demand(Monotonic(tick), state, disk, usage));
+    demand.map(|demand| demand.compaction.revision.get())
 }
 
 #[test]
@@ -386,15 +386,51 @@ fn maintenance_6_history_is_compacted_only_as_far_as_the_disk_needs() {
 
 #[test]
 fn no_compaction_is_proposed_that_a_corrupt_alarm_would_refuse() {
-    let mut state = logged((0..100_000).map(|_| 0));
+    let mut state = ReplicatedState::default();
     let member = 1;
     let kind = AlarmKind::Corrupt;
     let by = AlarmBy::Client;
-    for (raise, expected) in [(true, None), (false, Some(2_002))] {
+    for raise in [true, false] {
         let alarm = Alarm { member, kind };
         apply(&mut state, Some(Operation::Alarm { alarm, raise, by }));
-        assert_eq!(compaction_for_disk(&state, 107, false), expected);
+        assert_eq!(Compactor::default().is_ready(at(0), state.store()), !raise);
     }
+}
+
+#[test]
+fn the_compactor_meets_the_highest_demand_once_and_a_follower_first_waits_for_the_leader() {
+    let mut state = logged((0..100).map(|_| 0));
+    let demand = |revision, shortage, is_urgent| Demand {
+        compaction: EarlyCompaction { revision: Revision::new(revision), shortage },
+        is_urgent,
+    };
+    let quota = demand(20, Shortage::Quota, false);
+    let history = demand(30, Shortage::History, false);
+    let mut compactor = Compactor::default();
+    let mut decide = |ms, leads, demands: &[Demand]| {
+        compactor.decide(Monotonic(ms), state.store(), leads, demands)
+    };
+    assert_eq!(decide(0, true, &[quota, history]), Some(history.compaction));
+    assert_eq!(decide(1_000, false, &[quota]), None);
+    assert_eq!(decide(2_000, false, &[]), None, "the leader has compacted");
+    assert_eq!(decide(4_000, false, &[quota]), None);
+    assert_eq!(decide(7_000, false, &[quota]), Some(quota.compaction));
+    let disk = demand(10, Shortage::Disk, true);
+    assert_eq!(decide(8_000, false, &[disk]), Some(disk.compaction));
+    assert!(!compactor.is_ready(Monotonic(8_100), state.store()));
+    apply(&mut state, Some(disk.compaction.operation()));
+    assert!(compactor.is_ready(Monotonic(8_100), state.store()));
+}
+
+#[test]
+fn the_lower_limit_on_history_is_named_as_the_cause() {
+    let state = logged((0..1_000).map(|_| 0));
+    let cause = |state_bytes, history_bytes| {
+        Some(memory::demand(state.store(), state_bytes, history_bytes)?.compaction.shortage)
+    };
+    assert_eq!(cause(u64::MAX, 140_000), None);
+    assert_eq!(cause(u64::MAX, 130_000), Some(Shortage::History));
+    assert_eq!(cause(120_000, 130_000), Some(Shortage::Memory));
 }
 
 #[test]
@@ -414,19 +450,14 @@ const STATE_BYTES: u64 = 100_000;
 /// Writes to each of these keys, and compacts as a leader does.
 fn write_within_memory(
     state: &mut ReplicatedState,
-    maintenance: &mut MemoryMaintenance,
+    usage: &mut MemoryUse,
     keys: impl Iterator<Item = u64>,
 ) {
     for key in keys {
         apply(state, put(&key.to_string(), 1));
-        if let Some(compaction) = maintenance.decide(
-            at(state.store().revision().get()),
-            state.store(),
-            STATE_BYTES,
-            STATE_BYTES,
-            true,
-        ) {
-            apply(state, Some(compaction.operation()));
+        usage.update(state.store(), STATE_BYTES);
+        if let Some(demand) = memory::demand(state.store(), STATE_BYTES, u64::MAX) {
+            apply(state, Some(demand.compaction.operation()));
             while state.purge(100) {}
             assert!(state.store().history_memory_bytes() > STATE_BYTES / 16, "too little is left");
         }
@@ -436,28 +467,28 @@ fn write_within_memory(
 #[test]
 fn maintenance_7_history_takes_the_memory_that_the_keys_leave() {
     let mut state = ReplicatedState::default();
-    let mut maintenance = MemoryMaintenance::default();
+    let mut usage = MemoryUse::default();
     for keys in [1, 100, 500] {
-        write_within_memory(&mut state, &mut maintenance, (0..50_000).map(|number| number % keys));
+        write_within_memory(&mut state, &mut usage, (0..50_000).map(|number| number % keys));
         let bytes = state.store().live_memory_bytes() + state.store().history_memory_bytes();
         assert!((STATE_BYTES / 10 * 7..=STATE_BYTES).contains(&bytes), "{bytes}");
-        assert!(!maintenance.usage.is_full);
+        assert!(!usage.is_full);
     }
 }
 
 #[test]
 fn maintenance_7_the_memory_is_full_only_while_the_live_keys_do_not_fit() {
     let mut state = ReplicatedState::default();
-    let mut maintenance = MemoryMaintenance::default();
-    write_within_memory(&mut state, &mut maintenance, 1_000..1_600);
-    assert!(maintenance.usage.is_full);
+    let mut usage = MemoryUse::default();
+    write_within_memory(&mut state, &mut usage, 1_000..1_600);
+    assert!(usage.is_full);
     // Without a purge.
-    for (minute, end, is_full) in [(10_000, "1020", true), (10_001, "1100", false)] {
+    for (end, is_full) in [("1020", true), ("1100", false)] {
         let range = KeyRange::from_parts("1000".into(), end.into());
         let prev_kv = false;
         apply(&mut state, Some(Operation::DeleteRange(DeleteRange { range, prev_kv })));
-        maintenance.decide(at(minute), state.store(), STATE_BYTES, STATE_BYTES, true);
-        assert_eq!(maintenance.usage.is_full, is_full);
+        usage.update(state.store(), STATE_BYTES);
+        assert_eq!(usage.is_full, is_full);
     }
 }
 

@@ -256,9 +256,9 @@ fn disk(out: &mut Text, node: &Node) {
 fn shortages(out: &mut Text, node: &Node) {
     let shortages = node.inspector().shortages();
     out.family("quorate_early_compactions_total", "counter");
-    out.sample(&[("cause", "disk")], shortages.disk_compactions.get());
-    out.sample(&[("cause", "memory")], shortages.memory_compactions.get());
-    out.sample(&[("cause", "quota")], shortages.quota_compactions.get());
+    for (cause, count) in shortages.early_compactions() {
+        out.sample(&[("cause", cause)], count);
+    }
     let (kind, bytes) = shortages.kinds().largest().unwrap_or_default();
     out.family("quorate_largest_kind_bytes", "gauge");
     out.sample(&[("kind", &kind)], bytes);

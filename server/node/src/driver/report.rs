@@ -49,10 +49,10 @@ impl EventLoop {
                     "transferring leadership to a higher --leader-priority"
                 );
             }
-            Event::Resources { memory, kinds, compactions } => {
+            Event::Resources { memory, kinds, compaction } => {
                 self.base.space.shortages.publish_kinds(kinds);
                 self.base.space.shortages.publish(memory);
-                for compaction in &compactions {
+                if let Some(compaction) = &compaction {
                     self.base.space.shortages.report(compaction);
                 }
             }
