@@ -26,7 +26,7 @@ tests:
       - {series: 'etcd_disk_backend_commit_duration_seconds_bucket{job="quorate", instance="a", le="+Inf"}', values: '0+9x300'}
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="quorate", instance="a"}', values: '700+1x300'}
       - {series: 'etcd_server_quota_backend_bytes{job="quorate", instance="a"}', values: '1000x300'}
-      - {series: 'quorate_largest_kind_bytes{job="quorate", instance="d", kind="/registry/pods/"}', values: '700x300'}
+      - {series: 'quorate_kind_growth_bytes{job="quorate", instance="d", kind="/registry/pods/"}', values: '700x300'}
       - {series: 'etcd_server_quota_backend_bytes{job="quorate", instance="d"}', values: '1000x300'}
       - {series: 'quorate_disk_short{job="quorate", instance="a"}', values: '1x300'}
       - {series: 'quorate_disk_stalls_total{job="quorate", instance="a"}', values: '0x290 1x10'}

@@ -1,4 +1,4 @@
-"""A custom resource fills the quota, and its controller keeps trying. Does the rest of Kubernetes continue?"""
+"""One kind fills the quota, and its controller keeps trying. Does the rest of Kubernetes continue?"""
 
 import contextlib
 import copy
@@ -70,3 +70,32 @@ def measure(program):
         assert "/registry/example.com/widgets/ may not grow" in refusals[0], refusals[0]
         assert controllers.runs() and max(figures.values()) < float("inf"), figures
     return {**figures, "refused writes": len(refusals)}
+
+
+def check_events(program):
+    """Pods are the largest kind, and Events fill the rest. Both are under another --etcd-prefix."""
+    quota_bytes = QUOTA_BYTES // 4
+    database = Database(program, tls=True, quota_backend_bytes=quota_bytes, kubernetes_prefix="/site")
+    api = ApiServer(database, etcd_prefix="/site")
+    api.namespace("shop")
+    numbers, refusals = itertools.count(), []
+
+    def create_pod():
+        api.create("/api/v1/namespaces/shop/pods", f"p{next(numbers)}", {"annotations": {"data": "x" * 50_000}},
+                   spec={"containers": [{"name": "web", "image": "web"}]})
+
+    def create_event():
+        status, result = api.request("POST", "/api/v1/namespaces/shop/events", {
+            "metadata": {"name": f"e{next(numbers)}"}, "involvedObject": {"namespace": "shop"},
+            "message": "x" * 20_000})
+        if status != 201:
+            refusals.append(result["message"])
+
+    for _ in range(quota_bytes * 7 // 10 // 50_000):
+        create_pod()
+    with repeating(create_event, 0.02):
+        wait_for("full quota", lambda: len(refusals) > 100, 300)
+        for _ in range(10):
+            create_pod()
+    assert all("/site/events/ may not grow" in refusal for refusal in refusals), set(refusals)
+    return {"refused Events": len(refusals)}

@@ -28,6 +28,7 @@ scenario = {
     "kubernetes": kubernetes.whole,
     "kubernetes-failover": kubernetes_failover.measure,
     "kubernetes-flood": kubernetes_flood.measure,
+    "kubernetes-events": kubernetes_flood.check_events,
     "kubernetes-recovery": kubernetes_recovery.check,
     "kubernetes-redeployment": kubernetes_redeployment.check,
     "kubernetes-scale": kubernetes_scale.measure,
@@ -44,7 +45,8 @@ scenario = {
 }.get(system) or (lambda program: others.check(program, getattr(others, system)))
 only_quorate = ["kubernetes-migration", "kubernetes-recovery", "kubernetes-redeployment", "kubernetes-replicas",
                 "kubernetes-rescue", "kubernetes-trial", "kubernetes-verification", "patroni-restore-v2",
-                "patroni-restore-v3", "patroni-guide", "trial", "kubernetes-restore-s3", "patroni-restore-s3"]
+                "patroni-restore-v3", "patroni-guide", "trial", "kubernetes-restore-s3", "patroni-restore-s3",
+                "kubernetes-events"]
 programs = [quorate] if system in only_quorate else [quorate, *etcd]
 
 # etcd 3.6 refuses the flag, but ignores the variable.

@@ -212,8 +212,8 @@ pub use input::Input;
 pub use lease_call::{LeaseCall, LeaseQuery, LeaseStep};
 pub use log_writer::{FileJob, LogRequest, LogWriter, Persist, Persisted, SegmentFiles};
 pub use maintenance::{
-    AutoCompaction, DiskSize, EarlyCompaction, KindSizes, Maintenance, MemoryUse, Resources,
-    Shortage, Space, StateLimits,
+    AutoCompaction, DiskSize, EarlyCompaction, KindPolicy, KindSizes, Maintenance, MemoryUse,
+    Resources, Shortage, Space, StateLimits,
 };
 pub use member::{Conditions, Done, Member, Reclaimed, Sizes};
 pub use open::{

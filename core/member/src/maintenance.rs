@@ -34,7 +34,7 @@ use quorate_store::{
 use self::compactor::{Compactor, Demand};
 use self::disk::DiskMaintenance;
 pub use self::memory::MemoryUse;
-pub use self::quota::KindSizes;
+pub use self::quota::{KindPolicy, KindSizes};
 use self::quota::{Quota, QuotaMaintenance};
 pub use self::shortage::{DiskSize, EarlyCompaction, Resources, Shortage};
 use self::shortage::{can_compact, revision_for};
@@ -216,7 +216,7 @@ pub struct Maintenance {
 
 impl Maintenance {
     /// Starts at `now`.
-    pub fn new(member: u64, limits: StateLimits, now: Monotonic) -> Self {
+    pub fn new(member: u64, limits: StateLimits, kinds: KindPolicy, now: Monotonic) -> Self {
         let first_ms = match limits.compaction {
             AutoCompaction::Off => u64::MAX,
             AutoCompaction::Periodic { retention, .. } => ms(retention),
@@ -237,7 +237,7 @@ impl Maintenance {
             next_compaction: after(now, first_ms),
             disk: DiskMaintenance::default(),
             memory: MemoryUse::default(),
-            quota: QuotaMaintenance::default(),
+            quota: QuotaMaintenance::new(kinds),
             compactor: Compactor::default(),
             low_since: None,
         }

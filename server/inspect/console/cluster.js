@@ -173,7 +173,7 @@ export function problems({ members, alarms, reported = [] }) {
   const status = members.find((member) => member.status)?.status ?? {};
   const [used, quota] = [Number(status.db_size_in_use ?? 0), Number(status.quota ?? 0)];
   if (quota && used > 0.8 * quota && !alarms.length) {
-    const effect = status.largest_kind ? `The largest kind is ${status.largest_kind}, which stops growing` : "Writes will be rejected";
+    const effect = status.growing_kind ? `${status.growing_kind} is growing, and its writes will be rejected` : "Writes will be rejected";
     found.push({
       name: "Quota:", cause: `${percent(used, quota)} used. ${effect} when live data fills it.`,
       action: "Check the Growth page to see what is using the space, or raise --quota-backend-bytes.",

@@ -7,7 +7,7 @@ use std::time::Duration;
 pub use quorate_audit::AuditConfig;
 pub use quorate_auth::{JwtKeys, LoginConfig, TokenKind};
 use quorate_backup_io::Location;
-use quorate_member::AutoCompaction;
+use quorate_member::{AutoCompaction, KindPolicy};
 use quorate_net::Url;
 use quorate_proto::inspect::Listener;
 
@@ -63,6 +63,8 @@ pub struct Config {
     pub quota_bytes: Option<u64>,
     /// Whether history that is older than a minute gives way when the quota is full.
     pub compacts_for_quota: bool,
+    /// The `--etcd-prefix` of kube-apiserver.
+    pub kubernetes_prefix: String,
     /// Memory for older versions of keys, in bytes.
     pub history_memory_bytes: u64,
     /// The limit on anonymous memory, in bytes. `None`: that of the control group or the machine.
@@ -87,6 +89,17 @@ pub struct Config {
     pub backup: Option<BackupConfig>,
     /// The audit log; `None`: disabled.
     pub audit: Option<AuditConfig>,
+}
+
+impl Config {
+    /// Leases, those of the API servers, Nodes, and the compactor's key are refused last.
+    pub(crate) fn kind_policy(&self) -> KindPolicy {
+        // kube-apiserver adds the slashes if they are missing.
+        let prefix = format!("/{}/", self.kubernetes_prefix.trim_matches('/')).replace("//", "/");
+        let kinds = ["leases", "masterleases", "minions"].map(|kind| format!("{prefix}{kind}/"));
+        let vital = kinds.into_iter().chain(["compact_rev_key".to_owned()]);
+        KindPolicy { prefix: prefix.into(), vital: vital.map(Into::into).collect() }
+    }
 }
 
 /// The settings of continuous backups.

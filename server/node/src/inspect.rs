@@ -248,7 +248,7 @@ impl Inspector {
             disk_free: free_bytes.unwrap_or(0),
             is_disk_short: self.disk_reserve().is_some_and(|reserve| reserve.is_low_on_space),
             is_memory_short: self.shortages().is_memory_full(),
-            largest_kind: self.shortages().kinds().largest().unwrap_or_default().0,
+            growing_kind: self.shortages().kinds().growing().unwrap_or_default().0,
             has_replica_flag: config.is_replica,
             quarantine: self.base.state.quarantine().map(describe).unwrap_or_default(),
             certificates: self.certificates(now),

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use quorate_member::{DiskSize, EarlyCompaction, KindSizes, MemoryUse, Resources, Shortage};
+use quorate_member::{
+    DiskSize, EarlyCompaction, KindPolicy, KindSizes, MemoryUse, Resources, Shortage,
+};
 use quorate_metrics::Counter;
 use quorate_net::RecentErrors;
 use tokio::sync::watch;
@@ -40,11 +42,15 @@ pub struct Shortages {
 }
 
 impl Shortages {
-    pub(crate) fn new(disk_size: watch::Receiver<Option<DiskSize>>, budget: MemoryBudget) -> Self {
+    pub(crate) fn new(
+        disk_size: watch::Receiver<Option<DiskSize>>,
+        budget: MemoryBudget,
+        policy: KindPolicy,
+    ) -> Self {
         Self {
             compactions: Default::default(),
             budget,
-            kinds: Mutex::default(),
+            kinds: Mutex::new(Arc::new(KindSizes::new(policy))),
             memory_use: Mutex::default(),
             is_memory_full: AtomicBool::new(false),
             disk_size,
@@ -91,14 +97,14 @@ impl Shortages {
     }
 
     pub(crate) fn publish_kinds(&self, kinds: Arc<KindSizes>) {
-        if let Some((kind, bytes)) = kinds.largest()
+        if let Some((kind, growth_bytes)) = kinds.growing()
             && self.warnings.lock().is_new(kind.clone(), WARNING_INTERVAL, Instant::now())
         {
             tracing::warn!(
                 kind,
-                bytes,
-                "over 80% of the quota is used; when live data fills it, this largest kind of \
-                 Kubernetes objects stops growing"
+                growth_bytes,
+                "over 80% of the quota is used, and this kind of Kubernetes objects has grown most \
+                 since; if it keeps growing at a full quota, its writes are rejected"
             );
         }
         *self.kinds.lock() = kinds;

@@ -5,9 +5,9 @@
 //! a quarter beyond its quota:
 //!
 //! - History is compacted once the quota is full. That of the last minute stays, in the reserve.
-//! - If live data fills the quota, the largest *kind* of Kubernetes objects stops growing. So does
-//!   a kind whose objects and history have taken a quarter of the reserve. At half of it, even its
-//!   small updates stop, or a loop of them would leave nothing for the others.
+//! - A *kind* of Kubernetes objects stops growing once its objects and history have taken a quarter
+//!   of the reserve. At half of it, even its small updates stop, or a loop of them would leave
+//!   nothing for the others. Its size does not matter: the largest kind is often not the cause.
 //! - Other writes may use three quarters of the reserve, small updates seven eighths, and Leases
 //!   and Nodes all of it. Beyond that, the NOSPACE alarm is raised.
 //!
@@ -15,7 +15,9 @@
 //!
 //! Each member decides for its own clients, and `apply` knows nothing of this. Nor does a write
 //! keep the sizes of the kinds up to date: from 80 % of the quota on, a [`Scan`] adds them up again
-//! and again, a few at each tick. The reserve absorbs what a kind gains during one scan.
+//! and again, a few at each tick. The reserve absorbs what a kind gains during one scan. A member
+//! that starts with a full quota cannot tell which kind has taken the reserve. So each kind gets a
+//! smaller share, or a flood would take all of it in a few restarts.
 //!
 //! QUOTA-1: no write is refused that fits into the quota.
 //! QUOTA-2: history is compacted for the quota only if that makes room, and never that of the last
@@ -36,11 +38,6 @@ use super::compactor::Demand;
 use super::shortage::{EarlyCompaction, Shortage, revision_for};
 use crate::clocks::Monotonic;
 
-/// The default of kube-apiserver's `--etcd-prefix`.
-const PREFIX: &[u8] = b"/registry/";
-/// The keys that are refused last: Leases, those of the API servers, Nodes, and the compactor's.
-const VITAL: [&[u8]; 4] =
-    [b"/registry/leases/", b"/registry/masterleases/", b"/registry/minions/", b"compact_rev_key"];
 /// The maximum growth of a value in a small update, in bytes. Marking an object as deleted adds up
 /// to 319 in Kubernetes 1.34.
 const SMALL_GROWTH_BYTES: usize = 512;
@@ -62,15 +59,28 @@ pub(crate) struct Quota {
     pub(crate) compacts: bool,
 }
 
+/// Where Kubernetes keeps its objects.
+#[derive(Clone, Debug)]
+pub struct KindPolicy {
+    /// The prefix of all objects, such as `/registry/`. It ends with a slash.
+    pub prefix: Bytes,
+    /// The prefixes of the keys that are refused last.
+    pub vital: Vec<Bytes>,
+}
+
 /// The objects and history of the store by kind, as of the last complete scan. It is empty
 /// below 80 % of the quota, and without keys of Kubernetes.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct KindSizes {
+    policy: KindPolicy,
     /// By prefix, such as `/registry/pods/`.
     sizes: BTreeMap<Vec<u8>, KindSize>,
-    largest: Vec<u8>,
+    /// See [`Self::growing`].
+    growing: Option<(String, u64)>,
     /// The live keys of no kind.
     other_bytes: u64,
+    /// The part of the reserve that has been in use since the first scan.
+    unexplained_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -78,13 +88,39 @@ struct KindSize {
     bytes: u64,
     /// Its minimum size since the store has exceeded the quota.
     start_bytes: u64,
+    /// The size of its objects without their history, and the minimum of that in all scans.
+    object_bytes: u64,
+    min_object_bytes: u64,
+}
+
+impl KindPolicy {
+    /// Deleted keys count until they are purged.
+    fn has_objects(&self, store: &Store) -> bool {
+        let range = KeyRange { start: self.prefix.clone(), end: KeyEnd::Open };
+        let first = store.visit(&range, store.revision()).next();
+        first.is_some_and(|(key, _)| key.starts_with(&self.prefix))
+    }
+
+    /// `PREFIX/PLURAL/`, or `PREFIX/GROUP/PLURAL/` for a group, whose name has a dot.
+    fn kind_of<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
+        let mut parts = key.strip_prefix(&self.prefix[..])?.split_inclusive(|byte| *byte == b'/');
+        let first = parts.next()?;
+        let second = if first.contains(&b'.') { parts.next()? } else { b"" };
+        // The rest is the object's name.
+        parts.next().map(|_| &key[..self.prefix.len() + first.len() + second.len()])
+    }
 }
 
 impl KindSizes {
-    /// The prefix of the largest kind, and the bytes of its objects and history in the quota.
-    pub fn largest(&self) -> Option<(String, u64)> {
-        let size = self.sizes.get(&self.largest)?;
-        Some((self.largest.escape_ascii().to_string(), size.bytes))
+    /// No sizes are known yet.
+    pub fn new(policy: KindPolicy) -> Self {
+        Self { policy, sizes: BTreeMap::new(), growing: None, other_bytes: 0, unexplained_bytes: 0 }
+    }
+
+    /// The prefix of the kind whose objects have grown most since the quota was 80 % full, and that
+    /// growth in bytes. `None` unless it is over a 64th of the quota.
+    pub fn growing(&self) -> Option<(String, u64)> {
+        self.growing.clone()
     }
 
     /// How far a store may exceed its quota with a write of `growth_bytes`, in bytes.
@@ -92,7 +128,7 @@ impl KindSizes {
         // A copy of another cluster cannot compact, and must fit as it is.
         let has_reserve = if store.mirror().is_some() {
             false
-        } else if has_kubernetes_keys(store) {
+        } else if self.policy.has_objects(store) {
             self.other_bytes <= quota.bytes
         } else {
             quota.compacts && current_bytes(store).saturating_add(growth_bytes) <= quota.bytes
@@ -112,23 +148,30 @@ impl KindSizes {
         // A write that fits into the quota is never refused (QUOTA-1).
         let used_bytes =
             (store.live_bytes_after_purge() + growth_bytes).checked_sub(quota.bytes)?;
-        if used_bytes == 0 || !has_kubernetes_keys(store) {
+        if used_bytes == 0 || !self.policy.has_objects(store) {
             return None;
         }
-        let is_full = current_bytes(store) + growth_bytes > quota.bytes;
+        let is_unscanned = self.sizes.is_empty() && current_bytes(store) > quota.bytes;
+        // A quarter of the reserve, unless some of it was taken before this member started.
+        let large_share_bytes =
+            (reserve_bytes / 4).saturating_sub(self.unexplained_bytes / 3).max(reserve_bytes / 32);
         // Events need a lease.
         let mut eighths = if matches!(write, Operation::Tree(_)) { 6 } else { 8 };
         for put in write.puts() {
             let is_small = is_small_update(store, put);
-            let is_vital = VITAL.iter().any(|prefix| put.key.starts_with(prefix));
-            let share_bytes = reserve_bytes / if is_small { 2 } else { 4 };
+            let is_vital = self.policy.vital.iter().any(|prefix| put.key.starts_with(prefix));
+            let share_bytes = if is_small { reserve_bytes / 2 } else { large_share_bytes };
             // Renewals of Leases and updates of Nodes continue even if their kind is stopped.
             let is_exempt = is_small && is_vital;
             if !is_exempt
-                && let Some(kind) = kind_of(&put.key)
-                && self.is_stopped(kind, share_bytes, is_full && !is_small)
+                && let Some(kind) = self.policy.kind_of(&put.key)
+                && self.is_stopped(kind, share_bytes)
             {
                 return Some(Refusal::KindFull(kind.escape_ascii().to_string()));
+            }
+            // Until the first scan ends, any kind may have had its share.
+            if !is_small && is_unscanned && self.policy.kind_of(&put.key).is_some() {
+                return Some(Refusal::ReserveFull);
             }
             if !is_vital {
                 eighths = eighths.min(if is_small { 7 } else { 6 });
@@ -137,18 +180,15 @@ impl KindSizes {
         (eighths < 8 && used_bytes > reserve_bytes / 8 * eighths).then_some(Refusal::ReserveFull)
     }
 
-    /// Until the first scan ends, any kind may be the largest.
-    fn is_stopped(&self, kind: &[u8], share_bytes: u64, stops_largest: bool) -> bool {
+    fn is_stopped(&self, kind: &[u8], share_bytes: u64) -> bool {
         if planted!(FloodTakesReserve) {
             return false;
         }
-        let has_share = |size: &KindSize| size.bytes - size.start_bytes >= share_bytes;
-        let is_largest = stops_largest && (self.sizes.is_empty() || self.largest == kind);
-        is_largest || self.sizes.get(kind).is_some_and(has_share)
+        self.sizes.get(kind).is_some_and(|size| size.bytes - size.start_bytes >= share_bytes)
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct QuotaMaintenance {
     pub(super) kinds: Arc<KindSizes>,
     scan: Option<Scan>,
@@ -158,7 +198,7 @@ pub(super) struct QuotaMaintenance {
 }
 
 /// One pass over all versions.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Scan {
     /// The last version that it has seen.
     after: Option<(Key, Revision)>,
@@ -166,19 +206,25 @@ struct Scan {
 }
 
 impl QuotaMaintenance {
+    pub(super) fn new(policy: KindPolicy) -> Self {
+        let kinds = Arc::new(KindSizes::new(policy));
+        Self { kinds, scan: None, next_scan_ms: 0, samples: VecDeque::new() }
+    }
+
     /// Continues to add up the kinds, if the quota is nearly full.
     pub(super) fn scan(&mut self, now: Monotonic, quota: Quota, store: &Store) {
-        if store.live_bytes() < quota.bytes / 5 * 4 || !has_kubernetes_keys(store) {
+        let policy = &self.kinds.policy;
+        let empty = || KindSizes::new(policy.clone());
+        if store.live_bytes() < quota.bytes / 5 * 4 || !policy.has_objects(store) {
             self.scan = None;
             if !self.kinds.sizes.is_empty() || self.kinds.other_bytes > 0 {
-                self.kinds = Arc::default();
+                self.kinds = Arc::new(empty());
             }
         } else if now.0 >= self.next_scan_ms {
             self.next_scan_ms = now.0 + SCAN_INTERVAL_MS;
-            let mut scan = self.scan.take().unwrap_or_default();
+            let mut scan = self.scan.take().unwrap_or_else(|| Scan { after: None, kinds: empty() });
             if scan.advance(store) {
-                let is_full = store.live_bytes_after_purge() > quota.bytes;
-                self.kinds = Arc::new(scan.finish(is_full.then_some(&self.kinds)));
+                self.kinds = Arc::new(scan.finish(&self.kinds, quota, store));
             } else {
                 self.scan = Some(scan);
             }
@@ -217,22 +263,26 @@ impl QuotaMaintenance {
 impl Scan {
     /// Returns whether it has seen all versions.
     fn advance(&mut self, store: &Store) -> bool {
-        let KindSizes { sizes, other_bytes, .. } = &mut self.kinds;
+        let KindSizes { policy, sizes, other_bytes, .. } = &mut self.kinds;
         let mut add = |key: &Key, version: &KeyVersion, is_newest: bool| {
             let bytes = version.quota_bytes(key);
-            let kind = kind_of(key);
+            let object_bytes = if is_newest && version.count > 0 { bytes } else { 0 };
+            let kind = policy.kind_of(key);
             // The keys of a kind are consecutive.
-            if let Some(mut newest) =
-                sizes.last_entry().filter(|last| Some(&last.key()[..]) == kind)
-            {
-                newest.get_mut().bytes += bytes;
-            } else if let Some(kind) = kind
-                && sizes.len() < MAX_KINDS
-            {
-                sizes.insert(kind.to_vec(), KindSize { bytes, start_bytes: 0 });
-            } else if is_newest && version.count > 0 {
-                *other_bytes += bytes;
+            if sizes.last_key_value().is_none_or(|(last, _)| Some(&last[..]) != kind) {
+                match kind {
+                    Some(kind) if sizes.len() < MAX_KINDS => {
+                        sizes.insert(kind.to_vec(), KindSize::default());
+                    }
+                    Some(_) | None => {
+                        *other_bytes += object_bytes;
+                        return;
+                    }
+                }
             }
+            let size = sizes.last_entry().expect("it was added").into_mut();
+            size.bytes += bytes;
+            size.object_bytes += object_bytes;
         };
         !store.retained_versions(
             &mut self.after,
@@ -243,18 +293,31 @@ impl Scan {
         )
     }
 
-    /// `previous` is the result of the last scan, if the store exceeds the quota now.
-    fn finish(self, previous: Option<&KindSizes>) -> KindSizes {
+    /// `previous` is the result of the last scan.
+    fn finish(self, previous: &KindSizes, quota: Quota, store: &Store) -> KindSizes {
+        let used_bytes = store.live_bytes_after_purge().saturating_sub(quota.bytes);
         let mut kinds = self.kinds;
         test_assert!(kinds.sizes.len() <= MAX_KINDS, "the number of kinds is bounded");
-        let previous = previous.filter(|previous| !previous.sizes.is_empty());
+        let is_first = previous.sizes.is_empty();
+        kinds.unexplained_bytes =
+            if is_first { used_bytes } else { used_bytes.min(previous.unexplained_bytes) };
         for (kind, size) in &mut kinds.sizes {
-            let start =
-                |before: &KindSizes| before.sizes.get(kind).map_or(0, |size| size.start_bytes);
-            size.start_bytes = previous.map_or(size.bytes, start).min(size.bytes);
+            if is_first {
+                size.start_bytes = size.bytes;
+                size.min_object_bytes = size.object_bytes;
+                continue;
+            }
+            let before = previous.sizes.get(kind).copied().unwrap_or_default();
+            size.min_object_bytes = size.object_bytes.min(before.min_object_bytes);
+            size.start_bytes =
+                if used_bytes > 0 { size.bytes.min(before.start_bytes) } else { size.bytes };
         }
-        let largest = kinds.sizes.iter().max_by_key(|(_, size)| size.bytes);
-        kinds.largest = largest.map(|(kind, _)| kind.clone()).unwrap_or_default();
+        let growths = kinds
+            .sizes
+            .iter()
+            .map(|(kind, size)| (size.object_bytes - size.min_object_bytes, kind));
+        let growing = growths.max().filter(|(bytes, _)| *bytes > quota.bytes / 64);
+        kinds.growing = growing.map(|(bytes, kind)| (kind.escape_ascii().to_string(), bytes));
         kinds
     }
 }
@@ -262,21 +325,6 @@ impl Scan {
 /// The bytes in the quota that no compaction frees.
 fn current_bytes(store: &Store) -> u64 {
     store.live_bytes_after_compaction(store.revision())
-}
-
-/// Deleted keys count until they are purged.
-fn has_kubernetes_keys(store: &Store) -> bool {
-    let range = KeyRange { start: Bytes::from_static(PREFIX), end: KeyEnd::Open };
-    store.visit(&range, store.revision()).next().is_some_and(|(key, _)| key.starts_with(PREFIX))
-}
-
-/// `/registry/PLURAL/`, or `/registry/GROUP/PLURAL/` for a group, whose name has a dot.
-fn kind_of(key: &[u8]) -> Option<&[u8]> {
-    let mut parts = key.strip_prefix(PREFIX)?.split_inclusive(|byte| *byte == b'/');
-    let first = parts.next()?;
-    let second = if first.contains(&b'.') { parts.next()? } else { b"" };
-    // The rest is the object's name.
-    parts.next().map(|_| &key[..PREFIX.len() + first.len() + second.len()])
 }
 
 fn is_small_update(store: &Store, put: &Put) -> bool {

@@ -7,6 +7,10 @@ use crate::member::DiskUse;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
+fn kubernetes() -> KindPolicy {
+    KindPolicy { prefix: "/registry/".into(), vital: vec!["/registry/leases/".into()] }
+}
+
 fn maintenance(retention: Duration) -> Maintenance {
     let limits = StateLimits {
         quota_bytes: None,
@@ -14,7 +18,7 @@ fn maintenance(retention: Duration) -> Maintenance {
         history_bytes: u64::MAX,
         compaction: AutoCompaction::Periodic { retention, keeps_cheap_history: false },
     };
-    Maintenance::new(1, limits, Monotonic(0))
+    Maintenance::new(1, limits, kubernetes(), Monotonic(0))
 }
 
 fn at(minutes: u64) -> Monotonic {
@@ -183,8 +187,8 @@ fn a_member_that_cannot_purge_raises_no_alarm_and_admits_writes() {
         let mut admission = Admission::default();
         let operation = put("key", 5_000).unwrap();
         let mut steps = (0..4).map(|minutes| {
-            let host =
-                Member1 { limits: *limits, kinds: Arc::default(), elapsed: minutes * MINUTE };
+            let kinds = Arc::new(KindSizes::new(kubernetes()));
+            let host = Member1 { limits: *limits, kinds, elapsed: minutes * MINUTE };
             admission.step(&write(&operation), state, &host)
         });
         steps.position(|step| matches!(step, Step::Admit))
@@ -225,7 +229,7 @@ impl Kubernetes {
             StateLimits { quota_bytes: Some(QUOTA_BYTES), compacts_for_quota: true, ..limits };
         let state = ReplicatedState::default();
         let now = Monotonic(0);
-        Self { state, maintenance: Maintenance::new(1, limits, now), now }
+        Self { state, maintenance: Maintenance::new(1, limits, kubernetes(), now), now }
     }
 
     /// Lets a few ticks pass.
@@ -277,8 +281,7 @@ fn kinds_stop_one_by_one_and_leases_are_refused_last() {
     let mut cluster = Kubernetes::new();
     // More keys than one step of a scan visits.
     (0..25_000).for_each(|number| cluster.put(&format!("/registry/pods/{number}"), 1).unwrap());
-    for (kind, percent) in [("example.com/widgets", 0..1), ("secrets", 25..35), ("events", 50..71)]
-    {
+    for (kind, percent) in [("example.com/widgets", 15..30), ("secrets", 40..60)] {
         let refusal = cluster.flood(|number| format!("/registry/{kind}/default/{number}"));
         assert_eq!(refusal, Refusal::KindFull(format!("/registry/{kind}/")));
         assert!(percent.contains(&cluster.reserve_percent()), "{}", cluster.reserve_percent());
@@ -306,18 +309,46 @@ fn a_kind_that_fills_the_quota_with_history_stops_only_itself() {
     let refusal = cluster.flood(|_| format!("{kind}default/one"));
     assert_eq!(refusal, Refusal::KindFull(kind.to_owned()));
     assert!((45..60).contains(&cluster.reserve_percent()), "{}", cluster.reserve_percent());
-    assert_eq!(cluster.maintenance.kinds().largest().unwrap().0, kind);
     cluster.put("/registry/pods/new", 1_000).unwrap();
     cluster.rest(62_000);
     cluster.put(&format!("{kind}default/one"), 100_000).unwrap();
 }
 
+// QUOTA-3.
+#[test]
+fn the_kind_that_grows_is_stopped_and_named_and_not_the_largest() {
+    let mut cluster = Kubernetes::new();
+    (0..140).for_each(|number| cluster.put(&format!("/registry/pods/{number}"), 100_000).unwrap());
+    cluster.rest(1_000);
+    assert_eq!(cluster.maintenance.kinds().growing(), None);
+    let kind = "/registry/events/";
+    let refusal = cluster.flood(|number| format!("{kind}default/{number}"));
+    assert_eq!(refusal, Refusal::KindFull(kind.to_owned()));
+    assert_eq!(cluster.maintenance.kinds().growing().unwrap().0, kind);
+    cluster.put("/registry/pods/new", 100_000).unwrap();
+    // The flood gets a smaller share after each restart, and younger pods get no blame.
+    for round in 0..3 {
+        cluster.maintenance =
+            Maintenance::new(1, cluster.maintenance.limits, kubernetes(), cluster.now);
+        assert_eq!(cluster.put(&format!("{kind}default/early"), 1), Err(Refusal::ReserveFull));
+        cluster.rest(200);
+        assert_eq!(cluster.maintenance.kinds().growing(), None);
+        let refusal = cluster.flood(|number| format!("{kind}default/{round}-{number}"));
+        assert_eq!(refusal, Refusal::KindFull(kind.to_owned()));
+    }
+    assert!(cluster.reserve_percent() < 70, "{}", cluster.reserve_percent());
+    cluster.put("/registry/pods/last", 100_000).unwrap();
+}
+
 #[test]
 fn the_number_of_known_kinds_is_bounded() {
     let mut cluster = Kubernetes::new();
-    (0..50_000).for_each(|number| cluster.put(&format!("/registry/{number:05}/a"), 1).unwrap());
+    (0..50_000).for_each(|number| cluster.put(&format!("/registry/{number:05}/a"), 220).unwrap());
     cluster.rest(1_000);
-    assert_eq!(cluster.maintenance.kinds().largest(), Some(("/registry/04095/".to_owned(), 274)));
+    cluster.put("/registry/04096/b", 1_000_000).unwrap();
+    cluster.put("/registry/04095/b", 500_000).unwrap();
+    cluster.rest(2_000);
+    assert_eq!(cluster.maintenance.kinds().growing().unwrap().0, "/registry/04095/");
 }
 
 // QUOTA-2.

@@ -161,13 +161,13 @@ groups:
           action: Writes will be rejected when live data fills it. Compact the history, delete keys, or raise --quota-backend-bytes.
       - alert: QuorateKindFillsQuota
         expr: |
-          100 * quorate_largest_kind_bytes{job=~".*(etcd|quorate).*"}
-            / ignoring (kind) (etcd_server_quota_backend_bytes{job=~".*(etcd|quorate).*"} > 0) > 25
+          100 * quorate_kind_growth_bytes{job=~".*(etcd|quorate).*"}
+            / ignoring (kind) (etcd_server_quota_backend_bytes{job=~".*(etcd|quorate).*"} > 0) > 5
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: the quota of {{ $labels.instance }} is over 80% full, and {{ $labels.kind }} takes {{ $value }}% of it"
-          action: This kind stops growing when live data fills the quota. Find the controller that creates these objects, and delete them.
+          summary: "{{ $labels.job }}: the quota of {{ $labels.instance }} is over 80% full, and {{ $labels.kind }} has grown by {{ $value }}% of it"
+          action: If this kind keeps growing at a full quota, its writes are rejected. Find the controller that creates these objects, or raise --quota-backend-bytes.
       - alert: etcdExcessiveDatabaseGrowth
         expr: |
           predict_linear(etcd_mvcc_db_total_size_in_bytes{job=~".*(etcd|quorate).*"}[4h], 4 * 3600)

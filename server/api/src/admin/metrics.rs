@@ -259,8 +259,8 @@ fn shortages(out: &mut Text, node: &Node) {
     for (cause, count) in shortages.early_compactions() {
         out.sample(&[("cause", cause)], count);
     }
-    let (kind, bytes) = shortages.kinds().largest().unwrap_or_default();
-    out.family("quorate_largest_kind_bytes", "gauge");
+    let (kind, bytes) = shortages.kinds().growing().unwrap_or_default();
+    out.family("quorate_kind_growth_bytes", "gauge");
     out.sample(&[("kind", &kind)], bytes);
     let memory = shortages.memory_use();
     out.gauge("quorate_memory_limit_bytes", shortages.budget.bytes);

@@ -97,6 +97,7 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
             bytes => u64::try_from(bytes).ok(),
         },
         compacts_for_quota: settings.get("quota-compaction"),
+        kubernetes_prefix: settings.get("kubernetes-prefix"),
         history_memory_bytes: settings.get("history-memory-bytes"),
         memory_limit_bytes: Some(settings.get("memory-limit-bytes")).filter(|bytes| *bytes > 0),
         auto_compaction,

@@ -199,6 +199,9 @@ pub const GROUPS: [(&str, &[Flag]); 9] = [
         flag("quota-compaction", Bool, "true",
             "When the quota is full, compact history that is older than a minute instead of \
              rejecting writes."),
+        flag("kubernetes-prefix", Text, "/registry",
+            "Same as kube-apiserver's --etcd-prefix. When the quota is full, only the kind of \
+             objects under it that keeps growing is rejected."),
         flag("max-request-bytes", Uint, "1572864",
             "Maximum request size in bytes, up to 33554432."),
         flag("max-txn-ops", Uint, "128", "Maximum number of operations in a transaction."),

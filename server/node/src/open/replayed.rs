@@ -185,8 +185,9 @@ impl ReplayedMember {
         let settings = settings(&self.config, &self.identity, self.budget);
         let boot = opened.boot(settings);
         let member = Member::new(boot, sizes, schedule)?;
+        let kinds = self.config.kind_policy();
         let maintenance =
-            Maintenance::new(self.identity.member, self.limits(), settings.now.monotonic);
+            Maintenance::new(self.identity.member, self.limits(), kinds, settings.now.monotonic);
         let settings = quorate_driver::Settings {
             directory: self.identity.directory,
             tick_ms: settings.tick_ms,
@@ -245,7 +246,7 @@ impl ReplayedMember {
             disk_size,
         };
         let disk = self.disk.clone();
-        let shortages = Shortages::new(measured, self.budget);
+        let shortages = Shortages::new(measured, self.budget, self.config.kind_policy());
         Ok((Space::new(disk, self.limits(), self.journal_config, reserved, shortages), room))
     }
 

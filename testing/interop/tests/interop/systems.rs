@@ -98,6 +98,12 @@ fn kubernetes_flood() {
     run_kubernetes("kubernetes-flood");
 }
 
+/// QUOTA-3
+#[test]
+fn kubernetes_creates_pods_during_a_flood_of_events() {
+    run_kubernetes("kubernetes-events");
+}
+
 #[test]
 fn kubernetes_recovery() {
     run_kubernetes("kubernetes-recovery");

@@ -29,14 +29,21 @@ pub(super) fn flood(seed: u64, trace: Trace) -> AdmissionStats {
     let size = [1, 3][(seed / 16 % 2) as usize];
     let mut site = Site::new(plan, size, 2, trace);
     site.settle(HISTORY);
+    // The largest kind, which does not grow.
+    for number in 0..40 {
+        site.put_anywhere(&format!("/registry/pods/default/{number}"), 8_000);
+    }
     let (mut revisions, mut refusals) = (Vec::new(), 0);
+    let mut has_restarted = false;
     while refusals < 80 {
         let key = format!("{KIND}{}", site.next_number());
         if !site.put_anywhere(&key, 8_000) {
             refusals += 1;
             site.keep_working(&mut revisions);
         }
-        if refusals == 10 {
+        if refusals == 10 && !std::mem::replace(&mut has_restarted, true) {
+            let is_created = site.put_anywhere("/registry/pods/default/new", 1_000);
+            assert!(is_created, "QUOTA-3: pods are stopped");
             let index = site.rng.below(size as u64) as usize;
             site.kill(index, site.now_ms);
             site.settle(HISTORY);

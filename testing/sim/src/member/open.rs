@@ -155,7 +155,10 @@ impl SimMember {
         };
         let growth = plan.checkpoint_growth;
         let reserve = Reserve::new(disk.clone(), directory, config, growth, false);
-        let maintenance = Maintenance::new(identity.member, limits, now.monotonic);
+        let vital = vec!["/registry/leases/".into()];
+        let policy = quorate_member::KindPolicy { prefix: "/registry/".into(), vital };
+        let maintenance = Maintenance::new(identity.member, limits, policy, now.monotonic);
+        let kinds = maintenance.kinds();
         let driver = Driver::new(driver_settings(plan, directory), maintenance);
         let cold_rng = (plan.has_cold_values).then(|| Rng::new(plan.seed ^ identity.incarnation));
         let member = Self {
@@ -168,7 +171,7 @@ impl SimMember {
             now,
             limits,
             resources: Default::default(),
-            kinds: Default::default(),
+            kinds,
             refusals: Space::default(),
             kept_disks: Vec::new(),
             log: LogWriter::new(opened.journal, SimFiles::new(reserve), BATCH_BYTES),

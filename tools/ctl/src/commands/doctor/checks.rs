@@ -46,9 +46,9 @@ const MIN_FREE_BYTES: u64 = 1 << 30;
 const MIN_FREE_QUOTA: f64 = 0.2;
 
 impl Cluster {
-    fn largest_kind(&self) -> Option<&str> {
+    fn growing_kind(&self) -> Option<&str> {
         let statuses = self.inspected.members.iter().flat_map(|member| &member.status);
-        statuses.map(|status| &status.largest_kind[..]).find(|kind| !kind.is_empty())
+        statuses.map(|status| &status.growing_kind[..]).find(|kind| !kind.is_empty())
     }
 
     /// Runs all checks.
@@ -59,7 +59,7 @@ impl Cluster {
                 self.does_not_respond(member),
                 member.url_error.as_ref().and_then(|error| unreachable_url(member, error)),
                 slow_disk(member),
-                full_quota(member, self.largest_kind()),
+                full_quota(member, self.growing_kind()),
                 full_memory(member),
             ];
             let urls = bad_urls(member, self.is_local_only(member));
@@ -433,7 +433,7 @@ fn slow_disk(member: &Member) -> Option<Finding> {
 }
 
 /// etcd's status has the quota since 3.6, its metrics in all versions.
-fn full_quota(member: &Member, largest_kind: Option<&str>) -> Option<Finding> {
+fn full_quota(member: &Member, growing_kind: Option<&str>) -> Option<Finding> {
     let status = member.status.as_ref().ok()?;
     let quota = member.metrics.total("etcd_server_quota_backend_bytes");
     let reported = (status.db_size_quota > 0).then_some(status.db_size_quota as f64);
@@ -444,10 +444,8 @@ fn full_quota(member: &Member, largest_kind: Option<&str>) -> Option<Finding> {
         let percent = 100.0 * used / quota;
         let mut problem =
             format!("{name} is using {percent:.0}% of its {} quota", size(quota as u64));
-        problem.extend(largest_kind.map(|kind| {
-            format!(
-                ". The largest kind is {kind}, which stops growing when live data fills the quota"
-            )
+        problem.extend(growing_kind.map(|kind| {
+            format!(". {kind} is growing, and its writes will be rejected once the quota is full")
         }));
         let action = "delete keys and compact (on etcd, also defragment), or restart the members \
                       with a larger --quota-backend-bytes. `quoratectl du` shows what is using the \
