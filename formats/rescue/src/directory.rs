@@ -48,6 +48,10 @@ pub struct NewCluster {
     pub revision: u64,
     /// Its history, if it continues a backup.
     pub origin: Option<Origin>,
+    /// What its state counts against the quota, in bytes.
+    pub quota_bytes: u64,
+    /// The memory of its live keys, in bytes.
+    pub keys_memory_bytes: u64,
     /// Warnings for the operator.
     pub notes: Vec<String>,
 }
@@ -94,9 +98,15 @@ impl<D: Disk> NewMember<D> {
             id = restored_cluster_id(empty_id, digest, state_machine.time());
             identity.set_cluster(&disk, id)?;
         }
-        let revision = state_machine.store().revision().get();
-        let origin = state_machine.membership().origin().cloned();
-        Ok(NewCluster { id, revision, origin, notes })
+        let store = state_machine.store();
+        Ok(NewCluster {
+            id,
+            revision: store.revision().get(),
+            origin: state_machine.membership().origin().cloned(),
+            quota_bytes: store.live_bytes(),
+            keys_memory_bytes: store.live_memory_bytes(),
+            notes,
+        })
     }
 }
 

@@ -8,6 +8,7 @@
 //!
 //! Source: docs/decisions/006-full-disk.md.
 
+use quorate_member::MemoryUse;
 use quorate_member::admission::REQUEST_BYTES;
 
 use crate::config::Config;
@@ -35,8 +36,20 @@ impl MemoryBudget {
         }
     }
 
+    /// A limit within which live keys of `keys_bytes` fit, with a tenth to spare, in bytes. It is a
+    /// multiple of 1 MiB.
+    pub fn limit_for_keys(keys_bytes: u64) -> u64 {
+        let state_bytes = (keys_bytes + keys_bytes / 10).div_ceil(7) * 8;
+        ((2 * state_bytes + PROCESS_BYTES).div_ceil(3) * 4).next_multiple_of(1 << 20)
+    }
+
+    /// For the live keys, in bytes. Beyond that, the member raises the NOSPACE alarm.
+    pub fn keys_bytes(self) -> u64 {
+        MemoryUse::keys_share(self.state_bytes())
+    }
+
     /// For the keys and the history, in bytes.
-    pub(crate) fn state_bytes(self) -> u64 {
+    pub fn state_bytes(self) -> u64 {
         let rest = (self.bytes - self.bytes / 4).saturating_sub(PROCESS_BYTES);
         // With a very low limit, the fixed overhead would leave nothing for the state.
         (rest / 2).max(self.bytes / 8)
@@ -74,6 +87,15 @@ fn count(number: u64) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn keys_fit_into_the_limit_that_is_advised_for_them() {
+        for keys_bytes in [10 << 20, 123_456_789, 1 << 40] {
+            let bytes = MemoryBudget::limit_for_keys(keys_bytes);
+            let allowed_bytes = MemoryBudget { bytes, max_request_bytes: 0 }.keys_bytes();
+            assert!((keys_bytes..keys_bytes + keys_bytes / 5).contains(&allowed_bytes));
+        }
+    }
 
     #[test]
     fn two_states_and_the_queues_fit_into_any_budget() {

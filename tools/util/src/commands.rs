@@ -203,13 +203,23 @@ fn restore(
     };
     print(format!(
         "Created {} at {}.\n\
-         It contains {} (including any deleted keys still in history) and {}.{compacted}\n{}",
+         It contains {} (including any deleted keys still in history) and {}.{compacted}\n{}\n{}",
         directory.display(),
         cluster.summary(),
         count(keys, "key"),
         count(leases, "lease"),
+        describe_needs(&cluster),
         command.next_step(&config.member.name, plan.first_members().count())
     ))
+}
+
+/// The limits that a server needs for a new directory. This command does not know the server's.
+pub(crate) fn describe_needs(cluster: &quorate_rescue::NewCluster) -> String {
+    format!(
+        "It uses {} MiB of the quota, and needs a memory limit of at least {} MiB.",
+        cluster.quota_bytes.div_ceil(1 << 20),
+        quorate_node::MemoryBudget::limit_for_keys(cluster.keys_memory_bytes) >> 20
+    )
 }
 
 /// Gives a single member a new cluster ID at each restore. Each restore starts at the same term,

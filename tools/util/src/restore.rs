@@ -103,9 +103,10 @@ fn restore_backup(command: &RestoreBackup) -> Done {
     let cluster = created.map_err(|error| error as Box<dyn Error>)?;
     let backup_to = if settings.continues_backup { "the same" } else { "an empty" };
     let summary = cluster.summary();
+    let needs = crate::commands::describe_needs(&cluster);
     cluster.notes.into_iter().for_each(note);
     print(format!(
-        "Created {} at {summary}.\n{}\nUse {backup_to} location for --backup-to.",
+        "Created {} at {summary}.\n{needs}\n{}\nUse {backup_to} location for --backup-to.",
         directory.display(),
         command.member.next_step(name, plan.first_members().count())
     ))
