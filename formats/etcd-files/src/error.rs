@@ -3,6 +3,12 @@ use super::bolt::ReadError;
 /// Why etcd's files could not be imported.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
+    /// Even without their history, the keys do not fit into the memory.
+    #[error("the first {keys} keys already exceed the memory limit")]
+    Memory {
+        /// How many were read.
+        keys: usize,
+    },
     /// Pages of the database cannot be read.
     #[error("{0}")]
     Read(#[from] ReadError),

@@ -110,23 +110,55 @@ impl<'a, D: Disk> Import<'a, D> {
         journal: &'a mut Journal<D>,
         without_auth: bool,
     ) -> Result<Self, ImportError> {
-        let mut import = Self::begin(database, journal)?;
+        Self::begin(database, journal, u64::MAX)?.complete(data_dir, without_auth)
+    }
+
+    /// As [`Self::read`], for a member that has `state_bytes` of memory for its keys and history.
+    /// Leaves out the oldest history if it does not fit, and says so in a note.
+    ///
+    /// # Errors
+    /// Also [`ImportError::Memory`].
+    pub fn read_within(
+        database: &'a Database,
+        data_dir: Option<DataDir>,
+        journal: &'a mut Journal<D>,
+        state_bytes: u64,
+    ) -> Result<Self, ImportError> {
+        let mut import = Self::begin(database, journal, state_bytes)?.complete(data_dir, false)?;
+        // Only now, or the replay would refuse transactions that read older revisions.
+        let compacted = import.keys.compacted.map_or(-1, Revision::to_wire);
+        if compacted > import.head.compacted {
+            import.head.compacted = compacted;
+            import.notes.push(format!(
+                "left out the history before revision {compacted}, which does not fit into the \
+                 memory limit; etcd's files still have it"
+            ));
+        }
+        Ok(import)
+    }
+
+    /// Adds the rest of the data directory to the database.
+    fn complete(
+        mut self,
+        data_dir: Option<DataDir>,
+        without_auth: bool,
+    ) -> Result<Self, ImportError> {
         if let Some(mut data_dir) = data_dir {
-            import.term = data_dir.term();
-            import.replay(&data_dir)?;
-            let Metadata { applied, members, .. } = import.metadata;
-            import.notes.extend(data_dir.notes(applied, members));
-            if let Some(v2) = data_dir.take_v2(import.metadata.time())? {
-                import.add_v2(v2, without_auth)?;
+            self.term = data_dir.term();
+            self.replay(&data_dir)?;
+            let Metadata { applied, members, .. } = self.metadata;
+            self.notes.extend(data_dir.notes(applied, members));
+            if let Some(v2) = data_dir.take_v2(self.metadata.time())? {
+                self.add_v2(v2, without_auth)?;
             }
         }
-        for (alarm, by) in &mut import.head.alarms {
+        for (alarm, by) in &mut self.head.alarms {
             // The file does not say who raised it. Let the leader clear it once there is space.
             if alarm.kind == AlarmKind::NoSpace {
                 *by = AlarmBy::Member;
             }
         }
-        Ok(import)
+        Ok(self)
     }
 
     /// The keys that have a lease or a TTL, in order.
@@ -168,13 +200,17 @@ impl<'a, D: Disk> Import<'a, D> {
     }
 
     /// Reads the database.
-    fn begin(database: &'a Database, journal: &'a mut Journal<D>) -> Result<Self, ImportError> {
+    fn begin(
+        database: &'a Database,
+        journal: &'a mut Journal<D>,
+        state_bytes: u64,
+    ) -> Result<Self, ImportError> {
         let mut metadata = Metadata::read(database)?;
         let unknown = unknown_buckets(database)?.into_iter();
         let mut notes: Vec<_> =
             unknown.map(|name| format!("skipped unknown bucket {name:?}")).collect();
-        let mut keys = Keys::new(journal);
-        let last = metadata.versions(database, &mut |row| Ok(keys.add(row)?))?;
+        let mut keys = Keys::new(journal, state_bytes);
+        let last = metadata.versions(database, &mut |row| keys.add(row))?;
         keys.flush()?;
         let detached = keys.detach_leases(|id| metadata.leases.contains_key(&id));
         if detached > 0 {

@@ -6,7 +6,8 @@
 //!
 //! The bytes are in docs/formats/etcd.md.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -177,9 +178,10 @@ pub(crate) fn read(
     }
     let mut reading = Reading { after, is_needed, crc: 0, log: Log::default() };
     for (number, file) in files.iter().enumerate() {
-        let bytes = std::fs::read(&file.path).map_err(io(&file.path))?;
+        // A file has 64 MB, which may be more than the memory limit.
+        let opened = BufReader::new(File::open(&file.path).map_err(io(&file.path))?);
         let is_last = number + 1 == files.len();
-        let read = reading.take_file(&Bytes::from(bytes), is_last);
+        let read = reading.take_file(opened, is_last).map_err(io(&file.path))?;
         read.map_err(|(offset, what)| WalError::Corrupt { path: file.path.clone(), offset, what })?;
     }
     Ok(reading.log)
@@ -237,25 +239,30 @@ struct Reading<'a> {
 }
 
 impl Reading<'_> {
-    fn take_file(&mut self, file: &Bytes, is_last: bool) -> Result<(), Corruption> {
+    fn take_file(
+        &mut self,
+        mut file: impl BufRead,
+        is_last: bool,
+    ) -> io::Result<Result<(), Corruption>> {
         let mut at = 0;
-        while let Some(frame) = frame(file, at) {
+        let mut head = read_up_to(&mut file, FRAME_BYTES)?;
+        while let Some(frame) = frame(&head) {
             let start = at + FRAME_BYTES;
-            let end = start + frame.bytes;
-            let next = end + frame.padding;
-            let taken = match file.get(start..next) {
-                Some(_) => self.take(file.slice(start..end)),
-                None => Err("a record that extends beyond the end of the file"),
+            let written = read_up_to(&mut file, frame.bytes + frame.padding)?;
+            let taken = if written.len() == frame.bytes + frame.padding {
+                self.take(written.slice(..frame.bytes))
+            } else {
+                Err("a record that extends beyond the end of the file")
             };
             if let Err(what) = taken {
-                let written = &file[start..next.min(file.len())];
-                self.log.is_torn = is_last && is_torn(written, start, &frame);
-                return self.log.is_torn.then_some(()).ok_or((at, what));
+                self.log.is_torn = is_last && is_torn(&written, start, &frame);
+                return Ok(self.log.is_torn.then_some(()).ok_or((at, what)));
             }
-            at = next;
+            at = start + written.len();
+            head = read_up_to(&mut file, FRAME_BYTES)?;
         }
-        self.log.is_torn = is_last && file[at..].iter().any(|byte| *byte != 0);
-        Ok(())
+        self.log.is_torn = is_last && !are_all_zeros(io::Cursor::new(head).chain(file))?;
+        Ok(Ok(()))
     }
 
     fn take(&mut self, record: Bytes) -> Result<(), &'static str> {
@@ -307,14 +314,33 @@ impl Reading<'_> {
     }
 }
 
+/// Returns fewer bytes only at the end of the file.
+fn read_up_to(file: impl io::Read, count: usize) -> io::Result<Bytes> {
+    let mut bytes = Vec::new();
+    file.take(count as u64).read_to_end(&mut bytes)?;
+    Ok(bytes.into())
+}
+
+fn are_all_zeros(mut file: impl BufRead) -> io::Result<bool> {
+    const ZEROS: [u8; 4096] = [0; _];
+    loop {
+        let buffer = file.fill_buf()?;
+        let count = buffer.len().min(ZEROS.len());
+        if count == 0 || buffer[..count] != ZEROS[..count] {
+            return Ok(count == 0);
+        }
+        file.consume(count);
+    }
+}
+
 struct Frame {
     bytes: usize,
     padding: usize,
 }
 
 /// Reads the length before a record. `None` at the end, where the preallocated zeros begin.
-fn frame(file: &[u8], at: usize) -> Option<Frame> {
-    let length = file.get(at..)?.first_chunk().copied().map(u64::from_le_bytes)?;
+fn frame(head: &[u8]) -> Option<Frame> {
+    let length = head.first_chunk().copied().map(u64::from_le_bytes)?;
     let padding = match length >> 63 {
         1 => (length >> 56) as usize & 7,
         _ => 0,

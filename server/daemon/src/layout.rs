@@ -6,6 +6,7 @@
 //!
 //! Format: docs/formats/swap.md.
 
+mod capacity;
 mod error;
 mod paths;
 mod plan;
@@ -42,6 +43,7 @@ impl Takeover {
             let mut dir = LockedDir::lock(root)?;
             let urls = config.member.advertise_peer_urls.iter();
             dir.peer_urls = urls.map(ToString::to_string).collect();
+            dir.config = Some(config.member.clone());
             let contents = dir.recover(is_called_as_etcd())?;
             if contents.is_ours() && contents.has_etcd_log {
                 tracing::warn!(

@@ -1,15 +1,23 @@
 //! The versions of all keys while a data directory is written: long values in the journal, the rest
 //! in memory.
+//!
+//! etcd needs less memory for a version, and never compacts by default. So within a memory limit,
+//! the oldest history is compacted while it is read, as the member would do after its start.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 
 use quorate_log::{CopiedValue, Disk, Journal, LogError};
-use quorate_store::{Expiry, InlineValue, Key, KeyVersion, Value, ValueAt};
+use quorate_store::{
+    Change, Expiry, InlineValue, Key, KeyVersion, Revision, Value, ValueAt, key_memory_bytes,
+};
 
 use super::super::database::Row;
+use super::super::error::ImportError;
 
 /// Bytes of values that are buffered before they are written.
 const BUFFER_BYTES: usize = if cfg!(test) { 64 << 10 } else { 4 << 20 };
+/// The memory of a buffered row in addition to key and value.
+const ROW_BYTES: usize = 256;
 /// More than a record takes in addition to key and value.
 const RECORD_BYTES: usize = 64;
 
@@ -19,23 +27,42 @@ pub(super) struct Keys<'a, D> {
     pub(super) versions: HashMap<Key, Vec<KeyVersion>>,
     buffer: Vec<Row>,
     buffered_bytes: usize,
+    /// The memory that a store would need for `versions`, and the limit on that.
+    memory_bytes: u64,
+    max_memory_bytes: u64,
+    /// `memory_bytes` after the last compaction.
+    compacted_bytes: u64,
+    /// The highest revision after each flush, since the last compaction.
+    flushed_revisions: VecDeque<Revision>,
+    /// The revision of the last compaction for the memory limit, if there was one.
+    pub(super) compacted: Option<Revision>,
 }
 
 impl<'a, D: Disk> Keys<'a, D> {
-    pub(super) fn new(journal: &'a mut Journal<D>) -> Self {
-        Self { journal, versions: HashMap::new(), buffer: Vec::new(), buffered_bytes: 0 }
+    pub(super) fn new(journal: &'a mut Journal<D>, max_memory_bytes: u64) -> Self {
+        Self {
+            journal,
+            versions: HashMap::new(),
+            buffer: Vec::new(),
+            buffered_bytes: 0,
+            memory_bytes: 0,
+            max_memory_bytes,
+            compacted_bytes: 0,
+            flushed_revisions: VecDeque::new(),
+            compacted: None,
+        }
     }
 
     /// Adds the next version of a key. It counts after [`Self::flush`].
-    pub(super) fn add(&mut self, row: Row) -> Result<(), LogError> {
+    pub(super) fn add(&mut self, row: Row) -> Result<(), ImportError> {
         let bytes = row.key.len() + row.value.len();
         let limit = self.journal.config().longest_entry();
         if bytes + RECORD_BYTES > limit {
             let bytes = row.value.len() as u64;
             let limit = limit as u64;
-            return Err(LogError::TooLarge { bytes, limit });
+            return Err(LogError::TooLarge { bytes, limit }.into());
         }
-        self.buffered_bytes += bytes;
+        self.buffered_bytes += bytes + ROW_BYTES;
         self.buffer.push(row);
         if self.buffered_bytes >= BUFFER_BYTES {
             self.flush()?;
@@ -44,8 +71,11 @@ impl<'a, D: Disk> Keys<'a, D> {
     }
 
     /// Writes the buffered values.
-    pub(super) fn flush(&mut self) -> Result<(), LogError> {
+    pub(super) fn flush(&mut self) -> Result<(), ImportError> {
         let rows = std::mem::take(&mut self.buffer);
+        let revisions = rows.iter().map(|row| row.version.revision);
+        let last_revision = revisions.chain(self.flushed_revisions.back().copied()).max();
+        self.flushed_revisions.extend(last_revision);
         self.buffered_bytes = 0;
         let long = rows.iter().filter(|row| InlineValue::new(&row.value).is_none());
         let records = long.map(|row| CopiedValue {
@@ -68,11 +98,56 @@ impl<'a, D: Disk> Keys<'a, D> {
             let version = KeyVersion { value, ..row.version };
             self.push(&row.key, version);
         }
+        self.fit_into_memory()
+    }
+
+    /// Compacts a quarter of the history at a time, until the versions fit.
+    fn fit_into_memory(&mut self) -> Result<(), ImportError> {
+        // A compaction visits all keys, so there must be enough to gain.
+        let margin = self.max_memory_bytes / 8;
+        if self.memory_bytes <= self.max_memory_bytes.max(self.compacted_bytes + margin) {
+            return Ok(());
+        }
+        while self.memory_bytes > self.max_memory_bytes {
+            let count = self.flushed_revisions.len().div_ceil(4);
+            let Some(revision) = self.flushed_revisions.drain(..count).next_back() else { break };
+            self.compact(revision);
+        }
+        self.compacted_bytes = self.memory_bytes;
+        // The estimate is too high by a change for each key. The caller checks the exact size.
+        if self.memory_bytes.saturating_sub(margin) > self.max_memory_bytes {
+            return Err(ImportError::Memory { keys: self.versions.len() });
+        }
         Ok(())
+    }
+
+    /// Drops the versions that no read at `oldest` or later can see.
+    fn compact(&mut self, oldest: Revision) {
+        let oldest = oldest.max(self.compacted.unwrap_or_default());
+        let mut memory_bytes = 0;
+        self.versions.retain(|key, versions| {
+            let count = versions.partition_point(|version| version.revision <= oldest);
+            // A watch may still start with a deletion at `oldest`.
+            let is_visible = |last: &KeyVersion| last.count > 0 || last.revision == oldest;
+            let keeps_last = versions[..count].last().is_some_and(is_visible);
+            versions.drain(..count - usize::from(keeps_last));
+            versions.shrink_to_fit();
+            if versions.is_empty() {
+                return false;
+            }
+            memory_bytes += key_memory_bytes(key) + versions.iter().map(memory_of).sum::<u64>();
+            true
+        });
+        self.memory_bytes = memory_bytes;
+        self.compacted = Some(oldest);
     }
 
     fn push(&mut self, key: &[u8], mut version: KeyVersion) {
         let versions = self.versions.entry(Key::from(key)).or_default();
+        if versions.is_empty() {
+            self.memory_bytes += key_memory_bytes(key);
+        }
+        self.memory_bytes += memory_of(&version);
         // Most keys have one or two versions, but a vector would begin with space for four.
         versions.reserve_exact(usize::from(versions.len() < 2));
         if let Some(last) = versions.last().filter(|last| last.count > 0)
@@ -94,4 +169,9 @@ impl<'a, D: Disk> Keys<'a, D> {
         };
         last.filter(is_orphan).map(|last| last.expiry = Expiry::NONE).count()
     }
+}
+
+/// The memory of a version and its change in a store, in bytes.
+fn memory_of(version: &KeyVersion) -> u64 {
+    version.memory_bytes() + size_of::<Change>() as u64
 }

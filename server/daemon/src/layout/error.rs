@@ -8,6 +8,7 @@ use quorate_log::{DiskError, LogError};
 use quorate_node::disk::LockError;
 use quorate_rescue::WriteError;
 
+use super::capacity::Shortage;
 use super::plan::Conflict;
 
 /// Why a data directory cannot be used.
@@ -31,6 +32,13 @@ pub(super) enum Cause {
          members. If they are lost, start etcd once with --force-new-cluster"
     )]
     SeveralMembers(usize),
+    #[error(
+        "etcd's etcdutl has restored it for a cluster of {0} members, and Quorate cannot replicate \
+         with etcd. Move it elsewhere, and restore the snapshot with Quorate's etcdutl"
+    )]
+    RestoredByEtcd(usize),
+    #[error("{0}. etcd's files are unchanged, so etcd can still start")]
+    Shortage(#[from] Shortage),
     #[error("its member was removed from the etcd cluster: use the directory of a current member")]
     Removed,
     #[error(

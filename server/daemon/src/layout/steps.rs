@@ -5,15 +5,16 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
-use quorate_etcd_files::{self as etcd_files, DataDir, Import, Options};
-use quorate_log::{Config as JournalConfig, Identity};
+use quorate_etcd_files::{self as etcd_files, DataDir, Import, ImportError, Options};
+use quorate_log::{Config as JournalConfig, Disk as _, Identity};
 use quorate_node::disk::FsDisk;
-use quorate_node::random;
+use quorate_node::{MemoryBudget, journal_config, random};
 use quorate_rescue::{ClusterId, NewCluster, NewMember};
-use quorate_store::MemberInfo;
+use quorate_store::{AlarmKind, MemberInfo};
 use rustix::fs::{CWD, FlockOperation, RenameFlags, fcntl_lock, renameat_with};
 use rustix::io::Errno;
 
+use super::capacity::{Limits, Shortage};
 use super::error::Cause;
 use super::paths::{
     self, DATABASE, EXPORT, EXPORTED, MEMBER, NEW_MEMBER, NOTE, NOTE_NAME, ORIGINAL, PROVISIONAL,
@@ -38,6 +39,8 @@ pub(super) struct LockedDir {
     pub(super) wal_dir: PathBuf,
     /// For an imported member of which etcd has recorded none.
     pub(super) peer_urls: Vec<String>,
+    /// For [`SwapStep::Import`].
+    pub(super) config: Option<quorate_node::Config>,
     /// What the operator should know about the steps so far.
     pub(super) notes: Vec<String>,
     /// Whether to leave out syncs.
@@ -142,6 +145,9 @@ impl LockedDir {
         let cluster = cluster.ok_or(Conflict::NoLog)?;
         let id = cluster.member_id;
         let members = &cluster.members;
+        if members.len() > 1 && cluster.is_restored {
+            return Err(Cause::RestoredByEtcd(members.len()));
+        }
         if members.len() > 1 {
             return Err(Cause::SeveralMembers(members.len()));
         }
@@ -166,16 +172,47 @@ impl LockedDir {
             },
             id,
         };
+        self.write_member(new_member, member, &database, etcd_dir)
+    }
+
+    fn write_member(
+        &mut self,
+        new_member: NewMember<FsDisk>,
+        member: MemberInfo,
+        database: &etcd_files::bolt::Database,
+        etcd_dir: DataDir,
+    ) -> Result<(), Cause> {
+        let config = self.config.as_ref().expect("only a server imports");
+        let memory = MemoryBudget::of(config);
+        let disk = new_member.disk.clone();
+        let mut was_full = config.quota_bytes.is_some_and(|quota| database.bytes() >= quota);
         let mut keys = 0;
         let mut leases = 0;
         let written = new_member.write(|journal| {
-            let import = Import::read(&database, Some(etcd_dir), journal, false)?;
+            let state_bytes = memory.state_bytes();
+            let import = Import::read_within(database, Some(etcd_dir), journal, state_bytes)?;
+            let mut alarms = import.head.alarms.iter();
+            was_full |= alarms.any(|(alarm, _)| alarm.kind == AlarmKind::NoSpace);
             let imported = import.write(vec![member], Options::default())?;
             keys = imported.keys;
             leases = imported.leases;
             Ok(imported.notes)
         });
-        let NewCluster { revision, notes, .. } = written.map_err(Cause::Import)?;
+        let cluster = written.map_err(|error| match error.downcast_ref() {
+            Some(&ImportError::Memory { keys }) => {
+                Shortage::ManyKeys { keys, limit: memory.bytes }.into()
+            }
+            _ => Cause::Import(error),
+        })?;
+        let limits = Limits {
+            // If etcd refuses writes, too, a full quota is no reason to keep it.
+            quota_bytes: if was_full { None } else { config.quota_bytes },
+            memory,
+            free_bytes: disk.free_bytes().unwrap_or(u64::MAX),
+            segment_bytes: journal_config(&disk, config)?.segment_bytes.into(),
+        };
+        limits.check(&cluster)?;
+        let NewCluster { revision, notes, .. } = cluster;
         tracing::info!(keys, leases, revision, "imported etcd's data directory");
         self.notes.extend(notes);
         Ok(())

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::Result;
 use quorate_programs::needs::{ETCD, STRACE, needs};
-use quorate_testkit::{Member, Output, grpc, http, program, run, server, wait_until};
+use quorate_testkit::{Member, Output, base64, grpc, http, program, run, server, wait_until};
 use serde_json::{Value, json};
 
 use crate::snapshot::client::Client;
@@ -186,6 +186,69 @@ fn short_failed_starts_leave_the_directory_to_etcd() {
     assert!(host.serves(host.link.clone(), &["--force-new-cluster"]));
     host.revert().success();
     host.start_etcd();
+}
+
+/// SWAP-4
+#[test]
+fn short_v2_keys_that_exceed_the_quota_leave_the_directory_to_etcd() {
+    let mut host = Host::new();
+    let quota = "--quota-backend-bytes=1000000";
+    assert!(host.serves(host.etcd.clone(), &[quota]));
+    for number in 0..3 {
+        let path = format!("/v2/keys/{number}");
+        let body = format!("value={}", "v".repeat(400_000));
+        http::form(host.member.client.number, "PUT", &path, &body).expect("a response");
+    }
+    host.assert_refusal(&[quota], "Raise --quota-backend-bytes");
+    host.start_etcd();
+    host.start_quorate();
+}
+
+/// SWAP-4: each database is switched with its live keys, or refused for its memory.
+#[test]
+fn random_databases_that_accept_writes_in_etcd_do_so_after_the_switch() {
+    let mut state = 89_u64;
+    let mut pick = |choices: &[usize]| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        choices[(state >> 33) as usize % choices.len()]
+    };
+    for _ in 0..16 {
+        let key_bytes = pick(&[8, 62, 300]);
+        let value_bytes = pick(&[0, 10, 100, 2_000, 100_000]);
+        let versions = (20_000_000 / (100 + key_bytes + value_bytes)).min(pick(&[20_000, 150_000]));
+        let keys = (versions / pick(&[1, 3, 1_000])).max(1);
+        let memory = format!("--memory-limit-bytes={}", pick(&[64, 96, 1_024]) << 20);
+        let mut host = Host::new();
+        assert!(host.serves(host.etcd.clone(), &["--max-txn-ops=1000"]));
+        let key = |number: usize| format!("{:0key_bytes$}", number % keys);
+        let value = base64("v".repeat(value_bytes));
+        let batch = (1_000_000 / (100 + key_bytes + value_bytes)).min(1_000).min(keys);
+        for first in (0..versions).step_by(batch) {
+            let put = |number| json!({"request_put": {"key": base64(key(number)), "value": value}});
+            let puts: Vec<_> = (first..versions.min(first + batch)).map(put).collect();
+            host.member.call("kv/txn", json!({"success": puts}));
+        }
+        host.member.call("maintenance/defragment", json!({}));
+        let size = |host: &Host| {
+            let status = host.member.call("maintenance/status", json!({}));
+            status["dbSize"].as_str().expect("a size").parse::<u64>().expect("a number")
+        };
+        let etcd_bytes = size(&host);
+        // etcd's file has just enough room for the next write.
+        let quota = format!("--quota-backend-bytes={}", etcd_bytes + (64 << 10));
+        let is_switched = host.serves(host.link.clone(), &[&quota, &memory]);
+        println!("{keys} keys of {key_bytes} B, {versions} values of {value_bytes} B, {memory}");
+        if !is_switched {
+            assert_failure(host.member.process().wait(), "Raise --memory-limit-bytes");
+            println!("  refused for its memory");
+            host.start_etcd();
+            continue;
+        }
+        println!("  etcd used {etcd_bytes} B, Quorate {} B", size(&host));
+        assert!(size(&host) <= etcd_bytes);
+        let range = json!({"key": base64("0"), "range_end": base64(":"), "count_only": true});
+        assert_eq!(host.member.call("kv/range", range)["count"], keys.to_string());
+    }
 }
 
 /// SWAP-3
