@@ -54,10 +54,15 @@ pub(crate) fn note_growth(counters: &Counters, bytes: u64) {
 }
 
 /// Keeps the connections of `counters` from taking the anonymous memory of this process beyond
-/// `limit_bytes`, until `counters` is dropped. Only Linux reports that memory. `release` returns
+/// `limit_bytes()`, until `counters` is dropped. Only Linux reports that memory. `release` returns
 /// the allocator's unused memory to the system.
-pub fn guard_memory(counters: &Arc<Counters>, limit_bytes: u64, release: fn()) {
-    counters.guard.get_or_init(|| (Mutex::new(Guard { limit_bytes, floor_bytes: 0 }), release));
+pub fn guard_memory(
+    counters: &Arc<Counters>,
+    limit_bytes: impl Fn() -> u64 + Send + 'static,
+    release: fn(),
+) {
+    let guard = Guard { limit_bytes: limit_bytes(), floor_bytes: 0 };
+    counters.guard.get_or_init(|| (Mutex::new(guard), release));
     let counters = Arc::downgrade(counters);
     let mut aged = Instant::now();
     // Not a task: the connections that fill the memory also keep their threads busy.
@@ -67,6 +72,9 @@ pub fn guard_memory(counters: &Arc<Counters>, limit_bytes: u64, release: fn()) {
         {
             if aged.elapsed() >= MAX_PAUSE {
                 aged = Instant::now();
+                let limit_bytes = limit_bytes();
+                let (guard, _) = counters.guard.get().expect("it was set above");
+                guard.lock().unwrap_or_else(PoisonError::into_inner).limit_bytes = limit_bytes;
                 counters.all_connections().iter().for_each(|open| open.age_input());
             }
             let pause = Duration::from_millis(free_bytes / GROWTH_BYTES_PER_MS);

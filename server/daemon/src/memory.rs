@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use mimalloc::MiMalloc;
 use quorate_net::Counters;
+use quorate_node::MemoryBudget;
 use quorate_os::{anonymous_bytes, set_huge_pages};
 
 /// How often unused memory is returned to the system.
@@ -25,7 +26,7 @@ const UNCOLLECTED_DIVISOR: u64 = 128;
 /// A thread collects its freed buffers after it has allocated this many bytes in new ones.
 static MAX_UNCOLLECTED_BYTES: AtomicUsize = AtomicUsize::new(usize::MAX);
 /// The limit of the process. A member inside another program, such as a test, has none.
-static LIMIT_BYTES: OnceLock<u64> = OnceLock::new();
+static BUDGET: OnceLock<MemoryBudget> = OnceLock::new();
 
 thread_local! {
     /// The bytes of the buffers that this thread has allocated since it last collected.
@@ -87,18 +88,19 @@ fn note_allocation(bytes: usize) {
 }
 
 /// Adapts the allocators to the member's memory limit.
-pub fn configure(limit_bytes: u64) {
+pub fn configure(budget: MemoryBudget) {
+    let limit_bytes = budget.bytes;
     let max_bytes = usize::try_from(limit_bytes / UNCOLLECTED_DIVISOR).unwrap_or(usize::MAX);
     MAX_UNCOLLECTED_BYTES.store(max_bytes.max(1 << 20), Relaxed);
-    LIMIT_BYTES.get_or_init(|| limit_bytes);
+    BUDGET.get_or_init(|| budget);
     lower_mmap_threshold();
     delay_huge_pages(limit_bytes);
 }
 
 /// Closes connections of `counters` whenever the process nears the limit of [`configure`].
 pub(crate) fn guard(counters: &Arc<Counters>) {
-    if let Some(limit_bytes) = LIMIT_BYTES.get() {
-        quorate_net::guard_memory(counters, *limit_bytes, || mi_collect(true));
+    if let Some(budget) = BUDGET.get() {
+        quorate_net::guard_memory(counters, || budget.current().bytes, || mi_collect(true));
     }
 }
 

@@ -25,6 +25,8 @@ pub struct MemoryBudget {
     /// The limit, in bytes.
     pub bytes: u64,
     max_request_bytes: u64,
+    /// The limit is that of a flag.
+    is_fixed: bool,
 }
 
 impl MemoryBudget {
@@ -33,7 +35,18 @@ impl MemoryBudget {
         Self {
             bytes: config.memory_limit_bytes.unwrap_or_else(quorate_os::memory_limit_bytes),
             max_request_bytes: config.max_request_bytes,
+            is_fixed: config.memory_limit_bytes.is_some(),
         }
+    }
+
+    /// The budget with the present limit of the control group. Only the state's share follows
+    /// that: the queues keep the sizes of the start.
+    #[must_use]
+    pub fn current(self) -> Self {
+        if self.is_fixed {
+            return self;
+        }
+        Self { bytes: quorate_os::memory_limit_bytes(), ..self }
     }
 
     /// A limit within which live keys of `keys_bytes` fit, with a tenth to spare, in bytes. It is a
@@ -92,7 +105,8 @@ mod tests {
     fn keys_fit_into_the_limit_that_is_advised_for_them() {
         for keys_bytes in [10 << 20, 123_456_789, 1 << 40] {
             let bytes = MemoryBudget::limit_for_keys(keys_bytes);
-            let allowed_bytes = MemoryBudget { bytes, max_request_bytes: 0 }.keys_bytes();
+            let allowed_bytes =
+                MemoryBudget { bytes, max_request_bytes: 0, is_fixed: true }.keys_bytes();
             assert!((keys_bytes..keys_bytes + keys_bytes / 5).contains(&allowed_bytes));
         }
     }
@@ -101,7 +115,7 @@ mod tests {
     fn two_states_and_the_queues_fit_into_any_budget() {
         for bytes in [32 << 20, 256 << 20, 1 << 40, u64::MAX] {
             let max_request_bytes = 3 << 19;
-            let budget = MemoryBudget { bytes, max_request_bytes };
+            let budget = MemoryBudget { bytes, max_request_bytes, is_fixed: true };
             let rest = bytes - PROCESS_BYTES - 2 * budget.state_bytes();
             assert!(rest >= bytes / 4 && budget.state_bytes() >= bytes / 8);
             assert!(budget.queue_bytes() as u64 > 4 * max_request_bytes);

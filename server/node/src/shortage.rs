@@ -73,13 +73,16 @@ impl Shortages {
     }
 
     pub(crate) fn resources(&self) -> Resources {
-        Resources { disk: *self.disk_size.borrow(), state_bytes: Some(self.budget.state_bytes()) }
+        Resources {
+            disk: *self.disk_size.borrow(),
+            state_bytes: Some(self.budget.current().state_bytes()),
+        }
     }
 
     pub(crate) fn publish(&self, usage: MemoryUse) {
         *self.memory_use.lock() = usage;
         let keys_bytes = usage.keys_bytes;
-        let memory_limit_bytes = self.budget.bytes;
+        let memory_limit_bytes = self.budget.current().bytes;
         match (self.is_memory_full.swap(usage.is_full, Relaxed), usage.is_full) {
             (false, true) => tracing::error!(
                 keys_bytes,

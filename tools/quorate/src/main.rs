@@ -73,7 +73,7 @@ fn demo(flags: &[String]) -> util::Done {
 
 fn serve(config: Config, warnings: &[String]) -> ExitCode {
     demo::end_with_parent();
-    memory::configure(quorate_node::MemoryBudget::of(&config.member).bytes);
+    memory::configure(quorate_node::MemoryBudget::of(&config.member));
     if let Err(error) = logging::init(&config) {
         return util::finish(Err(error.into()));
     }

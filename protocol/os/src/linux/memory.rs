@@ -2,17 +2,36 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use super::usage::{memory, read};
 
+/// Time after which the limit is read again. A pod can be resized while it runs.
+const MAX_AGE: Duration = Duration::from_secs(10);
+
 /// The smallest of the machine's memory and the limits of the process's control groups, in bytes;
-/// `u64::MAX` if they are unknown.
+/// `u64::MAX` if they are unknown. The result may be ten seconds old.
 pub fn memory_limit_bytes() -> u64 {
+    static LAST: Mutex<Option<(Instant, u64)>> = Mutex::new(None);
+    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some((read_at, bytes)) = *last
+        && read_at.elapsed() < MAX_AGE
+    {
+        return bytes;
+    }
+    // Without a free descriptor, nothing can be read.
+    let bytes = read_limit().or(last.map(|(_, bytes)| bytes)).unwrap_or(u64::MAX);
+    *last = Some((Instant::now(), bytes));
+    bytes
+}
+
+fn read_limit() -> Option<u64> {
     let machine = memory(&read("/proc/meminfo"), "MemTotal:");
     let root = Path::new("/sys/fs/cgroup");
     let groups = read("/proc/self/cgroup");
     let limits = groups.lines().flat_map(|line| limits(root, line));
-    limits.chain(machine).min().unwrap_or(u64::MAX)
+    limits.chain(machine).min()
 }
 
 /// The limits of one group of `/proc/self/cgroup` and of its parents.

@@ -263,7 +263,7 @@ fn shortages(out: &mut Text, node: &Node) {
     out.family("quorate_kind_growth_bytes", "gauge");
     out.sample(&[("kind", &kind)], bytes);
     let memory = shortages.memory_use();
-    out.gauge("quorate_memory_limit_bytes", shortages.budget.bytes);
+    out.gauge("quorate_memory_limit_bytes", shortages.budget.current().bytes);
     out.gauge("quorate_keys_memory_bytes", memory.keys_bytes);
     out.gauge("quorate_keys_memory_bytes_bound", memory.max_keys_bytes);
 }
