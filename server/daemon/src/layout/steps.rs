@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
-use quorate_etcd_files::{self as etcd_files, DataDir, Import, ImportError, Options};
+use quorate_etcd_files::{self as etcd_files, DataDir, HashCheck, Import, ImportError, Options};
 use quorate_log::{Config as JournalConfig, Disk as _, Identity};
 use quorate_node::disk::FsDisk;
 use quorate_node::{MemoryBudget, journal_config, random};
@@ -26,6 +26,8 @@ const NOTE_TEXT: &str = "This data directory belongs to Quorate. Do not delete t
     etcd from serving an empty store.\nTo go back to etcd with all data, stop the server, and run \
     `quorate util revert --data-dir DIR`. Then start etcd without --wal-dir.\n";
 
+/// A database without keys has a few pages. A larger file is not even read.
+const MAX_EMPTY_DATABASE_BYTES: u64 = 1 << 20;
 /// k0s sets this for its etcd. It joins its cluster again unless `member/snap/db` exists.
 const K0S_VARIABLE: &str = "_K0S_MANAGED";
 
@@ -252,8 +254,8 @@ impl LockedDir {
         if std::env::var_os(K0S_VARIABLE).is_some() {
             return self.write(&database, "");
         }
-        // Earlier versions always created it, and backup scripts would copy it without an error.
-        if database.metadata().is_ok_and(|file| file.is_file() && file.len() == 0) {
+        // Backup scripts would copy it without an error.
+        if has_no_keys(&database) {
             self.remove(&database)?;
         }
         Ok(())
@@ -378,6 +380,19 @@ impl LockedDir {
         }
         File::open(path)?.sync_all()
     }
+}
+
+/// Whether a file is the empty database of an earlier version's marker, or of an etcd that the
+/// marker has stopped.
+fn has_no_keys(path: &Path) -> bool {
+    let Ok(file) = path.metadata() else { return false };
+    if !file.is_file() || file.len() > MAX_EMPTY_DATABASE_BYTES {
+        return false;
+    }
+    let Ok(database) = etcd_files::open(path, HashCheck::Skipped) else {
+        return file.len() == 0;
+    };
+    etcd_files::status(&database).is_ok_and(|status| status.revision == 0)
 }
 
 fn parent(path: &Path) -> &Path {

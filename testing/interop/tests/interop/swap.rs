@@ -180,6 +180,9 @@ fn short_failed_starts_leave_the_directory_to_etcd() {
     assert!(!host.path("member/quorate").exists());
     host.start_etcd();
     host.start_quorate();
+    assert!(!host.etcd_serves());
+    host.start_quorate();
+    assert!(!host.path("member/snap/db").exists());
     assert_failure(host.util(&["revert", "--data-dir"]), "is in use");
     host.add_learner();
     assert_failure(host.revert(), "remove the other members");
