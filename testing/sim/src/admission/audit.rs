@@ -66,7 +66,9 @@ impl Site {
         let promise = self.promise.as_ref().expect("it was checked");
         let state = self.read_state(&self.hosts[index].node.disk.survivors(Crash::Clean));
         let accounted = &keys_of(&state) | &promise.listed;
-        promise.check_order(&state);
+        let kept = outcome.plan.items.iter().filter(|items| items.heading.starts_with("Kept"));
+        let kept = kept.flat_map(|items| &items.lines).filter_map(|line| line.strip_prefix("key "));
+        promise.check_order(&state, &kept.map(|key| key.replace('"', "")).collect());
         let identity = |disk: &SimDisk| Identity::load(disk).ok().flatten();
         // The directories that were in use until now. The rescue has just moved its own aside.
         let was_fenced = |disk: &&SimDisk| {

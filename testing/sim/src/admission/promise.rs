@@ -91,9 +91,13 @@ impl Promise {
     }
 
     /// RESCUE-2: a rescued state has each write only together with the one before it.
-    pub(super) fn check_order(&self, state_machine: &StateMachine) {
+    /// `unconfirmed` are from the end of a log. A later leader may have ordered their retries
+    /// differently.
+    pub(super) fn check_order(&self, state_machine: &StateMachine, unconfirmed: &Keys) {
         let keys = keys_of(state_machine);
-        for (key, before) in keys.iter().filter_map(|key| self.predecessors.get_key_value(key)) {
+        for (key, before) in
+            keys.difference(unconfirmed).filter_map(|key| self.predecessors.get_key_value(key))
+        {
             let is_accounted = keys.contains(before) || self.listed.contains(before);
             assert!(is_accounted, "RESCUE-2: the new cluster has {key}, but not {before}");
         }
