@@ -1,6 +1,7 @@
 """Uses the pages that read the continuous backup, after a compaction. The arguments are those of browser.py, for one member."""
 
 import base64
+import glob
 import os
 import re
 
@@ -126,9 +127,8 @@ def test_only_root_sees_the_backup(page):
 
 def test_recent_deletions_are_listed_while_the_backup_fails(page):
     call("kv/deleterange", key=WEB)
-    directory = backup()["url"]
-    for name in os.listdir(f"{directory}/parts"):
-        os.truncate(f"{directory}/parts/{name}", 5)
+    for path in glob.glob(backup()["url"] + "/*/parts/*"):
+        os.truncate(path, 5)
     go(page, "Deletions")
     expect(page.get_by_text("Could not read part of the backup")).to_be_visible()
     expect(page.locator(".incidents h2")).to_have_text(["deployment/web in shop"])
