@@ -1,4 +1,4 @@
-//! Performs the steps of [`Startup`] up to the run of a member: the sockets and files around it.
+//! Performs each [`Step`] of a start, up to the run of a member: the sockets and files around it.
 
 use std::future::pending;
 use std::sync::Arc;
