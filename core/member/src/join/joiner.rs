@@ -408,7 +408,7 @@ impl Joiner {
         Some(JoinStep::Apply(url, application))
     }
 
-    /// A cluster that has only called may be a stranger with a copy of the settings. It counts only
+    /// A cluster that has only called may be unrelated, with a copy of the settings. It counts only
     /// if all founders have responded, and no address in `--join` with a member.
     fn may_join(&self, cluster: u64, probes: &[Probe]) -> bool {
         let listed = probes.iter().filter(|probe| probe.entry.is_some());

@@ -52,8 +52,8 @@ pub enum WaitReason {
     )]
     Agreeing,
     #[error(
-        "the server at {0} has a cluster, but no address in --join leads to it, so it may be a \
-         stranger. Start the servers in --join. If it is the right cluster, add its address there"
+        "the server at {0} has a cluster, but no address in --join leads to it, so it may be \
+         unrelated. Start the servers in --join. If it is the right cluster, add its address there"
     )]
     Unlisted(String),
     #[error("waiting for the members to elect a leader")]
