@@ -3,13 +3,11 @@
 //! SWAP-4: etcd is not locked out if it accepted writes, and the imported member's quota, memory or
 //!     disk would refuse them.
 
-use quorate_node::MemoryBudget;
+use quorate_node::{MemoryBudget, SEGMENTS_NEEDED};
 use quorate_rescue::NewCluster;
 
 /// The part of the quota that must be free, in bytes.
 const MIN_FREE_BYTES: u64 = 4 << 10;
-/// Segments that must fit on the disk: those of a new member, with its reserve.
-const MIN_FREE_SEGMENTS: u64 = 6;
 
 /// The limits of the server that imports.
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +61,7 @@ impl Limits {
             return Err(Shortage::Quota { used: cluster.quota_bytes, quota });
         }
         // Two further checkpoints take about as much as the keys do in memory.
-        let needed = MIN_FREE_SEGMENTS * self.segment_bytes + cluster.keys_memory_bytes;
+        let needed = SEGMENTS_NEEDED * self.segment_bytes + cluster.keys_memory_bytes;
         if self.free_bytes < needed {
             return Err(Shortage::Disk { needed, free: self.free_bytes });
         }

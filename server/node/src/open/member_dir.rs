@@ -19,7 +19,7 @@ use crate::disk::{DirLock, FsDisk};
 const SEGMENTS_ON_DISK: u64 = 16;
 /// Segments that a new member needs room for: two being written, one preallocated, the reserve, and
 /// two that the next checkpoints will free.
-const SEGMENTS_NEEDED: u64 = 6;
+pub const SEGMENTS_NEEDED: u64 = 6;
 const MIN_SEGMENT_BYTES: u64 = 4 << 20;
 /// Length of the first segment with `--unsafe-no-fsync`. A start reads all of it.
 const UNSYNCED_SEGMENT_BYTES: u32 = 1 << 20;
