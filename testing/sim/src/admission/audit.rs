@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use quorate_log::{Identity, scan};
 use quorate_member::{Committed, DiskValues, Fence, Opened, has_no_state};
-use quorate_rescue::{Options, Outcome, REVISION_BUMP};
+use quorate_rescue::{Items, Options, Outcome, REVISION_BUMP};
 use quorate_store::{Command, Operation, ValueAt, Values as _};
 
 use super::promise::{Keys, Promise, keys_of};
@@ -58,17 +58,14 @@ impl Site {
             return;
         };
         let losses = outcome.plan.items.iter().filter(|items| items.are_lost);
-        let keys =
-            losses.flat_map(|items| &items.lines).filter_map(|line| line.strip_prefix("key "));
-        promise.listed.extend(keys.map(|key| key.replace('"', "")));
+        promise.listed.extend(listed_keys(losses));
         let min_jump = if options.bump_revision.is_some() { 1 } else { REVISION_BUMP };
         self.check_first_revision(cluster.revision, min_jump, surveyed, index);
         let promise = self.promise.as_ref().expect("it was checked");
         let state = self.read_state(&self.hosts[index].node.disk.survivors(Crash::Clean));
         let accounted = &keys_of(&state) | &promise.listed;
-        let kept = outcome.plan.items.iter().filter(|items| items.heading.starts_with("Kept"));
-        let kept = kept.flat_map(|items| &items.lines).filter_map(|line| line.strip_prefix("key "));
-        promise.check_order(&state, &kept.map(|key| key.replace('"', "")).collect());
+        let last_writes = outcome.plan.items.iter().filter(|list| list.heading.starts_with("Kept"));
+        promise.check_order(&state, &listed_keys(last_writes));
         let identity = |disk: &SimDisk| Identity::load(disk).ok().flatten();
         // The directories that were in use until now. The rescue has just moved its own aside.
         let was_fenced = |disk: &&SimDisk| {
@@ -202,6 +199,12 @@ impl Site {
         let missing = &(&promise.kept - &existing) - &served.unwrap_or_default();
         assert!(missing.is_empty(), "P11, ADVICE-1: the last copy of {missing:?} was destroyed");
     }
+}
+
+/// The keys that these lists of a plan name.
+fn listed_keys<'a>(lists: impl Iterator<Item = &'a Items>) -> Keys {
+    let keys = lists.flat_map(|items| &items.lines).filter_map(|line| line.strip_prefix("key "));
+    keys.map(|key| key.replace('"', "")).collect()
 }
 
 /// The keys of the intact puts that a directory knows to be committed.
