@@ -314,7 +314,7 @@ fn a_kind_that_fills_the_quota_with_history_stops_only_itself() {
     cluster.put(&format!("{kind}default/one"), 100_000).unwrap();
 }
 
-// QUOTA-3.
+// Pods take most of the quota, and Events fill the rest (QUOTA-3).
 #[test]
 fn the_kind_that_grows_is_stopped_and_named_and_not_the_largest() {
     let mut cluster = Kubernetes::new();

@@ -130,13 +130,13 @@ fn an_empty_server_prefers_the_cluster_in_its_settings_to_one_that_has_called() 
             ..server("q-1", cluster).status()
         },
     };
-    let stranger = probe(None, 2, true);
+    let unrelated = probe(None, 2, true);
     let decide = |probes: &[Probe]| server("q-0", 9).decide(Monotonic(0), probes);
-    let unlisted = JoinStep::Wait(WaitReason::Unlisted(stranger.url.clone()));
-    assert_eq!(decide(std::slice::from_ref(&stranger)), unlisted);
-    let step = decide(&[stranger.clone(), probe(Some(0), 1, false)]);
+    let unlisted = JoinStep::Wait(WaitReason::Unlisted(unrelated.url.clone()));
+    assert_eq!(decide(std::slice::from_ref(&unrelated)), unlisted);
+    let step = decide(&[unrelated.clone(), probe(Some(0), 1, false)]);
     assert_eq!(step, JoinStep::Wait(WaitReason::Electing));
-    let step = decide(&[stranger, probe(Some(0), 1, true)]);
+    let step = decide(&[unrelated, probe(Some(0), 1, true)]);
     assert!(matches!(&step, JoinStep::Apply(_, to) if to.cluster == 1), "{step:?}");
 }
 

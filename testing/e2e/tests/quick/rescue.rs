@@ -455,7 +455,7 @@ fn a_rescue_leaves_a_cluster_alone_whose_backup_location_was_copied() {
     assert!(advice.contains("needs no rescue") && advice.contains("move-aside"), "{advice}");
 }
 
-/// RESCUE-6
+/// The copy is related to the survivor, but its settings do not lead there (RESCUE-6).
 #[test]
 fn a_rehearsal_on_a_copied_directory_stops_no_server_and_replaces_no_backup() {
     let location = tempfile::tempdir().unwrap();

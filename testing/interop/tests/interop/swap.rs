@@ -191,7 +191,7 @@ fn short_failed_starts_leave_the_directory_to_etcd() {
     host.start_etcd();
 }
 
-/// SWAP-4
+/// etcd does not count v2 keys toward its quota, but Quorate does (SWAP-4).
 #[test]
 fn short_v2_keys_that_exceed_the_quota_leave_the_directory_to_etcd() {
     let mut host = Host::new();

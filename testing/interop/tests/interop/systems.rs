@@ -98,7 +98,7 @@ fn kubernetes_flood() {
     run_kubernetes("kubernetes-flood");
 }
 
-/// QUOTA-3
+/// Only the Events are refused, although pods are the largest kind (QUOTA-3).
 #[test]
 fn kubernetes_creates_pods_during_a_flood_of_events() {
     run_kubernetes("kubernetes-events");
