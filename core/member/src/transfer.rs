@@ -16,7 +16,7 @@ use quorate_planted::planted;
 use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::command::Blob;
 use quorate_store::{
-    ClusterTime, Key, KeyVersion, Loader, Store, Value, ValueAt, ValueError, Values, key_row,
+    ClusterTime, Key, KeyVersion, Loader, Store, ValueAt, ValueError, Values, key_row,
     key_versions, retired,
 };
 
@@ -101,7 +101,7 @@ impl Sending {
             let logged = rows.iter().flat_map(Item::logged);
             rows.iter()
                 .try_for_each(|row| row.write(state_machine.store(), values, out))
-                .inspect_err(|_| logged.for_each(|(.., at)| values.prefetch(at)))?;
+                .inspect_err(|_| logged.for_each(|(.., at)| values.prefetch(&at)))?;
             // All values were readable: only now does the transfer advance.
             self.rows += rows.len() as u64;
             self.walk.cursor = cursor;
@@ -133,12 +133,9 @@ impl Item {
     }
 
     /// The versions whose values are in the log, and the locations of these.
-    fn logged(&self) -> impl Iterator<Item = (&Key, &KeyVersion, &ValueAt)> {
+    fn logged(&self) -> impl Iterator<Item = (&Key, &KeyVersion, ValueAt)> {
         self.key_row.iter().flat_map(|(key, versions)| {
-            versions.iter().filter_map(move |version| match &version.value {
-                Value::Logged(at) => Some((key, version, at)),
-                Value::Inline(_) | Value::Unsynced(_) => None,
-            })
+            versions.iter().filter_map(move |version| Some((key, version, version.location()?)))
         })
     }
 
@@ -155,11 +152,11 @@ impl Item {
         // The values come before their row, so that the receiver knows their new locations by then.
         for (key, version, at) in self.logged() {
             out.u8(VALUE);
-            out.u64(version.revision.get());
+            out.u64(version.revision().get());
             out.u32(at.crc);
             out.bytes(key);
             // A row has no location for a value that is still in memory.
-            let stored = || store.version_written_at(key, version.revision);
+            let stored = || store.version_written_at(key, version.revision());
             let stored = at.is_unsynced().then(stored).flatten();
             out.bytes(&stored.unwrap_or(version).read(key, values)?);
         }
@@ -324,13 +321,13 @@ impl Receiving {
             return self.loader.row(row);
         };
         for version in &mut versions {
-            if let Value::Logged(at) = &mut version.value {
+            if let Some(at) = version.location() {
                 // Replace the sender's locations by ours. Values arrive in the order of the
                 // versions.
                 let location = self.value_locations.pop_front();
                 let location =
                     location.filter(|location| (location.len, location.crc) == (at.len, at.crc));
-                *at = location.ok_or(DecodeError::Bad("value of a row"))?;
+                version.set_location(location.ok_or(DecodeError::Bad("value of a row"))?);
             }
         }
         let versions: Vec<&KeyVersion> = versions.iter().collect();

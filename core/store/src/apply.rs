@@ -187,7 +187,8 @@ impl Store {
         values: &dyn Values,
     ) -> Result<Reply, ValueError> {
         // Share the stored key's allocation, if there is one.
-        let found = self.keys.get_key_value(&put.key[..]);
+        let slot = self.keys.find(&put.key);
+        let found = slot.ok().map(|slot| (self.keys.key_at(slot), self.keys.at(slot)));
         let key: Key = found.map_or_else(|| Key::from(&put.key[..]), |(key, _)| key.clone());
         let previous = found.and_then(|(_, chain)| chain.live());
         // Read the previous value before anything is written: this is the only step that can fail.
@@ -198,23 +199,23 @@ impl Store {
         let message = "a put that keeps something was checked";
         let value = if put.ignore_value {
             // The new version refers to the same bytes in the log. Nothing is read or copied.
-            previous.expect(message).value.clone()
+            previous.expect(message).value().into_owned()
         } else {
             batch.value(&put.value)
         };
         let expiry = if put.ignore_lease {
             // This also keeps a v2 deadline, which any other put removes.
-            previous.expect(message).expiry.clone()
+            previous.expect(message).expiry().clone()
         } else {
             Expiry::from_lease(put.lease)
         };
         let new = NewVersion {
             value,
             expiry,
-            v2_event: V2Event::of_count(previous.map_or(1, |previous| previous.count + 1)),
+            v2_event: V2Event::of_count(previous.map_or(1, |previous| previous.count() + 1)),
             resets_creation: false,
         };
-        self.put_key(batch, &key, new);
+        self.put_key_at(slot, batch, &key, new);
         Ok(Reply::Put { prev })
     }
 

@@ -3,14 +3,12 @@
 //! CHAIN-1: revisions increase strictly along a chain: a key or directory has at most one version
 //! per revision.
 
-use alloc::borrow::Cow;
 use alloc::boxed::Box;
-use alloc::collections::VecDeque;
+
+use thin_vec::ThinVec;
 
 use crate::map::Lifetime;
-use crate::{
-    BytesError, ClusterTime, CorruptValue, Key, Revision, UnixMs, Value, ValueError, Values,
-};
+use crate::{ClusterTime, Revision, UnixMs};
 
 /// The action of a v2 event.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -34,6 +32,7 @@ pub enum Action {
 
 impl Action {
     /// Decodes an action.
+    #[inline]
     pub const fn from_number(number: u8) -> Option<Self> {
         Some(match number {
             0 => Self::Set,
@@ -78,6 +77,21 @@ impl V2Event {
             1 => Action::Create,
             _ => Action::Update,
         })
+    }
+
+    /// Three bits for the action, then one each for `covered` and `refresh`.
+    #[inline]
+    pub(crate) fn to_bits(self) -> u8 {
+        self.action as u8 | u8::from(self.covered) << 3 | u8::from(self.refresh) << 4
+    }
+
+    /// Reverses [`Self::to_bits`].
+    #[inline]
+    pub(crate) fn from_bits(bits: u8) -> Option<Self> {
+        let action = Action::from_number(bits & 7)?;
+        let covered = bits & 1 << 3 != 0;
+        let refresh = bits & 1 << 4 != 0;
+        (bits >> 5 == 0).then_some(Self { action, covered, refresh })
     }
 }
 
@@ -141,67 +155,6 @@ impl Expiry {
     }
 }
 
-/// A version of a key. v2 shows the key as a file if its name is a valid path.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct KeyVersion {
-    /// The revision that wrote it (v3 `mod_revision`, v2 `modifiedIndex`).
-    pub revision: Revision,
-    /// The revision that created the key, also in its tombstone.
-    pub create: Revision,
-    /// Writes since the creation, from 1; 0 for a tombstone.
-    pub count: u64,
-    /// Its position among the writes of its revision.
-    pub sub: u32,
-    /// How v2 reports it.
-    pub v2_event: V2Event,
-    /// The value; empty in a tombstone.
-    pub value: Value,
-    /// Its lease or deadline.
-    pub expiry: Expiry,
-}
-
-impl KeyVersion {
-    /// Calls [`Values::prefetch`] if the value is in the log.
-    pub fn prefetch(&self, values: &dyn Values) {
-        if let Value::Logged(at) = &self.value {
-            values.prefetch(at);
-        }
-    }
-
-    /// Reads the value and checks its CRC. `key` is used for the error.
-    ///
-    /// # Errors
-    /// [`ValueError`].
-    #[inline]
-    pub fn read<'a>(
-        &'a self,
-        key: &[u8],
-        values: &'a dyn Values,
-    ) -> Result<Cow<'a, [u8]>, ValueError> {
-        let at = match &self.value {
-            // An inline value needs no disk, and has no checksum of its own.
-            Value::Inline(bytes) => return Ok(Cow::Borrowed(bytes)),
-            Value::Unsynced(value) => return Ok(Cow::Borrowed(&value.bytes)),
-            Value::Logged(at) => *at,
-        };
-        match values.read(&at) {
-            // The checksum is verified at every read: the disk may have changed the bytes since the
-            // last.
-            Ok(bytes) if Value::verifies(&at, &bytes) => Ok(bytes),
-            Err(BytesError::NotResident) => Err(ValueError::NotResident(at)),
-            Ok(_) | Err(BytesError::Missing) => {
-                let key = Key::from(key);
-                let revision = self.revision;
-                let corrupt = CorruptValue { key, revision, at };
-                // Report it, so that the owner can fetch an intact copy from another member
-                // (promise P6).
-                values.corrupt(&corrupt);
-                Err(ValueError::Corrupt(Box::new(corrupt)))
-            }
-        }
-    }
-}
-
 /// A version of a directory entry, which only v2 sees (one-store.md M1).
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct DirVersion {
@@ -231,18 +184,6 @@ pub(crate) trait Versioned {
     fn is_tombstone(&self) -> bool;
 }
 
-impl Versioned for KeyVersion {
-    fn revision(&self) -> Revision {
-        self.revision
-    }
-    fn sub(&self) -> u32 {
-        self.sub
-    }
-    fn is_tombstone(&self) -> bool {
-        self.count == 0
-    }
-}
-
 impl Versioned for DirVersion {
     fn revision(&self) -> Revision {
         self.revision
@@ -259,10 +200,10 @@ impl Versioned for DirVersion {
 #[derive(Clone, Debug)]
 pub(crate) struct Chain<V> {
     newest: V,
-    /// Older versions, oldest first. Boxed, so that a key with only one version needs no more than
-    /// a pointer here.
-    #[allow(clippy::box_collection)]
-    older: Option<Box<VecDeque<V>>>,
+    /// Older versions, oldest first. A key with only one version needs no more than a pointer here.
+    /// Purged versions leave `None` at the front for a while, so that purging them one by one does
+    /// not move all others each time.
+    older: ThinVec<Option<V>>,
 }
 
 impl<V: Versioned> Lifetime for Chain<V> {
@@ -275,7 +216,7 @@ impl<V: Versioned> Lifetime for Chain<V> {
     }
 
     fn last_transition(&self) -> Revision {
-        let older = self.older.as_deref().into_iter().flatten().rev();
+        let older = self.older.iter().rev().map_while(Option::as_ref);
         let alike =
             older.take_while(|version| version.is_tombstone() == self.newest.is_tombstone());
         alike.last().unwrap_or(&self.newest).revision()
@@ -284,18 +225,29 @@ impl<V: Versioned> Lifetime for Chain<V> {
 
 impl<V: Versioned> Chain<V> {
     pub(crate) fn new(version: V) -> Self {
-        Self { newest: version, older: None }
+        Self { newest: version, older: ThinVec::new() }
     }
 
     pub(crate) fn push(&mut self, version: V) {
         assert!(self.newest.revision() < version.revision(), "CHAIN-1: versions of a key rise");
         let previous = core::mem::replace(&mut self.newest, version);
-        let older = self.older.get_or_insert_default();
-        if older.len() == older.capacity() {
-            // The default capacity, four, is more than most keys need.
-            older.reserve_exact((older.len() / 2).max(1));
+        if self.older.len() == self.older.capacity() {
+            // Doubling would leave up to half of the memory of all versions unused.
+            self.older.reserve_exact((self.older.len() / 4).max(1));
         }
-        older.push_back(previous);
+        self.older.push(Some(previous));
+    }
+
+    /// Makes room for this many more versions.
+    pub(crate) fn reserve(&mut self, count: usize) {
+        self.older.reserve_exact(count);
+    }
+
+    /// The index in `older` of the first version after `revision`.
+    fn index_after(&self, revision: Revision) -> usize {
+        // CHAIN-1: the versions are sorted by revision.
+        self.older
+            .partition_point(|slot| slot.as_ref().is_none_or(|old| old.revision() <= revision))
     }
 
     /// The newest version; may be a tombstone.
@@ -314,10 +266,8 @@ impl<V: Versioned> Chain<V> {
         if self.newest.revision() <= revision {
             return Some(&self.newest);
         }
-        let older = self.older.as_deref()?;
         // The last version at or before `revision`. If there is none, the key did not exist yet.
-        let count = older.partition_point(|version| version.revision() <= revision);
-        older.get(count.checked_sub(1)?)
+        self.older[self.index_after(revision).checked_sub(1)?].as_ref()
     }
 
     /// The version at `revision` unless it is a tombstone.
@@ -334,15 +284,13 @@ impl<V: Versioned> Chain<V> {
         if self.newest.revision() == revision {
             return Some(&mut self.newest);
         }
-        let older = self.older.as_deref_mut()?;
-        // CHAIN-1: the versions are sorted by revision.
-        let at = older.binary_search_by_key(&revision, V::revision).ok()?;
-        older.get_mut(at)
+        let index = self.index_after(revision).checked_sub(1)?;
+        self.older[index].as_mut().filter(|version| version.revision() == revision)
     }
 
     /// All versions, oldest first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &V> {
-        self.older.as_deref().into_iter().flatten().chain(core::iter::once(&self.newest))
+        self.older.iter().flatten().chain(core::iter::once(&self.newest))
     }
 
     /// The tombstones and the replaced versions, each with the revision that made it obsolete.
@@ -356,13 +304,12 @@ impl<V: Versioned> Chain<V> {
 
     /// The versions after `after` and up to `last`, oldest first.
     pub(crate) fn between(&self, after: Revision, last: Revision) -> impl Iterator<Item = &V> {
-        let older = self.older.as_deref().map(|older| {
-            let start = older.partition_point(|version| version.revision() <= after);
-            older.range(start..)
-        });
+        // A walk without history need not load the older versions.
+        let has_older = after < self.newest.revision().previous();
+        let older = if has_older { &self.older[self.index_after(after)..] } else { &[] };
+        let older = older.iter().flatten();
         let newest = core::iter::once(&self.newest).filter(move |newest| newest.revision() > after);
-        let rest = older.into_iter().flatten().chain(newest);
-        rest.take_while(move |version| version.revision() <= last)
+        older.chain(newest).take_while(move |version| version.revision() <= last)
     }
 
     /// Returns the revision after which [`Self::compact`] keeps all versions.
@@ -382,34 +329,59 @@ impl<V: Versioned> Chain<V> {
     /// Returns whether nothing is left. Keeps a tombstone exactly at `compacted`, because a watch
     /// may still start there.
     pub(crate) fn compact(&mut self, compacted: Revision, mut dropped: impl FnMut(&V)) -> bool {
-        if let Some(older) = self.older.as_deref_mut() {
-            let visible = older.partition_point(|version| version.revision() <= compacted);
-            let mut removed_count = visible;
-            // The last version at or before `compacted` stays. It may be the newest one.
-            if self.newest.revision() > compacted && visible > 0 {
-                let last = &older[visible - 1];
-                // An old tombstone is not needed: reads find nothing with or without it.
-                let is_old_tombstone = last.is_tombstone() && last.revision() < compacted;
-                if !is_old_tombstone {
-                    removed_count -= 1;
-                }
-            }
-            assert!(removed_count <= visible, "newer versions than `compacted` stay");
-            older.drain(..removed_count).for_each(|version| dropped(&version));
-            if older.is_empty() {
-                self.older = None;
-            } else if older.capacity() > 4 * older.len() {
-                // Release the memory of a key that once had many versions.
-                older.shrink_to_fit();
-            }
+        let removed = self.index_after(self.removed_up_to(compacted));
+        let purged = self.older[..removed].partition_point(Option::is_none);
+        let versions = self.older[purged..removed].iter_mut().filter_map(Option::take);
+        versions.for_each(|version| dropped(&version));
+        if removed > 0 && removed >= self.older.len() / 4 {
+            // A new allocation, because allocators often free nothing when one shrinks.
+            let mut rest = ThinVec::with_capacity(self.older.len() - removed);
+            rest.extend(self.older.drain(removed..));
+            self.older = rest;
         }
         // The newest version cannot be taken out of the chain, so the caller removes the whole key.
-        let is_empty = self.older.is_none()
+        let is_empty = self.older.is_empty()
             && self.newest.is_tombstone()
             && self.newest.revision() < compacted;
         if is_empty {
             dropped(&self.newest);
         }
         is_empty
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::vec::Vec;
+
+    use super::*;
+
+    impl Versioned for u64 {
+        fn revision(&self) -> Revision {
+            Revision::new(*self)
+        }
+        fn sub(&self) -> u32 {
+            0
+        }
+        fn is_tombstone(&self) -> bool {
+            false
+        }
+    }
+
+    #[test]
+    fn a_long_chain_that_is_purged_one_by_one_frees_its_memory_and_keeps_its_versions() {
+        const VERSIONS: u64 = 100_000;
+        let mut chain = Chain::new(1);
+        (2..=VERSIONS).for_each(|version| chain.push(version));
+        assert!(chain.older.capacity() <= chain.older.len() * 5 / 4);
+        for oldest in 2..=VERSIONS {
+            let mut dropped = Vec::new();
+            assert!(!chain.compact(Revision::new(oldest), |version| dropped.push(*version)));
+            assert_eq!(dropped, [oldest - 1]);
+            assert_eq!(chain.at(Revision::new(oldest - 1)), None);
+            assert_eq!(chain.at(Revision::new(oldest)), Some(&oldest));
+            assert_eq!(chain.between(Revision::ZERO, Revision::new(oldest)).count(), 1);
+            assert!(chain.older.capacity() as u64 <= 2 * (VERSIONS - oldest));
+        }
     }
 }

@@ -235,6 +235,7 @@ impl Read {
     ///
     /// # Errors
     /// [`DecodeError::Truncated`], [`DecodeError::Bad`].
+    #[inline]
     pub fn varint_bytes<T>(&mut self, take: impl FnOnce(&[u8]) -> T) -> Result<T, DecodeError> {
         let len = self.varint32()? as usize;
         self.need(len)?;
@@ -273,8 +274,11 @@ impl Read {
     }
 
     /// A revision as a varint, which is its distance from `before`.
+    ///
+    /// # Errors
+    /// [`DecodeError::Truncated`], [`DecodeError::Bad`].
     #[inline]
-    pub(crate) fn revision_after(&mut self, before: Revision) -> Decoded<Revision> {
+    pub fn revision_after(&mut self, before: Revision) -> Decoded<Revision> {
         revision(before.get().saturating_add(self.varint()?))
     }
 
@@ -293,6 +297,7 @@ impl Read {
     ///
     /// # Errors
     /// [`DecodeError::Bad`] otherwise.
+    #[inline]
     pub fn finish(self) -> Result<(), DecodeError> {
         if self.rest.is_empty() { Ok(()) } else { Err(DecodeError::Bad("trailing bytes")) }
     }

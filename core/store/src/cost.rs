@@ -233,7 +233,7 @@ impl<'a> Walk<'a> {
         // No value is read here: the index has their lengths.
         for (_, version) in self.store.visit(access.range, revision) {
             let value_bytes = match version {
-                Some(version) if access.reads_values => version.value.len(),
+                Some(version) if access.reads_values => version.value_len(),
                 _ => 0,
             };
             self.steps += 1 + (value_bytes / VALUE_BYTES_PER_STEP) as u64;
@@ -245,7 +245,7 @@ impl<'a> Walk<'a> {
 }
 
 fn row_bytes(row: &Row<'_>, keys_only: bool) -> u64 {
-    let value_bytes = if keys_only { 0 } else { row.version.value.len() };
+    let value_bytes = if keys_only { 0 } else { row.version.value_len() };
     ROW_BYTES + (row.key.len() + value_bytes) as u64
 }
 

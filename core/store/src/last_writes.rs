@@ -29,8 +29,7 @@ impl LastWrites {
         let changes = store.changes(first.unwrap_or(store.revision())).take(2 * WRITES);
         let applied = changes.filter(|change| change.revision <= store.revision());
         let writes = applied.filter_map(|change| {
-            let digest =
-                of_key(&change.key, store.version_written_at(&change.key, change.revision)?);
+            let digest = of_key(change.key, store.version_written_at(change.key, change.revision)?);
             Some(Write { key: change.key.clone(), revision: change.revision, digest })
         });
         Self(writes.collect())
@@ -50,7 +49,7 @@ impl Write {
             store.version_written_at(&self.key, self.revision).is_none_or(differs)
         } else {
             let live = store.live_version(&self.key);
-            live.is_some_and(|live| live.revision <= self.revision && differs(live))
+            live.is_some_and(|live| live.revision() <= self.revision && differs(live))
         }
     }
 }

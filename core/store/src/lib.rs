@@ -182,6 +182,7 @@ mod since;
 mod state;
 mod store;
 mod value;
+mod version;
 mod walk;
 
 pub mod tree;
@@ -189,7 +190,7 @@ pub mod tree;
 pub use alarm::{Alarm, AlarmBy, AlarmKind};
 pub use apply::{Outcome, Paused, RangeReply, Reply, Sliced, TxnReply};
 pub use auth::{Auth, Requester};
-pub use chain::{Action, Deadline, DirVersion, ExpiresBy, Expiry, KeyVersion, V2Event};
+pub use chain::{Action, Deadline, DirVersion, ExpiresBy, Expiry, V2Event};
 pub use command::{Command, Operation};
 pub use cost::{Cost, CostLimits};
 pub use history::{Change, KeyKind, Position};
@@ -201,7 +202,7 @@ pub use load::{Loader, key_versions};
 pub use member::{ClusterSize, MemberChange, MemberInfo, Role, StorageId};
 pub use membership::Membership;
 pub use origin::{Origin, Predecessors, Replaced};
-pub use quota::key_memory_bytes;
+pub use quota::{CHANGE_MEMORY_BYTES, key_memory_bytes};
 pub use range::{Bounds, KeyEnd, KeyRange};
 pub use read::{RangeRows, ReadError, Row};
 pub use refusal::Refusal;
@@ -212,4 +213,5 @@ pub use value::{
     BytesError, CorruptValue, InlineValue, LogPosition, UnsyncedValue, Value, ValueAt, ValueError,
     Values,
 };
+pub use version::{KeyVersion, VersionFields};
 pub use walk::{Cursor, Head, dir_row, is_dir_or_clock_row, key_row};

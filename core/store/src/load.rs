@@ -15,17 +15,20 @@ use crate::codec::row::{
 };
 use crate::codec::{DecodeError, Read, Wire as _};
 use crate::digest;
-use crate::history::PIECE;
+use crate::history::History;
 use crate::mirror::Mirror;
 use crate::obsolete::LoadedObsolete;
 use crate::quota::{dir_bytes, key_memory_bytes, node_memory_bytes};
 use crate::retired;
 use crate::walk::unzigzag;
 use crate::{
-    Action, Alarm, AlarmBy, Change, ClusterTime, Deadline, DirVersion, Expiry, InlineValue, Key,
-    KeyKind, KeyVersion, LeaseTime, MemberInfo, Membership, ReplicatedState, Revision, Store,
-    UnixMs, V2Event, Value, ValueAt,
+    Alarm, AlarmBy, ClusterTime, Deadline, DirVersion, Expiry, InlineValue, Key, KeyKind,
+    KeyVersion, LeaseTime, MemberInfo, Membership, Position, ReplicatedState, Revision, Store,
+    UnixMs, V2Event, Value, ValueAt, VersionFields,
 };
+
+/// The most versions of a key for which memory is allocated before they are read.
+const MAX_RESERVED_VERSIONS: u64 = 1024;
 
 /// Builds a state from the rows of a walk.
 ///
@@ -47,31 +50,41 @@ pub struct Loader {
     is_digest_only: bool,
 }
 
+/// A change that does not have its wall-clock time yet.
+#[derive(Debug)]
+struct LoadedChange {
+    revision: Revision,
+    sub: u32,
+    kind: KeyKind,
+    key: Key,
+}
+
 /// Changes that are read in the order of their keys, and sorted by revision.
 #[derive(Debug, Default)]
 struct Changes {
-    /// Changes in groups of `1 << shift` revisions from `oldest` on. The pieces of
-    /// [`crate::history::History`] can reuse the memory of these groups.
-    groups: Vec<Vec<Change>>,
+    /// Changes in groups of `1 << shift` revisions from `oldest` on.
+    groups: Vec<Vec<LoadedChange>>,
     oldest: Revision,
     shift: u32,
     /// Changes not yet in `groups`. Many are added at once, so that their cache misses overlap.
-    newest: Vec<Change>,
+    newest: Vec<LoadedChange>,
 }
 
 impl Changes {
     const AT_ONCE: usize = 256;
-    /// A restore skips billions of revisions, so groups cannot always be as short as a piece.
-    const MAX_GROUPS: u64 = 1 << 16;
+    const MIN_GROUP_REVISIONS: u64 = 16;
+    /// A restore skips billions of revisions, so groups cannot always be that short.
+    const MAX_GROUPS: u64 = 1 << 12;
 
     fn of(store: &Store) -> Self {
         let oldest = store.oldest();
         let span = store.revision.get() - store.oldest().get();
-        let shift = (span / Self::MAX_GROUPS + 1).max(PIECE as u64).next_power_of_two().ilog2();
+        let revisions = (span / Self::MAX_GROUPS + 1).max(Self::MIN_GROUP_REVISIONS);
+        let shift = revisions.next_power_of_two().ilog2();
         Self { oldest, shift, ..Self::default() }
     }
 
-    fn push(&mut self, change: Change) {
+    fn push(&mut self, change: LoadedChange) {
         self.newest.push(change);
         if self.newest.len() == Self::AT_ONCE {
             self.sort_newest();
@@ -90,10 +103,13 @@ impl Changes {
     }
 
     /// Returns the changes by revision.
-    fn in_order(mut self) -> impl Iterator<Item = Change> {
+    fn in_order(mut self) -> impl Iterator<Item = LoadedChange> {
         self.sort_newest();
         self.groups.into_iter().flat_map(|mut group| {
-            group.sort_unstable_by_key(|change| (change.revision, change.sub));
+            // One number is compared without branches, unlike a pair.
+            group.sort_unstable_by_key(|change| {
+                u128::from(change.revision.get()) << u32::BITS | u128::from(change.sub)
+            });
             group
         })
     }
@@ -174,14 +190,15 @@ impl Loader {
         // The history is not stored: it is rebuilt from the versions. Changes and wall-clock times
         // are both ordered by revision, so one pass joins them.
         let mut clock_times = self.clock_times.into_iter().flat_map(ClockTimes::of).peekable();
-        let timed = self.history.in_order().map(|mut change| {
-            while clock_times.next_if(|(at, _)| *at < change.revision).is_some() {}
-            let wall = clock_times.peek().filter(|(at, _)| *at == change.revision);
+        let mut history = History::default();
+        for LoadedChange { revision, sub, kind, key } in self.history.in_order() {
+            while clock_times.next_if(|(at, _)| *at < revision).is_some() {}
+            let wall = clock_times.peek().filter(|(at, _)| *at == revision);
             // A revision without a stored time, such as one of an imported state, gets zero.
-            change.wall = wall.map_or(UnixMs(0), |(_, wall)| *wall);
-            change
-        });
-        self.store.history = timed.collect();
+            let wall = wall.map_or(UnixMs(0), |(_, wall)| *wall);
+            history.push(Position { revision, sub }, kind, key, wall);
+        }
+        self.store.history = history;
         // All deadlines were loaded as running. The mirror's row says which are paused (MIRROR-3).
         self.store.pause_copied_ttls();
         let last = self.store.history.last().map(|last| last.revision);
@@ -190,7 +207,7 @@ impl Loader {
             let keys = &self.store.keys;
             let changes = self.store.history.range(0);
             let alive = changes
-                .filter(|change| keys.get(&change.key).is_some_and(|chain| chain.live().is_some()));
+                .filter(|change| keys.get(change.key).is_some_and(|chain| chain.live().is_some()));
             let newest = alive.map(|change| change.revision).max();
             self.store.revision = newest.unwrap_or(Revision::FIRST);
         }
@@ -211,7 +228,7 @@ impl Loader {
         }
         // The digest, byte counts, the keys of leases and deadlines are not stored either.
         if let Some(live) = chain.live() {
-            let lease = live.expiry.lease();
+            let lease = live.expiry().lease();
             // STORE-4: leases come before keys, and `add_expiry` would panic without this one.
             if lease != 0 && !store.leases.contains_key(&lease) {
                 return Err(DecodeError::Bad("lease of a key"));
@@ -231,7 +248,7 @@ impl Loader {
         }
         if let Some(live) = chain.live() {
             store.live_memory += key_memory_bytes(&key) + live.memory_bytes();
-            store.add_expiry(&key, &live.expiry);
+            store.add_expiry(&key, live.expiry());
         }
         let written = chain.newest().revision();
         // Keys arrive in order, so they are appended without a search.
@@ -371,7 +388,7 @@ fn versions<V: Versioned>(
     }
     // The revisions in a row are differences, starting from zero in each row.
     let mut revision = Revision::ZERO;
-    for _ in 0..count {
+    for left in (0..count).rev() {
         let version = decode(read, revision)?;
         let sub = version.sub();
         revision = version.revision();
@@ -383,14 +400,7 @@ fn versions<V: Versioned>(
         if let Some(history) = &mut history
             && revision >= head.oldest()
         {
-            history.push(Change {
-                revision,
-                sub,
-                kind,
-                key: key.clone(),
-                // `finish` sets the time.
-                wall: UnixMs(0),
-            });
+            history.push(LoadedChange { revision, sub, kind, key: key.clone() });
         }
         match last {
             // CHAIN-1: `push` would panic on a version that is not newer.
@@ -398,7 +408,14 @@ fn versions<V: Versioned>(
                 return Err(DecodeError::Bad("order of versions"));
             }
             Some((_, chain)) if history.is_some() => chain.push(version),
-            Some(_) | None => *last = Some((key.clone(), Chain::new(version))),
+            Some(_) | None => {
+                let mut chain = Chain::new(version);
+                if history.is_some() {
+                    // The count is not checked yet.
+                    chain.reserve(left.min(MAX_RESERVED_VERSIONS) as usize);
+                }
+                *last = Some((key.clone(), chain));
+            }
         }
     }
     Ok(before)
@@ -417,13 +434,14 @@ pub fn key_versions(row: &Bytes) -> Result<Option<(Key, Vec<KeyVersion>)>, Decod
     let count = read.varint()?;
     let mut versions: Vec<KeyVersion> = Vec::new();
     for _ in 0..count {
-        let before = versions.last().map_or(Revision::ZERO, |last| last.revision);
+        let before = versions.last().map_or(Revision::ZERO, |last| last.revision());
         versions.push(decode_key(&mut read, before)?);
     }
     read.finish()?;
     Ok(Some((key, versions)))
 }
 
+#[inline]
 fn decode_key(read: &mut Read, before: Revision) -> Result<KeyVersion, DecodeError> {
     let (revision, sub, v2_event) = decode_stamp(read, before)?;
     let flags = read.u8()?;
@@ -457,7 +475,7 @@ fn decode_key(read: &mut Read, before: Revision) -> Result<KeyVersion, DecodeErr
         2 => Expiry::from_deadline(Some(decode_deadline(read)?)),
         _ => return Err(DecodeError::Bad("expiry")),
     };
-    Ok(KeyVersion { revision, create, count, sub, v2_event, value, expiry })
+    Ok(VersionFields { revision, create, count, sub, v2_event, value, expiry }.into())
 }
 
 fn decode_dir(read: &mut Read, before: Revision) -> Result<DirVersion, DecodeError> {
@@ -482,6 +500,7 @@ fn decode_dir(read: &mut Read, before: Revision) -> Result<DirVersion, DecodeErr
 
 type Stamp = (Revision, u32, V2Event);
 
+#[inline]
 fn decode_stamp(read: &mut Read, before: Revision) -> Result<Stamp, DecodeError> {
     let revision = read.revision_after(before)?;
     let sub = read.varint32()?;
@@ -489,13 +508,7 @@ fn decode_stamp(read: &mut Read, before: Revision) -> Result<Stamp, DecodeError>
     if sub == u32::MAX {
         return Err(DecodeError::Bad("position of a version"));
     }
-    // Three bits for the action, then one each for `covered` and `refresh`.
-    let bits = read.u8()?;
-    let action = Action::from_number(bits & 7).ok_or(DecodeError::Bad("action"))?;
-    let v2_event = match bits >> 3 {
-        bits @ 0..=3 => V2Event { action, covered: bits & 1 == 1, refresh: bits & 2 == 2 },
-        _ => return Err(DecodeError::Bad("v2 event")),
-    };
+    let v2_event = V2Event::from_bits(read.u8()?).ok_or(DecodeError::Bad("v2 event"))?;
     Ok((revision, sub, v2_event))
 }
 

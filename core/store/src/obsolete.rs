@@ -11,8 +11,8 @@ use crate::Revision;
 
 /// Obsolete versions are summed up until they have this size in the quota.
 const MARK_BYTES: u64 = 4 << 10;
-/// The revisions of a loaded history are divided into this number of periods.
-const LOADED_MARKS: u64 = 1024;
+/// The revisions of a loaded history are divided into at most this number of periods.
+const LOADED_MARKS: u64 = 2048;
 
 /// Sizes are those of the quota, and are summed up since the store was loaded.
 #[derive(Debug, Default)]
@@ -67,6 +67,7 @@ pub(crate) struct LoadedObsolete(Vec<(Revision, u64)>);
 
 impl LoadedObsolete {
     /// As [`Obsolete::add`], in a store with this oldest and latest revision.
+    #[inline]
     pub(crate) fn add(
         &mut self,
         revision: Revision,
@@ -74,9 +75,10 @@ impl LoadedObsolete {
         oldest: Revision,
         latest: Revision,
     ) {
-        let period = 1 + (latest.get() - oldest.get()) / LOADED_MARKS;
-        let number = revision.get().div_ceil(period);
-        let position = number.saturating_sub(oldest.get() / period) as usize;
+        // A power of two, because divisions would take much of the time of a load.
+        let period = (1 + (latest.get() - oldest.get()) / LOADED_MARKS).next_power_of_two();
+        let number = (revision.get() + (period - 1)) >> period.ilog2();
+        let position = number.saturating_sub(oldest.get() >> period.ilog2()) as usize;
         if position >= self.0.len() {
             self.0.resize(position + 1, (Revision::ZERO, 0));
         }

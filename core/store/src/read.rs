@@ -9,7 +9,7 @@ use core::ops::Bound;
 
 use crate::command::{Range, SortTarget};
 use crate::{
-    Key, KeyEnd, KeyRange, KeyVersion, Refusal, Revision, Store, Value, ValueAt, ValueError, Values,
+    Key, KeyEnd, KeyRange, KeyVersion, Refusal, Revision, Store, ValueAt, ValueError, Values,
 };
 
 /// A key in a [`RangeRows`]. Its value is not read yet.
@@ -164,9 +164,9 @@ impl Store {
                 if left == 0 {
                     return true;
                 }
-                let newest_revision = chain.at(last).map(|newest| newest.revision);
-                out(key, version, newest_revision == Some(version.revision));
-                *after = Some((key.clone(), version.revision));
+                let newest_revision = chain.at(last).map(|newest| newest.revision());
+                out(key, version, newest_revision == Some(version.revision()));
+                *after = Some((key.clone(), version.revision()));
                 left -= 1;
             }
             if left == 0 {
@@ -211,13 +211,13 @@ impl Store {
         let up_to = move |revision: Revision| chain?.at(revision);
         // The version that was current at the compaction is the oldest visible one. Older ones may
         // still be stored, but the result must not depend on how far the purge is.
-        let first = up_to(oldest).map_or(Revision::ZERO, |first| first.revision);
+        let first = up_to(oldest).map_or(Revision::ZERO, |first| first.revision());
         let newest = up_to(before.previous().min(self.horizon()));
         let versions =
-            core::iter::successors(newest, move |version| up_to(version.revision.previous()));
-        let versions = versions.take_while(move |version| version.revision >= first);
+            core::iter::successors(newest, move |version| up_to(version.revision().previous()));
+        let versions = versions.take_while(move |version| version.revision() >= first);
         // A deletion before the compaction is not visible either.
-        versions.filter(move |version| version.count > 0 || version.revision >= oldest)
+        versions.filter(move |version| version.count() > 0 || version.revision() >= oldest)
     }
 
     /// Calls `out` for each version whose value is in the log, with the position of the value.
@@ -237,12 +237,10 @@ impl Store {
             for version in chain.between(resume_after, self.revision) {
                 // Inline values count, too: the limit is on the time of a call, not on its results.
                 left = left.saturating_sub(1);
-                let continues = match &version.value {
-                    Value::Logged(at) => out(key, version.revision, *at),
-                    Value::Inline(_) | Value::Unsynced(_) => true,
-                };
+                let continues =
+                    version.location().is_none_or(|at| out(key, version.revision(), at));
                 if !continues || left == 0 {
-                    *after = Some((key.clone(), version.revision));
+                    *after = Some((key.clone(), version.revision()));
                     return true;
                 }
             }
@@ -322,7 +320,7 @@ impl Store {
             }
         }
         // Lengths are in the index, so this check reads no value.
-        let bytes = rows.iter().map(|row| row.version.value.len());
+        let bytes = rows.iter().map(|row| row.version.value_len());
         if request.sort.target == SortTarget::Value && bytes.sum::<usize>() > max_bytes {
             return Ok(None);
         }
@@ -339,8 +337,8 @@ impl Range {
     /// Whether a version is within the revision bounds.
     #[inline]
     pub fn admits(&self, version: &KeyVersion) -> bool {
-        within(version.revision, self.min_mod, self.max_mod)
-            && within(version.create, self.min_create, self.max_create)
+        within(version.revision(), self.min_mod, self.max_mod)
+            && within(version.create(), self.min_create, self.max_create)
     }
 }
 
@@ -367,9 +365,15 @@ fn sort(rows: &mut [Row<'_>], request: &Range, values: &dyn Values) -> Result<()
         // The rows are in key order already, and keys have no ties.
         SortTarget::Key if descending => rows.reverse(),
         SortTarget::Key => {}
-        SortTarget::Version => rows.sort_by(|a, b| order(a.version.count.cmp(&b.version.count))),
-        SortTarget::Create => rows.sort_by(|a, b| order(a.version.create.cmp(&b.version.create))),
-        SortTarget::Mod => rows.sort_by(|a, b| order(a.version.revision.cmp(&b.version.revision))),
+        SortTarget::Version => {
+            rows.sort_by(|a, b| order(a.version.count().cmp(&b.version.count())))
+        }
+        SortTarget::Create => {
+            rows.sort_by(|a, b| order(a.version.create().cmp(&b.version.create())))
+        }
+        SortTarget::Mod => {
+            rows.sort_by(|a, b| order(a.version.revision().cmp(&b.version.revision())))
+        }
         SortTarget::Value => {
             // Read each value once, not once per comparison.
             let mut keyed = Vec::with_capacity(rows.len());
@@ -391,7 +395,7 @@ fn sort(rows: &mut [Row<'_>], request: &Range, values: &dyn Values) -> Result<()
 mod tests {
     use super::*;
     use crate::store::NewVersion;
-    use crate::{Action, ClusterTime, Expiry, LogPosition, UnixMs, V2Event};
+    use crate::{Action, ClusterTime, Expiry, LogPosition, UnixMs, V2Event, Value};
 
     /// `a` exists only at revision 2, `b` from revision 4 on, `c` from revision 5 on.
     fn store() -> Store {
@@ -421,7 +425,7 @@ mod tests {
         let mut store = store();
         let written = |store: &Store, key: &[u8], before| {
             let versions = store.versions(key, Revision::new(before));
-            let versions = versions.map(|version| (version.revision.get(), version.count));
+            let versions = versions.map(|version| (version.revision().get(), version.count()));
             versions.collect::<Vec<_>>()
         };
         assert_eq!(written(&store, b"a", 9), [(3, 0), (2, 1)]);

@@ -23,12 +23,14 @@ impl Revision {
     pub const MAX_LOADED: Self = Self(3 << 61);
 
     /// The revision with this number.
+    #[inline]
     pub const fn new(number: u64) -> Self {
         assert!(number <= i64::MAX as u64, "a revision fits the wire's int64");
         Self(number)
     }
 
     /// Its number.
+    #[inline]
     pub const fn get(self) -> u64 {
         self.0
     }
@@ -45,6 +47,7 @@ impl Revision {
     }
 
     /// The oldest readable revision; `compacted` is -1 before the first compaction.
+    #[inline]
     pub fn oldest_after(compacted: i64) -> Self {
         assert!(compacted >= -1, "{compacted} is no revision");
         Self(u64::try_from(compacted).unwrap_or(0))
@@ -52,12 +55,14 @@ impl Revision {
 
     /// The next revision.
     #[must_use]
+    #[inline]
     pub const fn next(self) -> Self {
         Self::new(self.0 + 1)
     }
 
     /// The previous revision; zero stays zero.
     #[must_use]
+    #[inline]
     pub const fn previous(self) -> Self {
         Self(self.0.saturating_sub(1))
     }

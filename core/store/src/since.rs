@@ -34,14 +34,14 @@ impl Store {
         bounds: Bounds<'_>,
         from: Revision,
         visited: &mut usize,
-    ) -> (impl Iterator<Item = &'a Change> + use<'a>, Revision) {
+    ) -> (impl Iterator<Item = Change<'a>> + use<'a>, Revision) {
         assert!(from >= self.oldest(), "changes before {from} may be purged");
-        let start = self.history.partition_point(|change| change.revision < from);
+        let start = self.history.index_of(Position::start_of(from));
         let mut found = None;
         let mut last = self.revision;
         let mut probed = self.history.range(self.history.len().min(start + FEW)).take(PROBED);
         // A search for a single key is cheaper than the probe.
-        let is_match = |change: &&Change| {
+        let is_match = |change: &Change<'_>| {
             change.revision > from && RangeBounds::<[u8]>::contains(&bounds, &change.key[..])
         };
         if bounds.0 != bounds.1
@@ -152,13 +152,11 @@ impl Search {
     }
 
     /// The changes found, in order.
-    fn changes(mut self, store: &Store) -> impl Iterator<Item = &Change> {
+    fn changes(mut self, store: &Store) -> impl Iterator<Item = Change<'_>> {
         self.found.sort_unstable();
         self.found.into_iter().map(|at| {
             // The search has only positions. The changes themselves are in the history.
-            let change = store.changes_from(at).next();
-            let change =
-                change.filter(|change| (change.revision, change.sub) == (at.revision, at.sub));
+            let change = store.changes_from(at).next().filter(|change| change.position() == at);
             change.expect("CHANGE-2: each version has its change")
         })
     }
@@ -184,19 +182,13 @@ mod tests {
             for change in changes {
                 cost += 1;
                 assert!((from..=last).contains(&change.revision));
-                if change.kind == KeyKind::Key && range.contains(&change.key) {
-                    received.push(position_of(change));
+                if change.kind == KeyKind::Key && range.contains(change.key) {
+                    received.push(change.position());
                 }
             }
             from = last.next();
         }
         (received, cost)
-    }
-
-    fn position_of(change: &Change) -> Position {
-        let revision = change.revision;
-        let sub = change.sub;
-        Position { revision, sub }
     }
 
     fn range(start: &str, end: &str) -> KeyRange {
@@ -229,8 +221,8 @@ mod tests {
                 let range = range(&start, end);
                 let walked = store
                     .changes(from)
-                    .filter(|change| change.kind == KeyKind::Key && range.contains(&change.key));
-                let walked: Vec<Position> = walked.map(position_of).collect();
+                    .filter(|change| change.kind == KeyKind::Key && range.contains(change.key));
+                let walked: Vec<Position> = walked.map(|change| change.position()).collect();
                 assert_eq!(received(&store, &range, from).0, walked, "{seed} {range:?} {from}");
 
                 let watch = Watch {
@@ -239,8 +231,8 @@ mod tests {
                     accepted: store.revision(),
                 };
                 let matching = store.changes(from);
-                let matching = matching.filter(|change| watch.matches(&store, change));
-                let matching: Vec<Position> = matching.map(position_of).collect();
+                let matching = matching.filter(|change| watch.matches(&store, *change));
+                let matching: Vec<Position> = matching.map(|change| change.position()).collect();
                 assert_eq!(scanned(&store, &watch, from).0, matching, "{seed} {watch:?} {from}");
             }
         }
@@ -261,7 +253,7 @@ mod tests {
             let scan = watch.scan(store, &mut at, &mut budget);
             read_count += 2_000 - budget;
             match scan {
-                Scan::Match(change) => found.push(position_of(change)),
+                Scan::Match(change) => found.push(change.position()),
                 Scan::Pause => {}
                 Scan::End => return (found, read_count),
             }

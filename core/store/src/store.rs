@@ -21,7 +21,7 @@ use crate::chain::{Chain, Versioned};
 use crate::command::Blob;
 use crate::digest::{self, mix};
 use crate::history::History;
-use crate::map::KeyMap;
+use crate::map::{KeyMap, Slot};
 use crate::mirror::Mirror;
 use crate::obsolete::Obsolete;
 use crate::quota::{dir_bytes, key_memory_bytes, node_memory_bytes};
@@ -29,7 +29,7 @@ use crate::value::UnsyncedValue;
 use crate::{
     Alarm, AlarmBy, AlarmKind, Change, ClusterTime, Deadline, DirVersion, ExpiresBy, Expiry,
     InlineValue, Key, KeyKind, KeyVersion, Lease, LogPosition, Position, Revision, UnixMs, V2Event,
-    Value, ValueAt, ValueError, Values,
+    Value, ValueAt, ValueError, Values, VersionFields,
 };
 
 /// One version of a key, as etcd's `KeyValue`.
@@ -292,19 +292,20 @@ impl Store {
 
     /// The wall clock of the newest change that is not compacted.
     pub fn newest_wall(&self) -> Option<UnixMs> {
-        let newest = self.changes(self.oldest()).last();
-        newest.map(|change| change.wall)
+        let newest = self.history.last()?.revision.min(self.horizon());
+        let newest = self.history.index_of(Position::start_of(newest.next())).checked_sub(1)?;
+        let change = self.history.range(newest).next()?;
+        (change.revision >= self.oldest()).then_some(change.wall)
     }
 
     /// Changes at or after `from`, in order.
-    pub fn changes(&self, from: Revision) -> impl Iterator<Item = &Change> {
+    pub fn changes(&self, from: Revision) -> impl Iterator<Item = Change<'_>> {
         self.changes_from(Position::start_of(from))
     }
 
     /// Changes at or after a position, in order.
-    pub fn changes_from(&self, at: Position) -> impl Iterator<Item = &Change> {
-        let before = |change: &Change| (change.revision, change.sub) < (at.revision, at.sub);
-        let changes = self.history.range(self.history.partition_point(before));
+    pub fn changes_from(&self, at: Position) -> impl Iterator<Item = Change<'_>> {
+        let changes = self.history.range(self.history.index_of(at));
         let horizon = self.horizon();
         changes.take_while(move |change| change.revision <= horizon)
     }
@@ -356,10 +357,10 @@ impl Store {
     pub fn without_value(key: &Key, version: &KeyVersion) -> KeyValue {
         KeyValue {
             key: key.clone(),
-            create: version.create,
-            modified: version.revision,
-            version: version.count,
-            lease: version.expiry.lease(),
+            create: version.create(),
+            modified: version.revision(),
+            version: version.count(),
+            lease: version.expiry().lease(),
             value: Bytes::new(),
         }
     }
@@ -402,9 +403,20 @@ impl Store {
     }
 
     pub(crate) fn put_key(&mut self, batch: &mut WriteBatch, key: &Key, new: NewVersion) {
+        self.put_key_at(self.keys.find(key), batch, key, new);
+    }
+
+    /// The same for a caller that has just searched for the key.
+    pub(crate) fn put_key_at(
+        &mut self,
+        slot: Result<Slot, Slot>,
+        batch: &mut WriteBatch,
+        key: &Key,
+        new: NewVersion,
+    ) {
         assert!(!key.is_empty(), "requests without a key are refused");
         // Start as a new key. If the key exists, the closure continues its creation and count.
-        let version = KeyVersion {
+        let version = VersionFields {
             revision: batch.revision,
             create: batch.revision,
             count: 1,
@@ -413,17 +425,17 @@ impl Store {
             value: new.value,
             expiry: new.expiry,
         };
-        self.write_key(key, version, |version, previous| {
+        self.write_key_at(slot, key, version, |version, previous| {
             if !new.resets_creation {
-                version.create = previous.create;
-                version.count = previous.count + 1;
+                version.create = previous.create();
+                version.count = previous.count() + 1;
             }
         });
     }
 
     /// Deletes a key, which must exist.
     pub(crate) fn delete_key(&mut self, batch: &mut WriteBatch, key: &Key, v2_event: V2Event) {
-        let version = KeyVersion {
+        let version = VersionFields {
             revision: batch.revision,
             create: batch.revision,
             count: 0,
@@ -434,7 +446,7 @@ impl Store {
         };
         // A tombstone keeps the creation, because v2's delete event reports it.
         let was_alive = self.write_key(key, version, |version, previous| {
-            version.create = previous.create;
+            version.create = previous.create();
         });
         assert!(was_alive, "only what is alive is deleted");
     }
@@ -444,25 +456,34 @@ impl Store {
     pub(crate) fn write_key(
         &mut self,
         key: &Key,
-        mut version: KeyVersion,
-        inherit: impl FnOnce(&mut KeyVersion, &KeyVersion),
+        fields: VersionFields,
+        inherit: impl FnOnce(&mut VersionFields, &KeyVersion),
     ) -> bool {
-        // Every version counts against the quota until it is purged, tombstones included.
-        self.count(key, &version);
-        let revision = version.revision;
-        let slot = self.keys.find(key);
+        self.write_key_at(self.keys.find(key), key, fields, inherit)
+    }
+
+    fn write_key_at(
+        &mut self,
+        slot: Result<Slot, Slot>,
+        key: &Key,
+        mut fields: VersionFields,
+        inherit: impl FnOnce(&mut VersionFields, &KeyVersion),
+    ) -> bool {
+        let revision = fields.revision;
         let previous = slot.ok().and_then(|slot| self.keys.at(slot).live()).map(|previous| {
-            inherit(&mut version, previous);
+            inherit(&mut fields, previous);
             self.obsolete.add(revision, previous.quota_bytes(key));
             self.live_memory -= key_memory_bytes(key) + previous.memory_bytes();
-            (previous.expiry.clone(), digest::of_key(key, previous))
+            (previous.expiry().clone(), digest::of_key(key, previous))
         });
         // A checkpoint with a higher count would be refused.
-        assert!(version.count <= revision.get(), "one write per revision");
-        let last = self.history.last();
-        let is_last = last.is_some_and(|last| (last.revision, last.sub) == (revision, version.sub));
-        assert!(is_last, "CHANGE-2: each version has its change");
-        let expiry = version.expiry.clone();
+        assert!(fields.count <= revision.get(), "one write per revision");
+        let position = Position { revision, sub: fields.sub };
+        assert!(self.history.last() == Some(position), "CHANGE-2: each version has its change");
+        let expiry = fields.expiry.clone();
+        let version = KeyVersion::from(fields);
+        // Every version counts against the quota until it is purged, tombstones included.
+        self.count(key, &version);
         let digest = digest::of_key(key, &version);
         // `written` sums all versions ever written, and `digest` only the live ones.
         self.written = self.written.map(|sum| sum.wrapping_add(digest));
@@ -585,13 +606,12 @@ impl Store {
         }
         // The history lists the keys that have old versions, so unchanged keys are never visited.
         for done in 0..max {
-            let Some(change) = self.history.pop_before(history_start) else {
+            let Some((revision, kind, key)) = self.history.pop_before(history_start) else {
                 return self.purge_at(oldest, max - done);
             };
             // Remove only the versions before this change. Its own version is removed with the
             // key's next change. This spreads the work for a key with very many versions.
-            let below = change.revision.next();
-            self.compact_chain(change.kind, &change.key, below);
+            self.compact_chain(kind, &key, revision.next());
         }
         true
     }
@@ -609,7 +629,6 @@ impl Store {
         let keys = changes.by_ref().take(max);
         let keys: Vec<_> = keys.map(|change| (change.kind, change.key.clone())).collect();
         let has_more = keys.len() == max && changes.next().is_some();
-        drop(changes);
         self.purged_changes += keys.len();
         for (kind, key) in keys {
             self.compact_chain(kind, &key, oldest);
@@ -661,7 +680,7 @@ impl Store {
         let wall = batch.wall;
         let sub = batch.next_sub;
         batch.next_sub += 1;
-        self.history.push(Change { revision, sub, kind, key: key.clone(), wall });
+        self.history.push(Position { revision, sub }, kind, key.clone(), wall);
         sub
     }
 

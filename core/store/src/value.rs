@@ -73,6 +73,7 @@ impl ValueAt {
     /// The bytes that a copy of this value takes in the log, where it is stored with its key.
     ///
     /// Source: `CopiedValue` in docs/formats/log.md.
+    #[inline]
     pub fn copy_bytes(&self, key: &[u8]) -> u64 {
         const HEADER_BYTES: u64 = 26;
         HEADER_BYTES + key.len() as u64 + u64::from(self.len)

@@ -329,19 +329,19 @@ pub fn key_row(key: &Key, versions: &[&KeyVersion], row: &mut Vec<u8>) {
     begin_row(KEY, key, versions.len(), row);
     let mut before = Revision::ZERO;
     for version in versions {
-        let value = &version.value;
-        let expiry = version.expiry.ends();
+        let value = &*version.value();
+        let expiry = version.expiry().ends();
         let logged = u8::from(!matches!(value, Value::Inline(_)));
         let kind = match expiry {
             None => 0,
             Some(ExpiresBy::Lease(_)) => 1,
             Some(ExpiresBy::Deadline(_)) => 2,
         };
-        encode_stamp(*version, version.v2_event, &mut before, row);
+        encode_stamp(*version, version.v2_event(), &mut before, row);
         row.u8(logged | kind << 1);
         // The distance to the creation is usually a smaller number than the revision.
-        row.varint(version.revision.get() - version.create.get());
-        row.varint(version.count);
+        row.varint(version.revision().get() - version.create().get());
+        row.varint(version.count());
         match value {
             Value::Inline(bytes) => {
                 row.varint(bytes.len() as u64);
@@ -398,7 +398,7 @@ fn encode_stamp(version: &impl Versioned, v2: V2Event, before: &mut Revision, ro
     row.varint(version.revision().get() - before.get());
     *before = version.revision();
     row.varint(version.sub().into());
-    row.u8(v2.action as u8 | u8::from(v2.covered) << 3 | u8::from(v2.refresh) << 4);
+    row.u8(v2.to_bits());
 }
 
 fn encode_location(at: &ValueAt, row: &mut Vec<u8>) {

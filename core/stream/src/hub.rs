@@ -103,7 +103,7 @@ pub struct Registration {
 impl Hub {
     /// Notifies the watchers of these changes, which are in order. After too many visits, it
     /// notifies all watchers.
-    pub(crate) fn publish<'a>(&self, changes: impl Iterator<Item = &'a Change>) {
+    pub(crate) fn publish<'a>(&self, changes: impl Iterator<Item = Change<'a>>) {
         let index = self.index();
         // Without watchers, the thread that applies entries does not even walk the changes.
         if index.watchers == 0 {
@@ -116,7 +116,7 @@ impl Hub {
                 return index.for_each(|entry| entry.notify(change.revision));
             }
             let weight = 1 + change.key.len() / KEY_BYTES_PER_VISIT;
-            visits += weight * index.notify(&change.key, change.revision);
+            visits += weight * index.notify(change.key, change.revision);
         }
     }
 
@@ -329,12 +329,12 @@ mod tests {
         KeyRange::from_parts(Bytes::from_static(start.as_bytes()), end.as_bytes().into())
     }
 
-    fn change(key: &str, revision: u64) -> Change {
+    fn change(key: &str, revision: u64) -> Change<'static> {
         Change {
             revision: Revision::new(revision),
             sub: 0,
             kind: KeyKind::Key,
-            key: key.as_bytes().into(),
+            key: Box::leak(Box::new(key.as_bytes().into())),
             wall: UnixMs(0),
         }
     }
@@ -356,7 +356,7 @@ mod tests {
             (0..).zip(&watchers).map(|(id, range)| inbox.register(range, id)).collect();
         for (key, notified) in [("a", vec![]), ("b", vec![0, 1]), ("c", vec![1, 2]), ("d", vec![2])]
         {
-            hub.publish([change(key, 7)].iter());
+            hub.publish([change(key, 7)].into_iter());
             let notified: Vec<_> = notified.into_iter().map(|id| (id, 7)).collect();
             assert_eq!(taken(&inbox), notified, "{key}");
             registrations.iter().for_each(Registration::listen);
@@ -368,13 +368,13 @@ mod tests {
     fn a_watcher_is_notified_once_until_it_listens_again() {
         let (hub, inbox) = hub_with_inbox();
         let registration = inbox.register(&range("k", ""), 5);
-        hub.publish([change("k", 2), change("k", 3)].iter());
-        hub.publish([change("k", 4)].iter());
+        hub.publish([change("k", 2), change("k", 3)].into_iter());
+        hub.publish([change("k", 4)].into_iter());
         assert_eq!(taken(&inbox), [(5, 2)]);
-        hub.publish([change("k", 5)].iter());
+        hub.publish([change("k", 5)].into_iter());
         assert!(inbox.is_empty());
         registration.listen();
-        hub.publish([change("k", 6)].iter());
+        hub.publish([change("k", 6)].into_iter());
         assert_eq!(taken(&inbox), [(5, 6)]);
     }
 
@@ -384,7 +384,7 @@ mod tests {
         let _ranges: Vec<_> = (0..99).map(|id| inbox.register(&range("k", "l"), id)).collect();
         let _other = inbox.register(&range("z", ""), 99);
         let changes: Vec<_> = (2..10_000).map(|revision| change("k", revision)).collect();
-        let mut rest = changes.iter();
+        let mut rest = changes.into_iter();
         hub.publish(&mut rest);
         assert!(rest.len() > 9_900);
         let notified = taken(&inbox);
@@ -398,7 +398,7 @@ mod tests {
         let _ranges: Vec<_> = (0..99).map(|id| inbox.register(&range("k", "l"), id)).collect();
         let key = "k".repeat(100 * KEY_BYTES_PER_VISIT);
         let changes: Vec<_> = (2..32).map(|revision| change(&key, revision)).collect();
-        let mut rest = changes.iter();
+        let mut rest = changes.into_iter();
         hub.publish(&mut rest);
         assert_eq!(rest.len(), 28);
     }
@@ -416,11 +416,11 @@ mod tests {
             next
         };
         assert_eq!(next(), [None]);
-        hub.publish([change("k", 7), change("k", 8)].iter());
+        hub.publish([change("k", 7), change("k", 8)].into_iter());
         assert_eq!(next(), [Some(7)]);
         registration.listen();
         registration.set_next(Some(Revision::new(8)));
-        hub.publish([change("k", 9)].iter());
+        hub.publish([change("k", 9)].into_iter());
         assert_eq!(next(), [Some(8)]);
         registration.set_next(None);
         assert_eq!(next(), [Some(9)]);
@@ -433,7 +433,7 @@ mod tests {
             (0..6).map(|id| inbox.register(&range("k", ""), id)).collect();
         for index in [2, 0, 3, 1, 1] {
             drop(registrations.remove(index));
-            hub.publish([change("k", 2)].iter());
+            hub.publish([change("k", 2)].into_iter());
             let mut notified: Vec<_> = taken(&inbox).into_iter().map(|(id, _)| id).collect();
             notified.sort_unstable();
             let remaining: Vec<_> = registrations.iter().map(|each| each.entry.watcher).collect();

@@ -68,7 +68,7 @@ impl TreeHub {
 
     /// Wakes the watchers of the changed paths, the recursive ones above them, and, since a
     /// directory may have been removed, those below it. Costs a look-up for each part of a path.
-    pub(crate) fn publish<'a>(&self, changes: impl Iterator<Item = &'a Change>) {
+    pub(crate) fn publish<'a>(&self, changes: impl Iterator<Item = Change<'a>>) {
         let watchers = self.lock();
         if watchers.open == 0 {
             return;
@@ -237,10 +237,10 @@ mod tests {
                 revision: Revision::new(7),
                 sub: 0,
                 kind,
-                key: b"/a/b"[..].into(),
+                key: &b"/a/b"[..].into(),
                 wall: UnixMs(0),
             };
-            hub.publish([&change, &change].into_iter());
+            hub.publish([change, change].into_iter());
             let first_change =
                 watchers.each_ref().map(|watcher| watcher.progress().take_first_change());
             let expected = woken.map(|woken| woken.then(|| Revision::new(7)));

@@ -185,7 +185,7 @@ impl Watcher {
     /// unread, if any.
     fn collect<'a>(
         &mut self,
-        changes: impl Iterator<Item = &'a Change>,
+        changes: impl Iterator<Item = Change<'a>>,
         batch: &mut EventBatch,
         reading: &mut Reading<'_, impl Output>,
     ) -> Result<Option<Revision>, ValueError> {
@@ -243,16 +243,16 @@ impl Watcher {
         WATCHER_BYTES + 2 * (key.len() + range_end.len())
     }
 
-    fn watches(&self, change: &Change) -> bool {
-        change.kind == KeyKind::Key && self.registration.range().contains(&change.key)
+    fn watches(&self, change: Change<'_>) -> bool {
+        change.kind == KeyKind::Key && self.registration.range().contains(change.key)
     }
 
-    fn passes_filter(&self, change: &Change, store: &Store) -> bool {
+    fn passes_filter(&self, change: Change<'_>, store: &Store) -> bool {
         if self.puts && self.deletes {
             return true;
         }
-        let version = store.version_written_at(&change.key, change.revision);
-        let is_deletion = version.is_some_and(|version| version.count == 0);
+        let version = store.version_written_at(change.key, change.revision);
+        let is_deletion = version.is_some_and(|version| version.count() == 0);
         if is_deletion { self.deletes } else { self.puts }
     }
 
@@ -264,7 +264,7 @@ impl Watcher {
     /// Returns the event of a change, or `None` if the client does not want it.
     fn event(
         &self,
-        change: &Change,
+        change: Change<'_>,
         reading: &Reading<'_, impl Output>,
     ) -> Result<Option<Event>, ValueError> {
         // Before it is encoded: no limit counts the bytes of an event that is not sent.

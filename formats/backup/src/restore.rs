@@ -402,8 +402,8 @@ impl Restored {
         head.revision = revision;
         // If a lease has ended since that revision, its keys were deleted or moved to another one.
         let changed = store.changes(revision.next());
-        let versions = changed.filter_map(|change| store.version_at(&change.key, revision));
-        let mut ended: BTreeSet<_> = versions.map(|version| version.expiry.lease()).collect();
+        let versions = changed.filter_map(|change| store.version_at(change.key, revision));
+        let mut ended: BTreeSet<_> = versions.map(|version| version.expiry().lease()).collect();
         ended.retain(|id| *id != 0 && !store.leases().contains_key(id));
         let lease = |id| LeaseTime { id, ttl_s: UNKNOWN_TTL_S, ends: None };
         head.leases.extend(ended.into_iter().map(lease));

@@ -140,21 +140,21 @@ pub(crate) fn key_value(
     values: &dyn Values,
 ) -> Result<Vec<u8>, ValueError> {
     let mut head = KeyValue { key: Bytes::copy_from_slice(key), ..KeyValue::default() };
-    if version.count == 0 {
+    if version.count() == 0 {
         return Ok(head.encode_to_vec());
     }
-    head.create_revision = version.create.to_wire();
-    head.mod_revision = version.revision.to_wire();
-    head.version = i64::try_from(version.count).unwrap_or(i64::MAX);
+    head.create_revision = version.create().to_wire();
+    head.mod_revision = version.revision().to_wire();
+    head.version = i64::try_from(version.count()).unwrap_or(i64::MAX);
     let mut out = Vec::with_capacity(key_value_bytes(key, version));
     head.encode_raw(&mut out);
     // Field by field, so that the value is copied once.
-    if !version.value.is_empty() {
+    if !version.value().is_empty() {
         encode_key(5, WireType::LengthDelimited, &mut out);
-        encode_varint(version.value.len() as u64, &mut out);
+        encode_varint(version.value_len() as u64, &mut out);
         out.extend_from_slice(&version.read(key, values)?);
     }
-    let tail = KeyValue { lease: version.expiry.lease(), ..KeyValue::default() };
+    let tail = KeyValue { lease: version.expiry().lease(), ..KeyValue::default() };
     tail.encode_raw(&mut out);
     Ok(out)
 }
@@ -169,15 +169,15 @@ pub(crate) fn key_value_bytes(key: &[u8], version: &KeyVersion) -> usize {
         0 => 0,
         number => key_len(tag) + encoded_len_varint(number),
     };
-    if version.count == 0 {
+    if version.count() == 0 {
         return bytes(1, key.len());
     }
     bytes(1, key.len())
-        + number(2, version.create.get())
-        + number(3, version.revision.get())
-        + number(4, version.count)
-        + bytes(5, version.value.len())
-        + number(6, version.expiry.lease() as u64)
+        + number(2, version.create().get())
+        + number(3, version.revision().get())
+        + number(4, version.count())
+        + bytes(5, version.value_len())
+        + number(6, version.expiry().lease() as u64)
 }
 
 /// The alarm of a key; `None` for an alarm of unknown kind.
@@ -275,12 +275,13 @@ pub(crate) fn decode_v2_key(key: &[u8]) -> Option<(u64, u32)> {
 
 /// Whether a version needs a [`V2Row`].
 pub(crate) fn has_v2_row(version: &KeyVersion) -> bool {
-    version.expiry.deadline().is_some() || version.v2_event != V2Event::of_count(version.count)
+    version.expiry().deadline().is_some()
+        || version.v2_event() != V2Event::of_count(version.count())
 }
 
 impl V2Row {
     pub(crate) fn of(version: &KeyVersion) -> Self {
-        Self { v2_event: version.v2_event, deadline: version.expiry.deadline().copied() }
+        Self { v2_event: version.v2_event(), deadline: version.expiry().deadline().copied() }
     }
 
     /// Returns [`V2_ROW_BYTES`] bytes.

@@ -7,7 +7,8 @@ use prost::Message;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::auth::size_bytes;
 use quorate_store::{
-    Alarm, Auth, ClusterTime, Expiry, KeyVersion, Revision, V2Event, Value, is_dir_or_clock_row,
+    Alarm, Auth, ClusterTime, Expiry, KeyVersion, Revision, V2Event, Value, VersionFields,
+    is_dir_or_clock_row,
 };
 
 use super::bolt::Database;
@@ -163,7 +164,7 @@ impl Metadata {
         };
         let deadline = v2_row.as_ref().and_then(|row| row.deadline);
         let v2_event = v2_row.map_or(V2Event::of_count(count), |row| row.v2_event);
-        let version = KeyVersion {
+        let version = VersionFields {
             revision: Revision::new(revision),
             create: Revision::new(create),
             count,
@@ -175,7 +176,7 @@ impl Metadata {
                 deadline => Expiry::from_deadline(deadline),
             },
         };
-        Ok(Row { key: kv.key, version, value })
+        Ok(Row { key: kv.key, version: version.into(), value })
     }
 }
 

@@ -22,13 +22,13 @@ impl HashedVersions {
     /// Adds a version of a store whose oldest revision is `oldest`.
     pub fn add(&mut self, oldest: Revision, key: &Key, version: &KeyVersion, is_newest: bool) {
         // No version of etcd hashes a tombstone at the compacted revision.
-        if version.count == 0 && version.revision == oldest {
+        if version.count() == 0 && version.revision() == oldest {
             return;
         }
-        let counts = is_newest || version.revision > oldest;
+        let counts = is_newest || version.revision() > oldest;
         let list = if counts { &mut self.versions } else { &mut self.replaced };
-        list.push((version.revision, version.sub, key.clone()));
-        self.is_any_alive |= is_newest && version.count > 0;
+        list.push((version.revision(), version.sub(), key.clone()));
+        self.is_any_alive |= is_newest && version.count() > 0;
     }
 
     /// Returns the revision, the number within it and the key of each, in the order of the writes.
@@ -64,7 +64,7 @@ impl KeysDigest {
         values: &dyn Values,
     ) -> Result<(), ValueError> {
         let value = key_value(key, version, values)?;
-        self.0.update(&revision_key(version.revision, version.sub, version.count == 0));
+        self.0.update(&revision_key(version.revision(), version.sub(), version.count() == 0));
         self.0.update(&value);
         Ok(())
     }

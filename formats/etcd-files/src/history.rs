@@ -39,7 +39,7 @@ impl<'a> History<'a> {
     /// [`ImportError`].
     pub fn versions(&mut self, out: &mut dyn FnMut(KeyValue, u32)) -> Result<i64, ImportError> {
         let last = self.metadata.versions(self.database, &mut |row| {
-            let sub = row.version.sub;
+            let sub = row.version.sub();
             out(key_value(row), sub);
             Ok(())
         })?;
@@ -51,10 +51,10 @@ impl<'a> History<'a> {
 fn key_value(row: Row) -> KeyValue {
     KeyValue {
         key: row.key,
-        create_revision: row.version.create.to_wire(),
-        mod_revision: row.version.revision.to_wire(),
-        version: i64::try_from(row.version.count).expect("it is not above the revision"),
+        create_revision: row.version.create().to_wire(),
+        mod_revision: row.version.revision().to_wire(),
+        version: i64::try_from(row.version.count()).expect("it is not above the revision"),
         value: row.value,
-        lease: row.version.expiry.lease(),
+        lease: row.version.expiry().lease(),
     }
 }

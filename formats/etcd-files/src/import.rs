@@ -163,7 +163,7 @@ impl<'a, D: Disk> Import<'a, D> {
 
     /// The keys that have a lease or a TTL, in order.
     pub fn leased_keys(&self) -> Vec<Key> {
-        let is_leased = |last: &KeyVersion| last.count > 0 && last.expiry.ends().is_some();
+        let is_leased = |last: &KeyVersion| last.count() > 0 && last.expiry().ends().is_some();
         let keys = self.keys.versions.iter().filter(|(_, all)| all.last().is_some_and(is_leased));
         keys.map(|(key, _)| key.clone()).collect::<BTreeSet<_>>().into_iter().collect()
     }
@@ -252,7 +252,7 @@ impl<'a, D: Disk> Import<'a, D> {
     fn add_v2(&mut self, v2: V2Contents, without_auth: bool) -> Result<(), ImportError> {
         let is_in_both = |key: &[u8]| {
             let last = self.keys.versions.get(key).and_then(|all| all.last());
-            last.is_some_and(|last| last.count > 0 || last.revision > v2.index)
+            last.is_some_and(|last| last.count() > 0 || last.revision() > v2.index)
         };
         let mut in_both = v2.keys.iter().filter(|row| is_in_both(&row.key));
         if let Some(first) = in_both.next() {
@@ -306,7 +306,7 @@ impl<'a, D: Disk> Import<'a, D> {
         let oldest = Revision::oldest_after(self.head.compacted);
         for (key, versions) in keys {
             // A loader would drop the versions before the one that the compaction has kept.
-            let compacted = versions.partition_point(|version| version.revision <= oldest);
+            let compacted = versions.partition_point(|version| version.revision() <= oldest);
             for versions in versions[compacted.saturating_sub(1)..].chunks(ROW_VERSIONS) {
                 let versions: Vec<&KeyVersion> = versions.iter().collect();
                 key_row(&key, &versions, &mut row);

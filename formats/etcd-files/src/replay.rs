@@ -179,8 +179,8 @@ impl<'a> Replay<'a> {
         let changes = self.store.changes(revision.next());
         let key_changes = changes.filter(|change| matches!(change.kind, KeyKind::Key));
         key_changes.filter_map(|change| {
-            let version = self.store.version_written_at(&change.key, change.revision)?;
-            Some(self.row(&change.key, version))
+            let version = self.store.version_written_at(change.key, change.revision)?;
+            Some(self.row(change.key, version))
         })
     }
 
@@ -189,7 +189,7 @@ impl<'a> Replay<'a> {
         Ok(Row {
             key: Bytes::copy_from_slice(key),
             value: Bytes::from(version.read(key, &self.values)?.into_owned()),
-            version: KeyVersion { value: Value::empty(), ..version.clone() },
+            version: version.with_value(Value::empty()).into(),
         })
     }
 }

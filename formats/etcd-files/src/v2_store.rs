@@ -253,9 +253,11 @@ impl V2Store {
         for row in store.scan(&auth::below(KEYS.as_bytes()), index) {
             let mut key = self.replay.row(row.key, row.version)?;
             key.key = Bytes::copy_from_slice(&moved(row.key)?);
-            key.version.sub = subs.next().expect("fewer than 2^31 keys");
-            let limit = key.version.expiry.deadline().map(deadline);
-            key.version.expiry = Expiry::from_deadline(limit);
+            let mut fields = key.version.fields();
+            fields.sub = subs.next().expect("fewer than 2^31 keys");
+            let limit = key.version.expiry().deadline().map(deadline);
+            fields.expiry = Expiry::from_deadline(limit);
+            key.version = fields.into();
             keys.push(key);
         }
         let mut directories = Vec::new();

@@ -48,11 +48,11 @@ impl Version {
     fn of(key: &Key, version: &KeyVersion) -> Self {
         let length = u32::try_from(buckets::key_value_bytes(key, version)).ok();
         let length = length.filter(|length| *length < Self::HAS_V2_ROW);
-        let flags = (Self::IS_TOMBSTONE * u32::from(version.count == 0))
+        let flags = (Self::IS_TOMBSTONE * u32::from(version.count() == 0))
             | (Self::HAS_V2_ROW * u32::from(buckets::has_v2_row(version)));
         Self {
-            revision: version.revision,
-            sub: version.sub,
+            revision: version.revision(),
+            sub: version.sub(),
             length_and_flags: flags | length.expect("a value fits into a segment of the log"),
             key: key.clone(),
         }

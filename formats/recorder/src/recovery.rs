@@ -204,18 +204,19 @@ impl Recovery {
                 let mut older = source.store.versions(key, revision.next());
                 if let Some((deletion, last)) = older.next().zip(older.next()) {
                     versions.push((key, Some(last)));
-                    deletions.push(Some(deletion.revision));
-                    bytes += last.value.len();
+                    deletions.push(Some(deletion.revision()));
+                    bytes += last.value_len();
                 }
                 continue;
             };
-            let older = source.store.versions(key, version.revision);
-            let older = older.take_while(|older| older.create == version.create && older.count > 0);
+            let older = source.store.versions(key, version.revision());
+            let older =
+                older.take_while(|older| older.create() == version.create() && older.count() > 0);
             let mut key_bytes = 0;
             for version in [version].into_iter().chain(older).take(MAX_VERSIONS) {
                 versions.push((key, Some(version)));
                 deletions.push(None);
-                key_bytes += version.value.len();
+                key_bytes += version.value_len();
                 if key_bytes > 8 * STEP_BYTES {
                     break;
                 }
@@ -224,7 +225,7 @@ impl Recovery {
         }
         let values = source.read_all(&versions)?.into_iter().zip(deletions);
         for ((key, version), (value, deletion)) in versions.into_iter().zip(values) {
-            let written = version.map_or(revision, |version| version.revision);
+            let written = version.map_or(revision, |version| version.revision());
             let (before, after) = match deletion {
                 Some(_) => (value, None),
                 None => (None, value),

@@ -94,7 +94,7 @@ impl Scan {
         let end = last.map_or(store.revision(), |last| last.min(store.revision()));
         let mut next = start.max(Position::start_of(end.next()));
         for change in store.changes_from(start) {
-            let key = &change.key;
+            let key = change.key;
             let revision = change.revision;
             let sub = change.sub;
             if revision > end {
@@ -111,7 +111,7 @@ impl Scan {
                 let after = store.version_at(key, revision);
                 let reads_before = before.is_some() && (after.is_none() || needs_previous(key));
                 for version in [if reads_before { before } else { None }, after] {
-                    bytes += version.map_or(0, |version| version.value.len());
+                    bytes += version.map_or(0, |version| version.value_len());
                     versions.push((key, version));
                 }
                 changes.push((change, before.is_some()));

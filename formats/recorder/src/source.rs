@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_proto::inspect::{self, Version};
 use quorate_store::{
-    Key, KeyRange, KeyVersion, Position, Revision, Store, UnixMs, Value, ValueError, Values,
+    Key, KeyRange, KeyVersion, Position, Revision, Store, UnixMs, ValueError, Values,
 };
 
 /// A store whose history is read.
@@ -84,8 +84,8 @@ impl<'a> Source<'a> {
         let values: Result<_, _> = versions.iter().map(read).collect();
         values.inspect_err(|_| {
             for version in versions.iter().filter_map(|(_, version)| *version) {
-                if let Value::Logged(at) = &version.value {
-                    self.values.prefetch(at);
+                if let Some(at) = version.location() {
+                    self.values.prefetch(&at);
                 }
             }
         })
@@ -102,18 +102,18 @@ pub fn version(
     version: &KeyVersion,
     values: &dyn Values,
 ) -> Result<Version, ValueError> {
-    let revision = version.revision;
-    let sub = version.sub;
+    let revision = version.revision();
+    let sub = version.sub();
     let change = store.changes_from(Position { revision, sub }).next();
     let change = change.filter(|change| (change.revision, change.sub) == (revision, sub));
     let value = version.read(key, values)?.into_owned().into();
     Ok(Version {
-        revision: version.revision.to_wire(),
-        is_deletion: version.count == 0,
+        revision: version.revision().to_wire(),
+        is_deletion: version.count() == 0,
         value,
-        version: i64::try_from(version.count).unwrap_or(i64::MAX),
-        create_revision: version.create.to_wire(),
-        lease: version.expiry.lease(),
+        version: i64::try_from(version.count()).unwrap_or(i64::MAX),
+        create_revision: version.create().to_wire(),
+        lease: version.expiry().lease(),
         written_at: change.map_or(0, |change| change.wall.0),
         summary: String::new(),
     })

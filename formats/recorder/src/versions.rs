@@ -33,14 +33,14 @@ impl Versions {
     /// [`ValueError`].
     pub fn add(&mut self, Source { store, values, .. }: Source<'_>) -> Result<(), ValueError> {
         for found in store.unpurged_versions(&self.key, self.before) {
-            if Some(found.revision) <= self.omitted {
+            if Some(found.revision()) <= self.omitted {
                 break;
             }
             // A copy has the value of a compacted write, but not its time.
-            let known = self.versions.get(&found.revision);
+            let known = self.versions.get(&found.revision());
             if known.is_none_or(|known| known.written_at == 0) {
-                self.bytes += if known.is_none() { found.value.len() } else { 0 };
-                self.versions.insert(found.revision, version(store, &self.key, found, values)?);
+                self.bytes += if known.is_none() { found.value_len() } else { 0 };
+                self.versions.insert(found.revision(), version(store, &self.key, found, values)?);
             }
             while self.versions.len() > if self.bytes > self.max_bytes { 2 } else { self.limit }
                 && let Some((revision, oldest)) = self.versions.pop_first()

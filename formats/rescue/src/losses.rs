@@ -154,7 +154,7 @@ impl Losses<'_> {
                 continue;
             };
             let newest = store.versions(&put.key, store.revision().next()).next();
-            if newest.is_none_or(|version| version.revision.get() <= revision) {
+            if newest.is_none_or(|version| version.revision().get() <= revision) {
                 items.add_key(&put.key);
             }
         }
@@ -257,13 +257,13 @@ impl Losses<'_> {
 /// The keys that have a lease or a TTL at a revision.
 pub(crate) fn expiring_keys(store: &Store, revision: Revision) -> Vec<Key> {
     let all = KeyRange { start: vec![0].into(), end: KeyEnd::Open };
-    let rows = store.scan(&all, revision).filter(|row| row.version.expiry.ends().is_some());
+    let rows = store.scan(&all, revision).filter(|row| row.version.expiry().ends().is_some());
     rows.map(|row| row.key.clone()).collect()
 }
 
 /// The length and checksum of a version's value.
 fn content(version: &KeyVersion) -> (u32, u32) {
-    let at = match &version.value {
+    let at = match &*version.value() {
         Value::Inline(bytes) => ValueAt::of(0, 0, bytes),
         Value::Logged(at) => *at,
         Value::Unsynced(_) => unreachable!("a replayed entry has a location"),

@@ -193,7 +193,7 @@ impl<'a> Replay<'a> {
             let donor = self.replay(other, base.1.1, false)?;
             corrupt.retain(|value| {
                 let version = donor.state_machine.store().version_at(&value.key, value.revision);
-                let Some(Value::Logged(at)) = version.map(|version| &version.value) else {
+                let Some(at) = version.and_then(|version| version.location()) else {
                     return true;
                 };
                 !relocate(value, donor.values.origin(at.segment), at.offset)
@@ -226,7 +226,7 @@ impl<'a> Replay<'a> {
 /// Whether a value is the current one of its key.
 fn is_current(state_machine: &StateMachine, value: &LiveValue) -> bool {
     let version = state_machine.store().live_version(&value.key);
-    version.is_some_and(|version| version.revision == value.revision)
+    version.is_some_and(|version| version.revision() == value.revision)
 }
 
 /// The values that remain if the history is compacted, in the order of the log. A store that is

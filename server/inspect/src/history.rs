@@ -78,7 +78,7 @@ impl InspectApi<'_> {
                 if more {
                     break;
                 }
-                bytes += found.value.len();
+                bytes += found.value_len();
                 versions.push(version(store, &key, found, values)?);
             }
             Ok((store.revision(), versions, more))

@@ -321,7 +321,8 @@ impl InspectApi<'_> {
                     last = store.revision();
                 }
                 let mut add = |key: &Key, version: &KeyVersion, is_newest: bool| {
-                    let value_bytes = (is_newest && version.count > 0).then(|| version.value.len());
+                    let value_bytes =
+                        (is_newest && version.count() > 0).then(|| version.value_len());
                     piece.push((key.clone(), version.quota_bytes(key), value_bytes));
                 };
                 store.retained_versions(&mut cursor, store.oldest(), last, STEP_ITEMS, &mut add)

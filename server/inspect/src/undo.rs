@@ -266,7 +266,7 @@ fn changed_meanwhile(store: &Store, differences: &[Difference]) -> Status {
     // The reply does not say which comparison failed, so search for the key. The search misses a
     // key that was created and has since been deleted again.
     let changed = differences.iter().find(|difference| {
-        let now = store.live_version(&difference.key).map(|now| now.revision);
+        let now = store.live_version(&difference.key).map(|now| now.revision());
         difference.op.is_ok() && now != difference.now
     });
     let key = changed

@@ -37,7 +37,7 @@ impl Repairer {
         let _turn = self.repairing.lock().await;
         let is_referenced = |state_machine: &StateMachine| {
             let version = state_machine.store().version_written_at(&corrupt.key, corrupt.revision);
-            version.is_some_and(|version| version.value == Value::Logged(corrupt.at))
+            version.is_some_and(|version| version.location() == Some(corrupt.at))
         };
         if !self.base.state.view(is_referenced).await {
             // The value was relocated or purged, so a retry will not read the corrupt bytes.

@@ -79,7 +79,7 @@ pub(crate) fn check_revision(model: &Model, store: &Store, values: &dyn Values, 
     for (found, (key, file)) in reply.kvs.iter().zip(&files) {
         assert_eq!(*found, key_value(key, file), "P3: at revision {revision}");
         let version = store.version_at(key, Revision::new(revision));
-        let due = version.and_then(|version| version.expiry.deadline());
+        let due = version.and_then(|version| version.expiry().deadline());
         let found = due.map(|due| (due.at.0, due.expiration.0));
         let expected = file.due.map(|due| (due.at, due.expiration_ms));
         assert_eq!(found, expected, "P3: the deadline at revision {revision}");

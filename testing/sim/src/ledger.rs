@@ -17,8 +17,8 @@ use quorate_log::EntryAt;
 use quorate_member::{Committed, Purged, StateMachine};
 use quorate_store::command::{Operation, RequestId};
 use quorate_store::{
-    BytesError, ClusterTime, Command, KeyVersion, MemberInfo, Outcome, ReplicatedState, Value,
-    ValueAt, Values, key_row, key_versions,
+    BytesError, ClusterTime, Command, KeyVersion, MemberInfo, Outcome, ReplicatedState, ValueAt,
+    Values, key_row, key_versions,
 };
 
 use crate::compare::{check_revision, check_state, rows};
@@ -245,8 +245,8 @@ fn placeless(state: &ReplicatedState) -> Vec<Bytes> {
             return row;
         };
         for version in &mut versions {
-            if let Value::Logged(at) = &mut version.value {
-                (at.segment, at.offset) = (0, 0);
+            if let Some(at) = version.location() {
+                version.set_location(ValueAt { segment: 0, offset: 0, ..at });
             }
         }
         let versions: Vec<&KeyVersion> = versions.iter().collect();

@@ -227,10 +227,10 @@ pub(crate) fn is_reported(watch: &Watch, event: &tree::Event, model: &Model) -> 
 /// Encodes the event of a change in a store.
 pub(crate) fn store_event(source: EventSource<'_>) -> Result<Event, ValueError> {
     let (change, store, values) = (source.change, source.store, source.values);
-    let key = &change.key;
+    let key = change.key;
     let version = store.version_written_at(key, change.revision);
     let version = version.expect("a change has a version");
-    let value = (version.count > 0).then(|| version.read(key, values));
+    let value = (version.count() > 0).then(|| version.read(key, values));
     let before = change.revision.previous();
     let previous = source.with_previous.then(|| store.version_at(key, before));
     let previous = previous.flatten().map(|version| version.read(key, values));

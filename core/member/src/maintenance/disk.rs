@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use quorate_planted::test_assert;
-use quorate_store::{Change, KeyKind, Position, ReplicatedState, Revision, Store, Value};
+use quorate_store::{Change, KeyKind, Position, ReplicatedState, Revision, Store};
 
 use super::compactor::Demand;
 use super::shortage::{DiskSize, EarlyCompaction, Shortage, previous};
@@ -127,7 +127,7 @@ impl Search {
             segments,
             goal,
             fallback_goal: None,
-            next: first.map(position_of),
+            next: first.map(|change| change.position()),
             compaction: None,
             end: store.revision(),
         }
@@ -149,28 +149,24 @@ impl Search {
                 && let Some(change) = changes.next()
             {
                 self.subtract_replaced_value(store, change);
-                self.next = changes.next().map(position_of);
+                self.next = changes.next().map(|change| change.position());
             }
         }
         SearchResult::Unfinished
     }
 
-    fn subtract_replaced_value(&mut self, store: &Store, change: &Change) {
+    fn subtract_replaced_value(&mut self, store: &Store, change: Change<'_>) {
         if change.kind == KeyKind::Key
-            && let Some(replaced) = store.version_at(&change.key, previous(change.revision))
-            && let Value::Logged(at) = &replaced.value
+            && let Some(replaced) = store.version_at(change.key, previous(change.revision))
+            && let Some(at) = replaced.location()
             && let Some(bytes) = self.segments.get_mut(&at.segment)
         {
             self.footprint -= footprint(*bytes, self.segment_bytes);
-            *bytes = bytes.saturating_sub(at.copy_bytes(&change.key));
+            *bytes = bytes.saturating_sub(at.copy_bytes(change.key));
             self.footprint += footprint(*bytes, self.segment_bytes);
             self.compaction = Some(change.revision);
         }
     }
-}
-
-fn position_of(change: &Change) -> Position {
-    Position { revision: change.revision, sub: change.sub }
 }
 
 /// A segment is reclaimed only if less than half of it is live (`reclaim`).

@@ -266,7 +266,7 @@ impl Scan {
         let KindSizes { policy, sizes, other_bytes, .. } = &mut self.kinds;
         let mut add = |key: &Key, version: &KeyVersion, is_newest: bool| {
             let bytes = version.quota_bytes(key);
-            let object_bytes = if is_newest && version.count > 0 { bytes } else { 0 };
+            let object_bytes = if is_newest && version.count() > 0 { bytes } else { 0 };
             let kind = policy.kind_of(key);
             // The keys of a kind are consecutive.
             if sizes.last_key_value().is_none_or(|(last, _)| Some(&last[..]) != kind) {
@@ -329,5 +329,5 @@ fn current_bytes(store: &Store) -> u64 {
 
 fn is_small_update(store: &Store, put: &Put) -> bool {
     let old = store.live_version(&put.key);
-    old.is_some_and(|old| put.value.bytes.len() <= old.value.len() + SMALL_GROWTH_BYTES)
+    old.is_some_and(|old| put.value.bytes.len() <= old.value_len() + SMALL_GROWTH_BYTES)
 }

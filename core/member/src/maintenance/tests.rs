@@ -44,8 +44,33 @@ fn periodic_compaction_runs_once_per_retention_period() {
 
 #[test]
 fn periodic_compaction_runs_hourly_if_the_retention_is_longer() {
-    let done = compactions(180 * MINUTE, 310);
-    assert_eq!(done, [(180, 0), (240, 60), (300, 120)]);
+    let mut member = Periodic::new(180 * MINUTE);
+    member.run(310, true);
+    assert_eq!(member.compactions, [(186, 6), (246, 66), (306, 126)]);
+}
+
+#[test]
+fn a_restart_does_not_reset_the_age_of_history() {
+    let mut member = Periodic::new(60 * MINUTE);
+    for _ in 0..5 {
+        member.run(20, true);
+        member.restart();
+    }
+    assert_eq!(member.compactions, [(66, 6), (86, 26)]);
+}
+
+#[test]
+fn history_ages_without_writes_and_then_nothing_more_is_logged() {
+    let mut member = Periodic::new(60 * MINUTE);
+    member.run(1, true);
+    for _ in 0..5 {
+        member.run(20, false);
+        member.restart();
+    }
+    assert_eq!(member.compactions, [(72, 1)]);
+    let applied = member.state_machine.applied();
+    member.run(1_000, false);
+    assert_eq!(member.state_machine.applied(), applied);
 }
 
 #[test]
@@ -459,9 +484,9 @@ fn the_lower_limit_on_history_is_named_as_the_cause() {
     let cause = |state_bytes, history_bytes| {
         Some(memory::demand(state.store(), state_bytes, history_bytes)?.compaction.shortage)
     };
-    assert_eq!(cause(u64::MAX, 140_000), None);
-    assert_eq!(cause(u64::MAX, 130_000), Some(Shortage::History));
-    assert_eq!(cause(120_000, 130_000), Some(Shortage::Memory));
+    assert_eq!(cause(u64::MAX, 53_000), None);
+    assert_eq!(cause(u64::MAX, 50_000), Some(Shortage::History));
+    assert_eq!(cause(45_000, 50_000), Some(Shortage::Memory));
 }
 
 #[test]
@@ -511,10 +536,10 @@ fn maintenance_7_history_takes_the_memory_that_the_keys_leave() {
 fn maintenance_7_the_memory_is_full_only_while_the_live_keys_do_not_fit() {
     let mut state = ReplicatedState::default();
     let mut usage = MemoryUse::default();
-    write_within_memory(&mut state, &mut usage, 1_000..1_600);
+    write_within_memory(&mut state, &mut usage, 1_000..1_970);
     assert!(usage.is_full);
     // Without a purge.
-    for (end, is_full) in [("1020", true), ("1100", false)] {
+    for (end, is_full) in [("1020", true), ("1150", false)] {
         let range = KeyRange::from_parts("1000".into(), end.into());
         let prev_kv = false;
         apply(&mut state, Some(Operation::DeleteRange(DeleteRange { range, prev_kv })));

@@ -58,7 +58,7 @@ impl Store {
             keys.push(key.clone());
             if deletion.rest.prev_kv {
                 deletion.prev.push(Self::key_value(key, version, values)?);
-                *budget = budget.saturating_sub(version.value.len() / BYTES_PER_KEY);
+                *budget = budget.saturating_sub(version.value_len() / BYTES_PER_KEY);
             }
         }
         deletion.count += keys.len() as u64;
@@ -83,7 +83,7 @@ impl Store {
         for (_, chain) in chains.into_iter().flatten() {
             if let Some(version) = chain.live() {
                 version.prefetch(values);
-                key_count += version.value.len() / BYTES_PER_KEY;
+                key_count += version.value_len() / BYTES_PER_KEY;
             }
             key_count += 1;
             if key_count >= PREFETCH_KEYS {

@@ -9,8 +9,8 @@ use quorate_planted::planted;
 use crate::mirror::{Batch, Change, Mirror, Refusal, V2Batch, V2Tree, Write};
 use crate::store::WriteBatch;
 use crate::{
-    Auth, ClusterTime, Expiry, Key, KeyKind, KeyVersion, LeaseTime, LogPosition, Revision, Store,
-    UnixMs, V2Event, tree,
+    Auth, ClusterTime, Expiry, Key, KeyKind, LeaseTime, LogPosition, Revision, Store, UnixMs,
+    V2Event, VersionFields, tree,
 };
 
 impl Store {
@@ -120,7 +120,7 @@ impl Store {
         let keys = &self.keys;
         let dirs = &self.dirs;
         let written_at = |key: &Key, kind: KeyKind| match kind {
-            KeyKind::Key => Some(keys.get(key)?.live()?.revision),
+            KeyKind::Key => Some(keys.get(key)?.live()?.revision()),
             KeyKind::Dir => Some(dirs.get(key)?.live()?.revision),
         };
         let deadlines = core::mem::take(&mut self.deadlines).into_iter();
@@ -232,7 +232,7 @@ impl Store {
         let found = if write.version == 1 { None } else { self.keys.get_key_value(&write.key[..]) };
         let key: Key = found.map_or_else(|| Key::from(&write.key[..]), |(key, _)| key.clone());
         let is_deletion = write.version == 0;
-        let version = KeyVersion {
+        let version = VersionFields {
             revision: write.revision,
             create: if is_deletion { write.revision } else { write.create },
             count: write.version,
@@ -244,7 +244,7 @@ impl Store {
         self.write_key(&key, version, |version, previous| {
             // The source's delete event lacks the revision that created the key.
             if is_deletion {
-                version.create = previous.create;
+                version.create = previous.create();
             }
         });
         self.revision = write.revision;

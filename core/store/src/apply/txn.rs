@@ -307,10 +307,10 @@ impl Compare {
     ) -> Result<bool, ValueError> {
         let number = |of: fn(&KeyVersion) -> i64| found.map_or(0, |(_, version)| of(version));
         let ordering = match &self.operand {
-            Operand::Version(operand) => number(|version| version.count as i64).cmp(operand),
-            Operand::Create(operand) => number(|version| version.create.to_wire()).cmp(operand),
-            Operand::Mod(operand) => number(|version| version.revision.to_wire()).cmp(operand),
-            Operand::Lease(operand) => number(|version| version.expiry.lease()).cmp(operand),
+            Operand::Version(operand) => number(|version| version.count() as i64).cmp(operand),
+            Operand::Create(operand) => number(|version| version.create().to_wire()).cmp(operand),
+            Operand::Mod(operand) => number(|version| version.revision().to_wire()).cmp(operand),
+            Operand::Lease(operand) => number(|version| version.expiry().lease()).cmp(operand),
             Operand::Value(operand) => {
                 let Some((key, version)) = found else {
                     return Ok(false);

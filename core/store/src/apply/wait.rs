@@ -8,7 +8,7 @@
 use alloc::vec::Vec;
 
 use crate::command::{Op, Operand, Operation, Put, Txn};
-use crate::{KeyRange, KeyVersion, Store, Value, Values, tree};
+use crate::{KeyRange, KeyVersion, Store, Values, tree};
 
 impl Store {
     /// Whether a command must not begin yet, because it first reads values that are not in memory.
@@ -39,11 +39,7 @@ pub(super) fn must_wait_for<'a>(
     versions: impl IntoIterator<Item = &'a KeyVersion>,
     values: &dyn Values,
 ) -> bool {
-    let position = |version: &KeyVersion| match version.value {
-        Value::Logged(at) => Some(at),
-        Value::Inline(_) | Value::Unsynced(_) => None,
-    };
-    let mut needed = versions.into_iter().filter_map(position).peekable();
+    let mut needed = versions.into_iter().filter_map(KeyVersion::location).peekable();
     needed.peek().is_some() && values.must_wait(&mut needed)
 }
 

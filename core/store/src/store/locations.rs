@@ -8,10 +8,10 @@ impl Store {
         // If length and checksum are the same, the copy has this version's value.
         let chain = self.keys.get_mut(key);
         if let Some(version) = chain.and_then(|chain| chain.written_at_mut(revision))
-            && let Value::Logged(at) = &mut version.value
-            && (at.len, at.crc) == (to.len, to.crc)
+            && let Some(from) = version.location()
+            && (from.len, from.crc) == (to.len, to.crc)
         {
-            let from = core::mem::replace(at, to);
+            version.set_location(to);
             *self.segment_bytes.entry(to.segment).or_default() += to.copy_bytes(key);
             // The old segment is needed less, and not at all once its last value has moved.
             self.forget_bytes(key, &from);
@@ -26,13 +26,13 @@ impl Store {
             let Some(version) = chain.and_then(|chain| chain.written_at_mut(*revision)) else {
                 return false;
             };
-            let Value::Unsynced(value) = &version.value else {
+            let Value::Unsynced(value) = &*version.value() else {
                 unreachable!("a value is located once");
             };
             let Some(at) = position(value.entry).map(|entry| entry.of_value(value.within)) else {
                 return true;
             };
-            version.value = Value::Logged(at);
+            version.set_location(at);
             *segment_bytes.entry(at.segment).or_default() += at.copy_bytes(key);
             false
         });

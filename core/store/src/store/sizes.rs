@@ -2,7 +2,7 @@
 
 use super::Store;
 use crate::quota::LEASE_MEMORY_BYTES;
-use crate::{Change, Key, KeyVersion, Revision, Value};
+use crate::{Key, KeyVersion, Revision, Value};
 
 impl Store {
     /// Bytes that count against the quota: 36 + key + value for each stored version of a key or
@@ -35,7 +35,7 @@ impl Store {
 
     /// The same for the changes, all other versions, and the deleted keys.
     pub fn history_memory_bytes(&self) -> u64 {
-        self.memory - self.live_memory + (self.history.len() * size_of::<Change>()) as u64
+        self.memory - self.live_memory + self.history.memory_bytes()
     }
 
     /// The sum of both.
@@ -53,17 +53,18 @@ impl Store {
         self.obsolete.purged_versions
     }
 
+    #[inline]
     pub(crate) fn count(&mut self, key: &Key, version: &KeyVersion) {
         self.live_bytes += version.quota_bytes(key);
         self.memory += version.memory_bytes();
         self.versions += 1;
         // These counts decide which segments a checkpoint keeps, and which are worth reclaiming.
-        match &version.value {
+        match &*version.value() {
             Value::Inline(_) => {}
             Value::Logged(at) => {
                 *self.segment_bytes.entry(at.segment).or_default() += at.copy_bytes(key);
             }
-            Value::Unsynced(_) => self.unsynced.push((key.clone(), version.revision)),
+            Value::Unsynced(_) => self.unsynced.push((key.clone(), version.revision())),
         }
     }
 
@@ -73,8 +74,8 @@ impl Store {
         assert!(self.versions > 0, "each version was counted");
         self.versions -= 1;
         self.memory -= version.memory_bytes();
-        if let Value::Logged(at) = &version.value {
-            self.forget_bytes(key, at);
+        if let Some(at) = version.location() {
+            self.forget_bytes(key, &at);
         }
     }
 
@@ -108,6 +109,6 @@ mod tests {
         }
         let first = store.changes(Revision::FIRST).next().unwrap().key.as_ptr();
         assert!(store.changes(Revision::FIRST).all(|change| change.key.as_ptr() == first));
-        assert_eq!(store.history_memory_bytes(), 2 * 140 + 32);
+        assert_eq!(store.history_memory_bytes(), 2 * 40 + store.history.memory_bytes());
     }
 }

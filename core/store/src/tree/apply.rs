@@ -337,7 +337,7 @@ impl Tree<'_> {
             let indexes = DirIndexes::created_at(*create);
             self.store.put_dir(self.batch, &key, v2_event, indexes, deadline);
         } else {
-            let version = KeyVersion {
+            let version = crate::VersionFields {
                 revision: self.batch.revision,
                 create: *create,
                 // v2 does not count the versions of a key.
@@ -458,8 +458,8 @@ impl Tree<'_> {
                 value = Some((expected.clone(), actual.into_owned()));
             }
         }
-        let differs = condition.index != 0 && condition.index != version.revision.get();
-        let index = differs.then_some((condition.index, version.revision));
+        let differs = condition.index != 0 && condition.index != version.revision().get();
+        let index = differs.then_some((condition.index, version.revision()));
         Ok(if value.is_none() && index.is_none() {
             Ok(version.clone())
         } else {
@@ -471,7 +471,7 @@ impl Tree<'_> {
     fn value(&self, write: &Write, old: Option<&KeyVersion>) -> Value {
         assert!(old.is_some() || !write.refresh, "nothing to refresh");
         match old {
-            Some(old) if write.refresh => old.value.clone(),
+            Some(old) if write.refresh => old.value().into_owned(),
             Some(_) | None => self.batch.value(&write.value),
         }
     }

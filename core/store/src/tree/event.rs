@@ -67,14 +67,14 @@ impl Event {
     /// As [`KeyVersion::read`].
     pub fn of(
         store: &Store,
-        change: &Change,
+        change: Change<'_>,
         values: &dyn Values,
     ) -> Result<Option<Self>, ValueError> {
         // A covered change is reported by the event of another change of its revision.
         let Some(v2_event) = v2_event(store, change).filter(|v2_event| !v2_event.covered) else {
             return Ok(None);
         };
-        let key = &change.key;
+        let key = change.key;
         let revision = change.revision;
         // The previous node is not stored with the event. It is read from the revision before.
         let before = View::new(store, revision.previous());
@@ -82,7 +82,7 @@ impl Event {
             KeyKind::Key => {
                 let version = store.version_written_at(key, revision).expect("a change's version");
                 let mut node = EventNode::of_file(key, version, values)?;
-                if version.count == 0 {
+                if version.count() == 0 {
                     // A deletion has no value, which is not the same as an empty one.
                     node.value = None;
                 }
@@ -117,9 +117,9 @@ impl EventNode {
             path: path.clone(),
             value: Some(Bytes::from(version.read(path, values)?.into_owned())),
             dir: false,
-            deadline: version.expiry.deadline().copied(),
-            modified: version.revision,
-            created: version.create,
+            deadline: version.expiry().deadline().copied(),
+            modified: version.revision(),
+            created: version.create(),
         })
     }
 
@@ -136,12 +136,12 @@ impl EventNode {
 }
 
 /// How v2 reports a change; `None` if the key is not a valid path.
-fn v2_event(store: &Store, change: &Change) -> Option<V2Event> {
-    let key = &change.key;
+fn v2_event(store: &Store, change: Change<'_>) -> Option<V2Event> {
+    let key = change.key;
     let revision = change.revision;
     match change.kind {
         KeyKind::Key if !path::is_path(key) => None,
-        KeyKind::Key => Some(store.version_written_at(key, revision)?.v2_event),
+        KeyKind::Key => Some(store.version_written_at(key, revision)?.v2_event()),
         KeyKind::Dir => Some(store.dir_written_at(key, revision)?.v2_event),
     }
 }
@@ -165,7 +165,7 @@ pub struct Watch {
 #[derive(Debug)]
 pub enum Scan<'a> {
     /// It found a matching change.
-    Match(&'a Change),
+    Match(Change<'a>),
     /// It is not finished: scan again.
     Pause,
     /// It reached the end of history.
@@ -235,15 +235,15 @@ impl Watch {
         &'a self,
         store: &'a Store,
         position: Position,
-    ) -> impl Iterator<Item = &'a Change> {
+    ) -> impl Iterator<Item = Change<'a>> {
         let later = store.changes_from(position);
         later
             .take_while(move |change| change.revision == position.revision)
-            .filter(|change| self.matches(store, change))
+            .filter(|change| self.matches(store, *change))
     }
 
     /// Whether the watcher receives a change.
-    pub fn matches(&self, store: &Store, change: &Change) -> bool {
+    pub fn matches(&self, store: &Store, change: Change<'_>) -> bool {
         let Some(v2_event) = v2_event(store, change) else {
             return false;
         };
@@ -273,8 +273,8 @@ impl Watch {
 ///
 /// It may be the directory's own change, or that of a file at the same path, deleted together with
 /// the directory.
-pub fn removes_directory(store: &Store, change: &Change) -> bool {
-    let written = store.dir_written_at(&change.key, change.revision);
+pub fn removes_directory(store: &Store, change: Change<'_>) -> bool {
+    let written = store.dir_written_at(change.key, change.revision);
     written.is_some_and(|version| version.tombstone)
 }
 

@@ -212,7 +212,7 @@ fn image(store: &Store, at: Revision) -> Vec<String> {
                     FileOrDir::File(file) => {
                         let value = file.read(&path, &NoLog).unwrap();
                         let value = value.escape_ascii();
-                        format!("{name} = {value} {} {}", file.revision, file.create)
+                        format!("{name} = {value} {} {}", file.revision(), file.create())
                     }
                     FileOrDir::Dir(dir) => format!("{name}/ {} {}", dir.modified, dir.created),
                 });

@@ -47,7 +47,7 @@ impl<'a> DirImage<'a> {
 
     /// For a directory without an entry, from the first key below it.
     pub(super) fn implied(first: &KeyVersion) -> Self {
-        Self { created: first.create, modified: first.create, deadline: None }
+        Self { created: first.create(), modified: first.create(), deadline: None }
     }
 
     /// The revisions of its creation and of its last change.

@@ -183,12 +183,12 @@ fn versions(source: &World) -> Vec<Write> {
     let mut writes = Vec::new();
     for (key, versions) in keys {
         writes.extend(versions.into_iter().map(|version| Write {
-            revision: version.revision,
-            sub: version.sub,
+            revision: version.revision(),
+            sub: version.sub(),
             key: Bytes::copy_from_slice(&key),
-            create: version.create,
-            version: version.count,
-            lease: version.expiry.lease(),
+            create: version.create(),
+            version: version.count(),
+            lease: version.expiry().lease(),
             value: Blob::new(read(&source.log, &key, &version)),
         }));
     }
@@ -224,12 +224,12 @@ fn all_reads(world: &World) -> String {
         }
     }
     for change in store.changes(store.oldest()) {
-        let version = store.version_written_at(&change.key, change.revision);
+        let version = store.version_written_at(change.key, change.revision);
         // When a deleted key was created is not part of etcd's event, and may have been compacted.
-        let version = version.filter(|version| version.count > 0);
-        let version = version.map(|version| (version.create, version.count));
+        let version = version.filter(|version| version.count() > 0);
+        let version = version.map(|version| (version.create(), version.count()));
         let (revision, sub) = (change.revision, change.sub);
-        let _ = writeln!(out, "{revision}.{sub} {} {version:?}", print::bytes(&change.key));
+        let _ = writeln!(out, "{revision}.{sub} {} {version:?}", print::bytes(change.key));
     }
     for (id, lease) in store.leases() {
         let _ = writeln!(out, "lease {id}: {} s, {:?}", lease.ttl_s, lease.keys);

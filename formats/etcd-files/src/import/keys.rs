@@ -1,14 +1,15 @@
 //! The versions of all keys while a data directory is written: long values in the journal, the rest
 //! in memory.
 //!
-//! etcd needs less memory for a version, and never compacts by default. So within a memory limit,
-//! the oldest history is compacted while it is read, as the member would do after its start.
+//! etcd can need less memory for a version, and never compacts by default. So within a memory
+//! limit, the oldest history is compacted while it is read, as the member would do after its start.
 
 use std::collections::{HashMap, VecDeque};
 
 use quorate_log::{CopiedValue, Disk, Journal, LogError};
 use quorate_store::{
-    Change, Expiry, InlineValue, Key, KeyVersion, Revision, Value, ValueAt, key_memory_bytes,
+    CHANGE_MEMORY_BYTES, Expiry, InlineValue, Key, KeyVersion, Revision, Value, ValueAt,
+    VersionFields, key_memory_bytes,
 };
 
 use super::super::database::Row;
@@ -73,14 +74,14 @@ impl<'a, D: Disk> Keys<'a, D> {
     /// Writes the buffered values.
     pub(super) fn flush(&mut self) -> Result<(), ImportError> {
         let rows = std::mem::take(&mut self.buffer);
-        let revisions = rows.iter().map(|row| row.version.revision);
+        let revisions = rows.iter().map(|row| row.version.revision());
         let last_revision = revisions.chain(self.flushed_revisions.back().copied()).max();
         self.flushed_revisions.extend(last_revision);
         self.buffered_bytes = 0;
         let long = rows.iter().filter(|row| InlineValue::new(&row.value).is_none());
         let records = long.map(|row| CopiedValue {
             key: row.key.clone(),
-            revision: row.version.revision.get(),
+            revision: row.version.revision().get(),
             data: row.value.clone(),
         });
         let records: Vec<CopiedValue> = records.collect();
@@ -95,8 +96,7 @@ impl<'a, D: Disk> Keys<'a, D> {
                     Value::Logged(ValueAt::of(at.segment, at.offset, &row.value))
                 }
             };
-            let version = KeyVersion { value, ..row.version };
-            self.push(&row.key, version);
+            self.push(&row.key, row.version.with_value(value));
         }
         self.fit_into_memory()
     }
@@ -126,9 +126,9 @@ impl<'a, D: Disk> Keys<'a, D> {
         let oldest = oldest.max(self.compacted.unwrap_or_default());
         let mut memory_bytes = 0;
         self.versions.retain(|key, versions| {
-            let count = versions.partition_point(|version| version.revision <= oldest);
+            let count = versions.partition_point(|version| version.revision() <= oldest);
             // A watch may still start with a deletion at `oldest`.
-            let is_visible = |last: &KeyVersion| last.count > 0 || last.revision == oldest;
+            let is_visible = |last: &KeyVersion| last.count() > 0 || last.revision() == oldest;
             let keeps_last = versions[..count].last().is_some_and(is_visible);
             versions.drain(..count - usize::from(keeps_last));
             versions.shrink_to_fit();
@@ -142,21 +142,24 @@ impl<'a, D: Disk> Keys<'a, D> {
         self.compacted = Some(oldest);
     }
 
-    fn push(&mut self, key: &[u8], mut version: KeyVersion) {
+    fn push(&mut self, key: &[u8], mut fields: VersionFields) {
         let versions = self.versions.entry(Key::from(key)).or_default();
         if versions.is_empty() {
             self.memory_bytes += key_memory_bytes(key);
         }
-        self.memory_bytes += memory_of(&version);
-        // Most keys have one or two versions, but a vector would begin with space for four.
-        versions.reserve_exact(usize::from(versions.len() < 2));
-        if let Some(last) = versions.last().filter(|last| last.count > 0)
-            && version.count == 0
+        if let Some(last) = versions.last().filter(|last| last.count() > 0)
+            && fields.count == 0
         {
-            version.create = last.create;
+            fields.create = last.create();
         }
         // etcd lets some transactions write a key twice; the last write counts.
-        versions.pop_if(|last| last.revision == version.revision);
+        versions.pop_if(|last| last.revision() == fields.revision);
+        if versions.len() == versions.capacity() {
+            // Doubling would take more memory than the store does.
+            versions.reserve_exact((versions.len() / 4).max(1));
+        }
+        let version = fields.into();
+        self.memory_bytes += memory_of(&version);
         versions.push(version);
     }
 
@@ -164,14 +167,17 @@ impl<'a, D: Disk> Keys<'a, D> {
     pub(super) fn detach_leases(&mut self, exists: impl Fn(i64) -> bool) -> usize {
         let last = self.versions.values_mut().filter_map(|all| all.last_mut());
         let is_orphan = |last: &&mut KeyVersion| {
-            let lease = last.expiry.lease();
+            let lease = last.expiry().lease();
             lease != 0 && !exists(lease)
         };
-        last.filter(is_orphan).map(|last| last.expiry = Expiry::NONE).count()
+        let detach = |last: &mut KeyVersion| {
+            *last = VersionFields { expiry: Expiry::NONE, ..last.fields() }.into();
+        };
+        last.filter(is_orphan).map(detach).count()
     }
 }
 
 /// The memory of a version and its change in a store, in bytes.
 fn memory_of(version: &KeyVersion) -> u64 {
-    version.memory_bytes() + size_of::<Change>() as u64
+    version.memory_bytes() + CHANGE_MEMORY_BYTES
 }

@@ -96,11 +96,12 @@ impl Pending<'_> {
                     value = Blob::new(previous.read(&put.key, self.values)?.into_owned().into());
                 }
                 if put.ignore_lease {
-                    lease = previous.expiry.lease();
+                    lease = previous.expiry().lease();
                 }
             }
         }
-        let (create, count) = previous.map_or((self.revision, 0), |old| (old.create, old.count));
+        let (create, count) =
+            previous.map_or((self.revision, 0), |old| (old.create(), old.count()));
         self.add(Write {
             create,
             version: count + 1,

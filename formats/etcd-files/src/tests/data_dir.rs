@@ -69,7 +69,7 @@ fn v2_keys_keep_their_indexes_directories_and_deadlines() {
     let view = View::new(store, store.revision());
     let left_s = |path: &str| {
         let deadline = match view.get(path.as_bytes()).unwrap() {
-            FileOrDir::File(version) => version.expiry.deadline(),
+            FileOrDir::File(version) => version.expiry().deadline(),
             FileOrDir::Dir(image) => image.deadline,
         };
         deadline.map(|deadline| deadline.at.0 / 1_000)

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_store::tree::Path;
 use quorate_store::{
     Action, ClusterTime, Deadline, DirVersion, Expiry, Head, Key, KeyVersion, Loader, Revision,
-    Store, UnixMs, V2Event, Value, dir_row, key_row,
+    Store, UnixMs, V2Event, Value, VersionFields, dir_row, key_row,
 };
 use serde::Deserialize;
 
@@ -76,7 +76,7 @@ impl Nodes {
         deadline: Option<Deadline>,
         value: Value,
     ) {
-        let version = KeyVersion {
+        let version = VersionFields {
             revision: modified,
             create: created,
             // The snapshot does not say how often the key was written.
@@ -86,7 +86,7 @@ impl Nodes {
             value,
             expiry: Expiry::from_deadline(deadline),
         };
-        self.keys.insert(Key::from(path.as_bytes()), version);
+        self.keys.insert(Key::from(path.as_bytes()), version.into());
     }
 
     pub(super) fn any_below(&self, directory: &[u8]) -> bool {

@@ -77,10 +77,10 @@ impl EventCache {
             return Ok(event.clone());
         }
         let version = store
-            .version_written_at(&change.key, change.revision)
+            .version_written_at(change.key, change.revision)
             .expect("history names no version that is compacted");
-        let prev = if has_prev { store.version_at(&change.key, before) } else { None };
-        let event = encode(&change.key, version, prev, source.values)?;
+        let prev = if has_prev { store.version_at(change.key, before) } else { None };
+        let event = encode(change.key, version, prev, source.values)?;
         let previous = cached.replace((event_key, event.clone()));
         self.bytes.fetch_add(event.bytes.len(), Relaxed);
         // Unlock first: clearing the cache below locks every slot, including this one.
@@ -110,10 +110,10 @@ fn encode(
     prev: Option<&KeyVersion>,
     values: &dyn Values,
 ) -> Result<Event, ValueError> {
-    let is_delete = version.count == 0;
+    let is_delete = version.count() == 0;
     let kind = if is_delete { EventType::Delete } else { EventType::Put };
     let row = Row { key, version };
-    let revision = version.revision.get();
+    let revision = version.revision().get();
     // As in etcd, a delete event has only the key and the revision of the deletion.
     let kv_len = if is_delete {
         bytes_len(KEY, key.len()) + number_len(MOD, revision)

@@ -92,7 +92,7 @@ async fn digest(reader: &Arc<Reader>, revision: i64) -> Result<(KeysDigest, Keys
             // A compaction between two steps may have removed a version that was listed.
             let version = version.ok_or_else(|| store.refuse_compacted(revision.to_wire()))?;
             digest.add(key, version, values)?;
-            Ok(version.value.len())
+            Ok(version.value_len())
         })?;
         let found = KeysHash { crc: digest.sum(), compacted, revision };
         Ok((digest, found))

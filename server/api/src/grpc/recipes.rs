@@ -388,7 +388,7 @@ impl RecipeApi {
                 // Advance the cursor, so that no revision is searched twice.
                 from = from.max(last.next());
                 let first = changes
-                    .find(|change| change.kind == KeyKind::Key && range.contains(&change.key));
+                    .find(|change| change.kind == KeyKind::Key && range.contains(change.key));
                 match first {
                     Some(change) => ControlFlow::Break(Some(change.revision)),
                     None => ControlFlow::Continue(last < store.revision()),

@@ -151,15 +151,15 @@ pub(super) fn padding(mut missing: usize, max_bytes: usize) -> Bytes {
 pub(super) fn row_len(row: &Row<'_>, keys_only: bool) -> usize {
     let version = row.version;
     bytes_len(KEY, row.key.len())
-        + number_len(CREATE, version.create.get())
-        + number_len(MOD, version.revision.get())
-        + number_len(VERSION, version.count)
+        + number_len(CREATE, version.create().get())
+        + number_len(MOD, version.revision().get())
+        + number_len(VERSION, version.count())
         + bytes_len(VALUE, value_len(row, keys_only))
-        + number_len(LEASE, version.expiry.lease() as u64)
+        + number_len(LEASE, version.expiry().lease() as u64)
 }
 
 fn value_len(row: &Row<'_>, keys_only: bool) -> usize {
-    if keys_only { 0 } else { row.version.value.len() }
+    if keys_only { 0 } else { row.version.value_len() }
 }
 
 pub(super) fn put_row(
@@ -185,17 +185,17 @@ fn put_row_after(
         fields.put(to);
         to.extend_from_slice(row.key);
     }
-    fields.number(CREATE, version.create.get());
-    fields.number(MOD, version.revision.get());
-    fields.number(VERSION, version.count);
-    if !keys_only && !version.value.is_empty() {
+    fields.number(CREATE, version.create().get());
+    fields.number(MOD, version.revision().get());
+    fields.number(VERSION, version.count());
+    if !keys_only && !version.value().is_empty() {
         let value = version.read(row.key, values)?;
         fields.len(VALUE, value.len());
         fields.put(to);
         to.extend_from_slice(&value);
     }
     // A negative lease is encoded as two's complement, like every `int64`.
-    fields.number(LEASE, version.expiry.lease() as u64);
+    fields.number(LEASE, version.expiry().lease() as u64);
     fields.put(to);
     Ok(())
 }
@@ -297,7 +297,8 @@ mod tests {
 
     use quorate_proto::{etcdserverpb::RangeResponse, mvccpb::KeyValue};
     use quorate_store::{
-        Action, BytesError, Expiry, InlineValue, Key, KeyVersion, Revision, V2Event, Value, ValueAt,
+        Action, BytesError, Expiry, InlineValue, Key, KeyVersion, Revision, V2Event, Value,
+        ValueAt, VersionFields,
     };
 
     /// A log with one value.
@@ -310,7 +311,7 @@ mod tests {
     }
 
     fn version(value: Value, count: u64, expiry: Expiry) -> KeyVersion {
-        KeyVersion {
+        KeyVersion::from(VersionFields {
             revision: Revision::new(1 << 40),
             create: Revision::new(300),
             count,
@@ -318,7 +319,7 @@ mod tests {
             v2_event: V2Event::visible(Action::Set),
             value,
             expiry,
-        }
+        })
     }
 
     #[test]
@@ -364,9 +365,9 @@ mod tests {
             key: Bytes::copy_from_slice(row.key),
             create_revision: 300,
             mod_revision: 1 << 40,
-            version: row.version.count as i64,
+            version: row.version.count() as i64,
             value: if keys_only { Bytes::new() } else { Bytes::copy_from_slice(&value) },
-            lease: row.version.expiry.lease(),
+            lease: row.version.expiry().lease(),
         }
     }
 

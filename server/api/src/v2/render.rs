@@ -55,9 +55,9 @@ impl Nodes {
                 let is_readable = is_requested_node
                     || self.child_rights.as_ref().is_none_or(|rights| rights.may_read(&key()));
                 let value = is_readable.then(|| version.read(path, values)).transpose()?;
-                let expiry = self.expiry(version.expiry.deadline());
+                let expiry = self.expiry(version.expiry().deadline());
                 fields(out, path, value.as_deref(), false, expiry);
-                (version.revision, version.create)
+                (version.revision(), version.create())
             }
             FileOrDir::Dir(image) => {
                 fields(out, path, None, true, self.expiry(image.deadline));

@@ -106,7 +106,7 @@ impl Scope {
         let scanned = self.pinned.scan(|store| {
             let mut pace = Pace::default();
             for change in store.changes_from(next).take_while(|change| change.revision == undone) {
-                let key = &change.key;
+                let key = change.key;
                 if !pace.admit(key) {
                     return Ok(true);
                 }
@@ -140,7 +140,7 @@ impl Scope {
             let visited = store.visit(&rest, self.pinned.revision());
             for (key, before) in visited.take_while(|(key, _)| pace.admit(key)) {
                 let written =
-                    |version: Option<&KeyVersion>| version.map(|version| version.revision);
+                    |version: Option<&KeyVersion>| version.map(|version| version.revision());
                 if written(before) != written(store.version_at(key, self.now)) {
                     keys.push(key.clone());
                 }
@@ -189,7 +189,7 @@ impl Scope {
         let before = store.version_at(key, self.pinned.revision());
         // May be a deletion.
         let newest = store.versions(key, self.now.next()).next();
-        let now = newest.filter(|version| version.count > 0);
+        let now = newest.filter(|version| version.count() > 0);
         let mut op = match (before, now) {
             (None, None) => return Ok(None),
             // A key that was rewritten with the same contents needs no write.
@@ -204,19 +204,19 @@ impl Scope {
             },
         };
         // A deletion has no lease, so look at the version before it (UNDO-4).
-        let last_live = store.versions(key, self.now.next()).find(|version| version.count > 0);
+        let last_live = store.versions(key, self.now.next()).find(|version| version.count() > 0);
         let is_leased =
-            before.into_iter().chain(last_live).any(|version| version.expiry.ends().is_some());
+            before.into_iter().chain(last_live).any(|version| version.expiry().ends().is_some());
         if op.is_ok() && is_leased && !self.with_leased_keys {
             op = Err(LEASED.to_owned());
         }
-        let last_change = newest.map(|newest| newest.revision);
+        let last_change = newest.map(|newest| newest.revision());
         let changed_again =
             last_change.filter(|revision| self.undone.is_some_and(|undone| *revision > undone));
         Ok(Some(Difference {
             key: key.clone(),
-            before: before.map(|before| before.revision),
-            now: now.map(|now| now.revision),
+            before: before.map(|before| before.revision()),
+            now: now.map(|now| now.revision()),
             changed_again,
             is_kubernetes: false,
             op,
@@ -231,7 +231,7 @@ impl Scope {
         before: &KeyVersion,
         now: Option<&KeyVersion>,
     ) -> Option<String> {
-        let lease = before.expiry.lease();
+        let lease = before.expiry().lease();
         if lease != 0 && !store.leases().contains_key(&lease) {
             return Some(format!("the key's lease {lease:x} no longer exists"));
         }
@@ -259,7 +259,7 @@ fn put(key: &Key, before: &KeyVersion, values: &dyn Values) -> Result<Op, ValueE
     Ok(Op::Put(Put {
         key: Bytes::copy_from_slice(key),
         value: Blob::new(before.read(key, values)?.into_owned().into()),
-        lease: before.expiry.lease(),
+        lease: before.expiry().lease(),
         prev_kv: false,
         ignore_value: false,
         // A put cannot set a v2 TTL, so it keeps the one that the key has now.
@@ -274,13 +274,13 @@ fn is_same(
     other: &KeyVersion,
     values: &dyn Values,
 ) -> Result<bool, ValueError> {
-    let expiry = |version: &KeyVersion| (version.expiry.lease(), has_ttl(version));
-    let is_alike = expiry(one) == expiry(other) && one.value.len() == other.value.len();
+    let expiry = |version: &KeyVersion| (version.expiry().lease(), has_ttl(version));
+    let is_alike = expiry(one) == expiry(other) && one.value_len() == other.value_len();
     Ok(is_alike && one.read(key, values)? == other.read(key, values)?)
 }
 
 fn has_ttl(version: &KeyVersion) -> bool {
-    version.expiry.deadline().is_some()
+    version.expiry().deadline().is_some()
 }
 
 /// The error for a revision that cannot be read.

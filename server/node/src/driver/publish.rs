@@ -21,7 +21,7 @@ impl EventLoop {
         published.hubs.publish(store, published.follow(store), notice.has_history_gap);
         if notice.expire_commands > 0 {
             let changes = store.changes(changes_from);
-            let ended = changes.filter(|change| self.is_end_of_ttl(store, values, change));
+            let ended = changes.filter(|change| self.is_end_of_ttl(store, values, *change));
             self.base.process.metrics().tree.expired(ended.count() as u64);
         }
     }
@@ -54,16 +54,16 @@ impl EventLoop {
 
     /// Whether a change is the expiry of a v2 node's TTL. Keys that expire with their lease have no
     /// TTL.
-    fn is_end_of_ttl(&self, store: &Store, values: &dyn Values, change: &Change) -> bool {
-        let key = &change.key;
+    fn is_end_of_ttl(&self, store: &Store, values: &dyn Values, change: Change<'_>) -> bool {
+        let key = change.key;
         let revision = change.revision;
         match change.kind {
             KeyKind::Key => {
                 let version = store.version_written_at(key, revision);
                 let expired = version
-                    .is_some_and(|version| version.v2_event == V2Event::visible(Action::Expire));
+                    .is_some_and(|version| version.v2_event() == V2Event::visible(Action::Expire));
                 let before = || store.version_at(key, revision.previous());
-                expired && before().is_some_and(|version| version.expiry.deadline().is_some())
+                expired && before().is_some_and(|version| version.expiry().deadline().is_some())
             }
             KeyKind::Dir => {
                 let event = tree::Event::of(store, change, values);

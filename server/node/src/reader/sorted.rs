@@ -89,9 +89,9 @@ fn collect(
 fn rank(target: SortTarget, version: &KeyVersion) -> u64 {
     match target {
         SortTarget::Key | SortTarget::Value => 0,
-        SortTarget::Version => version.count,
-        SortTarget::Create => version.create.get(),
-        SortTarget::Mod => version.revision.get(),
+        SortTarget::Version => version.count(),
+        SortTarget::Create => version.create().get(),
+        SortTarget::Mod => version.revision().get(),
     }
 }
 
@@ -157,7 +157,7 @@ fn rank_values(
         scan.for_each(rows, STEP_KEYS, |row, store, values| {
             let version = store.version_at(&row.key, revision).expect("PAGES-1");
             visit(row, &version.read(&row.key, values)?);
-            Ok(version.value.len())
+            Ok(version.value_len())
         })
     };
     let chosen = RandomState::new().hash_one(rows.len()) as usize % rows.len();

@@ -301,7 +301,7 @@ impl Worker for SimHost<'_> {
     fn repair(&mut self, value: &LiveValue) -> Option<bool> {
         let store = self.member.state_machine.store();
         let version = store.version_written_at(&value.key, value.revision);
-        if version.is_none_or(|version| version.value != Value::Logged(value.at)) {
+        if version.is_none_or(|version| version.location() != Some(value.at)) {
             return Some(true);
         }
         assert!(self.has_disk_fault(), "RECLAIM-1: a live value is where the state says");

@@ -57,7 +57,7 @@ fn contents(
         .map(|row| {
             let value = row.version.read(row.key, values);
             let value = value.expect("its segment is kept").into_owned();
-            (row.key.clone(), row.version.revision, value)
+            (row.key.clone(), row.version.revision(), value)
         })
         .collect()
 }

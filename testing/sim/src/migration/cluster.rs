@@ -94,12 +94,12 @@ impl NewCluster {
         let changes = self.store.changes(before.next());
         let changes = changes.filter(|change| change.kind == KeyKind::Key);
         for change in changes.filter(|change| change.revision <= self.store.revision()) {
-            let version = self.store.version_written_at(&change.key, change.revision);
-            let kv = match version.filter(|version| version.count > 0) {
+            let version = self.store.version_written_at(change.key, change.revision);
+            let kv = match version.filter(|version| version.count() > 0) {
                 Some(version) => {
-                    key_value(&Store::key_value(&change.key, version, &NoLog).expect("inline"))
+                    key_value(&Store::key_value(change.key, version, &NoLog).expect("inline"))
                 }
-                None => deletion(&change.key, change.revision.get()),
+                None => deletion(change.key, change.revision.get()),
             };
             self.history.push(kv, change.sub);
         }
@@ -184,7 +184,7 @@ impl NewCluster {
         let rows = self.store().scan(&everything(), revision);
         let files = rows.filter(|row| row.key.starts_with(b"/")).map(|row| {
             let kv = Store::key_value(row.key, row.version, &NoLog).expect("inline");
-            let expires_at = row.version.expiry.deadline().map(|deadline| deadline.at.0);
+            let expires_at = row.version.expiry().deadline().map(|deadline| deadline.at.0);
             (row.key, Some(kv.value), kv.create, kv.modified, expires_at)
         });
         let dirs = View::new(self.store(), revision).entries_below(b"").map(|(path, dir)| {

@@ -164,7 +164,7 @@ impl Search<'_> {
         self.versions.add(source).map_err(failed)?;
         let Source { store, oldest, .. } = source;
         let compacted = store.version_at(self.key, oldest);
-        let first = compacted.map_or(oldest.next(), |version| version.revision);
+        let first = compacted.map_or(oldest.next(), |version| version.revision());
         let last = self.periods.entry(first).or_insert(store.revision());
         *last = store.revision().max(*last);
         Ok(())

@@ -85,9 +85,9 @@ fn history(world: &World, model: &Model) {
         assert_eq!(change.key[..], key[..]);
         let version = store.version_written_at(key, change.revision).expect("its version");
         match file {
-            None => assert_eq!(version.count, 0),
+            None => assert_eq!(version.count(), 0),
             Some(file) => {
-                let found = Store::key_value(&change.key, version, log);
+                let found = Store::key_value(change.key, version, log);
                 assert_eq!(found, Ok(key_value(key, file)));
             }
         }

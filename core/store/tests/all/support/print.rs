@@ -40,19 +40,19 @@ pub(crate) fn key_value(kv: &KeyValue) -> String {
     line
 }
 
-pub(crate) fn change(store: &Store, change: &Change, values: &dyn Values) -> String {
+pub(crate) fn change(store: &Store, change: Change<'_>, values: &dyn Values) -> String {
     let Change { revision, sub, key, .. } = change;
     let at = format!("{revision}.{sub}");
     if change.kind == KeyKind::Dir {
         return format!("{at} directory {}", bytes(key));
     }
-    let version = store.version_written_at(key, *revision);
+    let version = store.version_written_at(key, revision);
     let Some(version) = version else {
         return format!("{at} {} compacted", bytes(key));
     };
-    let v2_event = v2_event(version.v2_event);
-    if version.count == 0 {
-        return format!("{at} deleted {}, created {}{v2_event}", bytes(key), version.create);
+    let v2_event = v2_event(version.v2_event());
+    if version.count() == 0 {
+        return format!("{at} deleted {}, created {}{v2_event}", bytes(key), version.create());
     }
     let kv = Store::key_value(key, version, values).expect("a value in the log");
     format!("{at} {}{v2_event}", key_value(&kv))

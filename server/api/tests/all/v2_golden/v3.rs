@@ -123,14 +123,14 @@ fn events(store: &Store, values: &dyn Values, from: i64) -> String {
     let from = Revision::from_wire(from).expect("a revision");
     let mut printed = format!("revision {}", store.revision());
     for change in store.changes(from).filter(|change| change.kind == KeyKind::Key) {
-        let version = store.version_written_at(&change.key, change.revision).expect("its version");
-        let kv = Store::key_value(&change.key, version, values).expect("its value");
-        let prev = store.version_at(&change.key, change.revision.previous());
+        let version = store.version_written_at(change.key, change.revision).expect("its version");
+        let kv = Store::key_value(change.key, version, values).expect("its value");
+        let prev = store.version_at(change.key, change.revision.previous());
         let prev = prev.map(|version| {
-            let read = version.read(&change.key, values).expect("its value");
+            let read = version.read(change.key, values).expect("its value");
             Bytes::from(read.into_owned())
         });
-        let kind = if version.count == 0 {
+        let kind = if version.count() == 0 {
             format!("DELETE {}", change.key.escape_ascii())
         } else {
             format!("PUT {}", render(&kv))

@@ -97,7 +97,7 @@ fn a_wall_clock_jump_changes_only_the_displayed_expiry() {
     let displayed_expiry = |world: &World| {
         let store = world.state_machine().store();
         let file = store.live_version(KEY.as_bytes()).unwrap();
-        file.expiry.deadline().unwrap().expiration.0
+        file.expiry().deadline().unwrap().expiration.0
     };
     let before = displayed_expiry(&world);
     world.jump_wall(86_400_000);
