@@ -166,6 +166,6 @@ pub use replay::{CopyLocation, Recovered, Torn};
 pub use reserve::{
     Batches, RESERVE_SEGMENTS, Reserve, ReserveState, create_marker, prepare_segment,
 };
-pub use scan::{FoundEntry, Remains, Run, directory_id, scan};
+pub use scan::{FoundEntry, Remains, Run, directory_id, has_entries, scan};
 pub use segment::{Config, segment_name, segment_number};
 pub use verify::{CheckpointReport, Report, SegmentReport, verify};

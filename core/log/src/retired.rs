@@ -5,17 +5,16 @@
 
 use quorate_store::retired::{is_command, is_row};
 
-use crate::batch_reader::{Batch, BatchReader};
+use crate::batch_reader::Batch;
 use crate::checkpoint::{CheckpointHead, checkpoint_name, list_checkpoints};
 use crate::directory_id::DirectoryId;
-use crate::disk::{Disk, if_readable};
+use crate::disk::Disk;
 use crate::error::LogError;
 use crate::journal::start;
-use crate::position::{BATCH_ALIGN, Link, SEGMENT_HEAD};
 use crate::read_checkpoint::CheckpointReader;
 use crate::record::{BadRecord, Record};
-use crate::scan::directory_id;
-use crate::segment::{list_segments, segment_name};
+use crate::scan::{directory_id, visit_batches};
+use crate::segment::segment_name;
 
 /// Checks the newest valid checkpoint, and the log after it, also its uncommitted entries.
 ///
@@ -57,23 +56,7 @@ fn check_log<D: Disk>(
     let (from, applied) = start(checkpoint);
     let from = from.point.link.at;
     let mut search = Search { applied, first_entry: None };
-    for segment in list_segments(disk)?.into_iter().filter(|segment| *segment >= from.segment) {
-        let name = segment_name(segment);
-        let length = u32::try_from(disk.len(&name)?).unwrap_or(u32::MAX);
-        let mut offset = if segment == from.segment { from.offset } else { SEGMENT_HEAD };
-        let first = Link::first(segment, offset);
-        let mut reader = BatchReader::new(disk, &name, directory, length, first);
-        loop {
-            if let Some(batch) = if_readable(reader.batch_at(offset))?.flatten() {
-                search.read_batch(&batch, segment)?;
-                offset += batch.bytes.len() as u32;
-            } else if let Some(next) = reader.scan(offset)?.batch {
-                offset = next.max(offset + BATCH_ALIGN as u32);
-            } else {
-                break;
-            }
-        }
-    }
+    visit_batches(disk, directory, from, |batch, segment| search.read_batch(batch, segment))?;
     match search.first_entry {
         Some((_, segment)) => Err(LogError::Retired { file: segment_name(segment) }),
         None => Ok(()),

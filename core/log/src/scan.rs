@@ -110,6 +110,50 @@ pub fn scan<D: Disk>(disk: &D) -> Result<Option<Remains>, LogError> {
     Ok(Some(remains))
 }
 
+/// Whether the log has a readable entry, committed or not.
+///
+/// # Errors
+/// Those of the disk.
+pub fn has_entries<D: Disk>(disk: &D) -> Result<bool, LogError> {
+    let Some(directory) = directory_id(disk)? else {
+        return Ok(false);
+    };
+    let mut has_entries = false;
+    visit_batches(disk, directory, EntryAt { segment: 0, offset: 0 }, |batch, _| {
+        let mut records = batch.records().map_while(Result::ok);
+        has_entries |= records.any(|record| matches!(record, Record::Entry(..)));
+        Ok(())
+    })?;
+    Ok(has_entries)
+}
+
+/// Calls `visit` with each valid batch from `from` on, and its segment. Continues after corruption.
+pub(crate) fn visit_batches<D: Disk>(
+    disk: &D,
+    directory: DirectoryId,
+    from: EntryAt,
+    mut visit: impl FnMut(&Batch, u32) -> Result<(), LogError>,
+) -> Result<(), LogError> {
+    for segment in list_segments(disk)?.into_iter().filter(|segment| *segment >= from.segment) {
+        let name = segment_name(segment);
+        let length = u32::try_from(disk.len(&name)?).unwrap_or(u32::MAX);
+        let mut offset = if segment == from.segment { from.offset } else { SEGMENT_HEAD };
+        let first = Link::first(segment, offset);
+        let mut reader = BatchReader::new(disk, &name, directory, length, first);
+        loop {
+            if let Some(batch) = if_readable(reader.batch_at(offset))?.flatten() {
+                visit(&batch, segment)?;
+                offset += batch.bytes.len() as u32;
+            } else if let Some(next) = reader.scan(offset)?.batch {
+                offset = next.max(offset + BATCH_ALIGN as u32);
+            } else {
+                break;
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Finds the directory's id in the identity, or else in the header of a segment or a checkpoint.
 ///
 /// # Errors

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use quorate_log::{
     CheckpointHead, CheckpointReader, CheckpointWriter, Config, Corrupt, DirectoryId, Disk, Entry,
-    EntryAt, EntryKind, HardState, Identity, Journal, LogError, Position, Recovered,
+    EntryAt, EntryKind, HardState, Identity, Journal, LogError, Position, Recovered, has_entries,
     newest_checkpoint, segment_name,
 };
 use quorate_store::{
@@ -83,13 +83,14 @@ pub struct Opened<D> {
     position: Option<Position>,
 }
 
-/// Whether a directory never held a state, not even a corrupt one.
+/// Whether a directory never held a state, not even a corrupt or a deleted one.
 ///
 /// # Errors
 /// Those of the disk.
 pub fn has_no_state<D: Disk>(disk: &D) -> Result<bool, LogError> {
     let names = disk.list()?;
-    Ok(!names.iter().any(|name| name.contains(".checkpoint")))
+    // A member logs entries only after it has a state, also if it joins.
+    Ok(!names.iter().any(|name| name.contains(".checkpoint")) && !has_entries(disk)?)
 }
 
 /// Writes the state of a new cluster, as if a snapshot had been taken at its first entry. All
