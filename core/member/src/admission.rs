@@ -7,9 +7,10 @@
 //!
 //! 1. The permission, and the cost of the command.
 //! 2. Memory for its response, if that is long.
-//! 3. Space. A write that makes the state grow is refused if the quota is full, the disk is down to
-//!    its reserve, or any member has raised the NOSPACE alarm. [`Maintenance`] raises and clears
-//!    that. The quota has a reserve for some writes: see `maintenance::quota`.
+//! 3. Space. A write that makes the state grow is refused if the quota or the memory is full, the
+//!    disk is down to its reserve, or any member has raised the NOSPACE alarm. [`Maintenance`]
+//!    raises and clears that. The quota has a reserve for some writes: see
+//!    `maintenance::quota`.
 //! 4. Room among the writes in flight ([`Queue`]). They reach the log even if the disk fills up
 //!    meanwhile, so they must fit into the reserve: docs/decisions/006-full-disk.md. Further writes
 //!    wait in line.
@@ -71,14 +72,16 @@ pub struct Write<'a> {
     pub timeout: Duration,
 }
 
-/// What a member knows beside its state. Most writes need only the first four methods.
+/// What a member knows beside its state. Most writes need only the first five methods.
 pub trait Host {
     /// The member's id.
     fn member_id(&self) -> u64;
     /// The limits on its state.
     fn limits(&self) -> &StateLimits;
-    /// Whether only the reserve is left on its disk, or its memory is full.
+    /// Whether only the reserve is left on its disk.
     fn is_low_on_space(&self) -> bool;
+    /// See [`crate::MemoryUse::is_full`].
+    fn is_memory_full(&self) -> bool;
     /// Its writes in flight, as this write sees them.
     fn queue(&self) -> Queue;
     /// See [`crate::Maintenance::kinds`].
@@ -127,6 +130,19 @@ pub enum Rejection {
     /// The write waited for its whole timeout, or waiting writes use all their memory
     /// (ADMISSION-7).
     QueueFull,
+}
+
+/// Why there is no space for a write.
+enum NoSpace {
+    /// A member has raised the alarm.
+    Alarm,
+    Disk,
+    Memory,
+    /// The quota is full, and the write may not use its reserve.
+    Kind(Refusal),
+    Quota,
+    /// The write is larger than the whole quota.
+    TooLarge,
 }
 
 /// What one write has waited for so far.
@@ -203,59 +219,86 @@ impl Admission {
         if let Some(step) = self.continue_wait(store, host) {
             return Some(step);
         }
-        let mut limits = *host.limits();
-        let mut refusal = None;
-        // The quota and the disk of a replica do not count (ADMISSION-6).
-        let is_replica = || state.membership().is_replica(host.member_id());
-        if limits.exceeds_quota(store.live_bytes(), growth_bytes) {
-            (limits, refusal) =
-                limits.with_reserve(&host.kinds(), store, write.operation, growth_bytes);
-            if is_replica() {
-                refusal = None;
-            }
+        let reason = self.find_no_space(write.operation, growth_bytes, state, host)?;
+        Some(self.step_without_space(reason, write, growth_bytes, host))
+    }
+
+    /// The first limit that a write exceeds.
+    #[inline]
+    fn find_no_space(
+        &self,
+        operation: &Operation,
+        growth_bytes: u64,
+        state: &ReplicatedState,
+        host: &impl Host,
+    ) -> Option<NoSpace> {
+        let store = state.store();
+        if has_alarm(store) {
+            return Some(NoSpace::Alarm);
         }
-        let is_over_quota = self.is_over_quota(&limits, store, growth_bytes) && !is_replica();
-        let is_disk_low = host.is_low_on_space() && !is_replica();
-        let has_alarm = has_alarm(store);
-        if !is_over_quota && !has_alarm && !is_disk_low && refusal.is_none() {
+        // The limits of a replica do not count (ADMISSION-6).
+        if state.membership().is_replica(host.member_id()) {
             return None;
         }
+        if host.is_low_on_space() {
+            return Some(NoSpace::Disk);
+        }
+        if host.is_memory_full() {
+            return Some(NoSpace::Memory);
+        }
+        if !host.limits().exceeds_quota(store.live_bytes(), growth_bytes) {
+            return None;
+        }
+        let limits = match host.limits().with_reserve(&host.kinds(), store, operation, growth_bytes)
+        {
+            Ok(limits) => limits,
+            Err(refusal) => return Some(NoSpace::Kind(refusal)),
+        };
+        if !self.is_over_quota(&limits, store, growth_bytes) {
+            return None;
+        }
+        Some(if limits.fits_quota(growth_bytes) { NoSpace::Quota } else { NoSpace::TooLarge })
+    }
+
+    /// The next of the chances that the module describes, or the refusal.
+    #[cold]
+    fn step_without_space(
+        &mut self,
+        reason: NoSpace,
+        write: &Write<'_>,
+        growth_bytes: u64,
+        host: &impl Host,
+    ) -> Step {
         if planted!(RefusesOnStaleState) {
             self.has_caught_up = true;
         }
         // Another member may have told a client that there is space again.
         if let Some(step) = self.catch_up(write) {
-            return Some(step);
+            return step;
         }
-        let is_only_quota = !has_alarm && !is_disk_low;
-        if is_only_quota && let Some(refusal) = refusal {
-            return Some(Step::Refuse(Rejection::Store(refusal)));
-        }
-        let mut awaits_purge = is_only_quota && self.purge_deadline.is_none();
+        let mut may_await_purge = self.purge_deadline.is_none();
         if planted!(RefusesBeforePurge) {
-            awaits_purge = false;
+            may_await_purge = false;
         }
-        if awaits_purge {
-            // The wait slows down clients that keep a walk or a long read from ending.
-            self.purge_deadline = Some(host.elapsed() + PURGE_TIMEOUT);
-            return Some(Step::Wait(Event::Purge, PURGE_TIMEOUT));
-        }
-        // A write that is larger than the whole quota raises no alarm: smaller ones may still fit.
-        let mut needs_alarm = !has_alarm && (is_disk_low || limits.fits_quota(growth_bytes));
+        let no_space = Step::Refuse(Rejection::Store(Refusal::NoSpace));
+        let space = match reason {
+            NoSpace::Kind(refusal) => return Step::Refuse(Rejection::Store(refusal)),
+            NoSpace::Quota | NoSpace::TooLarge if may_await_purge => {
+                // The wait slows down clients that keep a walk or a long read from ending.
+                self.purge_deadline = Some(host.elapsed() + PURGE_TIMEOUT);
+                return Step::Wait(Event::Purge, PURGE_TIMEOUT);
+            }
+            // A write that is too large raises no alarm: smaller ones may still fit.
+            NoSpace::Alarm | NoSpace::TooLarge => return no_space,
+            NoSpace::Disk => Space { refused_for_disk: true, ..Space::default() },
+            NoSpace::Memory => Space { refused_for_memory: true, ..Space::default() },
+            NoSpace::Quota => Space { refused_for_quota: growth_bytes, ..Space::default() },
+        };
         if planted!(RefusesBeforeAlarm) {
-            needs_alarm = false;
+            return no_space;
         }
-        if needs_alarm {
-            self.alarm_deadline = Some(host.elapsed() + ALARM_TIMEOUT);
-            let refusal = Space {
-                is_low_on_space: is_disk_low,
-                refused_for_disk: is_disk_low,
-                refused_for_quota: if is_over_quota { growth_bytes } else { 0 },
-                ..Space::default()
-            };
-            return Some(Step::Wait(Event::Alarm(refusal), ALARM_TIMEOUT));
-        }
-        Some(Step::Refuse(Rejection::Store(Refusal::NoSpace)))
+        self.alarm_deadline = Some(host.elapsed() + ALARM_TIMEOUT);
+        Step::Wait(Event::Alarm(space), ALARM_TIMEOUT)
     }
 
     /// The next step of a write that has waited for the alarm, or still waits for the purge.

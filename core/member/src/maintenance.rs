@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use quorate_planted::{planted, test_assert};
 use quorate_store::{
-    Alarm, AlarmBy, AlarmKind, Operation, Refusal, ReplicatedState, Revision, Store,
+    Alarm, AlarmBy, AlarmKind, ClusterTime, Operation, Refusal, ReplicatedState, Revision, Store,
 };
 
 use self::compactor::{Compactor, Demand};
@@ -97,18 +97,18 @@ pub struct StateLimits {
 
 impl StateLimits {
     /// The limits for a write of `growth_bytes` that exceeds the quota of `store`: with the
-    /// reserve, if it has one. Also returns why the write may not use that.
+    /// reserve, if it has one. The error says why the write may not use that.
     pub(crate) fn with_reserve(
         self,
         kinds: &KindSizes,
         store: &Store,
         operation: &Operation,
         growth_bytes: u64,
-    ) -> (Self, Option<Refusal>) {
-        let Some(quota) = self.quota() else { return (self, None) };
+    ) -> Result<Self, Refusal> {
+        let Some(quota) = self.quota() else { return Ok(self) };
         let reserve_bytes = kinds.reserve_bytes(quota, store, growth_bytes);
         if reserve_bytes == 0 {
-            return (self, None);
+            return Ok(self);
         }
         let refusal = kinds.refusal(quota, store, operation);
         test_assert!(
@@ -119,7 +119,7 @@ impl StateLimits {
                 ),
             "QUOTA-1: a write that fits into the quota is not refused"
         );
-        (self.raised_by(reserve_bytes), refusal)
+        refusal.map_or(Ok(self.raised_by(reserve_bytes)), Err)
     }
 
     fn quota(&self) -> Option<Quota> {
@@ -163,8 +163,10 @@ impl StateLimits {
 pub struct Space {
     /// The disk is low on space.
     pub is_low_on_space: bool,
-    /// A write was refused because the disk is low on space, or the memory is full.
+    /// A write was refused because the disk is low on space.
     pub refused_for_disk: bool,
+    /// A write was refused because the memory is full.
+    pub refused_for_memory: bool,
     /// The member cannot free its disk: its checkpoints hang or fail for another reason than space,
     /// or it cannot receive the state that would end its quarantine.
     pub is_stuck: bool,
@@ -176,12 +178,13 @@ impl Space {
     /// Adds the refusals of `other`.
     pub fn merge(&mut self, other: Self) {
         self.refused_for_disk |= other.refused_for_disk;
+        self.refused_for_memory |= other.refused_for_memory;
         self.refused_for_quota = self.refused_for_quota.max(other.refused_for_quota);
     }
 
     /// Whether a write was refused, so that a decision is due.
     pub fn has_refused(&self) -> bool {
-        self.refused_for_disk || self.refused_for_quota > 0
+        self.refused_for_disk || self.refused_for_memory || self.refused_for_quota > 0
     }
 }
 
@@ -192,7 +195,8 @@ pub struct Maintenance {
     /// How far the store may exceed its quota without an alarm, in bytes.
     reserve_bytes: u64,
     local_alarm: Alarm,
-    was_low_on_space: bool,
+    /// The resource that was full at the last decision.
+    exhausted: Option<Shortage>,
     /// The largest write over the quota when the alarm was raised, in bytes.
     refused_bytes: u64,
     /// The store's revision at the last check of the quota.
@@ -226,7 +230,7 @@ impl Maintenance {
             limits,
             reserve_bytes: 0,
             local_alarm: Alarm { member, kind: AlarmKind::NoSpace },
-            was_low_on_space: false,
+            exhausted: None,
             refused_bytes: 0,
             checked: Revision::ZERO,
             should_raise: None,
@@ -326,17 +330,14 @@ impl Maintenance {
         let consensus = local_member.consensus();
         let is_out_of_step = |member| consensus.is_out_of_step(now, member);
         let now = now.monotonic;
-        let is_disk_full = self.check_disk(now, store, consensus, space);
-        // A full memory has the same effects as a full disk (MAINTENANCE-7).
-        let is_full = is_disk_full || self.memory.is_full;
-        let local_space = Space { is_low_on_space: is_full && self.limits_cluster(state), ..space };
+        let exhausted = self.find_exhausted(now, state, consensus, space);
         let orphaned = self.clear_orphaned_alarms(now, store, is_out_of_step);
         // A member that is behind proposes no alarm (MAINTENANCE-2). If it has refused a write, it
         // has caught up before.
         let alarm = if consensus.is_behind() && !space.has_refused() {
             None
         } else {
-            self.alarm(now, store, local_space, state.members().len() > 1)
+            self.alarm(now, store, exhausted, space, state.members().len() > 1)
         };
         let compaction = self.compaction(now, store, consensus.leads());
         let commands: Vec<_> = alarm.into_iter().chain(orphaned).chain(compaction).collect();
@@ -363,6 +364,24 @@ impl Maintenance {
                 "a CORRUPT alarm is left to the operator"
             );
         }
+    }
+
+    /// The resource of this member that calls for an alarm, whatever the quota says.
+    fn find_exhausted(
+        &mut self,
+        now: Monotonic,
+        state: &ReplicatedState,
+        consensus: &Consensus,
+        space: Space,
+    ) -> Option<Shortage> {
+        let is_disk_full = self.check_disk(now, state.store(), consensus, space);
+        if !self.limits_cluster(state) {
+            return None;
+        }
+        if is_disk_full {
+            return Some(Shortage::Disk);
+        }
+        self.memory.is_full.then_some(Shortage::Memory)
     }
 
     /// Notes since when the disk is low on space, and returns whether that calls for an alarm.
@@ -446,6 +465,7 @@ impl Maintenance {
         &mut self,
         now: Monotonic,
         store: &Store,
+        exhausted: Option<Shortage>,
         space: Space,
         has_peers: bool,
     ) -> Option<Operation> {
@@ -457,19 +477,19 @@ impl Maintenance {
         let before = std::mem::replace(&mut self.checked, store.revision());
         // Zero means that this is the first check, which has nothing to compare with.
         let has_grown = before != Revision::ZERO && before != store.revision();
-        let is_full = space.is_low_on_space || limits.is_over_quota(store, 0);
+        let is_full = exhausted.is_some() || limits.is_over_quota(store, 0);
         let is_overrun = has_grown && has_peers && is_full;
-        let was_low_on_space = std::mem::replace(&mut self.was_low_on_space, space.is_low_on_space);
-        // A full disk raises the alarm once, and again only after another refused write
+        let was_exhausted = std::mem::replace(&mut self.exhausted, exhausted).is_some();
+        // A full disk or memory raises the alarm once, and again only after another refused write
         // (MAINTENANCE-1).
-        let is_low_on_space =
-            space.is_low_on_space && (space.refused_for_disk || !was_low_on_space);
+        let has_refused = space.refused_for_disk || space.refused_for_memory;
+        let is_exhausted = exhausted.is_some() && (has_refused || !was_exhausted);
         let raised = store.alarms().get(&self.local_alarm);
-        if raised.is_none() && (is_over || is_overrun || is_low_on_space) {
+        if raised.is_none() && (is_over || is_overrun || is_exhausted) {
             self.refused_bytes = refused;
             self.should_raise = Some(true);
         } else if is_automatic(raised)
-            && !space.is_low_on_space
+            && exhausted.is_none()
             && limits.has_space(store, self.refused_bytes)
         {
             self.should_raise = Some(false);

@@ -74,7 +74,11 @@ impl admission::Host for UnadmittedWrite<'_> {
     }
 
     fn is_low_on_space(&self) -> bool {
-        self.base.space.is_low_on_space() || self.base.space.shortages.is_memory_full()
+        self.base.space.is_low_on_space()
+    }
+
+    fn is_memory_full(&self) -> bool {
+        self.base.space.shortages.is_memory_full()
     }
 
     fn queue(&self) -> admission::Queue {

@@ -105,6 +105,7 @@ pub(crate) struct SimMember {
     pub(crate) resources: Resources,
     /// As the driver has last reported them.
     pub(crate) kinds: std::sync::Arc<quorate_member::KindSizes>,
+    pub(crate) is_memory_full: bool,
     /// The writes that were refused for space since the last decision of `maintenance`.
     pub(crate) refusals: Space,
     /// Copies of its files from before repairs.

@@ -100,6 +100,10 @@ impl Host for Applicant<'_> {
         self.member.is_low_on_space()
     }
 
+    fn is_memory_full(&self) -> bool {
+        self.member.is_memory_full
+    }
+
     fn queue(&self) -> Queue {
         self.queue
     }

@@ -99,25 +99,29 @@ fn maintenance_1_member_neither_clears_a_clients_alarm_nor_undoes_its_clearing()
     let mut maintenance = maintenance(MINUTE);
     let mut state = ReplicatedState::default();
     let alarm = maintenance.local_alarm;
-    let low_on_space = Space { is_low_on_space: true, ..Space::default() };
+    let full = Some(Shortage::Disk);
+    let idle = Space::default();
     let raised = |raise| Some(Operation::Alarm { alarm, raise, by: AlarmBy::Member });
-    assert_eq!(maintenance.alarm(at(0), state.store(), low_on_space, true), raised(true));
-    assert_eq!(maintenance.alarm(at(0), state.store(), low_on_space, true), None, "it is proposed");
+    assert_eq!(maintenance.alarm(at(0), state.store(), full, idle, true), raised(true));
+    assert_eq!(maintenance.alarm(at(0), state.store(), full, idle, true), None, "it is proposed");
     assert_eq!(
-        maintenance.alarm(at(1), state.store(), low_on_space, true),
+        maintenance.alarm(at(1), state.store(), full, idle, true),
         raised(true),
         "it was lost"
     );
     apply(&mut state, raised(true));
-    assert_eq!(maintenance.alarm(at(2), state.store(), low_on_space, true), None);
+    assert_eq!(maintenance.alarm(at(2), state.store(), full, idle, true), None);
     apply(&mut state, Some(Operation::Alarm { alarm, raise: false, by: AlarmBy::Client }));
-    assert_eq!(maintenance.alarm(at(3), state.store(), low_on_space, true), None);
-    let refused = Space { refused_for_disk: true, ..low_on_space };
-    assert_eq!(maintenance.alarm(at(4), state.store(), refused, true), raised(true));
+    assert_eq!(maintenance.alarm(at(3), state.store(), full, idle, true), None);
+    let refused = Space { refused_for_disk: true, ..idle };
+    assert_eq!(maintenance.alarm(at(4), state.store(), full, refused, true), raised(true));
     apply(&mut state, raised(true));
-    assert_eq!(maintenance.alarm(at(5), state.store(), Space::default(), true), raised(false));
+    assert_eq!(
+        maintenance.alarm(at(5), state.store(), None, Space::default(), true),
+        raised(false)
+    );
     apply(&mut state, Some(Operation::Alarm { alarm, raise: true, by: AlarmBy::Client }));
-    assert_eq!(maintenance.alarm(at(6), state.store(), Space::default(), true), None);
+    assert_eq!(maintenance.alarm(at(6), state.store(), None, Space::default(), true), None);
 }
 
 fn no_space(member: u64, raise: bool, by: AlarmBy) -> Option<Operation> {
@@ -153,14 +157,15 @@ fn member_with_a_full_disk_raises_its_alarm_again_when_others_write() {
     let member = |id| quorate_store::MemberInfo { id, ..Default::default() };
     let mut maintenance = maintenance(MINUTE);
     let mut state = ReplicatedState::with_members([1, 2].map(member));
-    let full = Space { is_low_on_space: true, ..Space::default() };
+    let full = Some(Shortage::Disk);
+    let idle = Space::default();
     let raise = no_space(1, true, AlarmBy::Member);
-    assert_eq!(maintenance.alarm(at(0), state.store(), full, true), raise);
+    assert_eq!(maintenance.alarm(at(0), state.store(), full, idle, true), raise);
     apply(&mut state, raise.clone());
-    assert_eq!(maintenance.alarm(at(1), state.store(), full, true), None);
+    assert_eq!(maintenance.alarm(at(1), state.store(), full, idle, true), None);
     apply(&mut state, no_space(1, false, AlarmBy::Member));
     apply(&mut state, put("key", 5));
-    assert_eq!(maintenance.alarm(at(2), state.store(), full, true), raise);
+    assert_eq!(maintenance.alarm(at(2), state.store(), full, idle, true), raise);
 }
 
 /// A member with enough disk space, memory and room in its queue.
@@ -180,6 +185,10 @@ impl Host for Member1 {
     }
 
     fn is_low_on_space(&self) -> bool {
+        false
+    }
+
+    fn is_memory_full(&self) -> bool {
         false
     }
 
@@ -225,13 +234,16 @@ fn a_member_that_cannot_purge_raises_no_alarm_and_admits_writes() {
             let revision = state.store().revision().to_wire();
             apply(&mut state, Some(Operation::Compact { revision }));
         }
-        assert_eq!(maintenance.alarm(at(minute), state.store(), Space::default(), true), None);
+        assert_eq!(
+            maintenance.alarm(at(minute), state.store(), None, Space::default(), true),
+            None
+        );
     }
     assert!(state.store().live_bytes() > 100 * 100_000);
     assert_eq!(admit(&state, &maintenance.limits), Some(0), "it waits in vain");
     (0..20).for_each(|_| apply(&mut state, put("key", 5_000)));
     assert_eq!(admit(&state, &maintenance.limits), None);
-    let alarm = maintenance.alarm(at(2_000), state.store(), Space::default(), true);
+    let alarm = maintenance.alarm(at(2_000), state.store(), None, Space::default(), true);
     assert_eq!(alarm, no_space(1, true, AlarmBy::Member));
     let estimate = state.store().live_bytes_after_purge();
     while state.purge(100) {}

@@ -272,7 +272,11 @@ impl Host for SimHost<'_> {
             | Event::PriorityTransfer { .. }
             | Event::Sent { .. }
             | Event::Disconnected { .. } => MemberEvent::Logs(event),
-            Event::Resources { kinds, .. } => return self.member.kinds = kinds,
+            Event::Resources { kinds, memory, .. } => {
+                self.member.kinds = kinds;
+                self.member.is_memory_full = memory.is_full;
+                return;
+            }
             Event::Quarantine(None) | Event::DialFailed { .. } | Event::Throttled => return,
         };
         self.out.push(event);

@@ -172,6 +172,7 @@ impl SimMember {
             limits,
             resources: Default::default(),
             kinds,
+            is_memory_full: false,
             refusals: Space::default(),
             kept_disks: Vec::new(),
             log: LogWriter::new(opened.journal, SimFiles::new(reserve), BATCH_BYTES),
