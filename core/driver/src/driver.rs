@@ -249,10 +249,11 @@ impl Driver {
         let maintenance = &mut self.maintenance;
         let resources = host.resources();
         self.throttle.state_bytes = resources.state_bytes;
-        let (compaction, mut operations) = host.view(|state, member, now| {
+        let (compaction, mut operations) = host.view(|state_machine, member, now| {
             // The alarm depends on what the check of the resources has measured.
-            let compaction = maintenance.check_resources(now, state, member, resources);
-            let operations = maintenance.decide(now, state, member, space);
+            let compaction =
+                maintenance.check_resources(now, state_machine.state(), member, resources);
+            let operations = maintenance.decide(now, state_machine, member, space);
             (compaction, operations)
         });
         operations.extend(compaction.iter().map(EarlyCompaction::operation));
@@ -533,7 +534,14 @@ impl Driver {
             Task::Checkpoint { recent_bytes } => {
                 test_assert!(self.checkpoint.is_none(), "one checkpoint runs at a time");
                 test_assert!(self.incoming.is_none(), "MEMBER-2: no state is being received");
-                let walk = host.write(|state| Walk::begin(state, HoldPurpose::Checkpoint));
+                let keeps_ages = self.maintenance.compacts_by_age();
+                let walk = host.write(|state| {
+                    let mut walk = Walk::begin(state, HoldPurpose::Checkpoint);
+                    if keeps_ages {
+                        walk.keep_ages(state);
+                    }
+                    walk
+                });
                 let (response, position) = channel();
                 host.log(LogRequest::PositionFor { applied: walk.index(), recent_bytes, response });
                 let handle = self.checkpoint.insert(JobHandle::with_hold(walk.revoker()));

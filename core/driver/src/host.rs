@@ -10,7 +10,7 @@ use quorate_member::{
     NotDone, Now, Persisted, Purged, Quarantine, ReadId, Resources, Space, StateMachine,
 };
 use quorate_store::command::Proposal;
-use quorate_store::{Operation, ReplicatedState, ValueAt};
+use quorate_store::{Operation, ValueAt};
 
 use crate::job::{BackgroundJob, Finished};
 use crate::network::{ConnectionId, NetworkInput, Purpose, Traffic};
@@ -40,10 +40,8 @@ pub struct Turn {
 /// [`Self::apply`] reads values if it cannot pause for them (APPLY-4).
 pub trait Host: Shared {
     /// Runs `work` under the locks of the state and the `Member`.
-    fn view<T>(
-        &mut self,
-        work: impl FnOnce(&ReplicatedState, &Member, Now) -> T + RefUnwindSafe,
-    ) -> T;
+    fn view<T>(&mut self, work: impl FnOnce(&StateMachine, &Member, Now) -> T + RefUnwindSafe)
+    -> T;
 
     /// Calls [`quorate_member::apply_batch`], and appends the resulting effects to `effects`.
     ///

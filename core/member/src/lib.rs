@@ -162,6 +162,7 @@
 
 pub mod admission;
 mod advice;
+mod ages;
 mod agreement;
 mod apply;
 mod boot;

@@ -22,7 +22,7 @@ mod memory;
 mod quota;
 mod shortage;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,11 +41,16 @@ use self::shortage::{can_compact, revision_for};
 use crate::clocks::{Monotonic, Now};
 use crate::consensus::Consensus;
 use crate::member::Member;
+use crate::state_machine::StateMachine;
 
 /// Time for a proposed alarm to be applied, in milliseconds.
 const INTERVAL_MS: u64 = 1000;
 /// Time between two compactions by revision, in milliseconds. Source: etcd's revision mode.
 const REVISION_INTERVAL_MS: u64 = 5 * 60 * 1000;
+/// The longest time between two compactions by age, in milliseconds. Source: etcd's periodic mode.
+const MAX_PERIOD_MS: u64 = 60 * 60 * 1000;
+/// While no history is old enough, its age is checked this often in each period.
+const CHECKS_PER_PERIOD: u64 = 10;
 
 /// Time after which the leader clears the alarm of a member that is out of step, in milliseconds.
 /// It begins one election timeout after that member's last message, or its first missed comparison.
@@ -67,7 +72,7 @@ const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 pub enum AutoCompaction {
     /// Compact only when the history does not fit into the memory or on the disk.
     Off,
-    /// Compact revisions older than `retention`.
+    /// Compact revisions older than `retention`, in cluster time.
     Periodic {
         /// Not zero.
         retention: Duration,
@@ -206,9 +211,6 @@ pub struct Maintenance {
     next_alarm: Monotonic,
     /// Alarms of members that are out of step, and when this leader may clear each.
     orphaned_alarms: BTreeMap<Alarm, Monotonic>,
-    /// The latest revision at some earlier times, for [`AutoCompaction::Periodic`].
-    samples: VecDeque<(Monotonic, u64)>,
-    next_sample: Monotonic,
     next_compaction: Monotonic,
     disk: DiskMaintenance,
     memory: MemoryUse,
@@ -223,7 +225,8 @@ impl Maintenance {
     pub fn new(member: u64, limits: StateLimits, kinds: KindPolicy, now: Monotonic) -> Self {
         let first_ms = match limits.compaction {
             AutoCompaction::Off => u64::MAX,
-            AutoCompaction::Periodic { retention, .. } => ms(retention),
+            // Watchers get some time to resume after a restart.
+            AutoCompaction::Periodic { retention, .. } => period_ms(retention) / CHECKS_PER_PERIOD,
             AutoCompaction::Revision { .. } => REVISION_INTERVAL_MS,
         };
         Self {
@@ -236,8 +239,6 @@ impl Maintenance {
             should_raise: None,
             next_alarm: now,
             orphaned_alarms: BTreeMap::new(),
-            samples: VecDeque::new(),
-            next_sample: now,
             next_compaction: after(now, first_ms),
             disk: DiskMaintenance::default(),
             memory: MemoryUse::default(),
@@ -310,14 +311,20 @@ impl Maintenance {
         self.memory
     }
 
-    /// The commands to propose now. `local_member` has applied `state`.
+    /// Whether it needs the ages of revisions after a restart: see [`crate::Walk::keep_ages`].
+    pub fn compacts_by_age(&self) -> bool {
+        matches!(self.limits.compaction, AutoCompaction::Periodic { .. })
+    }
+
+    /// The commands to propose now. `local_member` has applied the entries of `state_machine`.
     pub fn decide(
         &mut self,
         now: Now,
-        state: &ReplicatedState,
+        state_machine: &StateMachine,
         local_member: &Member,
         space: Space,
     ) -> Vec<Operation> {
+        let state = state_machine.state();
         let store = state.store();
         if state.membership().is_replica(self.local_alarm.member) {
             let commands = self.clear_alarm_of_replica(now.monotonic, store);
@@ -339,7 +346,8 @@ impl Maintenance {
         } else {
             self.alarm(now, store, exhausted, space, state.members().len() > 1)
         };
-        let compaction = self.compaction(now, store, consensus.leads());
+        let compaction =
+            if consensus.leads() { self.scheduled_compaction(now, state_machine) } else { None };
         let commands: Vec<_> = alarm.into_iter().chain(orphaned).chain(compaction).collect();
         self.check_commands(store, &commands);
         commands
@@ -406,17 +414,6 @@ impl Maintenance {
             && consensus.is_dispensable()
             && !store.alarms().keys().any(is_foreign);
         !fails_alone
-    }
-
-    /// The compaction that is due by the schedule.
-    fn compaction(&mut self, now: Monotonic, store: &Store, leads: bool) -> Option<Operation> {
-        // Followers take samples, too, so that a new leader can continue the schedule.
-        let revision = self.scheduled_compaction(now, store.revision().get())?;
-        let revision = revision.min(self.oldest_cheap_revision(store));
-        if !leads || revision <= store.oldest().get().max(1) || !can_compact(store) {
-            return None;
-        }
-        Some(Operation::Compact { revision: revision as i64 })
     }
 
     /// Clears an alarm that this replica raised while it was still an ordinary learner
@@ -512,38 +509,47 @@ impl Maintenance {
         Some(Operation::Alarm { alarm: self.local_alarm, raise, by: AlarmBy::Member })
     }
 
-    /// The revision to compact to according to [`AutoCompaction`], if it is time.
-    fn scheduled_compaction(&mut self, now: Monotonic, latest: u64) -> Option<u64> {
-        let retention_ms = match self.limits.compaction {
-            AutoCompaction::Off => return None,
-            AutoCompaction::Periodic { retention, .. } => ms(retention),
-            AutoCompaction::Revision { retention } => {
-                if now < self.next_compaction {
-                    return None;
-                }
-                self.next_compaction = after(now, REVISION_INTERVAL_MS);
-                return Some(latest.saturating_sub(retention));
-            }
-        };
-        // Ten samples per period, which is the retention, but at most one hour.
-        let period_ms = retention_ms.min(3_600_000);
-        if now >= self.next_sample {
-            self.next_sample = after(now, period_ms / 10);
-            self.samples.push_back((now, latest));
-        }
-        if now < self.next_compaction {
+    /// What the leader proposes for [`AutoCompaction`], if it is time.
+    fn scheduled_compaction(
+        &mut self,
+        now: Monotonic,
+        state_machine: &StateMachine,
+    ) -> Option<Operation> {
+        let store = state_machine.store();
+        if now < self.next_compaction || !can_compact(store) {
             return None;
         }
-        // Use the newest sample that is older than the retention.
-        let mut old_enough = None;
-        while let Some((_, revision)) =
-            self.samples.pop_front_if(|(taken, _)| now.0 - taken.0 >= retention_ms)
-        {
-            old_enough = Some(revision);
+        match self.limits.compaction {
+            AutoCompaction::Off => None,
+            AutoCompaction::Periodic { retention, .. } => {
+                self.compaction_by_age(now, state_machine, retention)
+            }
+            AutoCompaction::Revision { retention } => {
+                self.next_compaction = after(now, REVISION_INTERVAL_MS);
+                compaction_at(store, store.revision().get().saturating_sub(retention))
+            }
         }
-        let revision = old_enough?;
-        self.next_compaction = after(now, period_ms);
-        Some(revision)
+    }
+
+    fn compaction_by_age(
+        &mut self,
+        now: Monotonic,
+        state_machine: &StateMachine,
+        retention: Duration,
+    ) -> Option<Operation> {
+        let store = state_machine.store();
+        self.next_compaction = after(now, period_ms(retention) / CHECKS_PER_PERIOD);
+        let last_revision = self.oldest_cheap_revision(store).min(store.revision().get());
+        // No history is waiting to become old enough.
+        compaction_at(store, last_revision)?;
+        let time = state_machine.time().0.checked_sub(ms(retention)).map(ClusterTime);
+        let old_revision = time.map_or(0, |time| state_machine.ages.revision_at(time).get());
+        let Some(compaction) = compaction_at(store, old_revision.min(last_revision)) else {
+            // Only logged time counts, because only that outlasts a restart of all members.
+            return Some(Operation::Tick);
+        };
+        self.next_compaction = after(now, period_ms(retention));
+        Some(compaction)
     }
 
     /// A scheduled compaction keeps the history from this revision on. etcd does not compact by
@@ -567,6 +573,17 @@ impl Maintenance {
             for_memory.unwrap_or(store.oldest()).max(revision_for(store, latest, max_bytes));
         revision.get().min(latest.get().saturating_sub(CHEAP_REVISIONS))
     }
+}
+
+/// The compaction at `revision`, unless it would remove nothing.
+fn compaction_at(store: &Store, revision: u64) -> Option<Operation> {
+    let is_useful = revision > store.oldest().get().max(1);
+    is_useful.then_some(Operation::Compact { revision: revision as i64 })
+}
+
+/// The time between two compactions by age, in milliseconds.
+fn period_ms(retention: Duration) -> u64 {
+    ms(retention).min(MAX_PERIOD_MS)
 }
 
 /// Whether an alarm is raised, and not by a client.

@@ -26,6 +26,7 @@ use quorate_store::{
 };
 
 use crate::Halt;
+use crate::ages::Ages;
 use crate::effect::Committed;
 use crate::hold::{Hold, HoldPurpose, Holds};
 use crate::reclaim::LiveValue;
@@ -46,6 +47,8 @@ pub struct StateMachine {
     /// Newest command format applied. Versions of the program that do not know it cannot read the
     /// state.
     format: u8,
+    /// When the revisions were written. Differs between members.
+    pub(crate) ages: Ages,
     holds: Holds,
     /// Why no more entries can be applied.
     failed: Option<Halt>,
@@ -451,6 +454,7 @@ impl StateMachine {
             }
         };
         self.time = started.time;
+        self.ages.note(self.time, self.state.store().revision());
         // The first byte of a command is its format.
         self.format = self.format.max(entry.data[0]);
         let is_ok = outcome.result.is_ok();
@@ -575,8 +579,10 @@ impl StateMachine {
     /// # Errors
     /// [`Halt::State`].
     pub fn load(applied: (u64, u64), meta: &[u8], loader: Loader) -> Result<Self, Halt> {
-        let (format, time) = decode_meta(meta).map_err(Halt::State)?;
+        let (format, time, mut ages) = decode_meta(meta).map_err(Halt::State)?;
         let state = loader.finish().map_err(Halt::State)?;
+        // The metadata may have no ages (AGES-1).
+        ages.note(time, state.store().revision());
         // Only founders with `--join` have a name before they have started. They all read the
         // commands for joining, and must be able to replace one that never connects.
         let is_founder =
@@ -586,7 +592,7 @@ impl StateMachine {
         // The first state of a restored cluster has an origin that no command has written.
         let has_origin = state.membership().origin().is_some();
         let format = if has_origin { format.max(ORIGIN_FORMAT) } else { format };
-        Ok(Self { state, applied, time, format, ..Self::default() })
+        Ok(Self { state, applied, time, format, ages, ..Self::default() })
     }
 }
 
@@ -598,13 +604,12 @@ fn position_of(entry: &Committed) -> LogPosition {
     }
 }
 
-pub(crate) fn decode_meta(meta: &[u8]) -> Result<(u8, ClusterTime), DecodeError> {
+pub(crate) fn decode_meta(meta: &[u8]) -> Result<(u8, ClusterTime, Ages), DecodeError> {
     let mut read = Read::new(Bytes::copy_from_slice(meta));
     let format = read.u8()?;
     if format > FORMAT {
         return Err(DecodeError::Newer(format));
     }
     let time = ClusterTime(read.u64()?);
-    read.finish()?;
-    Ok((format, time))
+    Ok((format, time, Ages::decode(&mut read, time)?))
 }

@@ -235,7 +235,7 @@ impl Receiving {
     /// # Errors
     /// [`DecodeError`].
     pub fn time(&self) -> Result<ClusterTime, DecodeError> {
-        decode_meta(&self.meta).map(|(_, time)| time)
+        decode_meta(&self.meta).map(|(_, time, _)| time)
     }
 
     /// Whether the end was received.

@@ -121,7 +121,7 @@ pub struct Event {
 #[derive(Clone, Copy)]
 pub struct EventSource<'a> {
     /// The change.
-    pub change: &'a Change,
+    pub change: Change<'a>,
     /// Whether the event has the previous key-value pair.
     pub with_previous: bool,
     /// The store in whose history it is.

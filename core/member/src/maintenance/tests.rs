@@ -1,9 +1,11 @@
+use quorate_log::EntryAt;
 use quorate_store::command::{Blob, DeleteRange, Proposal, Put, RequestId};
-use quorate_store::{ClusterTime, Command, KeyRange, LogPosition, Requester, UnixMs};
+use quorate_store::{ClusterTime, Command, KeyRange, Loader, LogPosition, Requester, UnixMs};
 
 use super::*;
 use crate::admission::{Admission, Host, Queue, QueueLimits, Rejection, Step, Write};
 use crate::member::DiskUse;
+use crate::{Committed, HoldPurpose, Walk};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -25,21 +27,76 @@ fn at(minutes: u64) -> Monotonic {
     Monotonic(60_000 * minutes)
 }
 
-/// Compactions as (minute, revision in minutes), with one write per second and one tick per
-/// minute.
-fn compactions(retention: Duration, minutes: u64) -> Vec<(u64, u64)> {
-    let mut maintenance = maintenance(retention);
-    let compacted = (0..=minutes).filter_map(|minute| {
-        let revision = maintenance.scheduled_compaction(at(minute), 60 * minute)?;
-        Some((minute, revision / 60))
-    });
-    compacted.collect()
+/// The only member of a cluster, which compacts by age.
+struct Periodic {
+    state_machine: StateMachine,
+    maintenance: Maintenance,
+    retention: Duration,
+    /// The minutes since its start, and the cluster time at that start.
+    uptime: u64,
+    start_time: ClusterTime,
+    /// For each compaction, the minutes of cluster time, and the number of writes up to it.
+    compactions: Vec<(u64, u64)>,
+}
+
+impl Periodic {
+    fn new(retention: Duration) -> Self {
+        Self {
+            state_machine: StateMachine::genesis([]),
+            maintenance: maintenance(retention),
+            retention,
+            uptime: 0,
+            start_time: ClusterTime(0),
+            compactions: Vec::new(),
+        }
+    }
+
+    fn commit(&mut self, operation: &Operation) {
+        let time = ClusterTime(self.start_time.0 + at(self.uptime).0);
+        let entry = Committed {
+            index: self.state_machine.applied().0 + 1,
+            term: 1,
+            data: Proposal::new(RequestId::default(), UnixMs(0), operation).stamp(time),
+            location: Some(EntryAt { segment: 1, offset: 0 }),
+        };
+        let values = crate::DiskValues(quorate_log::MemoryDisk::default());
+        self.state_machine.apply(&[entry], &values).unwrap();
+        if let Operation::Compact { revision } = *operation {
+            self.compactions.push((time.0 / at(1).0, revision as u64 - 1));
+        }
+    }
+
+    /// Runs with one tick in each minute, and with one write if `writes`.
+    fn run(&mut self, minutes: u64, writes: bool) {
+        for _ in 0..minutes {
+            self.uptime += 1;
+            if writes {
+                self.commit(&put("key", 1).unwrap());
+            }
+            let due = self.maintenance.scheduled_compaction(at(self.uptime), &self.state_machine);
+            due.iter().for_each(|operation| self.commit(operation));
+        }
+    }
+
+    /// Restarts from a checkpoint.
+    fn restart(&mut self) {
+        let mut walk = Walk::begin(&mut self.state_machine, HoldPurpose::Checkpoint);
+        walk.keep_ages(&self.state_machine);
+        let mut loader = Loader::default();
+        let mut load = |row: &[u8]| loader.row(row.to_vec().into()).unwrap();
+        while self.state_machine.state().walk(&mut walk.cursor, 100, &mut load) {}
+        self.state_machine = StateMachine::load((walk.index, 1), &walk.meta, loader).unwrap();
+        self.maintenance = maintenance(self.retention);
+        self.uptime = 0;
+        self.start_time = self.state_machine.time();
+    }
 }
 
 #[test]
 fn periodic_compaction_runs_once_per_retention_period() {
-    let done = compactions(10 * MINUTE, 35);
-    assert_eq!(done, [(10, 0), (20, 10), (30, 20)]);
+    let mut member = Periodic::new(10 * MINUTE);
+    member.run(35, true);
+    assert_eq!(member.compactions, [(11, 1), (21, 11), (31, 21)]);
 }
 
 #[test]

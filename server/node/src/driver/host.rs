@@ -11,7 +11,7 @@ use quorate_log::ReserveState;
 use quorate_member::{
     Committed, Effect, Halt, Input, LogRequest, Member, Now, Purged, Resources, Space, StateMachine,
 };
-use quorate_store::{ReplicatedState, ValueAt};
+use quorate_store::ValueAt;
 
 use super::EventLoop;
 use crate::disk::FsDisk;
@@ -65,11 +65,11 @@ impl Shared for Server<'_> {
 impl Host for Server<'_> {
     fn view<T>(
         &mut self,
-        work: impl FnOnce(&ReplicatedState, &Member, Now) -> T + RefUnwindSafe,
+        work: impl FnOnce(&StateMachine, &Member, Now) -> T + RefUnwindSafe,
     ) -> T {
         let state_machine = self.parts.base.state.read(self.unlocked);
-        let state = state_machine.state();
-        self.parts.base.cluster.with_member(|member, now| work(state, member, now))
+        let state_machine = &*state_machine;
+        self.parts.base.cluster.with_member(|member, now| work(state_machine, member, now))
     }
 
     fn apply(&mut self, batch: Vec<Committed>, effects: &mut Vec<Effect>) -> Result<(), Halt> {

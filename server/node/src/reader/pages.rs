@@ -109,7 +109,8 @@ impl<E: RangeEncoder> Pages<E> {
     /// If the revision was purged, or a value cannot be read.
     pub async fn next(&mut self, max_rows: u64) -> Result<BytesMut, ReadError> {
         long_read_turn().await;
-        self.read(max_rows).await
+        let page = self.read(max_rows).await;
+        page.inspect_err(|error| self.pinned.report_abort(error))
     }
 
     /// Waits for a turn like [`Self::next`], for a caller that sends padding instead of a page.
@@ -244,7 +245,7 @@ impl<E: RangeEncoder> Pages<E> {
 fn prefetch<'a>(versions: impl Iterator<Item = &'a KeyVersion>, values: &dyn Values) {
     let mut bytes = 0;
     for version in versions {
-        bytes += version.value.len();
+        bytes += version.value_len();
         if bytes > PAGE_BYTES {
             break;
         }

@@ -14,7 +14,7 @@ use quorate_member::{
     Committed, Effect, Halt, Input, LiveValue, LogRequest, Member, Now, Purged, Quarantine,
     Resources, Space, StateMachine,
 };
-use quorate_store::{ReplicatedState, Value, ValueAt, ValueError, Values};
+use quorate_store::{ValueAt, ValueError, Values};
 
 use super::sockets::OFFER;
 use super::{IMPATIENT_EVERY, MemberEvent, SimMember, StopReason};
@@ -125,10 +125,10 @@ impl Shared for SimHost<'_> {
 impl Host for SimHost<'_> {
     fn view<T>(
         &mut self,
-        work: impl FnOnce(&ReplicatedState, &Member, Now) -> T + RefUnwindSafe,
+        work: impl FnOnce(&StateMachine, &Member, Now) -> T + RefUnwindSafe,
     ) -> T {
         let member = &*self.member;
-        work(member.state_machine.state(), &member.member, member.now)
+        work(&member.state_machine, &member.member, member.now)
     }
 
     fn apply(&mut self, batch: Vec<Committed>, effects: &mut Vec<Effect>) -> Result<(), Halt> {
