@@ -56,6 +56,9 @@ const ALARM_TIMEOUT: Duration = Duration::from_secs(3);
 const PURGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A write with a longer response waits until there is memory for it, in bytes.
 const SHORT_RESPONSE_BYTES: u64 = 16 << 10;
+/// The writes in flight take at most this part of the quota, or these bytes if that is more.
+const IN_FLIGHT_PART_OF_QUOTA: usize = 32;
+const MIN_IN_FLIGHT_BYTES: usize = 16 << 10;
 /// The memory of a waiting request without its command, in bytes.
 pub const REQUEST_BYTES: u64 = 2 << 10;
 
@@ -382,6 +385,16 @@ impl QueueLimits {
             max_cluster_bytes = 64 << 20;
         }
         Self { max_requests, max_cluster_bytes, max_line_bytes }
+    }
+
+    /// The limits for a store with this quota. Writes in flight do not count towards that, so they
+    /// must be too few to use up its reserve (QUOTA-3).
+    #[must_use]
+    pub fn for_quota(self, limits: &StateLimits) -> Self {
+        let quota_bytes = limits.quota_bytes.and_then(|bytes| usize::try_from(bytes).ok());
+        let max_bytes = quota_bytes.map_or(usize::MAX, |bytes| bytes / IN_FLIGHT_PART_OF_QUOTA);
+        let max_cluster_bytes = self.max_cluster_bytes.min(max_bytes.max(MIN_IN_FLIGHT_BYTES));
+        Self { max_cluster_bytes, ..self }
     }
 
     /// The limits while the reserve has a shorter segment.

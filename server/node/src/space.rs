@@ -47,7 +47,8 @@ impl Space {
         Self {
             disk,
             limits,
-            queue: QueueLimits::new(max_requests, max_bytes, budget.unread_bytes()),
+            queue: QueueLimits::new(max_requests, max_bytes, budget.unread_bytes())
+                .for_quota(&limits),
             longest_entry: log.longest_entry(),
             reserve,
             shortages,
