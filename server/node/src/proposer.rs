@@ -64,6 +64,16 @@ struct UnadmittedWrite<'a> {
     response_room: Option<OwnedSemaphorePermit>,
 }
 
+impl UnadmittedWrite<'_> {
+    /// When it times out if it is queued now. The time that it has waited counts, but a quarter of
+    /// the timeout is left: its outcome is unknown if it times out now.
+    fn deadline(&self) -> Instant {
+        let timeout = self.base.process.request_timeout();
+        let now = Instant::now();
+        (self.began.unwrap_or(now) + timeout).max(now + timeout / 4)
+    }
+}
+
 impl admission::Host for UnadmittedWrite<'_> {
     fn member_id(&self) -> u64 {
         self.base.process.member_id()
@@ -239,7 +249,7 @@ impl Proposer {
                 .view(|state_machine| admission.step(&write, state_machine.state(), &unadmitted));
             let (event, limit) = match step.await {
                 // ADMISSION-1: nothing waits between the decision and the queue.
-                Step::Admit => match self.queue(&write, &mut unadmitted.response_room, &client)? {
+                Step::Admit => match self.queue(&write, &mut unadmitted, &client)? {
                     Some(submitted) => return Ok(submitted),
                     None => continue,
                 },
@@ -309,10 +319,10 @@ impl Proposer {
     fn queue(
         &self,
         &Write { requester, operation, .. }: &Write<'_>,
-        response_room: &mut Option<OwnedSemaphorePermit>,
+        unadmitted: &mut UnadmittedWrite<'_>,
         client: &Option<Weak<()>>,
     ) -> Result<Option<Submitted>, Unavailable> {
-        let deadline = self.base.process.deadline();
+        let deadline = unadmitted.deadline();
         let (responder, receiver) = Responder::new(client.clone());
         // Hold the lock from numbering the proposal to adding its waiter, so that the counter
         // matches the waiter's slot.
@@ -322,7 +332,7 @@ impl Proposer {
         }
         let proposal = self.proposal(&inbox, requester, operation)?;
         inbox.waiters.add(responder, proposal.len(), deadline);
-        if let Some(room) = response_room.take() {
+        if let Some(room) = unadmitted.response_room.take() {
             inbox.waiters.reserve_for_last(room);
         }
         // Only the first request of a turn needs to wake the driver.
