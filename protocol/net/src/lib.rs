@@ -40,7 +40,7 @@ pub use connection::http1_builder;
 pub use counters::{Counters, TlsResults};
 pub use http2::{Continuous, WakesItself};
 pub use listener::{ListenError, Listener};
-pub use memory::guard_memory;
+pub use memory::{guard_memory, measure_spare_bytes};
 pub use open::{
     CONNECTION, OpenConnection, OpenConnections, connection_id, note_user, spawn_for_client,
 };

@@ -43,6 +43,13 @@ fn check(counters: &Counters) -> Option<u64> {
     Some(free_bytes)
 }
 
+/// Measures the memory, and returns how much of it a buffer may borrow now, in bytes. That is 0
+/// without [`guard_memory`].
+pub fn measure_spare_bytes(counters: &Counters) -> u64 {
+    check(counters);
+    counters.spare_bytes.get()
+}
+
 /// For input that takes far more memory than its length. That can outrun the guard's thread, so the
 /// calling thread measures, too.
 pub(crate) fn note_growth(counters: &Counters, bytes: u64) {

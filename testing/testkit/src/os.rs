@@ -250,15 +250,22 @@ impl MemoryLimit {
     pub fn new(mib: u64) -> Result<Self> {
         let name = format!("quorate-{}-{}", std::process::id(), fastrand::u32(..));
         let groups = fs::read_to_string("/proc/self/cgroup")?;
-        let (dir, file) = match groups.lines().find_map(|line| line.split_once(":memory:")) {
-            Some((_, parent)) => (format!("memory{parent}/{name}"), "memory.limit_in_bytes"),
+        let dir = match groups.lines().find_map(|line| line.split_once(":memory:")) {
+            Some((_, parent)) => format!("memory{parent}/{name}"),
             // In version 2, a group that has processes cannot limit its children.
-            None => (name, "memory.max"),
+            None => name,
         };
         let group = Self(Path::new("/sys/fs/cgroup").join(dir));
         fs::create_dir(&group.0).context("a control group")?;
-        fs::write(group.0.join(file), (mib << 20).to_string())?;
+        group.resize(mib)?;
         Ok(group)
+    }
+
+    /// Changes the limit, also while programs run.
+    pub fn resize(&self, mib: u64) -> Result<()> {
+        let files = ["memory.limit_in_bytes", "memory.max"].map(|name| self.0.join(name));
+        let file = files.iter().find(|file| file.exists()).context("a memory controller")?;
+        Ok(fs::write(file, (mib << 20).to_string())?)
     }
 
     /// Returns the command that runs a program in this group.

@@ -36,10 +36,15 @@ impl Reader {
 
     /// The limits on the work that one request does under the state's lock.
     pub fn cost_limits(&self) -> CostLimits {
+        self.cost_limits_within(self.base.space.shortages.budget.unread_bytes())
+    }
+
+    /// The same for a response that may take `memory_bytes`.
+    pub(super) fn cost_limits_within(&self, memory_bytes: u64) -> CostLimits {
         let mut limits = CostLimits::DEFAULT;
         // A value that could be written must also be readable.
         let max_bytes = limits.response_bytes.max(2 * self.base.process.config().max_request_bytes);
-        limits.response_bytes = max_bytes.min(self.base.space.shortages.budget.unread_bytes());
+        limits.response_bytes = max_bytes.min(memory_bytes);
         limits
     }
 

@@ -12,6 +12,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use quorate_net::measure_spare_bytes;
 use quorate_net::turns::{
     has_response_room, long_read_turn, response_room, thread_turn, while_room,
 };
@@ -92,7 +93,8 @@ impl Reader {
         Pages::begin(self, range, encoder).await
     }
 
-    /// Executes a transaction that only reads. Also returns the revision that it has read.
+    /// Executes a transaction that only reads. Also returns the revision that it has read. A long
+    /// response may borrow free memory.
     ///
     /// # Errors
     /// As [`Self::range`]. The inner error refuses a transaction that is too large.
@@ -117,10 +119,21 @@ impl Reader {
         // Most transactions are small, and should not queue behind long reads.
         let limits = self.cost_limits();
         let small = CostLimits { response_bytes: SMALL_BYTES as u64, ..limits };
-        match self.read(within(small)).await {
-            Ok(Err(Unavailable::ResponseTooLong(_))) => self.read_in_turn(within(limits)).await,
-            result => result,
+        let result = self.read(within(small)).await?;
+        if !matches!(result, Err(Unavailable::ResponseTooLong(_))) {
+            return Ok(result);
         }
+        let result = self.read_in_turn(within(limits)).await?;
+        if !matches!(result, Err(Unavailable::ResponseTooLong(_))) {
+            return Ok(result);
+        }
+        let with_free_memory = |store: &Store, values: &dyn Values| {
+            // One at a time, so that each measures the memory that the previous one has taken.
+            let _turn = self.base.space.borrowing.lock();
+            let spare_bytes = measure_spare_bytes(&self.base.process.metrics().network);
+            within(self.cost_limits_within(spare_bytes.max(limits.response_bytes)))(store, values)
+        };
+        self.read_in_turn(with_free_memory).await
     }
 }
 

@@ -120,6 +120,44 @@ fn replace_keys(member: &Member, count: u64, bytes: u64) -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn a_transaction_that_only_reads_borrows_free_memory() -> Result<()> {
+    let limit = MemoryLimit::new(384)?;
+    let member = start(&limit);
+    member.put("key", &"v".repeat(1 << 20));
+    let read = |mib| grpc::txn(vec![Op::RequestRange(grpc::range_between("k", "l")); mib]);
+    grpc::runtime()?.block_on(async {
+        let kv = grpc::kv(member.client.number)?.max_decoding_message_size(usize::MAX);
+        assert_eq!(kv.clone().txn(read(52)).await?.into_inner().responses.len(), 52);
+        assert!(kv.clone().txn(read(128)).await.is_err());
+        // Together, they would take three times the limit.
+        let mut calls = JoinSet::new();
+        for _ in 0..20 {
+            let mut kv = grpc::kv(member.client.number)?.max_decoding_message_size(usize::MAX);
+            let txn = read(60);
+            calls.spawn(async move { kv.txn(txn).await.is_ok() });
+        }
+        calls.join_all().await;
+        anyhow::Ok(())
+    })?;
+    member.put("key", "it has survived");
+    Ok(())
+}
+
+/// MAINTENANCE-7
+#[test]
+fn writes_resume_when_the_limit_of_a_running_member_is_raised() -> Result<()> {
+    let limit = MemoryLimit::new(LIMIT_MIB)?;
+    let member = start(&limit);
+    let put =
+        |number: u64| member.try_call("kv/put", json!({"key": base64(format!("{number:060000}"))}));
+    let error = (0..2 * (LIMIT_MIB << 20) / 60_000).find_map(|number| put(number).err());
+    assert!(error.is_some_and(|error| error.contains("space exceeded")));
+    limit.resize(4 * LIMIT_MIB)?;
+    wait_until("a write after the resize", || put(0).is_ok());
+    Ok(())
+}
+
 /// DRIVER-5
 #[test]
 fn a_history_of_very_long_keys_stays_within_the_limit() -> Result<()> {
