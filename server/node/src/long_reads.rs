@@ -7,18 +7,24 @@
 //!     low or a client waits for the purge. Their reads then fail.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use quorate_net::RecentErrors;
 use quorate_store::{Revision, Store};
 
 use crate::mutex::Mutex;
 
 /// Longest delay of a purge.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
+/// Minimum time between two log lines about aborted reads. One purge can abort thousands.
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reads in progress.
 #[derive(Debug, Default)]
-pub(crate) struct LongReads(Mutex<Schedule>);
+pub(crate) struct LongReads {
+    schedule: Mutex<Schedule>,
+    aborts: Mutex<RecentErrors<()>>,
+}
 
 /// Decides when the purge may run. Times count from the member's start.
 #[derive(Debug, Default)]
@@ -41,11 +47,11 @@ impl Schedule {
 impl LongReads {
     /// Counts a read. Call this under the lock under which `revision` was found to be readable.
     pub(crate) fn begin(&self, revision: Revision) {
-        *self.0.lock().reads.entry(revision).or_default() += 1;
+        *self.schedule.lock().reads.entry(revision).or_default() += 1;
     }
 
     pub(crate) fn end(&self, revision: Revision) {
-        let reads = &mut self.0.lock().reads;
+        let reads = &mut self.schedule.lock().reads;
         let count = reads.get_mut(&revision).expect("`begin` counted it");
         *count -= 1;
         if *count == 0 {
@@ -55,17 +61,22 @@ impl LongReads {
 
     /// The number of reads in progress.
     pub(crate) fn count(&self) -> usize {
-        self.0.lock().reads.values().sum()
+        self.schedule.lock().reads.values().sum()
     }
 
     /// Whether reads still need the compacted versions of the store (LONGREADS-1).
     pub(crate) fn delays_purge(&self, store: &Store, now: Duration) -> bool {
-        self.0.lock().must_wait(store.oldest_unpurged(), store.oldest(), now)
+        self.schedule.lock().must_wait(store.oldest_unpurged(), store.oldest(), now)
+    }
+
+    /// Whether a read that is aborted now gets a line in the log.
+    pub(crate) fn should_report_abort(&self) -> bool {
+        self.aborts.lock().is_new((), LOG_INTERVAL, Instant::now())
     }
 
     /// Nothing is left to purge.
     pub(crate) fn purged(&self) {
-        self.0.lock().deadline = None;
+        self.schedule.lock().deadline = None;
     }
 }
 

@@ -146,7 +146,7 @@ impl Listing {
                 let mut piece = Vec::with_capacity(PIECE_BYTES + 4096);
                 next.write(&mut piece, store, values).map(|()| (next, piece))
             });
-            let (next, piece) = written.await?;
+            let (next, piece) = written.await.inspect_err(|error| pinned.report_abort(error))?;
             Ok::<_, ReadError>(Some((piece, (pinned, next))))
         });
         // Never pass on an empty piece: in chunked encoding, an empty chunk ends the body.

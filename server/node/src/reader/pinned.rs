@@ -95,6 +95,15 @@ impl Pinned {
         Ok(())
     }
 
+    /// Logs why a response that has begun cannot be completed. Its status was sent already, so
+    /// proxies and access logs show a success.
+    pub fn report_abort(&self, error: &ReadError) {
+        if self.reader.base.state.long_reads.should_report_abort() {
+            let revision = self.revision.get();
+            tracing::warn!(revision, %error, "aborted a long list; its client must retry");
+        }
+    }
+
     /// PINNED-1: a state that has replaced this member's may have other keys at the revision.
     pub(super) fn check(&self, store: &Store) -> Result<(), Refusal> {
         if self.state_number != self.reader.base.state.state_number()
