@@ -2,8 +2,8 @@
 //!
 //! A page can send requests to any server that its browser reaches. Browsers add the page's
 //! `Origin`. An attacker can make the page's own host name resolve to this machine (DNS rebinding),
-//! but its requests still have that name as `Host`. Other clients send no `Origin`, so only their
-//! `Host` is checked.
+//! but its requests still have that name as `Host`. Most other clients send no `Origin`, so only
+//! their `Host` is checked. Some WebSocket libraries do.
 //!
 //! A listener on a public address accepts any `Host`, since it cannot know all names of its
 //! machine.
@@ -75,6 +75,19 @@ pub(crate) fn check(
         return Err((StatusCode::FORBIDDEN, text));
     }
     Ok(None)
+}
+
+/// Removes an `Origin` that cannot be a page's. Some WebSocket libraries require one, and their
+/// users pass any URL, such as `http://localhost/`. A browser never sends a path (RFC 6454, 6.2).
+pub(crate) fn remove_library_origin(headers: &mut HeaderMap) {
+    let has_path = |origin: &HeaderValue| {
+        let origin = origin.to_str().unwrap_or_default();
+        let site = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"));
+        site.is_some_and(|site| site.contains('/'))
+    };
+    if headers.get_all(header::ORIGIN).iter().all(has_path) && !may_be_link(headers) {
+        headers.remove(header::ORIGIN);
+    }
 }
 
 fn log_refused_host(host: &str) {

@@ -63,7 +63,7 @@ impl Router {
     }
 
     /// Serves a request that a web page may have sent.
-    async fn respond_http(&self, request: Request<Body>) -> Response<Body> {
+    async fn respond_http(&self, mut request: Request<Body>) -> Response<Body> {
         let node = &self.grpc.node;
         // A web page can send neither a peer upgrade nor proof of the join secret, so these
         // requests skip the origin check.
@@ -77,6 +77,9 @@ impl Router {
             && join::is_rescue(self.role, &request)
         {
             return join::respond_to_rescue(survivor.clone(), request).await;
+        }
+        if websocket::is_upgrade(&request) {
+            origin::remove_library_origin(request.headers_mut());
         }
         let allowed_origin = match origin::check(&self.config, &request, || only_reads(&request)) {
             Ok(allowed_origin) => allowed_origin,

@@ -186,6 +186,13 @@ fn a_page_needs_an_allowed_origin_and_a_cookie_needs_a_named_one() {
         assert!(reads(&format!("Sec-WebSocket-Protocol: Bearer, {token}\r\n")));
         let cookie = format!("Origin: http://app.test\r\nCookie: a=b; token={token}\r\n");
         assert_eq!(reads(&cookie), takes_cookie);
+        // Libraries send the server's own origin, or a URL that no browser would send.
+        for origin in ["http://localhost", "http://other.test/"] {
+            assert!(reads(&format!("Origin: {origin}\r\nCookie: token={token}\r\n")));
+        }
+        let of_browser = "Origin: http://other.test/\r\nUser-Agent: Mozilla/5.0\r\n";
+        let of_browser = Socket::open(&member, "/v3/kv/range", of_browser);
+        assert_eq!(of_browser.status(), if takes_cookie { "403" } else { "101" });
         let foreign = Socket::open(&member, "/v3/kv/range", "Origin: http://other.test\r\n");
         assert_eq!(foreign.status(), if takes_cookie { "403" } else { "101" });
         // Without a login, a message must be short.
