@@ -34,6 +34,7 @@ use quorate_net::{CallResponse, ClientThreads, Handler, Listener, Parsed, Port};
 use quorate_node::peer;
 use quorate_proto::method::{Method, UnaryMethod};
 use tokio::sync::watch;
+use tonic::Status;
 
 use crate::audit::Source;
 use crate::gateway::Gateway;
@@ -88,7 +89,9 @@ impl Router {
         let mut response = match self.role {
             Role::Client if is_grpc(&request) => self.grpc.respond(request).await,
             Role::Client => self.respond_client(request).await,
+            Role::Peer if is_grpc(&request) => wrong_port("peer"),
             Role::Peer => peers::respond(node, request).await,
+            Role::Metrics if is_grpc(&request) => wrong_port("metrics"),
             Role::Metrics => {
                 let line = RequestLine::of(&request, request.uri().path().as_bytes());
                 admin::monitor(node, line).await
@@ -207,6 +210,12 @@ impl Handler for Router {
     ) -> (Vec<u8>, Option<Body>) {
         request.respond(&self.grpc.node, client, is_last).await
     }
+}
+
+/// Refuses a gRPC call to a port that is not for clients. Clients do not retry after this status.
+fn wrong_port(kind: &str) -> Response<Body> {
+    let text = format!("this is a {kind} port: connect to one of the member's client URLs");
+    Status::unimplemented(text).into_http()
 }
 
 /// gRPC requires HTTP/2, so a request over HTTP/1.1 is never gRPC, whatever its content type.
