@@ -137,9 +137,10 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
         initial_cluster_token: settings.text("initial-cluster-token").to_owned(),
         socket_reuse_port: settings.get("socket-reuse-port"),
         client_threads: client_threads(settings.text("client-threads"))?,
-        enable_v2: settings.get("enable-v2"),
+        enable_v2: may_serve_json(settings, "enable-v2") && settings.get("enable-v2"),
         enable_grpc_gateway: settings.get("enable-grpc-gateway"),
         console: match settings.text("console") {
+            _ if !may_serve_json(settings, "console") => Console::Off,
             "off" => Console::Off,
             "read" => Console::Read,
             "write" => Console::Write,
@@ -164,6 +165,12 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
     };
     security::check(&mut config, settings)?;
     Ok(config)
+}
+
+/// Whether the API of this flag may be on. With `--enable-grpc-gateway=false`, etcd serves no JSON
+/// unless it is asked to, so our other JSON APIs need their own flag then.
+fn may_serve_json(settings: &Settings, flag: &str) -> bool {
+    settings.get("enable-grpc-gateway") || settings.is_set(flag)
 }
 
 /// Reads the settings that belong to `--join`, and sets the defaults that it changes.

@@ -240,7 +240,9 @@ pub const GROUPS: [(&str, &[Flag]); 9] = [
     ]),
     ("Client APIs and authentication", &[
         flag("enable-v2", Bool, "true", "Serve the v2 API."),
-        flag("enable-grpc-gateway", Bool, "true", "Serve the v3 API as JSON under /v3/."),
+        flag("enable-grpc-gateway", Bool, "true", 
+            "Serve the v3 API as JSON under /v3/. If false, the v2 API and the console are off by \
+             default, too."),
         flag("console", Choice(&["off", "read", "write"]), "",
             "Access to the web console at /ui/: read (read-only) or write (read-write) for all \
              clients, or off. Default: read-only, for local clients only."),

@@ -13,6 +13,7 @@ mod etcdutl;
 mod faults;
 mod fleet;
 mod history;
+mod http;
 mod join;
 #[cfg(target_os = "linux")]
 mod no_fsync;
