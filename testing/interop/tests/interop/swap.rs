@@ -1,4 +1,6 @@
 //! Quorate and Debian's etcd take turns on one data directory (docs/formats/swap.md).
+//!
+//! To test another version, set `QUORATE_OTHER_ETCD` to its program.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
@@ -7,6 +9,7 @@ use std::process::Command;
 
 use anyhow::Result;
 use quorate_programs::needs::{ETCD, STRACE, needs};
+use quorate_testkit::os::MemoryLimit;
 use quorate_testkit::{Member, Output, base64, grpc, http, program, run, server, wait_until};
 use serde_json::{Value, json};
 
@@ -21,22 +24,30 @@ struct Host {
     /// Quorate under the name `etcd`.
     link: PathBuf,
     writes: usize,
+    /// Each start also writes a key through the v2 API.
+    has_v2: bool,
 }
 
 impl Host {
     fn new() -> Self {
         let [etcd] = needs([ETCD]);
+        let etcd = std::env::var_os("QUORATE_OTHER_ETCD").map_or(etcd, PathBuf::from);
         let [member] = Member::named(&etcd, ["default"]);
         let link = member.path("etcd");
         std::os::unix::fs::symlink(server(), &link).expect("a link");
-        Self { member, etcd, link, writes: 0 }
+        Self { member, etcd, link, writes: 0, has_v2: false }
+    }
+
+    fn with_v2() -> Self {
+        Self { has_v2: true, ..Self::new() }
     }
 
     /// Kills the server, and starts `program`. Returns false if that exits instead of serving.
     fn serves(&mut self, program: PathBuf, flags: &[&str]) -> bool {
         let member = &mut self.member;
         member.server = program;
-        member.start(&[&FAST, flags].concat());
+        let v2: &[&str] = if self.has_v2 { &["--enable-v2"] } else { &[] };
+        member.start(&[&FAST, v2, flags].concat());
         wait_until("a healthy server, or its exit", || {
             !member.process().is_running() || http::is_healthy(member.client.number)
         });
@@ -46,6 +57,14 @@ impl Host {
         for number in 0..self.writes {
             let value = member.get(&format!("turn{number}"));
             assert!(value.is_some(), "write {number} is lost: {}", member.log());
+            // A revert turns v2 keys into v3 keys.
+            let path = format!("/v2-turn{number}");
+            let has_file = || member.v2("GET", &format!("keys{path}"), "").status == 200;
+            assert!(!self.has_v2 || member.get(&path).is_some() || has_file(), "{path} is lost");
+        }
+        if self.has_v2 {
+            let path = format!("keys/v2-turn{}", self.writes);
+            assert_eq!(member.v2("PUT", &path, "value=written").status, 201);
         }
         member.put(&format!("turn{}", self.writes), "written");
         self.writes += 1;
@@ -194,7 +213,7 @@ fn short_failed_starts_leave_the_directory_to_etcd() {
 /// etcd does not count v2 keys toward its quota, but Quorate does (SWAP-4).
 #[test]
 fn short_v2_keys_that_exceed_the_quota_leave_the_directory_to_etcd() {
-    let mut host = Host::new();
+    let mut host = Host::with_v2();
     let quota = "--quota-backend-bytes=1000000";
     assert!(host.serves(host.etcd.clone(), &[quota]));
     for number in 0..3 {
@@ -207,7 +226,8 @@ fn short_v2_keys_that_exceed_the_quota_leave_the_directory_to_etcd() {
     host.start_quorate();
 }
 
-/// SWAP-4: each database is switched with its live keys, or refused for its memory.
+/// SWAP-4: each database is switched with its live keys, or refused for its memory, which the
+/// kernel limits.
 #[test]
 fn random_databases_that_accept_writes_in_etcd_do_so_after_the_switch() {
     let mut state = 89_u64;
@@ -215,12 +235,13 @@ fn random_databases_that_accept_writes_in_etcd_do_so_after_the_switch() {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         choices[(state >> 33) as usize % choices.len()]
     };
-    for _ in 0..16 {
+    for _ in 0..24 {
         let key_bytes = pick(&[8, 62, 300]);
         let value_bytes = pick(&[0, 10, 100, 2_000, 100_000]);
         let versions = (20_000_000 / (100 + key_bytes + value_bytes)).min(pick(&[20_000, 150_000]));
         let keys = (versions / pick(&[1, 3, 1_000])).max(1);
-        let memory = format!("--memory-limit-bytes={}", pick(&[64, 96, 1_024]) << 20);
+        let memory_mib = pick(&[64, 96, 1_024]) as u64;
+        let memory = MemoryLimit::new(memory_mib).expect("a control group");
         let mut host = Host::new();
         assert!(host.serves(host.etcd.clone(), &["--max-txn-ops=1000"]));
         let key = |number: usize| format!("{:0key_bytes$}", number % keys);
@@ -239,8 +260,11 @@ fn random_databases_that_accept_writes_in_etcd_do_so_after_the_switch() {
         let etcd_bytes = size(&host);
         // etcd's file has just enough room for the next write.
         let quota = format!("--quota-backend-bytes={}", etcd_bytes + (64 << 10));
-        let is_switched = host.serves(host.link.clone(), &[&quota, &memory]);
-        println!("{keys} keys of {key_bytes} B, {versions} values of {value_bytes} B, {memory}");
+        host.member.wrapper = memory.wrapper();
+        let is_switched = host.serves(host.link.clone(), &[&quota]);
+        host.member.wrapper.clear();
+        let values = format!("{versions} values of {value_bytes} B");
+        println!("{keys} keys of {key_bytes} B, {values}, {memory_mib} MiB");
         if !is_switched {
             assert_failure(host.member.process().wait(), "Raise --memory-limit-bytes");
             println!("  refused for its memory");
@@ -348,9 +372,18 @@ fn a_restored_snapshot_of_several_members_is_imported_as_a_new_cluster() -> Resu
 
 #[test]
 fn an_import_survives_a_kill_after_every_step() {
-    let (mut host, mut etcd_served) = (Host::new(), Vec::new());
-    host.start_etcd();
+    kill_imports(Host::new());
+}
+
+#[test]
+fn an_import_with_v2_keys_survives_a_kill_after_every_step() {
+    kill_imports(Host::with_v2());
+}
+
+fn kill_imports(mut host: Host) {
+    let mut etcd_served = Vec::new();
     for sync in 1..100 {
+        host.start_etcd();
         host.member.wrapper = host.killer(sync);
         if host.serves(host.link.clone(), &[]) {
             break;
@@ -371,18 +404,23 @@ fn an_import_survives_a_kill_after_every_step() {
 
 #[test]
 fn a_killed_revert_can_be_repeated() {
-    kill_reverts(
-        |_| server(),
-        |host| {
-            host.revert().success();
-            host.start_etcd();
-        },
-    );
+    kill_reverts(Host::new, |_| server(), repeat_revert);
+}
+
+#[test]
+fn a_killed_revert_with_v2_keys_can_be_repeated() {
+    kill_reverts(Host::with_v2, |host| host.link.clone(), repeat_revert);
+}
+
+fn repeat_revert(host: &mut Host) {
+    host.revert().success();
+    host.start_etcd();
 }
 
 #[test]
 fn quorate_starts_after_a_killed_revert() {
     kill_reverts(
+        Host::new,
         |host| host.link.clone(),
         |host| {
             host.start_quorate();
@@ -394,10 +432,10 @@ fn quorate_starts_after_a_killed_revert() {
 
 /// Kills a revert after every step, in a directory that `creator` has made. Then tries etcd, and
 /// calls `resume`.
-fn kill_reverts(creator: fn(&Host) -> PathBuf, resume: fn(&mut Host)) {
+fn kill_reverts(new_host: fn() -> Host, creator: fn(&Host) -> PathBuf, resume: fn(&mut Host)) {
     let mut etcd_served = Vec::new();
     for sync in 1..100 {
-        let mut host = Host::new();
+        let mut host = new_host();
         assert!(host.serves(creator(&host), &[]));
         host.member.kill();
         let killer = host.killer(sync);
