@@ -12,13 +12,13 @@ pub(crate) const VERSION_BYTES: u64 = 36;
 pub(crate) const LEASE_BYTES: u64 = 28;
 
 /// Approximate memory of a version, with unused capacity.
-const VERSION_MEMORY_BYTES: u64 = 40;
+const VERSION_MEMORY_BYTES: u64 = 48;
 /// The same for a version that cannot be packed, in addition.
 const BOX_MEMORY_BYTES: u64 = size_of::<VersionFields>() as u64;
 /// Approximate memory of a version's entry in the list of changes, in bytes.
 pub const CHANGE_MEMORY_BYTES: u64 = 13;
 /// The same for a key with its place in the key map, in addition to its bytes and its versions.
-const KEY_MEMORY_BYTES: u64 = 48;
+const KEY_MEMORY_BYTES: u64 = 40;
 /// The same for a version's lease or deadline, with its entry in their index.
 const EXPIRY_MEMORY_BYTES: u64 = 64;
 /// The same for a lease, with a member's timer for it.

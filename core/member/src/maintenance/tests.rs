@@ -553,7 +553,7 @@ fn the_lower_limit_on_history_is_named_as_the_cause() {
     let cause = |state_bytes, history_bytes| {
         Some(memory::demand(state.store(), state_bytes, history_bytes)?.compaction.shortage)
     };
-    assert_eq!(cause(u64::MAX, 53_000), None);
+    assert_eq!(cause(u64::MAX, 61_000), None);
     assert_eq!(cause(u64::MAX, 50_000), Some(Shortage::History));
     assert_eq!(cause(45_000, 50_000), Some(Shortage::Memory));
 }

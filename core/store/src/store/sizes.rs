@@ -109,6 +109,6 @@ mod tests {
         }
         let first = store.changes(Revision::FIRST).next().unwrap().key.as_ptr();
         assert!(store.changes(Revision::FIRST).all(|change| change.key.as_ptr() == first));
-        assert_eq!(store.history_memory_bytes(), 2 * 40 + store.history.memory_bytes());
+        assert_eq!(store.history_memory_bytes(), 2 * 48 + store.history.memory_bytes());
     }
 }
