@@ -15,9 +15,10 @@
 //!
 //! Each member decides for its own clients, and `apply` knows nothing of this. Nor does a write
 //! keep the sizes of the kinds up to date: from 80 % of the quota on, a [`Scan`] adds them up again
-//! and again, a few at each tick. The reserve absorbs what a kind gains during one scan. A member
-//! that starts with a full quota cannot tell which kind has taken the reserve. So each kind gets a
-//! smaller share, or a flood would take all of it in a few restarts.
+//! and again, a few at each tick. The writes since the last scan count, too, or a burst of large
+//! objects would outrun it. A member that starts with a full quota cannot tell which kind has taken
+//! the reserve. So each kind gets a smaller share, or a flood would take all of it in a few
+//! restarts.
 //!
 //! QUOTA-1: no write is refused that fits into the quota.
 //! QUOTA-2: history is compacted for the quota only if that makes room, and never that of the last
@@ -46,6 +47,8 @@ const MAX_KINDS: usize = 4_096;
 /// Versions that a scan visits at once, and the minimum pause between steps, in milliseconds.
 const SCAN_KEYS: usize = 10_000;
 const SCAN_INTERVAL_MS: u64 = 50;
+/// The most changes since the last scan that are examined for a write.
+const UNSCANNED_CHANGES: usize = 1_024;
 /// The history that is never compacted for the quota, in milliseconds.
 const RECENT_MS: u64 = 60_000;
 /// Time between two samples of the revision, in milliseconds.
@@ -81,6 +84,9 @@ pub struct KindSizes {
     other_bytes: u64,
     /// The part of the reserve that has been in use since the first scan.
     unexplained_bytes: u64,
+    /// The store's revision and size at the end of the scan.
+    revision: Revision,
+    store_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -114,7 +120,15 @@ impl KindPolicy {
 impl KindSizes {
     /// No sizes are known yet.
     pub fn new(policy: KindPolicy) -> Self {
-        Self { policy, sizes: BTreeMap::new(), growing: None, other_bytes: 0, unexplained_bytes: 0 }
+        Self {
+            policy,
+            sizes: BTreeMap::new(),
+            growing: None,
+            other_bytes: 0,
+            unexplained_bytes: 0,
+            revision: Revision::ZERO,
+            store_bytes: 0,
+        }
     }
 
     /// The prefix of the kind whose objects have grown most since the quota was 80 % full, and that
@@ -165,7 +179,7 @@ impl KindSizes {
             let is_exempt = is_small && is_vital;
             if !is_exempt
                 && let Some(kind) = self.policy.kind_of(&put.key)
-                && self.is_stopped(kind, share_bytes)
+                && self.is_stopped(kind, share_bytes, store)
             {
                 return Some(Refusal::KindFull(kind.escape_ascii().to_string()));
             }
@@ -180,11 +194,24 @@ impl KindSizes {
         (eighths < 8 && used_bytes > reserve_bytes / 8 * eighths).then_some(Refusal::ReserveFull)
     }
 
-    fn is_stopped(&self, kind: &[u8], share_bytes: u64) -> bool {
+    fn is_stopped(&self, kind: &[u8], share_bytes: u64, store: &Store) -> bool {
         if planted!(FloodTakesReserve) {
             return false;
         }
-        self.sizes.get(kind).is_some_and(|size| size.bytes - size.start_bytes >= share_bytes)
+        let scanned_bytes = self.sizes.get(kind).map_or(0, |size| size.bytes - size.start_bytes);
+        if scanned_bytes >= share_bytes {
+            return true;
+        }
+        // Usually all writes since the scan together are too few to matter.
+        let unscanned_bytes = store.live_bytes_after_purge().saturating_sub(self.store_bytes);
+        if self.sizes.is_empty() || scanned_bytes + unscanned_bytes < share_bytes {
+            return false;
+        }
+        let changes = store.changes(self.revision.next()).take(UNSCANNED_CHANGES);
+        let sizes = changes.filter(|change| change.key.starts_with(kind)).filter_map(|change| {
+            Some(store.version_written_at(change.key, change.revision)?.quota_bytes(change.key))
+        });
+        scanned_bytes + sizes.sum::<u64>() >= share_bytes
     }
 }
 
@@ -298,6 +325,8 @@ impl Scan {
         let used_bytes = store.live_bytes_after_purge().saturating_sub(quota.bytes);
         let mut kinds = self.kinds;
         test_assert!(kinds.sizes.len() <= MAX_KINDS, "the number of kinds is bounded");
+        kinds.revision = store.revision();
+        kinds.store_bytes = store.live_bytes_after_purge();
         let is_first = previous.sizes.is_empty();
         kinds.unexplained_bytes =
             if is_first { used_bytes } else { used_bytes.min(previous.unexplained_bytes) };

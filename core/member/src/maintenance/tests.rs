@@ -472,6 +472,18 @@ fn old_history_gives_way_for_the_quota_but_only_if_that_makes_room() {
 
 const SEGMENT_BYTES: u64 = 100_000;
 
+#[test]
+fn quota_3_a_burst_between_two_scans_stops_only_its_own_kind() {
+    let mut cluster = Kubernetes::new();
+    let event = |number: u64| format!("/registry/events/ns/{number}");
+    let before_scan = QUOTA_BYTES / 100 * 95 / 100_000;
+    (0..before_scan).for_each(|number| cluster.put(&event(number), 100_000).unwrap());
+    cluster.rest(200);
+    let refusal = (before_scan..).find_map(|number| cluster.put(&event(number), 100_000).err());
+    assert_eq!(refusal, Some(Refusal::KindFull("/registry/events/".into())));
+    assert_eq!(cluster.put("/registry/pods/ns/a", 700), Ok(()));
+}
+
 /// A store that has written values of 100 bytes to these keys, into consecutive segments.
 fn logged(keys: impl Iterator<Item = u64>) -> ReplicatedState {
     let mut state = ReplicatedState::default();
