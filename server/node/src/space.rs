@@ -27,8 +27,8 @@ pub(super) struct Space {
     pub(super) shortages: Shortages,
     /// A permit for each KiB that the long responses of waiting writes may have together.
     pub(super) response_room: Arc<Semaphore>,
-    /// Locked while a response is built that borrows free memory.
-    pub(super) borrowing: Mutex<()>,
+    /// One permit, for the response that is being built with borrowed memory.
+    pub(super) borrowing: Arc<Semaphore>,
     refusals: Mutex<Option<quorate_member::Space>>,
     /// Number of writes that had to wait for purging since the start.
     pub(super) delayed_writes: AtomicU64,
@@ -55,7 +55,7 @@ impl Space {
             reserve,
             shortages,
             response_room: Arc::new(Semaphore::new(response_kib as usize)),
-            borrowing: Mutex::default(),
+            borrowing: Arc::new(Semaphore::new(1)),
             refusals: Mutex::default(),
             delayed_writes: AtomicU64::new(0),
         }

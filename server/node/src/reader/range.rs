@@ -129,9 +129,17 @@ impl Reader {
         }
         let with_free_memory = |store: &Store, values: &dyn Values| {
             // One at a time, so that each measures the memory that the previous one has taken.
-            let _turn = self.base.space.borrowing.lock();
+            let Ok(turn) = self.base.space.borrowing.clone().try_acquire_owned() else {
+                return Ok(Err(Unavailable::TooManyRequests));
+            };
             let spare_bytes = measure_spare_bytes(&self.base.process.metrics().network);
-            within(self.cost_limits_within(spare_bytes.max(limits.response_bytes)))(store, values)
+            let limits = self.cost_limits_within(spare_bytes.max(limits.response_bytes));
+            let result = within(limits)(store, values);
+            if let Ok(Ok(_)) = result {
+                // Encoding takes more memory. This thread runs the task only after that.
+                tokio::spawn(async move { drop(turn) });
+            }
+            result
         };
         self.read_in_turn(with_free_memory).await
     }
