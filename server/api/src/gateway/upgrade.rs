@@ -23,12 +23,13 @@ impl Gateway {
         request: &mut Request<Body>,
         cors: &AllowList,
     ) -> Response<Body> {
-        let is_foreign = origin::is_foreign(request);
+        // Python's websocket-client sends the server's own origin.
+        let is_library = !origin::is_foreign(request) && !origin::may_be_link(request.headers());
         let mut head = std::mem::take(request).map(drop);
         let bearer = list(head.headers(), SEC_WEBSOCKET_PROTOCOL.as_str(), ',');
         let bearer = bearer.skip_while(|item| *item != "Bearer").nth(1);
         let has_bearer = bearer.is_some();
-        let token = cookie(head.headers(), cors, is_foreign).or(bearer);
+        let token = cookie(head.headers(), cors, is_library).or(bearer);
         let token = token.and_then(|token| token.parse().ok());
         if let Some(token) = token {
             head.headers_mut().insert(AUTHORIZATION, token);
@@ -52,12 +53,11 @@ impl Gateway {
     }
 }
 
-/// The token in the cookie. Browsers send it for any page, so `--cors` must name a foreign origin.
-/// Python's websocket-client sends the server's own.
-fn cookie<'a>(headers: &'a HeaderMap, cors: &AllowList, is_foreign: bool) -> Option<&'a str> {
+/// The token in the cookie. Browsers send it for any page, so `--cors` must name the page's origin.
+fn cookie<'a>(headers: &'a HeaderMap, cors: &AllowList, is_library: bool) -> Option<&'a str> {
     let is_named = |origin| *cors != AllowList::All && cors.allows(origin);
     let token = list(headers, COOKIE.as_str(), ';').find_map(|item| item.strip_prefix("token="))?;
-    (!is_foreign || list(headers, ORIGIN.as_str(), ',').all(is_named)).then_some(token)
+    (is_library || list(headers, ORIGIN.as_str(), ',').all(is_named)).then_some(token)
 }
 
 /// The items in all headers of a name. A value that is not text counts as one empty item.
