@@ -51,6 +51,8 @@ const REVISION_INTERVAL_MS: u64 = 5 * 60 * 1000;
 const MAX_PERIOD_MS: u64 = 60 * 60 * 1000;
 /// While no history is old enough, its age is checked this often in each period.
 const CHECKS_PER_PERIOD: u64 = 10;
+/// Time for watchers to resume after a start, before history is compacted by age, in milliseconds.
+const RESUME_MS: u64 = 60 * 1000;
 
 /// Time after which the leader clears the alarm of a member that is out of step, in milliseconds.
 /// It begins one election timeout after that member's last message, or its first missed comparison.
@@ -225,8 +227,9 @@ impl Maintenance {
     pub fn new(member: u64, limits: StateLimits, kinds: KindPolicy, now: Monotonic) -> Self {
         let first_ms = match limits.compaction {
             AutoCompaction::Off => u64::MAX,
-            // Watchers get some time to resume after a restart.
-            AutoCompaction::Periodic { retention, .. } => period_ms(retention) / CHECKS_PER_PERIOD,
+            AutoCompaction::Periodic { retention, .. } => {
+                RESUME_MS.min(period_ms(retention) / CHECKS_PER_PERIOD)
+            }
             AutoCompaction::Revision { .. } => REVISION_INTERVAL_MS,
         };
         Self {

@@ -103,7 +103,7 @@ fn periodic_compaction_runs_once_per_retention_period() {
 fn periodic_compaction_runs_hourly_if_the_retention_is_longer() {
     let mut member = Periodic::new(180 * MINUTE);
     member.run(310, true);
-    assert_eq!(member.compactions, [(186, 6), (246, 66), (306, 126)]);
+    assert_eq!(member.compactions, [(181, 1), (241, 61), (301, 121)]);
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn a_restart_does_not_reset_the_age_of_history() {
         member.run(20, true);
         member.restart();
     }
-    assert_eq!(member.compactions, [(66, 6), (86, 26)]);
+    assert_eq!(member.compactions, [(61, 1), (81, 21)]);
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn history_ages_without_writes_and_then_nothing_more_is_logged() {
         member.run(20, false);
         member.restart();
     }
-    assert_eq!(member.compactions, [(72, 1)]);
+    assert_eq!(member.compactions, [(64, 1)]);
     let applied = member.state_machine.applied();
     member.run(1_000, false);
     assert_eq!(member.state_machine.applied(), applied);
