@@ -18,6 +18,10 @@ use crate::source::Source;
 use crate::stop::{RequestError, Stop};
 use crate::window::Window;
 
+/// Ends the message of a write for which the target has no space.
+pub(crate) const NO_SPACE_ADVICE: &str =
+    ": free up disk space in the new cluster, or raise its --quota-backend-bytes or memory limit";
+
 /// Separates nothing, so that the names below the empty prefix are all keys.
 const NO_DELIMITER: &str = "\u{10ffff}\u{10ffff}";
 
@@ -208,8 +212,7 @@ impl Target {
     fn accept(&self, result: Result<StatusResponse, RequestError>) -> Result<StatusResponse, Stop> {
         let response = result.map_err(|mut error| {
             if error.reason == Some(Reason::NoSpace) {
-                error.text +=
-                    ": free up disk space in the new cluster, or raise its --quota-backend-bytes";
+                error.text += NO_SPACE_ADVICE;
             }
             error
         })?;

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::try_join_all;
+use quorate_proto::etcdserverpb;
 use quorate_proto::mirrorpb::StatusRequest;
 
 use crate::backoff::Backoff;
@@ -168,8 +169,16 @@ impl<'a> Verifier<'a> {
         }
     }
 
-    /// Reads the metrics of each member of the new cluster that responds.
+    /// Reads the metrics of each member of the new cluster that responds, and the size of etcd's
+    /// data if that does not fit.
     async fn read_usage(&self) {
+        if self.report.borrow().lacks_space() {
+            let source = self.pair.source;
+            let status = source.client.request(etcdserverpb::StatusRequest {}, true);
+            if let Some(Ok(status)) = source.env.timeout(USAGE_TIMEOUT, status).await {
+                self.report.borrow_mut().etcd = Some(status);
+            }
+        }
         let target = self.pair.target;
         for endpoint in target.client.endpoints() {
             let request = http::Request::get("/metrics").body(String::new());

@@ -10,6 +10,7 @@ use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::size::size;
 
 use super::difference::{Difference, quote};
+use crate::target::NO_SPACE_ADVICE;
 
 /// Keys that the report names for each check, and for the limits.
 pub(super) const MAX_FINDINGS: usize = 100;
@@ -167,6 +168,12 @@ impl Report {
         self.last_error = Some(error.to_owned());
     }
 
+    /// Whether the copy has stopped because the new cluster is full.
+    pub(super) fn lacks_space(&self) -> bool {
+        let error = self.last_error.as_ref();
+        self.is_interrupted && error.is_some_and(|error| error.contains(NO_SPACE_ADVICE))
+    }
+
     /// Records a version that is copied, but that a client could not write to the new cluster.
     pub(super) fn check_limits(&mut self, kv: &KeyValue) {
         let bytes = (kv.key.len() + kv.value.len()) as u64;
@@ -203,6 +210,8 @@ impl Report {
         let mut counts = self.counts.iter();
         if counts.any(|counts| counts[Outcome::Different as usize] > 0) {
             Err("the copy differs from etcd: do not cut over, and please report this as a bug")
+        } else if self.lacks_space() {
+            Err("the data does not fit into the new cluster, so the copy is not verified")
         } else if self.counts[Check::Checksum as usize][Outcome::Equal as usize] == 0 {
             Err("no checksum has been compared yet, so the copy is not verified")
         } else if self.is_interrupted {
@@ -227,7 +236,10 @@ impl Report {
         }
         lines.extend(self.differences.iter().flat_map(Findings::lines));
         lines.extend(self.beyond_limits.lines());
-        if self.beyond_limits.lines.is_empty() {
+        if let Some(etcd) = self.etcd.as_ref().filter(|_| self.lacks_space()) {
+            let needed = size(etcd.db_size.unsigned_abs());
+            lines.push(format!("Limit: etcd's v3 data needs a quota of at most {needed}"));
+        } else if self.beyond_limits.lines.is_empty() {
             let is_checked =
                 self.passes > 0 && !self.is_interrupted && self.max_request_bytes.is_some();
             let state = if is_checked { "none exceeded" } else { "not all keys were checked" };

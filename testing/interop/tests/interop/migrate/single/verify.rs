@@ -158,7 +158,8 @@ fn a_copy_beyond_the_quota_is_not_verified() {
     pair.old.put("large", &"x".repeat(500_000));
     let output = verify_until(&pair, "", &["waiting 2 s".to_owned()]).failure();
     let (_, report) = output.split_once("Report after").expect("a report");
-    assert_contains(report, "the copy is not verified");
+    assert_contains(report, "the data does not fit into the new cluster");
+    assert_contains(report, "needs a quota of at most");
     assert_contains(report, "--quota-backend-bytes");
 }
 
@@ -187,8 +188,8 @@ fn a_copy_that_gets_stuck_is_no_longer_verified() {
     pair.old.put("large", &"x".repeat(500_000));
     process.wait_for_log("--quota-backend-bytes");
     let report = stop(process).failure();
-    assert_contains(&report, "min: the copy has stopped following etcd");
-    assert_contains(&report, "Limits: not all keys were checked");
+    assert_contains(&report, "min: the data does not fit");
+    assert_contains(&report, "Limit: etcd's v3 data needs");
 }
 
 #[test]
