@@ -190,11 +190,11 @@ fn a_page_needs_an_allowed_origin_and_a_cookie_needs_a_named_one() {
         for origin in ["http://localhost", "http://other.test/"] {
             assert!(reads(&format!("Origin: {origin}\r\nCookie: token={token}\r\n")));
         }
-        let own_page = "Origin: http://localhost\r\nUser-Agent: Mozilla/5.0";
-        assert!(!reads(&format!("{own_page}\r\nCookie: token={token}\r\n")));
-        let of_browser = "Origin: http://other.test/\r\nUser-Agent: Mozilla/5.0\r\n";
-        let of_browser = Socket::open(&member, "/v3/kv/range", of_browser);
-        assert_eq!(of_browser.status(), if takes_cookie { "403" } else { "101" });
+        let same_origin = "Origin: http://localhost\r\nUser-Agent: Mozilla/5.0";
+        assert!(!reads(&format!("{same_origin}\r\nCookie: token={token}\r\n")));
+        let browser = "Origin: http://other.test/\r\nUser-Agent: Mozilla/5.0\r\n";
+        let browser = Socket::open(&member, "/v3/kv/range", browser);
+        assert_eq!(browser.status(), if takes_cookie { "403" } else { "101" });
         let foreign = Socket::open(&member, "/v3/kv/range", "Origin: http://other.test\r\n");
         assert_eq!(foreign.status(), if takes_cookie { "403" } else { "101" });
         // Without a login, a message must be short.

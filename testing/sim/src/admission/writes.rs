@@ -161,7 +161,8 @@ impl Site {
         self.delete_all();
         self.run_for(2_000);
         self.await_recovery();
-        let (index, state_bytes) = (self.rng.below(self.size as u64) as usize, 2_500);
+        let index = self.rng.below(self.size as u64) as usize;
+        let state_bytes = 2_500;
         self.hosts[index].member_mut().resources.state_bytes = Some(state_bytes);
         for _ in 0..100 {
             let outcome = self.execute(HISTORY, &put(0, 8));

@@ -236,7 +236,9 @@ impl Report {
         }
         lines.extend(self.differences.iter().flat_map(Findings::lines));
         lines.extend(self.beyond_limits.lines());
-        if let Some(etcd) = self.etcd.as_ref().filter(|_| self.lacks_space()) {
+        if self.lacks_space()
+            && let Some(etcd) = &self.etcd
+        {
             let needed = size(etcd.db_size.unsigned_abs());
             lines.push(format!("Limit: etcd's v3 data needs a quota of at most {needed}"));
         } else if self.beyond_limits.lines.is_empty() {

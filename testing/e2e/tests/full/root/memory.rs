@@ -144,7 +144,7 @@ fn a_transaction_that_only_reads_borrows_free_memory() -> Result<()> {
     Ok(())
 }
 
-/// MAINTENANCE-7
+/// A pod can be resized in place.
 #[test]
 fn writes_resume_when_the_limit_of_a_running_member_is_raised() -> Result<()> {
     let limit = MemoryLimit::new(LIMIT_MIB)?;
