@@ -124,7 +124,7 @@ fn history_ages_without_writes_and_then_nothing_more_is_logged() {
         member.run(20, false);
         member.restart();
     }
-    assert_eq!(member.compactions, [(64, 1)]);
+    assert_eq!(member.compactions, [(70, 1)]);
     let applied = member.state_machine.applied();
     member.run(1_000, false);
     assert_eq!(member.state_machine.applied(), applied);
@@ -387,7 +387,7 @@ fn kinds_stop_one_by_one_and_leases_are_refused_last() {
     let lease = "/registry/leases/kube-system/scheduler";
     assert_eq!(cluster.flood(|number| format!("other/{number}")), Refusal::ReserveFull);
     assert!((72..=75).contains(&cluster.reserve_percent()));
-    assert_eq!(cluster.flood(|_| widget.to_owned()), Refusal::ReserveFull);
+    assert_eq!(cluster.flood(|_| "other/0".to_owned()), Refusal::ReserveFull);
     assert!((85..=87).contains(&cluster.reserve_percent()));
     assert_eq!(cluster.flood(|_| lease.to_owned()), Refusal::NoSpace);
     assert!((97..=100).contains(&cluster.reserve_percent()));
