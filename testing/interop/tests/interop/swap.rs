@@ -46,8 +46,7 @@ impl Host {
     fn serves(&mut self, program: PathBuf, flags: &[&str]) -> bool {
         let member = &mut self.member;
         member.server = program;
-        let v2: &[&str] = if self.has_v2 { &["--enable-v2"] } else { &[] };
-        member.start(&[&FAST, v2, flags].concat());
+        member.start(&[&FAST, flags].concat());
         wait_until("a healthy server, or its exit", || {
             !member.process().is_running() || http::is_healthy(member.client.number)
         });
@@ -213,7 +212,7 @@ fn short_failed_starts_leave_the_directory_to_etcd() {
 /// etcd does not count v2 keys toward its quota, but Quorate does (SWAP-4).
 #[test]
 fn short_v2_keys_that_exceed_the_quota_leave_the_directory_to_etcd() {
-    let mut host = Host::with_v2();
+    let mut host = Host::new();
     let quota = "--quota-backend-bytes=1000000";
     assert!(host.serves(host.etcd.clone(), &[quota]));
     for number in 0..3 {
