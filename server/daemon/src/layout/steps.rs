@@ -26,8 +26,9 @@ const NOTE_TEXT: &str = "This data directory belongs to Quorate. Do not delete t
     etcd from serving an empty store.\nTo go back to etcd with all data, stop the server, and run \
     `quorate util revert --data-dir DIR`. Then start etcd without --wal-dir.\n";
 
-/// A database without keys has a few pages. A larger file is not even read.
-const MAX_EMPTY_DATABASE_BYTES: u64 = 1 << 20;
+/// A database without keys has a few pages, but etcd 3.5 and later extend its file by 16 MiB. A
+/// larger file is not even read.
+const MAX_EMPTY_DATABASE_BYTES: u64 = 17 << 20;
 /// k0s sets this for its etcd. It joins its cluster again unless `member/snap/db` exists.
 const K0S_VARIABLE: &str = "_K0S_MANAGED";
 
