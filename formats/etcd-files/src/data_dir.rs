@@ -171,15 +171,19 @@ impl DataDir {
     }
 
     /// Returns the contents of the v2 store after the log, for a state with the cluster time
-    /// `time`. `None` if no client has used it.
-    pub(crate) fn take_v2(&mut self, time: ClusterTime) -> Result<Option<V2Contents>, ImportError> {
+    /// `time` and subs up to `last_sub`. `None` if no client has used it.
+    pub(crate) fn take_v2(
+        &mut self,
+        time: ClusterTime,
+        last_sub: u32,
+    ) -> Result<Option<V2Contents>, ImportError> {
         let Some((mut store, prefix)) = self.v2.take() else {
             return Ok(None);
         };
         for entry in self.entries_after(store.snapshot) {
             store.apply_entry(entry)?;
         }
-        store.finish(&prefix, time, self.time_ns)
+        store.finish(&prefix, time, self.time_ns, last_sub)
     }
 
     /// What an operator should know about the log. `applied` is the last entry in the database,

@@ -148,7 +148,8 @@ impl<'a, D: Disk> Import<'a, D> {
             self.replay(&data_dir)?;
             let Metadata { applied, members, .. } = self.metadata;
             self.notes.extend(data_dir.notes(applied, members));
-            if let Some(v2) = data_dir.take_v2(self.metadata.time())? {
+            let last_sub = self.keys.versions.values().flatten().map(KeyVersion::sub).max();
+            if let Some(v2) = data_dir.take_v2(self.metadata.time(), last_sub.unwrap_or(0))? {
                 self.add_v2(v2, without_auth)?;
             }
         }

@@ -33,6 +33,8 @@ const KEYS: &str = "/1";
 /// Versions from v2 have subs from this one on, so that they differ from v3's versions of the same
 /// revision.
 const FIRST_SUB: u32 = 1 << 31;
+/// They begin later if v3 has such subs from an earlier import, but not beyond this one.
+const MAX_FIRST_SUB: u32 = 3 << 30;
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct MemberChange {
@@ -228,12 +230,13 @@ impl V2Store {
     }
 
     /// Returns the keys below `prefix`, for a state with the cluster time `time`, which is `now_ns`
-    /// here. `None` if no client has used the store.
+    /// here, and whose versions have subs up to `last_sub`. `None` if no client has used the store.
     pub(crate) fn finish(
         self,
         prefix: &str,
         time: ClusterTime,
         now_ns: u64,
+        last_sub: u32,
     ) -> Result<Option<V2Contents>, ImportError> {
         if !self.is_used {
             return Ok(None);
@@ -248,13 +251,13 @@ impl V2Store {
             at: ClusterTime(time.0 + deadline.at.0.saturating_sub(now_ns).div_ceil(MS_NS).max(1)),
             expiration: deadline.expiration,
         };
-        let mut subs = FIRST_SUB..;
+        let mut subs = last_sub.saturating_add(1).clamp(FIRST_SUB, MAX_FIRST_SUB)..;
         let mut keys = Vec::new();
         for row in store.scan(&auth::below(KEYS.as_bytes()), index) {
             let mut key = self.replay.row(row.key, row.version)?;
             key.key = Bytes::copy_from_slice(&moved(row.key)?);
             let mut fields = key.version.fields();
-            fields.sub = subs.next().expect("fewer than 2^31 keys");
+            fields.sub = subs.next().expect("fewer than 2^30 keys");
             let limit = key.version.expiry().deadline().map(deadline);
             fields.expiry = Expiry::from_deadline(limit);
             key.version = fields.into();
@@ -272,7 +275,7 @@ impl V2Store {
                 .push((moved(path)?, directory(version.created, version.modified, deadline)));
         }
         for (_, version) in &mut directories {
-            version.sub = subs.next().expect("fewer than 2^31 keys");
+            version.sub = subs.next().expect("fewer than 2^30 keys");
         }
         directories.sort_by(|(a, _), (b, _)| a.cmp(b));
         Ok(Some(V2Contents { index, keys, directories, auth: self.auth()? }))

@@ -277,9 +277,20 @@ fn versions(source: &mut impl Source, header: &SnapshotHeader) -> Vec<Version> {
         })
     }) {}
     versions.sort_unstable_by_key(|version| (version.revision, version.sub));
+    separate_subs(&mut versions);
     let last = versions.last().map(|version| version.revision);
     assert!(last <= Some(header.head.revision), "SNAPSHOT-1");
     versions
+}
+
+/// Raises subs that occur twice in a revision, because an item's key must be unique. Earlier
+/// releases gave two imports of v2 keys the same subs.
+fn separate_subs(sorted: &mut [Version]) {
+    let mut next = (Revision::ZERO, 0);
+    for version in sorted {
+        (_, version.sub) = next.max((version.revision, version.sub));
+        next = (version.revision, version.sub.saturating_add(1));
+    }
 }
 
 /// All buckets in the order of their names.
@@ -334,4 +345,22 @@ fn meta(header: &SnapshotHeader) -> Bucket {
 fn quorate_head(header: &SnapshotHeader) -> Vec<u8> {
     let head = QuorateHead { revision: header.head.revision, time: header.time };
     head.encode()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_with_the_same_position_get_different_items() {
+        let version = |(revision, sub)| Version {
+            revision: Revision::new(revision),
+            sub,
+            length_and_flags: 0,
+            key: Key::from(&b"k"[..]),
+        };
+        let mut versions = [(2, 7), (2, 7), (2, 8), (2, 20), (3, 0)].map(version);
+        separate_subs(&mut versions);
+        assert_eq!(versions.map(|version| version.sub), [7, 8, 9, 20, 0]);
+    }
 }
