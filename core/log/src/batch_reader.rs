@@ -1,6 +1,7 @@
 //! Reads the batches of one segment, and distinguishes a torn end from corruption.
 
 use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Range;
 
@@ -8,17 +9,14 @@ use bytes::Bytes;
 
 use quorate_planted::planted;
 
-use crate::batch::{BATCH_HEAD, BatchChecksum, BatchHead, batch_bytes};
+use crate::batch::{BATCH_HEAD, BatchChecksum, BatchHead, END_MARK, Format, batch_bytes};
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, if_readable};
-use crate::error::FORMAT_VERSION;
 use crate::error::{Corrupt, LogError};
-use crate::position::{BATCH_ALIGN, EntryAt, Link};
+use crate::position::{BATCH_ALIGN, EntryAt, Link, SEGMENT_HEAD};
 use crate::record::{BadRecord, Records};
+use crate::segment::{BLOCK_BYTES, SEGMENT_VERSION, intact_header, list_segments, segment_name};
 use crate::window::Window;
-
-/// The unit in which a disk's data becomes unreadable, and in which it is overwritten to heal it.
-const BLOCK_BYTES: u32 = 4096;
 
 /// A batch with a valid checksum that follows the previous one.
 pub(crate) struct Batch {
@@ -50,7 +48,8 @@ impl Batch {
             BadRecord::Retired => return LogError::Retired { file: file.into() },
             // An unknown kind of record also means a later file format.
             BadRecord::Newer(format) => {
-                return LogError::newer(file, u32::from(format).max(FORMAT_VERSION + 1));
+                let found = u32::from(format).max(SEGMENT_VERSION + 1);
+                return LogError::newer(file, found, SEGMENT_VERSION);
             }
         };
         Corrupt::new(file, u64::from(self.offset), what).into()
@@ -60,42 +59,56 @@ impl Batch {
 /// What was found at the offset of the next batch.
 pub(crate) enum NextBatch {
     Batch(Batch),
-    /// Only zeros up to the segment's end, except for these bad blocks further on (LOG-6).
+    /// The clean end of the journal (LOG-8), and the bad blocks further on (LOG-6).
     End(Vec<Range<u32>>),
     /// Bytes that are not a valid batch, with no valid batch after them in this segment.
     Torn {
-        /// Offset after the last nonzero byte.
-        nonzero_end: u32,
+        /// See [`Scan::torn_end`].
+        torn_end: u32,
     },
 }
 
 /// Reads the batches of a segment in order.
-pub(crate) struct BatchReader<'a, D> {
+pub(crate) struct BatchReader<D> {
     window: Window<D>,
-    name: &'a str,
+    name: String,
     checksum: BatchChecksum,
     segment_bytes: u32,
     /// The end of the last batch returned.
     pub(crate) link: Link,
 }
 
-impl<'a, D: Disk> BatchReader<'a, D> {
-    /// Starts at `link`, in the segment file `name` of `segment_bytes` bytes.
-    pub(crate) fn new(
+impl<D: Disk> BatchReader<D> {
+    /// Starts at `link`. The segment's header may be damaged.
+    ///
+    /// # Errors
+    /// Those of the disk, except bad blocks.
+    pub(crate) fn open(disk: &D, directory: DirectoryId, link: Link) -> Result<Self, DiskError> {
+        let mut format = format_of(disk, directory, link.at.segment)?;
+        if planted!(AcceptsOldFormat) {
+            let mut old = Self::with_format(disk, directory, link, Format::Zeroed)?;
+            if old.scan(link.at.offset)?.batch.is_some() {
+                format = Format::Zeroed;
+            }
+        }
+        Self::with_format(disk, directory, link, format)
+    }
+
+    fn with_format(
         disk: &D,
-        name: &'a str,
         directory: DirectoryId,
-        segment_bytes: u32,
         link: Link,
-    ) -> Self {
-        let checksum = BatchChecksum::new(directory, link.at.segment);
-        Self {
-            window: Window::new(disk.clone(), name, u64::from(segment_bytes)),
+        format: Format,
+    ) -> Result<Self, DiskError> {
+        let name = segment_name(link.at.segment);
+        let segment_bytes = u32::try_from(disk.len(&name)?).unwrap_or(u32::MAX);
+        Ok(Self {
+            window: Window::new(disk.clone(), &name, u64::from(segment_bytes)),
             name,
-            checksum,
+            checksum: BatchChecksum::new(format, directory, link.at.segment),
             segment_bytes,
             link,
-        }
+        })
     }
 
     /// Reads the next batch, or finds out why there is none.
@@ -119,7 +132,7 @@ impl<'a, D: Disk> BatchReader<'a, D> {
         if !follows {
             return Err(self.corrupt("the batch does not continue the previous one"));
         }
-        self.link.advance(batch.bytes.len(), batch.head.crc);
+        self.link.advance(batch.bytes.len(), batch.head.checksum);
         Ok(NextBatch::Batch(batch))
     }
 
@@ -132,7 +145,7 @@ impl<'a, D: Disk> BatchReader<'a, D> {
 
     /// An error at the current offset.
     pub(crate) fn corrupt(&self, what: &str) -> LogError {
-        Corrupt::new(self.name, u64::from(self.link.at.offset), what).into()
+        Corrupt::new(&self.name, u64::from(self.link.at.offset), what).into()
     }
 
     /// The batch at `offset`, if its checksum is right.
@@ -144,7 +157,7 @@ impl<'a, D: Disk> BatchReader<'a, D> {
             return Ok(None);
         }
         let start = self.window.get(u64::from(offset), BATCH_HEAD)?;
-        let Some(head) = self.checksum.parse(&start) else {
+        let Some(head) = self.checksum.parse(&start, offset) else {
             return Ok(None);
         };
         // The length is not verified yet. Check it before it decides how much is read.
@@ -168,20 +181,19 @@ impl<'a, D: Disk> BatchReader<'a, D> {
             let what = format!("an invalid batch, followed by a valid one at offset {good}");
             return Err(self.corrupt(&what));
         }
-        if planted!(TornTreatedAsCorrupt) && found.nonzero_end.is_some() {
+        if planted!(TornTreatedAsCorrupt) && found.torn_end.is_some() {
             return Err(self.corrupt("an invalid batch"));
         }
-        // Zeros in place of a header show that no batch begins here. Anything else may be a corrupt
-        // batch, and the bad block may hide the valid one after it (LOG-6).
+        // A clean end shows that no batch begins here. Anything else may be a corrupt batch, and
+        // the bad block may hide the valid one after it (LOG-6).
         if let Some(block) = found.bad_blocks.first()
-            && (found.nonzero_end.is_some()
-                || block.start < self.link.at.offset + BATCH_HEAD as u32)
+            && (found.torn_end.is_some() || block.start < self.link.at.offset + BATCH_HEAD as u32)
         {
             let offset = block.start.max(self.link.at.offset);
-            return Err(Corrupt::unreadable(self.name, offset.into()).into());
+            return Err(Corrupt::unreadable(&self.name, offset.into()).into());
         }
-        Ok(match found.nonzero_end {
-            Some(nonzero_end) => NextBatch::Torn { nonzero_end },
+        Ok(match found.torn_end {
+            Some(torn_end) => NextBatch::Torn { torn_end },
             None => NextBatch::End(found.bad_blocks),
         })
     }
@@ -189,7 +201,6 @@ impl<'a, D: Disk> BatchReader<'a, D> {
     /// Searches for a valid batch of this segment from `from` on, and does not check which batch it
     /// follows. Skips bad blocks.
     pub(crate) fn scan(&mut self, from: u32) -> Result<Scan, DiskError> {
-        const ZEROS: [u8; BLOCK_BYTES as usize] = [0; BLOCK_BYTES as usize];
         assert!(
             (from as usize).is_multiple_of(BATCH_ALIGN),
             "a search from another offset finds no batch"
@@ -208,32 +219,73 @@ impl<'a, D: Disk> BatchReader<'a, D> {
             if block.is_empty() {
                 break;
             }
-            // Most of a segment's tail is zeros, which one comparison skips.
-            if block != ZEROS[..block.len()] {
-                if let Some(last) = block.iter().rposition(|byte| *byte != 0) {
-                    scan.nonzero_end = Some(at + u32::try_from(last + 1).expect("4,096 at most"));
+            self.note_traces(&block, at, from, &mut scan);
+            // The length in a bad header is useless, so every aligned offset is a candidate.
+            for (bytes, offset) in aligned(&block, at) {
+                if !self.checksum.starts(bytes) {
+                    continue;
                 }
-                // The length in a bad header is useless, so every aligned offset is a candidate.
-                for start in (0..block.len()).step_by(BATCH_ALIGN) {
-                    let offset = at + u32::try_from(start).expect("4,096 at most");
-                    if !self.checksum.starts(&block[start..]) {
-                        continue;
+                match if_readable(self.batch_at(offset))? {
+                    Some(Some(_)) => {
+                        scan.batch = Some(offset);
+                        return Ok(scan);
                     }
-                    match if_readable(self.batch_at(offset))? {
-                        Some(Some(_)) => {
-                            scan.batch = Some(offset);
-                            return Ok(scan);
-                        }
-                        Some(None) => {}
-                        // The error counts even if the scan can read the same block later.
-                        None => scan.bad_blocks.push(extent.clone()),
-                    }
+                    Some(None) => {}
+                    // The error counts even if the scan can read the same block later.
+                    None => scan.bad_blocks.push(extent.clone()),
                 }
             }
             at += u32::try_from(block.len()).expect("4,096 at most");
         }
         Ok(scan)
     }
+
+    /// Notes what a write at `from` has left in `block`, which begins at `at` (LOG-8).
+    fn note_traces(&self, block: &[u8], at: u32, from: u32, scan: &mut Scan) {
+        if self.checksum.format == Format::Zeroed {
+            if let Some(last) = block.iter().rposition(|byte| *byte != 0) {
+                scan.torn_end = Some(at + u32::try_from(last + 1).expect("4,096 at most"));
+            }
+            return;
+        }
+        for (bytes, offset) in aligned(block, at) {
+            let is_end_mark = self.checksum.is_end_mark(bytes, offset);
+            scan.has_end_mark |= is_end_mark;
+            // The write has replaced the mark at its start, or has added one at its end.
+            let is_trace = if offset == from { !is_end_mark } else { is_end_mark };
+            if is_trace {
+                scan.torn_end = Some(offset + bytes.len() as u32);
+            }
+        }
+    }
+}
+
+/// The pieces of `block` with which a batch or an end mark may start, and their offsets.
+fn aligned(block: &[u8], at: u32) -> impl Iterator<Item = (&[u8], u32)> {
+    const { assert!(END_MARK == BATCH_ALIGN) };
+    block.chunks(BATCH_ALIGN).zip((at..=u32::MAX).step_by(BATCH_ALIGN))
+}
+
+/// The format of a segment. Old contents can pass for a batch of format 1, so without a header
+/// that format is the last resort (LOG-7).
+fn format_of<D: Disk>(disk: &D, directory: DirectoryId, segment: u32) -> Result<Format, DiskError> {
+    if let Some(header) = intact_header(disk, &segment_name(segment), directory)? {
+        return Ok(header.format);
+    }
+    // Format 1 never follows format 2, so the earlier segments decide if this one cannot.
+    let segments = list_segments(disk)?.into_iter().filter(|number| *number <= segment);
+    for number in segments.rev() {
+        if let Some(header) = intact_header(disk, &segment_name(number), directory)? {
+            return Ok(header.format);
+        }
+        let first = Link::first(number, SEGMENT_HEAD);
+        let mut reader = BatchReader::with_format(disk, directory, first, Format::Marked)?;
+        let found = reader.scan(SEGMENT_HEAD)?;
+        if found.batch.is_some() || found.has_end_mark {
+            return Ok(Format::Marked);
+        }
+    }
+    Ok(Format::Zeroed)
 }
 
 /// The result of [`BatchReader::scan`].
@@ -241,8 +293,10 @@ impl<'a, D: Disk> BatchReader<'a, D> {
 pub(crate) struct Scan {
     /// Offset of the first valid batch.
     pub(crate) batch: Option<u32>,
-    /// Offset after the last nonzero byte; `None` if all bytes are zero.
-    pub(crate) nonzero_end: Option<u32>,
+    /// Offset after the last trace of a write; `None` if there is none, so the end is clean.
+    pub(crate) torn_end: Option<u32>,
+    /// Whether there is an end mark.
+    has_end_mark: bool,
     /// The blocks that are unreadable, or in which an unreadable batch begins.
     pub(crate) bad_blocks: Vec<Range<u32>>,
 }

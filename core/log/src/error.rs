@@ -102,12 +102,10 @@ impl LogError {
         matches!(self, Self::Disk(error) | Self::Full(error) if error.kind == DiskErrorKind::Full)
     }
 
-    pub(crate) fn newer(file: &str, found: u32) -> Self {
-        let file = file.into();
-        let known = FORMAT_VERSION;
-        Self::Newer { file, found, known }
+    pub(crate) fn newer(file: &str, found: u32, known: u32) -> Self {
+        Self::Newer { file: file.into(), found, known }
     }
 }
 
-/// The version of all files of a data directory that this program writes and reads.
+/// The version of identities and checkpoints that this program writes and reads.
 pub const FORMAT_VERSION: u32 = 1;

@@ -8,6 +8,7 @@
 
 use alloc::vec::Vec;
 
+use crate::batch::END_MARK;
 use crate::bytes::{Fields, crc32c};
 use crate::checkpoint::list_checkpoints;
 use crate::checkpoint::remove_unfinished;
@@ -154,7 +155,7 @@ impl Identity {
         // and not as a newer format.
         let found = fields.u32().unwrap_or_default();
         if found > FORMAT_VERSION {
-            return Err(LogError::newer(NAME, found));
+            return Err(LogError::newer(NAME, found, FORMAT_VERSION));
         }
         Self::decode_fields(&mut fields).ok_or_else(|| corrupt("the file is too short"))
     }
@@ -186,7 +187,8 @@ fn check_unused<D: Disk>(disk: &D) -> Result<(), LogError> {
 
 fn is_unused<D: Disk>(disk: &D, name: &str) -> Result<bool, LogError> {
     let mut window = Window::new(disk.clone(), name, disk.len(name)?);
-    let mut offset = u64::from(SEGMENT_HEAD);
+    // Every batch is longer than the end mark that an unused segment has.
+    let mut offset = u64::from(SEGMENT_HEAD) + END_MARK as u64;
     loop {
         let bytes = window.get(offset, 4096).map_err(|error| LogError::of_read(error, offset))?;
         if bytes.is_empty() {

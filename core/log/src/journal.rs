@@ -7,7 +7,7 @@
 //! Owns the positions of batches, the change to the next segment, and the repair of an incomplete
 //! last batch. Never decides what to log or when to sync.
 //!
-//! JOURNAL-1: everything before `link` is durable; after it there are only zeros while no sync is
+//! JOURNAL-1: everything before `link` is durable; the end mark is at `link` while no sync is
 //! running.
 //! JOURNAL-2: after a failed write or sync, nothing more is written. Only a write that finds the
 //!     disk full is retried first, with space from the reserve.
@@ -20,7 +20,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_planted::planted;
 
-use crate::batch::{BATCH_HEAD, BatchChecksum, batch_bytes};
+use crate::batch::{BATCH_HEAD, BatchChecksum, Format, batch_bytes};
 use crate::checkpoint::CheckpointHead;
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError};
@@ -35,13 +35,15 @@ use crate::reserve::{Batches, check_overwrite, next_segment_bytes, prepare_segme
 use crate::rewind::{self, SHORT_SEGMENT};
 use crate::salvage::salvage;
 use crate::segment::{
-    Config, check_segment, encode_header, list_segments, longest_batch, seal_bytes, segment_name,
+    Config, check_segment, encode_header, end_write, list_segments, longest_batch, seal_bytes,
+    segment_name,
 };
 
 /// A batch is written before it exceeds this size, unless a single record is longer. In bytes.
 const BATCH_TARGET: usize = 4 << 20;
-/// The mean size from which batches are [`Batches::Large`], in bytes.
-const LARGE_BATCH: usize = 256 << 10;
+/// The mean size from which batches are [`Batches::Large`], in bytes. From here on, the zeros for
+/// a batch are more than the metadata that its sync writes without them.
+const LARGE_BATCH: usize = 32 << 10;
 /// Space for a few batches with a hard state, in bytes.
 const VOTE_BYTES: usize = 512;
 const ZEROS_PER_WRITE: u32 = 1 << 20;
@@ -64,6 +66,7 @@ pub struct Journal<D> {
     /// The file name and length of the segment being written.
     name: String,
     segment_bytes: u32,
+    checksum: BatchChecksum,
     /// Where the buffered batch will be written: the end of the durable part.
     link: Link,
     /// The state without the buffered records.
@@ -158,8 +161,10 @@ impl<D: Disk> Journal<D> {
             replayed.recovered.hard.commit <= replayed.recovered.last_index,
             "a committed entry is in the log"
         );
-        with_reserve(&disk, 0, || repair(&disk, &replayed))?;
-        // A previous run may have prepared the next segment. Reusing it saves writing its zeros.
+        let header = replayed.header;
+        let checksum = BatchChecksum::new(header.format, directory, header.number);
+        with_reserve(&disk, 0, || repair(&disk, &replayed, &checksum))?;
+        // A previous run may have prepared the next segment.
         let next = replayed.link.at.segment + 1;
         let next_prepared = adopt_next(&disk, directory, next, config)?;
         let recovered = replayed.recovered;
@@ -171,7 +176,8 @@ impl<D: Disk> Journal<D> {
             config,
             segments: replayed.segments,
             name: segment_name(link.at.segment),
-            segment_bytes: replayed.segment_bytes,
+            segment_bytes: header.bytes,
+            checksum,
             link,
             durable: state,
             buffered: state,
@@ -330,8 +336,7 @@ impl<D: Disk> Journal<D> {
         self.poisoned = false;
         self.segments.retain(|segment| *segment <= first);
         self.points.end_at(point);
-        self.name = segment_name(first);
-        self.segment_bytes = SHORT_SEGMENT;
+        self.write_to(first, SHORT_SEGMENT);
         self.link = link;
         self.last_empty = true;
         self.next_prepared = false;
@@ -343,19 +348,18 @@ impl<D: Disk> Journal<D> {
     /// and the end of these.
     fn short_segment(&self, mut link: Link) -> (Vec<u8>, Link) {
         let segment = link.at.segment;
-        let mut content = vec![0; SHORT_SEGMENT as usize];
-        encode_header(&mut content, self.directory, segment, SHORT_SEGMENT);
+        let checksum = BatchChecksum::new(Format::Marked, self.directory, segment);
+        let mut content = encode_header(self.directory, segment, SHORT_SEGMENT);
         let RaftState { last_index, hard } = self.durable;
         let mut with_hard_state = vec![0; BATCH_HEAD];
         encode_hard_state(hard, &mut with_hard_state);
         for mut batch in [with_hard_state, vec![0; BATCH_HEAD]] {
-            let Link { at, chain, synced } = link;
-            let checksum = BatchChecksum::new(self.directory, segment);
-            let commit = self.commit.min(last_index);
-            let crc = checksum.close(&mut batch, at.offset, chain, commit, synced);
-            content[at.offset as usize..][..batch.len()].copy_from_slice(&batch);
-            link.advance(batch.len(), crc);
+            let chain = checksum.close(&mut batch, link, self.commit.min(last_index));
+            content.extend_from_slice(&batch);
+            link.advance(batch.len(), chain);
         }
+        end_write(&mut content, 0, &checksum, SHORT_SEGMENT);
+        content.resize(SHORT_SEGMENT as usize, 0);
         (content, link)
     }
 
@@ -424,8 +428,9 @@ impl<D: Disk> Journal<D> {
     /// The number of the next segment, if it should be prepared now. This is when the current one
     /// is a quarter full, so that a member that writes little does not need disk space for two.
     ///
-    /// Call [`Journal::set_prepared`] after [`prepare_segment`]. Until then, append nothing for
-    /// which [`Journal::may_roll`] returns true: the journal would prepare the same segment.
+    /// Call [`Journal::set_prepared`] after [`crate::Reserve::prepare`]. Until then, append
+    /// nothing for which [`Journal::may_roll`] returns true: the journal would prepare the same
+    /// segment.
     pub fn wants_prepared(&self) -> Option<u32> {
         (!self.next_prepared && self.link.at.offset >= self.segment_bytes / 4)
             .then_some(self.link.at.segment + 1)
@@ -587,10 +592,16 @@ impl<D: Disk> Journal<D> {
         self.write_batch(true)?;
         self.link.next_segment();
         self.segments.push(next);
-        self.name = segment_name(next);
-        self.segment_bytes = segment_bytes;
+        self.write_to(next, segment_bytes);
         self.next_prepared = false;
         Ok(())
+    }
+
+    /// Directs the next batches to a segment that this program has created.
+    fn write_to(&mut self, segment: u32, segment_bytes: u32) {
+        self.name = segment_name(segment);
+        self.segment_bytes = segment_bytes;
+        self.checksum = BatchChecksum::new(Format::Marked, self.directory, segment);
     }
 
     /// Prepares the next segment, unless another thread has done that, as it normally has, and a
@@ -637,15 +648,19 @@ impl<D: Disk> Journal<D> {
         assert!(!self.poisoned, "JOURNAL-2: nothing is written after a failure");
         // A replay point describes the journal before this batch, hence `durable`.
         self.points.offer(self.durable_point());
-        let Link { at, chain, synced } = self.link;
-        let checksum = BatchChecksum::new(self.directory, at.segment);
+        let at = self.link.at;
         // The commit index may refer to entries that are not buffered yet.
         let commit = self.commit.min(self.buffered.last_index);
-        let crc = checksum.close(&mut self.batch, at.offset, chain, commit, synced);
+        let chain = self.checksum.close(&mut self.batch, self.link, commit);
+        let batch_bytes = self.batch.len();
         assert!(
-            at.offset as usize + self.batch.len() <= self.segment_bytes as usize,
+            at.offset as usize + batch_bytes <= self.segment_bytes as usize,
             "JOURNAL-3: a longer segment would be refused at the next start"
         );
+        end_write(&mut self.batch, at.offset, &self.checksum, self.segment_bytes);
+        if planted!(OmitsEndMark) {
+            self.batch.truncate(batch_bytes);
+        }
         let segment_bytes = u64::from(self.segment_bytes);
         self.is_low_on_space = check_overwrite(&self.disk, segment_bytes).is_err();
         if self.is_low_on_space {
@@ -660,14 +675,14 @@ impl<D: Disk> Journal<D> {
         // A seal is always synced, so only one segment is in flight.
         if empty || !self.defers_syncs {
             self.disk.sync(&self.name)?;
-        } else if at.offset as usize % BATCH_TARGET + self.batch.len() >= BATCH_TARGET {
+        } else if at.offset as usize % BATCH_TARGET + batch_bytes >= BATCH_TARGET {
             self.disk.start_sync(&self.name);
         }
         self.poisoned = false;
-        self.link.advance(self.batch.len(), crc);
+        self.link.advance(batch_bytes, chain);
         self.durable = self.buffered;
         self.last_empty = empty;
-        self.mean_batch = (self.mean_batch * 7 + self.batch.len()) / 8;
+        self.mean_batch = (self.mean_batch * 7 + batch_bytes) / 8;
         self.batch.truncate(BATCH_HEAD);
         // Release the memory of an unusually long record.
         self.batch.shrink_to(BATCH_TARGET);
@@ -681,20 +696,33 @@ pub(crate) fn start(checkpoint: Option<&CheckpointHead>) -> (Position, u64) {
     resume.unwrap_or((Position::beginning(), 0))
 }
 
-/// Makes the result of replay durable: overwrites a torn batch with zeros, or writes the last batch
-/// again. Replay may have read that batch from the page cache only: after a failed sync, the kernel
-/// may treat unwritten pages as written.
-fn repair<D: Disk>(disk: &D, replayed: &Replayed) -> Result<(), DiskError> {
+/// Makes the result of replay durable: writes the last batch again, and a clean end after it.
+/// Replay may have read that batch from the page cache only: after a failed sync, the kernel may
+/// treat unwritten pages as written.
+fn repair<D: Disk>(
+    disk: &D,
+    replayed: &Replayed,
+    checksum: &BatchChecksum,
+) -> Result<(), DiskError> {
     let EntryAt { segment, offset } = replayed.link.at;
-    if let Some(end) = replayed.torn_end {
-        // A shorter batch written over the remains would be followed by bytes that are not zero,
-        // and the next start would report another torn batch.
-        zero(disk, &segment_name(segment), offset, end)?;
-    } else if let Some((at, bytes)) = &replayed.last {
-        let name = segment_name(at.segment);
-        disk.write_at(&name, u64::from(at.offset), bytes)?;
-        disk.sync(&name)?;
+    let name = segment_name(segment);
+    if let Some((at, bytes)) = &replayed.last {
+        let last_name = segment_name(at.segment);
+        disk.write_at(&last_name, u64::from(at.offset), bytes)?;
+        if at.segment != segment {
+            disk.sync(&last_name)?;
+        }
     }
+    let mut torn_end = replayed.torn_end;
+    if planted!(KeepsTornEndMark) {
+        torn_end = None;
+    }
+    if let Some(end) = torn_end {
+        // Otherwise the next start would find the same traces, and report another torn batch.
+        zero(disk, &name, offset, end)?;
+    }
+    disk.write_at(&name, u64::from(offset), &checksum.end_mark(offset))?;
+    disk.sync(&name)?;
     // A disk replaces a bad block when all of it is written. Appending to a part of it would fail.
     // If this erases the header of the next segment, that is prepared again.
     for (segment, block) in &replayed.bad_blocks {
@@ -725,9 +753,10 @@ fn adopt_next<D: Disk>(
     if !list_segments(disk)?.contains(&next) {
         return Ok(false);
     }
-    // Replay found no batch in it. An unfinished segment is created again.
+    // Replay found no batch in it. An unfinished segment is created again, as is one of format 1.
+    let lengths = config.min_segment_bytes..=config.segment_bytes;
     match check_segment(disk, directory, next) {
-        Ok(bytes) if (config.min_segment_bytes..=config.segment_bytes).contains(&bytes) => {
+        Ok(header) if header.format == Format::Marked && lengths.contains(&header.bytes) => {
             // The previous run may have stopped before the file and its name were durable (LOG-4).
             disk.sync(&segment_name(next))?;
             disk.sync_dir()?;

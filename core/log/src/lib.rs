@@ -20,13 +20,14 @@
 //!
 //! [`Journal::append`] buffers *records*: Raft's entries, and its [`HardState`] with term and vote.
 //! [`Journal::sync`] writes the buffered records as one *batch* with a checksum, and syncs it. Many
-//! requests thus share one sync. A segment is filled with zeros before it is used, and batches are
-//! only appended. When a new leader replaces entries, the new ones are appended, too, and win at
-//! the next replay. The last batch of a full segment *seals* it.
+//! requests thus share one sync. Batches are only appended, and each write ends with an *end mark*.
+//! After that, the file may still have the contents of an earlier segment. When a new leader
+//! replaces entries, the new ones are appended, too, and win at the next replay. The last batch of
+//! a full segment *seals* it.
 //!
 //! ```text
-//!   segment 7   | header | batch | batch | batch | seal | zeros |
-//!   segment 8   | header | batch | batch | zeros ...            |
+//!   segment 7   | header | batch | batch | batch | seal | old contents |
+//!   segment 8   | header | batch | batch | end mark | old contents ... |
 //! ```
 //!
 //! # Recovery
@@ -39,11 +40,11 @@
 //! One rule tells them apart: a batch is written only after the previous one is durable. So a bad
 //! batch with a valid one anywhere after it is corruption, and only the very last batch can be
 //! torn. To protect that one, too, an idle member appends an empty batch ([`Journal::idle_mark`]).
-//! Each checksum also covers the batch's location and the previous checksum, so stale or misplaced
-//! data is never taken for a batch.
+//! Each checksum has a secret key, and also covers the batch's location and the previous checksum,
+//! so stale, misplaced or forged data is never taken for a batch.
 //!
-//! A block that the disk cannot read is corruption, too, even in the last batch. Only among the
-//! zeros after the last batch is it harmless. It is then overwritten, so that the disk replaces it.
+//! A block that the disk cannot read is corruption, too, even in the last batch. Only after a clean
+//! end is it harmless. It is then overwritten, so that the disk replaces it.
 //!
 //! A failed write or sync is not retried, because the contents of the file are then unknown. The
 //! journal refuses all further calls, and the member stops. The exception is a write that finds the
@@ -118,6 +119,9 @@
 //! LOG-5: a checkpoint gets its final name only after all its bytes are durable.
 //! LOG-6: an unreadable block is never taken for a torn batch or for the end of the journal. The
 //!     journal ends only where the next batch's header is readable.
+//! LOG-7: the old contents of a reused file never pass for a batch, even if a client chose them.
+//! LOG-8: the journal ends cleanly where its only end mark is. Any other end is reported as torn,
+//!     and is clean after the next start.
 //!
 //! Formats: docs/formats/log.md, docs/formats/data-dir.md.
 

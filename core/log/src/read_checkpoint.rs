@@ -251,7 +251,7 @@ fn check_file_head<D: Disk>(
     }
     let version = Fields(&found[8..]).u32().unwrap_or_default();
     if version > FORMAT_VERSION {
-        return Err(LogError::newer(name, version));
+        return Err(LogError::newer(name, version, FORMAT_VERSION));
     }
     // Everything else in the header follows from the directory and the index.
     if found != file_head(directory, index) {

@@ -17,7 +17,7 @@ use crate::disk::{Disk, DiskErrorKind};
 use crate::error::{Corrupt, LogError};
 use crate::position::{EntryAt, Link, Position, ReplayPoint, ReplayPoints, SEGMENT_HEAD};
 use crate::record::{CopiedValue, Entry, HardState, Record};
-use crate::segment::{check_segment, list_segments, seal_bytes, segment_name};
+use crate::segment::{Header, check_segment, list_segments, seal_bytes, segment_name};
 
 /// The contents of the journal after a checkpoint.
 #[derive(Clone, Debug)]
@@ -84,11 +84,11 @@ pub struct Torn {
 pub(crate) struct Replayed {
     pub(crate) recovered: Recovered,
     pub(crate) link: Link,
-    /// The length of the last segment.
-    pub(crate) segment_bytes: u32,
+    /// The header of the last segment.
+    pub(crate) header: Header,
     /// All segments up to the last one in use.
     pub(crate) segments: Vec<u32>,
-    /// Offset after the last nonzero byte of a torn batch.
+    /// Offset after the last trace of a torn batch.
     pub(crate) torn_end: Option<u32>,
     /// The bad blocks after the end, each with its segment. They hide no batch (LOG-6).
     pub(crate) bad_blocks: Vec<(u32, Range<u32>)>,
@@ -140,21 +140,21 @@ pub(crate) fn replay<D: Disk>(
     let mut link = from.point.link;
     // Only a seal leads to the next segment. The first segment without one is the last.
     loop {
-        let segment_bytes = match check_segment(disk, directory, link.at.segment) {
+        let header = match check_segment(disk, directory, link.at.segment) {
             Err(LogError::Disk(error)) if error.kind == DiskErrorKind::NotFound => {
                 return Err(missing(link.at.segment));
             }
             other => other?,
         };
         let take = committed.as_deref_mut();
-        let end = state.read_segment(disk, directory, segment_bytes, &mut link, take)?;
+        let end = state.read_segment(disk, directory, &mut link, take)?;
         let torn_end = match end {
             SegmentEnd::Sealed => {
                 link.next_segment();
                 continue;
             }
             SegmentEnd::Open => None,
-            SegmentEnd::Torn { nonzero_end } => Some(nonzero_end),
+            SegmentEnd::Torn { torn_end } => Some(torn_end),
         };
         // A lost or corrupt seal looks like the end of the journal. The later files tell which it
         // is.
@@ -165,7 +165,7 @@ pub(crate) fn replay<D: Disk>(
         if committed.is_none() {
             state.entries.retain(|(entry, _)| entry.index > applied);
         }
-        return state.finish(link, segment_bytes, segments, torn_end);
+        return state.finish(link, header, segments, torn_end);
     }
 }
 
@@ -192,9 +192,8 @@ fn check_no_later_batch<D: Disk>(
         }
         let name = segment_name(later);
         // Its header is not checked: the file may be unfinished.
-        let length = u32::try_from(disk.len(&name)?).unwrap_or(u32::MAX);
         let next = Link::first(later, SEGMENT_HEAD);
-        let mut scan = BatchReader::new(disk, &name, directory, length, next).scan(SEGMENT_HEAD)?;
+        let mut scan = BatchReader::open(disk, directory, next)?.scan(SEGMENT_HEAD)?;
         if planted!(CorruptTreatedAsTorn) {
             scan.batch = None;
         }
@@ -203,7 +202,7 @@ fn check_no_later_batch<D: Disk>(
         }
         // What looks like a torn batch may be a corrupt seal (LOG-6).
         if let Some(block) = scan.bad_blocks.first()
-            && (is_torn || scan.nonzero_end.is_some())
+            && (is_torn || scan.torn_end.is_some())
         {
             return Err(Corrupt::unreadable(name, block.start.into()).into());
         }
@@ -224,7 +223,7 @@ pub(crate) fn unsealed(link: Link, later: u32, good: u32) -> LogError {
 enum SegmentEnd {
     Sealed,
     Open,
-    Torn { nonzero_end: u32 },
+    Torn { torn_end: u32 },
 }
 
 /// The progress of a replay.
@@ -269,13 +268,12 @@ impl ReplayState {
         &mut self,
         disk: &D,
         directory: DirectoryId,
-        segment_bytes: u32,
         link: &mut Link,
         mut committed: Option<&mut Committed<'_>>,
     ) -> Result<SegmentEnd, LogError> {
         let segment = link.at.segment;
         let name = segment_name(segment);
-        let mut batches = BatchReader::new(disk, &name, directory, segment_bytes, *link);
+        let mut batches = BatchReader::open(disk, directory, *link)?;
         loop {
             // Capture the state before the batch: a later replay may start here.
             let point =
@@ -296,7 +294,7 @@ impl ReplayState {
                     self.bad_blocks = blocks.into_iter().map(|block| (segment, block)).collect();
                     return Ok(SegmentEnd::Open);
                 }
-                NextBatch::Torn { nonzero_end } => return Ok(SegmentEnd::Torn { nonzero_end }),
+                NextBatch::Torn { torn_end } => return Ok(SegmentEnd::Torn { torn_end }),
             }
         }
     }
@@ -375,7 +373,7 @@ impl ReplayState {
     fn finish(
         mut self,
         link: Link,
-        segment_bytes: u32,
+        header: Header,
         segments: Vec<u32>,
         torn_end: Option<u32>,
     ) -> Result<Replayed, LogError> {
@@ -390,7 +388,7 @@ impl ReplayState {
             return Err(Corrupt::new(file, offset, what).into());
         }
         // JOURNAL-3 would not hold, and the journal could never leave this segment.
-        if link.at.offset > segment_bytes.saturating_sub(seal_bytes()) {
+        if link.at.offset > header.bytes.saturating_sub(seal_bytes()) {
             let what = "the segment has no space for its seal";
             return Err(Corrupt::new(file, offset, what).into());
         }
@@ -407,7 +405,7 @@ impl ReplayState {
                 torn,
             },
             link,
-            segment_bytes,
+            header,
             segments,
             torn_end,
             bad_blocks: self.bad_blocks,

@@ -2,7 +2,7 @@
 //!
 //! The reserve is [`RESERVE_SEGMENTS`] spare files of a segment's length, and one file as long as a
 //! checkpoint may become. Their blocks are allocated, their contents are meaningless. There may be
-//! one more spare file, which becomes the next segment. A segment is created from a spare beyond
+//! more spare files, which become the next segments. A segment is created from a spare beyond
 //! the reserve, else from free space, else from the reserve. After the latter, the disk is *low on
 //! space* until the reserve is complete again and there is space for one more segment.
 //!
@@ -30,13 +30,22 @@ use quorate_planted::planted;
 
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, DiskErrorKind};
-use crate::segment::{Config, fill_segment, list_segments, segment_name};
+use crate::segment::{
+    Config, begin_segment, fill_with_zeros, intact_header, list_segments, segment_name,
+};
 
 /// Spare segments that are kept for a full disk.
 pub const RESERVE_SEGMENTS: usize = 1;
 
 /// Far more than a member without data has, so that the length does not feed its own growth.
 const GROWTH_SEGMENTS: u64 = 16;
+
+/// An idle member keeps this many spares: the reserve, and the next segment.
+const IDLE_SPARES: usize = RESERVE_SEGMENTS + 1;
+
+/// Beside a running journal, zeros are synced in pieces of this length, in bytes. Each of the
+/// journal's own syncs may wait for one.
+const ZEROS_PIECE: u32 = 256 << 10;
 
 /// The space for a checkpoint is released in this many steps. Another program that keeps filling
 /// the disk takes whatever is released but not used.
@@ -73,7 +82,7 @@ pub struct ReserveState {
     pub is_low_on_space: bool,
 }
 
-/// The expected size of the batches in a new segment.
+/// The expected size of the batches in a segment that needs a new file.
 ///
 /// The first write to a block also updates the file's metadata, which makes a small sync twice as
 /// slow. Writing zeros in advance avoids that, but halves the disk's rate for large batches.
@@ -137,7 +146,7 @@ impl<D: Disk> Reserve<D> {
         let disk = &self.disk;
         let directory = self.directory;
         let bytes = next_segment_bytes(disk, self.config)?;
-        let prepared = prepare(disk, directory, number, bytes, batches, min_spares);
+        let prepared = prepare(disk, directory, number, bytes, batches, min_spares, ZEROS_PIECE);
         // The flag is only set here. `fill` clears it once there is space again.
         self.is_low_on_space |= match &prepared {
             Ok(had_room) => !had_room,
@@ -146,12 +155,15 @@ impl<D: Disk> Reserve<D> {
         prepared.map(drop)
     }
 
-    /// Turns the files of segments that are no longer needed or read into spares, up to one more
-    /// than the reserve, and removes the others.
+    /// Turns the files of segments that are no longer needed or read into spares, or removes them
+    /// if there are enough spares.
     ///
     /// # Errors
     /// Those of the disk. Remaining files are freed again after the next start.
     pub fn recycle(&mut self, freed: &[u32]) -> Result<(), DiskError> {
+        let remaining = list_segments(&self.disk)?.len().saturating_sub(freed.len());
+        let max_spares = self.max_spares(remaining);
+        self.keep_spares(max_spares)?;
         let mut spare_count = spares(&self.disk, self.segment_bytes)?.len();
         for number in freed {
             // A segment of another length was written with another configuration, and cannot be
@@ -159,7 +171,7 @@ impl<D: Disk> Reserve<D> {
             let segment = segment_name(*number);
             let fits = self.disk.len(&segment)? == u64::from(self.segment_bytes);
             let is_shared = self.disk.is_linked(&segment)? || self.disk.is_copy_on_write(&segment);
-            if fits && spare_count <= RESERVE_SEGMENTS && !is_shared {
+            if fits && spare_count < max_spares && !is_shared {
                 self.disk.rename(&segment, &free_name(&self.disk)?)?;
                 spare_count += 1;
             } else {
@@ -168,6 +180,27 @@ impl<D: Disk> Reserve<D> {
         }
         // RESERVE-1: the new names are durable before the next segment is created.
         self.disk.sync_dir()
+    }
+
+    /// How many spares a busy member with this many segments keeps. A compaction frees many
+    /// segments at once, and a new file would have to be filled with zeros.
+    fn max_spares(&self, segments: usize) -> usize {
+        let margin = GROWTH_SEGMENTS * u64::from(self.segment_bytes);
+        let has_room = self.disk.free_bytes().is_none_or(|free| free >= margin);
+        if has_room { IDLE_SPARES.max(segments / 2) } else { IDLE_SPARES }
+    }
+
+    /// Removes the spares that only a busy member needs.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub fn release_spares(&mut self) -> Result<(), DiskError> {
+        self.keep_spares(IDLE_SPARES)
+    }
+
+    fn keep_spares(&self, count: usize) -> Result<(), DiskError> {
+        let spares = spares(&self.disk, self.segment_bytes)?;
+        spares.iter().skip(count).try_for_each(|spare| self.disk.remove(spare))
     }
 
     /// Completes the reserve. If the disk is low on space, also adds one more spare segment: once
@@ -195,9 +228,9 @@ impl<D: Disk> Reserve<D> {
             Err(error)
                 if error.kind == DiskErrorKind::Full && spare_files.len() > RESERVE_SEGMENTS =>
             {
-                // Trade the extra spare segment for the checkpoint's space.
-                let extra = spare_files.pop().expect("more than none");
-                self.disk.remove(&extra)?;
+                // Trade the extra spare segments for the checkpoint's space.
+                self.keep_spares(RESERVE_SEGMENTS)?;
+                spare_files.truncate(RESERVE_SEGMENTS);
                 self.fill_checkpoint()?;
             }
             other => other?,
@@ -257,10 +290,9 @@ pub(crate) fn next_segment_bytes<D: Disk>(disk: &D, config: Config) -> Result<u3
     Ok(if grows { longer } else { bytes })
 }
 
-/// Prepares segment `number` for use: complete, filled with zeros, and durable under its final
-/// name.
+/// Prepares segment `number` for use: complete, empty, and durable under its final name.
 ///
-/// May run on another thread than the journal's: it uses only this file and spares. Returns false
+/// For a journal that waits for it: beside a running one, use [`Reserve::prepare`]. Returns false
 /// if the disk was full and the reserve was used.
 ///
 /// # Errors
@@ -272,10 +304,11 @@ pub fn prepare_segment<D: Disk>(
     segment_bytes: u32,
     batches: Batches,
 ) -> Result<bool, DiskError> {
-    prepare(disk, directory, number, segment_bytes, batches, RESERVE_SEGMENTS)
+    prepare(disk, directory, number, segment_bytes, batches, RESERVE_SEGMENTS, segment_bytes)
 }
 
-/// As [`prepare_segment`], but allocates no space while there are more than `min_spares` spares.
+/// As [`prepare_segment`], but allocates no space while there are more than `min_spares` spares,
+/// and syncs zeros in pieces of `piece_bytes`.
 fn prepare<D: Disk>(
     disk: &D,
     directory: DirectoryId,
@@ -283,11 +316,12 @@ fn prepare<D: Disk>(
     segment_bytes: u32,
     batches: Batches,
     min_spares: usize,
+    piece_bytes: u32,
 ) -> Result<bool, DiskError> {
     let mut spare_files = spares(disk, segment_bytes)?;
     // In this order: a spare beyond the minimum, free space, and only then the reserve (RESERVE-2).
     let extra = if spare_files.len() > min_spares { spare_files.pop() } else { None };
-    let is_recycled = extra.is_some();
+    let needs_file = extra.is_none();
     let (spare, had_room) = match extra {
         Some(spare) => (spare, true),
         None => match add_spare(disk, segment_bytes) {
@@ -298,10 +332,17 @@ fn prepare<D: Disk>(
             Err(error) => return Err(error),
         },
     };
+    let needs_zeros = if needs_file && had_room {
+        batches == Batches::Small
+    } else {
+        // LOG-7: only the header shows that the file has no batches of this segment or a later one.
+        intact_header(disk, &spare, directory)?.is_none_or(|header| header.number >= number)
+    };
+    if needs_zeros {
+        fill_with_zeros(disk, &spare, segment_bytes, piece_bytes)?;
+    }
     // The file gets a segment's name only when it is complete and durable (LOG-4).
-    // Any spare that was not created just now may have old batches.
-    let writes_zeros = batches == Batches::Small || is_recycled || !had_room;
-    fill_segment(disk, &spare, directory, number, segment_bytes, writes_zeros)?;
+    begin_segment(disk, &spare, directory, number, segment_bytes)?;
     disk.rename(&spare, &segment_name(number))?;
     disk.sync_dir()?;
     Ok(had_room)
@@ -417,18 +458,51 @@ fn checkpoint_bytes<D: Disk>(disk: &D) -> Result<u64, DiskError> {
 mod tests {
     use super::*;
     use crate::memory::MemoryDisk;
-    use crate::position::SEGMENT_HEAD;
+    use crate::segment::encode_header;
+
+    const DIRECTORY: DirectoryId = DirectoryId([1; 16]);
+    const BYTES: u32 = 1024;
+
+    /// Whether segment 5 keeps the contents of a spare with this header.
+    fn keeps_contents(mut header: Vec<u8>) -> bool {
+        let disk = MemoryDisk::default();
+        header.resize(BYTES as usize, 7);
+        for name in ["1.spare", "2.spare"] {
+            disk.put(name, &header);
+        }
+        prepare_segment(&disk, DIRECTORY, 5, BYTES, Batches::Large).unwrap();
+        assert!(disk.len("2.spare").is_err(), "it was not recycled");
+        let mut content = [1; BYTES as usize / 2];
+        disk.read_at(&segment_name(5), u64::from(BYTES / 2), &mut content).unwrap();
+        content.iter().any(|byte| *byte != 0)
+    }
+
+    /// LOG-7
+    #[test]
+    fn only_the_file_of_an_earlier_segment_is_reused_without_zeros() {
+        assert!(keeps_contents(encode_header(DIRECTORY, 4, BYTES)));
+        assert!(!keeps_contents(encode_header(DIRECTORY, 5, BYTES)));
+        assert!(!keeps_contents(encode_header(DIRECTORY, 6, BYTES)));
+        assert!(!keeps_contents(encode_header(DirectoryId([2; 16]), 4, BYTES)));
+        assert!(!keeps_contents(Vec::new()));
+    }
 
     #[test]
-    fn a_recycled_file_loses_its_old_batches_also_before_large_ones() {
+    fn a_busy_member_keeps_half_as_many_spares_as_segments_and_an_idle_one_two() {
         let disk = MemoryDisk::default();
-        for name in ["1.spare", "2.spare"] {
-            disk.put(name, &[7; 1024]);
+        let mut reserve = Reserve::new(disk.clone(), DIRECTORY, Config::fixed(BYTES), 0, false);
+        for number in 1..=300 {
+            reserve.prepare(number, Batches::Large).unwrap();
         }
-        prepare_segment(&disk, DirectoryId([1; 16]), 5, 1024, Batches::Large).unwrap();
-        assert!(disk.len("2.spare").is_err(), "it was not recycled");
-        let mut content = [1; 1024];
-        disk.read_at(&segment_name(5), 0, &mut content).unwrap();
-        assert!(content[SEGMENT_HEAD as usize..].iter().all(|byte| *byte == 0));
+        let mut spares_after = |freed: core::ops::RangeInclusive<u32>| {
+            reserve.recycle(&freed.collect::<Vec<_>>()).unwrap();
+            reserve.state().unwrap().segments
+        };
+        assert_eq!(spares_after(1..=50), 50);
+        assert_eq!(spares_after(51..=200), 50);
+        assert_eq!(spares_after(201..=280), 10);
+        reserve.release_spares().unwrap();
+        assert_eq!(reserve.state().unwrap().segments, IDLE_SPARES);
+        assert_eq!(disk.list().unwrap().len(), 20 + IDLE_SPARES);
     }
 }

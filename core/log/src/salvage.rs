@@ -15,7 +15,7 @@ use crate::error::{Corrupt, LogError};
 use crate::position::{BATCH_ALIGN, EntryAt, Link, Position, ReplayPoint, SEGMENT_HEAD};
 use crate::record::HardState;
 use crate::replay::{Replayed, replay};
-use crate::segment::{list_segments, segment_name, segment_number};
+use crate::segment::{list_segments, segment_number};
 
 /// Reads the journal from `from` to its end, and skips corrupt parts. Returns only the last entry.
 /// `None` if the last entry, the term or the vote is in a corrupt part.
@@ -71,14 +71,11 @@ fn next_good<D: Disk>(
         if !segments.contains(&segment) {
             continue;
         }
-        let name = segment_name(segment);
-        let length = u32::try_from(disk.len(&name)?).unwrap_or(u32::MAX);
-        let reader =
-            |offset| BatchReader::new(disk, &name, directory, length, Link::first(segment, offset));
-        if let Some(offset) = reader(from).scan(from)?.batch {
+        let reader = |offset| BatchReader::open(disk, directory, Link::first(segment, offset));
+        if let Some(offset) = reader(from)?.scan(from)?.batch {
             let at = EntryAt { segment, offset };
             // The previous batch is unreadable, so trust what this batch says about it.
-            let follows = reader(offset).first_follows()?;
+            let follows = reader(offset)?.first_follows()?;
             return Ok(follows.map(|(chain, synced)| Link { at, chain, synced }));
         }
     }

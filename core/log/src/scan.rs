@@ -135,11 +135,8 @@ pub(crate) fn visit_batches<D: Disk>(
     mut visit: impl FnMut(&Batch, u32) -> Result<(), LogError>,
 ) -> Result<(), LogError> {
     for segment in list_segments(disk)?.into_iter().filter(|segment| *segment >= from.segment) {
-        let name = segment_name(segment);
-        let length = u32::try_from(disk.len(&name)?).unwrap_or(u32::MAX);
         let mut offset = if segment == from.segment { from.offset } else { SEGMENT_HEAD };
-        let first = Link::first(segment, offset);
-        let mut reader = BatchReader::new(disk, &name, directory, length, first);
+        let mut reader = BatchReader::open(disk, directory, Link::first(segment, offset))?;
         loop {
             if let Some(batch) = if_readable(reader.batch_at(offset))?.flatten() {
                 visit(&batch, segment)?;
@@ -202,11 +199,9 @@ impl<D: Disk> Scanner<'_, D> {
     fn read_segment(&mut self, segment: u32) -> Result<(), LogError> {
         let name = segment_name(segment);
         let directory = self.remains.directory;
-        let length = u32::try_from(self.disk.len(&name)?).unwrap_or(u32::MAX);
         let mut is_used = self.link.at.segment == segment;
         let mut offset = if is_used { self.link.at.offset } else { SEGMENT_HEAD };
-        let first = Link::first(segment, offset);
-        let mut reader = BatchReader::new(self.disk, &name, directory, length, first);
+        let mut reader = BatchReader::open(self.disk, directory, Link::first(segment, offset))?;
         // Nothing follows a seal, which moves the link to the next segment.
         while self.link.at.segment <= segment {
             if let Some(batch) = if_readable(reader.batch_at(offset))?.flatten() {
@@ -219,7 +214,7 @@ impl<D: Disk> Scanner<'_, D> {
             let Some(next) = rest.batch else {
                 // LOG-6: a bad block may hide the last batches.
                 let hides_batch = rest.bad_blocks.first().is_some_and(|block| {
-                    rest.nonzero_end.is_some() || block.start < offset + seal_bytes()
+                    rest.torn_end.is_some() || block.start < offset + seal_bytes()
                 });
                 if hides_batch && is_used {
                     self.remains.damage.push(Corrupt::unreadable(&name[..], offset.into()));
@@ -249,7 +244,7 @@ impl<D: Disk> Scanner<'_, D> {
             }
         }
         self.link = Link::first(segment, batch.offset);
-        self.link.advance(batch.bytes.len(), head.crc);
+        self.link.advance(batch.bytes.len(), head.checksum);
         let at = |offset| EntryAt { segment, offset: batch.offset_of(offset) };
         for record in batch.records() {
             let record = record.map_err(|bad| batch.bad_record(name, bad));

@@ -5,23 +5,22 @@ use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use quorate_planted::planted;
-
-use crate::batch::{BATCH_HEAD, batch_bytes};
+use crate::batch::{BATCH_HEAD, BatchChecksum, END_MARK, Format, batch_bytes};
 use crate::bytes::{Fields, crc32c};
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError};
-use crate::error::{Corrupt, FORMAT_VERSION, LogError};
+use crate::error::{Corrupt, LogError};
 use crate::position::SEGMENT_HEAD;
 use crate::record::{ENTRY_HEAD, SEALED_BYTES};
 
 const MAGIC: [u8; 8] = *b"QRTSEGM\0";
+/// The format version of new segments: [`Format::Marked`].
+pub(crate) const SEGMENT_VERSION: u32 = 2;
+/// The unit in which a disk is written and cached, and in which its data becomes unreadable.
+pub(crate) const BLOCK_BYTES: u32 = 4096;
 /// The header's checksum is its last field and covers everything before it.
 const CRC_AT: usize = 60;
 const SUFFIX: &str = ".segment";
-/// A new segment is written and synced in pieces of this length, so that the journal's own syncs do
-/// not wait until 64 MiB are flushed.
-const PIECE: u32 = 1 << 20;
 /// Zeros per write. Linux may cache each write as one large page (a folio), and then walks all its
 /// blocks for every append.
 const ZEROS: u32 = 32 << 10;
@@ -104,76 +103,103 @@ pub(crate) fn list_segments<D: Disk>(disk: &D) -> Result<Vec<u32>, DiskError> {
     Ok(numbers)
 }
 
-/// Makes the file `name` the empty segment `number`: zeros and a header, durable. Without
-/// `writes_zeros`, the file must be newly allocated.
+/// Appends the end mark to `bytes`, which will be written at `offset`, and zeros up to the end of
+/// its block: the kernel would first read a block that is written only in part.
+pub(crate) fn end_write(
+    bytes: &mut Vec<u8>,
+    offset: u32,
+    checksum: &BatchChecksum,
+    segment_bytes: u32,
+) {
+    // With whole blocks, the very short segments of tests would have no old contents.
+    let block_bytes = BLOCK_BYTES.min(segment_bytes.next_power_of_two() / 32);
+    let end = offset + u32::try_from(bytes.len()).expect("they lie within the segment");
+    bytes.extend_from_slice(&checksum.end_mark(end));
+    // Only after a seal may there be no room, and nothing is read after that.
+    let padded_end = (end + END_MARK as u32).next_multiple_of(block_bytes).min(segment_bytes);
+    bytes.resize((padded_end - offset) as usize, 0);
+}
+
+/// Overwrites a file with zeros, and syncs it after every `piece_bytes` and at the end.
 ///
 /// # Errors
 /// Those of the disk.
-pub(crate) fn fill_segment<D: Disk>(
+pub(crate) fn fill_with_zeros<D: Disk>(
+    disk: &D,
+    name: &str,
+    bytes: u32,
+    piece_bytes: u32,
+) -> Result<(), DiskError> {
+    let zeros = vec![0; ZEROS.min(bytes) as usize];
+    let mut offset = 0;
+    while offset < bytes {
+        let count = ZEROS.min(bytes - offset);
+        disk.write_at(name, u64::from(offset), &zeros[..count as usize])?;
+        offset += count;
+        if offset.is_multiple_of(piece_bytes) || offset == bytes {
+            disk.sync(name)?;
+        }
+    }
+    Ok(())
+}
+
+/// Makes the file `name` the empty segment `number`, durably. It must have no batch of that segment
+/// or a later one (LOG-7).
+///
+/// # Errors
+/// Those of the disk.
+pub(crate) fn begin_segment<D: Disk>(
     disk: &D,
     name: &str,
     directory: DirectoryId,
     number: u32,
     segment_bytes: u32,
-    mut writes_zeros: bool,
 ) -> Result<(), DiskError> {
     assert!(number > 0, "a segment 0 would not be listed");
     assert!(longest_batch(segment_bytes) > 0, "a segment has space for a batch");
-    if planted!(AcceptsOldBatches) {
-        writes_zeros = false;
-    }
-    // Replay relies on zeros after the last batch, and a recycled file still has old batches.
-    // Writing all blocks now also means that later syncs need not update the file's metadata.
-    let mut zeros = vec![0; ZEROS.min(segment_bytes) as usize];
-    let mut offset = 0;
-    while writes_zeros && offset < segment_bytes {
-        let count = zeros.len().min((segment_bytes - offset) as usize);
-        disk.write_at(name, u64::from(offset), &zeros[..count])?;
-        offset += u32::try_from(count).expect("no longer than the segment");
-        // Flush in pieces, so that a sync of the journal never waits behind a whole segment.
-        if offset.is_multiple_of(PIECE) {
-            disk.sync(name)?;
-        }
-    }
-    // The header comes last, when the old batches are gone.
-    zeros.truncate(SEGMENT_HEAD as usize);
-    encode_header(&mut zeros, directory, number, segment_bytes);
-    disk.write_at(name, 0, &zeros)?;
+    let mut bytes = encode_header(directory, number, segment_bytes);
+    let checksum = BatchChecksum::new(Format::Marked, directory, number);
+    end_write(&mut bytes, 0, &checksum, segment_bytes);
+    disk.write_at(name, 0, &bytes)?;
     disk.sync(name)
 }
 
-pub(crate) fn encode_header(
-    into: &mut [u8],
-    directory: DirectoryId,
-    number: u32,
-    segment_bytes: u32,
-) {
-    into[..8].copy_from_slice(&MAGIC);
-    into[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
-    into[12..16].copy_from_slice(&number.to_le_bytes());
-    into[16..32].copy_from_slice(&directory.0);
-    into[32..36].copy_from_slice(&segment_bytes.to_le_bytes());
-    let crc = crc32c(&into[..CRC_AT]);
-    into[CRC_AT..SEGMENT_HEAD as usize].copy_from_slice(&crc.to_le_bytes());
+pub(crate) fn encode_header(directory: DirectoryId, number: u32, segment_bytes: u32) -> Vec<u8> {
+    let mut bytes = vec![0; SEGMENT_HEAD as usize];
+    bytes[..8].copy_from_slice(&MAGIC);
+    bytes[8..12].copy_from_slice(&SEGMENT_VERSION.to_le_bytes());
+    bytes[12..16].copy_from_slice(&number.to_le_bytes());
+    bytes[16..32].copy_from_slice(&directory.0);
+    bytes[32..36].copy_from_slice(&segment_bytes.to_le_bytes());
+    let crc = crc32c(&bytes[..CRC_AT]);
+    bytes[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
+    bytes
 }
 
-/// Checks a segment's header and length, and returns its length in bytes.
+/// The intact header of a segment of this directory.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Header {
+    pub(crate) format: Format,
+    pub(crate) number: u32,
+    /// The length of the file, in bytes.
+    pub(crate) bytes: u32,
+}
+
+/// Reads the header of a segment, or of a spare that was one.
 ///
 /// # Errors
-/// [`LogError::Corrupt`] if its length is wrong, or it is not this directory's segment `number`.
-pub(crate) fn check_segment<D: Disk>(
+/// [`LogError::Corrupt`] if it is damaged, or another directory's; [`LogError::Newer`].
+pub(crate) fn read_header<D: Disk>(
     disk: &D,
+    name: &str,
     directory: DirectoryId,
-    number: u32,
-) -> Result<u32, LogError> {
-    let name = segment_name(number);
-    let length = disk.len(&name)?;
+) -> Result<Header, LogError> {
     let mut header = [0; SEGMENT_HEAD as usize];
-    let read = disk.read_at(&name, 0, &mut header);
+    let read = disk.read_at(name, 0, &mut header);
     let read = read.map_err(|error| LogError::of_read(error, 0))?;
-    let bad = |offset: u64, what: &str| LogError::Corrupt(Corrupt::new(&name[..], offset, what));
+    let bad = |offset: u64, what: &str| LogError::Corrupt(Corrupt::new(name, offset, what));
     if read < header.len() {
-        return Err(bad(length, "the file is shorter than a segment header"));
+        return Err(bad(read as u64, "the file is shorter than a segment header"));
     }
     let mut fields = Fields(&header);
     if fields.array() != Some(MAGIC) {
@@ -183,22 +209,51 @@ pub(crate) fn check_segment<D: Disk>(
     if crc32c(&header[..CRC_AT]).to_le_bytes() != header[CRC_AT..] {
         return Err(bad(0, "header checksum mismatch"));
     }
-    match fields.u32().unwrap_or_default() {
-        FORMAT_VERSION => {}
+    let format = match fields.u32().unwrap_or_default() {
         0 => return Err(bad(8, "the header has no format version")),
-        found => return Err(LogError::newer(&name, found)),
-    }
-    if fields.u32() != Some(number) {
-        return Err(bad(12, "the header has the wrong segment number"));
-    }
+        1 => Format::Zeroed,
+        SEGMENT_VERSION => Format::Marked,
+        found => return Err(LogError::newer(name, found, SEGMENT_VERSION)),
+    };
+    let number = fields.u32().unwrap_or_default();
     if fields.array() != Some(directory.0) {
         return Err(bad(16, "the segment belongs to another data directory"));
     }
-    // Without this check, a truncated file could look like a journal that ends earlier.
-    let expected = fields.u32().unwrap_or_default();
-    if length != u64::from(expected) {
-        let what = format!("the file is {length} bytes, but its header says {expected}");
-        return Err(bad(length.min(u64::from(expected)), &what));
+    Ok(Header { format, number, bytes: fields.u32().unwrap_or_default() })
+}
+
+/// As [`read_header`], but `None` if the header is not one that this program can use.
+pub(crate) fn intact_header<D: Disk>(
+    disk: &D,
+    name: &str,
+    directory: DirectoryId,
+) -> Result<Option<Header>, DiskError> {
+    match read_header(disk, name, directory) {
+        Err(LogError::Disk(error)) => Err(error),
+        other => Ok(other.ok()),
     }
-    Ok(expected)
+}
+
+/// Checks a segment's header and length.
+///
+/// # Errors
+/// [`LogError::Corrupt`] if its length is wrong, or it is not this directory's segment `number`.
+pub(crate) fn check_segment<D: Disk>(
+    disk: &D,
+    directory: DirectoryId,
+    number: u32,
+) -> Result<Header, LogError> {
+    let name = segment_name(number);
+    let length = disk.len(&name)?;
+    let header = read_header(disk, &name, directory)?;
+    if header.number != number {
+        return Err(Corrupt::new(name, 12, "the header has the wrong segment number").into());
+    }
+    // Without this check, a truncated file could look like a journal that ends earlier.
+    let expected = u64::from(header.bytes);
+    if length != expected {
+        let what = format!("the file is {length} bytes, but its header says {expected}");
+        return Err(Corrupt::new(name, length.min(expected), what).into());
+    }
+    Ok(header)
 }

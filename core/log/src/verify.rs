@@ -130,19 +130,19 @@ fn verify_segment<D: Disk>(
     let file = segment_name(segment);
     // Set if the previous segment has no seal: a seal would have moved the link to this one.
     let unsealed_before = previous.filter(|link| segment == link.at.segment + 1);
-    let segment_bytes = match check_segment(disk, directory, segment) {
-        Ok(bytes) => bytes,
+    match check_segment(disk, directory, segment) {
+        Ok(_) => {}
         // The segment after the last one may be unfinished.
         Err(LogError::Corrupt(_)) if unsealed_before.is_some() => return Ok(previous),
         Err(other) => return report.add_corruption(other).map(|()| None),
-    };
+    }
     let unknown = Link::first(segment, SEGMENT_HEAD);
     let at = unknown.at;
     let mut link = match previous {
         Some(link) if link.at == at => link,
         _ => {
             // The end of the previous segment is unknown: use what the first batch says about it.
-            let batches = BatchReader::new(disk, &file, directory, segment_bytes, unknown);
+            let batches = BatchReader::open(disk, directory, unknown)?;
             match (batches.first_follows()?, unsealed_before) {
                 (None, _) => unknown,
                 (Some((chain, synced)), None) => Link { at, chain, synced },
@@ -155,7 +155,7 @@ fn verify_segment<D: Disk>(
         }
     };
     let mut found = SegmentReport { file, ..SegmentReport::default() };
-    let read = count_segment(disk, directory, segment_bytes, &mut link, &mut found);
+    let read = count_segment(disk, directory, &mut link, &mut found);
     let read = report.collect_corruption(read)?;
     report.segments.push(found);
     // One error per segment is enough: after an invalid batch, the next segment is checked by
@@ -166,11 +166,10 @@ fn verify_segment<D: Disk>(
 fn count_segment<D: Disk>(
     disk: &D,
     directory: DirectoryId,
-    segment_bytes: u32,
     link: &mut Link,
     found: &mut SegmentReport,
 ) -> Result<(), LogError> {
-    let mut batches = BatchReader::new(disk, &found.file, directory, segment_bytes, *link);
+    let mut batches = BatchReader::open(disk, directory, *link)?;
     while let NextBatch::Batch(batch) = batches.step()? {
         found.batches += 1;
         *link = batches.link;

@@ -95,6 +95,8 @@ pub enum FileJob {
     Prepare(u32, Batches),
     /// Reuse or remove the files of these segments.
     Recycle(Vec<u32>),
+    /// Remove the spare files that only a busy member needs.
+    ReleaseSpares,
     /// Reserve disk space for a checkpoint of this many bytes. Never shrinks the reserve.
     Reserve(u64),
 }
@@ -110,6 +112,7 @@ impl FileJob {
                 reserve.prepare(number, batches).map(|()| Some(number))
             }
             Self::Recycle(freed) => reserve.recycle(&freed).map(|()| None),
+            Self::ReleaseSpares => reserve.release_spares().map(|()| None),
             Self::Reserve(bytes) => {
                 reserve.raise_checkpoint_bytes(bytes);
                 Ok(None)
@@ -132,12 +135,21 @@ pub struct LogWriter<D: Disk, F> {
     batch_bytes: usize,
     /// The log ends with an idle mark; see [`Journal::idle_mark`].
     is_marked: bool,
+    /// Segments may have been recycled since the log was last idle.
+    has_recycled: bool,
 }
 
 impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
     /// `batch_bytes` is the size at which a batch is written even if more requests wait.
     pub fn new(journal: Journal<D>, files: F, batch_bytes: usize) -> Self {
-        let mut writer = Self { journal, files, requested: 0, batch_bytes, is_marked: false };
+        let mut writer = Self {
+            journal,
+            files,
+            requested: 0,
+            batch_bytes,
+            is_marked: false,
+            has_recycled: true,
+        };
         writer.prepare_ahead();
         writer
     }
@@ -269,6 +281,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
             }
             LogRequest::Free(checkpoints) => {
                 let freed = self.journal.free(&checkpoints);
+                self.has_recycled |= !freed.is_empty();
                 self.files.send(FileJob::Recycle(freed));
             }
             LogRequest::Reserve(bytes) => self.files.send(FileJob::Reserve(bytes)),
@@ -330,6 +343,9 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         if self.journal.is_low_on_space() {
             // Only a job makes that known to the admission.
             self.files.send(FileJob::Reserve(0));
+        }
+        if self.is_marked && std::mem::take(&mut self.has_recycled) {
+            self.files.send(FileJob::ReleaseSpares);
         }
         if let Some(number) = self.files.ready() {
             self.journal.set_prepared(number);

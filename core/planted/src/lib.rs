@@ -64,8 +64,16 @@ bugs! {
     TornTreatedAsCorrupt,
     /// Corruption is treated as an incomplete last batch.
     CorruptTreatedAsTorn,
-    /// Recycled segments keep their old batches, and the checks that detect old batches are off.
+    /// The checks that detect the old batches in a recycled segment are off.
     AcceptsOldBatches,
+    /// The checksum of a batch has no secret key, so a client can compute it.
+    ChecksumWithoutKey,
+    /// Batches of format 1 are accepted in a recycled segment.
+    AcceptsOldFormat,
+    /// No end mark follows a batch, so a clean end looks torn.
+    OmitsEndMark,
+    /// A start leaves the end mark of a torn batch, so the next start reports it again.
+    KeepsTornEndMark,
     /// A checkpoint does not list the segments with its values, so they are freed.
     CheckpointOmitsSegments,
     /// A checkpoint records the index after its last entry.

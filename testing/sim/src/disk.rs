@@ -73,6 +73,8 @@ struct State {
     overstated_bytes: u64,
     lies: bool,
     without_power: bool,
+    /// A write was torn, or a file was damaged, since [`SimDisk::take_damage`].
+    is_damaged: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -196,6 +198,7 @@ impl SimDisk {
             was_full: state.was_full,
             is_copy_on_write: state.is_copy_on_write,
             needs_space_to_create: state.needs_space_to_create,
+            is_damaged: state.is_damaged || matches!(crash, Crash::Torn { .. }),
             ..State::default()
         };
         match crash {
@@ -235,15 +238,34 @@ impl SimDisk {
     /// Adds a durable file, to inject corruption or to load a recorded file.
     pub fn put_file(&self, name: &str, content: Vec<u8>) {
         let mut state = self.0.borrow_mut();
+        state.is_damaged = true;
         state.files.push(File::new(content));
         let file = state.files.len() - 1;
         state.names.insert(name.to_owned(), file);
         state.durable_names.insert(name.to_owned(), file);
     }
 
+    /// Changes a file as if that had been written and synced long ago. Does nothing unless the
+    /// file's name is durable.
+    pub(crate) fn overwrite_durably(&self, name: &str, offset: u32, bytes: &[u8]) {
+        let state = &mut *self.0.borrow_mut();
+        let position = state.names[name];
+        if state.durable_names.get(name) == Some(&position) {
+            let file = &mut state.files[position];
+            overwrite(&mut file.content, offset as usize, bytes);
+            overwrite(&mut file.durable, offset as usize, bytes);
+        }
+    }
+
+    /// Whether a write was torn, or a file was damaged, since the last call.
+    pub(crate) fn take_damage(&self) -> bool {
+        std::mem::take(&mut self.0.borrow_mut().is_damaged)
+    }
+
     /// Makes the block with this byte of a file unreadable, until one write covers all of it.
     pub fn make_unreadable(&self, name: &str, offset: usize) {
         let state = &mut *self.0.borrow_mut();
+        state.is_damaged = true;
         let file = &mut state.files[state.names[name]];
         let start = offset - offset % BLOCK_BYTES;
         let end = file.content.len().min(start + BLOCK_BYTES);

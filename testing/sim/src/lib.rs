@@ -15,6 +15,7 @@ pub mod cluster;
 mod compare;
 pub mod disk;
 mod folders;
+pub mod forgery;
 mod ledger;
 mod member;
 pub mod migration;

@@ -2,24 +2,29 @@
 
 use std::collections::VecDeque;
 
-use quorate_log::{Reserve, ReserveState};
+use quorate_log::{DirectoryId, Reserve, ReserveState};
 use quorate_member::{FileJob, SegmentFiles};
 
 use crate::disk::SimDisk;
+use crate::forgery;
 
 /// Jobs of the thread that prepares files; [`SimFiles::work`] runs them.
 #[derive(Debug)]
 pub(super) struct SimFiles {
     reserve: Reserve<SimDisk>,
+    disk: SimDisk,
+    directory: DirectoryId,
     jobs: VecDeque<FileJob>,
     ready: Option<u32>,
     pub(super) reserve_state: ReserveState,
 }
 
 impl SimFiles {
-    pub(super) fn new(reserve: Reserve<SimDisk>) -> Self {
+    pub(super) fn new(reserve: Reserve<SimDisk>, disk: SimDisk, directory: DirectoryId) -> Self {
         Self {
             reserve,
+            disk,
+            directory,
             jobs: VecDeque::from([FileJob::Reserve(0)]),
             ready: None,
             reserve_state: ReserveState::default(),
@@ -32,6 +37,9 @@ impl SimFiles {
             self.send(FileJob::Reserve(0));
         }
         for job in std::mem::take(&mut self.jobs) {
+            if matches!(job, FileJob::Prepare(..)) {
+                forgery::fill_spares(&self.disk, self.directory);
+            }
             // If it fails, the journal prepares the segment itself or reports the error.
             self.ready = job.run(&mut self.reserve).ok().flatten().or(self.ready);
             self.reserve_state = self.reserve.state().unwrap_or(self.reserve_state);

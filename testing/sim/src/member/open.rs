@@ -110,6 +110,8 @@ impl SimMember {
             let (disk, recent) = (disk.clone(), plan.recent_bytes);
             Opened::read(disk, directory, config, recent, &values, &mut note)?
         };
+        let may_be_torn = disk.take_damage();
+        assert!(may_be_torn || opened.recovered.torn.is_none(), "LOG-8: a clean end looks torn");
         let backlog = plan.backlog_entries.map(Backlog::new);
         backlog.iter().for_each(|backlog| backlog.add(&entries));
         let recovered = opened.recovered.entries.iter().cloned();
@@ -175,7 +177,11 @@ impl SimMember {
             is_memory_full: false,
             refusals: Space::default(),
             kept_disks: Vec::new(),
-            log: LogWriter::new(opened.journal, SimFiles::new(reserve), BATCH_BYTES),
+            log: LogWriter::new(
+                opened.journal,
+                SimFiles::new(reserve, disk.clone(), directory),
+                BATCH_BYTES,
+            ),
             incarnation: identity.incarnation,
             slice_keys: plan.slice_keys,
             loader: SimLoader::new(cold_rng),

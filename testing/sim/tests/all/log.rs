@@ -6,5 +6,6 @@ mod full;
 mod golden;
 mod member;
 mod received;
+mod recycled;
 mod restart;
 mod rot;

@@ -10,6 +10,7 @@ use super::member::Member;
 fn writes_use_up_the_reserve_although_the_disk_reports_free_space() {
     let (disk, config) = (SimDisk::new(), Config::fixed(64 << 10));
     let (Member { mut journal, mut reserve, .. }, _) = Member::open(&disk, config).unwrap();
+    reserve.raise_checkpoint_bytes(64 << 10);
     reserve.fill().unwrap();
     disk.copy_on_write();
     disk.overstate_free_space(1 << 20);

@@ -8,13 +8,16 @@ use std::fs;
 use std::path::PathBuf;
 
 use quorate_log::{
-    Config, CopiedValue, Disk, HardState, Identity, Journal, newest_checkpoint, verify,
+    Config, CopiedValue, Disk, HardState, Identity, Journal, newest_checkpoint, scan, segment_name,
+    verify,
 };
-use quorate_sim::disk::SimDisk;
+use quorate_sim::disk::{Crash, SimDisk};
 
 use super::member::{Member, Model, Step, entry};
 
 const CONFIG: Config = Config::fixed(2048);
+/// The present version of segments.
+const VERSION: u32 = 2;
 
 /// Writes every kind of file and record: a full segment, an overwritten entry, both kinds of
 /// entries, hard states, a moved value, a checkpoint, an idle mark, and an incomplete last batch.
@@ -40,14 +43,16 @@ fn write_present_version() -> SimDisk {
     step(Step::Sync);
     let last = "0000000003.segment";
     let mut content = disk.content(last).expect("it rolled twice");
-    let end = content.iter().rposition(|byte| *byte != 0).expect("it is written");
-    content[end] ^= 1;
+    // The last byte of a value. After that come padding and the end mark.
+    let end = content.windows(4).rposition(|bytes| bytes == b"....").expect("it is written");
+    content[end + 3] ^= 1;
     disk.put_file(last, content);
     disk
 }
 
-fn directory() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../core/log/testdata/format-1")
+fn directory(version: u32) -> PathBuf {
+    let testdata = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../core/log/testdata");
+    testdata.join(format!("format-{version}"))
 }
 
 /// Describes what a member recovers from a directory.
@@ -77,20 +82,11 @@ fn describe(disk: &SimDisk) -> String {
     text
 }
 
-#[test]
-fn files_of_format_1_are_still_readable() {
-    if std::env::var_os("ACCEPT").is_some() {
-        let disk = write_present_version();
-        fs::create_dir_all(directory()).expect("it can be made");
-        for name in disk.list().expect("the disk works") {
-            let content = disk.content(&name).expect("it is listed");
-            fs::write(directory().join(name), content).expect("it can be written");
-        }
-        fs::write(directory().join("read.txt"), describe(&disk)).expect("it can be written");
-    }
+/// The files of a version, and what [`describe`] says about them.
+fn load(version: u32) -> (SimDisk, String) {
     let disk = SimDisk::new();
     let mut expected = String::new();
-    for file in fs::read_dir(directory()).expect("the files are there") {
+    for file in fs::read_dir(directory(version)).expect("the files are there") {
         let file = file.expect("it is listed");
         let name = file.file_name().into_string().expect("names are plain");
         if name == "read.txt" {
@@ -99,14 +95,69 @@ fn files_of_format_1_are_still_readable() {
             disk.put_file(&name, fs::read(file.path()).expect("it reads"));
         }
     }
-    assert_eq!(describe(&disk), expected);
+    (disk, expected)
 }
 
 #[test]
-fn written_files_match_format_1() {
+fn files_of_all_formats_are_still_readable() {
+    if std::env::var_os("ACCEPT").is_some() {
+        let disk = write_present_version();
+        let directory = directory(VERSION);
+        fs::create_dir_all(&directory).expect("it can be made");
+        for name in disk.list().expect("the disk works") {
+            let content = disk.content(&name).expect("it is listed");
+            fs::write(directory.join(name), content).expect("it can be written");
+        }
+        fs::write(directory.join("read.txt"), describe(&disk)).expect("it can be written");
+    }
+    for version in 1..=VERSION {
+        let (disk, expected) = load(version);
+        assert_eq!(describe(&disk), expected, "format {version}");
+    }
+}
+
+#[test]
+fn written_files_match_the_present_format() {
     let disk = write_present_version();
     for name in disk.list().expect("the disk works") {
-        let golden = fs::read(directory().join(&name)).expect("the file is there");
+        let golden = fs::read(directory(VERSION).join(&name)).expect("the file is there");
         assert!(disk.content(&name) == Some(golden), "{name} is written in another way now");
+    }
+}
+
+#[test]
+fn a_log_of_format_1_continues_in_the_present_format() {
+    let (mut disk, _) = load(1);
+    for _ in 0..40 {
+        let (mut member, found) = Member::open(&disk, CONFIG).expect("it starts");
+        let index = found.recovered.last_index + 1;
+        let entries = [entry(index, 3, 100)];
+        member.journal.append(None, &entries, 0, &mut Vec::new()).expect("the disk works");
+        member.journal.sync().expect("the disk works");
+        disk = disk.survivors(Crash::Lost);
+        let report = verify(&disk).expect("the disk works");
+        assert!(report.is_sound() && report.torn.is_none(), "{report}");
+        assert_eq!(report.last_index, index);
+    }
+    let version = |number| disk.content(&segment_name(number)).expect("it is there")[8];
+    assert_eq!([3, 4, 5].map(version), [1, 2, 2]);
+}
+
+#[test]
+fn a_rescue_reads_segments_of_all_formats_without_their_headers() {
+    for version in 1..=VERSION {
+        let (disk, _) = load(version);
+        let entries = || {
+            let remains = scan(&disk).expect("the disk works").expect("it has an id");
+            remains.runs.iter().map(|run| run.entries.len()).sum::<usize>()
+        };
+        let expected = entries();
+        assert!(expected > 5);
+        for name in [3, 1, 2].map(segment_name) {
+            let mut content = disk.content(&name).expect("it is there");
+            content[..64].fill(0);
+            disk.put_file(&name, content);
+            assert_eq!(entries(), expected, "format {version}, {name}");
+        }
     }
 }

@@ -42,7 +42,8 @@ fn written(idle_mark: bool, checkpoints: bool) -> (SimDisk, Model) {
 fn batches(segment: &[u8]) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
     let mut start = SEGMENT_HEAD;
-    while start + 32 <= segment.len() && segment[start..start + 4] != [0; 4] {
+    // An end mark is followed by zeros, but a batch has the offset of its predecessor's end.
+    while start + 32 <= segment.len() && segment[start + 28..start + 32] != [0; 4] {
         let length = u32::from_le_bytes(segment[start + 12..start + 16].try_into().expect("four"));
         let end = start + (32 + length as usize).next_multiple_of(8);
         found.push((start, end));
