@@ -31,6 +31,9 @@ struct Options {
     /// Cuts of three members under load, over all file systems.
     #[arg(long, default_value_t = 75)]
     cuts: u32,
+    /// The file systems, separated by commas.
+    #[arg(long, value_delimiter = ',', default_values = FILE_SYSTEMS, value_parser = FILE_SYSTEMS)]
+    file_systems: Vec<String>,
     /// Do not cut `quorate rescue`.
     #[arg(long)]
     skip_rescue: bool,
@@ -54,23 +57,31 @@ fn main() -> Result<()> {
     needs([MKFS]);
     println!("seed {}", options.seed);
     let mut rng = fastrand::Rng::with_seed(options.seed);
-    for kind in FILE_SYSTEMS {
+    let is_chosen = |kind: &&str| options.file_systems.iter().any(|name| name == kind);
+    let kinds: Vec<_> = FILE_SYSTEMS.into_iter().filter(is_chosen).collect();
+    for &kind in &kinds {
         control(kind, rng.fork())?;
     }
-    let (mut cuts, mut writes) = (0, 0);
-    for kind in
-        FILE_SYSTEMS.into_iter().cycle().take(options.cuts.div_ceil(CUTS_PER_CLUSTER) as usize)
-    {
+    let (mut cuts, mut recycled_cuts, mut writes) = (0, 0, 0);
+    for &kind in kinds.iter().cycle().take(options.cuts.div_ceil(CUTS_PER_CLUSTER) as usize) {
         let mut site = Site::new(kind, 3, &[], rng.fork())?;
+        // On a copy-on-write file system, members do not recycle segments.
+        if kind != "btrfs" {
+            site.write_until_recycled()?;
+        }
         for _ in 0..CUTS_PER_CLUSTER.min(options.cuts - cuts) {
             cuts += 1;
+            recycled_cuts += u32::from(site.members.iter().any(has_recycled_segment));
             site.cut_under_load()
                 .with_context(|| format!("cut {cuts} on {kind}\n{}", site.logs()))?;
         }
         writes += site.clients.iter().map(|client| client.acknowledged_count).sum::<u64>();
-        println!("{kind}: none of {writes} acknowledged writes is lost after {cuts} cuts");
+        println!(
+            "{kind}: none of {writes} acknowledged writes is lost after {cuts} cuts, \
+             {recycled_cuts} of them with recycled segments"
+        );
     }
-    for kind in FILE_SYSTEMS.into_iter().filter(|_| !options.skip_rescue) {
+    for kind in kinds.into_iter().filter(|_| !options.skip_rescue) {
         let mut site = Site::new(kind, 3, &[], rng.fork())?;
         let cuts = site.cut_rescue().with_context(|| format!("{kind}\n{}", site.logs()))?;
         println!("{kind}: a rescue loses nothing in {cuts} cuts, one at each of its flushes");
@@ -135,6 +146,20 @@ impl Site {
         // Other members could hide such a fault by repairing it.
         ensure!(!member.log().contains("corrupt"), "member {id} takes a power cut for corruption");
         self.clients.iter_mut().try_for_each(|client| client.check(member))
+    }
+
+    fn write_until_recycled(&mut self) -> Result<()> {
+        let deadline = Instant::now() + START_TIMEOUT;
+        while !self.members.iter().all(has_recycled_segment) {
+            ensure!(Instant::now() < deadline, "no segment is recycled");
+            let members = &self.members;
+            scope(|scope| {
+                for (client, member) in self.clients.iter_mut().zip(members.iter().cycle()) {
+                    scope.spawn(move || (0..10).all(|_| client.write(member)));
+                }
+            });
+        }
+        Ok(())
     }
 
     fn cut_under_load(&mut self) -> Result<()> {
@@ -265,6 +290,17 @@ impl Drop for Site {
         self.members.iter_mut().for_each(Member::kill);
         self.devices.clear();
     }
+}
+
+/// Whether the member's last segment has old contents. That segment is at most a quarter full, or
+/// the next one would be prepared.
+fn has_recycled_segment(member: &Member) -> bool {
+    let files = std::fs::read_dir(member.path("disk/data")).into_iter().flatten().flatten();
+    let paths = files.map(|file| file.path());
+    let last =
+        paths.filter(|path| path.extension().is_some_and(|suffix| suffix == "segment")).max();
+    let content = last.and_then(|path| std::fs::read(path).ok()).unwrap_or_default();
+    content[content.len() / 4 * 3..].iter().any(|byte| *byte != 0)
 }
 
 /// Cuts the power at a flush, or after a second without one. Then waits for late responses.
