@@ -13,6 +13,7 @@ use quorate_log::{Disk, LogError};
 use quorate_member::{Checkpoint, Reclaimed, StateMachine};
 
 use crate::network::ConnectionId;
+use crate::pacer::Pacer;
 use crate::work::{JobHandle, Progress, Work};
 use crate::worker::{TransferError, Worker};
 pub(crate) use receive::ReceiveJob;
@@ -41,8 +42,10 @@ pub(crate) enum Kind<D: Disk> {
 /// The result of one step.
 #[derive(Debug)]
 pub enum JobPoll {
-    /// The job has made progress. The host may pause, to leave the machine to clients.
+    /// The job has made progress.
     Progress,
+    /// The job has made progress, and leaves the disk to clients for [`Pacer::pause`].
+    Yield,
     /// The job waits for the log, its connection or another job.
     Wait,
     /// The job has ended.
@@ -91,11 +94,21 @@ impl<D: Disk> BackgroundJob<D> {
         match self.advance(worker) {
             Continue(true) => {
                 self.progress.steps.fetch_add(1, Relaxed);
-                JobPoll::Progress
+                if self.should_yield(worker) { JobPoll::Yield } else { JobPoll::Progress }
             }
             Continue(false) => JobPoll::Wait,
             Break(outcome) => JobPoll::Done(Finished(outcome)),
         }
+    }
+
+    fn should_yield(&mut self, worker: &mut impl Worker<Disk = D>) -> bool {
+        let pacer: &mut Pacer = match &mut *self.kind {
+            Kind::Checkpoint(job) | Kind::SaveState(job, _) => &mut job.pacer,
+            Kind::Reclaim(job) => &mut job.pacer,
+            // A transfer has the pace of its connection.
+            Kind::Send(..) | Kind::Receive(..) => return false,
+        };
+        pacer.end_step(worker.member(|member, _| member.entry_bytes()))
     }
 
     /// Like the step of each kind of job, continues with whether it has made progress.

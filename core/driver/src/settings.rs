@@ -30,8 +30,8 @@ pub struct Chunks {
     pub checkpoint_keys: usize,
     /// Versions that a reclaim examines.
     pub reclaim_versions: usize,
-    /// Bytes of values that a reclaim copies (approximate).
-    pub reclaim_bytes: u64,
+    /// Bytes that a checkpoint or a reclaim writes before a sync, at least: see [`crate::Pacer`].
+    pub piece_bytes: u64,
     /// Versions that the sender of a state reads.
     pub frame_versions: usize,
     /// Length of a frame of a state, in bytes (approximate).

@@ -26,7 +26,8 @@ pub(crate) const FILE_HEAD: usize = 40;
 /// Bytes of a block's header: checksum, length, kind.
 pub(crate) const BLOCK_HEAD: usize = 12;
 const BLOCK_TARGET: usize = 64 << 10;
-const SYNC_EVERY: u64 = 1 << 20;
+/// The default for [`CheckpointWriter::set_piece_bytes`].
+const PIECE_BYTES: u64 = 1 << 20;
 const SUFFIX: &str = ".checkpoint";
 /// Suffix of corrupt checkpoints.
 pub(crate) const REJECTED: &str = ".bad";
@@ -123,6 +124,7 @@ pub struct CheckpointWriter<D> {
     rows: u64,
     written: u64,
     synced: u64,
+    piece_bytes: u64,
 }
 
 impl<D: Disk> CheckpointWriter<D> {
@@ -150,8 +152,17 @@ impl<D: Disk> CheckpointWriter<D> {
         with_reserve(&disk, 1, || disk.write_at(UNFINISHED, 0, &file_head(directory, index)))?;
         let block = alloc::vec![0; BLOCK_HEAD];
         let written = FILE_HEAD as u64;
-        let mut writer =
-            Self { disk, directory, index, block, blocks: 0, rows: 0, written, synced: 0 };
+        let mut writer = Self {
+            disk,
+            directory,
+            index,
+            block,
+            blocks: 0,
+            rows: 0,
+            written,
+            synced: 0,
+            piece_bytes: PIECE_BYTES,
+        };
         writer.block.extend_from_slice(&term.to_le_bytes());
         position.encode(&mut writer.block);
         writer.block.extend_from_slice(meta);
@@ -169,6 +180,11 @@ impl<D: Disk> CheckpointWriter<D> {
         self.block.extend_from_slice(row);
         self.rows += 1;
         if self.block.len() >= BLOCK_TARGET { self.write_block(BlockKind::Rows) } else { Ok(()) }
+    }
+
+    /// Sets how many bytes are written before each sync.
+    pub fn set_piece_bytes(&mut self, bytes: u64) {
+        self.piece_bytes = bytes;
     }
 
     /// Bytes written so far.
@@ -253,7 +269,7 @@ impl<D: Disk> CheckpointWriter<D> {
         self.blocks += 1;
         self.block.truncate(BLOCK_HEAD);
         // Small syncs keep the disk's queue short for the journal, whose syncs clients wait for.
-        if self.written - self.synced >= SYNC_EVERY {
+        if self.written - self.synced >= self.piece_bytes {
             self.disk.sync(UNFINISHED)?;
             self.synced = self.written;
         }

@@ -127,12 +127,16 @@ impl<D: Disk> CheckpointJob<D> {
         Some(has_more)
     }
 
-    /// Writes the gathered keys.
+    /// Writes the gathered keys, with a sync after every `piece_bytes`. Returns the number of bytes
+    /// written.
     ///
     /// # Errors
     /// Those of the disk.
-    pub fn write(&mut self) -> Result<(), LogError> {
-        self.rows.drain(..).try_for_each(|row| self.writer.row(&row))
+    pub fn write(&mut self, piece_bytes: u64) -> Result<u64, LogError> {
+        let before = self.writer.written_bytes();
+        self.writer.set_piece_bytes(piece_bytes);
+        self.rows.drain(..).try_for_each(|row| self.writer.row(&row))?;
+        Ok(self.writer.written_bytes() - before)
     }
 
     /// Makes it durable. If it `replaces` the state of this member, older checkpoints are removed.

@@ -192,6 +192,11 @@ impl Member {
         self.is_purged
     }
 
+    /// The length of all entries that it has logged since its start, in bytes.
+    pub fn entry_bytes(&self) -> u64 {
+        self.schedule.entry_bytes
+    }
+
     pub(crate) fn disk_use(&self) -> DiskUse {
         DiskUse {
             segment_bytes: self.sizes.segment_bytes.into(),

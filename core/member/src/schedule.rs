@@ -17,6 +17,8 @@ pub struct CheckpointSchedule {
     /// How many times shorter than their full length the segments are. It divides `min_growth`.
     pub(crate) divisor: u64,
     grown: u64,
+    /// The bytes of all entries since the start.
+    pub(crate) entry_bytes: u64,
     /// The length of the last checkpoint since the start, in bytes.
     pub(crate) checkpoint_bytes: u64,
     /// Index of the newest checkpoint, finished or not.
@@ -37,6 +39,7 @@ impl CheckpointSchedule {
         Self {
             min_growth,
             grown: replayed,
+            entry_bytes: 0,
             divisor: 1,
             checkpoint_bytes: 0,
             newest,
@@ -54,7 +57,9 @@ impl CheckpointSchedule {
 
     /// Counts entries that are written to the log.
     pub fn grew(&mut self, entries: &[Entry]) {
-        self.grown += entries.iter().map(log_bytes).sum::<u64>();
+        let bytes = entries.iter().map(log_bytes).sum::<u64>();
+        self.grown += bytes;
+        self.entry_bytes += bytes;
     }
 
     /// Counts other bytes in the log that only checkpoints can free.

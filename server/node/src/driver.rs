@@ -43,7 +43,7 @@ use reads::Reads;
 pub(crate) const CHUNKS: Chunks = Chunks {
     checkpoint_keys: 512,
     reclaim_versions: 2_000,
-    reclaim_bytes: 128 << 10,
+    piece_bytes: 128 << 10,
     frame_versions: 512,
     frame_bytes: 512 << 10,
     unsynced_bytes: 8 << 20,

@@ -6,6 +6,7 @@ use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use quorate_log::{CopiedValue, EntryAt};
 use quorate_member::{Hold, HoldPurpose, LiveValue, LogRequest, Reclaim, Reclaimed, StateMachine};
 
+use crate::pacer::Pacer;
 use crate::settings::Chunks;
 use crate::worker::Worker;
 
@@ -42,7 +43,8 @@ impl Relocation {
 #[derive(Debug)]
 pub(crate) struct ReclaimJob {
     round: Reclaim,
-    chunks: Chunks,
+    chunk_versions: usize,
+    pub(super) pacer: Pacer,
     has_more: bool,
     /// Values of the current chunk that cannot be read.
     corrupt: Vec<LiveValue>,
@@ -51,7 +53,14 @@ pub(crate) struct ReclaimJob {
 
 impl ReclaimJob {
     pub(crate) fn new(round: Reclaim, chunks: Chunks) -> Self {
-        Self { round, chunks, has_more: true, corrupt: Vec::new(), relocation: None }
+        Self {
+            round,
+            chunk_versions: chunks.reclaim_versions,
+            pacer: Pacer::new(chunks.piece_bytes),
+            has_more: true,
+            corrupt: Vec::new(),
+            relocation: None,
+        }
     }
 
     pub(crate) fn step(
@@ -89,12 +98,13 @@ impl ReclaimJob {
     fn copy_chunk(&mut self, worker: &mut impl Worker) {
         let mut chunk = Vec::new();
         let disk = worker.disk();
-        let Chunks { reclaim_versions, reclaim_bytes, .. } = self.chunks;
+        let max_bytes = self.pacer.piece_bytes();
         self.has_more = worker.read(|state| {
-            self.round.gather(state.state(), reclaim_versions, reclaim_bytes, &mut chunk)
+            self.round.gather(state.state(), self.chunk_versions, max_bytes, &mut chunk)
         });
         let mut copies = Vec::new();
         for value in chunk {
+            self.pacer.add(value.at.len.into());
             match value.read(&disk) {
                 Some(copy) => copies.push((value, copy)),
                 None => self.corrupt.push(value),

@@ -6,6 +6,7 @@ use std::sync::mpsc::{Receiver, TryRecvError};
 use quorate_log::{DirectoryId, Disk, LogError, Position, remove_unfinished_checkpoint};
 use quorate_member::{Checkpoint, CheckpointJob, HoldPurpose, StateMachine, Walk};
 
+use crate::pacer::Pacer;
 use crate::settings::Settings;
 use crate::worker::Worker;
 
@@ -16,6 +17,7 @@ const CANCELLED: LogError = LogError::Poisoned;
 pub(crate) struct SaveJob<D: Disk> {
     directory: DirectoryId,
     chunk_keys: usize,
+    pub(super) pacer: Pacer,
     /// `None` after the end.
     stage: Option<Stage<D>>,
 }
@@ -34,6 +36,7 @@ impl<D: Disk> SaveJob<D> {
         Self {
             directory: settings.directory,
             chunk_keys: settings.chunks.checkpoint_keys,
+            pacer: Pacer::new(settings.chunks.piece_bytes),
             stage: Some(Stage::Requested(walk, position)),
         }
     }
@@ -87,7 +90,7 @@ impl<D: Disk> SaveJob<D> {
             Stage::Writing(mut job) => {
                 let has_more = read(worker, received, |state| job.gather(state, self.chunk_keys));
                 let has_more = has_more.ok_or(CANCELLED)?;
-                job.write()?;
+                self.pacer.add(job.write(self.pacer.piece_bytes())?);
                 if !has_more {
                     return job.finish(received.is_some()).map(Break);
                 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_backup::{BackupError, BackupJob, CopyUpload, MemberRole, Point, Repository};
+use quorate_driver::Pacer;
 use quorate_member::HoldPurpose;
 use quorate_member::transfer::Sending;
 use quorate_store::{Operation, Requester};
@@ -33,6 +34,8 @@ pub(super) fn take_full_copy(
     unlocked: &mut Unlocked,
 ) -> Result<u64, BackupError> {
     let began = Instant::now();
+    let config = backups.base.process.config().backup.as_ref();
+    let is_directory = config.is_some_and(|config| config.location.is_directory());
     // Even in an idle cluster, each copy gets an index of its own, and the current cluster time.
     let tick = backups.proposer.propose(&Requester::Member, Operation::Tick);
     runtime.block_on(tick).map_err(BackupError::member)?;
@@ -54,9 +57,19 @@ pub(super) fn take_full_copy(
         read_state(&source, sending, sender, timeout, unlocked)
     });
     let reader = reader.map_err(BackupError::member)?;
+    let mut pacer = Pacer::new(part_bytes as u64);
     let added = std::iter::from_fn(|| frames.blocking_recv()).try_for_each(|frame| {
         job.advance();
-        upload.add(&frame)
+        let began = Instant::now();
+        upload.add(&frame)?;
+        pacer.add(frame.len() as u64);
+        // A directory may be on the disk of the log.
+        if is_directory
+            && pacer.end_step(backups.base.cluster.member.with(|member| member.entry_bytes()))
+        {
+            std::thread::sleep(Pacer::pause(began.elapsed()));
+        }
+        Ok(())
     });
     // After an error, this stops the reader.
     drop(frames);

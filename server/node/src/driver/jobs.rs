@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_backup_io::compression::{decompress, is_compressed};
-use quorate_driver::{BackgroundJob, Finished, JobPoll, Shared, TransferError, Work, Worker};
+use quorate_driver::{
+    BackgroundJob, Finished, JobPoll, Pacer, Shared, TransferError, Work, Worker,
+};
 use quorate_log::LogError;
 use quorate_member::{LiveValue, LogRequest, Member, Now, StateMachine};
 use quorate_store::{CorruptValue, ValueError, Values};
@@ -26,9 +28,6 @@ use crate::wire;
 
 /// How long a thread waits for a response before it checks whether its job was cancelled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// After each step, a reclaim sleeps twice as long as the step took, up to this limit, so that a
-/// stopping member does not wait long for it.
-const MAX_PAUSE: Duration = Duration::from_millis(500);
 /// Interval between the log lines about the progress of a transfer.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -116,20 +115,12 @@ impl<'a> JobThread<'a> {
         let mut reported = Instant::now();
         loop {
             let began = Instant::now();
-            match (job.step(&mut self), work) {
-                (JobPoll::Done(finished), _) => return finished,
-                (JobPoll::Wait, _) => sleep(Duration::from_millis(1)),
-                (JobPoll::Progress, Work::Reclaim) => sleep((began.elapsed() * 2).min(MAX_PAUSE)),
-                (JobPoll::Progress, Work::SendState) => throttle.pause(),
-                (
-                    JobPoll::Progress,
-                    Work::Log
-                    | Work::ReadLog
-                    | Work::Checkpoint
-                    | Work::ReceiveState
-                    | Work::Purge
-                    | Work::Join,
-                ) => {}
+            match job.step(&mut self) {
+                JobPoll::Done(finished) => return finished,
+                JobPoll::Wait => sleep(Duration::from_millis(1)),
+                JobPoll::Yield => sleep(Pacer::pause(began.elapsed())),
+                JobPoll::Progress if work == Work::SendState => throttle.pause(),
+                JobPoll::Progress => {}
             }
             if self.bytes > 0 && began > reported + PROGRESS_INTERVAL {
                 reported = began;

@@ -68,7 +68,7 @@ fn driver_settings(plan: &Plan, directory: DirectoryId) -> quorate_driver::Setti
         chunks: Chunks {
             checkpoint_keys: plan.chunk_keys,
             reclaim_versions: plan.chunk_keys,
-            reclaim_bytes: 1 << 20,
+            piece_bytes: 1 << 20,
             frame_versions: 64 * plan.chunk_keys,
             frame_bytes: 4 << 10,
             unsynced_bytes: plan.chunk_keys << 11,
