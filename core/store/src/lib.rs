@@ -213,5 +213,5 @@ pub use value::{
     BytesError, CorruptValue, InlineValue, LogPosition, UnsyncedValue, Value, ValueAt, ValueError,
     Values,
 };
-pub use version::{KeyVersion, VersionFields};
+pub use version::{KeyVersion, VersionFields, prefetch};
 pub use walk::{Cursor, Head, dir_row, is_dir_or_clock_row, key_row};

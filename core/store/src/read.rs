@@ -349,7 +349,7 @@ fn within(revision: Revision, min: i64, max: i64) -> bool {
 }
 
 /// Announces the values of all rows, after one of them could not be read.
-pub(crate) fn prefetch(rows: &[Row<'_>], values: &dyn Values) {
+pub(crate) fn prefetch_rows(rows: &[Row<'_>], values: &dyn Values) {
     for row in rows {
         row.version.prefetch(values);
     }
@@ -379,7 +379,7 @@ fn sort(rows: &mut [Row<'_>], request: &Range, values: &dyn Values) -> Result<()
             let mut keyed = Vec::with_capacity(rows.len());
             for row in rows.iter() {
                 let value = row.version.read(row.key, values);
-                let value: Cow<'_, [u8]> = value.inspect_err(|_| prefetch(rows, values))?;
+                let value: Cow<'_, [u8]> = value.inspect_err(|_| prefetch_rows(rows, values))?;
                 keyed.push((value, *row));
             }
             keyed.sort_by(|(a, _), (b, _)| order(a.cmp(b)));

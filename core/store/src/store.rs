@@ -340,6 +340,19 @@ impl Store {
         self.keys.get(key)?.live_at(self.horizon())
     }
 
+    /// The versions whose values the event of a change has: the new one and, if `with_previous`,
+    /// the one before it.
+    pub fn event_versions(
+        &self,
+        change: Change<'_>,
+        with_previous: bool,
+    ) -> impl Iterator<Item = &KeyVersion> {
+        let version = self.version_written_at(change.key, change.revision);
+        let before = change.revision.previous();
+        let previous = if with_previous { self.version_at(change.key, before) } else { None };
+        version.into_iter().chain(previous)
+    }
+
     /// A version with its value.
     ///
     /// # Errors

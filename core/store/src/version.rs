@@ -374,6 +374,24 @@ impl KeyVersion {
     }
 }
 
+/// A reader announces about this many bytes of values at once.
+const PREFETCH_BYTES: usize = 128 << 10;
+/// A shorter value counts as this long, which limits an announcement to 512 versions.
+const MIN_PREFETCH_BYTES: usize = 256;
+
+/// Announces the first of the versions that a reader needs next, after a value was not in memory.
+/// Only announced values are loaded, so without this a reader would wait for each in turn.
+pub fn prefetch<'a>(versions: impl IntoIterator<Item = &'a KeyVersion>, values: &dyn Values) {
+    let mut bytes = 0;
+    for version in versions {
+        version.prefetch(values);
+        bytes += version.value_len().max(MIN_PREFETCH_BYTES);
+        if bytes >= PREFETCH_BYTES {
+            return;
+        }
+    }
+}
+
 impl Versioned for KeyVersion {
     #[inline]
     fn revision(&self) -> Revision {

@@ -14,7 +14,7 @@ use std::task::{Poll, Waker, ready};
 
 use quorate_planted::planted;
 use quorate_store::tree::{Event, Path, Refusal, Scan, Watch};
-use quorate_store::{Position, Requester, Revision, Store, ValueError, Values};
+use quorate_store::{Position, Requester, Revision, Store, ValueError, Values, prefetch};
 
 use crate::hubs::Hubs;
 use crate::limits::{Next, WatchLimits};
@@ -251,9 +251,11 @@ impl TreeWatch {
         let mut position = self.position;
         let mut budget = self.limits.changes;
         while self.end.is_none() && output.buffered_bytes() < self.limits.chunk_bytes {
+            let start = position;
             match self.watch.scan(store, &mut position, &mut budget) {
                 Scan::Match(change) => {
-                    let event = Event::of(store, change, values)?;
+                    let event = Event::of(store, change, values);
+                    let event = event.inspect_err(|_| self.prefetch(store, start, values))?;
                     let event = event.expect("a matching change has an event");
                     output.send(&event, self.watch.siblings(store, position));
                     self.end = (self.mode == TreeMode::Once).then_some(TreeEnd::Complete);
@@ -266,5 +268,17 @@ impl TreeWatch {
             }
         }
         Ok(position)
+    }
+
+    /// Announces the values of the events from `position` on, so that they are loaded together.
+    fn prefetch(&self, store: &Store, mut position: Position, values: &dyn Values) {
+        let mut budget = self.limits.changes;
+        let changes =
+            std::iter::from_fn(|| match self.watch.scan(store, &mut position, &mut budget) {
+                Scan::Match(change) => Some(change),
+                Scan::Pause | Scan::End => None,
+            });
+        let changes = changes.take(if self.mode == TreeMode::Once { 1 } else { usize::MAX });
+        prefetch(changes.flat_map(|change| store.event_versions(change, true)), values);
     }
 }

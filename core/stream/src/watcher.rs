@@ -9,7 +9,7 @@
 use std::num::NonZeroU64;
 
 use quorate_planted::{planted, test_assert};
-use quorate_store::{Change, KeyKind, Revision, Store, ValueError, Values};
+use quorate_store::{Change, KeyKind, Revision, Store, ValueError, Values, prefetch};
 
 use crate::hub::Registration;
 use crate::limits::WatchLimits;
@@ -111,6 +111,32 @@ impl Watcher {
     /// # Errors
     /// If a value of the next revision cannot be read. Then nothing was sent.
     pub(crate) fn read(
+        &mut self,
+        reading: &mut Reading<'_, impl Output>,
+    ) -> Result<Position, ValueError> {
+        self.send_events(reading).inspect_err(|_| self.prefetch(reading))
+    }
+
+    /// Announces the values of the next events, so that they are loaded together.
+    fn prefetch(&self, reading: &Reading<'_, impl Output>) {
+        let store = reading.store;
+        let changes: &mut dyn Iterator<Item = _> = match &self.long_revision {
+            Some(long) => {
+                let from = quorate_store::Position { revision: self.next, sub: long.sub };
+                &mut store.changes_from(from)
+            }
+            None => &mut store.changes_for(self.registration.range().bounds(), self.next, &mut 0).0,
+        };
+        let versions = changes
+            .take(reading.limits.changes)
+            .filter(|change| self.watches(*change) && self.passes_filter(*change, store))
+            .flat_map(|change| {
+                store.event_versions(change, self.sends_previous(change.revision, store))
+            });
+        prefetch(versions, reading.values);
+    }
+
+    fn send_events(
         &mut self,
         reading: &mut Reading<'_, impl Output>,
     ) -> Result<Position, ValueError> {

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 
 use prost::Message;
 use quorate_proto::convert;
-use quorate_store::{Cursor, Key, KeyVersion, Revision, ValueError};
+use quorate_store::{Cursor, Key, KeyVersion, Revision, ValueError, prefetch};
 
 use super::bolt::{self, BucketSizes, KeyValues, Layout};
 use super::buckets::{self, LeaseRow, QuorateHead, V2Row};
@@ -144,10 +144,13 @@ impl<S: Source> Content<S> {
             let values = self.source.read(|store, values| {
                 let mut step = Vec::new();
                 let mut bytes = 0;
-                for Version { key, revision, .. } in rest.iter().take(VALUES_STEP) {
-                    let version = store.version_written_at(key, *revision);
-                    let version = version.expect("the source purges nothing");
-                    let value = buckets::key_value(key, version, values)?;
+                let find = |Version { key, revision, .. }: &Version| {
+                    store.version_written_at(key, *revision).expect("the source purges nothing")
+                };
+                for (position, listed) in rest.iter().enumerate().take(VALUES_STEP) {
+                    let value = buckets::key_value(&listed.key, find(listed), values);
+                    let next = rest[position..].iter().map(find);
+                    let value = value.inspect_err(|_| prefetch(next, values))?;
                     bytes += value.len();
                     step.push(value);
                     if bytes >= STEP_BYTES {

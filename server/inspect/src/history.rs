@@ -8,7 +8,7 @@ use quorate_backup::BackupError;
 use quorate_proto::inspect::{BackupSearch, HistoryRequest, HistoryResponse};
 use quorate_proto::list::limit;
 use quorate_recorder::{Moment, Versions, summarize, version};
-use quorate_store::{Key, KeyRange, Refusal, Requester, Revision};
+use quorate_store::{Key, KeyRange, Refusal, Requester, Revision, prefetch};
 use tonic::Status;
 
 use crate::backup_search::BackupReader;
@@ -79,7 +79,11 @@ impl InspectApi<'_> {
                     break;
                 }
                 bytes += found.value_len();
-                versions.push(version(store, &key, found, values)?);
+                let read = version(store, &key, found, values).inspect_err(|_| {
+                    let older = store.versions(&key, found.revision());
+                    prefetch(older.take(limit(request.limit, LIMIT) - versions.len() - 1), values);
+                });
+                versions.push(read?);
             }
             Ok((store.revision(), versions, more))
         });

@@ -16,7 +16,7 @@ use core::mem;
 use super::deletion::Deletion;
 use super::wait::must_wait_for;
 use crate::command::{Compare, Op, Operand, Range, Relation, SortTarget, Txn};
-use crate::read::prefetch;
+use crate::read::prefetch_rows;
 use crate::store::WriteBatch;
 use crate::{
     Action, Key, KeyVersion, RangeReply, RangeRows, ReadError, Refusal, Reply, Revision, Store,
@@ -224,7 +224,7 @@ impl Store {
             let mut kv = Self::without_value(row.key, row.version);
             if !range.keys_only {
                 let value = row.version.read(row.key, values);
-                let value = value.inspect_err(|_| prefetch(&result.rows, values))?;
+                let value = value.inspect_err(|_| prefetch_rows(&result.rows, values))?;
                 kv.value = Bytes::from(value.into_owned());
             }
             kvs.push(kv);

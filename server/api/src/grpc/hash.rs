@@ -87,13 +87,16 @@ async fn digest(reader: &Arc<Reader>, revision: i64) -> Result<(KeysDigest, Keys
                 },
             ))
         })? {}
-        scan.for_each(&mut versions.in_order(), STEP, |(revision, _, key), store, values| {
-            let version = store.version_written_at(key, *revision);
-            // A compaction between two steps may have removed a version that was listed.
-            let version = version.ok_or_else(|| store.refuse_compacted(revision.to_wire()))?;
-            digest.add(key, version, values)?;
-            Ok(version.value_len())
-        })?;
+        scan.for_each(
+            &mut versions.in_order(),
+            STEP,
+            |(revision, _, key), store| {
+                let version = store.version_written_at(key, *revision);
+                // A compaction between two steps may have removed a version that was listed.
+                version.ok_or_else(|| store.refuse_compacted(revision.to_wire()))
+            },
+            |(_, _, key), version, values| digest.add(key, version, values),
+        )?;
         let found = KeysHash { crc: digest.sum(), compacted, revision };
         Ok((digest, found))
     });

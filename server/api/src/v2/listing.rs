@@ -16,7 +16,9 @@ use futures_util::TryStreamExt as _;
 use futures_util::{StreamExt, stream};
 use quorate_store::auth::Rights;
 use quorate_store::tree::{FileOrDir, Lister, Path, View, WalkStep};
-use quorate_store::{ClusterTime, ReadError, Revision, Store, ValueError, Values};
+use quorate_store::{
+    ClusterTime, KeyVersion, ReadError, Revision, Store, ValueError, Values, prefetch,
+};
 
 use axum_core::body::Body;
 
@@ -26,6 +28,8 @@ use quorate_node::Reader;
 
 /// Approximate number of bytes written in one step.
 const PIECE_BYTES: usize = 64 << 10;
+/// Steps of the walk that are searched for further values, after one was not in memory.
+const PREFETCH_STEPS: usize = 1_024;
 /// One in this many listings of a queue begins with the oldest entry.
 const FIRST_IN: u64 = 8;
 
@@ -105,7 +109,15 @@ impl Listing {
         // Skipped keys count too, so that a step without output also releases the lock in time.
         while !self.done && out.len() + skipped_bytes + walk.examined() < PIECE_BYTES {
             match walk.step() {
-                WalkStep::Open { path, found } => self.nodes.open(out, &path, found, values)?,
+                WalkStep::Open { path, found } => {
+                    if let Err(error) = self.nodes.open(out, &path, found, values) {
+                        // The failed attempt is discarded, so the walk may run ahead.
+                        let steps = std::iter::repeat_with(|| walk.step()).take(PREFETCH_STEPS);
+                        let steps = steps.take_while(|step| !matches!(step, WalkStep::End));
+                        prefetch(steps.filter_map(file_version), values);
+                        return Err(error);
+                    }
+                }
                 WalkStep::Skip(bytes) => skipped_bytes += bytes,
                 WalkStep::Close => self.nodes.close(out),
                 WalkStep::End => {
@@ -152,5 +164,12 @@ impl Listing {
         // Never pass on an empty piece: in chunked encoding, an empty chunk ends the body.
         let rest = rest.try_filter(|piece| ready(!piece.is_empty()));
         Content::Stream(Body::from_stream(stream::iter([Ok(first)]).chain(rest)))
+    }
+}
+
+fn file_version(step: WalkStep<'_>) -> Option<&KeyVersion> {
+    match step {
+        WalkStep::Open { found: FileOrDir::File(version), .. } => Some(version),
+        WalkStep::Open { .. } | WalkStep::Skip(_) | WalkStep::Close | WalkStep::End => None,
     }
 }

@@ -9,6 +9,9 @@
 //! reports such bytes, so that another thread can load them. A blocking reader loads them itself.
 //! Both use a system call, so a bad block is an error, and its value is repaired like corrupt data.
 //!
+//! A load reads only the pages of the spans that a reader has announced: the next value that it
+//! needs is rarely the next one in the log.
+//!
 //! `unsafe` is used here, in `residency` and in [`sigbus`]: readers hold slices of files that the
 //! log thread still writes to.
 //!
@@ -33,13 +36,14 @@ use quorate_log::{Disk, DiskError, segment_name, segment_number};
 use quorate_planted::test_assert;
 use quorate_store::{BytesError, CorruptValue, ValueAt};
 use rustix::fs::OFlags;
+use rustix::param::page_size;
 
 use super::residency::Residency;
 use super::{FsDisk, sigbus};
 use crate::unlocked::Unlocked;
 
-/// Minimum number of bytes to read when a single span is fetched: as many as a page fault loads.
-const FETCH_BYTES: usize = 128 << 10;
+/// Neighbouring spans are requested from the disk as one read of up to this many bytes.
+const MAX_READ_BYTES: u32 = 128 << 10;
 /// Reads that one fetch has queued at the disk, at most. A sync of the log may wait behind them.
 const QUEUED_READS: usize = 8;
 /// A reader looks at the clock once for this many spans.
@@ -130,26 +134,22 @@ impl Segments {
 
     /// As [`Self::fetch`], but returns each span as soon as it is read.
     pub(crate) fn read_all(&self, spans: &[ValueAt]) -> impl Iterator<Item = Vec<u8>> {
-        // A reader with one span has not announced what it needs next. That often follows in the
-        // log.
-        let (announced, min_bytes) = match spans {
-            [_] => (&spans[..0], FETCH_BYTES),
-            _ => (spans, 0),
-        };
-        let mut unqueued = announced.iter();
-        spans.iter().enumerate().map(move |(position, span)| {
-            // Keep a sliding window of read-ahead requests, so that the disk works on several in
-            // parallel.
-            let count = if position == 0 { QUEUED_READS } else { 1 };
-            for span in unqueued.by_ref().take(count) {
-                if let Some(map) = self.mapping_if_cold(*span) {
+        let reads = merge(spans);
+        let mut queued = 0;
+        let mut finished = 0;
+        spans.iter().map(move |span| {
+            finished += usize::from(!covers(&reads[finished], span));
+            // Keep a sliding window of requests, so that the disk works on several in parallel. The
+            // kernel then reads no other pages.
+            let window_end = reads.len().min(finished + QUEUED_READS);
+            for read in &reads[std::mem::replace(&mut queued, window_end)..window_end] {
+                if let Some(map) = self.mapping_if_cold(*read) {
                     // It is only a hint.
-                    let offset = span.offset as usize;
-                    let len = span.len as usize;
-                    let _ = map.advise_range(Advice::WillNeed, offset, len);
+                    let offset = read.offset as usize;
+                    let _ = map.advise_range(Advice::WillNeed, offset, read.len as usize);
                 }
             }
-            let bytes = self.read(*span, min_bytes);
+            let bytes = self.read(*span);
             if bytes.len() == span.len as usize {
                 // After an error, the next reader only has to fetch the span again.
                 let _ = self.populate(*span);
@@ -184,27 +184,19 @@ impl Segments {
         // The reader is a temporary, so the table is unlocked again after this statement.
         let resident = self.reader(thread).bytes(span).map(<[u8]>::to_vec);
         match resident {
-            Err(BytesError::NotResident) => Ok(self.read(span, FETCH_BYTES)),
+            Err(BytesError::NotResident) => Ok(self.read(span)),
             result => result,
         }
     }
 
-    fn read(&self, cold: ValueAt, min_bytes: usize) -> Vec<u8> {
-        let name = segment_name(cold.segment);
-        let len = cold.len as usize;
-        let mut bytes = vec![0; min_bytes.max(len)];
-        let mut read = self.disk.read_at(&name, cold.offset.into(), &mut bytes);
-        if read.is_err() && len < min_bytes {
-            // The bad block may come after the span.
-            read = self.disk.read_at(&name, cold.offset.into(), &mut bytes[..len]);
-        }
+    fn read(&self, cold: ValueAt) -> Vec<u8> {
+        let mut bytes = vec![0; cold.len as usize];
+        let read = self.disk.read_at(&segment_name(cold.segment), cold.offset.into(), &mut bytes);
         let count = read.unwrap_or_else(|error| {
             tracing::error!(%error, offset = cold.offset, "cannot read a value");
             0
         });
-        // The extra bytes were read only to warm the page cache.
-        bytes.truncate(count.min(len));
-        bytes.shrink_to_fit();
+        bytes.truncate(count);
         bytes
     }
 
@@ -294,6 +286,33 @@ impl Segments {
     }
 }
 
+/// The reads for these spans, in their order. Spans that follow each other without a whole page in
+/// between share one.
+fn merge(spans: &[ValueAt]) -> Vec<ValueAt> {
+    let page_bytes = page_size() as u32;
+    let mut reads: Vec<ValueAt> = Vec::new();
+    for span in spans {
+        if let Some(read) = reads.last_mut()
+            && read.segment == span.segment
+            && let Some(start) = span.offset.checked_sub(read.offset)
+        {
+            let len = read.len.max(start.saturating_add(span.len));
+            let is_near = start < read.len.saturating_add(page_bytes);
+            if is_near && len <= MAX_READ_BYTES.max(read.len) {
+                read.len = len;
+                continue;
+            }
+        }
+        reads.push(*span);
+    }
+    reads
+}
+
+fn covers(read: &ValueAt, span: &ValueAt) -> bool {
+    let end = |at: &ValueAt| u64::from(at.offset) + u64::from(at.len);
+    read.segment == span.segment && read.offset <= span.offset && end(span) <= end(read)
+}
+
 impl Table {
     fn find(&self, number: u32) -> Result<usize, usize> {
         self.mappings.binary_search_by_key(&number, |mapping| mapping.number)
@@ -320,7 +339,7 @@ impl Reader<'_> {
     pub(crate) fn value(&self, span: ValueAt) -> Result<Cow<'_, [u8]>, BytesError> {
         match self.bytes(span) {
             Err(BytesError::NotResident) if self.fetched.is_none() => {
-                Ok(Cow::Owned(self.segments.read(span, FETCH_BYTES)))
+                Ok(Cow::Owned(self.segments.read(span)))
             }
             result => result.map(Cow::Borrowed),
         }
@@ -398,8 +417,6 @@ impl Reader<'_> {
 mod tests {
     use std::fs::File;
     use std::path::{Path, PathBuf};
-
-    use rustix::param::page_size;
 
     use super::*;
 
@@ -513,6 +530,31 @@ mod tests {
         assert_eq!(reader.value(span(3, 0, 1)).as_deref(), Ok(&[0_u8][..]));
         drop(reader);
         assert!(segments.fetch(&[span(9, 0, 1)])[0].is_empty());
+    }
+
+    #[test]
+    fn only_neighbouring_spans_share_a_read() {
+        let page = page_size() as u32;
+        let far = [span(1, 0, 10), span(1, 10 + page, 10), span(2, 20 + page, 10), span(2, 0, 1)];
+        assert_eq!(merge(&far), far);
+        let near: Vec<_> = (0..100_000).map(|number| span(1, number * 128, 100)).collect();
+        let reads = merge(&near);
+        assert_eq!(reads.len(), (100_000 * 128_u32).div_ceil(MAX_READ_BYTES) as usize);
+        assert!(reads.iter().all(|read| read.len <= MAX_READ_BYTES));
+    }
+
+    #[test]
+    fn a_fetch_loads_only_the_pages_of_its_spans() {
+        let (_directory, segments) = cold();
+        let page = page_size() as u32;
+        let spans: Vec<_> = (0..20).map(|number| span(1, number * 8 * page, page)).collect();
+        assert_eq!(segments.fetch(&spans[..1]).len(), 1);
+        assert_eq!(segments.fetch(&spans[1..]).len(), 19);
+        let reader = segments.reader(Unlocked::for_test());
+        for fetched in spans {
+            let next = span(1, fetched.offset + page, 1);
+            assert_eq!(reader.bytes(next), Err(BytesError::NotResident));
+        }
     }
 
     #[test]

@@ -14,7 +14,7 @@ use quorate_net::turns::{long_read_turn, response_room, while_room};
 use quorate_planted::test_assert;
 use quorate_store::command::{Range, SortTarget};
 use quorate_store::{
-    Key, KeyRange, KeyVersion, ReadError, Refusal, Revision, Row, Store, ValueError, Values,
+    Key, KeyRange, ReadError, Refusal, Revision, Row, Store, ValueError, Values, prefetch,
 };
 
 use super::access::Reader;
@@ -238,17 +238,5 @@ impl<E: RangeEncoder> Pages<E> {
             "only the limit cuts off rows"
         );
         Ok(())
-    }
-}
-
-/// Announces the values that one page has room for.
-fn prefetch<'a>(versions: impl Iterator<Item = &'a KeyVersion>, values: &dyn Values) {
-    let mut bytes = 0;
-    for version in versions {
-        bytes += version.value_len();
-        if bytes > PAGE_BYTES {
-            break;
-        }
-        version.prefetch(values);
     }
 }

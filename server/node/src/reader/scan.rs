@@ -2,7 +2,9 @@
 
 use std::sync::{Arc, Weak};
 
-use quorate_store::{ReadError, Refusal, Revision, Store, Values};
+use quorate_store::{
+    KeyVersion, ReadError, Refusal, Revision, Store, ValueError, Values, prefetch,
+};
 
 use super::access::Reader;
 use super::pinned::Pinned;
@@ -40,8 +42,8 @@ impl Scan<'_> {
         })
     }
 
-    /// Calls `read` for each item, in as many steps as needed, each with at most `max_items`.
-    /// `read` returns the length of the value that it has read.
+    /// Calls `read` for each item and its version, in as many steps as needed, each with at most
+    /// `max_items`. `find` returns the version, whose value `read` reads.
     ///
     /// # Errors
     /// As [`Self::step`].
@@ -49,17 +51,24 @@ impl Scan<'_> {
         &mut self,
         mut items: &mut [T],
         max_items: usize,
-        mut read: impl FnMut(&mut T, &Store, &dyn Values) -> Result<usize, ReadError>,
+        find: impl for<'s> Fn(&T, &'s Store) -> Result<&'s KeyVersion, Refusal>,
+        mut read: impl FnMut(&mut T, &KeyVersion, &dyn Values) -> Result<(), ValueError>,
     ) -> Result<(), ReadError> {
         while !items.is_empty() {
             let count = self.step(|store, values| {
                 let mut count = 0;
                 let mut bytes = 0;
                 while count < items.len().min(max_items) && bytes < STEP_BYTES {
-                    match read(&mut items[count], store, values) {
+                    let version = find(&items[count], store)?;
+                    match read(&mut items[count], version, values) {
+                        Ok(()) => bytes += version.value_len(),
                         // A failed step is repeated, so end this one. The next loads the value.
-                        Err(ReadError::Value(_)) if count > 0 => break,
-                        len => bytes += len?,
+                        Err(_) if count > 0 => break,
+                        Err(error) => {
+                            let versions = items.iter().map_while(|item| find(item, store).ok());
+                            prefetch(versions, values);
+                            return Err(error.into());
+                        }
                     }
                     count += 1;
                 }

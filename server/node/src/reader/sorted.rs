@@ -154,11 +154,15 @@ fn rank_values(
         return Ok(());
     }
     let mut read_values = |rows: &mut [Ranked], visit: &mut dyn FnMut(&mut Ranked, &[u8])| {
-        scan.for_each(rows, STEP_KEYS, |row, store, values| {
-            let version = store.version_at(&row.key, revision).expect("PAGES-1");
-            visit(row, &version.read(&row.key, values)?);
-            Ok(version.value_len())
-        })
+        scan.for_each(
+            rows,
+            STEP_KEYS,
+            |row, store| Ok(store.version_at(&row.key, revision).expect("PAGES-1")),
+            |row, version, values| {
+                visit(row, &version.read(&row.key, values)?);
+                Ok(())
+            },
+        )
     };
     let chosen = RandomState::new().hash_one(rows.len()) as usize % rows.len();
     let mut pivot = Vec::new();
