@@ -19,6 +19,7 @@ mod endurance;
 mod faults;
 mod fill;
 mod growth;
+mod kubernetes;
 mod logins;
 mod many;
 mod migrate;
@@ -118,14 +119,24 @@ struct Bench {
     /// Measure the memory, disk space and CPU time of thirty quiet clusters instead.
     #[arg(long, conflicts_with_all = ["save", "only", "recovery", "quiet"])]
     many: bool,
+    /// Send the load of a Kubernetes with this many nodes instead. Several numbers, separated by
+    /// commas, are tried in turn. 130,000 nodes need 40 GB of disk.
+    ///
+    /// Cases: quorate, and only if named etcd, slow-syncs and failover.
+    #[arg(long, value_name = "NODES", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(100..), conflicts_with_all = ["against", "backup", "audit", "changes", "migrate", "sizes", "endurance", "growth", "faults", "recovery", "quiet", "many"])]
+    kubernetes: Vec<u32>,
+    /// Length of each run with --kubernetes. It has four compactions.
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
+    minutes: u32,
     /// Run all loads on a server that was built with counters, for profile-guided optimisation.
     #[arg(long, hide = true, requires = "server")]
     train: bool,
     /// Number of turns of each server with --against, --audit, --backup or --faults.
     #[arg(long, default_value_t = 20)]
     pairs: u32,
-    /// Write the figures to docs/internals/benchmarks.md and .svg, or with --growth to growth.svg.
-    #[arg(long, conflicts_with = "only")]
+    /// Write the figures to docs/internals/benchmarks.md and .svg, or with --growth or --kubernetes
+    /// to their charts.
+    #[arg(long)]
     save: bool,
 }
 
@@ -182,6 +193,10 @@ impl Bench {
             train::run(&server)?;
             return Ok(());
         }
+        if !self.kubernetes.is_empty() {
+            return self.measure_kubernetes();
+        }
+        ensure!(!self.save || self.only.is_empty(), "--save needs all cases: leave out --only");
         if self.backup {
             backup::measure(&self.release_server()?, self.pairs)?;
             return Ok(());
@@ -250,6 +265,19 @@ impl Bench {
         println!("{:.0} s", started.elapsed().as_secs_f64());
         if self.save {
             page.save(&root().join("docs/internals"))?;
+        }
+        Ok(())
+    }
+
+    fn measure_kubernetes(&self) -> Result<()> {
+        self.check_names(&kubernetes::names().collect::<Vec<_>>())?;
+        let is_chosen =
+            |case: &str| if self.only.is_empty() { case == "quorate" } else { self.wants(case) };
+        let length = Duration::from_secs(60) * self.minutes;
+        let curves = kubernetes::measure(&self.programs()?, is_chosen, &self.kubernetes, length)?;
+        if self.save {
+            let path = root().join("docs/internals/kubernetes.svg");
+            std::fs::write(path, plot::kubernetes_svg(&curves))?;
         }
         Ok(())
     }

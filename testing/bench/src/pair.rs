@@ -69,6 +69,12 @@ impl Side {
         self.others.iter_mut().chain([&mut self.member])
     }
 
+    /// Takes the leader out, if there is a follower. That one gets the requests from now on.
+    pub(super) fn take_leader(&mut self) -> Option<Member> {
+        let follower = self.others.pop()?;
+        Some(std::mem::replace(&mut self.member, follower))
+    }
+
     /// Replaces one of the other members, if there is any, by an empty one. Does not wait for it.
     pub(super) fn replace_follower(&mut self) -> Result<()> {
         let Some(old) = self.others.last_mut() else {

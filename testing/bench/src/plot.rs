@@ -1,6 +1,7 @@
 //! Draws the charts in docs/internals.
 
 use super::cases::CASES;
+use super::kubernetes::Curve;
 use super::results::Results;
 
 const LABEL_PX: f64 = 240.0;
@@ -93,6 +94,54 @@ pub(super) fn growth_svg(series: &[Series]) -> String {
              <text x=\"{middle}\" y=\"16\" font-weight=\"bold\">{title}</text>\
              <text x=\"{middle}\" y=\"182\">keys</text>\n",
             middle - 90
+        );
+    }
+    svg + "</svg>\n"
+}
+
+/// A line for each case: its p99 against the number of nodes, which has a logarithmic axis.
+pub(super) fn kubernetes_svg(curves: &[Curve]) -> String {
+    const COLOURS: [&str; 4] = ["#1f6f8b", "#c0392b", "#6a9fb0", "#888"];
+    let sizes = curves.iter().flat_map(|(_, points)| points).map(|(nodes, _)| *nodes);
+    let sizes: std::collections::BTreeSet<u32> = sizes.collect();
+    let min = f64::from(sizes.first().copied().unwrap_or(1));
+    let max = f64::from(sizes.last().copied().unwrap_or(1)).max(2.0 * min);
+    let x_of = |nodes: u32| 90.0 + 480.0 * (f64::from(nodes) / min).log(max / min);
+    // From 1 ms to 100 s.
+    let y_of = |ms: f64| 280.0 - 50.0 * ms.clamp(1.0, 1e5).log10();
+    let mut svg = String::from(
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"620\" height=\"320\" \
+         font-family=\"sans-serif\" font-size=\"11\" text-anchor=\"middle\">\n\
+         <rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n\
+         <text x=\"330\" y=\"16\" font-weight=\"bold\">p99 of writes in the worst window</text>\n\
+         <text x=\"330\" y=\"312\">nodes</text>\n",
+    );
+    for (power, label) in (0..).zip(["1 ms", "10 ms", "100 ms", "1 s", "10 s", "100 s"]) {
+        let y = y_of(10_f64.powi(power));
+        let colour = if label == "100 ms" { "#555" } else { "#e4e4e4" };
+        svg += &format!(
+            "<path d=\"M60 {y:.0}h540\" stroke=\"{colour}\"/>\
+             <text x=\"54\" y=\"{y:.0}\" dy=\"4\" text-anchor=\"end\">{label}</text>\n"
+        );
+    }
+    for nodes in sizes {
+        let thousands = f64::from(nodes) / 1e3;
+        svg += &format!("<text x=\"{:.0}\" y=\"296\">{thousands} k</text>\n", x_of(nodes));
+    }
+    for (row, ((name, points), colour)) in curves.iter().zip(COLOURS).enumerate() {
+        let mut line = String::new();
+        for (nodes, ms) in points {
+            let (x, y) = (x_of(*nodes), y_of(*ms));
+            line += &format!("{x:.0},{y:.0} ");
+            svg += &format!(
+                "<circle cx=\"{x:.0}\" cy=\"{y:.0}\" r=\"3\" fill=\"{colour}\"/>\
+                 <text x=\"{x:.0}\" y=\"{y:.0}\" dy=\"-8\" fill=\"{colour}\">{ms:.0}</text>\n"
+            );
+        }
+        svg += &format!(
+            "<polyline points=\"{line}\" fill=\"none\" stroke=\"{colour}\"/>\n\
+             <text x=\"70\" y=\"{}\" text-anchor=\"start\" fill=\"{colour}\">{name}</text>\n",
+            48 + 14 * row
         );
     }
     svg + "</svg>\n"

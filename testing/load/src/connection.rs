@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 
 use crate::event::Event;
 use crate::http1::Http1;
-use crate::http2::{Call, Http2};
+use crate::http2::{Call, CallKind, Http2};
 use crate::template::{Dialect, Template};
 
 enum Protocol {
@@ -26,14 +26,23 @@ pub(crate) struct Connection {
 impl Connection {
     /// Connects to a server on this machine, with the template's protocol.
     pub(crate) fn open(port: u16, slots: usize, template: &Template) -> io::Result<Self> {
+        match &template.dialect {
+            Dialect::Http => Self::new(port, slots, Protocol::Http1(Http1::default()), Vec::new()),
+            Dialect::Grpc { token, .. } => Self::grpc(port, slots, token),
+        }
+    }
+
+    /// The same with gRPC. An empty token is not sent.
+    pub(crate) fn grpc(port: u16, slots: usize, token: &str) -> io::Result<Self> {
+        let mut out = Vec::new();
+        let protocol = Protocol::Http2(Box::new(Http2::new(token, &mut out)));
+        Self::new(port, slots, protocol, out)
+    }
+
+    fn new(port: u16, slots: usize, protocol: Protocol, out: Vec<u8>) -> io::Result<Self> {
         let socket = TcpStream::connect(("127.0.0.1", port))?;
         socket.set_nodelay(true)?;
         socket.set_nonblocking(true)?;
-        let mut out = Vec::new();
-        let protocol = match &template.dialect {
-            Dialect::Http => Protocol::Http1(Http1::default()),
-            Dialect::Grpc { token, .. } => Protocol::Http2(Box::new(Http2::new(token, &mut out))),
-        };
         Ok(Self { socket, protocol, out, due: vec![0; slots] })
     }
 
@@ -54,11 +63,20 @@ impl Connection {
                 let mut body = Vec::with_capacity(512);
                 write(&mut body);
                 let (path, min_response_bytes) = (path.clone(), template.min_response_bytes);
-                let call = Call { slot, path, min_response_bytes, is_stream };
+                let kind = if is_stream { CallKind::Stream } else { CallKind::Unread };
+                let call = Call { slot, path, min_response_bytes, kind };
                 http.request(call, &body, &mut self.out);
             }
             _ => panic!("a connection speaks one dialect"),
         }
+    }
+
+    /// Adds a gRPC call to the output buffer.
+    pub(crate) fn call(&mut self, call: Call, body: &[u8]) {
+        let Protocol::Http2(http) = &mut self.protocol else {
+            panic!("a connection speaks one dialect");
+        };
+        http.request(call, body, &mut self.out);
     }
 
     /// Whether the connection must be replaced before the next request.

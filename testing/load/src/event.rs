@@ -4,8 +4,8 @@
 pub(crate) enum Event {
     /// A slot's request has completed or failed.
     Done { slot: usize, result: Result<(), ResponseError> },
-    /// A message on an open stream.
-    Message(Vec<u8>),
+    /// A message of a call whose messages are read.
+    Message { slot: usize, message: Vec<u8> },
 }
 
 /// Why a request failed, or why a connection is unusable.

@@ -316,7 +316,7 @@ impl Generator {
         let now = self.now();
         for event in events.drain(..) {
             let message = match event {
-                Event::Message(message) => message,
+                Event::Message { message, .. } => message,
                 Event::Done { result, .. } => {
                     return Err(io::Error::other(format!("a watch ended: {result:?}")));
                 }

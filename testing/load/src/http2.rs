@@ -1,6 +1,6 @@
 //! An HTTP/2 connection without I/O, for unary gRPC calls and streams.
 //!
-//! Responses are not stored: for a unary call, only the status and the message's length matter.
+//! Responses are not stored: for most unary calls, only the status and the message's length matter.
 //! Answers settings and pings, and respects the server's flow-control window.
 //!
 //! Source: RFC 9113; gRPC over HTTP/2.
@@ -34,8 +34,18 @@ pub(crate) struct Call {
     pub(crate) path: String,
     /// Shorter responses fail; includes the five-byte prefix of the gRPC message.
     pub(crate) min_response_bytes: usize,
-    /// Whether it is a stream: its messages are reported, and the client does not end the stream.
-    pub(crate) is_stream: bool,
+    pub(crate) kind: CallKind,
+}
+
+/// Whether the messages of a call are reported, and whether the client ends it.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum CallKind {
+    /// A unary call of which only the status matters.
+    Unread,
+    /// A unary call whose message is reported.
+    Unary,
+    /// A stream that the client leaves open. Its messages are reported.
+    Stream,
 }
 
 struct Stream {
@@ -116,7 +126,7 @@ impl Http2 {
         self.table.write_request(&call.path, out);
         let length = u8::try_from(out.len() - start - HEAD_BYTES).expect("short paths");
         out[start + 2] = length;
-        let flags = if call.is_stream { 0 } else { END_STREAM };
+        let flags = if call.kind == CallKind::Stream { 0 } else { END_STREAM };
         frame::put(out, DATA, flags, id, body);
         self.streams.push(Stream {
             id,
@@ -248,7 +258,7 @@ impl Http2 {
         let bytes =
             frame::unpadded(head, payload).ok_or(ResponseError::Invalid("a short frame"))?;
         stream.received += bytes.len();
-        if stream.call.is_stream {
+        if stream.call.kind != CallKind::Unread {
             stream.message.extend(bytes);
             take_messages(stream, events)?;
         }
@@ -331,7 +341,7 @@ fn take_messages(stream: &mut Stream, events: &mut Vec<Event>) -> Result<(), Res
         let Some(message) = stream.message.get(at + 5..at + 5 + length) else {
             break;
         };
-        events.push(Event::Message(message.to_vec()));
+        events.push(Event::Message { slot: stream.call.slot, message: message.to_vec() });
         at += 5 + length;
     }
     stream.message.drain(..at);

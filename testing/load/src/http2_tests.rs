@@ -1,5 +1,5 @@
 use super::{
-    ACK, CONTINUATION, Call, DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, Http2, PING,
+    ACK, CONTINUATION, Call, CallKind, DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, Http2, PING,
     RST_STREAM, SETTINGS, WINDOW_UPDATE, frame, read_frame,
 };
 use crate::event::{Event, ResponseError};
@@ -16,7 +16,8 @@ fn field(name: &str, value: &str) -> Vec<u8> {
 }
 
 fn call(slot: usize, is_stream: bool) -> Call {
-    Call { slot, path: "/S/M".into(), min_response_bytes: 7, is_stream }
+    let kind = if is_stream { CallKind::Stream } else { CallKind::Unread };
+    Call { slot, path: "/S/M".into(), min_response_bytes: 7, kind }
 }
 
 /// A connection with a pending call in slot 3, on stream 1.
@@ -140,7 +141,7 @@ fn messages_of_a_stream_are_reassembled() {
     let messages: Vec<_> = events
         .iter()
         .map(|event| match event {
-            Event::Message(bytes) => bytes.as_slice(),
+            Event::Message { message, .. } => message.as_slice(),
             Event::Done { .. } => b"ended",
         })
         .collect();

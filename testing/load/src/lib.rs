@@ -11,6 +11,7 @@
 //! LOAD-2: a response fails if its HTTP status is not 200 (201 in v2), its gRPC status is not 0, or
 //! it is too short.
 
+mod client;
 mod connection;
 pub mod cpu;
 mod event;
@@ -23,7 +24,9 @@ mod template;
 mod watch;
 mod work;
 
+pub use client::{Client, Response};
 pub use generator::{Generator, Report, Spread};
 pub use histogram::Histogram;
+pub use http2::CallKind;
 pub use template::{DIGITS, FILLER, TIME, Template};
 pub use work::{Keys, Pace, Until, Work};
