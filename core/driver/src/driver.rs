@@ -286,6 +286,7 @@ impl Driver {
             is_receiving: self.incoming.is_some(),
             cannot_receive: (self.problems.iter())
                 .any(|problem| problem.work == Work::ReceiveState),
+            uploaded: host.uploaded(),
         };
         host.member(|member, now| {
             let mut results = done.into_iter();

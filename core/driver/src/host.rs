@@ -58,6 +58,9 @@ pub trait Host: Shared {
     /// The disk space in reserve.
     fn reserve(&self) -> ReserveState;
 
+    /// See [`quorate_member::Conditions::uploaded`].
+    fn uploaded(&self) -> Option<u64>;
+
     /// The length of a segment's file, in bytes; 0 if there is none.
     fn segment_bytes(&self, segment: u32) -> u64;
 

@@ -10,6 +10,7 @@
 //! forwarded.
 
 mod attempts;
+mod backup;
 mod commands;
 mod duties;
 mod hand_over;
@@ -34,6 +35,7 @@ use quorate_store::command::Operation;
 use quorate_store::{ClusterTime, Command, MemberInfo, Role};
 
 use self::attempts::Attempts;
+use self::backup::BackupProgress;
 use self::hand_over::HandOver;
 use self::lag::Lag;
 use self::leadership::LeaderState;
@@ -95,6 +97,7 @@ pub struct Consensus {
     stall: Stall,
     lag: Lag,
     memory: PeerMemory,
+    backup: BackupProgress,
     stop: Option<Stop>,
     members: Vec<MemberInfo>,
     /// The number of voters that the cluster keeps by itself, if any.
@@ -145,6 +148,7 @@ impl Consensus {
             stall: Stall::default(),
             lag: Lag::default(),
             memory: PeerMemory::default(),
+            backup: BackupProgress::default(),
             stop: None,
             members: boot.members.clone(),
             size: boot.size,
@@ -639,6 +643,7 @@ impl Consensus {
             }
             Frame::Differs(..) => {}
             Frame::StateRequest(term, index) => self.handle_state_request(from, term, index, out),
+            Frame::BackedUp(index) => self.backup.index = self.backup.index.max(index),
             Frame::StopRequest(index) => self.handle_stop_request(now, from, index, out),
             Frame::StopResponse(presence) => self.handle_stop_response(now, from, presence),
         }

@@ -45,6 +45,8 @@ pub(crate) enum Frame {
     /// The fingerprint of the leader's entry that a [`Self::StateRequest`] has named; 0 if it has
     /// no such entry, or no longer knows it.
     Fingerprint(u64),
+    /// The continuous backup has the log up to this index.
+    BackedUp(u64),
 }
 
 wire! {
@@ -64,6 +66,7 @@ wire! {
         14 => StopResponse(presence),
         15 => Memory(bytes),
         16 => Fingerprint(fingerprint),
+        17 => BackedUp(index),
     } else "kind of frame"
 }
 

@@ -11,6 +11,8 @@
 //!     the log yet, so their segments would be freed.
 //! MEMBER-3: a member whose log cannot be applied takes no checkpoints: the log it needs to start
 //! would be freed.
+//! MEMBER-4: short segments lose no log that the backup lacks sooner than full ones would, unless
+//!     the disk is low on space.
 
 mod install;
 
@@ -92,6 +94,9 @@ pub struct Conditions {
     pub is_receiving: bool,
     /// Several attempts to receive one have failed.
     pub cannot_receive: bool,
+    /// The last index that this member has uploaded to the continuous backup, or 0. `None` without
+    /// a backup.
+    pub uploaded: Option<u64>,
 }
 
 /// What decides how much disk space a member needs beside its values.
@@ -120,6 +125,10 @@ pub struct Member {
     is_incomplete: bool,
     /// Number of checkpoints to take although they are not due.
     forced_checkpoints: u32,
+    /// The checkpoints on disk may have a wrong state.
+    has_wrong_checkpoints: bool,
+    /// The applied index when the next checkpoint became due.
+    due_index: Option<u64>,
     /// The pause after the last checkpoint, in milliseconds; 0 if it has succeeded.
     retry_pause_ms: u64,
     /// What is left of that pause, in ticks.
@@ -163,6 +172,8 @@ impl Member {
             is_checkpointing: false,
             is_incomplete: false,
             forced_checkpoints: 0,
+            has_wrong_checkpoints: false,
+            due_index: None,
             retry_pause_ms: 0,
             retry_ticks: 0,
             is_reclaiming: false,
@@ -403,6 +414,9 @@ impl Member {
             out.push(Effect::Start(Task::Purge(max_changes)));
         }
         let has_ticked = std::mem::take(&mut self.has_ticked);
+        if has_ticked && let Some(uploaded) = conditions.uploaded {
+            self.consensus.share_backed_up(uploaded, out);
+        }
         self.consensus.awaits_sync = false;
         // Checkpoints would free the values of a state that is being received (MEMBER-2).
         if self.install.is_none() && !conditions.is_receiving {
@@ -459,6 +473,9 @@ impl Member {
         if self.is_checkpointing || is_pausing || !is_needed || !is_useful {
             return;
         }
+        if conditions.uploaded.is_some() && self.awaits_backup() {
+            return;
+        }
         // A checkpoint has only durable entries (CONSENSUS-4). Under a steady load of reads, some
         // entries would always be unsynced, so no more are applied before their sync.
         let mut awaits_sync = self.has_unsynced;
@@ -483,6 +500,8 @@ impl Member {
         assert!(self.install.is_none(), "MEMBER-2: no checkpoint begins during an installation");
         test_assert!(!has_lost_log, "MEMBER-3: no checkpoint begins after the log is lost");
         self.forced_checkpoints = self.forced_checkpoints.saturating_sub(1);
+        self.has_wrong_checkpoints &= self.forced_checkpoints > 0;
+        self.due_index = None;
         self.is_checkpointing = true;
         // Older entries are useful only to other members, and cost disk space.
         let recent_bytes = if self.consensus.members().len() > 1 && !self.is_low_on_space {
@@ -491,6 +510,19 @@ impl Member {
             0
         };
         out.push(Effect::Start(Task::Checkpoint { recent_bytes }));
+    }
+
+    /// Whether a checkpoint that is due waits until the backup has the log before it (MEMBER-4).
+    fn awaits_backup(&mut self) -> bool {
+        let due_index = *self.due_index.get_or_insert(self.applied);
+        if self.is_low_on_space || self.has_wrong_checkpoints {
+            return false;
+        }
+        // An outage of the object store must not fill the disk.
+        if self.schedule.divisor == 1 || self.schedule.is_due_at_full_length() {
+            return false;
+        }
+        self.consensus.backed_up() < due_index
     }
 
     fn maybe_reclaim(&mut self, conditions: Conditions, out: &mut Vec<Effect>) {
@@ -551,7 +583,10 @@ impl Member {
                 self.retry_ticks = 0;
             }
             // The older checkpoints may contain the wrong state.
-            _ => self.free_early(),
+            _ => {
+                self.has_wrong_checkpoints = true;
+                self.free_early();
+            }
         }
         Ok(())
     }

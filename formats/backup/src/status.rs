@@ -49,6 +49,11 @@ pub struct WriterStatus {
 }
 
 impl Progress {
+    /// The last log index that can be restored; 0 if it knows of none.
+    pub fn uploaded(&self) -> u64 {
+        self.restorable.map_or(0, |(_, upload)| upload.end.index)
+    }
+
     /// The status at a reading of the monotonic clock and the wall clock.
     pub fn status(&self, now: Duration, wall: UnixMs) -> WriterStatus {
         let (copy, upload) = self.restorable.unwrap_or_default();

@@ -85,6 +85,12 @@ impl Backups {
         })
     }
 
+    /// The last index that this member has uploaded, or 0; `None` if backups are disabled.
+    pub(crate) fn uploaded(&self) -> Option<u64> {
+        self.base.process.config().backup.as_ref()?;
+        Some(self.progress.lock().uploaded())
+    }
+
     /// What the cluster recognizes its history by.
     pub async fn owner(&self) -> Owner {
         self.base.state.view(|state_machine| self.owner_in(state_machine.membership())).await
@@ -108,7 +114,7 @@ impl Backups {
         location.check_key()?;
         let mut journal = ScratchDisk::journal()?;
         // Read this before listing the backup, or a concurrent upload would look like missing data.
-        let uploaded = self.progress.lock().status(self.started.elapsed(), wall_clock()).end.index;
+        let uploaded = self.progress.lock().uploaded();
         let repository = location.open()?.of_cluster(owner)?;
         let mut verified = quorate_backup::verify(&repository, &mut journal)?;
         if !verified.problems.is_empty() {

@@ -95,6 +95,8 @@ pub(crate) struct SimMember {
     pub(crate) values: SimValues,
     /// `None` without a backup.
     pub(crate) backlog: Option<Backlog>,
+    /// The last index that its backup writer has uploaded.
+    pub(crate) uploaded: std::cell::Cell<u64>,
     member: Member,
     /// `None` during its turn.
     driver: Option<Box<Driver>>,

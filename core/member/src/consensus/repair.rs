@@ -363,7 +363,7 @@ impl Consensus {
         }
     }
 
-    fn send_to_others(&self, frame: &Frame, out: &mut Vec<Effect>) {
+    pub(super) fn send_to_others(&self, frame: &Frame, out: &mut Vec<Effect>) {
         out.extend(self.others().map(|member| frame.send_to(member)));
     }
 }

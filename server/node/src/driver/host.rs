@@ -103,6 +103,10 @@ impl Host for Server<'_> {
         self.parts.base.space.reserve().unwrap_or_default()
     }
 
+    fn uploaded(&self) -> Option<u64> {
+        self.parts.backups.uploaded()
+    }
+
     fn segment_bytes(&self, segment: u32) -> u64 {
         self.parts.base.state.segments.segment_bytes(segment)
     }

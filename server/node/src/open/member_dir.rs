@@ -213,8 +213,6 @@ pub fn journal_config(disk: &FsDisk, config: &Config) -> Result<JournalConfig, L
     let fitting = fitting.min(config.max_segment_bytes.into()).max(min);
     let fitting = u32::try_from(1_u64 << fitting.ilog2()).unwrap_or(usual);
     let segment_bytes = fitting.min(usual);
-    // A longer log lets a backup continue without a gap after its store was unreachable.
-    let min = if config.backup.is_some() { usual.into() } else { min };
     Ok(JournalConfig { min_segment_bytes: min.min(segment_bytes.into()) as u32, segment_bytes })
 }
 

@@ -107,6 +107,42 @@ fn a_new_backup_under_writes_has_one_period_and_one_copy() {
     assert!(store.bucket().objects.keys().any(|name| name.contains("/log/")));
 }
 
+/// MEMBER-4
+#[test]
+fn an_outage_of_many_short_segments_leaves_no_gap_even_if_the_leader_dies() {
+    let (mut members, store) = (Member::group::<3>(), S3::start(Bucket::default()));
+    for member in &mut members {
+        let mut command = member.command(&["--backup-to", LOCATION]);
+        member.spawn(command.envs(store.variables()));
+    }
+    members.iter_mut().for_each(Member::wait_ready);
+    let await_upload = |members: &[Member]| {
+        let revision = Some(members[0].revision() as f64);
+        let has_all = |member: &Member| member.metric("quorate_backup_revision") >= revision;
+        wait_until("a complete backup", || members.iter().any(has_all));
+    };
+    members.sort_by_key(Member::is_leader);
+    // Without an outage, every member frees its short segments.
+    wait_until("freed segments", || {
+        fill(&members[2]);
+        purge_all(&members[2]);
+        await_upload(&members);
+        members.iter().all(|member| !member.data_dir().join("0000000001.segment").exists())
+    });
+    store.bucket().stalls = Some("/log/");
+    let value = fill(&members[2]);
+    let revision = members[2].revision();
+    purge_all(&members[2]);
+    fill(&members[2]);
+    purge_all(&members[2]);
+    members[2].kill();
+    store.bucket().stalls = None;
+    wait_until("a new leader", || members[..2].iter().any(Member::is_leader));
+    await_upload(&members[..2]);
+    let restored = restore(&store, &[&format!("--at={revision}")]);
+    assert!(restored.get("39") == Some(value));
+}
+
 #[test]
 fn a_stalled_store_does_not_block_purging() {
     let ([mut member], store) = (cluster(&[]), S3::start(Bucket::default()));

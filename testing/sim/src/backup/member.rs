@@ -223,7 +223,11 @@ impl BackupMember {
             backlog: (real.and_then(|real| real.backlog.as_ref())).unwrap_or(&self.process.backlog),
             log: real.map_or(&log as &dyn Values, |real| &real.values),
         };
-        self.process.writer.step(input, &view)
+        let effect = self.process.writer.step(input, &view);
+        if let Some(real) = real {
+            real.uploaded.set(self.process.writer.progress().uploaded());
+        }
+        effect
     }
 }
 

@@ -32,6 +32,10 @@ pub fn backup_on_raft(seed: u64, trace: Trace) -> BackupStats {
     let mut world = BackupWorld::for_raft(seed, trace.clone());
     plan.has_limits = seed % KINDS >= KINDS / 2;
     plan.sizes.backlog_entries = Some(world.plan.backlog_entries);
+    if seed / KINDS % 2 == 1 {
+        // Checkpoints then wait for the backup (MEMBER-4).
+        plan.sizes.min_segment_bytes = Some(plan.sizes.segment_bytes / 4);
+    }
     world.raft = Some(Cluster::new(plan, trace));
     while world.now < faults_ms {
         let until = world.within_rounds(2);

@@ -151,6 +151,10 @@ impl Host for SimHost<'_> {
         self.member.values.0.len(&segment_name(segment)).unwrap_or(0)
     }
 
+    fn uploaded(&self) -> Option<u64> {
+        self.member.backlog.as_ref().map(|_| self.member.uploaded.get())
+    }
+
     fn reserve(&self) -> ReserveState {
         self.member.log.files().reserve_state
     }

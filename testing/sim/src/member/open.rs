@@ -168,6 +168,7 @@ impl SimMember {
             state_machine: opened.state_machine,
             values,
             backlog,
+            uploaded: 0.into(),
             member: local_member,
             driver: Some(Box::new(driver)),
             now,
