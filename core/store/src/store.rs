@@ -346,7 +346,7 @@ impl Store {
         &self,
         change: Change<'_>,
         with_previous: bool,
-    ) -> impl Iterator<Item = &KeyVersion> {
+    ) -> impl Iterator<Item = &KeyVersion> + use<'_> {
         let version = self.version_written_at(change.key, change.revision);
         let before = change.revision.previous();
         let previous = if with_previous { self.version_at(change.key, before) } else { None };

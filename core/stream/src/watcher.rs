@@ -127,13 +127,18 @@ impl Watcher {
             }
             None => &mut store.changes_for(self.registration.range().bounds(), self.next, &mut 0).0,
         };
-        let versions = changes
-            .take(reading.limits.changes)
-            .filter(|change| self.watches(*change) && self.passes_filter(*change, store))
-            .flat_map(|change| {
-                store.event_versions(change, self.sends_previous(change.revision, store))
-            });
-        prefetch(versions, reading.values);
+        let is_sent =
+            |change: &Change<'_>| self.watches(*change) && self.passes_filter(*change, store);
+        let mut changes = changes.take(reading.limits.changes).filter(is_sent).peekable();
+        let versions = |change: Change<'_>| {
+            store.event_versions(change, self.sends_previous(change.revision, store))
+        };
+        // Each attempt begins at the start of its revision, so it needs all of that at once.
+        let first = changes.peek().map(|change| change.revision);
+        while let Some(change) = changes.next_if(|change| Some(change.revision) == first) {
+            versions(change).for_each(|version| version.prefetch(reading.values));
+        }
+        prefetch(changes.flat_map(versions), reading.values);
     }
 
     fn send_events(

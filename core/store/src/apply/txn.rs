@@ -268,9 +268,12 @@ impl Store {
 
     fn holds(&self, compare: &Compare, values: &dyn Values) -> Result<bool, ValueError> {
         let mut found = false;
-        for (key, version) in self.live_in(&compare.range) {
+        let mut rows = self.live_in(&compare.range);
+        while let Some((key, version)) = rows.next() {
             found = true;
-            if !compare.holds_for(Some((key, version)), values)? {
+            let holds = compare.holds_for(Some((key, version)), values);
+            let next = rows.by_ref().map(|(_, version)| version);
+            if !holds.inspect_err(|_| crate::prefetch(next, values))? {
                 return Ok(false);
             }
         }
