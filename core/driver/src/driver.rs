@@ -532,7 +532,7 @@ impl Driver {
                     is_blocked.then(|| self.purge_blocked_ticks.unwrap_or(0));
                 self.done.push(Done::Purge(purged));
             }
-            Task::Checkpoint { recent_bytes } => {
+            Task::Checkpoint(older) => {
                 test_assert!(self.checkpoint.is_none(), "one checkpoint runs at a time");
                 test_assert!(self.incoming.is_none(), "MEMBER-2: no state is being received");
                 let keeps_ages = self.maintenance.compacts_by_age();
@@ -544,7 +544,7 @@ impl Driver {
                     walk
                 });
                 let (response, position) = channel();
-                host.log(LogRequest::PositionFor { applied: walk.index(), recent_bytes, response });
+                host.log(LogRequest::PositionFor { applied: walk.index(), older, response });
                 let handle = self.checkpoint.insert(JobHandle::with_hold(walk.revoker()));
                 let job = Kind::Checkpoint(SaveJob::new(settings, walk, position));
                 host.spawn(BackgroundJob::new(handle, job));

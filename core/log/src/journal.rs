@@ -486,9 +486,7 @@ impl<D: Disk> Journal<D> {
         let point = if recent_bytes == 0 && end.last_index <= applied {
             end
         } else {
-            let segment_bytes = self.segment_bytes.max(self.config.min_segment_bytes);
-            let distance = |at: EntryAt| self.link.at.bytes_since(at, segment_bytes);
-            self.points.newest_for(applied, |point| distance(point.link.at) >= recent_bytes)
+            self.points.newest_for(applied, recent_bytes, self.link)
         };
         assert!(
             point.last_index <= applied,
@@ -499,6 +497,12 @@ impl<D: Disk> Journal<D> {
         let mut segments = self.segments.clone();
         segments.retain(|segment| *segment <= point.link.at.segment);
         Position { point, segments }
+    }
+
+    /// The `recent_bytes` for [`Self::position_for`] with which replay reads the entry at `index`,
+    /// if it is still available.
+    pub fn bytes_since(&self, index: u64) -> u64 {
+        self.points.distance(self.points.before(index).link.at, self.link)
     }
 
     /// Continues after a received state that ends with entry `index`. Earlier records are then
@@ -771,6 +775,25 @@ fn adopt_next<D: Disk>(
 mod tests {
     use super::*;
     use crate::{Identity, MemoryDisk};
+
+    #[test]
+    fn the_log_since_an_entry_is_measured_across_segments_that_grow() {
+        let disk = MemoryDisk::default();
+        let config = Config { min_segment_bytes: 1 << 12, segment_bytes: 1 << 16 };
+        let directory = Identity::create(&disk, config, [1; 16], 1, 1).unwrap().directory;
+        let (mut journal, _) = Journal::open(disk, directory, config, None).unwrap();
+        let mut locations = Vec::new();
+        for index in 1..=1_000 {
+            let data = vec![7; 1_000 - BATCH_HEAD - ENTRY_HEAD].into();
+            let entry = Entry { index, term: 1, kind: crate::EntryKind::Normal, data };
+            journal.append(None, &[entry], index, &mut locations).unwrap();
+            journal.sync().unwrap();
+        }
+        assert_eq!(journal.segment_bytes, config.segment_bytes);
+        let bytes = journal.bytes_since(10);
+        assert!((991_000..1_010_000).contains(&bytes), "{bytes}");
+        assert_eq!(journal.position_for(1_000, bytes).segment(), locations[9].1.segment);
+    }
 
     #[test]
     fn a_retired_record_is_neither_corruption_nor_a_newer_format() {

@@ -23,14 +23,6 @@ pub struct EntryAt {
 }
 
 impl EntryAt {
-    /// Approximate distance from an earlier location, in bytes, if segments have `segment_bytes`
-    /// bytes.
-    pub(crate) fn bytes_since(self, earlier: Self, segment_bytes: u32) -> u64 {
-        assert!(earlier <= self, "{earlier:?} is after {self:?}");
-        let segments = u64::from(self.segment - earlier.segment) * u64::from(segment_bytes);
-        (segments + u64::from(self.offset)).saturating_sub(u64::from(earlier.offset))
-    }
-
     pub(crate) fn decode(fields: &mut Fields<'_>) -> Option<Self> {
         let segment = fields.u32()?;
         let offset = fields.u32()?;
@@ -194,18 +186,32 @@ impl ReplayPoints {
         }
     }
 
-    /// The newest point that is `old_enough` and has only entries up to `applied` before it. Older
-    /// points are dropped.
-    pub(crate) fn newest_for(
-        &mut self,
-        applied: u64,
-        old_enough: impl Fn(&ReplayPoint) -> bool,
-    ) -> ReplayPoint {
-        let fits = |point: &ReplayPoint| point.last_index <= applied && old_enough(point);
+    /// The bytes of the journal from `from` to `end`. Segments whose points were dropped do not
+    /// count.
+    pub(crate) fn distance(&self, from: EntryAt, end: Link) -> u64 {
+        assert!(from <= end.at, "{from:?} is after {end:?}");
+        let links = self.0.iter().map(|point| point.link).filter(|link| link.at < end.at);
+        // The first batch of a segment knows where the previous segment ends.
+        let is_start = |link: &Link| link.at.offset == SEGMENT_HEAD && link.at > from;
+        let lengths = links.chain([end]).filter(is_start).map(|link| u64::from(link.synced.offset));
+        (lengths.sum::<u64>() + u64::from(end.at.offset)).saturating_sub(from.offset.into())
+    }
+
+    /// The newest point that is at least `min_bytes` before `end`, and has only entries up to
+    /// `applied` before it. Older points are dropped.
+    pub(crate) fn newest_for(&mut self, applied: u64, min_bytes: u64, end: Link) -> ReplayPoint {
+        let fits = |point: &ReplayPoint| {
+            point.last_index <= applied && self.distance(point.link.at, end) >= min_bytes
+        };
         // If no point is old enough, the oldest one yields as much of the log as there is.
         let newest = self.0.iter().rposition(fits).unwrap_or(0);
         self.0.drain(..newest);
         self.0[0]
+    }
+
+    /// The newest point before the entry at `index`, or else the oldest one.
+    pub(crate) fn before(&self, index: u64) -> ReplayPoint {
+        *self.0.iter().rfind(|point| point.last_index < index).unwrap_or(&self.0[0])
     }
 
     /// Drops the points before this one: their segments may be deleted.

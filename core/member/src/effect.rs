@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_log::{Entry, EntryAt, Position};
 use quorate_store::{ValueAt, wire};
 
-use crate::log_writer::Persist;
+use crate::log_writer::{OlderLog, Persist};
 use crate::quarantine::Quarantine;
 
 /// Identifies a read; chosen by the owner.
@@ -93,10 +93,7 @@ pub enum Effect {
 #[derive(Debug)]
 pub enum Task {
     /// Write a checkpoint of the current state.
-    Checkpoint {
-        /// Older entries to keep for other members, in bytes.
-        recent_bytes: u64,
-    },
+    Checkpoint(OlderLog),
     /// Copy live values out of segments that contain mostly dead ones; see
     /// [`crate::Reclaim::choose`].
     Reclaim {

@@ -211,7 +211,7 @@ pub use fence::{EntryId, FENCE_FILE, Fence, RescuedDirectory};
 pub use hold::{Hold, HoldPurpose, Revoker};
 pub use input::Input;
 pub use lease_call::{LeaseCall, LeaseQuery, LeaseStep};
-pub use log_writer::{FileJob, LogRequest, LogWriter, Persist, Persisted, SegmentFiles};
+pub use log_writer::{FileJob, LogRequest, LogWriter, OlderLog, Persist, Persisted, SegmentFiles};
 pub use maintenance::{
     AutoCompaction, DiskSize, EarlyCompaction, KindPolicy, KindSizes, Maintenance, MemoryUse,
     Resources, Shortage, Space, StateLimits,

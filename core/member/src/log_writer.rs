@@ -36,6 +36,17 @@ pub struct Persisted {
     pub at: Vec<(u64, EntryAt)>,
 }
 
+/// How much of the log before a checkpoint is kept, and read again by a start.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct OlderLog {
+    /// For other members, in bytes.
+    pub peer_bytes: u64,
+    /// The last entry in the continuous backup. The log is kept from that entry on.
+    pub backed_up: u64,
+    /// The limit for that, in bytes.
+    pub backup_bytes: u64,
+}
+
 /// A request to the writer of the log. Responses are dropped if the receiver is gone.
 #[derive(Debug)]
 pub enum LogRequest {
@@ -54,8 +65,8 @@ pub enum LogRequest {
     PositionFor {
         /// The index of the checkpoint.
         applied: u64,
-        /// Older entries that are kept for other members, in bytes.
-        recent_bytes: u64,
+        /// What is kept of the entries before it.
+        older: OlderLog,
         /// The response.
         response: Sender<Position>,
     },
@@ -269,7 +280,9 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
             | LogRequest::Receive(..)
             | LogRequest::DiscardReceived => unreachable!("they write records"),
             LogRequest::KeepReceived => self.journal.keep_received(u32::MAX),
-            LogRequest::PositionFor { applied, recent_bytes, response } => {
+            LogRequest::PositionFor { applied, older, response } => {
+                let for_backup = self.journal.bytes_since(older.backed_up).min(older.backup_bytes);
+                let recent_bytes = for_backup.max(older.peer_bytes);
                 let _ = response.send(self.journal.position_for(applied, recent_bytes));
             }
             LogRequest::Install { index, hard, response } => {

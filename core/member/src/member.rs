@@ -32,6 +32,7 @@ use crate::consensus::Consensus;
 use crate::effect::Effect;
 use crate::effect::Task;
 use crate::input::Input;
+use crate::log_writer::OlderLog;
 use crate::progress::others_are_quorum;
 use crate::quarantine::Quarantine;
 use crate::schedule::{CheckpointSchedule, last_freed_segment};
@@ -125,10 +126,6 @@ pub struct Member {
     is_incomplete: bool,
     /// Number of checkpoints to take although they are not due.
     forced_checkpoints: u32,
-    /// The checkpoints on disk may have a wrong state.
-    has_wrong_checkpoints: bool,
-    /// The applied index when the next checkpoint became due.
-    due_index: Option<u64>,
     /// The pause after the last checkpoint, in milliseconds; 0 if it has succeeded.
     retry_pause_ms: u64,
     /// What is left of that pause, in ticks.
@@ -172,8 +169,6 @@ impl Member {
             is_checkpointing: false,
             is_incomplete: false,
             forced_checkpoints: 0,
-            has_wrong_checkpoints: false,
-            due_index: None,
             retry_pause_ms: 0,
             retry_ticks: 0,
             is_reclaiming: false,
@@ -473,9 +468,6 @@ impl Member {
         if self.is_checkpointing || is_pausing || !is_needed || !is_useful {
             return;
         }
-        if conditions.uploaded.is_some() && self.awaits_backup() {
-            return;
-        }
         // A checkpoint has only durable entries (CONSENSUS-4). Under a steady load of reads, some
         // entries would always be unsynced, so no more are applied before their sync.
         let mut awaits_sync = self.has_unsynced;
@@ -500,29 +492,27 @@ impl Member {
         assert!(self.install.is_none(), "MEMBER-2: no checkpoint begins during an installation");
         test_assert!(!has_lost_log, "MEMBER-3: no checkpoint begins after the log is lost");
         self.forced_checkpoints = self.forced_checkpoints.saturating_sub(1);
-        self.has_wrong_checkpoints &= self.forced_checkpoints > 0;
-        self.due_index = None;
         self.is_checkpointing = true;
-        // Older entries are useful only to other members, and cost disk space.
-        let recent_bytes = if self.consensus.members().len() > 1 && !self.is_low_on_space {
-            self.settings.replay_bytes / self.schedule.divisor
-        } else {
-            0
-        };
-        out.push(Effect::Start(Task::Checkpoint { recent_bytes }));
+        out.push(Effect::Start(Task::Checkpoint(self.older_log(conditions))));
     }
 
-    /// Whether a checkpoint that is due waits until the backup has the log before it (MEMBER-4).
-    fn awaits_backup(&mut self) -> bool {
-        let due_index = *self.due_index.get_or_insert(self.applied);
-        if self.is_low_on_space || self.has_wrong_checkpoints {
-            return false;
+    /// Older entries are useful only to other members and to the backup, and cost disk space.
+    fn older_log(&self, conditions: Conditions) -> OlderLog {
+        let mut older = OlderLog::default();
+        if self.is_low_on_space {
+            return older;
         }
-        // An outage of the object store must not fill the disk.
-        if self.schedule.divisor == 1 || self.schedule.is_due_at_full_length() {
-            return false;
+        let divisor = self.schedule.divisor;
+        if self.consensus.members().len() > 1 {
+            older.peer_bytes = self.settings.replay_bytes / divisor;
         }
-        self.consensus.backed_up() < due_index
+        if conditions.uploaded.is_some() {
+            // MEMBER-4: two checkpoints keep up to two segments of log. Add what short ones lack.
+            let full_bytes = u64::from(self.sizes.segment_bytes);
+            older.backup_bytes = 2 * (full_bytes - full_bytes / divisor);
+            older.backed_up = self.consensus.backed_up();
+        }
+        older
     }
 
     fn maybe_reclaim(&mut self, conditions: Conditions, out: &mut Vec<Effect>) {
@@ -583,10 +573,7 @@ impl Member {
                 self.retry_ticks = 0;
             }
             // The older checkpoints may contain the wrong state.
-            _ => {
-                self.has_wrong_checkpoints = true;
-                self.free_early();
-            }
+            _ => self.free_early(),
         }
         Ok(())
     }

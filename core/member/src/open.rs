@@ -168,7 +168,8 @@ impl<D: Disk> Opened<D> {
     /// Call [`quorate_log::retired::check_directory`] first: this also repairs files.
     ///
     /// Applied entries are kept in memory up to `recent_bytes`, if there are other members.
-    /// `values` reads the journal's segments; `seen` is called with all applied entries.
+    /// `values` reads the journal's segments; `seen` is called with all applied entries that are
+    /// read, also those that the checkpoint has.
     ///
     /// # Errors
     /// [`OpenError`]: the data on disk cannot be trusted, or is not the state of a member.
@@ -196,10 +197,11 @@ impl<D: Disk> Opened<D> {
         // Entries are applied while the journal is read, so that a long log is never in memory at
         // once.
         let mut take = |entries: Vec<(Entry, EntryAt)>| {
-            // The checkpoint already contains some: those are kept for other members only.
+            // The checkpoint already contains some: those are kept for other members and backups.
             let (applied_index, _) = state_machine.applied();
             let applied_count = entries.partition_point(|(entry, _)| entry.index <= applied_index);
-            let unapplied = &entries[applied_count..];
+            let (older, unapplied) = entries.split_at(applied_count);
+            seen(&older.iter().cloned().map(Committed::from).collect::<Vec<_>>());
             let bytes = unapplied.iter().map(|(entry, _)| log_bytes(entry));
             replayed_bytes += bytes.sum::<u64>();
             if applied.is_ok() {

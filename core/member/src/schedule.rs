@@ -72,11 +72,6 @@ impl CheckpointSchedule {
         self.grown >= self.threshold()
     }
 
-    /// Whether a checkpoint would be due if the segments had their full length.
-    pub(crate) fn is_due_at_full_length(&self) -> bool {
-        self.grown >= self.min_growth.max(self.checkpoint_bytes)
-    }
-
     /// Whether the log has grown so far beyond the threshold that even a quarantined state needs a
     /// checkpoint: otherwise the log would grow without limit.
     pub fn is_overdue(&self) -> bool {

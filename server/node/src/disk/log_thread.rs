@@ -155,7 +155,7 @@ mod tests {
     use quorate_log::{
         Config, Entry, EntryKind, HardState, Identity, Position, segment_name, verify,
     };
-    use quorate_member::Persist;
+    use quorate_member::{OlderLog, Persist};
     use quorate_store::ValueAt;
     use tokio::sync::watch;
 
@@ -207,7 +207,7 @@ mod tests {
 
     fn position_for(queue: &LogQueue, applied: u64) -> Receiver<Position> {
         let (response, position) = channel();
-        queue.request(LogRequest::PositionFor { applied, recent_bytes: 0, response });
+        queue.request(LogRequest::PositionFor { applied, older: OlderLog::default(), response });
         position
     }
 

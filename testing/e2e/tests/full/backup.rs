@@ -109,13 +109,16 @@ fn a_new_backup_under_writes_has_one_period_and_one_copy() {
 
 /// MEMBER-4
 #[test]
-fn an_outage_of_many_short_segments_leaves_no_gap_even_if_the_leader_dies() {
+fn an_outage_of_many_short_segments_leaves_no_gap_even_if_all_members_die() {
     let (mut members, store) = (Member::group::<3>(), S3::start(Bucket::default()));
-    for member in &mut members {
-        let mut command = member.command(&["--backup-to", LOCATION]);
-        member.spawn(command.envs(store.variables()));
-    }
-    members.iter_mut().for_each(Member::wait_ready);
+    let start_all = |members: &mut [Member]| {
+        for member in &mut *members {
+            let mut command = member.command(&["--backup-to", LOCATION]);
+            member.spawn(command.envs(store.variables()));
+        }
+        members.iter_mut().for_each(Member::wait_ready);
+    };
+    start_all(&mut members);
     let await_upload = |members: &[Member]| {
         let revision = Some(members[0].revision() as f64);
         let has_all = |member: &Member| member.metric("quorate_backup_revision") >= revision;
@@ -135,9 +138,10 @@ fn an_outage_of_many_short_segments_leaves_no_gap_even_if_the_leader_dies() {
     purge_all(&members[2]);
     fill(&members[2]);
     purge_all(&members[2]);
-    members[2].kill();
+    members.iter_mut().for_each(Member::kill);
     store.bucket().stalls = None;
-    wait_until("a new leader", || members[..2].iter().any(Member::is_leader));
+    // Only the followers return.
+    start_all(&mut members[..2]);
     await_upload(&members[..2]);
     let restored = restore(&store, &[&format!("--at={revision}")]);
     assert!(restored.get("39") == Some(value));

@@ -33,7 +33,7 @@ pub fn backup_on_raft(seed: u64, trace: Trace) -> BackupStats {
     plan.has_limits = seed % KINDS >= KINDS / 2;
     plan.sizes.backlog_entries = Some(world.plan.backlog_entries);
     if seed / KINDS % 2 == 1 {
-        // Checkpoints then wait for the backup (MEMBER-4).
+        // Checkpoints then keep more log for the backup (MEMBER-4).
         plan.sizes.min_segment_bytes = Some(plan.sizes.segment_bytes / 4);
     }
     world.raft = Some(Cluster::new(plan, trace));
