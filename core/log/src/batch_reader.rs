@@ -59,13 +59,8 @@ impl Batch {
 /// What was found at the offset of the next batch.
 pub(crate) enum NextBatch {
     Batch(Batch),
-    /// The clean end of the journal (LOG-8), and the bad blocks further on (LOG-6).
-    End(Vec<Range<u32>>),
-    /// Bytes that are not a valid batch, with no valid batch after them in this segment.
-    Torn {
-        /// See [`Scan::torn_end`].
-        torn_end: u32,
-    },
+    /// The segment has no later batch, and its bad blocks hide none (LOG-6).
+    End(Scan),
 }
 
 /// Reads the batches of a segment in order.
@@ -184,18 +179,11 @@ impl<D: Disk> BatchReader<D> {
         if planted!(TornTreatedAsCorrupt) && found.torn_end.is_some() {
             return Err(self.corrupt("an invalid batch"));
         }
-        // A clean end shows that no batch begins here. Anything else may be a corrupt batch, and
-        // the bad block may hide the valid one after it (LOG-6).
-        if let Some(block) = found.bad_blocks.first()
-            && (found.torn_end.is_some() || block.start < self.link.at.offset + BATCH_HEAD as u32)
-        {
+        if let Some(block) = found.hiding_block(self.link.at.offset) {
             let offset = block.start.max(self.link.at.offset);
             return Err(Corrupt::unreadable(&self.name, offset.into()).into());
         }
-        Ok(match found.torn_end {
-            Some(torn_end) => NextBatch::Torn { torn_end },
-            None => NextBatch::End(found.bad_blocks),
-        })
+        Ok(NextBatch::End(found))
     }
 
     /// Searches for a valid batch of this segment from `from` on, and does not check which batch it
@@ -269,14 +257,19 @@ fn aligned(block: &[u8], at: u32) -> impl Iterator<Item = (&[u8], u32)> {
 /// The format of a segment. Old contents can pass for a batch of format 1, so without a header
 /// that format is the last resort (LOG-7).
 fn format_of<D: Disk>(disk: &D, directory: DirectoryId, segment: u32) -> Result<Format, DiskError> {
-    if let Some(header) = intact_header(disk, &segment_name(segment), directory)? {
-        return Ok(header.format);
+    let format_in_header = |number| {
+        let header = intact_header(disk, &segment_name(number), directory)?;
+        // After a lost write, a file has the header of its previous use.
+        Ok(header.filter(|header| header.number == number).map(|header| header.format))
+    };
+    if let Some(format) = format_in_header(segment)? {
+        return Ok(format);
     }
     // Format 1 never follows format 2, so the earlier segments decide if this one cannot.
     let segments = list_segments(disk)?.into_iter().filter(|number| *number <= segment);
     for number in segments.rev() {
-        if let Some(header) = intact_header(disk, &segment_name(number), directory)? {
-            return Ok(header.format);
+        if let Some(format) = format_in_header(number)? {
+            return Ok(format);
         }
         let first = Link::first(number, SEGMENT_HEAD);
         let mut reader = BatchReader::with_format(disk, directory, first, Format::Marked)?;
@@ -296,7 +289,21 @@ pub(crate) struct Scan {
     /// Offset after the last trace of a write; `None` if there is none, so the end is clean.
     pub(crate) torn_end: Option<u32>,
     /// Whether there is an end mark.
-    has_end_mark: bool,
+    pub(crate) has_end_mark: bool,
     /// The blocks that are unreadable, or in which an unreadable batch begins.
     pub(crate) bad_blocks: Vec<Range<u32>>,
+}
+
+impl Scan {
+    /// The first bad block, if it may hide a batch (LOG-6). `from` is where the scan began.
+    pub(crate) fn hiding_block(&self, from: u32) -> Option<&Range<u32>> {
+        // No batch begins at the last end mark or after it. Without one, the invalid bytes may be a
+        // corrupt batch of any length.
+        let end = match self.torn_end {
+            None => from + BATCH_HEAD as u32,
+            Some(end) if self.has_end_mark => end,
+            Some(_) => u32::MAX,
+        };
+        self.bad_blocks.first().filter(|block| block.start < end)
+    }
 }

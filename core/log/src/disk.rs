@@ -63,6 +63,11 @@ pub trait Disk: Clone {
         Ok(false)
     }
 
+    /// Whether a read of this file has met a bad block since the directory was opened.
+    fn has_bad_block(&self, _name: &str) -> bool {
+        false
+    }
+
     /// The free space of the file system, in bytes; `None` if that is not known.
     fn free_bytes(&self) -> Option<u64> {
         None

@@ -43,8 +43,8 @@
 //! Each checksum has a secret key, and also covers the batch's location and the previous checksum,
 //! so stale, misplaced or forged data is never taken for a batch.
 //!
-//! A block that the disk cannot read is corruption, too, even in the last batch. Only after a clean
-//! end is it harmless. It is then overwritten, so that the disk replaces it.
+//! A block that the disk cannot read is corruption, too, even in the last batch. Only after the end
+//! mark is it harmless. It is then overwritten, so that the disk replaces it.
 //!
 //! A failed write or sync is not retried, because the contents of the file are then unknown. The
 //! journal refuses all further calls, and the member stops. The exception is a write that finds the

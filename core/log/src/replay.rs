@@ -153,8 +153,7 @@ pub(crate) fn replay<D: Disk>(
                 link.next_segment();
                 continue;
             }
-            SegmentEnd::Open => None,
-            SegmentEnd::Torn { torn_end } => Some(torn_end),
+            SegmentEnd::Open { torn_end } => torn_end,
         };
         // A lost or corrupt seal looks like the end of the journal. The later files tell which it
         // is.
@@ -200,8 +199,11 @@ fn check_no_later_batch<D: Disk>(
         if let Some(good) = scan.batch {
             return Err(unsealed(link, later, good));
         }
-        // What looks like a torn batch may be a corrupt seal (LOG-6).
+        // What looks like a torn batch may be a corrupt seal (LOG-6), unless the end mark shows
+        // that this segment was never used.
+        let is_unused = scan.has_end_mark && scan.torn_end.is_none();
         if let Some(block) = scan.bad_blocks.first()
+            && !is_unused
             && (is_torn || scan.torn_end.is_some())
         {
             return Err(Corrupt::unreadable(name, block.start.into()).into());
@@ -222,8 +224,7 @@ pub(crate) fn unsealed(link: Link, later: u32, good: u32) -> LogError {
 
 enum SegmentEnd {
     Sealed,
-    Open,
-    Torn { torn_end: u32 },
+    Open { torn_end: Option<u32> },
 }
 
 /// The progress of a replay.
@@ -290,11 +291,11 @@ impl ReplayState {
                         return Ok(SegmentEnd::Sealed);
                     }
                 }
-                NextBatch::End(blocks) => {
-                    self.bad_blocks = blocks.into_iter().map(|block| (segment, block)).collect();
-                    return Ok(SegmentEnd::Open);
+                NextBatch::End(rest) => {
+                    let blocks = rest.bad_blocks.into_iter();
+                    self.bad_blocks = blocks.map(|block| (segment, block)).collect();
+                    return Ok(SegmentEnd::Open { torn_end: rest.torn_end });
                 }
-                NextBatch::Torn { torn_end } => return Ok(SegmentEnd::Torn { torn_end }),
             }
         }
     }

@@ -28,10 +28,11 @@ use alloc::vec::Vec;
 
 use quorate_planted::planted;
 
+use crate::batch::Format;
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, DiskErrorKind};
 use crate::segment::{
-    Config, begin_segment, fill_with_zeros, intact_header, list_segments, segment_name,
+    Config, Header, begin_segment, fill_with_zeros, intact_header, list_segments, segment_name,
 };
 
 /// Spare segments that are kept for a full disk.
@@ -171,7 +172,9 @@ impl<D: Disk> Reserve<D> {
             let segment = segment_name(*number);
             let fits = self.disk.len(&segment)? == u64::from(self.segment_bytes);
             let is_shared = self.disk.is_linked(&segment)? || self.disk.is_copy_on_write(&segment);
-            if fits && spare_count < max_spares && !is_shared {
+            // A start cannot always tell whether such a block hides a batch (LOG-6).
+            let is_bad = self.disk.has_bad_block(&segment);
+            if fits && spare_count < max_spares && !is_shared && !is_bad {
                 self.disk.rename(&segment, &free_name(&self.disk)?)?;
                 spare_count += 1;
             } else {
@@ -185,9 +188,12 @@ impl<D: Disk> Reserve<D> {
     /// How many spares a busy member with this many segments keeps. A compaction frees many
     /// segments at once, and a new file would have to be filled with zeros.
     fn max_spares(&self, segments: usize) -> usize {
+        if self.has_room() { IDLE_SPARES.max(segments / 2) } else { IDLE_SPARES }
+    }
+
+    fn has_room(&self) -> bool {
         let margin = GROWTH_SEGMENTS * u64::from(self.segment_bytes);
-        let has_room = self.disk.free_bytes().is_none_or(|free| free >= margin);
-        if has_room { IDLE_SPARES.max(segments / 2) } else { IDLE_SPARES }
+        self.disk.free_bytes().is_none_or(|free| free >= margin)
     }
 
     /// Removes the spares that only a busy member needs.
@@ -220,6 +226,9 @@ impl<D: Disk> Reserve<D> {
 
     fn try_fill(&mut self) -> Result<(), DiskError> {
         self.remove_others()?;
+        if !self.has_room() {
+            self.release_spares()?;
+        }
         // Allocating one more segment proves that the disk has space again.
         let target = RESERVE_SEGMENTS + usize::from(self.is_low_on_space);
         let mut spare_files = spares(&self.disk, self.segment_bytes)?;
@@ -336,7 +345,10 @@ fn prepare<D: Disk>(
         batches == Batches::Small
     } else {
         // LOG-7: only the header shows that the file has no batches of this segment or a later one.
-        intact_header(disk, &spare, directory)?.is_none_or(|header| header.number >= number)
+        // Without zeros, the first segment of format 2 could also be taken for a torn one of 1.
+        let is_reusable =
+            |header: Header| header.number < number && header.format == Format::Marked;
+        !intact_header(disk, &spare, directory)?.is_some_and(is_reusable)
     };
     if needs_zeros {
         fill_with_zeros(disk, &spare, segment_bytes, piece_bytes)?;
@@ -360,6 +372,12 @@ pub(crate) fn with_reserve<D: Disk, T>(
     let mut done = act();
     if !is_full(&done) {
         return done;
+    }
+    // The spares of a busy member are not part of the reserve.
+    for name in disk.list()?.into_iter().filter(|name| is_spare(name)).skip(IDLE_SPARES) {
+        if is_full(&done) && disk.remove(&name).is_ok() {
+            done = act();
+        }
     }
     let step_bytes = checkpoint_bytes(disk)? / RELEASE_STEPS;
     for steps in (1..RELEASE_STEPS).rev() {

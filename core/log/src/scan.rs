@@ -212,11 +212,7 @@ impl<D: Disk> Scanner<'_, D> {
             }
             let rest = reader.scan(offset)?;
             let Some(next) = rest.batch else {
-                // LOG-6: a bad block may hide the last batches.
-                let hides_batch = rest.bad_blocks.first().is_some_and(|block| {
-                    rest.torn_end.is_some() || block.start < offset + seal_bytes()
-                });
-                if hides_batch && is_used {
+                if rest.hiding_block(offset).is_some() && is_used {
                     self.remains.damage.push(Corrupt::unreadable(&name[..], offset.into()));
                 }
                 break;

@@ -12,7 +12,7 @@
 //! DISK-2: `sync` makes a file's content and length durable, but not its name; only `sync_dir` does
 //! that. Each name created, renamed or removed since then survives independently.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
@@ -85,6 +85,7 @@ struct File {
     unsynced: Vec<(usize, Vec<u8>)>,
     /// The parts that cannot be read.
     bad_blocks: Vec<Range<usize>>,
+    has_failed_read: Cell<bool>,
 }
 
 /// A file that was created, renamed or removed.
@@ -341,6 +342,7 @@ impl Disk for SimDisk {
             let count = into.len().min(rest.len());
             let overlaps = |block: &Range<usize>| start < block.end && block.start < start + count;
             if file.bad_blocks.iter().any(overlaps) {
+                file.has_failed_read.set(true);
                 let kind = DiskErrorKind::Unreadable;
                 return Err(error(kind, "read", name, "a block is bad"));
             }
@@ -429,6 +431,10 @@ impl Disk for SimDisk {
         })
     }
 
+    fn has_bad_block(&self, name: &str) -> bool {
+        self.0.borrow().file(name).is_some_and(|file| file.has_failed_read.get())
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         let state = self.0.borrow();
         Some(state.capacity?.saturating_sub(state.used_bytes()) + state.overstated_bytes)
@@ -490,7 +496,7 @@ impl NameChange {
 
 impl File {
     fn new(content: Vec<u8>) -> Self {
-        Self { durable: content.clone(), content, unsynced: Vec::new(), bad_blocks: Vec::new() }
+        Self { durable: content.clone(), content, ..Self::default() }
     }
 
     /// DISK-1: each sector contains a prefix of the writes to it.

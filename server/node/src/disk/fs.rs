@@ -7,6 +7,7 @@
 
 mod unsynced;
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -44,6 +45,8 @@ struct Shared {
     /// The most recently used file is the last.
     files: Mutex<Vec<OpenFile>>,
     truncation: Mutex<()>,
+    /// The files in which a read has met a bad block.
+    bad_files: Mutex<BTreeSet<String>>,
     has_logged_move: AtomicBool,
     skips_syncs: AtomicBool,
 }
@@ -69,6 +72,7 @@ impl FsDisk {
             directory,
             files: Mutex::default(),
             truncation: Mutex::default(),
+            bad_files: Mutex::default(),
             has_logged_move: AtomicBool::new(false),
             skips_syncs: AtomicBool::new(false),
         };
@@ -259,6 +263,7 @@ impl Disk for FsDisk {
                 Ok(count) => done += count,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => {
+                    self.shared.bad_files.lock().insert(name.to_owned());
                     return read_uncached(self, name, offset, into).ok_or_else(|| DiskError {
                         kind: DiskErrorKind::Unreadable,
                         ..refused("read", name, &error)
@@ -347,6 +352,10 @@ impl Disk for FsDisk {
     fn is_linked(&self, name: &str) -> Result<bool, DiskError> {
         let stat = rustix::fs::statat(&self.shared.directory, name, AtFlags::empty());
         Ok(stat.map_err(|error| refused("inspect", name, &error.into()))?.st_nlink > 1)
+    }
+
+    fn has_bad_block(&self, name: &str) -> bool {
+        self.shared.bad_files.lock().contains(name)
     }
 
     fn free_bytes(&self) -> Option<u64> {

@@ -153,9 +153,12 @@ fn a_rescue_reads_segments_of_all_formats_without_their_headers() {
         };
         let expected = entries();
         assert!(expected > 5);
-        for name in [3, 1, 2].map(segment_name) {
+        // What a lost write leaves of a header: that of an earlier segment.
+        let old_header = load(1).0.content(&segment_name(1)).expect("it is there");
+        for (number, header) in [(3, &old_header[..64]), (1, &[0; 64]), (2, &[0; 64])] {
+            let name = segment_name(number);
             let mut content = disk.content(&name).expect("it is there");
-            content[..64].fill(0);
+            content[..64].copy_from_slice(header);
             disk.put_file(&name, content);
             assert_eq!(entries(), expected, "format {version}, {name}");
         }

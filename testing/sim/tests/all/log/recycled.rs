@@ -187,3 +187,16 @@ fn writes_replace_the_bad_blocks_of_a_recycled_file() {
     let (_, found) = Member::open(&disk, CONFIG).expect("all batches are readable");
     check(&disk, &found, &log.model);
 }
+
+#[test]
+fn a_segment_with_a_known_bad_block_is_not_recycled() {
+    let Log { mut member, .. } = Log::new(|_| {});
+    let (disk, name) = (member.disk.clone(), segment_name(5));
+    disk.make_unreadable(&name, BLOCK_BYTES);
+    assert!(disk.read_at(&name, BLOCK_BYTES as u64, &mut [0]).is_err());
+    let spares = member.reserve.state().expect("the disk works").segments;
+    assert_eq!(spares, 1, "there is room for another");
+    member.reserve.recycle(&[5]).expect("the disk works");
+    assert_eq!(member.reserve.state().expect("the disk works").segments, spares);
+    assert!(disk.len(&name).is_err());
+}

@@ -430,9 +430,20 @@ fn an_invalid_batch_before_an_unreadable_block_is_not_discarded_as_torn() {
     let (disk, model, segment) = written_in_blocks(3);
     let offset = model.positions[&3].offset as usize;
     let torn = flipped(&disk, &segment_name(segment), offset, 0);
-    for file in [segment, segment + 1].map(segment_name) {
-        let found = corrupt(&with_bad_block(&torn, &file, 5 * BLOCK_BYTES));
-        assert_eq!((found.file, found.offset), (file, 5 * BLOCK_BYTES as u64));
+    let [file, next] = [segment, segment + 1].map(segment_name);
+    let (_, end) = *batches(&disk.content(&file).expect("it is there")).last().expect("three");
+    let unmarked = flipped(&torn, &file, end, 0);
+    let found = corrupt(&with_bad_block(&unmarked, &file, 5 * BLOCK_BYTES));
+    assert_eq!((found.file, found.offset), (file.clone(), 5 * BLOCK_BYTES as u64));
+    let found = corrupt(&with_bad_block(&torn, &next, 0));
+    assert_eq!((found.file, found.offset), (next.clone(), 0));
+
+    // An end mark before the bad block shows that it hides nothing.
+    for file in [file, next] {
+        let damaged = with_bad_block(&torn, &file, 5 * BLOCK_BYTES);
+        let (_, found) = Member::open(&damaged, EIGHT_BLOCKS).expect("it is only torn");
+        assert_eq!(found.recovered.torn.map(|torn| torn.last_index), Some(2));
+        assert!(damaged.read_at(&file, 5 * BLOCK_BYTES as u64, &mut [0]).is_ok());
     }
 }
 
