@@ -443,10 +443,13 @@ impl Survey {
         while let Some((position, cluster)) = self.find_lost_cluster() {
             self.sources[position].cluster = Some(cluster);
         }
-        // A rescue that has succeeded has read all that it has fenced.
+        // A rescue that has succeeded has read all that it has fenced. But if its cluster has lost
+        // its state since, the fenced data is needed again.
         for (position, fence) in &self.fences {
+            let is_successor = |source: &Source| source.cluster == Some(fence.successor);
+            let has_state = |source: &Source| source.summary.revision > 0;
             if let Some(position) = *position
-                && self.has_cluster(fence.successor)
+                && self.sources.iter().filter(|source| is_successor(source)).any(has_state)
                 && !fence.has_later_entries()
             {
                 let source = &mut self.sources[position];
