@@ -52,7 +52,7 @@ impl FsDisk {
                     .map_err(|error| refused("remove", name, &error.into()))?;
                 take(&mut files, name);
             }
-            self.sync_if_ours(name).map_err(|error| refused("sync", name, &error))?;
+            sync_if_ours(self, name).map_err(|error| refused("sync", name, &error))?;
         }
         drop(files);
         self.sync_dir()?;
@@ -62,22 +62,6 @@ impl FsDisk {
         }
         tracing::info!("synced all data written with --unsafe-no-fsync");
         Ok(())
-    }
-
-    /// Ignores entries that this type cannot have written, such as `lost+found`.
-    fn sync_if_ours(&self, name: &str) -> io::Result<()> {
-        let open = || -> io::Result<_> {
-            let stat = statat(&self.shared.directory, name, AtFlags::empty())?;
-            let is_file = FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile;
-            is_file.then(|| self.open_file(name, OFlags::RDONLY)).transpose()
-        };
-        match open() {
-            Ok(file) => file.map_or(Ok(()), |file| file.sync_all()),
-            Err(error) => match error.kind() {
-                ErrorKind::NotFound | ErrorKind::PermissionDenied => Ok(()),
-                _ => Err(error),
-            },
-        }
     }
 
     /// Extends a file to at least `bytes`: with a hole while syncs are skipped.
@@ -101,6 +85,22 @@ impl FsDisk {
         let end = offset + bytes.len() as u64;
         let hole_end = self.file(name, Use::Reading).and_then(|file| end_of_hole(&file, offset));
         hole_end.is_ok_and(|hole_end| end <= hole_end)
+    }
+}
+
+/// Ignores entries that [`FsDisk`] cannot have written, such as `lost+found`.
+fn sync_if_ours(disk: &FsDisk, name: &str) -> io::Result<()> {
+    let open = || -> io::Result<_> {
+        let stat = statat(&disk.shared.directory, name, AtFlags::empty())?;
+        let is_file = FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile;
+        is_file.then(|| disk.open_file(name, OFlags::RDONLY)).transpose()
+    };
+    match open() {
+        Ok(file) => file.map_or(Ok(()), |file| file.sync_all()),
+        Err(error) => match error.kind() {
+            ErrorKind::NotFound | ErrorKind::PermissionDenied => Ok(()),
+            _ => Err(error),
+        },
     }
 }
 
