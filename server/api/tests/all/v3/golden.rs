@@ -5,6 +5,7 @@
 //! `[name=value]`, which adds metadata, and `name:`, which uses a stream: the first request opens
 //! it, and each request prints all responses since the last one. `name` alone only prints.
 //! `ZEROS(n)` is a value of n zero bytes, `TIMES(n field)` repeats a field n times.
+//! `=> n` at the end of a line for an open stream waits for exactly n responses.
 //! `UPDATE_GOLDEN=1` accepts the current output.
 
 use std::collections::BTreeMap;
@@ -111,6 +112,9 @@ impl Session {
             return vec![self.unary(request, &[(name, value)]).await];
         }
         let name = line.split([' ', ':']).next().expect("a word");
+        if let Some((line, count)) = line.rsplit_once(" => ") {
+            return self.read_exactly(name, line, count.parse().expect("a number")).await;
+        }
         if self.streams.contains_key(name) && line == name {
             return self.drain(name).await;
         }
@@ -139,6 +143,20 @@ impl Session {
         }
         let response = self.streams.get_mut(name).expect("opened").next().await;
         vec![self.print_response(response)]
+    }
+
+    /// Sends the request in `line`, if any, and prints `count` responses of an open stream. The
+    /// barrier of [`Self::drain`] may overtake events whose values are not in memory.
+    async fn read_exactly(&mut self, name: &str, line: &str, count: usize) -> Vec<String> {
+        if let Some((_, request)) = line.split_once(": ") {
+            self.streams[name].send(&parse(request).1).await;
+        }
+        let mut printed = Vec::new();
+        for _ in 0..count {
+            let response = self.streams.get_mut(name).expect("an open stream").next().await;
+            printed.push(self.print_response(response));
+        }
+        printed
     }
 
     /// Prints all sent and pending responses of a Watch stream.
