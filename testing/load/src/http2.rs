@@ -257,7 +257,12 @@ impl Http2 {
         let stream = &mut self.streams[at];
         let bytes =
             frame::unpadded(head, payload).ok_or(ResponseError::Invalid("a short frame"))?;
+        let grants = stream.received / GRANT_BYTES as usize;
         stream.received += bytes.len();
+        // A watch outlasts the window of its stream, too.
+        if stream.received / GRANT_BYTES as usize > grants {
+            frame::put(out, WINDOW_UPDATE, 0, head.stream, &GRANT_BYTES.to_be_bytes());
+        }
         if stream.call.kind != CallKind::Unread {
             stream.message.extend(bytes);
             take_messages(stream, events)?;

@@ -93,6 +93,8 @@ struct Watcher {
     kind: usize,
     events: u64,
     revision: i64,
+    /// When the write of its last event was due.
+    last_due: Duration,
 }
 
 /// A list in progress.
@@ -235,7 +237,13 @@ impl Load {
             for _ in 0..API_SERVERS {
                 let mut client = Client::connect(self.port)?;
                 client.call(0, "Watch/Watch", &request, CallKind::Stream);
-                self.watchers.push(Watcher { client, kind: number, events: 0, revision: 0 });
+                self.watchers.push(Watcher {
+                    client,
+                    kind: number,
+                    events: 0,
+                    revision: 0,
+                    last_due: Duration::ZERO,
+                });
             }
         }
         self.period = period;
@@ -407,6 +415,14 @@ impl Load {
                     self.window.lag = self.window.lag.max(self.started.elapsed() - due);
                 }
             }
+            // A watcher that gets nothing is behind, too.
+            let kind = &self.kinds[watcher.kind];
+            if watcher.revision < kind.last_revision {
+                let next_due =
+                    watcher.last_due + Duration::from_secs(1).div_f64(kind.writes_per_second);
+                self.window.lag =
+                    self.window.lag.max(self.started.elapsed().saturating_sub(next_due));
+            }
         }
         Ok(())
     }
@@ -489,6 +505,7 @@ impl Watcher {
             self.events += 1;
             let due = object.value.first_chunk().context("a value is too short")?;
             let due = Duration::from_nanos(u64::from_le_bytes(*due));
+            self.last_due = self.last_due.max(due);
             oldest = Some(oldest.map_or(due, |oldest| due.min(oldest)));
         }
         Ok(oldest)
