@@ -97,7 +97,7 @@ mod tests {
         (yields, pacer.piece_bytes())
     }
 
-    /// PACER-1
+    /// A job beside heavy writes never pauses, so it cannot starve (PACER-1).
     #[test]
     fn a_job_yields_only_to_clients_that_it_is_ahead_of() {
         let beside = |per_piece| run(&mut Pacer::new(PIECE), &mut 7, per_piece);

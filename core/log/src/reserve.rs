@@ -495,7 +495,7 @@ mod tests {
         content.iter().any(|byte| *byte != 0)
     }
 
-    /// LOG-7
+    /// Any other file may have valid batches of the new segment (LOG-7).
     #[test]
     fn only_the_file_of_an_earlier_segment_is_reused_without_zeros() {
         assert!(keeps_contents(encode_header(DIRECTORY, 4, BYTES)));

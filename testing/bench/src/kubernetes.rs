@@ -219,7 +219,8 @@ mod tests {
         let filled = side.member.revision();
         assert_eq!(filled, 1 + 300 + 300 + 1_707);
         load.start(Duration::from_millis(200)).unwrap();
-        let (mut time, mut pages) = (Duration::ZERO, 0);
+        let mut time = Duration::ZERO;
+        let mut pages = 0;
         while pages < 4 || load.compacted() <= filled {
             time += Duration::from_millis(100);
             let window = load.run_until(time).unwrap();

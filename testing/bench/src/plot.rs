@@ -131,7 +131,8 @@ pub(super) fn kubernetes_svg(curves: &[Curve]) -> String {
     for (row, ((name, points), colour)) in curves.iter().zip(COLOURS).enumerate() {
         let mut line = String::new();
         for (nodes, ms) in points {
-            let (x, y) = (x_of(*nodes), y_of(*ms));
+            let x = x_of(*nodes);
+            let y = y_of(*ms);
             line += &format!("{x:.0},{y:.0} ");
             svg += &format!(
                 "<circle cx=\"{x:.0}\" cy=\"{y:.0}\" r=\"3\" fill=\"{colour}\"/>\

@@ -62,7 +62,9 @@ fn main() -> Result<()> {
     for &kind in &kinds {
         control(kind, rng.fork())?;
     }
-    let (mut cuts, mut recycled_cuts, mut writes) = (0, 0, 0);
+    let mut cuts = 0;
+    let mut recycled_cuts = 0;
+    let mut writes = 0;
     for &kind in kinds.iter().cycle().take(options.cuts.div_ceil(CUTS_PER_CLUSTER) as usize) {
         let mut site = Site::new(kind, 3, &[], rng.fork())?;
         // On a copy-on-write file system, members do not recycle segments.
@@ -81,7 +83,10 @@ fn main() -> Result<()> {
              {recycled_cuts} of them with recycled segments"
         );
     }
-    for kind in kinds.into_iter().filter(|_| !options.skip_rescue) {
+    if options.skip_rescue {
+        return Ok(());
+    }
+    for kind in kinds {
         let mut site = Site::new(kind, 3, &[], rng.fork())?;
         let cuts = site.cut_rescue().with_context(|| format!("{kind}\n{}", site.logs()))?;
         println!("{kind}: a rescue loses nothing in {cuts} cuts, one at each of its flushes");

@@ -107,10 +107,11 @@ fn a_new_backup_under_writes_has_one_period_and_one_copy() {
     assert!(store.bucket().objects.keys().any(|name| name.contains("/log/")));
 }
 
-/// MEMBER-4
+/// The followers keep the log that the backup lacks, also across a restart (MEMBER-4).
 #[test]
 fn an_outage_of_many_short_segments_leaves_no_gap_even_if_all_members_die() {
-    let (mut members, store) = (Member::group::<3>(), S3::start(Bucket::default()));
+    let mut members = Member::group::<3>();
+    let store = S3::start(Bucket::default());
     let start_all = |members: &mut [Member]| {
         for member in &mut *members {
             let mut command = member.command(&["--backup-to", LOCATION]);

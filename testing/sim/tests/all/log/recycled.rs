@@ -76,7 +76,7 @@ fn remains(disk: &SimDisk) -> (usize, usize) {
     (remains.runs.iter().map(|run| run.entries.len()).sum(), remains.damage.len())
 }
 
-/// LOG-7, LOG-8
+/// The end is clean, whatever follows its mark (LOG-7, LOG-8).
 #[test]
 fn old_and_forged_batches_after_the_end_are_ignored() {
     let log = forged();
@@ -101,7 +101,7 @@ fn a_batch_that_is_forged_with_the_directory_id_is_found() {
     assert!(matches!(Member::open(&log.with_content(content), CONFIG), Err(LogError::Corrupt(_))));
 }
 
-/// LOG-7
+/// Without a header, the reader must not fall back to the weak checksum of format 1 (LOG-7).
 #[test]
 fn a_repair_and_a_rescue_ignore_old_contents_even_without_the_header() {
     let log = forged();
@@ -122,7 +122,7 @@ fn a_repair_and_a_rescue_ignore_old_contents_even_without_the_header() {
     assert!(salvaged.is_none(), "the vote may have been in the lost part");
 }
 
-/// LOG-3, LOG-8
+/// A torn write is never taken for corruption, and is reported once (LOG-3, LOG-8).
 #[test]
 fn every_subset_of_the_sectors_of_a_write_is_torn_complete_or_absent() {
     let mut log = forged();
@@ -191,7 +191,8 @@ fn writes_replace_the_bad_blocks_of_a_recycled_file() {
 #[test]
 fn a_segment_with_a_known_bad_block_is_not_recycled() {
     let Log { mut member, .. } = Log::new(|_| {});
-    let (disk, name) = (member.disk.clone(), segment_name(5));
+    let disk = member.disk.clone();
+    let name = segment_name(5);
     disk.make_unreadable(&name, BLOCK_BYTES);
     assert!(disk.read_at(&name, BLOCK_BYTES as u64, &mut [0]).is_err());
     let spares = member.reserve.state().expect("the disk works").segments;
