@@ -35,8 +35,8 @@ use crate::reserve::{Batches, check_overwrite, next_segment_bytes, prepare_segme
 use crate::rewind::{self, SHORT_SEGMENT};
 use crate::salvage::salvage;
 use crate::segment::{
-    Config, check_segment, encode_header, end_write, list_segments, longest_batch, seal_bytes,
-    segment_name,
+    Config, check_segment, encode_header, end_write, fill_with_zeros, list_segments, longest_batch,
+    seal_bytes, segment_name,
 };
 
 /// A batch is written before it exceeds this size, unless a single record is longer. In bytes.
@@ -46,7 +46,6 @@ const BATCH_TARGET: usize = 4 << 20;
 const LARGE_BATCH: usize = 32 << 10;
 /// Space for a few batches with a hard state, in bytes.
 const VOTE_BYTES: usize = 512;
-const ZEROS_PER_WRITE: u32 = 1 << 20;
 
 /// The member's Raft state after some of the journal's records.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -723,28 +722,16 @@ fn repair<D: Disk>(
     }
     if let Some(end) = torn_end {
         // Otherwise the next start would find the same traces, and report another torn batch.
-        zero(disk, &name, offset, end)?;
+        fill_with_zeros(disk, &name, offset..end, u32::MAX)?;
     }
     disk.write_at(&name, u64::from(offset), &checksum.end_mark(offset))?;
     disk.sync(&name)?;
     // A disk replaces a bad block when all of it is written. Appending to a part of it would fail.
     // If this erases the header of the next segment, that is prepared again.
     for (segment, block) in &replayed.bad_blocks {
-        zero(disk, &segment_name(*segment), block.start, block.end)?;
+        fill_with_zeros(disk, &segment_name(*segment), block.clone(), u32::MAX)?;
     }
     Ok(())
-}
-
-fn zero<D: Disk>(disk: &D, name: &str, from: u32, to: u32) -> Result<(), DiskError> {
-    assert!(from < to, "a torn batch or a block is not empty");
-    let zeros = vec![0; ZEROS_PER_WRITE.min(to - from) as usize];
-    let mut offset = from;
-    while offset < to {
-        let count = ZEROS_PER_WRITE.min(to - offset);
-        disk.write_at(name, u64::from(offset), &zeros[..count as usize])?;
-        offset += count;
-    }
-    disk.sync(name)
 }
 
 /// Whether segment `next` is ready for use; makes it durable if so.

@@ -351,7 +351,7 @@ fn prepare<D: Disk>(
         !intact_header(disk, &spare, directory)?.is_some_and(is_reusable)
     };
     if needs_zeros {
-        fill_with_zeros(disk, &spare, segment_bytes, piece_bytes)?;
+        fill_with_zeros(disk, &spare, 0..segment_bytes, piece_bytes)?;
     }
     // The file gets a segment's name only when it is complete and durable (LOG-4).
     begin_segment(disk, &spare, directory, number, segment_bytes)?;

@@ -4,6 +4,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use crate::batch::{BATCH_HEAD, BatchChecksum, END_MARK, Format, batch_bytes};
 use crate::bytes::{Fields, crc32c};
@@ -120,23 +121,23 @@ pub(crate) fn end_write(
     bytes.resize((padded_end - offset) as usize, 0);
 }
 
-/// Overwrites a file with zeros, and syncs it after every `piece_bytes` and at the end.
+/// Overwrites a part of a file with zeros, and syncs it after every `piece_bytes` and at the end.
 ///
 /// # Errors
 /// Those of the disk.
 pub(crate) fn fill_with_zeros<D: Disk>(
     disk: &D,
     name: &str,
-    bytes: u32,
+    range: Range<u32>,
     piece_bytes: u32,
 ) -> Result<(), DiskError> {
-    let zeros = vec![0; ZEROS.min(bytes) as usize];
-    let mut offset = 0;
-    while offset < bytes {
-        let count = ZEROS.min(bytes - offset);
+    let zeros = vec![0; range.len().min(ZEROS as usize)];
+    let mut offset = range.start;
+    while offset < range.end {
+        let count = ZEROS.min(range.end - offset);
         disk.write_at(name, u64::from(offset), &zeros[..count as usize])?;
         offset += count;
-        if offset.is_multiple_of(piece_bytes) || offset == bytes {
+        if (offset - range.start).is_multiple_of(piece_bytes) || offset == range.end {
             disk.sync(name)?;
         }
     }
