@@ -130,6 +130,27 @@ fn a_call_waits_for_the_servers_window() {
 }
 
 #[test]
+fn a_stream_outlasts_its_first_window() {
+    const FRAME_BYTES: u32 = 1 << 20;
+    let mut http = under_way(false);
+    receive(&mut http, &[(HEADERS, END_HEADERS, 1, STATUS_200)]);
+    let mut data = Vec::new();
+    frame::put(&mut data, DATA, 0, 1, &vec![0; FRAME_BYTES as usize]);
+    // Those of the connection and of stream 1, as the server counts them.
+    let mut windows = [i32::MAX.unsigned_abs(); 2];
+    for _ in 0..10_000 {
+        windows = windows.map(|window| window.checked_sub(FRAME_BYTES).expect("an open window"));
+        let mut out = Vec::new();
+        http.receive(&data, &mut out, &mut Vec::new()).unwrap();
+        let mut rest = &out[..];
+        while let Some((head, payload, next)) = read_frame(rest) {
+            windows[head.stream as usize] += u32::from_be_bytes(payload.try_into().unwrap());
+            rest = next;
+        }
+    }
+}
+
+#[test]
 fn messages_of_a_stream_are_reassembled() {
     let mut http = under_way(true);
     let frames: [(u8, u8, u32, &[u8]); 3] = [
