@@ -81,7 +81,7 @@ function State() {
   const count = state.isPartial ? plural(members.length, "member") : `${up} of ${members.length} up`;
   const text = `${count}, ${state.alarms.length ? "writes blocked" : health}`;
   return html`
-    <a class="state" href="#/" aria-label="Overview">
+    <a class="state" href="#/">
       <${Mark} members=${lostAt ? members.map((member) => ({ ...member, is_reachable: false })) : state.members} />
       <b>Quorate</b>
       ${localMember && html`<small>${lostAt ? "disconnected" : text}</small>`}
@@ -141,7 +141,7 @@ function Sidebar({ path }) {
           ${offered.map(([target, title]) => html`
             <a key=${target} href="#/${target}" aria-current=${target === path ? "page" : undefined}>${title}</a>`)}
         </nav>
-        <footer>
+        <div class="settings">
           ${!mayWrite && html`<div><b>Read-only.</b> To allow changes, start this member with --console=write.</div>`}
           ${user && html`<p>${user} <button onClick=${async () => (await mayLeave()) && logOut()}>Sign out</button></p>`}
           <label>Theme
@@ -149,7 +149,7 @@ function Sidebar({ path }) {
               ${THEMES.map((name) => html`<option value=${name}>${name}</option>`)}
             </select>
           </label>
-        </footer>
+        </div>
       </div>
     </header>`;
 }

@@ -150,6 +150,9 @@ export const Heading = ({ title, note, children }) => html`
     ${children && html`<div class="actions">${children}</div>`}
   </header>`;
 
+/** The header of a column of buttons, for screen readers. */
+const ACTIONS = html`<span class="visually-hidden">Actions</span>`;
+
 /**
  * A table. A column has a `name`, a function `cell` of the row, and perhaps a `kind`: "number" or
  * "wide". On narrow screens, each row becomes a block that repeats the names.
@@ -158,7 +161,7 @@ export function Table({ label, columns, rows, id, empty }) {
   if (!rows.length) return html`<p class="empty">${empty}</p>`;
   return html`
     <table aria-label=${label}>
-      <thead><tr>${columns.map((column) => html`<th class=${column.kind} scope="col">${column.name}</th>`)}</tr></thead>
+      <thead><tr>${columns.map((column) => html`<th class=${column.kind} scope="col">${column.name || ACTIONS}</th>`)}</tr></thead>
       <tbody>
         ${rows.map((row) => html`
           <tr key=${id?.(row)}>
