@@ -4,7 +4,7 @@ import { call } from "./api.js";
 import { fromBase64, fromHex, fromText, toBase64, toHex, toText } from "./bytes.js";
 import { id, number } from "./format.js";
 import { confirmBypass, hasObject } from "./kubernetes.js";
-import { Form, keyLink, say } from "./parts.js";
+import { confirm, Form, keyLink, say } from "./parts.js";
 import { Comparison, formatJson, formats } from "./value.js";
 import { html, useRef, useState } from "./vendor/preact.js";
 
@@ -56,6 +56,26 @@ function bytesOf(text, isHex) {
   return bytes;
 }
 
+/** Why a text is not JSON; null if it is. */
+function jsonError(text) {
+  try {
+    JSON.parse(text);
+    return null;
+  } catch (error) {
+    return error.message;
+  }
+}
+
+/** Asks before invalid JSON replaces valid JSON. Returns whether to continue. */
+async function confirmSyntax(oldValue, newValue) {
+  const oldText = toText(oldValue) ?? "";
+  // Values such as `8080` and `true` are usually plain text.
+  const wasJson = /^\s*[[{]/.test(oldText) && !jsonError(oldText);
+  const error = wasJson && jsonError(toText(newValue) ?? "");
+  if (!error) return true;
+  return confirm("Save invalid JSON?", `The current value is valid JSON, but the new value is not: ${error}.`, "Save anyway");
+}
+
 /**
  * `base`: the row that the user began to edit; with `isObject` if the user has chosen to bypass
  * Kubernetes. `current`: the row now.
@@ -70,6 +90,7 @@ export function Editor({ name, base, current, onSaved, onCancel }) {
   const hasChanged = (current?.mod_revision ?? "0") !== revision;
   const submit = async (values) => {
     const value = bytesOf(values.value, isHex);
+    if (!(await confirmSyntax((conflict ?? base).value, value))) return false;
     if (!base.isObject && (await hasObject(value, conflict?.value)) && !(await confirmBypass("edit"))) return false;
     const found = await swap(name, value, revision, await leaseOf(values, base.lease));
     setConflict(found);
