@@ -11,6 +11,8 @@ import { Bytes } from "./text.js";
 import { html } from "./vendor/preact.js";
 
 export const ROOT = "/fleet/";
+/** Only engines and agents write below these prefixes. */
+export const RUNTIME_PREFIXES = ["engine/", "machines/", "work/"].map((name) => ROOT + name);
 const MAX_KEYS = 5000;
 
 function json(value) {

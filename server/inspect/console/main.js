@@ -7,7 +7,7 @@ import { Clients } from "./clients.js";
 import { cluster, nameOf, refresh, self } from "./cluster.js";
 import { Deletions } from "./deletions.js";
 import { Events } from "./events.js";
-import { Fleet, ROOT as FLEET } from "./fleet.js";
+import { Fleet, ROOT as FLEET, RUNTIME_PREFIXES as FLEET_RUNTIME } from "./fleet.js";
 import { date, plural } from "./format.js";
 import { Growth } from "./growth.js";
 import { Keys } from "./keys.js";
@@ -36,7 +36,7 @@ const PAGES = [
   ["leases", "Leases", Leases, needsLeases],
   ["locks", "Locks", Locks, needsLeases],
   ["reboot", "Reboot lock", Reboot, needsPrefix(REBOOT_LOCK), hasKeys(REBOOT_LOCK)],
-  ["fleet", "Fleet", Fleet, needsPrefix(FLEET), hasKeys(FLEET)],
+  ["fleet", "Fleet", Fleet, needsPrefix(FLEET), hasKeys(...FLEET_RUNTIME)],
   ["users", "Users", Users, needsRoot],
   ["backup", "Backup", Backup, needsRoot],
 ];

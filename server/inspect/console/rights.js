@@ -20,9 +20,12 @@ export const needsPrefix = (prefix) => mayCall("/v3/kv/range", {
 /** Seconds between two tests of whether a feature is in use. */
 const USE_INTERVAL = 30;
 
-/** Tests of whether a feature is in use. In doubt, it is. */
-export const hasKeys = (prefix) => (signal) =>
-  call("/v3/inspect/names", { prefix: toBase64(prefix), limit: 1 }, signal).then(({ names }) => Boolean(names), () => true);
+/** Tests of whether a feature is in use: one of its prefixes has a key that the user may read. */
+export const hasKeys = (...prefixes) => async (signal) => {
+  const list = (prefix) => call("/v3/inspect/names", { prefix: toBase64(prefix), limit: 1 }, signal);
+  const results = await Promise.allSettled(prefixes.map(list));
+  return results.some(({ value }) => value?.names);
+};
 
 /** The pages that the user may see, and that are in use or open. */
 export function useOffered(pages, openPath) {
