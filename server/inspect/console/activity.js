@@ -10,24 +10,34 @@ import { html, useRef, useState } from "./vendor/preact.js";
 /** Seconds between the samples of a member, and how many it keeps. */
 const EVERY = 5;
 const CAPACITY = 720;
+/** Events to request for the period of one sample, to find its elections. */
+const EVENTS_PER_SAMPLE = 20;
 const PERIODS = [[5, "5 minutes"], [15, "15 minutes"], [60, "1 hour"]];
 
 const seconds = (us) => (us ? us / 1e6 : null);
 
 /** Title and format of each plot, and the value of a sample; `null` if nothing was measured. */
 const PLOTS = [
-  ["Requests per second", measured, ({ requests = 0, duration_ms: ms }) => (1000 * requests) / ms],
+  ["Requests per second", (rate) => `${measured(rate)}/s`, ({ requests = 0, duration_ms: ms }) => (1000 * requests) / ms],
   ["Request latency (p99)", latency, (sample) => seconds(sample.request_p99_us)],
   ["Disk sync latency (p99)", latency, (sample) => seconds(sample.sync_p99_us)],
   ["Watches", measured, ({ watches = 0 }) => watches],
 ];
+
+/** The elections among events, each once, the newest first. */
+function electionsOf(events) {
+  // The other events of this topic, such as the loss of a leader, can repeat.
+  const elections = events.filter((event) => event.topic === "election" && event.is_unique);
+  const byTerm = new Map(elections.map((event) => [event.text, event]));
+  return [...byTerm.values()].sort((a, b) => b.at - a.at).slice(0, CAPACITY);
+}
 
 /**
  * Adds the samples since the `last` response to it. So the page keeps the line of a member that
  * stops, although the member forgets it.
  */
 async function load(last, signal) {
-  const request = (samples) => call("/v3/inspect/activity", { samples }, signal);
+  const request = (samples) => call("/v3/inspect/activity", { samples, events: samples * EVENTS_PER_SAMPLE }, signal);
   const before = (id) => last?.members.find((member) => member.id === id);
   const loadedAt = Date.now();
   const missed = last ? Math.ceil(Math.abs(loadedAt - last.loadedAt) / 1000 / EVERY) + 1 : CAPACITY;
@@ -39,7 +49,8 @@ async function load(last, signal) {
     const older = (before(member.id)?.samples ?? []).filter(({ at }) => at < (fresh[0]?.at ?? Infinity));
     return { ...member, samples: [...older, ...fresh].slice(-CAPACITY) };
   });
-  return { members, loadedAt, clock: Number(response.clock) };
+  const elections = electionsOf([...(response.events ?? []), ...(last?.elections ?? [])]);
+  return { members, elections, loadedAt, clock: Number(response.clock) };
 }
 
 /** The plots of all members, or of the one with the id `only`. */
@@ -72,7 +83,7 @@ export function Activity({ only }) {
         </div>
       </div>
       <${Failure} error=${error} />
-      <${Plots} plots=${plots} from=${from} to=${data.clock} />
+      <${Plots} plots=${plots} elections=${data.elections.filter(({ at }) => at >= from && at <= data.clock)} from=${from} to=${data.clock} />
       <${Missing} members=${members} />
     </section>`;
 }
