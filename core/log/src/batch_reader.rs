@@ -95,7 +95,17 @@ impl<D: Disk> BatchReader<D> {
         link: Link,
         format: Format,
     ) -> Result<Self, DiskError> {
-        let name = segment_name(link.at.segment);
+        Self::of_file(disk, segment_name(link.at.segment), directory, link, format)
+    }
+
+    /// Reads any file as the segment of `link`.
+    pub(crate) fn of_file(
+        disk: &D,
+        name: String,
+        directory: DirectoryId,
+        link: Link,
+        format: Format,
+    ) -> Result<Self, DiskError> {
         let segment_bytes = u32::try_from(disk.len(&name)?).unwrap_or(u32::MAX);
         Ok(Self {
             window: Window::new(disk.clone(), &name, u64::from(segment_bytes)),
@@ -220,7 +230,10 @@ impl<D: Disk> BatchReader<D> {
                     }
                     Some(None) => {}
                     // The error counts even if the scan can read the same block later.
-                    None => scan.bad_blocks.push(extent.clone()),
+                    None => {
+                        scan.bad_blocks.push(extent.clone());
+                        scan.has_unreadable_batch = true;
+                    }
                 }
             }
             at += u32::try_from(block.len()).expect("4,096 at most");
@@ -290,6 +303,8 @@ pub(crate) struct Scan {
     pub(crate) torn_end: Option<u32>,
     /// Whether there is an end mark.
     pub(crate) has_end_mark: bool,
+    /// Whether a batch has a readable header, and a bad block after it.
+    pub(crate) has_unreadable_batch: bool,
     /// The blocks that are unreadable, or in which an unreadable batch begins.
     pub(crate) bad_blocks: Vec<Range<u32>>,
 }
@@ -297,6 +312,10 @@ pub(crate) struct Scan {
 impl Scan {
     /// The first bad block, if it may hide a batch (LOG-6). `from` is where the scan began.
     pub(crate) fn hiding_block(&self, from: u32) -> Option<&Range<u32>> {
+        // A lost write may have brought an earlier end mark back.
+        if self.has_unreadable_batch {
+            return self.bad_blocks.first();
+        }
         // No batch begins at the last end mark or after it. Without one, the invalid bytes may be a
         // corrupt batch of any length.
         let end = match self.torn_end {

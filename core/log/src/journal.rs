@@ -716,6 +716,12 @@ fn repair<D: Disk>(
             disk.sync(&last_name)?;
         }
     }
+    // A disk replaces a bad block when all of it is written. Appending to a part of it would fail.
+    // If this erases the header of the next segment, that is prepared again. This comes before the
+    // end marks are erased, which show that these blocks hide no batch.
+    for (segment, block) in &replayed.bad_blocks {
+        fill_with_zeros(disk, &segment_name(*segment), block.clone(), u32::MAX)?;
+    }
     let mut torn_end = replayed.torn_end;
     if planted!(KeepsTornEndMark) {
         torn_end = None;
@@ -725,13 +731,7 @@ fn repair<D: Disk>(
         fill_with_zeros(disk, &name, offset..end, u32::MAX)?;
     }
     disk.write_at(&name, u64::from(offset), &checksum.end_mark(offset))?;
-    disk.sync(&name)?;
-    // A disk replaces a bad block when all of it is written. Appending to a part of it would fail.
-    // If this erases the header of the next segment, that is prepared again.
-    for (segment, block) in &replayed.bad_blocks {
-        fill_with_zeros(disk, &segment_name(*segment), block.clone(), u32::MAX)?;
-    }
-    Ok(())
+    disk.sync(&name)
 }
 
 /// Whether segment `next` is ready for use; makes it durable if so.

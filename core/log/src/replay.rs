@@ -202,9 +202,9 @@ fn check_no_later_batch<D: Disk>(
         // What looks like a torn batch may be a corrupt seal (LOG-6), unless the end mark shows
         // that this segment was never used.
         let is_unused = scan.has_end_mark && scan.torn_end.is_none();
+        let may_be_used = !is_unused && (is_torn || scan.torn_end.is_some());
         if let Some(block) = scan.bad_blocks.first()
-            && !is_unused
-            && (is_torn || scan.torn_end.is_some())
+            && (may_be_used || scan.has_unreadable_batch)
         {
             return Err(Corrupt::unreadable(name, block.start.into()).into());
         }

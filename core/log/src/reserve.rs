@@ -29,8 +29,10 @@ use alloc::vec::Vec;
 use quorate_planted::planted;
 
 use crate::batch::Format;
+use crate::batch_reader::BatchReader;
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, DiskErrorKind};
+use crate::position::{Link, SEGMENT_HEAD};
 use crate::segment::{
     Config, Header, begin_segment, fill_with_zeros, intact_header, list_segments, segment_name,
 };
@@ -344,11 +346,7 @@ fn prepare<D: Disk>(
     let needs_zeros = if needs_file && had_room {
         batches == Batches::Small
     } else {
-        // LOG-7: only the header shows that the file has no batches of this segment or a later one.
-        // Without zeros, the first segment of format 2 could also be taken for a torn one of 1.
-        let is_reusable =
-            |header: Header| header.number < number && header.format == Format::Marked;
-        !intact_header(disk, &spare, directory)?.is_some_and(is_reusable)
+        !is_reusable(disk, &spare, directory, number)?
     };
     if needs_zeros {
         fill_with_zeros(disk, &spare, 0..segment_bytes, piece_bytes)?;
@@ -358,6 +356,31 @@ fn prepare<D: Disk>(
     disk.rename(&spare, &segment_name(number))?;
     disk.sync_dir()?;
     Ok(had_room)
+}
+
+/// Whether a spare can become segment `number` with its old contents (LOG-7).
+fn is_reusable<D: Disk>(
+    disk: &D,
+    spare: &str,
+    directory: DirectoryId,
+    number: u32,
+) -> Result<bool, DiskError> {
+    // Without zeros, the first segment of format 2 could be taken for a torn one of format 1.
+    let is_earlier = |header: Header| header.number < number && header.format == Format::Marked;
+    if !intact_header(disk, spare, directory)?.is_some_and(is_earlier) {
+        return Ok(false);
+    }
+    // The search below would hide the bugs of the checksum.
+    if planted!(TrustsHeaderOfSpare) || planted!(AcceptsOldBatches) || planted!(ChecksumWithoutKey)
+    {
+        return Ok(true);
+    }
+    // The header proves nothing about the rest: a copy of a running member's file has parts from
+    // different times.
+    let first = Link::first(number, SEGMENT_HEAD);
+    let mut reader = BatchReader::of_file(disk, spare.into(), directory, first, Format::Marked)?;
+    let found = reader.scan(SEGMENT_HEAD)?;
+    Ok(found.batch.is_none() && !found.has_end_mark && found.bad_blocks.is_empty())
 }
 
 /// Runs an operation that needs space. While the disk is full, first releases the space reserved

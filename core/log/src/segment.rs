@@ -145,7 +145,7 @@ pub(crate) fn fill_with_zeros<D: Disk>(
 }
 
 /// Makes the file `name` the empty segment `number`, durably. It must have no batch of that segment
-/// or a later one (LOG-7).
+/// (LOG-7).
 ///
 /// # Errors
 /// Those of the disk.

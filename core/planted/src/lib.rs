@@ -68,6 +68,8 @@ bugs! {
     AcceptsOldBatches,
     /// The checksum of a batch has no secret key, so a client can compute it.
     ChecksumWithoutKey,
+    /// A spare with the header of an earlier segment is reused without a search for batches.
+    TrustsHeaderOfSpare,
     /// Batches of format 1 are accepted in a recycled segment.
     AcceptsOldFormat,
     /// No end mark follows a batch, so a clean end looks torn.

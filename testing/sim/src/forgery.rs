@@ -14,6 +14,9 @@ use crate::disk::SimDisk;
 pub const BATCH_BYTES: usize = 32;
 /// Batches are forged for this many of the next segments.
 const SEGMENTS: u32 = 4;
+/// For one in this many segments, the batch is valid: the client knows the directory's id, or the
+/// file is a copy that was taken while it changed.
+const VALID_ONE_IN: u32 = 11;
 
 /// An empty batch of format 1. Its secret has only 32 bits, so a client may guess it.
 pub fn of_format_1(directory: DirectoryId, segment: u32, offset: u32) -> [u8; BATCH_BYTES] {
@@ -61,7 +64,8 @@ pub fn fill_spares(disk: &SimDisk, directory: DirectoryId) {
             offset -= BATCH_BYTES as u32;
             disk.overwrite_durably(name, offset, &of_format_1(directory, segment, offset));
             offset -= BATCH_BYTES as u32;
-            let guess = DirectoryId([0; 16]);
+            let is_known = segment.is_multiple_of(VALID_ONE_IN);
+            let guess = if is_known { directory } else { DirectoryId([0; 16]) };
             disk.overwrite_durably(name, offset, &of_format_2(guess, segment, offset));
         }
     }

@@ -20,8 +20,15 @@ struct Log {
 }
 
 impl Log {
-    /// `prepare` may change the spares before they are used.
     fn new(prepare: impl Fn(&Member)) -> Self {
+        let log = Self::with_spares(prepare);
+        let content = log.content();
+        assert!(content[content.len() / 2].is_ascii_lowercase(), "it has old values");
+        log
+    }
+
+    /// `prepare` may change the spares before they are used.
+    fn with_spares(prepare: impl Fn(&Member)) -> Self {
         let (member, _) = Member::open(&SimDisk::new(), CONFIG).expect("the disk works");
         let mut log = Self { member, model: Model::default(), segment: 1 };
         while log.segment < 5 {
@@ -34,8 +41,6 @@ impl Log {
         while log.segment < 6 {
             log.append(20_000);
         }
-        let content = log.content();
-        assert!(content[content.len() / 2].is_ascii_lowercase(), "it has old values");
         log
     }
 
@@ -170,16 +175,40 @@ fn a_lost_write_before_a_valid_batch_is_corruption() {
     assert!(matches!(Member::open(&log.with_content(content), CONFIG), Err(LogError::Corrupt(_))));
 }
 
+/// LOG-6: the same, if the only later batch has a bad block.
+#[test]
+fn a_lost_write_before_an_unreadable_batch_is_corruption() {
+    let mut log = forged();
+    let mut content = log.content();
+    log.append(3 * BLOCK_BYTES as u64);
+    log.append(3 * BLOCK_BYTES as u64);
+    let start = log.model.positions[&log.model.latest().last_index()].offset as usize;
+    content[start - SECTOR_BYTES..].copy_from_slice(&log.content()[start - SECTOR_BYTES..]);
+    let disk = log.with_content(content);
+    disk.make_unreadable(&segment_name(log.segment), start + 3 * BLOCK_BYTES);
+    assert!(matches!(Member::open(&disk, CONFIG), Err(LogError::Corrupt(_))));
+}
+
+/// LOG-7: a copy of a running member can have the old header of a file, and its new batches.
+#[test]
+fn a_spare_with_valid_batches_or_a_bad_block_is_filled_with_zeros() {
+    let future = Log::new(|_| {}).content();
+    let faults: [&dyn Fn(&SimDisk, &str); 2] =
+        [&|disk, name| disk.overwrite_durably(name, 64, &future[64..]), &|disk, name| {
+            disk.make_unreadable(name, 30 * BLOCK_BYTES)
+        }];
+    for fault in faults {
+        let log = Log::with_spares(|member| fault(&member.disk, "2.spare"));
+        assert!(log.content()[future.len() / 2..].iter().all(|byte| *byte == 0));
+    }
+}
+
 #[test]
 fn writes_replace_the_bad_blocks_of_a_recycled_file() {
-    let mut log = Log::new(|member| {
-        let names = member.disk.list().expect("the disk works");
-        for name in names.iter().filter(|name| ["1.spare", "2.spare"].contains(&name.as_str())) {
-            for block in 1..12 {
-                member.disk.make_unreadable(name, block * BLOCK_BYTES);
-            }
-        }
-    });
+    let mut log = Log::new(|_| {});
+    for block in 6..12 {
+        log.member.disk.make_unreadable(&segment_name(log.segment), block * BLOCK_BYTES);
+    }
     for _ in 0..40 {
         log.append(700);
     }
