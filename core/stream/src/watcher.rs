@@ -129,15 +129,10 @@ impl Watcher {
         };
         let is_sent =
             |change: &Change<'_>| self.watches(*change) && self.passes_filter(*change, store);
-        let mut changes = changes.take(reading.limits.changes).filter(is_sent).peekable();
+        let changes = changes.take(reading.limits.changes).filter(is_sent);
         let versions = |change: Change<'_>| {
             store.event_versions(change, self.sends_previous(change.revision, store))
         };
-        // Each attempt begins at the start of its revision, so it needs all of that at once.
-        let first = changes.peek().map(|change| change.revision);
-        while let Some(change) = changes.next_if(|change| Some(change.revision) == first) {
-            versions(change).for_each(|version| version.prefetch(reading.values));
-        }
         prefetch(changes.flat_map(versions), reading.values);
     }
 
@@ -192,6 +187,7 @@ impl Watcher {
         }
         let revision = self.next;
         let sub = long.sub;
+        let earlier_events = long.batch.events.len();
         let from = quorate_store::Position { revision, sub };
         let changes = reading.store.changes_from(from);
         for change in changes.take_while(|change| change.revision == revision) {
@@ -203,7 +199,12 @@ impl Watcher {
                 return Ok(Position::WithinRevision);
             }
             reading.budget = reading.budget.saturating_sub(1);
-            long.batch.extend(self.event(change, reading)?);
+            match self.event(change, reading) {
+                Ok(event) => long.batch.extend(event),
+                Err(error) if long.batch.events.len() == earlier_events => return Err(error),
+                // A step that succeeds frees its loaded values. The next one reports the error.
+                Err(_) => return Ok(Position::WithinRevision),
+            }
             reading.output.set_unsent_bytes(long.batch.bytes);
         }
         long.batch.end_revision(revision);
@@ -249,12 +250,15 @@ impl Watcher {
             reading.budget = reading.budget.saturating_sub(1);
             match self.event(change, reading) {
                 Ok(event) => batch.extend(event),
-                Err(error) if batch.header == Revision::ZERO => return Err(error),
-                // Send the earlier revisions first. The next attempt reports the error.
-                Err(_) => {
+                // Otherwise, each attempt would need all earlier values of the revision again.
+                Err(_) if batch.events.len() > batch.complete => {
                     batch.events.truncate(batch.complete);
+                    self.long_revision = Some(Box::default());
                     return Ok(Some(revision));
                 }
+                Err(error) if batch.header == Revision::ZERO => return Err(error),
+                // Send the earlier revisions first. The next attempt reports the error.
+                Err(_) => return Ok(Some(revision)),
             }
             reading.output.set_unsent_bytes(batch.bytes);
         }

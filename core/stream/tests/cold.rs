@@ -116,12 +116,16 @@ fn count_loads(store: &Store, start_revision: i64, count: usize) -> usize {
     let mut log = ColdLog::default();
     let mut output = Counter::default();
     let mut loads = 0;
+    // A member keeps the loaded values until a step succeeds.
+    let mut held_values = 0;
     loop {
         match stream.step(store, &log, Waker::noop(), &mut output) {
             Ok(Next::Wait) => break,
-            Ok(Next::Step | Next::Yield) => {}
+            Ok(Next::Step | Next::Yield) => held_values = 0,
             Err(_) => {
                 loads += 1;
+                held_values += log.requested.get_mut().len();
+                assert!(held_values * VALUE.len() <= 1 << 20, "it holds {held_values} values");
                 log.loaded.append(log.requested.get_mut());
             }
         }
@@ -139,11 +143,11 @@ fn a_watcher_loads_the_values_of_many_revisions_at_once() {
 }
 
 #[test]
-fn a_watcher_loads_the_previous_values_of_a_large_deletion_at_once() {
-    for (count, max_loads) in [(1_500, 1), (20_000, 6)] {
+fn a_watcher_loads_the_previous_values_of_a_large_deletion_in_bounded_parts() {
+    for count in [1_500, 20_000] {
         let mut store = store_with(count);
         apply(&mut store, &Operation::DeleteRange(DeleteRange { range: keys(), prev_kv: false }));
         let loads = count_loads(&store, store.revision().to_wire(), count);
-        assert!(loads <= max_loads, "{count} keys: {loads}");
+        assert!(loads <= count / 50, "{count} keys: {loads}");
     }
 }
