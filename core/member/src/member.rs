@@ -507,9 +507,8 @@ impl Member {
             older.peer_bytes = self.settings.replay_bytes / divisor;
         }
         if conditions.uploaded.is_some() {
-            // MEMBER-4: two checkpoints keep up to two segments of log. Add what short ones lack.
-            let full_bytes = u64::from(self.sizes.segment_bytes);
-            older.backup_bytes = 2 * (full_bytes - full_bytes / divisor);
+            // MEMBER-4: this costs nothing while the uploads keep up.
+            older.backup_bytes = 2 * u64::from(self.sizes.segment_bytes);
             older.backed_up = self.consensus.backed_up();
         }
         older
