@@ -61,6 +61,7 @@ impl Store {
         let totals = self.totals();
         // The batch has the next revision, but the store advances only if something is written.
         let mut batch = self.begin(command.wall, command.time, position);
+        self.authors.note(batch.revision, &command.requester);
         // Permissions may have changed since the command was proposed.
         let mut permission = self.permit(&command.requester, &command.operation);
         if planted!(SkipsPermissionCheck) {

@@ -111,6 +111,12 @@ impl KeySet {
         })
     }
 
+    /// The start of the first interval after `key`.
+    pub(crate) fn next_start(&self, key: &[u8]) -> Option<&[u8]> {
+        let bounds = (Bound::Excluded(key), Bound::Unbounded);
+        self.0.range::<[u8], _>(bounds).next().map(|(start, _)| &start[..])
+    }
+
     /// The end of the interval that contains `key`.
     fn end_of(&self, key: &[u8]) -> Option<&Option<Bytes>> {
         let bounds = (Bound::Unbounded, Bound::Included(key));

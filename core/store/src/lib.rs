@@ -153,6 +153,7 @@ extern crate std;
 mod alarm;
 mod apply;
 pub mod auth;
+mod authors;
 mod chain;
 pub mod codec;
 pub mod command;

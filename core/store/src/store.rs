@@ -17,6 +17,7 @@ use bytes::Bytes;
 use quorate_planted::planted;
 
 use crate::auth::Auth;
+use crate::authors::Authors;
 use crate::chain::{Chain, Versioned};
 use crate::command::Blob;
 use crate::digest::{self, mix};
@@ -55,6 +56,7 @@ pub struct Store {
     pub(crate) keys: KeyMap<Chain<KeyVersion>>,
     pub(crate) dirs: KeyMap<Chain<DirVersion>>,
     pub(crate) history: History,
+    pub(crate) authors: Authors,
     pub(crate) revision: Revision,
     /// Revision of the last compaction; -1 if there was none.
     pub(crate) compacted: i64,
@@ -107,6 +109,7 @@ impl Default for Store {
             keys: KeyMap::default(),
             dirs: KeyMap::default(),
             history: History::default(),
+            authors: Authors::default(),
             revision: Revision::FIRST,
             compacted: -1,
             purged: Revision::ZERO,
@@ -313,6 +316,12 @@ impl Store {
     /// The revision of the change at index `index`, counted from the oldest.
     pub fn revision_at(&self, index: usize) -> Option<Revision> {
         self.history.range(index).next().map(|change| change.revision.min(self.horizon()))
+    }
+
+    /// The revision of the last change up to `revision`.
+    pub fn last_change_up_to(&self, revision: Revision) -> Option<Revision> {
+        let end = Position::start_of(revision.min(self.revision).next());
+        self.revision_at(self.history.index_of(end).checked_sub(1)?)
     }
 
     /// Number of changes in history.

@@ -67,6 +67,16 @@ impl Rights {
         self.everything || self.read.covers(range)
     }
 
+    /// Whether a key may be read.
+    pub fn may_read_key(&self, key: &[u8]) -> bool {
+        self.everything || self.read.contains(key)
+    }
+
+    /// The first key from `key` on that may be read, whether it exists or not.
+    pub fn next_readable<'a>(&'a self, key: &'a [u8]) -> Option<&'a [u8]> {
+        if self.may_read_key(key) { Some(key) } else { self.read.next_start(key) }
+    }
+
     /// Whether all of a range may be written.
     pub fn may_write(&self, range: &KeyRange) -> bool {
         self.everything || self.write.covers(range)

@@ -1,0 +1,74 @@
+//! Who requested the recent revisions. Not part of the replicated state.
+//!
+//! The log has the user of each command, so a store knows this for the commands that it has applied
+//! itself, also in a replay. Only a change of the user takes memory, and only up to a limit.
+
+use alloc::collections::VecDeque;
+use alloc::sync::Arc;
+
+use crate::{Requester, Revision, Store};
+
+/// The number of changes of the user that are kept, at 24 bytes each.
+const MAX_RUNS: usize = 1 << 16;
+/// A name is shared with one of this many recent runs.
+const SHARED_RUNS: usize = 16;
+/// A longer name is not kept, in bytes.
+const MAX_NAME_BYTES: usize = 128;
+
+/// The first revision of each run of revisions by one user, in order.
+#[derive(Debug, Default)]
+pub(crate) struct Authors(VecDeque<(Revision, Option<Arc<str>>)>);
+
+impl Authors {
+    /// Notes the requester of a command that may write `revision`.
+    #[inline]
+    pub(crate) fn note(&mut self, revision: Revision, requester: &Requester) {
+        let name = match requester {
+            Requester::User { name, .. } => Some(name).filter(|name| name.len() <= MAX_NAME_BYTES),
+            Requester::Anonymous | Requester::Member | Requester::Guest => None,
+        };
+        // The previous command has written nothing.
+        self.0.pop_back_if(|(first, _)| *first == revision);
+        if self.0.back().and_then(|(_, last)| last.as_ref()) == name {
+            return;
+        }
+        let mut recent = self.0.iter().rev().take(SHARED_RUNS).flat_map(|(_, name)| name);
+        let name = recent.find(|recent| Some(*recent) == name).or(name).cloned();
+        if self.0.len() == MAX_RUNS {
+            self.0.pop_front();
+        }
+        self.0.push_back((revision, name));
+    }
+}
+
+impl Store {
+    /// The user who requested a revision; `None` if there was no login, or if that is not known.
+    pub fn author(&self, revision: Revision) -> Option<&str> {
+        let Authors(runs) = &self.authors;
+        let position = runs.partition_point(|(first, _)| *first <= revision).checked_sub(1)?;
+        runs[position].1.as_deref()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::format;
+
+    use super::*;
+
+    #[test]
+    fn old_authors_are_forgotten_and_never_confused() {
+        let user = |name: &str| Requester::User { name: name.into(), revision: 1 };
+        let name = |revision: u64| format!("user{}", revision / 3 % 50);
+        let mut store = Store::default();
+        let end = 10 * MAX_RUNS as u64;
+        for revision in 2..end {
+            store.authors.note(Revision::new(revision), &user("refused"));
+            store.authors.note(Revision::new(revision), &user(&name(revision)));
+        }
+        store.authors.note(Revision::new(end), &user(&"x".repeat(100 * MAX_NAME_BYTES)));
+        let known = (0..=end).filter_map(|at| Some((at, store.author(Revision::new(at))?)));
+        let count = known.inspect(|(at, author)| assert_eq!(*author, name(*at))).count();
+        assert!((3 * MAX_RUNS - 9..=3 * MAX_RUNS).contains(&count), "{count}");
+    }
+}
