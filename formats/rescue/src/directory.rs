@@ -10,7 +10,7 @@ use quorate_etcd_files::Options;
 use quorate_log::{Config, Disk, Identity, Journal};
 use quorate_member::handshake::restored_cluster_id;
 use quorate_member::{DiskValues, Opened, StateMachine, begin_restored};
-use quorate_store::{ClusterSize, Cursor, Head, Key, MemberInfo, Origin, key_versions};
+use quorate_store::{ClusterSize, Cursor, Head, Key, MemberInfo, Origin, Revision, key_versions};
 
 /// A text for the operator.
 pub type WriteError = Box<dyn Error + Send + Sync>;
@@ -124,6 +124,22 @@ impl NewCluster {
                 .push(format!("the backup continues in the same location, as history {history}"));
         }
         Ok(())
+    }
+
+    /// As [`Self::announce`], for a cluster that was restored from the history `parent` at
+    /// `revision`. An undo can then reach the writes before the restore.
+    ///
+    /// # Errors
+    /// As [`Self::announce`].
+    pub fn announce_restore(
+        &mut self,
+        location: &Repository,
+        parent: HistoryId,
+        revision: Revision,
+    ) -> Result<(), BackupError> {
+        self.announce(location)?;
+        let Some(origin) = &self.origin else { return Ok(()) };
+        location.record_parent(HistoryId(origin.history), self.id, parent, revision)
     }
 
     /// The revision and the ID, for a message.

@@ -13,6 +13,7 @@ use quorate_member::join::{Backup, RestorePoint};
 use quorate_node::disk::FsDisk;
 use quorate_node::{Plan, random};
 use quorate_rescue::{ClusterId, NewCluster, NewMember, Past, Restoration, RestoreSettings};
+use quorate_store::Revision;
 
 use crate::config::RestoreSource;
 
@@ -56,13 +57,15 @@ pub(crate) fn restore_founder(
     let members = plan.first_members().collect();
     let restoration =
         Restoration::new(settings, plan.cluster_id, members, Past::Agreed(point.predecessors));
+    let mut revision = Revision::ZERO;
     let mut cluster = write(plan, path, |journal| {
         let restored =
-            quorate_backup::restore_index(&location.history(source), point.index, journal);
-        restoration.write_backup(restored?, journal)
+            quorate_backup::restore_index(&location.history(source), point.index, journal)?;
+        revision = restored.head.revision;
+        restoration.write_backup(restored, journal)
     })?;
     // Last, because the cluster ID depends on the restored state.
-    cluster.announce(&location)?;
+    cluster.announce_restore(&location, source, revision)?;
     for note in &cluster.notes {
         tracing::warn!("{note}");
     }

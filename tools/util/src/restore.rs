@@ -1,7 +1,7 @@
 //! `quorate restore`: creates a data directory from a continuous backup, or passes a snapshot file
 //! on to [`crate::commands`].
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
@@ -80,6 +80,7 @@ fn restore_backup(command: &RestoreBackup) -> Done {
     let past = Past::Location(Ok(histories));
     let restoration =
         Restoration::new(settings, plan.cluster_id, plan.first_members().collect(), past);
+    let revision = Cell::default();
     let restore = |journal: &mut _| {
         let progress = RefCell::new(Progress::new(""));
         let repository = location.history(history).observed(move |download| {
@@ -92,12 +93,13 @@ fn restore_backup(command: &RestoreBackup) -> Done {
         if matches!(at, RecoveryTarget::Time(_)) {
             note(format!("{at} is revision {} in the backup", restored.head.revision));
         }
+        revision.set(restored.head.revision);
         restoration.write_backup(restored, journal)
     };
     let created = layout::create(&owner.dir, |path| -> Result<_, RestoreError> {
         let mut cluster = write(&plan, path, restore)?;
         // Inside the closure: if this fails, no data directory is left.
-        cluster.announce(&location)?;
+        cluster.announce_restore(&location, history, revision.get())?;
         Ok(cluster)
     });
     let cluster = created.map_err(|error| error as Box<dyn Error>)?;
