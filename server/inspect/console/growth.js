@@ -11,9 +11,13 @@ import { Bytes } from "./text.js";
 import { html, useState } from "./vendor/preact.js";
 
 const DAY = 86_400;
-/** A forecast needs changes of so many seconds, or so many changes. */
+/**
+ * A forecast needs a day of writes. `MIN_SECONDS` are enough for an urgent one, which reaches the
+ * quota within `MAX_EXTRAPOLATION` times the observed period.
+ */
 const MIN_SECONDS = 300;
-const MIN_CHANGES = 50_000;
+const MAX_EXTRAPOLATION = 10;
+const NO_FORECAST = { title: "Growth", note: "Not enough data for a forecast yet." };
 
 /** The API server's default prefix. */
 const KUBERNETES = "/registry/";
@@ -32,9 +36,9 @@ async function load(prefix, signal, grouping = "BY_PREFIX") {
   const groups = (usage.groups ?? []).map((group) => ({
     ...group, name: fromBase64(group.name), writes: counts.get(group.name) ?? 0,
   }));
-  const { since_revision: since, total: { count: changes = 0 } = {} } = writes;
+  const { since_revision: since } = writes;
   const { revision } = writes.header;
-  return { groups, total: usage.total ?? {}, more: usage.more, seconds, firstAt, lastAt, since, revision, changes };
+  return { groups, total: usage.total ?? {}, more: usage.more, seconds, firstAt, lastAt, since, revision };
 }
 
 /**
@@ -42,9 +46,8 @@ async function load(prefix, signal, grouping = "BY_PREFIX") {
  * smaller of the last two quarters counts, so that keys which were created once are no trend.
  * History does not count: compaction frees it.
  */
-async function growth({ total, seconds, since, revision, changes }, signal) {
-  const isEnough = seconds >= MIN_SECONDS || (seconds > 0 && changes >= MIN_CHANGES);
-  if (!isEnough || !Number(total.keys)) return null;
+async function growth({ total, seconds, since, revision }, signal) {
+  if (seconds < MIN_SECONDS || !Number(total.keys)) return null;
   const quarter = (BigInt(revision) - BigInt(since ?? 0)) / 4n;
   const [half, later, now] = await Promise.all([2n, 1n, 0n].map(async (quarters) => {
     const range = {
@@ -60,17 +63,18 @@ async function growth({ total, seconds, since, revision, changes }, signal) {
 function forecast(status, { bytes, firstAt, lastAt, total }) {
   const quota = Number(status.quota ?? 0);
   if (!quota) return { title: "Growth", note: "This member has no quota." };
-  if (bytes === null) {
-    return { title: "Growth", note: "Not enough data for a forecast yet." };
-  }
+  if (bytes === null) return NO_FORECAST;
   // The time since the last change counts, too: an import that has ended is no trend.
   const seconds = (Math.max(lastAt, Number(status.clock ?? 0)) - firstAt) / 1000;
+  const bytesPerDay = bytes * (DAY / seconds);
+  const days = (quota - Number(status.db_size_in_use ?? 0)) / bytesPerDay;
+  const writeSeconds = (lastAt - firstAt) / 1000;
+  const isUrgent = bytes > 0 && days * DAY <= MAX_EXTRAPOLATION * writeSeconds;
+  if (writeSeconds < DAY && !isUrgent) return NO_FORECAST;
   const history = `Old versions use ${size(total.history_bytes)} of the quota until they are compacted.`;
   if (bytes <= 0) {
     return { title: "The key count is not growing", note: `Based on the last ${duration(seconds)}. ${history}` };
   }
-  const bytesPerDay = bytes * (DAY / seconds);
-  const days = (quota - Number(status.db_size_in_use ?? 0)) / bytesPerDay;
   return {
     title: days > 3650 ? "The quota will last for years" : `The quota will be reached in ${duration(days * DAY)}`,
     note: `New keys are adding ${size(bytesPerDay)} per day, based on the last ${duration(seconds)}. ${history}`,

@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 
 use quorate_programs::needs::{CHROMIUM, needs};
-use quorate_testkit::{Member, base64, cluster, http, run, wait_for};
+use quorate_testkit::{Member, cluster, http, run, wait_for};
 use serde_json::json;
 
 /// Renders a page of the console until it contains `text`.
@@ -69,20 +69,6 @@ fn the_periods_of_a_backup_and_its_failure_are_shown() {
         page_with(member.client.number, page, "cannot write the backup to");
     }
     page_with(member.client.number, "events", "cannot write the backup: ");
-}
-
-#[test]
-fn only_new_keys_are_forecast_to_fill_the_quota() {
-    let [member] = cluster(&["--max-txn-ops=1000"]);
-    let write = |prefix: usize| {
-        let key = |number| base64(format!("/{prefix}/{number}"));
-        let puts = (0..1_000).map(|number| json!({"request_put": {"key": key(number)}}));
-        member.call("kv/txn", json!({"success": puts.collect::<Vec<_>>()}));
-    };
-    (0..51).for_each(|_| write(0));
-    page_with(member.client.number, "growth/", "The key count is not growing");
-    (1..=30).for_each(write);
-    page_with(member.client.number, "growth/", "The quota will be reached in");
 }
 
 #[test]
