@@ -1,7 +1,7 @@
-// The page Clients: connections to all members, and what they watch.
+// The Clients page: connections to all members, grouped by host and user, and what they watch.
 
 import { call } from "./api.js";
-import { fromBase64, prefixEnd } from "./bytes.js";
+import { fromBase64, fromText, prefixEnd } from "./bytes.js";
 import { measured, number, plural, size } from "./format.js";
 import { attempt, confirm, Failure, Heading, mayWrite, MemberLink, Missing, say, Table, Time } from "./parts.js";
 import { useLive } from "./state.js";
@@ -34,6 +34,29 @@ async function load(last, signal) {
   return { members, clients, watches };
 }
 
+const hostOf = ({ address }) => address?.replace(/:\d+$/, "") || "Unix socket";
+const userOf = (client) => client.user || client.common_name || "";
+
+/** Sums up the connections of each host and user. The group with the most requests comes first. */
+function groupsOf(clients) {
+  const byHostAndUser = Map.groupBy(clients, (client) => `${hostOf(client)} ${userOf(client)}`);
+  const groups = Array.from(byHostAndUser, ([key, connections]) => {
+    const sum = (field) => connections.reduce((total, client) => total + Number(client[field] ?? 0), 0);
+    return {
+      key,
+      connections,
+      host: hostOf(connections[0]),
+      user: userOf(connections[0]),
+      rate: connections.some(({ rate }) => rate !== undefined) ? sum("rate") : undefined,
+      requests: sum("requests"),
+      received_bytes: sum("received_bytes"),
+      sent_bytes: sum("sent_bytes"),
+      watches: sum("watches"),
+    };
+  });
+  return groups.sort((a, b) => b.requests - a.requests);
+}
+
 function summary({ members }) {
   const answering = members.filter(({ error }) => !error);
   const count = answering.reduce((sum, { client_count: clients = 0 }) => sum + Number(clients), 0);
@@ -50,16 +73,26 @@ async function close({ id, member, address }, reload) {
 
 const MEMBER = { name: "Member", cell: ({ member }) => html`<${MemberLink} member=${member} />` };
 
-const clientColumns = (reload) => [
-  { name: "Address", cell: ({ address }) => html`<span class="key">${address || "Unix socket"}</span>` },
-  MEMBER,
-  { name: "User", cell: ({ user, common_name: name }) => (user || name ? html`<${Bytes} bytes=${user || name} />` : html`<span class="quiet">none</span>`) },
-  { name: "Protocol", cell: ({ protocol, is_tls: isTls }) => `${protocol || "none yet"}${isTls ? ", TLS" : ""}` },
+const TRAFFIC_COLUMNS = [
   { name: "Requests/s", cell: ({ rate }) => (rate === undefined ? "" : measured(rate)), kind: "number" },
   { name: "Requests", cell: ({ requests }) => number(requests), kind: "number" },
   { name: "Received", cell: (client) => size(client.received_bytes), kind: "number" },
   { name: "Sent", cell: (client) => size(client.sent_bytes), kind: "number" },
   { name: "Watches", cell: ({ watches }) => number(watches), kind: "number" },
+];
+
+const GROUP_COLUMNS = [
+  { name: "Host", cell: ({ host }, toggle) => html`<button ...${toggle}><span class="key">${host}</span></button>` },
+  { name: "User", cell: ({ user }) => (user ? html`<${Bytes} bytes=${fromText(user)} />` : html`<span class="quiet">none</span>`) },
+  { name: "Connections", cell: ({ connections }) => number(connections.length), kind: "number" },
+  ...TRAFFIC_COLUMNS,
+];
+
+const connectionColumns = (reload) => [
+  { name: "Address", cell: ({ address }) => html`<span class="key">${address || "Unix socket"}</span>` },
+  MEMBER,
+  { name: "Protocol", cell: ({ protocol, is_tls: isTls }) => `${protocol || "none yet"}${isTls ? ", TLS" : ""}` },
+  ...TRAFFIC_COLUMNS,
   { name: "Connected", cell: (client) => html`<${Time} ms=${client.connected_at} />` },
   ...(mayWrite ? [{ name: "", cell: (client) => html`<button onClick=${() => attempt(() => close(client, reload))}>Close</button>` }] : []),
 ];
@@ -85,12 +118,15 @@ const WATCH_COLUMNS = [
 export function Clients() {
   const last = useRef(new Map());
   const { data, error, reload } = useLive((signal) => load(last, signal), [], EVERY);
+  const details = (group) => html`
+    <${Table} label="Connections of ${group.key}" columns=${connectionColumns(reload)} rows=${group.connections} id=${({ key }) => key} />`;
   return html`
     <${Heading} title="Clients" note=${data && summary(data)} />
     <${Failure} error=${error} />
     ${data && html`
       <${Missing} members=${data.members} />
-      <${Table} label="Clients" columns=${clientColumns(reload)} rows=${data.clients} id=${({ key }) => key} empty="No clients connected." />
+      <${Table} label="Clients" columns=${GROUP_COLUMNS} rows=${groupsOf(data.clients)} details=${details} id=${({ key }) => key} empty="No clients connected." />
+      ${data.members.some((member) => member.client_count > LIMIT) && html`<p class="quiet">Only the ${LIMIT} busiest connections of each member are counted.</p>`}
       <section>
         <h2>Watches</h2>
         <${Table} label="Watches" columns=${WATCH_COLUMNS} rows=${data.watches} empty="No active watches." />

@@ -74,8 +74,8 @@ export function Dialog({ title, onClose, children }) {
     onClose?.();
   };
   return html`
-    <dialog ref=${dialog} closedby=${onClose ? undefined : "none"} onCancel=${onCancel} aria-labelledby="dialog-title">
-      <h2 id="dialog-title">${title}</h2>
+    <dialog ref=${dialog} closedby=${onClose ? undefined : "none"} onCancel=${onCancel} aria-label=${title}>
+      <h2>${title}</h2>
       ${children}
     </dialog>`;
 }
@@ -132,7 +132,7 @@ export async function attempt(action) {
   }
 }
 
-const Alert = ({ text }) => html`<p class="failure" role="alert">${text}</p>`;
+export const Alert = ({ text }) => html`<p class="failure" role="alert">${text}</p>`;
 
 /** Why a page could not be loaded. While the member does not answer, the frame says so. */
 export const Failure = ({ error }) => error && !error.isOffline && html`<${Alert} text=${error.message} />`;
@@ -153,20 +153,28 @@ export const Heading = ({ title, note, children }) => html`
 /** The header of a column of buttons, for screen readers. */
 const ACTIONS = html`<span class="visually-hidden">Actions</span>`;
 
+function Row({ row, columns, details }) {
+  const [isExpanded, setExpanded] = useState(false);
+  const toggle = { class: "toggle", "aria-expanded": String(isExpanded), onClick: () => setExpanded(!isExpanded) };
+  return html`
+    <tr>${columns.map((column) => html`<td class=${column.kind} data-name=${column.name}>${column.cell(row, toggle)}</td>`)}</tr>
+    ${isExpanded && html`<tr class="details"><td colspan=${columns.length}>${details(row)}</td></tr>`}`;
+}
+
 /**
  * A table. A column has a `name`, a function `cell` of the row, and perhaps a `kind`: "number" or
  * "wide". On narrow screens, each row becomes a block that repeats the names.
+ *
+ * With `details`, a function of the row, rows can be expanded: `cell` then also gets the attributes
+ * of a button that does so.
  */
-export function Table({ label, columns, rows, id, empty }) {
+export function Table({ label, columns, rows, id, empty, details }) {
   if (!rows.length) return html`<p class="empty">${empty}</p>`;
   return html`
     <table aria-label=${label}>
       <thead><tr>${columns.map((column) => html`<th class=${column.kind} scope="col">${column.name || ACTIONS}</th>`)}</tr></thead>
       <tbody>
-        ${rows.map((row) => html`
-          <tr key=${id?.(row)}>
-            ${columns.map((column) => html`<td class=${column.kind} data-name=${column.name}>${column.cell(row)}</td>`)}
-          </tr>`)}
+        ${rows.map((row) => html`<${Row} key=${id?.(row)} row=${row} columns=${columns} details=${details} />`)}
       </tbody>
     </table>`;
 }
@@ -177,7 +185,10 @@ export const Bar = ({ part, isFull = part > 0.8 }) => html`
 
 export const Time = ({ ms }) => Number(ms) > 0 && html`<time title=${date(ms)}>${ago(ms)}</time>`;
 
-export const keyLink = (key) => `#/keys/${toUrl(key)}`;
+/** A final slash is escaped, because it would open the folder of that name. */
+export const keyLink = (key) => `#/keys/${toUrl(key).replace(/\/$/, "%2f")}`;
+
+export const folderLink = (prefix) => `#/keys/${toUrl(prefix)}${prefix.endsWith("/") ? "" : "?folder"}`;
 
 export const KeyLink = ({ bytes }) => html`<a class="key" href=${keyLink(bytes)}><${Bytes} bytes=${bytes} /></a>`;
 
