@@ -59,7 +59,7 @@ async function loadFirst(name, { wanted, held }, signal) {
   const mayBeOlder = wanted && page.more && Number(wanted) < Number(page.versions.at(-1).revision);
   const older = mayBeOlder && (await load(name, Number(wanted) + 1, signal));
   const isOlder = older?.versions?.[0]?.revision === wanted;
-  return { ...(isOlder ? older : page), newest: page.versions[0], isOlder };
+  return { ...(isOlder ? older : page), isOlder };
 }
 
 /** The top-level fields in which two JSON objects differ. Empty for other values. */
@@ -89,33 +89,32 @@ function Label({ version, older }) {
 }
 
 /** Creates a deleted key again, unless it had a lease or a TTL. */
-async function undelete(name, version, newest, isObject) {
-  const { is_done: isDone, keys = [] } = await call("/v3/inspect/undo", {
-    key: toBase64(name),
-    to_revision: version.revision,
-    shown_revision: newest.revision,
-    bypass_kubernetes: isObject,
-  });
-  const reason = keys[0]?.left_out ?? "another client changed the key";
-  if (!isDone) throw new Error(`nothing was written: ${reason}.`);
+async function undelete(name, version, isObject) {
+  const request = { key: toBase64(name), to_revision: version.revision, bypass_kubernetes: isObject };
+  const preview = await call("/v3/inspect/undo", request);
+  // The user saw a deleted key, so one that exists again must not be overwritten.
+  const existsAgain = !preview.keys || preview.keys[0].now;
+  const response = existsAgain ? {} : await call("/v3/inspect/undo", { ...request, shown_revision: preview.header.revision });
+  const reason = response.keys?.[0]?.left_out ?? "another client changed the key";
+  if (!response.is_done) throw new Error(`nothing was written: ${reason}.`);
 }
 
 /** Refuses to overwrite a key that may be a lock, as `undo` does. */
 async function checkNotLeased(name, version, current) {
-  // Only the member knows v2 TTLs. It cannot answer for a compacted revision.
+  // Only the member knows v2 TTLs.
   const request = { key: toBase64(name), to_revision: version.revision };
-  const preview = version.isCompacted ? {} : await call("/v3/inspect/undo", request).catch(() => ({}));
+  const preview = await call("/v3/inspect/undo", request).catch(() => ({}));
   if (preview.keys?.[0]?.left_out || [version, current].some(({ lease = "0" }) => lease !== "0")) {
     throw new Error("nothing was written: the key has or had a lease or TTL and may be a lock. Use `quoratectl undo --with-leased-keys`.");
   }
 }
 
-async function restore(name, version, newest, current, onChanged) {
+async function restore(name, version, current, onChanged) {
   if (current) await checkNotLeased(name, version, current);
   const isObject = await hasObject(version.value, current?.value);
   if (isObject && !(await confirmBypass("restore", recoverLink(name, version.revision)))) return;
   if (!current) {
-    await undelete(name, version, newest, isObject);
+    await undelete(name, version, isObject);
   } else if (await swap(name, version.value, current.mod_revision)) {
     throw new Error("another client changed the key. Review the new value and try again.");
   }
@@ -133,6 +132,7 @@ export function History({ name, linked = null, current, onChanged }) {
   const [extended, setExtended] = useState(null);
   const [isWhole, setWhole] = useState(false);
   const [isBusy, setBusy] = useState(false);
+  const [isRestoring, setRestoring] = useState(false);
   const backup = useBackup();
   const isCompacted = Boolean(backup && first) && (linked ? !first.versions.some((one) => one.revision === linked) : first.versions.every((one) => one.is_deletion));
   const start = { versions: linked ? [] : first?.versions, isOlder: Boolean(linked) };
@@ -165,8 +165,12 @@ export function History({ name, linked = null, current, onChanged }) {
     const page = await load(name, versions.at(-1).revision);
     setExtended({ ...data, ...page, base, versions: [...versions, ...page.versions] });
   };
-  // A deleted key returns through `undo`, which cannot read the backup.
-  const canRestore = mayWrite && (current || !version.isCompacted) && !version.is_deletion && version.value !== current?.value;
+  const restoreVersion = async () => {
+    setRestoring(true);
+    await attempt(() => restore(name, version, current, onChanged));
+    setRestoring(false);
+  };
+  const canRestore = mayWrite && !version.is_deletion && version.value !== current?.value;
   return html`
     ${problems}
     ${chosen && version.revision !== chosen && html`<p class="notice">Revision ${number(chosen)} has been compacted. Showing the latest version.</p>`}
@@ -191,7 +195,7 @@ export function History({ name, linked = null, current, onChanged }) {
           ${version.isCompacted && !version.is_deletion && name.startsWith("/registry/") && html`
             <a class="button" href=${recoverLink(name, version.revision)}>Recover</a>`}
           ${canRestore && html`
-            <button class="primary" onClick=${() => attempt(() => restore(name, version, data.newest, current, onChanged))}>Restore this version</button>`}
+            <button class="primary" disabled=${isRestoring} onClick=${restoreVersion}>${isRestoring ? "Restoring…" : "Restore this version"}</button>`}
         </div>
         <${Version} version=${version} before=${before} isWhole=${isWhole} />
       </div>
