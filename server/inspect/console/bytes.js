@@ -37,6 +37,9 @@ export function prefixEnd(prefix) {
   return kept.slice(0, -1) + String.fromCharCode(kept.charCodeAt(kept.length - 1) + 1);
 }
 
+/** The fields of a request that select all keys with a prefix. */
+export const prefixRange = (prefix) => ({ key: toBase64(prefix || "\0"), range_end: toBase64(prefixEnd(prefix)) });
+
 /** Bytes as part of a URL. Slashes stay readable. */
 export const toUrl = (bytes) =>
   bytes.replace(/[^\w/.~-]/g, (byte) => "%" + byte.charCodeAt(0).toString(16).padStart(2, "0"));

@@ -9,6 +9,7 @@ import { confirmBypass, hasObject, recoverLink } from "./kubernetes.js";
 import { attempt, confirm, Failure, keyLink, mayWrite, say } from "./parts.js";
 import { useLive } from "./state.js";
 import { Bytes, plain } from "./text.js";
+import { UndoOffer } from "./undo.js";
 import { isEditable, Value } from "./value.js";
 import { html, useState } from "./vendor/preact.js";
 
@@ -37,26 +38,32 @@ const Facts = ({ row, lease }) => html`
       </div>`}
   </dl>`;
 
-async function remove(name, row, onChanged) {
+async function remove(name, row, onDeleted) {
   const question = "You can restore the key from the History tab until its history is compacted.";
   const isConfirmed = (await hasObject(row.value)) ? confirmBypass("delete", recoverLink(name, row.mod_revision)) : confirm(`Delete ${plain(name)}?`, question, "Delete");
   if (!(await isConfirmed)) return;
-  const { succeeded } = await call("/v3/kv/txn", {
+  const { succeeded, header } = await call("/v3/kv/txn", {
     compare: [{ key: toBase64(name), target: "MOD", result: "EQUAL", mod_revision: row.mod_revision }],
     success: [{ request_delete_range: { key: toBase64(name) } }],
   });
   if (!succeeded) throw new Error("another client changed the key. Review the new value and try again.");
   say("Deleted.");
-  onChanged();
+  onDeleted(header.revision);
 }
 
 export function Key({ name, view, onChanged }) {
   const { data, error, reload } = useLive((signal) => read(name, signal), [name], 2);
   const [edited, setEdited] = useState(null);
+  const [deletedAt, setDeletedAt] = useState(null);
   const changed = () => {
+    setDeletedAt(null);
     setEdited(null);
     reload();
     onChanged();
+  };
+  const deleted = (revision) => {
+    changed();
+    setDeletedAt(revision);
   };
   if (!data) return html`<${Title} name=${name} /><${Failure} error=${error} />`;
   const { row, lease } = data;
@@ -72,6 +79,7 @@ export function Key({ name, view, onChanged }) {
     <${Title} name=${name} />
     <${Failure} error=${error} />
     ${row ? html`<${Facts} row=${row} lease=${lease} />` : html`<p class="notice">This key does not exist.</p>`}
+    ${deletedAt && html`<${UndoOffer} text="Deleted at revision ${number(deletedAt)}." target=${{ revision: deletedAt }} onWritten=${changed} />`}
     ${edited && html`<${Editor} name=${name} base=${edited} current=${row} onSaved=${changed} onCancel=${() => setEdited(null)} />`}
     ${!edited && html`
       <nav class="tabs" aria-label="Key">${row && tab("Value", "", !isHistory)}${tab("History", "?history", isHistory)}</nav>
@@ -80,7 +88,7 @@ export function Key({ name, view, onChanged }) {
         <${Value} bytes=${row.value} revision=${row.mod_revision}>
           ${mayWrite && html`
             <div class="actions">
-              <button onClick=${() => attempt(() => remove(name, row, changed))}>Delete</button>
+              <button onClick=${() => attempt(() => remove(name, row, deleted))}>Delete</button>
               ${isEditable(row.value) && html`<button class="primary" onClick=${() => attempt(edit)}>Edit</button>`}
             </div>`}
         <//>`}`}`;

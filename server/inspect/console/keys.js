@@ -1,17 +1,42 @@
-// The page Keys: the tree, and the key that is selected.
+// The Keys page: the tree or the search results, and the key or folder that is selected.
 
-import { fromText, fromUrl } from "./bytes.js";
+import { call } from "./api.js";
+import { fromText, fromUrl, toBase64 } from "./bytes.js";
 import { NewKey } from "./editor.js";
+import { Folder } from "./folder.js";
 import { Key } from "./key.js";
-import { Heading, keyLink, mayWrite } from "./parts.js";
+import { Matches } from "./matches.js";
+import { folderLink, Heading, keyLink, mayWrite } from "./parts.js";
 import { plain } from "./text.js";
 import { Tree } from "./tree.js";
 import { html, useEffect, useRef, useState } from "./vendor/preact.js";
 
+/** A path narrows the tree if keys start with it. Any other text is searched in all names. */
+function Results({ text, selected, version }) {
+  const [substring, setSubstring] = useState(null);
+  const matches = text && html`<${Matches} key="${version} ${text}" text=${text} selected=${selected} />`;
+  if (text && (!text.startsWith("/") || text === substring)) return matches;
+  return html`
+    <${Tree} root=${text} selected=${selected} version=${version} fallback=${matches}>
+      ${text && html`<p class="note">Prefix matches only. <button onClick=${() => setSubstring(text)}>Match anywhere</button></p>`}
+    <//>`;
+}
+
+/** Opens the folder or key of this name. A word that names no key only shows its matches. */
+async function openName(name) {
+  if (name.endsWith("/")) {
+    location.hash = folderLink(name);
+    return;
+  }
+  const hasHistory = () => call("/v3/inspect/history", { key: toBase64(name), limit: 1 }).then(({ versions }) => Boolean(versions), () => false);
+  if (name.startsWith("/") || (await hasHistory())) location.hash = keyLink(name);
+}
+
 export function Keys({ rest }) {
   const [path, view] = rest.split("?");
   const isNew = view === "new";
-  const selected = path && !isNew ? fromUrl(path) : null;
+  const isFolder = view === "folder" || (!view && path.endsWith("/"));
+  const selected = isFolder || (path && !isNew) ? fromUrl(path) : null;
   const [typed, setTyped] = useState("");
   const [prefix, setPrefix] = useState("");
   const [version, setVersion] = useState(0);
@@ -26,26 +51,28 @@ export function Keys({ rest }) {
   }, [typed]);
   const onSubmit = (event) => {
     event.preventDefault();
-    if (typed) location.hash = keyLink(fromText(typed));
+    if (typed) openName(fromText(typed));
   };
   return html`
     <div class=${selected !== null || isNew ? "keys selected" : "keys"}>
       <section class="browser" aria-label="All keys">
         <${Heading} title="Keys">
           <button onClick=${changed}>Refresh</button>
-          ${mayWrite && html`<a class="button" href="#/keys/?new">New key</a>`}
+          <a class="button" href=${folderLink("")}>${mayWrite ? "Import/export" : "Export"}</a>
+          ${mayWrite && html`<a class="button" href="#/keys/${isFolder || isNew ? path : ""}?new">New key</a>`}
         <//>
         <form class="search" role="search" onSubmit=${onSubmit}>
           <input ref=${search} type="search" id="search" value=${typed} onInput=${(event) => setTyped(event.target.value)}
-            placeholder="Search by prefix or key" aria-label="Search by prefix or key" autocomplete="off" spellcheck=${false} />
+            placeholder="Search key names" aria-label="Search key names" autocomplete="off" spellcheck=${false} />
         </form>
-        <${Tree} root=${prefix} selected=${selected} version=${version} />
+        <${Results} text=${prefix} selected=${selected} version=${version} />
       </section>
       <section class="detail" aria-label="Selected key">
-        <a class="back" href="#/keys/">All keys</a>
-        ${isNew && html`<${NewKey} prefix=${plain(prefix)} onSaved=${changed} />`}
-        ${!isNew && selected !== null && html`<${Key} key=${selected} name=${selected} view=${view} onChanged=${changed} />`}
-        ${!isNew && selected === null && html`<p class="empty">Select a key to see its value and history.</p>`}
+        <h1 class="back"><a href="#/keys/">All keys</a></h1>
+        ${isNew && html`<${NewKey} prefix=${plain(fromUrl(path) || prefix)} onSaved=${changed} />`}
+        ${isFolder && html`<${Folder} key="folder ${selected}" prefix=${selected} version=${version} onChanged=${changed} />`}
+        ${!isFolder && selected !== null && html`<${Key} key=${selected} name=${selected} view=${view} onChanged=${changed} />`}
+        ${!isNew && selected === null && html`<p class="empty">Select a key to see its value and history, or a folder to see its keys.</p>`}
       </section>
     </div>`;
 }

@@ -5,7 +5,7 @@ import { fromBase64, fromText, fromUrl, toBase64 } from "./bytes.js";
 import { plural } from "./format.js";
 import { Failure, Heading, KeyLink, save } from "./parts.js";
 import { Command, Coverage, HOUR_MS, moment, TimeField, timeValue, useBackup, useSearch } from "./search.js";
-import { Lines, plain } from "./text.js";
+import { Lines, plain, shellWord } from "./text.js";
 import { MAX_LENGTH, Yaml } from "./value.js";
 import { html, useState } from "./vendor/preact.js";
 
@@ -20,8 +20,6 @@ function request({ subject, at, revision, deleted, since, secrets }, backup) {
   const period = at || revision ? { at: revision ? { revision } : moment(at, 999) } : { since: backup && moment(since) };
   return { ...objects, ...period, deleted_by: deleted, with_secrets: Boolean(secrets) };
 }
-
-const quote = (word) => (/^[\w/.:-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
 
 /** Whether a response omits encrypted objects that quoratectl can decrypt. */
 const needsKeys = ({ notes = [] }) => notes.some(({ text }) => text.includes(ENCRYPTION_FLAG));
@@ -40,13 +38,13 @@ function command(values, backup, { manifests = "", notes }) {
     ...(at || linked ? flag("--at", at ?? linked) : flag("--since", since)),
     ...(needsKeys({ notes }) ? [ENCRYPTION_FLAG, "FILE"] : []),
     "--apply",
-  ].map(quote).join(" ");
+  ].map(fromText).map(shellWord).join(" ");
 }
 
 const Notes = ({ notes = [] }) => notes.length > 0 && html`
   <ul class="problems" aria-label="Warnings">
     ${notes.map(({ key, text, is_error: isError }) => html`
-      <li>${isError && html`<b>Not recovered: </b>`}<${KeyLink} bytes=${fromBase64(key)} /><span><${Lines} text=${text.replace("--show-secrets", "Include Secrets").replace(/--at (?=\d)/, "revision ")} /></span></li>`)}
+      <li>${isError && html`<b>Not recovered: </b>`}${key && html`<${KeyLink} bytes=${fromBase64(key)} />`}<span><${Lines} text=${text.replace("--show-secrets", "Include Secrets").replace(/--at (?=\d)/, "revision ")} /></span></li>`)}
   </ul>`;
 
 function Manifests({ values, backup }) {

@@ -71,3 +71,33 @@ export function useLive(load, inputs, seconds = 0) {
   }, inputs);
   return { ...state, reload: () => reload.current() };
 }
+
+/** A signal that is aborted when the component is removed. */
+export function useUnmountSignal() {
+  const [abort] = useState(() => new AbortController());
+  useEffect(() => () => abort.abort(), []);
+  return abort.signal;
+}
+
+/**
+ * Runs a search that yields its result so far after each call. `search(previous, signal)` runs at
+ * once, and again for each `more()`. Unlike `useLive`, it never repeats a call by itself.
+ */
+export function usePages(search, initial) {
+  const [data, setData] = useState(initial);
+  const [status, setStatus] = useState({ isBusy: true });
+  const signal = useUnmountSignal();
+  const more = async () => {
+    setStatus({ isBusy: true });
+    try {
+      for await (const result of search(data, signal)) setData(result);
+      setStatus({ isBusy: false });
+    } catch (error) {
+      setStatus({ isBusy: false, error });
+    }
+  };
+  useEffect(() => {
+    more();
+  }, []);
+  return { data, ...status, more };
+}

@@ -1,7 +1,7 @@
 // Shows text from the cluster. It can contain anything: what is invisible or changes the direction
 // is shown escaped.
 
-import { toText } from "./bytes.js";
+import { toHex, toText } from "./bytes.js";
 import { html } from "./vendor/preact.js";
 
 /**
@@ -44,4 +44,12 @@ export function Bytes({ bytes }) {
 export function plain(bytes) {
   const text = toText(bytes) ?? bytes.replace(/[^ -~]/g, (byte) => "\\x" + byte.charCodeAt(0).toString(16).padStart(2, "0"));
   return shortened(text).replace(/[\p{C}\p{Zl}\p{Zp}]/gu, escaped);
+}
+
+/** Bytes as one argument of a shell command. */
+export function shellWord(bytes) {
+  if (/^[\w/.:-]+$/.test(bytes)) return bytes;
+  const text = toText(bytes);
+  if (text !== null && !HIDDEN.test(text)) return `'${text.replaceAll("'", "'\\''")}'`;
+  return `$'${bytes.replace(/[^\w/.:-]/g, (byte) => `\\x${toHex(byte)}`)}'`;
 }

@@ -3,7 +3,7 @@
 import { call, session } from "./api.js";
 import { fromBase64, prefixEnd, toBase64 } from "./bytes.js";
 import { number } from "./format.js";
-import { Failure, keyLink } from "./parts.js";
+import { Failure, folderLink, keyLink } from "./parts.js";
 import { Bytes, plain } from "./text.js";
 import { html, useEffect, useRef, useState } from "./vendor/preact.js";
 
@@ -124,7 +124,7 @@ function reveal(key, prefix, tree) {
     if (isUnloaded) tree.startAt(prefix, key);
     return !isUnloaded;
   }
-  if (!isFolderIn(folder, prefix, name)) return true;
+  if (name === key) return true;
   if (tree.folders.get(name)?.isOpen) return reveal(key, name, tree);
   tree.toggle({ name, isOpen: false });
   return false;
@@ -141,14 +141,14 @@ function useReveal(root, selected, tree) {
 }
 
 /** The number of keys with a prefix, once the row is visible. */
-function Count({ prefix }) {
+function Count({ prefix, version }) {
   const [count, setCount] = useState(null);
   useEffect(() => {
     const abort = new AbortController();
     const range = { key: toBase64(prefix), range_end: toBase64(prefixEnd(prefix)), count_only: true, serializable: true };
     call("/v3/kv/range", range, abort.signal).then(({ count: found }) => setCount(found ?? 0), () => {});
     return () => abort.abort();
-  }, [prefix]);
+  }, [prefix, version]);
   return count !== null && html`<span class="count">${number(count)}</span>`;
 }
 
@@ -186,15 +186,21 @@ function onKey(event, rows, toggle) {
   items[moves[event.key]()]?.focus();
 }
 
-export function Tree({ root, selected, version }) {
+/** `fallback` replaces a tree without keys, and `children` follow one with keys. */
+export function Tree({ root, selected, version, fallback, children }) {
   const tree = useFolders(root, version);
   const { folders, toggle, more, startAt } = tree;
   useReveal(root, selected, tree);
   const rows = flatten(folders, root, 0, []);
   if (!rows.length && folders.has(root)) {
+    if (fallback) return fallback;
     if (folders.get(root).prefixes) return html`<p class="empty">You do not have permission to read any keys here.</p>`;
-    return html`<p class="empty">${root ? html`No keys start with <${Bytes} bytes=${root} />.` : "No keys yet."}</p>`;
+    return html`<p class="empty">No keys yet.</p>`;
   }
+  const openFolder = (row) => {
+    toggle(row);
+    location.hash = folderLink(row.name);
+  };
   const [first] = rows;
   const focusable = rows.some(({ name }) => name === selected) ? selected : first?.name;
   const item = (row) => ({
@@ -216,9 +222,10 @@ export function Tree({ root, selected, version }) {
           return html`<a key=${row.name} ...${item(row)} href=${keyLink(row.name)} title=${plain(row.name)}><${Bytes} bytes=${row.label} /></a>`;
         }
         return html`
-          <button key=${row.name} ...${item(row)} aria-expanded=${String(Boolean(row.isOpen))} onClick=${() => toggle(row)}>
-            <span><${Bytes} bytes=${row.label} /></span><${Count} prefix=${row.name} />
+          <button key=${row.name} ...${item(row)} aria-expanded=${String(Boolean(row.isOpen))} onClick=${() => openFolder(row)}>
+            <span><${Bytes} bytes=${row.label} /></span><${Count} prefix=${row.name} version=${version} />
           </button>`;
       })}
-    </div>`;
+    </div>
+    ${children}`;
 }
