@@ -5,7 +5,6 @@ import { Backup } from "./backup.js";
 import { Changes } from "./changes.js";
 import { Clients } from "./clients.js";
 import { cluster, nameOf, refresh, self } from "./cluster.js";
-import { Deletions } from "./deletions.js";
 import { Events } from "./events.js";
 import { Fleet, ROOT as FLEET, RUNTIME_PREFIXES as FLEET_RUNTIME } from "./fleet.js";
 import { date, plural } from "./format.js";
@@ -22,15 +21,14 @@ import { hasKeys, needsLeases, needsPrefix, needsRoot, useOffered } from "./righ
 import { useLive, useStore } from "./state.js";
 import { chooseTheme, THEMES, useTheme } from "./theme.js";
 import { Users } from "./users.js";
-import { html, render, useEffect, useState } from "./vendor/preact.js";
+import { html, render, useEffect, useLayoutEffect, useState } from "./vendor/preact.js";
 
 /** Path, title and content of each page, the rights that it needs, and whether it is in use. */
 const PAGES = [
   ["", "Overview", Overview],
   ["events", "Events", Events, needsRoot],
   ["keys", "Keys", Keys],
-  ["changes", "Changes", Changes, needsPrefix("/registry/")],
-  ["deletions", "Deletions", Deletions, needsPrefix("/registry/"), hasKeys("/registry/")],
+  ["changes", "Changes", Changes],
   ["growth", "Growth", Growth, needsPrefix("")],
   ["clients", "Clients", Clients, needsRoot],
   ["leases", "Leases", Leases, needsLeases],
@@ -50,10 +48,12 @@ const MEMBER_PAGE = ["members", "Member", Member];
 function usePlace() {
   const read = () => {
     const [, path, rest] = /^#?\/?([^/]*)\/?(.*)$/s.exec(location.hash);
+    if (path === "deletions") return { path: "changes", rest: "?deletions" };
     return { path, rest };
   };
   const [place, setPlace] = useState(read);
-  useEffect(() => {
+  // `useEffect` would miss a change of the address before the first paint.
+  useLayoutEffect(() => {
     let shown = location.hash;
     const onChange = async () => {
       if (location.hash === shown) return;

@@ -30,6 +30,14 @@ export const objectFilter = ({ namespace = "", kind = "" }) => ({ namespace: nam
 /** The status of the member's backup, if it has one and the user may read it. */
 export const useBackup = () => self(useStore(cluster))?.status?.backup;
 
+let lastBackupSearch = Promise.resolve();
+
+/** A member runs one backup search at a time, and refuses a call that has waited for too long. */
+export function queueBackupSearch(search) {
+  lastBackupSearch = lastBackupSearch.then(search, search);
+  return lastBackupSearch;
+}
+
 /**
  * Calls `load(withBackup, signal)` for the member's own history, and again with the backup if a
  * part is compacted. So a slow backup store does not hide the recent past.
@@ -41,7 +49,7 @@ export function useSearch(load) {
   const needsBackup = hasBackup && Boolean(recent.data?.gaps?.length || recent.error?.status === 400);
   // `useLive` loads again when the user returns to the tab. That must not repeat a long search.
   const search = useRef(null);
-  const all = useLive((signal) => (search.current = needsBackup && (search.current || load(true, signal))), [needsBackup]);
+  const all = useLive((signal) => (search.current = needsBackup && (search.current || queueBackupSearch(() => load(true, signal)))), [needsBackup]);
   if (!needsBackup) return recent;
   return { data: all.data || recent.data, error: all.error, isSearching: !all.data && !all.error };
 }
@@ -57,12 +65,14 @@ function Gap({ gap: { first_revision: first, last_revision: last }, backup }) {
   return html`<p class="notice">History ${period} has been compacted${backup ? !backup.problems && " and is not in the backup" : advice}.</p>`;
 }
 
-/** Says what a result of `useSearch` may lack. */
+export const Stale = () => html`
+  <p class="notice">
+    Recent writes may be missing because this member has not caught up with the rest of the cluster. Try again, or open the console on another member.
+  </p>`;
+
+/** Says what the result of a search may lack. */
 export const Coverage = ({ data, isSearching }) => html`
-  ${data?.is_stale && html`
-    <p class="notice">
-      Recent writes may be missing because this member has not caught up with the rest of the cluster. Try again, or open the console on another member.
-    </p>`}
+  ${data?.is_stale && html`<${Stale} />`}
   <${BackupProblems} problems=${data?.backup?.problems} />
   ${isSearching ? html`<${Searching} />` : data?.gaps?.map((gap) => html`<${Gap} gap=${gap} backup=${data.backup} />`)}`;
 

@@ -46,8 +46,8 @@ def test_a_namespace_is_one_deletion_and_a_failed_txn_is_none(page):
     call("kv/txn", compare=[{"key": kept, "target": "MOD", "mod_revision": 2}], success=[{"request_delete_range": {"key": kept}}])
     call("kv/compaction", revision=wait_for_backup(page))
     page.reload()
-    go(page, "Deletions")
-    titles = page.locator(".incidents h2")
+    page.goto(HOME + "#/deletions")
+    titles = page.locator(".incidents h3")
     expect(titles).to_have_text(["secret/db in blog", "namespace/shop"])
     expect(page.locator(".command code")).to_have_text([
         re.compile("recover secret/db -n blog .* --encryption-provider-config FILE"),
@@ -66,10 +66,14 @@ def test_a_namespace_is_one_deletion_and_a_failed_txn_is_none(page):
 def test_compacted_changes_are_paged_filtered_and_recovered(page):
     go(page, "Changes")
     rows = page.locator("tbody tr")
-    for count in (100, 200):
-        expect(rows).to_have_count(count)
-        page.get_by_role("button", name="Load more").click()
-    expect(rows).to_have_count(253)
+    expect(rows).to_have_count(100)
+    page.get_by_role("button", name="Load more").click()
+    expect(rows).to_have_count(132)
+    # This member's console is read-only, so it shows only the command.
+    page.get_by_role("button", name="deleted 122 keys").click()
+    expect(page.get_by_text("Showing 100 of 122 keys.")).to_be_visible()
+    expect(page.locator(".command code")).to_have_text("quoratectl undo --revision 130")
+    expect(page.get_by_role("button", name="Undo")).to_have_count(0)
     page.get_by_label("Namespace").fill("blog")
     show(page)
     expect(rows).to_have_count(3)
@@ -77,7 +81,6 @@ def test_compacted_changes_are_paged_filtered_and_recovered(page):
     page.get_by_label("Namespace").fill("shop")
     page.get_by_label("Kind").fill("Deployment")
     page.get_by_label("Deletions only").check()
-    show(page)
     expect(rows).to_have_text([re.compile(WEB)])
     page.get_by_role("link", name="Recover", exact=True).click()
     expect(page.locator("pre.value")).to_contain_text("replicas: 7")
@@ -120,18 +123,19 @@ def test_only_root_sees_the_backup(page):
         log_in(page, "alice")
         expect(page.get_by_role("heading", name="has a leader")).to_be_visible()
         page.screenshot(path=f"{SCREENSHOTS}/overview.png")
-        go(page, "Deletions")
-        expect(page.get_by_text("No deletions found")).to_be_visible()
-        expect(page.locator(".notice")).to_contain_text("has been compacted")
+        page.goto(HOME + "#/deletions")
+        expect(page.get_by_text("No deleted objects found")).to_be_visible()
+        expect(page.locator(".notice")).to_contain_text(["has been compacted"] * 2)
 
 
 def test_recent_deletions_are_listed_while_the_backup_fails(page):
     call("kv/deleterange", key=WEB)
     for path in glob.glob(backup()["url"] + "/*/parts/*"):
         os.truncate(path, 5)
-    go(page, "Deletions")
-    expect(page.get_by_text("Could not read part of the backup")).to_be_visible()
-    expect(page.locator(".incidents h2")).to_have_text(["deployment/web in shop"])
+    page.goto(HOME + "#/deletions")
+    expect(page.get_by_text("Could not read part of the backup").first).to_be_visible()
+    expect(page.locator(".incidents h3")).to_have_text(["deployment/web in shop"])
 
 
-main(globals())
+if __name__ == "__main__":
+    main(globals())

@@ -23,7 +23,7 @@ URLS = MEMBERS[::2]
 PIDS = dict(zip(URLS, map(int, MEMBERS[1::2])))
 HOME = URLS[0] + "/ui/"
 REBOOT_LOCK = "/coreos.com/updateengine/rebootlock/semaphore"
-PAGES = ["Overview", "Events", "Keys", "Changes", "Deletions", "Growth", "Clients", "Leases", "Locks", "Reboot lock", "Fleet", "Users", "Backup"]
+PAGES = ["Overview", "Events", "Keys", "Changes", "Growth", "Clients", "Leases", "Locks", "Reboot lock", "Fleet", "Users", "Backup"]
 # The machine may be busy.
 LIMIT_MS = 30_000
 FLAGS = ["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
@@ -64,13 +64,15 @@ def open_key(page, key):
 
 
 def test_unused_pages_are_hidden_but_can_be_opened(page):
-    put("/fleet/machines/host-a/1", '{"disk":"ssd"}')
+    put("/fleet/units/web", "{}")
+    page.goto(HOME + "#/reboot")
     page.reload()
     links = page.get_by_role("navigation", name="Pages").get_by_role("link")
-    optional = links.filter(has_text=re.compile("Deletions|Reboot lock|Fleet"))
+    optional = links.filter(has_text=re.compile("Reboot lock|Fleet"))
+    expect(optional).to_have_text(["Reboot lock"])
+    put("/fleet/machines/host-a/1", '{"disk":"ssd"}')
+    page.goto(HOME)
     expect(optional).to_have_text(["Fleet"])
-    page.goto(HOME + "#/deletions")
-    expect(optional).to_have_text(["Deletions", "Fleet"])
 
 
 def test_every_page_has_content(page):
@@ -90,10 +92,9 @@ def test_every_page_has_content(page):
     put("/registry/health", "")
     page.reload()
     expected = {
-        "Overview": "All 3 members are up", "Keys": "app/", "Growth": "/many/", "Clients": "HTTP/1.1",
+        "Overview": "All 3 members are up", "Keys": "app/", "Growth": "/many/", "Clients": "127.0.0.1",
         "Leases": f"{int(lease):x}", "Locks": "/locks/deploy", "Reboot lock": "m7", "Fleet": "httpd",
-        "Changes": "Field manager", "Users": "alice", "Backup": "Download snapshot", "Events": "became the leader in term",
-        "Deletions": "No deletions found",
+        "Changes": "/registry/health", "Users": "alice", "Backup": "Download snapshot", "Events": "became the leader in term",
     }
     for name in PAGES:
         go(page, name)
@@ -160,6 +161,8 @@ def test_plots_have_the_past_of_all_members(page):
         assert len(re.findall("[ML]", line.get_attribute("d"))) >= 3
     page.get_by_role("button", name="1 hour").click()
     expect(plot.locator(".axis time").nth(4)).to_have_text(re.compile(r"^\d\d:\d[05]$"))
+    expect(plot.locator(".scale span")).to_have_text([re.compile(r"\d/s"), re.compile(r"\d/s"), "0"])
+    expect(plot.locator(".election").first).to_be_attached()
 
 
 def test_a_member_has_a_page(page):
@@ -419,23 +422,21 @@ def test_changes_are_listed_in_pages_and_link_to_their_version(page):
     page.get_by_label("Prefix").fill("/listed/")
     show, rows = page.get_by_role("button", name="Search", exact=True), page.locator("tbody tr")
     show.click()
-    expect(rows.first).to_contain_text("/listed/count")
+    expect(rows.first).to_contain_text("spec.replicas 3 → 0")
     expect(rows).to_have_count(100)
     page.get_by_role("button", name="Load more").click()
     expect(rows).to_have_count(133)
-    expect(rows.last).to_contain_text("spec.replicas 3 → 0")
+    expect(rows.last).to_contain_text("/listed/count")
     expect(page.get_by_text("2 Lease renewals hidden")).to_be_visible()
-    put("/listed/late", "1")
-    page.get_by_role("button", name="Check for new changes").click()
-    expect(rows).to_have_count(134)
+    rows.first.get_by_role("button", expanded=False).click()
+    expect(page.locator(".added")).to_have_text("+0")
     page.get_by_label("Until").fill("2001-01-01T00:00:01")
-    page.get_by_label("Since").fill("")
     show.click()
-    expect(page.get_by_text("No changes in this time range.")).to_be_visible()
+    expect(page.get_by_text("No changes found under /listed/ in this time range.")).to_be_visible()
     page.get_by_label("Until").fill("")
     show.click()
-    rows.nth(7).get_by_role("link").click()
-    expect(page.locator(".added")).to_have_text("+7")
+    rows.nth(92).get_by_role("link").click()
+    expect(page.locator(".added")).to_have_text("+40")
 
 
 def test_a_search_for_changes_pauses_after_its_calls_and_a_stale_member_is_named(page):
@@ -443,9 +444,9 @@ def test_a_search_for_changes_pauses_after_its_calls_and_a_stale_member_is_named
 
     def empty_page(route):
         starts.append(route.request.post_data_json.get("next_revision", 0))
-        route.fulfill(json={"more": True, "next_revision": len(starts), "is_stale": len(starts) > 50})
+        route.fulfill(json={"next_revision": len(starts), "is_stale": len(starts) > 50})
 
-    page.route("**/v3/inspect/changes", empty_page)
+    page.route("**/v3/inspect/revisions", empty_page)
     go(page, "Changes")
     expect(page.get_by_text("No changes found so far.")).to_be_visible()
     notice = page.get_by_text("Recent writes may be missing")
@@ -453,6 +454,7 @@ def test_a_search_for_changes_pauses_after_its_calls_and_a_stale_member_is_named
     assert starts == list(range(50)), starts
     page.get_by_role("button", name="Load more").click()
     expect(notice).to_be_visible()
+    expect(page.get_by_role("button", name="Load more")).to_be_enabled()
     assert starts == list(range(100)), starts
     page.route("**/v3/inspect/recover", lambda route: route.fulfill(json={"is_stale": True}))
     page.goto(HOME + "#/changes/recover/shop")
@@ -499,7 +501,7 @@ def test_each_deletion_links_to_its_own_manifest(page):
     for text in ("FIRST", "SECOND"):
         put(key, json_object("ConfigMap", "a", "twice", data={"a": text}))
         call("kv/deleterange", key=key)
-    for position, text in enumerate(("FIRST", "SECOND")):
+    for position, text in enumerate(("SECOND", "FIRST")):
         go(page, "Changes")
         page.get_by_label("Prefix").fill(key)
         page.get_by_role("button", name="Search", exact=True).click()
@@ -676,7 +678,8 @@ def test_a_connection_to_another_member_is_closed(page):
     go(page, "Clients")
     address = "%s:%s" % watcher.sock.getsockname()
     expect(page.get_by_role("table", name="Watches")).to_contain_text(address)
-    page.get_by_role("row", name=address).get_by_role("button", name="Close").click()
+    page.get_by_role("button", name="127.0.0.1").click()
+    page.get_by_role("table", name="Connections of").get_by_role("row", name=address).get_by_role("button", name="Close").click()
     agree(page, "Close connection")
     try:
         assert events.readline() == b""
@@ -732,6 +735,9 @@ def test_hostile_text_is_shown_and_never_run(page):
         page.wait_for_load_state("networkidle") if name != "Overview" else None
         assert page.locator("img, main script").count() == 0, name
         assert "run" not in page.title(), name
+    page.goto(HOME + "#/deletions")
+    expect(page.locator(".incidents")).to_contain_text("onerror")
+    assert page.locator("img, main script").count() == 0
 
 
 def test_the_keyboard_is_enough(page):
@@ -830,7 +836,9 @@ def test_a_connection_has_its_latest_user(page):
         for token, name in ((alice, "alice"), (root, "root")):
             client.request("POST", "/v3/kv/range", '{"key":"L2FwcC9jb25maWc="}', {"Authorization": token})
             assert client.getresponse().read()
-            expect(page.get_by_role("row", name="%s:%s" % client.sock.getsockname())).to_contain_text(name)
+            page.get_by_role("row", name=f"127.0.0.1 {name}").get_by_role("button", expanded=False).click()
+            connections = page.get_by_role("table", name=f"Connections of 127.0.0.1 {name}")
+            expect(connections).to_contain_text("%s:%s" % client.sock.getsockname())
 
 
 def test_a_user_sees_only_what_it_may(page):
