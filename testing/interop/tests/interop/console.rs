@@ -43,14 +43,24 @@ fn an_operator_uses_every_page_on_a_cluster_with_a_million_keys() -> Result<()> 
 
 #[test]
 fn an_operator_finds_compacted_deletions_in_the_backup() -> Result<()> {
+    run_with_backup("backup", "--console=read")
+}
+
+#[test]
+fn an_operator_undoes_imports_and_searches() -> Result<()> {
+    run_with_backup("editing", "--console=write")
+}
+
+/// Runs a script of browser tests against one member with a continuous backup.
+fn run_with_backup(script: &str, console_flag: &str) -> Result<()> {
     let [chromium, python] = needs([CHROMIUM, PLAYWRIGHT]);
     let [mut member] = Member::group();
     let backup = member.path("backup");
-    member.start(&[&format!("--backup-to={}", backup.display()), "--bcrypt-cost=4"]);
+    member.start(&[&format!("--backup-to={}", backup.display()), "--bcrypt-cost=4", console_flag]);
     member.wait_ready();
     let mut test = Command::new(python.join("python"));
-    test.arg("-B").arg(root().join("testdata/clients/console/backup.py"));
-    test.arg(chromium).arg(empty_dir("console-backup")?).arg("0");
+    test.arg("-B").arg(root().join(format!("testdata/clients/console/{script}.py")));
+    test.arg(chromium).arg(empty_dir(&format!("console-{script}"))?).arg("0");
     run_script(test.arg(member.url()).arg(member.pid().to_string()));
     Ok(())
 }
