@@ -81,7 +81,8 @@ pub struct Recovery {
     /// When the selected release was last deployed or uninstalled.
     release_changed: Option<Revision>,
     cascade: Cascade,
-    /// The namespaces and definitions that are terminating at the revision of `at`, and since when.
+    /// The namespaces and definitions that are terminating, and since when: at the revision of
+    /// `at`, or else at the end of the scan.
     terminating: BTreeMap<Bytes, Revision>,
     gaps: Vec<Gap>,
     bytes: usize,
@@ -297,6 +298,7 @@ impl Recovery {
             return self.follow_unprinted(write);
         }
         self.follow_release(write);
+        self.follow_termination(write);
         let candidate = self.candidates.get_mut(&write.key[..]);
         if self.deleted_by.is_some_and(|last| write.position.revision > last) {
             // An object that was still terminating then is not a new one.
@@ -327,6 +329,18 @@ impl Recovery {
                 self.keep(&write.key, before, None);
             }
             (Some(_), _) => {}
+        }
+    }
+
+    fn follow_termination(&mut self, write: &Write) {
+        if !self.selection.is_dependency(&write.key) {
+            return;
+        }
+        if write.after.as_deref().is_some_and(is_terminating) {
+            let key = Bytes::copy_from_slice(&write.key);
+            self.terminating.entry(key).or_insert(write.position.revision);
+        } else {
+            self.terminating.remove(&write.key[..]);
         }
     }
 

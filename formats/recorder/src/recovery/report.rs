@@ -13,6 +13,9 @@ use super::{ALL_HISTORY, Candidate, MAX_BYTES, Recovery, TooLarge};
 const BEGAN_EARLIER: &str = "this object's deletion began before the start of the search range, so \
     some of its dependents may be missing: use --from-backup, with an earlier --since if \
     necessary";
+const STILL_TERMINATING: &str = "is still terminating, so its objects cannot be applied yet: wait \
+    until the deletion has finished, and then recover again. `kubectl describe` shows what the \
+    deletion is waiting for";
 
 impl Recovery {
     /// Returns the manifests and notes, without a header.
@@ -34,6 +37,9 @@ impl Recovery {
         let mut blueprints = Vec::new();
         let keys = self.selected(&mut response);
         response.notes.extend(self.note_on_period(&keys));
+        if self.at.is_none() {
+            response.notes.extend(self.notes_on_unfinished_deletions(&keys));
+        }
         for key in keys {
             let Some(object) = self.decode_candidate(&key, &mut response.notes) else {
                 continue;
@@ -79,6 +85,15 @@ impl Recovery {
             rfc3339(last)
         );
         (self.selection.query.is_for_apply && first < last).then(|| note(key, &text, false))
+    }
+
+    /// Names the namespaces and definitions that the objects need, and that are still terminating.
+    fn notes_on_unfinished_deletions(&self, keys: &[Bytes]) -> Vec<RecoveryNote> {
+        let dependencies = keys.iter().flat_map(|key| self.selection.dependencies(key));
+        let needed: BTreeSet<_> = dependencies.chain(keys.iter().cloned()).collect();
+        let unfinished = self.terminating.keys().filter(|key| needed.contains(*key));
+        let texts = unfinished.map(|key| format!("{} {STILL_TERMINATING}", key.escape_ascii()));
+        texts.map(|text| note(&Bytes::new(), &text, false)).collect()
     }
 
     fn end_of(&self, key: &[u8]) -> Option<Revision> {

@@ -186,6 +186,7 @@ impl Recover {
         for remark in &response.notes {
             match ObjectKey::parse(&self.etcd_prefix, &remark.key) {
                 Some(object) => note(format_args!("{object}: {}", remark.text)),
+                None if remark.key.is_empty() => note(&remark.text),
                 None => note(format_args!("{}: {}", key(&remark.key), remark.text)),
             }
         }
