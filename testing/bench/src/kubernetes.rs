@@ -48,7 +48,7 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
     CASES.iter().map(|(name, _)| *name)
 }
 
-/// Runs the chosen cases with each number of nodes, up to the first that a case does not sustain.
+/// Runs the chosen cases with each number of nodes, up to the first that overloads the server.
 pub(super) fn measure(
     [(_, etcd), (_, server)]: &[(&str, PathBuf); 2],
     is_chosen: impl Fn(&str) -> bool,
@@ -63,7 +63,8 @@ pub(super) fn measure(
             println!("{name}, {nodes} nodes");
             let worst = run(name, program, setup, nodes, length).context(name)?;
             points.push((nodes, millis(worst.p99)));
-            if !worst.is_sustained() {
+            // One stall at a small size says little about the next size.
+            if worst.p99 > MAX_LAG {
                 break;
             }
         }
