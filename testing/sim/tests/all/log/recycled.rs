@@ -193,10 +193,12 @@ fn a_lost_write_before_an_unreadable_batch_is_corruption() {
 #[test]
 fn a_spare_with_valid_batches_or_a_bad_block_is_filled_with_zeros() {
     let future = Log::new(|_| {}).content();
-    let faults: [&dyn Fn(&SimDisk, &str); 2] =
-        [&|disk, name| disk.overwrite_durably(name, 64, &future[64..]), &|disk, name| {
-            disk.make_unreadable(name, 30 * BLOCK_BYTES)
-        }];
+    let faults: [&dyn Fn(&SimDisk, &str); 2] = [
+        &|disk, name| {
+            disk.put_file(name, [&disk.content(name).unwrap()[..64], &future[64..]].concat())
+        },
+        &|disk, name| disk.make_unreadable(name, 30 * BLOCK_BYTES),
+    ];
     for fault in faults {
         let log = Log::with_spares(|member| fault(&member.disk, "2.spare"));
         assert!(log.content()[future.len() / 2..].iter().all(|byte| *byte == 0));
