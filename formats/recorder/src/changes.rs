@@ -1,7 +1,5 @@
 //! Lists the writes of a period, each with a summary.
 
-use std::ops::ControlFlow;
-
 use bytes::Bytes;
 use quorate_kubernetes::{Error, Object, Summary, decode};
 use quorate_proto::inspect::{Change, ChangesRequest, ChangesResponse, Version};
@@ -9,7 +7,6 @@ use quorate_proto::list::limit;
 use quorate_proto::size::size;
 use quorate_store::{Position, Revision, ValueError};
 
-use crate::filter::Filter;
 use crate::scan::{Batch, Scan, Write};
 use crate::source::{Moment, Source};
 
@@ -31,15 +28,12 @@ const CONTEXT_CHARS: usize = 15;
 pub struct Changes {
     scan: Scan,
     prefix: Bytes,
-    filter: Filter,
-    only_deletions: bool,
     limit: usize,
     with_renewals: bool,
     page: ChangesResponse,
     key_bytes: usize,
     /// Steps since the page has begun, in units of empty ones.
     work: usize,
-    is_done: bool,
 }
 
 impl Changes {
@@ -53,8 +47,6 @@ impl Changes {
         Self {
             scan,
             prefix: request.prefix.clone(),
-            filter: Filter::new(request.filter.as_ref()),
-            only_deletions: request.only_deletions,
             limit: limit(request.limit, LIMIT),
             with_renewals: request.with_renewals,
             ..Self::default()
@@ -66,45 +58,19 @@ impl Changes {
     /// # Errors
     /// [`ValueError`].
     pub fn read(&self, source: Source<'_>) -> Result<Batch, ValueError> {
-        let wants = |key: &[u8]| key.starts_with(&self.prefix) && self.filter.matches(key);
-        self.scan.read(source, wants, |_| !self.only_deletions)
-    }
-
-    /// The period, and how far it was read.
-    pub fn scan(&self) -> Scan {
-        self.scan
-    }
-
-    /// Adds the writes in one state of a backup. Breaks once the page is full or the period ends.
-    ///
-    /// # Errors
-    /// [`ValueError`].
-    pub fn add_all(&mut self, source: Source<'_>) -> Result<ControlFlow<()>, ValueError> {
-        loop {
-            self.add(self.read(source)?);
-            if self.is_done || self.is_full() {
-                // Later states may have further writes.
-                self.page.more = !self.is_done;
-                return Ok(ControlFlow::Break(()));
-            } else if !self.page.more {
-                return Ok(ControlFlow::Continue(()));
-            }
-        }
+        self.scan.read(source, |key| key.starts_with(&self.prefix), |_| true)
     }
 
     /// Adds the batch from [`Self::read`]. Returns whether the page needs another step.
-    pub fn add(&mut self, mut batch: Batch) -> bool {
-        (batch.writes).retain(|write| !self.only_deletions || write.after.is_none());
+    pub fn add(&mut self, batch: Batch) -> bool {
         self.work += if batch.writes.is_empty() { 1 } else { EMPTY_STEPS };
         self.page.gaps.extend(batch.gap);
         self.scan.advance(&batch);
         self.page.more = batch.has_more;
-        self.is_done = batch.is_last;
         for write in batch.writes {
             if self.is_full() {
                 self.scan.next = Some(write.position);
                 self.page.more = true;
-                self.is_done = false;
                 return false;
             }
             let change = describe(&write);
@@ -119,7 +85,7 @@ impl Changes {
     }
 
     /// Whether the page takes no more changes.
-    pub fn is_full(&self) -> bool {
+    fn is_full(&self) -> bool {
         self.page.changes.len() == self.limit || self.key_bytes >= MAX_KEY_BYTES
     }
 
@@ -130,14 +96,8 @@ impl Changes {
         ChangesResponse {
             next_revision: self.scan.next.map_or(0, |next| next.revision.to_wire()),
             next_sub: self.scan.next.map_or(0, |next| next.sub),
-            is_filtered: true,
             ..std::mem::take(&mut self.page)
         }
-    }
-
-    /// Whether the end of the period was reached, so that a later store has nothing to add.
-    pub fn is_done(&self) -> bool {
-        self.is_done
     }
 }
 
@@ -154,19 +114,8 @@ pub fn summarize(versions: &mut [Version]) {
 }
 
 fn describe(write: &Write) -> Change {
-    let before = write.before.as_deref();
     let after = write.after.as_deref();
-    let objects = [before, after].map(|value| decode(value?));
-    let is_object = objects.iter().any(Option::is_some);
-    let text_only = |text| Summary { text, ..Summary::default() };
-    let summary = match (before, after, objects) {
-        (_, None, _) => text_only("deleted".into()),
-        (None, _, [_, Some(Ok(new))]) => Summary::of(None, &new),
-        (_, _, [Some(Ok(old)), Some(Ok(new))]) => Summary::of(Some(&old), &new),
-        // The text of one side could be a Secret.
-        (_, _, [_, new]) if is_object => text_only(undecoded(before.is_none(), new)),
-        (_, Some(after), _) => text_only(compare(before, after)),
-    };
+    let (summary, is_object) = summarize_write(write.before.as_deref(), after);
     Change {
         revision: write.position.revision.to_wire(),
         written_at: write.time.0,
@@ -178,6 +127,22 @@ fn describe(write: &Write) -> Change {
         manager: summary.manager,
         is_renewal: summary.is_renewal,
     }
+}
+
+/// Also returns whether one of the values is a Kubernetes object.
+pub(crate) fn summarize_write(before: Option<&[u8]>, after: Option<&[u8]>) -> (Summary, bool) {
+    let objects = [before, after].map(|value| decode(value?));
+    let is_object = objects.iter().any(Option::is_some);
+    let text_only = |text| Summary { text, ..Summary::default() };
+    let summary = match (before, after, objects) {
+        (_, None, _) => text_only("deleted".into()),
+        (None, _, [_, Some(Ok(new))]) => Summary::of(None, &new),
+        (_, _, [Some(Ok(old)), Some(Ok(new))]) => Summary::of(Some(&old), &new),
+        // The text of one side could be a Secret.
+        (_, _, [_, new]) if is_object => text_only(undecoded(before.is_none(), new)),
+        (_, Some(after), _) => text_only(compare(before, after)),
+    };
+    (summary, is_object)
 }
 
 fn undecoded(is_created: bool, new: Option<Result<Object, Error>>) -> String {

@@ -9,22 +9,28 @@
 //!
 //! Source: docs/decisions/019-flight-recorder.md.
 
+mod archive;
 mod cascade;
 mod changes;
 mod deletions;
 mod filter;
 mod query;
 mod recovery;
+mod revisions;
 mod scan;
 mod selection;
 mod source;
+mod undo;
 mod versions;
 
+pub use archive::{Archive, ArchivedState, Damage, Visitor};
 pub use changes::{Changes, summarize};
 pub use deletions::{Deletions, backup_flags};
 pub use query::{ObjectPattern, Query};
 pub use recovery::{MAX_VERSIONS, Recovery, TooLarge};
+pub use revisions::{RevisionBatch, Revisions};
 pub use scan::{Batch, Scan};
 pub use selection::InvalidSelection;
 pub use source::{Moment, Source, version};
+pub use undo::{Difference, TargetKey, UndoRules, UndoneObjects};
 pub use versions::Versions;

@@ -77,11 +77,24 @@ impl<'a> Source<'a> {
         &self,
         versions: &[(&Key, Option<&KeyVersion>)],
     ) -> Result<Vec<Option<Bytes>>, ValueError> {
-        let read = |(key, version): &(&Key, Option<&KeyVersion>)| {
-            let value = version.map(|version| version.read(key, self.values)).transpose()?;
-            Ok(value.map(|value| value.into_owned().into()))
-        };
-        let values: Result<_, _> = versions.iter().map(read).collect();
+        self.read_each(versions, |key, found| Ok(found.read(key, self.values)?.into_owned().into()))
+    }
+
+    /// As [`Self::read_all`], with the other fields of each version.
+    pub(crate) fn read_versions(
+        &self,
+        versions: &[(&Key, Option<&KeyVersion>)],
+    ) -> Result<Vec<Option<Version>>, ValueError> {
+        self.read_each(versions, |key, found| version(self.store, key, found, self.values))
+    }
+
+    fn read_each<T>(
+        &self,
+        versions: &[(&Key, Option<&KeyVersion>)],
+        read: impl Fn(&Key, &KeyVersion) -> Result<T, ValueError>,
+    ) -> Result<Vec<Option<T>>, ValueError> {
+        let values = versions.iter().map(|(key, found)| found.map(|found| read(key, found)));
+        let values: Result<_, _> = values.map(Option::transpose).collect();
         values.inspect_err(|_| {
             for version in versions.iter().filter_map(|(_, version)| *version) {
                 if let Some(at) = version.location() {

@@ -4,10 +4,12 @@ use std::borrow::Cow;
 
 use quorate_proto::inspect::{
     Change, ChangesRequest, ChangesResponse, Gap, Moment, RecoverRequest, RecoverResponse,
+    RevisionsRequest, RevisionsResponse,
 };
 use quorate_recorder::{
-    Changes, InvalidSelection, ObjectPattern, Query, Recovery, Source, TooLarge,
+    Changes, InvalidSelection, ObjectPattern, Query, Recovery, Revisions, Source, TooLarge,
 };
+use quorate_store::auth::Rights;
 use quorate_store::command::{Blob, DeleteRange, Put, RequestId};
 use quorate_store::{
     BytesError, ClusterTime, Command, KeyRange, LogPosition, Operation, Requester, Revision, Store,
@@ -65,6 +67,19 @@ impl Cluster {
     fn page(&self, changes: &mut Changes) -> ChangesResponse {
         while changes.add(changes.read(Source::of(&self.0, self)).expect("values are in memory")) {}
         changes.take_page()
+    }
+
+    fn revision_pages(&self, mut request: RevisionsRequest) -> Vec<RevisionsResponse> {
+        let source = Source::of(&self.0, self);
+        let mut pages = Vec::new();
+        while pages.is_empty() || request.next_revision > 0 {
+            let mut revisions = Revisions::new(&request);
+            while revisions.add(revisions.read(source, Rights::ALL).expect("values in memory")) {}
+            let page = revisions.finish();
+            request.next_revision = page.next_revision;
+            pages.push(page);
+        }
+        pages
     }
 
     /// Returns all pages, each from a request of its own.
@@ -180,15 +195,13 @@ fn a_scan_continues_in_the_later_stores_of_a_backup() {
         cluster
     };
     let mut changes = Changes::new(&period(time(75), time(175)));
-    let (mut found, mut done) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
     for last in [5, 10, 10, 8, 15, 20] {
         let page = store_at(last).page(&mut changes);
         assert_eq!(page.gaps, []);
         found.extend(revisions(&page.changes));
-        done.push(changes.is_done());
     }
     assert_eq!(found, (8..=17).collect::<Vec<_>>());
-    assert_eq!(done, [false, false, false, false, false, true]);
 }
 
 /// SCAN-1.
@@ -613,5 +626,42 @@ fn revisions_between_the_end_of_a_backup_and_the_store_are_a_gap_also_for_a_time
         let mut changes = Changes::new(&ChangesRequest { since, ..ChangesRequest::default() });
         assert!(written(3, 1).page(&mut changes).changes.is_empty());
         assert_eq!(written(9, compacted).page(&mut changes).gaps, expected);
+    }
+}
+
+#[test]
+fn a_revision_far_beyond_a_page_is_one_row_with_a_bounded_list_of_keys() {
+    let mut cluster = Cluster::default();
+    let first = cluster.put("/other", "1");
+    (0..300_000).for_each(|number| _ = cluster.put(&format!("/a/k{number}"), number));
+    cluster.delete("/a/");
+    let request =
+        RevisionsRequest { only_deletions: true, key_limit: u32::MAX, ..Default::default() };
+    let row = &cluster.revision_pages(request)[0].revisions[0];
+    assert_eq!(row.summary, "deleted 300000 keys under /a/");
+    assert!((5_000..10_000).contains(&row.keys.len()), "{}", row.keys.len());
+    assert!(row.keys.iter().all(|one| one.key[4..] == one.before.as_ref().unwrap().value));
+
+    let pages =
+        cluster.revision_pages(RevisionsRequest { prefix: "/o".into(), ..Default::default() });
+    let rows: Vec<_> = pages.iter().flat_map(|page| &page.revisions).collect();
+    assert!(pages.len() > 2 && rows.len() == 1 && rows[0].revision == first, "{pages:?}");
+}
+
+#[test]
+fn a_namespace_has_a_note_only_while_it_is_terminating() {
+    let mut cluster = Cluster::default();
+    let object = |metadata| json!({"apiVersion": "v1", "kind": "Thing", "metadata": metadata});
+    cluster.put("/registry/namespaces/shop", object(json!({})));
+    cluster.put("/registry/configmaps/shop/a", object(json!({})));
+    cluster.put("/registry/namespaces/shop", object(json!({"deletionTimestamp": "now"})));
+    let keys = vec!["/registry/configmaps/shop/a".into()];
+    let request = RecoverRequest { keys, ..RecoverRequest::default() };
+    for (prefix, expected) in [("/registry/configmaps/", true), ("/registry/namespaces/", false)] {
+        cluster.delete(prefix);
+        let mut recovery = Recovery::new(&request).unwrap();
+        while recovery.add(recovery.read(Source::of(&cluster.0, &cluster)).unwrap()).unwrap() {}
+        let notes = recovery.finish().unwrap().notes;
+        assert_eq!(notes.iter().any(|note| note.text.contains("still terminating")), expected);
     }
 }

@@ -11,19 +11,18 @@
 //!
 //! Source: docs/decisions/019-flight-recorder.md.
 
-use std::ops::ControlFlow;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::time::Duration;
 
 use quorate_api::grpc::Api;
-use quorate_backup::{BackupError, Catalog, KeyFile, Owner, RecoveryTarget, Repository};
+use quorate_backup::{Ancestor, BackupError, FullCopy, KeyFile, Owner, RecoveryTarget, Repository};
 use quorate_backup_io::{Location, ScratchDisk};
-use quorate_member::DiskValues;
 use quorate_net::redact;
 use quorate_node::MemoryBudget;
 use quorate_node::disk::{Disk as _, FsDisk};
 use quorate_proto::shell::quote;
-use quorate_recorder::{Moment, Source, backup_flags};
+use quorate_recorder::{Archive, ArchivedState, Moment, Visitor, backup_flags};
 use quorate_store::{Requester, Revision, Store};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
@@ -34,6 +33,10 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const MIN_FREE_BYTES: u64 = 256 << 20;
 /// The memory for each name in a listing, in bytes.
 const NAME_BYTES: u64 = 192;
+/// A client may compact a write before the leader has uploaded it. A search looks for it this many
+/// more times, at this interval.
+const UPLOAD_RETRIES: u32 = 10;
+const UPLOAD_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 static TURN: Semaphore = Semaphore::const_new(1);
 
@@ -65,13 +68,22 @@ pub(crate) enum SearchError {
     Backup(#[from] BackupError),
 }
 
-/// Reads a state, and decides whether the replay continues.
-type Visitor<'a> = dyn FnMut(Source<'_>) -> Result<ControlFlow<()>, BackupError> + 'a;
+/// The disk space that temporary files may take from the data directory (LOOKBACK-1).
+pub(crate) struct ScratchSpace {
+    disk: FsDisk,
+    min_free_bytes: u64,
+}
 
 /// The backup of this cluster. Its methods block.
 pub(crate) struct BackupReader {
     access: BackupAccess,
-    repository: Repository,
+    location: Repository,
+    /// The cluster's history, and those from which it was restored.
+    ancestors: Vec<Ancestor>,
+    /// The position of the one that is read.
+    selected: usize,
+    /// Reports progress, and returns whether the call still waits.
+    pub(crate) is_needed: Rc<dyn Fn() -> bool>,
     /// The command of `quoratectl` that does the same search.
     command: String,
     /// Why parts of the backup were skipped.
@@ -139,26 +151,61 @@ impl BackupAccess {
     ) -> Result<BackupReader, BackupError> {
         let flags = self.flags().iter().map(|flag| format!(" {}", quote(flag))).collect::<String>();
         let command = format!("quoratectl {command}{flags}");
-        let disk = FsDisk::open(&self.data_dir).map_err(BackupError::member)?;
-        let free_bytes = move || disk.free_bytes().unwrap_or(u64::MAX);
-        let min_free_bytes = MIN_FREE_BYTES.max(free_bytes() / 2);
+        let space = ScratchSpace::of(&self.data_dir)?;
         let max_bytes = self.max_memory_bytes;
         let advice = command.clone();
-        let repository = self.location.open()?.of_cluster(&self.owner)?;
+        let is_needed = Rc::new(is_needed);
+        let is_download_needed = is_needed.clone();
         // Abort the replay before it exhausts memory or disk space (LOOKBACK-1).
-        let repository = repository.observed(move |download| {
-            if !is_needed() {
+        let location = self.location.open()?.observed(move |download| {
+            if !is_download_needed() {
                 Err(BackupError::Abandoned)
             } else if download.bytes > 0 && quorate_os::anonymous_bytes() > Some(max_bytes) {
                 Err(too_large("memory", &advice))
-            } else if download.bytes > 0 && free_bytes() < min_free_bytes {
+            } else if download.bytes > 0 && space.is_used_up() {
                 Err(too_large("disk space", &advice))
             } else {
                 Ok(())
             }
         });
-        Ok(BackupReader { access: self, repository, command, problems: Vec::new() })
+        Ok(BackupReader {
+            ancestors: location.ancestors(&self.owner)?,
+            selected: 0,
+            access: self,
+            location,
+            is_needed,
+            command,
+            problems: Vec::new(),
+        })
     }
+}
+
+impl ScratchSpace {
+    pub(crate) fn of(data_dir: &Path) -> Result<Self, BackupError> {
+        let disk = FsDisk::open(data_dir).map_err(BackupError::member)?;
+        let min_free_bytes = MIN_FREE_BYTES.max(disk.free_bytes().unwrap_or(0) / 2);
+        Ok(Self { disk, min_free_bytes })
+    }
+
+    pub(crate) fn is_used_up(&self) -> bool {
+        self.disk.free_bytes().is_some_and(|free| free < self.min_free_bytes)
+    }
+}
+
+fn has_reached(archive: &Archive<ScratchDisk>, moment: Moment) -> bool {
+    let end = archive.catalog.end();
+    match moment {
+        Moment::Revision(revision) => revision.get() <= end.revision,
+        Moment::Time(time) => time < end.time,
+    }
+}
+
+fn discarded(moment: Moment) -> BackupError {
+    BackupError::member(format!(
+        "{} is after the point from which this cluster was restored: `quoratectl changes` lists \
+         the revisions that can be undone",
+        RecoveryTarget::from(moment)
+    ))
 }
 
 fn too_large(resource: &str, command: &str) -> BackupError {
@@ -169,15 +216,35 @@ fn too_large(resource: &str, command: &str) -> BackupError {
 }
 
 impl BackupReader {
-    /// Lists the backup, starting at the last full copy before `since`. Also returns whether there
-    /// are older copies.
-    pub(crate) fn catalog(&self, since: Moment) -> Result<(Catalog, bool), BackupError> {
-        let mut copies = self.repository.copies()?;
-        let first_needed = copies.iter().rposition(|copy| match since {
-            Moment::Revision(revision) => copy.point.revision < revision.get(),
-            Moment::Time(time) => copy.point.time < time,
-        });
-        let skipped = first_needed.unwrap_or(0);
+    /// The flags with which `quoratectl` reads the selected history.
+    pub(crate) fn flags(&self) -> Vec<String> {
+        let history = self.ancestors[self.selected].history;
+        [self.access.flags(), vec!["--backup-history".to_owned(), history.to_string()]].concat()
+    }
+
+    /// Whether the writes up to a revision are in the parent of the selected history.
+    pub(crate) fn is_before_restore(&self, revision: Revision) -> bool {
+        self.selected + 1 < self.ancestors.len() && revision <= self.ancestors[self.selected].first
+    }
+
+    /// Selects the history with the cluster's last write up to a revision. Returns the revision up
+    /// to which that history may be read.
+    pub(crate) fn select_write(&mut self, mut revision: Revision) -> Revision {
+        while self.is_before_restore(revision) {
+            self.selected += 1;
+            revision = revision.min(self.ancestors[self.selected].last);
+        }
+        revision
+    }
+
+    /// Lists the selected history from one full copy on, whose position `choose` returns.
+    pub(crate) fn archive(
+        &self,
+        choose: impl Fn(&[FullCopy]) -> usize,
+    ) -> Result<Archive<ScratchDisk>, BackupError> {
+        let repository = self.location.history(self.ancestors[self.selected].history);
+        let mut copies = repository.copies()?;
+        let skipped = choose(&copies);
         copies.drain(..skipped);
         let (first, last) = copies.first().zip(copies.last()).ok_or(BackupError::NoCopy)?;
         // The log has at most one small object for each second.
@@ -186,44 +253,43 @@ impl BackupReader {
         if names > self.access.max_memory_bytes / 2 / NAME_BYTES {
             return Err(too_large("memory", &self.command));
         }
-        Ok((self.repository.catalog_of(copies)?, skipped > 0))
+        let data_dir = self.access.data_dir.clone();
+        Ok(Archive {
+            catalog: repository.catalog_of(copies)?,
+            repository,
+            has_older_copies: skipped > 0,
+            new_journal: Box::new(move || ScratchDisk::journal_in(&data_dir)),
+        })
     }
 
-    /// Calls `visit` with each state from the full copy at `position` up to the next copy. An error
-    /// that may not affect the next copy is added to `problems`. Other errors are returned.
+    /// As [`Self::archive`], but waits a few seconds for the uploads to reach a moment.
+    pub(crate) fn archive_up_to(
+        &self,
+        moment: Moment,
+        choose: impl Fn(&[FullCopy]) -> usize,
+    ) -> Result<Archive<ScratchDisk>, BackupError> {
+        for _ in 0..UPLOAD_RETRIES {
+            let archive = self.archive(&choose)?;
+            if has_reached(&archive, moment) || self.selected > 0 || !(self.is_needed)() {
+                return Ok(archive);
+            }
+            std::thread::sleep(UPLOAD_RETRY_INTERVAL);
+        }
+        self.archive(choose)
+    }
+
+    /// Calls `visit` with each state in the periods of the first `copies` full copies. Damage is
+    /// added to `problems`.
     pub(crate) fn replay(
         &mut self,
-        catalog: &Catalog,
-        position: usize,
+        archive: &Archive<ScratchDisk>,
+        copies: usize,
         visit: &mut Visitor<'_>,
-    ) -> Result<ControlFlow<()>, BackupError> {
-        let mut journal = ScratchDisk::journal_in(&self.access.data_dir)?;
-        let flow = quorate_backup::replay(
-            &self.repository,
-            catalog,
-            position,
-            &mut journal,
-            &mut |store, values| match visit(Source {
-                store,
-                values,
-                oldest: store.oldest_unpurged(),
-            }) {
-                Ok(ControlFlow::Continue(())) => ControlFlow::Continue(()),
-                result => ControlFlow::Break(result),
-            },
-        );
-        match flow {
-            Ok(flow) => flow.break_value().unwrap_or(Ok(ControlFlow::Continue(()))),
-            Err(
-                error @ (BackupError::Corrupt(..)
-                | BackupError::NotCovered(_)
-                | BackupError::Member(_)),
-            ) => {
-                self.note(error);
-                Ok(ControlFlow::Continue(()))
-            }
-            Err(error) => Err(error),
-        }
+    ) -> Result<(), BackupError> {
+        let mut damage = Vec::new();
+        let result = archive.replay(0..copies, &mut damage, visit);
+        damage.into_iter().for_each(|damage| self.note(damage.error));
+        result.map(drop)
     }
 
     /// Calls `visit` with each state, starting at the last full copy before `since`.
@@ -232,34 +298,40 @@ impl BackupReader {
         since: Moment,
         visit: &mut Visitor<'_>,
     ) -> Result<(), BackupError> {
-        let (catalog, _) = self.catalog(since)?;
-        for position in 0..catalog.copies.len() {
-            if self.replay(&catalog, position, visit)?.is_break() {
-                break;
-            }
-        }
-        Ok(())
+        let archive = self.archive(|copies| since.copy_before(copies))?;
+        self.replay(&archive, archive.catalog.copies.len(), visit)
     }
 
-    /// Restores a moment, and passes its revision to `read`.
-    pub(crate) fn at<T>(
-        &self,
+    /// Restores a moment of the cluster's past, and selects its history (FOLDER-6).
+    pub(crate) fn restore(
+        &mut self,
         moment: Moment,
-        read: impl FnOnce(Source<'_>, Revision) -> Result<T, BackupError>,
-    ) -> Result<T, BackupError> {
-        let (catalog, _) = self.catalog(moment)?;
-        let target = match moment {
-            Moment::Revision(revision) => RecoveryTarget::Revision(revision.get()),
-            Moment::Time(time) if time < catalog.end().time => RecoveryTarget::Time(time),
-            // The store has compacted writes that the backup does not have yet.
-            Moment::Time(time) => return Err(BackupError::NotCovered(RecoveryTarget::Time(time))),
-        };
-        let mut journal = ScratchDisk::journal_in(&self.access.data_dir)?;
-        let restored = quorate_backup::restore(&self.repository, &catalog, target, &mut journal)?;
-        journal.sync()?;
-        let store = restored.state_machine.store();
-        let values = journal.disk().clone();
-        read(Source::of(store, &DiskValues(values)), restored.head.revision)
+    ) -> Result<ArchivedState<ScratchDisk>, BackupError> {
+        if let Moment::Revision(revision) = moment {
+            let position = self.ancestors.iter().rposition(|ancestor| revision <= ancestor.last);
+            self.selected = position.unwrap_or(0);
+            if revision < self.ancestors[self.selected].first && self.is_before_restore(revision) {
+                return Err(discarded(moment));
+            }
+            let archive = self.archive_up_to(moment, |copies| moment.copy_before(copies))?;
+            return archive.restore(moment.into());
+        }
+        loop {
+            let archive = self.archive_up_to(moment, |copies| moment.copy_before(copies))?;
+            // A restore would take the end of the backup, but later writes may be missing there.
+            if !has_reached(&archive, moment) {
+                return Err(BackupError::NotCovered(moment.into()));
+            }
+            let has_parent = self.selected + 1 < self.ancestors.len();
+            match archive.restore(moment.into()) {
+                Err(BackupError::NotCovered(_)) if has_parent => self.selected += 1,
+                // Only a later write that the restore has kept shows that the time is before it.
+                Ok(state) if state.revision() >= self.ancestors[self.selected].last => {
+                    return Err(discarded(moment));
+                }
+                result => return result,
+            }
+        }
     }
 
     pub(crate) fn note(&mut self, error: BackupError) {

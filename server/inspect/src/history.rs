@@ -104,19 +104,20 @@ fn backup_page(
     before: Revision,
     limit: usize,
 ) -> Result<HistoryResponse, BackupError> {
-    let (catalog, has_older) = backup.catalog(Moment::Revision(before.previous()))?;
+    let archive =
+        backup.archive(|copies| Moment::Revision(before.previous()).copy_before(copies))?;
     let mut versions = Versions::new(key, before, limit, MAX_BYTES);
-    let _ = backup.replay(&catalog, 0, &mut |source| {
+    backup.replay(&archive, 1, &mut |source| {
         versions.add(source).map_err(BackupError::member)?;
         let has_all = source.store.revision().next() >= before;
         Ok(if has_all { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
     // The next page repeats the oldest version. The key was not written between that and the copy.
-    let copied = Revision::new(catalog.copies[0].point.revision).min(Revision::MAX_LOADED);
+    let copied = Revision::new(archive.catalog.copies[0].point.revision).min(Revision::MAX_LOADED);
     let oldest = versions.oldest();
     let last = if versions.is_full() {
         oldest
-    } else if has_older {
+    } else if archive.has_older_copies {
         Some(oldest.map_or(copied, |oldest| oldest.min(copied)))
     } else {
         None

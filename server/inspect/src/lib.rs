@@ -21,6 +21,8 @@ mod members;
 mod names;
 mod prefixes;
 mod recorder;
+mod revisions;
+mod search;
 mod undo;
 
 use bytes::Bytes;
@@ -49,10 +51,12 @@ async fn execute(
     requester: &Requester,
     message: Bytes,
 ) -> Result<Bytes, Status> {
-    use InspectMethod::{Changes, Deletions, History, Names, Recover, Undo, Usage, Writes};
+    use InspectMethod::{
+        BulkWrite, Deletions, History, Names, Recover, Revisions, Undo, Usage, Writes,
+    };
     // These calls build their responses in memory, so their concurrency is limited.
     let _permit = match method {
-        Names | Usage | Writes | History | Undo => {
+        Names | Usage | Writes | History | Undo | BulkWrite => {
             // A refusal waits for the leader, and would keep the permit meanwhile.
             api.permit(requester, |_, _| true).await?;
             Some(api.collecting().acquire().await)
@@ -60,7 +64,7 @@ async fn execute(
         _ => None,
     };
     let backup = match method {
-        History | Changes | Deletions | Recover => BackupAccess::of(api, requester).await,
+        History | Revisions | Deletions | Recover | Undo => BackupAccess::of(api, requester).await,
         _ => None,
     };
     let inspect = InspectApi { api, backup };
@@ -70,10 +74,12 @@ async fn execute(
         InspectMethod::Writes => inspect.writes(requester, decode(message)?).await?,
         InspectMethod::History => inspect.history(requester, decode(message)?).await?,
         InspectMethod::Decode => inspect.decode(decode(message)?).await?,
+        InspectMethod::Revisions => inspect.revisions(requester, decode(message)?).await?,
         InspectMethod::Changes => inspect.changes(requester, decode(message)?).await?,
         InspectMethod::Deletions => inspect.deletions(requester, decode(message)?).await?,
         InspectMethod::Recover => inspect.recover(requester, decode(message)?).await?,
         InspectMethod::Undo => inspect.undo(requester, decode(message)?).await?,
+        InspectMethod::BulkWrite => inspect.bulk_write(requester, decode(message)?).await?,
         InspectMethod::Members => framed(&inspect.members().await),
         InspectMethod::Resize => framed(&inspect.resize(requester, decode(message)?).await?),
         InspectMethod::Backups => framed(&inspect.backups(decode(message)?).await?),

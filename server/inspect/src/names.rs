@@ -30,7 +30,9 @@ impl InspectApi<'_> {
     ) -> Result<Bytes, Status> {
         let groups = Groups::new(request.prefix, request.delimiter, 1)?;
         let mut rest = groups.range();
-        self.api.permit_read(requester, &rest).await?;
+        if request.contains.is_empty() {
+            self.api.permit_read(requester, &rest).await?;
+        }
         if !request.from.is_empty() {
             // The permission check covered only the prefix, so `from` must not leave it.
             if !rest.contains(&request.from) {
@@ -41,6 +43,9 @@ impl InspectApi<'_> {
             rest.start = request.from;
         }
         let max_names = limit(request.limit, LIMIT);
+        if !request.contains.is_empty() {
+            return self.search(requester, rest, &request.contains, max_names).await;
+        }
         let mut names = Vec::new();
         let mut more = true;
         let mut bytes = 0;

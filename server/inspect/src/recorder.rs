@@ -95,7 +95,7 @@ impl InspectApi<'_> {
     }
 
     /// Returns whether this member has caught up with a quorum in time.
-    async fn try_linearize(&self) -> Result<bool, Status> {
+    pub(crate) async fn try_linearize(&self) -> Result<bool, Status> {
         let read_index = tokio::time::timeout(QUORUM_TIMEOUT, self.api.node.reader().read_index());
         tokio::select! {
             biased;
@@ -120,15 +120,8 @@ impl InspectApi<'_> {
         let is_stale = !self.try_linearize().await?;
         self.api.permit_read(requester, &below(&request.prefix)).await?;
         let permit = self.api.decoder().admit()?;
-        let searched = self.search_backup(
-            "changes",
-            request.with_backup,
-            || Changes::new(&request),
-            Changes::scan,
-            |changes, source| changes.add_all(source).map_err(BackupError::member),
-        );
-        let Searched { search: mut changes, report, .. } = searched.await?;
-        let mut has_more = !changes.is_full() && !changes.is_done();
+        let mut changes = Changes::new(&request);
+        let mut has_more = true;
         while has_more {
             let read =
                 |store: &Store, values: &dyn Values| Ok(changes.read(Source::of(store, values))?);
@@ -137,7 +130,7 @@ impl InspectApi<'_> {
             (has_more, changes) = permit.run(move || (changes.add(batch), changes)).await?;
         }
         let header = self.api.latest_header();
-        Ok(framed(&ChangesResponse { header, is_stale, backup: report, ..changes.take_page() }))
+        Ok(framed(&ChangesResponse { header, is_stale, ..changes.take_page() }))
     }
 
     /// Answers `Deletions`.
@@ -204,11 +197,10 @@ impl InspectApi<'_> {
         let (recovery, revision, report) = match (at, access) {
             // The store cannot supply the rest, so the backup must be read completely.
             (Some(at), Some(access)) if self.is_compacted(at).await? => {
-                let read = access.run("recover", move |backup| {
-                    backup.at(at, |source, revision| {
-                        recovery.read_at(revision);
-                        add_all(&mut recovery, source).map(|_| recovery)
-                    })
+                let read = access.run("recover", move |mut backup| {
+                    let state = backup.restore(at)?;
+                    recovery.read_at(state.revision());
+                    add_all(&mut recovery, state.source()).map(|_| recovery)
                 });
                 let recovery = read.await.map_err(|error| {
                     Status::out_of_range(format!(

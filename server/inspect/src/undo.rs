@@ -1,45 +1,49 @@
-//! Restores keys to an earlier state, in one transaction.
+//! Restores keys to an earlier state, and deletes or imports them in the same way.
 //!
-//! The difference between two revisions becomes an ordinary transaction, so permissions, the quota
-//! and watches work as for any other write, and older members can apply it. Keys and values are
-//! read in pieces, between which other requests are served.
+//! The difference becomes ordinary transactions, so permissions, the quota and watches work as for
+//! any other write, and older members can apply them. The [`planner`] computes it from the store's
+//! history or from the backup. A client first gets a preview, and then has it written: at once if
+//! it fits into one transaction, and otherwise with one call for each step.
 //!
-//! UNDO-1: nothing is overwritten that was written after the difference was shown: the transaction
-//!     requires that each key still has the version that was shown.
-//! UNDO-2: a key that had a lease or a TTL is not restored without one, because it would never
-//! expire.
+//! Each call describes the whole undo, so any member can serve it. The [`cache`] only saves the
+//! work of planning again.
+//!
+//! UNDO-1: nothing is overwritten that was written after the preview: each transaction requires
+//!     that its keys still have the versions that were shown.
 //! UNDO-3: an object of Kubernetes is written or deleted only with `bypass_kubernetes`.
-//! UNDO-4: a key that has or had a lease or a TTL is changed only with `with_leased_keys`. It may
-//!     be a lock, whose holder would lose it without notice.
+//! UNDO-5: nothing is written until the whole plan has been read and checked. So a gap in the
+//!     backup, a conflict or a missing permission never causes a partial undo.
+//!
+//! Source: docs/decisions/027-undo.md.
 
+mod cache;
+mod plan;
+mod planner;
 mod scope;
 
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
 use bytes::Bytes;
-use quorate_api::grpc::{self, framed, status};
-use quorate_node::Pace;
+use prost::Message as _;
+use quorate_api::grpc::{framed, status};
 use quorate_node::common_command_bytes;
-use quorate_proto::inspect::{KeyDifference, UndoRequest, UndoResponse};
+use quorate_proto::Reason;
+use quorate_proto::inspect::{BulkWriteRequest, UndoRequest, UndoResponse};
 use quorate_proto::list::limit;
-use quorate_recorder::version;
-use quorate_store::command::{Compare, Op, Operand, Relation, Txn};
-use quorate_store::{
-    Key, KeyRange, Operation, Reply, Requester, Revision, Store, ValueError, Values,
-};
+use quorate_proto::size::size;
+use quorate_store::command::Op;
+use quorate_store::{Operation, Reply, Requester, Store};
 use tonic::{Code, Status};
 
 use crate::handlers::InspectApi;
-use scope::{Difference, Scope};
+use plan::{MAX_COMMAND_BYTES, Plan, Step};
+use scope::Scope;
 
 /// Number of keys in a response.
 const LIMIT: usize = 100;
-/// A response ends once it has this many bytes of keys and values.
-const MAX_RESPONSE_BYTES: usize = 1 << 20;
-/// Longest transaction, in bytes. Members also send each other batches of this length under load.
-const MAX_COMMAND_BYTES: usize = 16 << 20;
-/// Bytes of an operation and a comparison without keys and values, at most; also those of a command
-/// without them.
-const OP_BYTES: usize = 64;
-const HEADER_BYTES: usize = 1 << 10;
+/// The longest pause after a step.
+const MAX_PAUSE: Duration = Duration::from_millis(500);
 
 impl InspectApi<'_> {
     /// Answers `Undo`.
@@ -48,230 +52,162 @@ impl InspectApi<'_> {
         requester: &Requester,
         request: UndoRequest,
     ) -> Result<Bytes, Status> {
+        let scope = Scope::of_undo(requester, &request)?;
+        Ok(framed(&self.preview_or_write(scope, &request).await?))
+    }
+
+    /// Answers `BulkWrite`.
+    pub(crate) async fn bulk_write(
+        &self,
+        requester: &Requester,
+        request: BulkWriteRequest,
+    ) -> Result<Bytes, Status> {
+        let max_bytes = self.api.node.config().max_request_bytes;
+        if request.encoded_len() as u64 > max_bytes {
+            let reason = format!("the request exceeds {}: import fewer keys", size(max_bytes));
+            return Err(Reason::RequestTooLarge.attach(Status::invalid_argument(reason)));
+        }
+        let scope = Scope::of_bulk_write(requester, &request)?;
+        let BulkWriteRequest { limit, in_steps, next_key, .. } = request;
+        let options = UndoRequest { limit, in_steps, next_key, ..UndoRequest::default() };
+        Ok(framed(&self.preview_or_write(scope, &options).await?))
+    }
+
+    async fn preview_or_write(
+        &self,
+        scope: Scope,
+        options: &UndoRequest,
+    ) -> Result<UndoResponse, Status> {
         // The policy lets learners serve all Inspect methods, but this one writes.
         if self.api.node.state().is_learner() {
             return Err(status::not_for_learner());
         }
         self.api.linearize().await?;
-        let range = scope::range(&request);
-        // Without a range, the keys are not known yet. `changed_keys` then checks each one.
-        self.api
-            .permit(requester, |_, rights| {
-                range.as_ref().is_none_or(|range| rights.may_read(range))
-            })
-            .await?;
-        let scope = Scope::new(self.api.node.reader(), &request).await?;
-        let keys = scope.changed_keys(requester).await?;
-        let differences = self.differences(&scope, &keys).await?;
-        let operation = Operation::Txn(Box::new(txn(&differences)));
-        // A preview needs the write permissions too, so that it shows only what can be undone.
-        self.api.permit(requester, |store, _| store.permit(requester, &operation).is_ok()).await?;
-        // Read before the write: a compaction could follow it.
-        let preview = preview(&scope, &differences, limit(request.limit, LIMIT)).await?;
-        let mut response = UndoResponse {
-            header: Some(self.api.header(scope.now)),
-            keys: preview,
-            ..summary(&differences)
+        // Without a range, the keys are not known yet. The planner checks each one.
+        if let Some(range) = scope.target.range() {
+            self.api.permit_read(&scope.requester, range).await?;
+        }
+        let is_preview = scope.shown.is_none();
+        let next_key = &options.next_key;
+        let cached = cache::find(&self.api.node, &scope, next_key);
+        // The user may no longer be root (LOOKBACK-3).
+        let cached = cached.filter(|plan| !plan.summary.is_from_backup || self.backup.is_some());
+        let (plan, keys) = match cached {
+            Some(plan) => (plan, Vec::new()),
+            None => self.plan(scope, next_key, limit(options.limit, LIMIT)).await?,
         };
-        // Without `shown_revision`, the call is only a preview.
-        if request.shown_revision > 0 && response.restored + response.deleted > 0 {
-            if !request.bypass_kubernetes {
-                refuse_kubernetes(&differences)?;
-            }
-            if !request.overwrite {
-                refuse_changed_again(&differences)?;
-            }
-            // A size of 0 bypasses `--max-request-bytes`. `differences` has enforced the undo
-            // limit.
-            let proposed = self.api.propose(requester, 0, operation).await;
-            let (header, reply) = proposed.map_err(explain_lease)?;
-            match reply {
-                Reply::Txn(reply) if reply.succeeded => {}
-                Reply::Txn(_) => {
-                    let changed = self.api.view(|store| changed_meanwhile(store, &differences));
-                    return Err(changed.await);
-                }
-                other => return Err(status::mismatch(&other)),
-            }
-            response.header = Some(header);
-            response.is_done = true;
+        let needs_steps = !next_key.is_empty() || !self.fits_one_command(&plan).await;
+        let header = plan.scope.shown.map(|shown| self.api.header(shown));
+        let response = UndoResponse { header, keys, needs_steps, ..plan.summary.clone() };
+        if plan.step_count() == 0 {
+            return Ok(response);
         }
-        Ok(framed(&response))
-    }
-
-    /// Compares `keys`, in order, and refuses more differences than fit into a transaction.
-    async fn differences(&self, scope: &Scope, keys: &[Key]) -> Result<Vec<Difference>, Status> {
-        let mut found = Vec::new();
-        let mut bytes = HEADER_BYTES;
-        let mut max_bytes = common_command_bytes(self.api.node.config());
-        let mut pace = Pace::default();
-        for key in keys {
-            pace.wait(key).await;
-            let Some(difference) = scope.difference(key, &mut pace).await? else {
-                continue;
-            };
-            bytes += difference.bytes();
-            // Look up the cluster's actual limit only if the common one is not enough.
-            if bytes > max_bytes {
-                max_bytes = self.longest_command().await;
-            }
-            if bytes > max_bytes {
-                return Err(Status::resource_exhausted(format!(
-                    "the changes are too large for one transaction (limit: {} MB): undo them in \
-                     parts, by prefix or key range; the keys before \"{}\" fit",
-                    max_bytes / 1_000_000,
-                    key.escape_ascii()
-                )));
-            }
-            found.push(difference);
+        if needs_steps || plan.summary.is_from_backup {
+            cache::keep(&self.api.node, &plan, !is_preview);
         }
-        Ok(found)
-    }
-
-    /// Length in bytes of the longest command that every member can log now, at most
-    /// [`MAX_COMMAND_BYTES`].
-    async fn longest_command(&self) -> usize {
-        let accepted = self.api.node.inspector().longest_command().await;
-        usize::try_from(accepted)
-            .unwrap_or(usize::MAX)
-            .min(MAX_COMMAND_BYTES)
-            .max(common_command_bytes(self.api.node.config()))
-    }
-}
-
-impl Difference {
-    /// Bytes that it takes in the transaction, at most.
-    fn bytes(&self) -> usize {
-        // The key appears twice: in the comparison and in the operation.
-        match &self.op {
-            Ok(Op::Put(put)) => OP_BYTES + 2 * self.key.len() + put.value.bytes.len(),
-            Ok(_) => OP_BYTES + 2 * self.key.len(),
-            Err(_) => 0,
+        if is_preview {
+            return Ok(response);
         }
+        plan.check_overrides(options)?;
+        if needs_steps && !options.in_steps {
+            return Err(Status::resource_exhausted(
+                "the changes are too large for one transaction, so nothing was written: set \
+                 `in_steps` to write them in several, which is not atomic",
+            ));
+        }
+        self.write(&plan, next_key, response).await
     }
 
-    fn describe(&self, store: &Store, values: &dyn Values) -> Result<KeyDifference, ValueError> {
-        let written_at = |revision: Option<Revision>| {
-            let found = revision.and_then(|revision| store.version_written_at(&self.key, revision));
-            let found = found.map(|found| version(store, &self.key, found, values));
-            found.transpose()
+    /// Writes all of a plan, or the step at `next_key` if the response says that it needs steps.
+    async fn write(
+        &self,
+        plan: &Arc<Plan>,
+        next_key: &[u8],
+        mut response: UndoResponse,
+    ) -> Result<UndoResponse, Status> {
+        let first = plan.step_at(next_key).expect("the plan was made or chosen for this key");
+        let end = if response.needs_steps { first + 1 } else { plan.step_count() };
+        self.check_quota(plan.growth_bytes_from(first)).await?;
+        let step = plan.clone().load(first..end).await?;
+        if response.needs_steps {
+            let writes = &step.txn.success;
+            response.restored = writes.iter().filter(|op| matches!(op, Op::Put(_))).count() as i64;
+            response.deleted = writes.len() as i64 - response.restored;
+            response.keys.clear();
+        }
+        let outcome =
+            if next_key.is_empty() { "nothing was written" } else { "the rest was not written" };
+        let began = Instant::now();
+        self.commit(&plan.scope.requester, step, outcome, &mut response).await?;
+        match plan.first_key_of(end) {
+            Some(key) => {
+                response.next_key = key;
+                // Other clients get at least half of the log's time.
+                tokio::time::sleep(began.elapsed().min(MAX_PAUSE)).await;
+            }
+            None => cache::remove(plan),
+        }
+        Ok(response)
+    }
+
+    /// Proposes one transaction. `outcome` describes the undo if that is refused.
+    async fn commit(
+        &self,
+        requester: &Requester,
+        step: Step,
+        outcome: &str,
+        response: &mut UndoResponse,
+    ) -> Result<(), Status> {
+        let changed = |change: &str| {
+            Status::failed_precondition(format!(
+                "{change} after the preview, so {outcome}: preview the undo again"
+            ))
         };
-        Ok(KeyDifference {
-            key: Bytes::copy_from_slice(&self.key),
-            before: written_at(self.before)?,
-            now: written_at(self.now)?,
-            changed_again: self.changed_again.map_or(0, Revision::to_wire),
-            left_out: self.op.as_ref().err().cloned().unwrap_or_default(),
-        })
-    }
-}
-
-/// The transaction that restores all keys that are not left out.
-fn txn(differences: &[Difference]) -> Txn {
-    let mut txn = Txn::default();
-    for difference in differences {
-        let Ok(op) = &difference.op else { continue };
-        // Require the version that was shown (UNDO-1). A missing key has the revision 0.
-        txn.compare.push(Compare {
-            range: KeyRange::point(Bytes::copy_from_slice(&difference.key)),
-            relation: Relation::Equal,
-            operand: Operand::Mod(difference.now.map_or(0, Revision::to_wire)),
-        });
-        txn.success.push(op.clone());
-    }
-    assert_eq!(txn.compare.len(), txn.success.len(), "UNDO-1: each write has its comparison");
-    txn
-}
-
-/// The counts of a response.
-fn summary(differences: &[Difference]) -> UndoResponse {
-    let count = |is_counted: fn(&Difference) -> bool| {
-        grpc::count(differences.iter().filter(|difference| is_counted(difference)).count() as u64)
-    };
-    UndoResponse {
-        restored: count(|difference| matches!(difference.op, Ok(Op::Put(_)))),
-        deleted: count(|difference| matches!(difference.op, Ok(Op::DeleteRange(_)))),
-        left_out: count(|difference| difference.op.is_err()),
-        changed_again: count(|difference| {
-            difference.op.is_ok() && difference.changed_again.is_some()
-        }),
-        kubernetes_objects: count(|difference| difference.is_kubernetes),
-        ..UndoResponse::default()
-    }
-}
-
-/// The first differences with their values: those that need attention come first.
-async fn preview(
-    scope: &Scope,
-    differences: &[Difference],
-    limit: usize,
-) -> Result<Vec<KeyDifference>, Status> {
-    let mut ordered: Vec<_> = differences.iter().collect();
-    // `false` sorts first, and the sort is stable, so each group stays in key order.
-    ordered.sort_by_key(|difference| (difference.op.is_ok(), difference.changed_again.is_none()));
-    let mut preview = Vec::new();
-    let mut bytes = 0;
-    for difference in ordered.into_iter().take(limit) {
-        let describe = |store: &Store, values: &dyn Values| difference.describe(store, values);
-        let described = scope.read(describe).await?;
-        let versions = described.before.iter().chain(&described.now);
-        bytes += described.key.len();
-        bytes += versions.map(|version| version.value.len()).sum::<usize>();
-        preview.push(described);
-        if bytes >= MAX_RESPONSE_BYTES {
-            break;
+        if self.api.view(|store| step.has_lost_directory(store)).await {
+            return Err(changed("a directory with a TTL expired or was changed"));
+        }
+        let operation = Operation::Txn(Box::new(step.txn.clone()));
+        // A size of 0 bypasses `--max-request-bytes`. The plan has its own limit.
+        match self.api.propose(requester, 0, operation).await {
+            Ok((header, Reply::Txn(reply))) if reply.succeeded => {
+                response.header = Some(header);
+                response.is_done = true;
+                Ok(())
+            }
+            Ok((_, Reply::Txn(_))) => match self.api.view(|store| step.changed_key(store)).await {
+                Some(key) => Err(changed(&format!("key \"{}\" was changed", key.escape_ascii()))),
+                None => Err(changed("a key was changed")),
+            },
+            Ok((_, other)) => Err(status::mismatch(&other)),
+            Err(status) if status.code() == Code::NotFound => {
+                Err(changed("a lease expired or was revoked"))
+            }
+            Err(status) => Err(status),
         }
     }
-    Ok(preview)
-}
 
-fn refuse_kubernetes(differences: &[Difference]) -> Result<(), Status> {
-    match differences.iter().find(|difference| difference.is_kubernetes) {
-        None => Ok(()),
-        Some(difference) => Err(Status::failed_precondition(format!(
-            "\"{}\" is a Kubernetes object, so nothing was written: use `quoratectl recover`, or \
-             set `bypass_kubernetes` to skip the API server's checks",
-            difference.key.escape_ascii()
-        ))),
+    /// Refuses writes that would fill the quota: the alarm would stop all other clients, too.
+    async fn check_quota(&self, growth_bytes: u64) -> Result<(), Status> {
+        let quota_bytes = self.api.node.config().quota_bytes.unwrap_or(u64::MAX);
+        let used_bytes = self.api.view(Store::live_bytes_after_purge).await;
+        let free_bytes = quota_bytes.saturating_sub(used_bytes);
+        if growth_bytes <= free_bytes {
+            return Ok(());
+        }
+        Err(Reason::NoSpace.attach(Status::resource_exhausted(format!(
+            "the remaining writes need {}, but only {} of the quota is free: raise \
+             --quota-backend-bytes, or select fewer keys",
+            size(growth_bytes),
+            size(free_bytes)
+        ))))
     }
-}
 
-fn refuse_changed_again(differences: &[Difference]) -> Result<(), Status> {
-    let mut restored = differences.iter().filter(|difference| difference.op.is_ok());
-    let conflict =
-        restored.find_map(|difference| Some((&difference.key, difference.changed_again?)));
-    match conflict {
-        None => Ok(()),
-        Some((key, revision)) => Err(Status::failed_precondition(format!(
-            "revision {revision} changed \"{}\" again: set `overwrite` to undo that \
-             change too",
-            key.escape_ascii()
-        ))),
+    /// Whether every member can log the plan as one command now.
+    async fn fits_one_command(&self, plan: &Plan) -> bool {
+        let bytes = plan.command_bytes;
+        // Ask the other members only if the common limit is not enough.
+        bytes <= common_command_bytes(self.api.node.config())
+            || bytes <= MAX_COMMAND_BYTES
+                && bytes as u64 <= self.api.node.inspector().longest_command().await
     }
-}
-
-/// Rewords the error for a lease that has ended between the preview and the transaction.
-fn explain_lease(status: Status) -> Status {
-    match status.code() {
-        Code::NotFound => Status::failed_precondition(
-            "a lease expired or was revoked after the preview, so nothing was written: preview \
-             the undo again",
-        ),
-        _ => status,
-    }
-}
-
-/// The error for a transaction whose comparisons failed.
-fn changed_meanwhile(store: &Store, differences: &[Difference]) -> Status {
-    // The reply does not say which comparison failed, so search for the key. The search misses a
-    // key that was created and has since been deleted again.
-    let changed = differences.iter().find(|difference| {
-        let now = store.live_version(&difference.key).map(|now| now.revision());
-        difference.op.is_ok() && now != difference.now
-    });
-    let key = changed
-        .map_or_else(String::new, |difference| format!(" \"{}\"", difference.key.escape_ascii()));
-    Status::failed_precondition(format!(
-        "key{key} was changed after the preview, so nothing was written: preview the undo again"
-    ))
 }

@@ -11,6 +11,7 @@ mod compaction;
 mod defrag;
 mod del;
 mod deletions;
+mod diff;
 mod doctor;
 mod downgrade;
 mod du;

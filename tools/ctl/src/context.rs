@@ -9,6 +9,8 @@ use quorate_proto::Unary;
 
 use crate::print::Printer;
 
+const BACKUP_SEARCH_TIMEOUT: Duration = Duration::from_secs(3_600);
+
 /// Global flags.
 #[derive(clap::Args)]
 #[command(next_help_heading = "Global options")]
@@ -43,6 +45,12 @@ impl Context {
     pub(crate) async fn write(&self, request: impl Unary, text: &str) -> Result<(), Failure> {
         let response = self.client.write(request).await?;
         self.print.response(&response, |out| out.line(text))
+    }
+
+    /// A context for requests in which a member may search its backup.
+    pub(crate) async fn for_backup_search(&self) -> Result<Self, Failure> {
+        let client = with_min_timeout(&self.client, BACKUP_SEARCH_TIMEOUT).await?;
+        Ok(Self { client, print: self.print })
     }
 
     /// Sends a request of the Inspect service, which only Quorate has.

@@ -4,21 +4,16 @@
 //! the period of one full copy is there at a time.
 
 use std::cell::{Cell, RefCell};
-use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use quorate_backup::{
-    BackupError, Catalog, HistoryId, KeyFile, Point, RecoveryTarget, Repository, Restored, replay,
-    restore,
-};
+use quorate_backup::{BackupError, HistoryId, KeyFile, Point, RecoveryTarget};
 use quorate_backup_io::{Location, ScratchDisk};
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::progress::Progress;
-use quorate_member::DiskValues;
-use quorate_proto::inspect::Gap;
-use quorate_recorder::{Moment, Source};
-use quorate_store::{Revision, Store, Values};
+use quorate_proto::inspect::{BackupSearch, Gap, RevisionsRequest, RevisionsResponse};
+use quorate_recorder::{Archive, ArchivedState, Damage, Moment, Revisions, Source, Visitor};
+use quorate_store::Revision;
 
 use crate::print::note;
 
@@ -52,17 +47,13 @@ pub(crate) struct BackupLocation {
 
 /// One history of a backup.
 pub(crate) struct Backup {
-    repository: Repository,
+    archive: Archive<ScratchDisk>,
     progress: Rc<RefCell<Progress>>,
-    catalog: Catalog,
     /// A restore or a rescue has begun it.
     has_predecessors: bool,
     /// The first revision that a replay has skipped because of damage.
     first_damaged: Cell<Option<Revision>>,
 }
-
-/// Reads a state, and decides whether the replay continues.
-type Visitor<'a> = dyn FnMut(Source<'_>) -> Result<ControlFlow<()>, Failure> + 'a;
 
 /// How a replay has ended.
 #[must_use]
@@ -118,13 +109,14 @@ impl Backup {
         let origin = histories.get(history).and_then(|history| history.origin());
         let progress = Rc::new(RefCell::new(Progress::new("")));
         let bar = progress.clone();
+        let repository = all.history(history).observed(move |download| {
+            bar.borrow_mut().transfer(download.action(), download.bytes, download.total_bytes);
+            Ok(())
+        });
+        let new_journal = Box::new(ScratchDisk::journal);
         Ok(Self {
-            repository: all.history(history).observed(move |download| {
-                bar.borrow_mut().transfer(download.action(), download.bytes, download.total_bytes);
-                Ok(())
-            }),
+            archive: Archive { repository, catalog, has_older_copies: false, new_journal },
             progress,
-            catalog,
             has_predecessors: origin.is_some_and(|origin| !origin.replaced.is_empty()),
             first_damaged: Cell::new(None),
         })
@@ -132,13 +124,13 @@ impl Backup {
 
     /// The last state.
     pub(crate) fn end(&self) -> Point {
-        let last = self.catalog.periods().pop();
+        let last = self.archive.catalog.periods().pop();
         last.map(|(_, end)| end).unwrap_or_default()
     }
 
     /// The first state.
     pub(crate) fn start(&self) -> Point {
-        self.catalog.copies[0].point
+        self.archive.catalog.copies[0].point
     }
 
     /// Restores a moment, by default the last one, and passes its revision to `read`.
@@ -147,48 +139,54 @@ impl Backup {
         moment: Option<Moment>,
         read: impl FnOnce(Source<'_>, Revision) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let (restored, values) = self.restore(moment)?;
+        let state = self.restore(moment)?;
+        let restored = &state.restored;
         let end = restored
             .end
             .map(|end| format!("the backup ends with {end}: any later writes are missing"));
         end.iter().chain(&restored.notes).for_each(note);
-        read(Source::of(restored.state_machine.store(), &values), restored.head.revision)
+        read(state.source(), state.revision())
     }
 
     /// Restores a moment, and returns it with its values. Prints no notes.
     pub(crate) fn restore(
         &self,
         moment: Option<Moment>,
-    ) -> Result<(Restored, DiskValues<ScratchDisk>), Failure> {
+    ) -> Result<ArchivedState<ScratchDisk>, Failure> {
         let start = self.start().time;
         let target = match moment {
             None => RecoveryTarget::Latest,
-            Some(Moment::Revision(revision)) => RecoveryTarget::Revision(revision.get()),
             // Its first state is the result of a restore, not the state at that time.
             Some(Moment::Time(time)) if time < start && self.has_predecessors => {
                 let error = "this history began later: choose an earlier one with --backup-history";
                 return Err(failed(error));
             }
-            Some(Moment::Time(time)) => RecoveryTarget::Time(time),
+            Some(moment) => moment.into(),
         };
-        let mut journal = ScratchDisk::journal().map_err(failed)?;
-        let restored = restore(&self.repository, &self.catalog, target, &mut journal);
-        let restored = restored.map_err(|error| self.explain(error))?;
-        journal.sync().map_err(failed)?;
-        Ok((restored, DiskValues(journal.disk().clone())))
+        self.archive.restore(target).map_err(|error| self.explain(error))
     }
 
-    /// Erases the progress bar, so that other output can follow.
-    pub(crate) fn clear_progress(&self) {
-        self.progress.borrow_mut().clear();
+    /// Reads one page of revisions.
+    pub(crate) fn revisions(
+        &self,
+        request: &RevisionsRequest,
+    ) -> Result<RevisionsResponse, Failure> {
+        let mut revisions = Revisions::new(request);
+        let mut damage = Vec::new();
+        let result = revisions.read_archive(&self.archive, &mut damage);
+        self.note_damage(&damage);
+        result.map_err(|error| self.explain(error))?;
+        let page = revisions.finish();
+        self.note_predecessors(&page.gaps);
+        Ok(RevisionsResponse { backup: Some(BackupSearch::default()), ..page })
     }
 
     fn explain(&self, error: BackupError) -> Failure {
-        let periods = self.catalog.periods().into_iter();
+        let periods = self.archive.catalog.periods().into_iter();
         let periods = periods.map(|(first, last)| format!("\nrestorable: {first} to {last}"));
         match &error {
             BackupError::NotCovered(_) => failed(format!("{error}{}", periods.collect::<String>())),
-            BackupError::Corrupt(name, _) => match self.catalog.before(name) {
+            BackupError::Corrupt(name, _) => match self.archive.catalog.before(name) {
                 Some(end) => failed(format!("{error}\nto read up to {end}, specify a revision")),
                 None => failed(error),
             },
@@ -196,20 +194,11 @@ impl Backup {
         }
     }
 
-    /// Returns the position of the last full copy before a moment; 0 if there is none.
-    fn copy_before(&self, moment: Moment) -> usize {
-        let position = self.catalog.copies.iter().rposition(|copy| match moment {
-            Moment::Revision(revision) => copy.point.revision < revision.get(),
-            Moment::Time(time) => copy.point.time < time,
-        });
-        position.unwrap_or(0)
-    }
-
     /// Returns the revision at which [`Self::replay`] begins for a moment; `None` if the backup has
     /// nothing older.
     pub(crate) fn replay_start(&self, since: Moment) -> Option<Revision> {
-        let position = self.copy_before(since);
-        (position > 0).then(|| Revision::new(self.catalog.copies[position].point.revision))
+        let position = self.archive.copies_since(since).start;
+        (position > 0).then(|| Revision::new(self.archive.catalog.copies[position].point.revision))
     }
 
     /// Shows `visit` the states from the last full copy before a moment to the end of the backup.
@@ -221,39 +210,29 @@ impl Backup {
         since: Moment,
         visit: &mut Visitor<'_>,
     ) -> Result<ReplayEnd, Failure> {
-        let count = self.catalog.copies.len();
-        let mut revision = Revision::ZERO;
-        for position in self.copy_before(since)..count {
-            let mut journal = ScratchDisk::journal().map_err(failed)?;
-            let mut on_state = |store: &Store, values: &dyn Values| {
-                revision = revision.max(store.revision());
-                match visit(Source { store, values, oldest: store.oldest_unpurged() }) {
-                    Ok(ControlFlow::Continue(())) => ControlFlow::Continue(()),
-                    result => ControlFlow::Break(result),
-                }
-            };
-            let flow =
-                replay(&self.repository, &self.catalog, position, &mut journal, &mut on_state);
-            self.clear_progress();
-            match flow {
-                Ok(ControlFlow::Continue(())) => {}
-                Ok(ControlFlow::Break(result)) => return result.map(|_| ReplayEnd { gap: None }),
-                Err(error @ (BackupError::Corrupt(..) | BackupError::NotCovered(_))) => {
-                    if position + 1 == count {
-                        note(format_args!("the latest writes are missing because {error}"));
-                        return Ok(ReplayEnd { gap: Some(self.gap_after(revision)) });
-                    }
-                    let damaged = revision.next();
-                    let first =
-                        self.first_damaged.get().map_or(damaged, |first| first.min(damaged));
-                    self.first_damaged.set(Some(first));
-                    note(format_args!("continuing with the next full copy because {error}"));
-                }
-                Err(error) => return Err(self.explain(error)),
-            }
+        let mut damage = Vec::new();
+        let result = self.archive.replay(self.archive.copies_since(since), &mut damage, visit);
+        self.note_damage(&damage);
+        let is_stopped = result.map_err(|error| self.explain(error))?;
+        let gap = damage.last().and_then(|damage| damage.final_gap);
+        if !is_stopped && gap.is_none() {
+            note(format_args!("the backup ends with {}", self.end()));
         }
-        note(format_args!("the backup ends with {}", self.end()));
-        Ok(ReplayEnd { gap: None })
+        Ok(ReplayEnd { gap })
+    }
+
+    /// Erases the progress bar, and says what a replay has skipped.
+    fn note_damage(&self, damage: &[Damage]) {
+        self.progress.borrow_mut().clear();
+        for Damage { error, revision, final_gap } in damage {
+            if final_gap.is_some() {
+                note(format_args!("the latest writes are missing because {error}"));
+                continue;
+            }
+            let first = self.first_damaged.get().unwrap_or(*revision);
+            self.first_damaged.set(Some(first.min(*revision)));
+            note(format_args!("continuing with the next full copy because {error}"));
+        }
     }
 
     /// The first revision that a replay has skipped because of damage.
@@ -265,9 +244,7 @@ impl Backup {
     /// After damage, that is not certain, so this gives it one. After a restore, it notes where the
     /// earlier history is.
     pub(crate) fn blame_damage(&self, gaps: &mut [Gap]) {
-        if self.has_predecessors && gaps.iter().any(|gap| gap.first_revision == 0) {
-            note("for changes from before the last restore, choose an earlier --backup-history");
-        }
+        self.note_predecessors(gaps);
         if let Some(first) = self.first_damaged.get() {
             for gap in gaps.iter_mut().filter(|gap| gap.first_revision == 0) {
                 gap.first_revision = first.to_wire().min(gap.last_revision);
@@ -275,13 +252,10 @@ impl Backup {
         }
     }
 
-    /// The revisions after one, up to the last that the name of an object has. A name may have only
-    /// a lower bound.
-    fn gap_after(&self, revision: Revision) -> Gap {
-        let first_revision = revision.next().to_wire();
-        let logged = self.catalog.log.last().map_or(0, |chunk| chunk.end.revision);
-        let last_revision = logged.max(self.end().revision).cast_signed();
-        Gap { first_revision, last_revision: last_revision.max(first_revision) }
+    fn note_predecessors(&self, gaps: &[Gap]) {
+        if self.has_predecessors && gaps.iter().any(|gap| gap.first_revision == 0) {
+            note("for changes from before the last restore, choose an earlier --backup-history");
+        }
     }
 }
 

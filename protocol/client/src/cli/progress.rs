@@ -56,9 +56,18 @@ impl Progress {
             let filled = "#".repeat((done * BAR_WIDTH / total) as usize);
             let width = BAR_WIDTH as usize;
             self.update(|| format!("{action} [{filled:width$}] {}", summary(done, total, elapsed)));
+        } else {
+            self.report(|| format!("{action}: {}", summary(done, total, elapsed)));
+        }
+    }
+
+    /// As [`Self::update`] on a terminal. Elsewhere, prints a line every ten seconds.
+    pub fn report(&mut self, text: impl FnOnce() -> String) {
+        if self.is_terminal {
+            self.update(text);
         } else if self.updated.elapsed() >= LINE_INTERVAL {
             self.updated = Instant::now();
-            let _ = writeln!(stderr(), "{action}: {}", summary(done, total, elapsed));
+            let _ = writeln!(stderr(), "{}", text());
         }
     }
 

@@ -8,7 +8,7 @@ use prost::Message as _;
 use prost_reflect::{DynamicMessage, Value};
 use quorate_auth::Caller;
 use quorate_proto::etcdserverpb::{AuthenticateRequest, TxnResponse};
-use quorate_proto::inspect::UndoRequest;
+use quorate_proto::inspect::{BulkWriteRequest, UndoRequest};
 use quorate_proto::method::{AuthMethod, InspectMethod, KvMethod, Method, UnaryMethod};
 use quorate_store::Store;
 use tonic::{Code, Status};
@@ -27,6 +27,7 @@ const LOGGED: &[&str] = &[
     "action",
     "alarm",
     "bypass_kubernetes",
+    "delete_prefix",
     "id",
     "isLearner",
     "is_enabled",
@@ -34,6 +35,7 @@ const LOGGED: &[&str] = &[
     "lease",
     "memberID",
     "name",
+    "next_key",
     "overwrite",
     "peerURLs",
     "permType",
@@ -181,10 +183,18 @@ fn has_failed(response: &UnaryResponse) -> bool {
     TxnResponse::decode(message.slice(PREFIX_BYTES..)).is_ok_and(|txn| !txn.succeeded)
 }
 
-/// Whether a call only shows what an undo would write.
+/// Whether a call only shows what an undo or a bulk write would change.
 fn is_preview(method: UnaryMethod, message: &Bytes) -> bool {
-    method == UnaryMethod::Inspect(InspectMethod::Undo)
-        && UndoRequest::decode(message.clone()).is_ok_and(|undo| undo.shown_revision <= 0)
+    let shown_revision = match method {
+        UnaryMethod::Inspect(InspectMethod::Undo) => {
+            UndoRequest::decode(message.clone()).map(|request| request.shown_revision)
+        }
+        UnaryMethod::Inspect(InspectMethod::BulkWrite) => {
+            BulkWriteRequest::decode(message.clone()).map(|request| request.shown_revision)
+        }
+        _ => return false,
+    };
+    shown_revision.is_ok_and(|revision| revision <= 0)
 }
 
 fn describe_request(entry: &mut AuditEntry, method: Method, message: Bytes) {

@@ -261,11 +261,18 @@ const fn inspect(method: InspectMethod) -> Policy {
         InspectMethod::Usage => read(Keys, &["inspect/usage"]).requires(AllKeys),
         InspectMethod::Writes => read(Keys, &["inspect/writes"]).requires(AllKeys),
         InspectMethod::History => read(Keys, &["inspect/history"]).requires(AllKeys),
+        // It leaves out the keys that the user may not read.
+        InspectMethod::Revisions => read(User, &["inspect/revisions"]).requires(AllKeys).may_wait(),
         InspectMethod::Changes => read(Keys, &["inspect/changes"]).requires(AllKeys),
         InspectMethod::Deletions => read(Keys, &["inspect/deletions"]).requires(AllKeys).may_wait(),
         InspectMethod::Recover => read(Keys, &["inspect/recover"]).requires(AllKeys),
         // A preview is not logged.
-        InspectMethod::Undo => other(Keys, &["inspect/undo"]).requires(AllKeys).audited(),
+        InspectMethod::Undo => {
+            other(Keys, &["inspect/undo"]).requires(AllKeys).audited().may_wait()
+        }
+        InspectMethod::BulkWrite => {
+            other(Keys, &["inspect/bulk-write"]).requires(AllKeys).audited()
+        }
         InspectMethod::Backups => other(Root, &["inspect/backups"]).needs_apply(false),
     }
 }

@@ -42,3 +42,20 @@ fn undo_lists_the_keys_whose_lease_ends_during_the_prompt() {
     assert!(text.contains("1 key restored, 1 key skipped"), "{text}");
     assert_eq!(member.get("k/permanent").as_deref(), Some("1"));
 }
+
+#[test]
+fn undo_without_arguments_asks_which_change_to_revert() {
+    let [member] = cluster(&[]);
+    let revision = member.put("mistake", "1");
+    member.put("later", "1");
+    let ctl = program("quoratectl").get_program().display().to_string();
+    let line = format!("'{ctl}' --endpoints {} undo", member.url());
+    needs([SCRIPT]);
+    let mut undo = Process::spawn(Command::new("script").args(["-qec", &line, "/dev/null"]));
+    undo.wait_for_log("Revision to undo");
+    undo.write(&format!("{revision}\n"));
+    undo.wait_for_log("[y/N]");
+    undo.write("y\n");
+    undo.wait().success();
+    assert_eq!([member.get("mistake"), member.get("later")], [None, Some("1".to_owned())]);
+}

@@ -51,12 +51,12 @@ fn write(member: &Member, rng: &mut Rng) -> Result<Vec<State>> {
     states
 }
 
-fn wait_for_backup(member: &Member) {
+pub(crate) fn wait_for_backup(member: &Member) {
     let complete = format!("complete up to revision {},", member.revision());
     wait_for_output(member, "status", &complete);
 }
 
-fn wait_for_output(member: &Member, verb: &str, text: &str) {
+pub(crate) fn wait_for_output(member: &Member, verb: &str, text: &str) {
     wait_until(text, || member.ctl(&["backup", verb]).text.contains(text));
 }
 
@@ -150,7 +150,7 @@ fn a_second_restore_by_time_reads_the_history_of_that_time() {
     let [early, later] = ["early", "later"].map(|value| {
         original.put("key", value);
         let changes = original.ctl(&["changes"]).success();
-        changes.lines().last().and_then(|line| line.split(' ').next()).unwrap().to_owned()
+        changes.lines().next().and_then(|line| line.split(' ').next()).unwrap().to_owned()
     });
     original.put("key", "mistake");
     wait_for_backup(&original);

@@ -161,15 +161,15 @@ fn a_member_pages_through_its_backup_after_a_v2_write() {
         json!({"prefix": base64("k"), "since": {"revision": 2}, "with_backup": true, "limit": 50});
     let mut changes = Vec::new();
     loop {
-        let page = member.call("inspect/changes", request.clone());
+        let page = member.call("inspect/revisions", request.clone());
         assert!(page["gaps"].is_null(), "{page}");
-        changes.extend(revisions(&page["changes"]));
+        changes.extend(revisions(&page["revisions"]));
         request["next_revision"] = page["next_revision"].clone();
-        if page["more"].is_null() {
+        if page["next_revision"].is_null() {
             break;
         }
     }
-    assert!(changes.iter().copied().eq(3..303), "{changes:?}");
+    assert!(changes.iter().copied().eq((3..303).rev()), "{changes:?}");
 }
 
 /// LOOKBACK-1. An idle member needs more than this limit.

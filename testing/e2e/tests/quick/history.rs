@@ -20,9 +20,9 @@ fn deployment(replicas: u32) -> String {
     format!(r#"{{{names},{metadata},"spec":{{"replicas":{replicas}}}}}"#)
 }
 
-/// The summaries in the output of `changes`.
+/// The summaries in the output of `changes`, the oldest first.
 fn summaries(text: &str) -> Vec<&str> {
-    let lines = text.lines().filter_map(|line| line.split_once(KEY));
+    let lines = text.lines().rev().filter_map(|line| line.split_once(KEY));
     lines.map(|(_, summary)| summary.trim()).collect()
 }
 

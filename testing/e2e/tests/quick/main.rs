@@ -27,4 +27,5 @@ mod security;
 mod shutdown;
 mod small_site;
 mod startup;
+mod undo;
 mod websocket;

@@ -214,6 +214,8 @@ impl Generator {
             I::Writes => ("inspect/writes", encode!(WritesRequest; depth: 1_000)),
             I::History => ("inspect/history", encode!(HistoryRequest; key: "/x0")),
             I::Decode => ("inspect/decode", encode!(DecodeRequest; value: object)),
+            I::Revisions => ("inspect/revisions", encode!(RevisionsRequest; key_limit: 1_000_u32)),
+            I::BulkWrite => ("inspect/bulk-write", encode!(BulkWriteRequest; delete_prefix: "/")),
             I::Changes => ("inspect/changes", encode!(ChangesRequest; limit: 1_000)),
             I::Deletions => ("inspect/deletions", encode!(DeletionsRequest; with_backup: true)),
             I::Recover => ("inspect/recover", recover),

@@ -1,34 +1,36 @@
 use std::ffi::OsString;
-use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quorate_client::cli::failure::Failure;
+use quorate_client::cli::progress::Progress;
 use quorate_client::cli::time::{MOMENT, moment};
 use quorate_client::prefix_end;
 use quorate_kubernetes::DEFAULT_ROOT;
 use quorate_proto::etcdserverpb::ResponseHeader;
-use quorate_proto::inspect::{Change, ChangesRequest, ChangesResponse, Gap, Moment, ObjectFilter};
+use quorate_proto::inspect::{
+    ChangesRequest, Gap, Moment, ObjectFilter, RevisionSummary, RevisionsRequest, RevisionsResponse,
+};
 use quorate_proto::time::rfc3339;
-use quorate_recorder::Source;
 
+use super::diff::{check_secrets, show_changes};
 use crate::arguments::bytes;
 use crate::context::Context;
-use crate::from_backup::{self, Backup, FromBackup, failed};
-use crate::print::{Format, Printer, key, note, size};
+use crate::from_backup::{self, Backup, BackupLocation, FromBackup, failed};
+use crate::print::{Printer, Text, key, note};
 
-/// The number of changes in a page.
-const LIMIT: i64 = 1_000;
-
-/// List recent writes and what they changed, oldest first.
+/// List recent changes, newest first.
 ///
-/// For Kubernetes objects, shows the changed fields, with the field manager in brackets.
+/// Prints one row per revision: the time, the revision, what changed, and for root also who changed
+/// it. To revert a row, use `undo --revision`. For Kubernetes objects, shows the changed fields,
+/// with the field manager in brackets. If you are root, the member also searches its continuous
+/// backup for compacted history.
 ///
 /// --since and --until take a duration (10m, 1h30m), a timestamp (2026-12-24T18:30:00Z) or a
 /// revision.
 #[derive(clap::Args)]
 pub(crate) struct Changes {
     /// Start of the time range.
-    #[arg(long, value_name = MOMENT, value_parser = moment, default_value = "10m")]
+    #[arg(long, value_name = MOMENT, value_parser = moment, default_value = "1h")]
     since: Moment,
     /// End of the time range [default: now].
     #[arg(long, value_name = MOMENT, value_parser = moment)]
@@ -44,6 +46,9 @@ pub(crate) struct Changes {
     /// List Kubernetes Lease renewals instead of counting them.
     #[arg(long)]
     renewals: bool,
+    /// Maximum revisions to list.
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(i64).range(1..))]
+    limit: i64,
     #[command(flatten)]
     backup: FromBackup,
 }
@@ -66,6 +71,13 @@ pub(super) struct Filter {
     etcd_prefix: String,
 }
 
+impl Filter {
+    /// Whether it selects only Kubernetes objects.
+    pub(super) fn is_set(&self) -> bool {
+        self.namespace.is_some() || self.kind.is_some()
+    }
+}
+
 impl From<Filter> for ObjectFilter {
     fn from(filter: Filter) -> Self {
         Self {
@@ -76,92 +88,155 @@ impl From<Filter> for ObjectFilter {
     }
 }
 
-/// Prints pages, and counts them for the last line.
-struct Output {
+/// Prints the pages of a list of revisions.
+pub(super) struct Listing {
     print: Printer,
-    /// What to do about missing history.
-    advice: &'static str,
-    lines: usize,
+    /// The request for the next page.
+    request: RevisionsRequest,
+    /// The number of printed rows.
+    pub(super) rows: usize,
     renewals: i64,
+    gaps: Vec<Gap>,
+    /// What went wrong in the backup; `None` if that was not searched.
+    problems: Option<Vec<String>>,
+    stale: Option<ResponseHeader>,
 }
 
 impl Changes {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        check_period(self.since, self.until, "10m")?;
-        let has_filter = self.filter.namespace.is_some() || self.filter.kind.is_some();
-        let request = ChangesRequest {
-            filter: has_filter.then(|| self.filter.into()),
+        check_period(self.since, self.until, "1h")?;
+        let request = RevisionsRequest {
+            filter: self.filter.is_set().then(|| self.filter.into()),
             only_deletions: self.deleted,
             prefix: bytes(&self.prefix),
             since: Some(self.since),
             until: self.until,
             with_renewals: self.renewals,
-            limit: LIMIT,
-            ..ChangesRequest::default()
+            limit: self.limit,
+            ..RevisionsRequest::default()
         };
-        let print = context.print;
-        match self.backup.location() {
-            Some(location) => {
-                from_backup::read(location, move |backup| read_backup(backup, &request, print))
-                    .await
+        let listing = Listing::print(context, request, self.backup.location()).await?;
+        listing.note_limit();
+        if listing.renewals > 0 {
+            let count = listing.renewals;
+            note(format_args!("Lease renewals hidden: {count} (use --renewals to show them)"));
+        }
+        if listing.rows == 0 {
+            note(format_args!("{}: use --since to look further back", listing.nothing_found()));
+        }
+        listing.check()
+    }
+}
+
+impl Listing {
+    /// Prints up to `request.limit` revisions, from a backup or else from the cluster.
+    pub(super) async fn print(
+        context: &Context,
+        request: RevisionsRequest,
+        backup: Option<BackupLocation>,
+    ) -> Result<Self, Failure> {
+        let mut listing = Self {
+            print: context.print,
+            request: RevisionsRequest { with_backup: true, ..request },
+            rows: 0,
+            renewals: 0,
+            gaps: Vec::new(),
+            problems: None,
+            stale: None,
+        };
+        if let Some(location) = backup {
+            let read = move |backup: &Backup| {
+                while listing.add(backup.revisions(&listing.request)?)? {}
+                Ok(listing)
+            };
+            return from_backup::read(location, read).await;
+        }
+        let context = context.for_backup_search().await?;
+        let mut status = "";
+        loop {
+            let progress = Progress::new(status);
+            let page = context.inspect(listing.request.clone()).await?;
+            drop(progress);
+            if page.is_backup_next {
+                status = "searching the backup for older changes";
             }
-            None => read_cluster(context, request).await,
+            if !listing.add(page)? {
+                return Ok(listing);
+            }
         }
     }
-}
 
-async fn read_cluster(context: &Context, mut request: ChangesRequest) -> Result<(), Failure> {
-    let mut output = Output::new(context.print, COMPACTED);
-    let mut last = None;
-    let mut stale = None;
-    loop {
-        let page = context.inspect(request.clone()).await?;
-        if (request.filter.is_some() || request.only_deletions) && !page.is_filtered {
-            return Err(Failure::feature(
-                "this member cannot filter changes: upgrade it, or use --prefix",
-            ));
+    /// Says what was searched, for an empty list.
+    pub(super) fn nothing_found(&self) -> String {
+        describe_empty(&self.request, self.problems.as_ref().is_some_and(Vec::is_empty))
+    }
+
+    /// Says how to continue if the limit has ended the list.
+    pub(super) fn note_limit(&self) {
+        if let next @ 1.. = self.request.next_revision {
+            note(format_args!("for older changes, use a higher --limit, or --until {next}"));
         }
-        output.page(&page)?;
+    }
+
+    /// Prints the gaps. Fails if the list may lack revisions.
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        note_gaps(&self.gaps, self.problems.as_deref());
+        self.check_quietly()
+    }
+
+    /// As [`Self::check`], if the same gaps were printed already.
+    pub(super) fn check_quietly(&self) -> Result<(), Failure> {
+        check_problems(self.problems.as_deref())?;
+        refuse_stale(self.stale)?;
+        check_complete(&self.gaps)
+    }
+
+    /// Prints a page. Returns whether another one is needed.
+    fn add(&mut self, page: RevisionsResponse) -> Result<bool, Failure> {
+        let keys = page.revisions.iter().flat_map(|row| &row.keys);
+        check_secrets(self.print, keys.flat_map(|key| key.before.iter().chain(&key.after)))?;
+        if !page.revisions.is_empty() || !page.gaps.is_empty() {
+            self.print
+                .response(&page, |out| page.revisions.iter().for_each(|row| show(out, row)))?;
+        }
+        self.rows += page.revisions.len();
+        self.renewals += page.renewals;
+        self.gaps.extend(page.gaps);
+        if let Some(backup) = page.backup {
+            self.problems.get_or_insert_default().extend(backup.problems);
+        }
         if page.is_stale {
-            stale = stale.or(page.header);
+            self.stale = self.stale.or(page.header);
         }
-        // New writes must not prolong the period.
-        let last = *last.get_or_insert(page.header.map_or(0, |header| header.revision));
-        if !page.more || page.next_revision > last {
-            refuse_stale(stale)?;
-            output.finish();
-            return Ok(());
-        }
-        request.next_revision = page.next_revision;
-        request.next_sub = page.next_sub;
+        self.request.limit -= page.revisions.len() as i64;
+        self.request.next_revision = page.next_revision;
+        Ok(self.request.limit > 0 && page.next_revision > 0)
     }
 }
 
-fn read_backup(backup: &Backup, request: &ChangesRequest, print: Printer) -> Result<(), Failure> {
-    let mut changes = quorate_recorder::Changes::new(request);
-    let mut output = Output::new(print, NOT_IN_BACKUP);
-    let since = quorate_recorder::Moment::from_wire(request.since);
-    let since = since.expect("--since is a revision from 1, or a time after 1970");
-    let mut gaps = Vec::new();
-    let end = backup.replay(since, &mut |source: Source<'_>| loop {
-        while changes.add(changes.read(source).map_err(failed)?) {}
-        let mut page = changes.take_page();
-        backup.blame_damage(&mut page.gaps);
-        if !page.changes.is_empty() {
-            backup.clear_progress();
-        }
-        output.page(&page)?;
-        gaps.extend(page.gaps);
-        if changes.is_done() {
-            return Ok(ControlFlow::Break(()));
-        } else if !page.more {
-            return Ok(ControlFlow::Continue(()));
-        }
-    })?;
-    gaps.extend(end.gap.inspect(|gap| note_gap(gap, NOT_IN_BACKUP)));
-    check_complete(&gaps)?;
-    output.finish();
-    Ok(())
+/// Such as "no deletions under /app/ since revision 7 (searched the backup too)".
+pub(super) fn describe_empty(request: &RevisionsRequest, has_searched_backup: bool) -> String {
+    let mut text = String::from(if request.only_deletions { "no deletions" } else { "no changes" });
+    let ObjectFilter { namespace, kind, .. } = request.filter.clone().unwrap_or_default();
+    let describe = |moment: Moment| match moment.revision {
+        0 => rfc3339(moment.time).to_string(),
+        revision => format!("revision {revision}"),
+    };
+    let conditions = [
+        ("of kind", kind),
+        ("in namespace", namespace),
+        ("under", key(&request.prefix)),
+        ("since", request.since.map(describe).unwrap_or_default()),
+        ("until", request.until.map(describe).unwrap_or_default()),
+    ];
+    for (label, value) in conditions.iter().filter(|(_, value)| !value.is_empty()) {
+        text += &format!(" {label} {value}");
+    }
+    text + if has_searched_backup {
+        " (the search included the backup)"
+    } else {
+        " (searched the cluster's history of the keys that you may read)"
+    }
 }
 
 /// Returns the number in `at`, or the revision of a range of keys at the time in `at`.
@@ -268,41 +343,45 @@ pub(super) fn note_gap(gap: &Gap, reason: &str) {
     }
 }
 
-impl Output {
-    fn new(print: Printer, advice: &'static str) -> Self {
-        Self { print, advice, lines: 0, renewals: 0 }
-    }
+/// Prints the gaps of a search. `problems` is `None` if it has not included the backup.
+pub(super) fn note_gaps(gaps: &[Gap], problems: Option<&[String]>) {
+    let reason = if problems.is_some_and(<[_]>::is_empty) { NOT_IN_BACKUP } else { COMPACTED };
+    gaps.iter().for_each(|gap| note_gap(gap, reason));
+}
 
-    fn page(&mut self, page: &ChangesResponse) -> Result<(), Failure> {
-        page.gaps.iter().for_each(|gap| note_gap(gap, self.advice));
-        self.lines += page.changes.len() + page.gaps.len();
-        self.renewals += page.renewals;
-        if page.changes.is_empty() && page.gaps.is_empty() && page.renewals == 0 {
-            return Ok(());
-        }
-        self.print
-            .response(page, |out| page.changes.iter().for_each(|change| out.line(line(change))))
-    }
-
-    fn finish(&self) {
-        if self.print.format != Format::Simple {
-            return;
-        }
-        if self.renewals > 0 {
-            let count = self.renewals;
-            note(format_args!("Lease renewals hidden: {count} (use --renewals to show them)"));
-        } else if self.lines == 0 {
-            note("no writes in this time range: use --since to look further back");
+/// Fails if a member could not read a part of its backup.
+pub(super) fn check_problems(problems: Option<&[String]>) -> Result<(), Failure> {
+    match problems {
+        None | Some([]) => Ok(()),
+        Some(problems) => {
+            Err(failed(format!("the list may be incomplete: {}", problems.join("; "))))
         }
     }
 }
 
-fn line(change: &Change) -> String {
-    let time = rfc3339(change.written_at);
-    let name = key(&change.key);
-    let size = if change.is_deletion { "-".into() } else { size(change.bytes) };
-    let revision = change.revision;
-    let summary = &change.summary;
-    let line = format!("{time}  {revision}  {size:>6}  {name}  {summary}");
-    if change.manager.is_empty() { line } else { format!("{line}  [{}]", change.manager) }
+/// Prints a row, and the differences of the keys that it lists.
+fn show(out: &mut Text, row: &RevisionSummary) {
+    let count = row.created + row.updated + row.deleted;
+    let mut line = format!("{}  {}", rfc3339(row.written_at), row.revision);
+    if count == 1 {
+        line += &format!("  {}", key(&row.key));
+    }
+    line += &format!("  {}", row.summary);
+    if !row.manager.is_empty() {
+        line += &format!("  [{}]", row.manager);
+    }
+    if !row.user.is_empty() {
+        line += &format!("  by {}", key(row.user.as_bytes()));
+    }
+    out.line(line);
+    for change in &row.keys {
+        if count > 1 {
+            out.line(format_args!(" {}", key(&change.key)));
+        }
+        show_changes(out, change.before.as_ref(), change.after.as_ref());
+    }
+    let unlisted = count - row.keys.len() as i64;
+    if !row.keys.is_empty() && unlisted > 0 {
+        out.line(format_args!(" and {unlisted} more"));
+    }
 }

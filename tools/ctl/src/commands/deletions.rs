@@ -1,25 +1,25 @@
-use std::time::Duration;
-
+use quorate_backup::BackupError;
+use quorate_client::Reason;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::time::{MOMENT, moment};
-use quorate_proto::inspect::{DeletionsRequest, DeletionsResponse, Incident, Moment};
+use quorate_proto::inspect::{
+    DeletionsRequest, DeletionsResponse, Incident, Moment, RevisionsRequest,
+};
 use quorate_proto::time::rfc3339;
 
 use super::changes::{
-    COMPACTED, Filter, NOT_IN_BACKUP, check_complete, check_period, note_gap, refuse_stale,
+    Filter, Listing, check_complete, check_period, check_problems, describe_empty, note_gaps,
+    refuse_stale,
 };
-use crate::context::{Context, with_min_timeout};
-use crate::from_backup::{self, Backup, FromBackup, failed};
-use crate::print::{Text, note};
+use crate::context::Context;
+use crate::from_backup::{self, Backup, FromBackup};
+use crate::print::{Format, Text, note};
 
-/// A member searches its backup in one request.
-const MIN_TIMEOUT: Duration = Duration::from_secs(3_600);
-
-/// List deleted Kubernetes objects and the commands to recover them.
+/// List recent deletions and how to revert them.
 ///
-/// Deletions are grouped into incidents, newest first. A namespace, Helm release or CRD counts as
-/// one incident. If you are root, the member also searches its continuous backup for compacted
-/// history.
+/// Same as `changes --deleted`, except that Kubernetes objects come last, grouped into incidents
+/// with the commands to recover them. A namespace, Helm release or CRD counts as one incident.
+/// Output formats other than `simple` contain only the incidents.
 ///
 /// --since and --until take a duration (10m, 1d), a timestamp (2026-12-24T18:30:00Z) or a revision.
 #[derive(clap::Args)]
@@ -32,7 +32,7 @@ pub(crate) struct Deletions {
     until: Option<Moment>,
     #[command(flatten)]
     filter: Filter,
-    /// Maximum incidents to list.
+    /// Maximum revisions and incidents to list.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(i64).range(1..=10_000))]
     limit: i64,
     #[command(flatten)]
@@ -42,26 +42,69 @@ pub(crate) struct Deletions {
 impl Deletions {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         check_period(self.since, self.until, "1h")?;
-        let request = DeletionsRequest {
+        let has_filter = self.filter.is_set();
+        let request = RevisionsRequest {
             since: Some(self.since),
             until: self.until,
-            with_backup: true,
             filter: Some(self.filter.into()),
             limit: self.limit,
+            only_deletions: true,
+            without_objects: true,
+            ..RevisionsRequest::default()
         };
-        let response = if let Some(location) = self.backup.location() {
-            let flags = location.flags();
-            let read = move |backup: &Backup| read_backup(backup, &request, &flags);
-            from_backup::read(location, read).await?
-        } else {
-            let client = with_min_timeout(&context.client, MIN_TIMEOUT).await?;
-            Context { client, print: context.print }.inspect(request).await?
+        let mut listing = None;
+        if !has_filter && context.print.format == Format::Simple {
+            listing = Some(Listing::print(context, request.clone(), self.backup.location()).await?);
+        }
+        let has_rows = listing.as_ref().is_some_and(|listing| listing.rows > 0);
+        if has_rows {
+            note("to revert one of these rows, use `undo --revision REVISION`");
+            listing.iter().for_each(Listing::note_limit);
+        }
+        let response = match (incidents(context, &request, &self.backup).await, &listing) {
+            // Incidents need the permission to read all Kubernetes objects.
+            (Err(failure), Some(listing)) if failure.reason == Some(Reason::PermissionDenied) => {
+                listing.check()?;
+                note(
+                    "Kubernetes objects are not listed here for this user: use `changes --deleted`",
+                );
+                DeletionsResponse::default()
+            }
+            (result, _) => result?,
         };
         context.print.response(&response, |out| {
             response.incidents.iter().for_each(|incident| show(out, incident));
         })?;
-        report(&response)
+        report(&response)?;
+        listing.iter().try_for_each(Listing::check_quietly)?;
+        if listing.is_none() && !has_filter {
+            note(
+                "this format lists only Kubernetes objects: for all keys, use `changes --deleted`",
+            );
+        } else if !has_rows && response.incidents.is_empty() && response.incomplete_until.is_none()
+        {
+            let text = describe_empty(&request, response.backup.is_some());
+            note(format_args!(
+                "{text}: use --since to look further back, or `changes --deleted` to include \
+                 objects that Kubernetes recreates"
+            ));
+        }
+        Ok(())
     }
+}
+
+async fn incidents(
+    context: &Context,
+    request: &RevisionsRequest,
+    backup: &FromBackup,
+) -> Result<DeletionsResponse, Failure> {
+    let RevisionsRequest { since, until, filter, limit, .. } = request.clone();
+    let request = DeletionsRequest { since, until, filter, limit, with_backup: true };
+    let Some(location) = backup.location() else {
+        return context.for_backup_search().await?.inspect(request).await;
+    };
+    let flags = location.flags();
+    from_backup::read(location, move |backup| read_backup(backup, &request, &flags)).await
 }
 
 fn read_backup(
@@ -72,7 +115,8 @@ fn read_backup(
     let mut deletions = quorate_recorder::Deletions::new(request);
     let since = quorate_recorder::Moment::from_wire(request.since);
     let since = since.expect("--since is a revision from 1, or a time after 1970");
-    let end = backup.replay(since, &mut |source| deletions.add_all(source).map_err(failed))?;
+    let end = backup
+        .replay(since, &mut |source| deletions.add_all(source).map_err(BackupError::member))?;
     let mut response = deletions.finish(flags);
     backup.blame_damage(&mut response.gaps);
     response.gaps.extend(end.gap);
@@ -100,12 +144,8 @@ fn show(out: &mut Text, incident: &Incident) {
 
 /// Says what the list may lack.
 fn report(response: &DeletionsResponse) -> Result<(), Failure> {
-    let backup = response.backup.as_ref();
-    let problems = backup.map_or(&[][..], |backup| &backup.problems);
-    let is_searched = backup.is_some() && problems.is_empty();
-    let reason = if is_searched { NOT_IN_BACKUP } else { COMPACTED };
-    response.gaps.iter().for_each(|gap| note_gap(gap, reason));
-    let coverage = check_complete(&response.gaps);
+    let problems = response.backup.as_ref().map(|backup| &backup.problems[..]);
+    note_gaps(&response.gaps, problems);
     if let Some(Moment { revision, time }) = response.incomplete_until {
         note(format_args!(
             "there are too many deletions in this time range, so the list is complete only after \
@@ -114,15 +154,10 @@ fn report(response: &DeletionsResponse) -> Result<(), Failure> {
         ));
     } else if response.more {
         note("older incidents are not shown: use --limit, --until or --namespace");
-    } else if response.incidents.is_empty() && problems.is_empty() && coverage.is_ok() {
-        note("no deletions in this time range: use --since to look further back");
     }
-    if !problems.is_empty() {
-        let problems = problems.join("; ");
-        return Err(failed(format!("the list may be incomplete: {problems}")));
-    }
+    check_problems(problems)?;
     if response.is_stale {
         refuse_stale(response.header)?;
     }
-    coverage
+    check_complete(&response.gaps)
 }

@@ -1,14 +1,26 @@
 use std::io::{BufRead as _, IsTerminal as _, Write as _, stderr, stdin};
+use std::pin::pin;
+use std::time::Duration;
 
 use quorate_client::cli::failure::Failure;
+use quorate_client::cli::progress::Progress;
 use quorate_client::cli::time::{MOMENT, moment};
-use quorate_proto::inspect::{KeyDifference, Moment, UndoRequest, UndoResponse};
+use quorate_proto::inspect::{KeyDifference, Moment, RevisionsRequest, UndoRequest, UndoResponse};
+use quorate_proto::shell::quote;
 
-use super::changes::resolve;
-use super::history::{check_secrets, show_changes};
-use crate::arguments::Keys;
+use super::changes::Listing;
+use super::diff::{check_secrets, show_changes};
+use crate::arguments::{Keys, bytes};
 use crate::context::Context;
-use crate::print::{Format, Text, key};
+use crate::print::{Format, Text, key, note};
+
+/// Without a revision, the command lists this many changes, from this period.
+const LISTED_REVISIONS: i64 = 10;
+const LISTED_PERIOD: &str = "1d";
+/// After this long, the terminal shows what the command is waiting for.
+const SLOW_PREVIEW: Duration = Duration::from_secs(3);
+const QUESTION: &str = "Apply these changes? [y/N]";
+const QUESTION_IN_STEPS: &str = "Apply these changes in steps? This is not atomic. [y/N]";
 
 /// What can happen when objects are written into the database of a running Kubernetes.
 const RISKS: &str = "\
@@ -23,16 +35,19 @@ Writing them here bypasses the API server:
 ///
 /// Shows a diff, asks for confirmation, and writes in one transaction. If another client changes
 /// one of the keys in the meantime, nothing is written. Keys that have or had a lease or TTL are
-/// listed and skipped, because they may be locks.
+/// listed and skipped, because they may be locks. If you are root, compacted history is read from
+/// the cluster's continuous backup.
+///
+/// `undo` lists the latest changes and lets you choose one.
 ///
 /// `undo --revision 7` undoes revision 7. Add KEY, --prefix or --from-key to undo only part of it.
 ///
 /// `undo --prefix app/ --to 6` rolls all keys under app/ back to revision 6, and `--to 5m` to
 /// their state five minutes ago.
 ///
-/// Use `history` to find a key's revisions.
+/// Use `changes` or `history` to find a revision.
 #[derive(clap::Args)]
-#[command(group = clap::ArgGroup::new("state").required(true))]
+#[command(group = clap::ArgGroup::new("state"))]
 pub(crate) struct Undo {
     #[command(flatten)]
     keys: Keys,
@@ -57,6 +72,11 @@ pub(crate) struct Undo {
     /// or TTL has run out are still skipped, because restoring them would make them permanent.
     #[arg(long)]
     with_leased_keys: bool,
+    /// With --yes, allow an undo that is too large for one transaction.
+    ///
+    /// It is not atomic: other clients see the keys come back step by step.
+    #[arg(long)]
+    in_steps: bool,
     /// Maximum keys to show in the diff.
     #[arg(long, default_value_t = 40)]
     limit: i64,
@@ -69,16 +89,19 @@ pub(crate) struct Undo {
 }
 
 impl Undo {
-    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let is_text = context.print.format == Format::Simple;
+    pub(super) async fn run(mut self, context: &Context) -> Result<(), Failure> {
         let print = context.print;
+        let is_text = print.format == Format::Simple;
         if !is_text && !self.dry_run && !self.yes {
             return Err(Failure::arguments("this output format requires --yes or --dry-run"));
         }
-        let mut request = self.request(context).await?;
-        let preview = context.inspect(request.clone()).await?;
-        let versions = preview.keys.iter().flat_map(|key| [&key.before, &key.now]);
-        check_secrets(print, versions.flatten())?;
+        let mut request = self.request()?;
+        if self.revision.is_none() && self.to.is_none() {
+            request.revision = self.choose(context).await?;
+            self.revision = Some(request.revision);
+        }
+        let context = &context.for_backup_search().await?;
+        let preview = preview(context, &request).await?;
         if is_text || self.dry_run {
             print.response(&preview, |out| self.show(out, &preview))?;
         }
@@ -87,29 +110,114 @@ impl Undo {
         }
         self.check_overrides(&preview)?;
         if !self.yes {
-            confirm("undo")?;
+            let question = if preview.needs_steps { QUESTION_IN_STEPS } else { QUESTION };
+            ask_for_consent("undo", question)?;
         }
         request.shown_revision = preview.header.map_or(0, |header| header.revision);
-        let outcome = context.client.write(request).await?;
-        if !outcome.is_done && preview.restored + preview.deleted > 0 {
-            let left_out = outcome.keys.iter().filter_map(left_out_line);
-            let reasons = left_out.collect::<Vec<_>>().join("\n");
-            return Err(Failure::error(format!(
-                "nothing was written because the keys can no longer be restored:\n{reasons}"
-            )));
+        if request.to_time > 0 {
+            request.to_revision = preview.to_revision;
         }
-        print.response(&outcome, |out| {
-            // A lease may have ended since the difference was printed.
-            if outcome.left_out != preview.left_out {
-                let left_out = outcome.keys.iter().filter_map(left_out_line);
-                left_out.for_each(|line| out.line(line));
-                out.line(summary(&outcome, "restored", "deleted"));
-            }
-            let revision = outcome.header.map_or(0, |header| header.revision);
-            out.line(format_args!(
-                "done at revision {revision}; to revert this: undo --revision {revision}"
-            ));
+        if preview.needs_steps {
+            return self.write_in_steps(context, request, &preview).await;
+        }
+        write_at_once(context, request, &preview).await
+    }
+
+    /// Lists the latest changes, and asks for one.
+    async fn choose(&self, context: &Context) -> Result<i64, Failure> {
+        let prefix = match &self.keys.keys[..] {
+            [key] if !self.keys.from_key => bytes(key),
+            _ => Default::default(),
+        };
+        let request = RevisionsRequest {
+            prefix,
+            since: moment(LISTED_PERIOD).ok(),
+            limit: LISTED_REVISIONS,
+            ..RevisionsRequest::default()
+        };
+        let listing = Listing::print(context, request, None).await?;
+        // A row can be undone even if older ones are missing.
+        listing.check().unwrap_or_else(|failure| note(failure.text));
+        if listing.rows == 0 {
+            let text = listing.nothing_found();
+            return Err(Failure::error(format!("{text}: for older ones, use `changes --since`")));
+        }
+        let input = if stdin().is_terminal() {
+            ask("Revision to undo (second column; Enter to cancel):")?
+        } else {
+            String::new()
+        };
+        input.parse().ok().filter(|revision| *revision > 0).ok_or_else(|| {
+            Failure::error(
+                "nothing was written: choose a revision with --revision, or list more with \
+                 `changes`",
+            )
         })
+    }
+
+    async fn write_in_steps(
+        &self,
+        context: &Context,
+        mut request: UndoRequest,
+        preview: &UndoResponse,
+    ) -> Result<(), Failure> {
+        let command = self.resume_command(&request);
+        note(format_args!("if this is interrupted, resume with: {command}"));
+        let total = preview.restored + preview.deleted;
+        let mut outcome = UndoResponse { restored: 0, deleted: 0, ..preview.clone() };
+        let mut progress = Progress::new("");
+        request.in_steps = true;
+        loop {
+            let status = format!("{} of {total} keys", outcome.restored + outcome.deleted);
+            progress.report(|| format!("undone: {status}"));
+            let step = context.client.write(request.clone()).await.map_err(|error| {
+                let mut failure = Failure::from(error);
+                failure.text += &format!("\nstopped after {status}; resume with: {command}");
+                failure
+            })?;
+            outcome.restored += step.restored;
+            outcome.deleted += step.deleted;
+            if step.is_done {
+                outcome.is_done = true;
+                outcome.header = step.header;
+            }
+            request.next_key = step.next_key;
+            if request.next_key.is_empty() {
+                break;
+            }
+        }
+        progress.clear();
+        // A member that has taken over skips the keys whose lease has ended since the preview.
+        outcome.left_out += (total - outcome.restored - outcome.deleted).max(0);
+        context.print.response(&outcome, |out| {
+            let revision = outcome.header.map_or(0, |header| header.revision);
+            let counts = summary(&outcome, "restored", "deleted");
+            out.line(format_args!("done at revision {revision}: {counts}"));
+        })
+    }
+
+    /// The same undo with a revision instead of a time, which would mean a later state by then.
+    fn resume_command(&self, request: &UndoRequest) -> String {
+        let mut command = match self.revision {
+            Some(revision) => format!("quoratectl undo --revision {revision} --in-steps"),
+            None => format!("quoratectl undo --to {} --in-steps", request.to_revision),
+        };
+        let has_dash = self.keys.keys.iter().any(|key| bytes(key).starts_with(b"-"));
+        let flags = [
+            (" --overwrite", self.overwrite),
+            (" --bypass-kubernetes", self.bypass_kubernetes),
+            (" --with-leased-keys", self.with_leased_keys),
+            (" --prefix", self.keys.prefix),
+            (" --from-key", self.keys.from_key),
+            (" --", has_dash),
+        ];
+        command.extend(flags.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| *flag));
+        command.extend(self.keys.keys.iter().map(|key| match key.to_str() {
+            Some("") => " ''".to_owned(),
+            Some(text) => format!(" {}", quote(text)),
+            None => format!(" $'{}'", bytes(key).escape_ascii()),
+        }));
+        command
     }
 
     /// Fails if the difference needs a flag that is missing.
@@ -128,10 +236,16 @@ impl Undo {
                 self.revision.unwrap_or(0)
             )));
         }
+        if preview.needs_steps && self.yes && !self.in_steps {
+            return Err(Failure::error(
+                "nothing was written because the undo would not be atomic: to accept that, use \
+                 --in-steps",
+            ));
+        }
         Ok(())
     }
 
-    async fn request(&self, context: &Context) -> Result<UndoRequest, Failure> {
+    fn request(&self) -> Result<UndoRequest, Failure> {
         // An undone revision says which keys it has changed.
         let is_unlimited = self.to.is_none() && self.keys.keys.is_empty();
         let (key, range_end) = if is_unlimited && !self.keys.prefix && !self.keys.from_key {
@@ -141,7 +255,8 @@ impl Undo {
         };
         Ok(UndoRequest {
             revision: self.revision.unwrap_or(0),
-            to_revision: resolve(context, &key, &range_end, self.to.unwrap_or_default()).await?,
+            to_revision: self.to.map_or(0, |to| to.revision),
+            to_time: self.to.map_or(0, |to| to.time),
             key,
             range_end,
             overwrite: self.overwrite,
@@ -160,14 +275,72 @@ impl Undo {
             out.line(format_args!("and {}", count(more, "more key", "more keys")));
         }
         out.line(summary(preview, "to restore", "to delete"));
+        let is_folder = matches!(&self.keys.keys[..], [key] if bytes(key).ends_with(b"/"));
+        if all == 0 && is_folder && !self.keys.prefix && !self.keys.from_key {
+            out.line("to undo the keys under this one, use --prefix");
+        }
+        // Version 0.1.0 does not name the revision.
+        if all > 0 && preview.to_revision > 0 {
+            let source =
+                if preview.is_from_backup { "the backup" } else { "the cluster's history" };
+            out.line(format_args!("source: {source}, at revision {}", preview.to_revision));
+        }
+        if preview.needs_steps {
+            out.line("too large for one transaction: clients will see the keys change in steps");
+        }
         if preview.kubernetes_objects > 0 {
             let keys = count(preview.kubernetes_objects, "key belongs", "keys belong");
             out.line(format_args!(
                 "{keys} to Kubernetes: use `quoratectl recover` to bring objects back \
-                 safely.\n{RISKS}"
+                 safely."
             ));
+            if !preview.recover_command.is_empty() {
+                out.line(format_args!("  {}", preview.recover_command));
+            }
+            out.line(RISKS);
         }
     }
+}
+
+async fn preview(context: &Context, request: &UndoRequest) -> Result<UndoResponse, Failure> {
+    let mut call = pin!(context.inspect(request.clone()));
+    let preview = match tokio::time::timeout(SLOW_PREVIEW, &mut call).await {
+        Ok(result) => result?,
+        Err(_) => {
+            let _progress = Progress::new("reading the earlier state, which may need the backup");
+            call.await?
+        }
+    };
+    let versions = preview.keys.iter().flat_map(|key| [&key.before, &key.now]);
+    check_secrets(context.print, versions.flatten())?;
+    Ok(preview)
+}
+
+async fn write_at_once(
+    context: &Context,
+    request: UndoRequest,
+    preview: &UndoResponse,
+) -> Result<(), Failure> {
+    let outcome = context.client.write(request).await?;
+    if !outcome.is_done && preview.restored + preview.deleted > 0 {
+        let left_out = outcome.keys.iter().filter_map(left_out_line);
+        let reasons = left_out.collect::<Vec<_>>().join("\n");
+        return Err(Failure::error(format!(
+            "nothing was written because the keys can no longer be restored:\n{reasons}"
+        )));
+    }
+    context.print.response(&outcome, |out| {
+        // A lease may have ended since the difference was printed.
+        if outcome.left_out != preview.left_out {
+            let left_out = outcome.keys.iter().filter_map(left_out_line);
+            left_out.for_each(|line| out.line(line));
+            out.line(summary(&outcome, "restored", "deleted"));
+        }
+        let revision = outcome.header.map_or(0, |header| header.revision);
+        out.line(format_args!(
+            "done at revision {revision}; to revert this: undo --revision {revision}"
+        ));
+    })
 }
 
 /// The numbers of keys by what happens to them.
@@ -195,17 +368,25 @@ fn left_out_line(difference: &KeyDifference) -> Option<String> {
 
 /// Asks on the terminal.
 pub(super) fn confirm(verb: &str) -> Result<(), Failure> {
+    ask_for_consent(verb, QUESTION)
+}
+
+fn ask_for_consent(verb: &str, question: &str) -> Result<(), Failure> {
     if !stdin().is_terminal() {
         let text = format!("nothing was written: use --yes to {verb} non-interactively");
         return Err(Failure::error(text));
     }
-    write!(stderr(), "Apply these changes? [y/N] ")?;
-    let mut input = String::new();
-    stdin().lock().read_line(&mut input)?;
-    match input.trim() {
+    match &ask(question)?[..] {
         "y" | "Y" | "yes" => Ok(()),
         _ => Err(Failure::error("nothing was written")),
     }
+}
+
+fn ask(question: &str) -> Result<String, Failure> {
+    write!(stderr(), "{question} ")?;
+    let mut input = String::new();
+    stdin().lock().read_line(&mut input)?;
+    Ok(input.trim().to_owned())
 }
 
 /// Prints what happens to a key.

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseRevokeRequest, PutRequest, auth_client::AuthClient,
+    CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, auth_client::AuthClient,
     kv_client::KvClient, lease_client::LeaseClient, request_op::Request as Op,
 };
 use quorate_proto::inspect::inspect_client::InspectClient;
-use quorate_proto::inspect::{UndoRequest, UndoResponse};
+use quorate_proto::inspect::{NamesRequest, UndoRequest, UndoResponse};
 use quorate_testkit::grpc::{self, by, log_in, put};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -131,7 +131,7 @@ fn ten_thousand_deleted_keys_are_restored_at_once_and_deleted_again() {
 }
 
 #[test]
-fn a_difference_of_a_hundred_pieces_is_complete() {
+fn a_search_and_a_difference_of_a_hundred_steps_are_complete() {
     const KEYS: i64 = 100 * 2_048;
     block_on(async {
         let session = Session::start().await;
@@ -139,6 +139,13 @@ fn a_difference_of_a_hundred_pieces_is_complete() {
             let puts = keys.iter().map(|key| put(format!("k{key:05x}"), ""));
             session.txn(puts.map(Op::RequestPut).collect()).await;
         }
+        let mut inspect = InspectClient::new(session.channel.clone());
+        let search = NamesRequest { contains: "FFFF".into(), ..NamesRequest::default() };
+        let first = inspect.names(search.clone()).await.expect("a page").into_inner();
+        assert_eq!(first.names, ["k0ffff", "k1ffff"]);
+        let last = inspect.names(NamesRequest { from: first.next, ..search }).await;
+        let last = last.expect("a page").into_inner();
+        assert!(last.names == ["k2ffff"] && last.next.is_empty(), "{last:?}");
         let mistake = session.delete("k").await;
         for request in [of(mistake), to(mistake - 1, "k")] {
             let found = session.undo(&request).await.expect("a difference");
@@ -157,17 +164,44 @@ fn changes_that_are_too_large_for_a_transaction_are_undone_in_parts() {
             session.put(&format!("long/{key:02}"), &value).await;
         }
         let mistake = session.delete("long/").await;
-        let refused = session.undo(&of(mistake)).await.expect_err("20 MiB");
+        let refused = session.preview_and_undo(&of(mistake)).await.expect_err("20 MiB");
         assert_eq!(refused.code(), Code::ResourceExhausted);
-        let fits = "(limit: 16 MB): undo them in parts, by prefix or key range; \
-                    the keys before \"long/15\" fit";
-        assert!(refused.message().ends_with(fits), "{refused}");
+        assert!(refused.message().contains("set `in_steps`"), "{refused}");
         for (key, range_end) in [("long/", "long/15"), ("long/15", "long0")] {
             let part = UndoRequest { key: key.into(), range_end: range_end.into(), ..of(mistake) };
             let done = session.preview_and_undo(&part).await.expect("it fits");
             assert_eq!(done.keys.len(), 1, "a response ends after 1 MiB");
         }
         assert_eq!(session.keys().await.len(), 20);
+        session.member.stop().await;
+    });
+}
+
+/// Each step requires that its keys are unchanged (UNDO-1).
+#[test]
+fn steps_continue_after_a_compaction_and_other_previews_but_stop_at_a_changed_key() {
+    block_on(async {
+        let session = Session::start().await;
+        let value = "x".repeat(1 << 20);
+        for key in 0..20 {
+            session.put(&format!("long/{key:02}"), &value).await;
+        }
+        let mistake = session.delete("long/").await;
+        let mut request = UndoRequest { shown_revision: mistake, in_steps: true, ..of(mistake) };
+        request.next_key = session.undo(&request).await.expect("a step").next_key;
+        for _ in 0..20 {
+            assert!(session.undo(&of(mistake)).await.expect("a preview").needs_steps);
+        }
+        let revision = session.put("long/18", "new").await;
+        let compaction = CompactionRequest { revision, physical: true };
+        KvClient::new(session.channel.clone()).compact(compaction).await.expect("compacted");
+        for _ in 1..18 {
+            request.next_key = session.undo(&request).await.expect("a step").next_key;
+        }
+        let refused = session.undo(&request).await.expect_err("it was changed");
+        assert!(refused.message().contains("\"long/18\" was changed"), "{refused}");
+        let keys = session.keys().await;
+        assert_eq!((keys.len(), &keys["long/17"].0, &*keys["long/18"].0), (19, &value, "new"));
         session.member.stop().await;
     });
 }

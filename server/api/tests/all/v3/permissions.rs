@@ -33,6 +33,7 @@ fn request(method: Method) -> Value {
         "Range" | "RangeStream" | "Put" | "DeleteRange" | "History" => json!({"key": key}),
         "Txn" => json!({"success": [{"request_put": {"key": key}}]}),
         "Recover" => json!({"namespace": "x"}),
+        "BulkWrite" => json!({"delete_prefix": key}),
         "Undo" => json!({"key": key, "to_revision": 1}),
         "Names" | "Usage" | "Writes" => json!({"prefix": key}),
         "LeaseRevoke" | "LeaseKeepAlive" | "LeaseTimeToLive" => json!({"ID": LEASE}),
@@ -164,6 +165,6 @@ fn only_the_specified_methods_are_open_to_all_clients_or_all_users() {
     assert_eq!(names(Permission::Public), "AuthStatus Check List Watch");
     assert_eq!(
         names(Permission::User),
-        "LeaseGrant LeaseTimeToLive MemberList Alarm Status UserGet RoleGet Decode"
+        "LeaseGrant LeaseTimeToLive MemberList Alarm Status UserGet RoleGet Decode Revisions"
     );
 }

@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use quorate_backup::BackupError;
 use quorate_client::cli::failure::Failure;
 use quorate_kubernetes::{Blueprint, decode};
 use quorate_proto::etcdserverpb::RangeRequest;
@@ -102,7 +103,8 @@ impl Search {
         self.request.since.get_or_insert(inspect::Moment { revision: 0, time });
         let mut recovery = self.begin()?;
         let end = backup.replay(since, &mut |source| {
-            self.read_source(&mut recovery, source).map(ControlFlow::Continue)
+            let result = self.read_source(&mut recovery, source);
+            result.map(ControlFlow::Continue).map_err(|failure| BackupError::member(failure.text))
         })?;
         let (mut response, blueprints) = recovery.finish_with_blueprints().map_err(failed)?;
         backup.blame_damage(&mut response.gaps);

@@ -1,0 +1,268 @@
+//! Decides what an undo does to each key.
+//!
+//! [`TargetKey::read`] copies the earlier state of keys out of one store, and
+//! [`Difference::read`] compares it with another. So the rules are the same whether the first store
+//! is the member's own, or one from the backup.
+//!
+//! UNDO-2: a key that had a lease or a TTL is not restored without one, because it would never
+//!     expire.
+//! UNDO-4: a key that has or had a lease or a TTL is changed only with `with_leased_keys`. It may
+//!     be a lock, whose holder would lose it without notice.
+
+use bytes::Bytes;
+use quorate_proto::inspect::{KeyDifference, Version};
+use quorate_proto::shell::quote;
+use quorate_store::command::{Blob, Compare, DeleteRange, Op, Operand, Put, Relation};
+use quorate_store::tree::View;
+use quorate_store::{Key, KeyRange, KeyVersion, Revision, Store, ValueError};
+
+use crate::revisions::{common_prefix, folder};
+use crate::scan::{MIN_KEY_BYTES, STEP_BYTES};
+use crate::source::Source;
+
+/// A `recover` command names up to this many keys, and otherwise their prefix.
+const MAX_NAMED_OBJECTS: usize = 10;
+
+/// What an undo compares.
+#[derive(Clone, Copy, Debug)]
+pub struct UndoRules {
+    /// The revision to undo. Later changes of its keys are conflicts.
+    pub undone: Option<Revision>,
+    /// The revision of the current state.
+    pub now: Revision,
+    /// Why a key that may be a lock is left out (UNDO-4); `None` if it is not.
+    pub leased_reason: Option<&'static str>,
+}
+
+/// The state that a key is to get.
+#[derive(Clone, Debug)]
+pub struct TargetKey {
+    key: Key,
+    /// `None` if it is to be deleted.
+    version: Option<Version>,
+    has_ttl: bool,
+    is_in_expiring_directory: bool,
+    /// Whether it had a lease or a TTL, also directly after the undone revision.
+    is_leased: bool,
+    /// Whether it existed directly after the undone revision.
+    existed_afterwards: bool,
+}
+
+/// A key that differs from its target.
+#[derive(Debug)]
+pub struct Difference {
+    /// What the user sees of it.
+    pub details: KeyDifference,
+    /// It may be written only while a directory above it has a TTL (UNDO-2).
+    pub needs_expiring_directory: bool,
+    keeps_ttl: bool,
+}
+
+/// The Kubernetes objects that an undo would write back.
+#[derive(Debug, Default)]
+pub struct UndoneObjects {
+    /// The first ones, and one more if there are too many to name.
+    keys: Vec<Bytes>,
+    prefix: Bytes,
+}
+
+impl TargetKey {
+    /// A permanent key with this value, or a deleted one.
+    pub fn new(key: Key, value: Option<Bytes>) -> Self {
+        Self {
+            key,
+            version: value.map(|value| Version { value, ..Version::default() }),
+            has_ttl: false,
+            is_in_expiring_directory: false,
+            is_leased: false,
+            existed_afterwards: false,
+        }
+    }
+
+    /// Copies the state at `revision` of as many of the first `keys` as fit into a step.
+    ///
+    /// # Errors
+    /// [`ValueError`].
+    pub fn read(
+        source: Source<'_>,
+        revision: Revision,
+        undone: Option<Revision>,
+        keys: &[Key],
+    ) -> Result<Vec<Self>, ValueError> {
+        let store = source.store;
+        let found = versions_of_step(store, revision, keys.iter());
+        let versions = source.read_versions(&found)?;
+        let targets = found.into_iter().zip(versions).map(|((key, before), version)| {
+            let after = undone.and_then(|undone| store.version_at(key, undone));
+            Self {
+                key: key.clone(),
+                version,
+                has_ttl: before.is_some_and(has_ttl),
+                is_in_expiring_directory: before.is_some()
+                    && View::new(store, revision).expires_with_directory(key),
+                is_leased: before.into_iter().chain(after).any(is_leased),
+                existed_afterwards: after.is_some(),
+            }
+        });
+        Ok(targets.collect())
+    }
+
+    /// Why the key would never expire if it was restored (UNDO-2).
+    fn reason_to_skip(&self, store: &Store, now: Option<&KeyVersion>) -> Option<String> {
+        let lease = self.version.as_ref()?.lease;
+        if lease != 0 && !store.leases().contains_key(&lease) {
+            return Some(format!("the key's lease {lease:x} no longer exists"));
+        }
+        // A transaction can keep a TTL, but not set one.
+        if self.has_ttl && !now.is_some_and(has_ttl) {
+            return Some("the key had a v2 TTL".to_owned());
+        }
+        // The directory may have expired since the preview.
+        let is_permanent = self.is_in_expiring_directory
+            && !View::new(store, store.revision()).expires_with_directory(&self.key);
+        is_permanent.then(|| "the key's directory had a v2 TTL".to_owned())
+    }
+}
+
+impl Difference {
+    /// Compares as many of the first `targets` with the current state as fit into a step. Returns
+    /// an item for each, which is `None` if the key needs no write.
+    ///
+    /// # Errors
+    /// [`ValueError`].
+    pub fn read(
+        source: Source<'_>,
+        rules: UndoRules,
+        targets: &[TargetKey],
+    ) -> Result<Vec<Option<Self>>, ValueError> {
+        let keys = targets.iter().map(|target| &target.key);
+        let versions = source.read_versions(&versions_of_step(source.store, rules.now, keys))?;
+        let pairs = targets.iter().zip(versions);
+        Ok(pairs.map(|(target, now)| Self::of(source.store, rules, target, now)).collect())
+    }
+
+    fn of(
+        store: &Store,
+        rules: UndoRules,
+        target: &TargetKey,
+        now: Option<Version>,
+    ) -> Option<Self> {
+        let key = &target.key;
+        let live = store.version_at(key, rules.now);
+        // A key that is already restored is no conflict.
+        if contents(&target.version) == contents(&now)
+            && target.has_ttl == live.is_some_and(has_ttl)
+        {
+            return None;
+        }
+        let versions = || store.unpurged_versions(key, rules.now.next());
+        let mut left_out = target.reason_to_skip(store, live);
+        // A deletion has no lease, so look at the version before it.
+        let last_live = versions().find(|version| version.count() > 0);
+        if left_out.is_none() && (target.is_leased || last_live.is_some_and(is_leased)) {
+            left_out = rules.leased_reason.map(str::to_owned);
+        }
+        let last_change = match versions().next() {
+            Some(newest) => newest.revision(),
+            // Its deletion is compacted.
+            None if target.existed_afterwards => store.oldest(),
+            None => Revision::ZERO,
+        };
+        let is_conflict = rules.undone.is_some_and(|undone| last_change > undone);
+        Some(Self {
+            details: KeyDifference {
+                key: Bytes::copy_from_slice(key),
+                before: target.version.clone(),
+                now,
+                changed_again: if is_conflict { last_change.to_wire() } else { 0 },
+                left_out: left_out.unwrap_or_default(),
+            },
+            needs_expiring_directory: target.is_in_expiring_directory,
+            keeps_ttl: target.has_ttl,
+        })
+    }
+
+    /// Requires the version that was compared. A missing key has the revision 0.
+    pub fn condition(&self) -> Compare {
+        Compare {
+            range: KeyRange::point(self.details.key.clone()),
+            relation: Relation::Equal,
+            operand: Operand::Mod(self.details.now.as_ref().map_or(0, |now| now.revision)),
+        }
+    }
+
+    /// The write that gives the key its target state.
+    pub fn operation(&self) -> Op {
+        let key = self.details.key.clone();
+        let Some(before) = &self.details.before else {
+            return Op::DeleteRange(DeleteRange { range: KeyRange::point(key), prev_kv: false });
+        };
+        Op::Put(Put {
+            key,
+            value: Blob::new(before.value.clone()),
+            lease: before.lease,
+            prev_kv: false,
+            ignore_value: false,
+            // A put cannot set a v2 TTL, so it keeps the one that the key has now.
+            ignore_lease: self.keeps_ttl,
+        })
+    }
+}
+
+impl UndoneObjects {
+    /// Adds the key of an object.
+    pub fn add(&mut self, key: &Bytes) {
+        if self.keys.is_empty() {
+            self.prefix = key.clone();
+        }
+        self.prefix.truncate(common_prefix(&self.prefix, key).len());
+        if self.keys.len() <= MAX_NAMED_OBJECTS {
+            self.keys.push(key.clone());
+        }
+    }
+
+    /// The command that recovers them as they were at `revision`; empty if there are none. `flags`
+    /// select a backup.
+    pub fn recover_command(&self, revision: Revision, flags: &[String]) -> String {
+        let words: Vec<&[u8]> = match self.keys.len() {
+            0 => return String::new(),
+            1..=MAX_NAMED_OBJECTS => self.keys.iter().map(|key| &key[..]).collect(),
+            _ => vec![b"--prefix", folder(&self.prefix)],
+        };
+        let words = words.into_iter().chain(flags.iter().map(String::as_bytes));
+        let words: Vec<_> = words.map(|word| quote(&String::from_utf8_lossy(word))).collect();
+        let words = words.join(" ").replace(char::is_control, "\u{fffd}");
+        format!("quoratectl recover {words} --at {revision} --apply")
+    }
+}
+
+/// The versions at `revision` of as many keys as fit into a step; at least of one.
+fn versions_of_step<'a>(
+    store: &'a Store,
+    revision: Revision,
+    keys: impl Iterator<Item = &'a Key>,
+) -> Vec<(&'a Key, Option<&'a KeyVersion>)> {
+    let mut versions = Vec::new();
+    let mut bytes = 0;
+    for key in keys {
+        let version = store.version_at(key, revision);
+        versions.push((key, version));
+        bytes += key.len().max(MIN_KEY_BYTES) + version.map_or(0, KeyVersion::value_len);
+        if bytes >= STEP_BYTES {
+            break;
+        }
+    }
+    versions
+}
+
+fn contents(version: &Option<Version>) -> Option<(i64, &Bytes)> {
+    version.as_ref().map(|version| (version.lease, &version.value))
+}
+
+fn has_ttl(version: &KeyVersion) -> bool {
+    version.expiry().deadline().is_some()
+}
+
+fn is_leased(version: &KeyVersion) -> bool {
+    version.expiry().ends().is_some()
+}

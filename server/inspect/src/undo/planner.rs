@@ -1,0 +1,365 @@
+//! Finds the earlier state of an undo, and compares it with the current one.
+//!
+//! This runs on a thread, and reads the member's store in short steps.
+//!
+//! UNDO-6: a plan has only keys that the user may read now, and writes that the user may make now.
+//!     The permissions in a backup count for nothing.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_api::grpc::status;
+use quorate_backup::{BackupError, RecoveryTarget};
+use quorate_backup_io::ScratchDisk;
+use quorate_node::{Pace, Pinned, Reader};
+use quorate_proto::inspect::KeyDifference;
+use quorate_recorder::{ArchivedState, Difference, Moment, Source, TargetKey};
+use quorate_store::command::Txn;
+use quorate_store::{
+    Key, KeyKind, KeyRange, KeyVersion, Operation, Position, ReadError, Refusal, Revision, Store,
+};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tonic::Status;
+
+use super::plan::{Plan, PlanWriter};
+use super::scope::{Scope, Target};
+use crate::backup_search::BackupReader;
+use crate::handlers::InspectApi;
+
+/// A plan, and the keys of its preview.
+type PlanResult = Result<(Arc<Plan>, Vec<KeyDifference>), Status>;
+
+/// The request for a plan.
+struct Planner {
+    scope: Scope,
+    /// Earlier keys were written by earlier steps.
+    start: Bytes,
+    limit: usize,
+    reader: Arc<Reader>,
+    runtime: Handle,
+    data_dir: PathBuf,
+}
+
+/// The keys at one revision.
+struct Snapshot<'a> {
+    revision: Revision,
+    store: SnapshotStore<'a>,
+    /// Whether the client still waits.
+    is_needed: &'a dyn Fn() -> bool,
+}
+
+enum SnapshotStore<'a> {
+    Member(Pinned, Handle),
+    Backup(&'a ArchivedState<ScratchDisk>),
+}
+
+impl InspectApi<'_> {
+    /// Plans the writes for the keys from `start` on. The preview has up to `limit` keys.
+    pub(super) async fn plan(&self, scope: Scope, start: &Bytes, limit: usize) -> PlanResult {
+        let node = &self.api.node;
+        let undone = scope.target.undone();
+        let pinned = pin_target(node.reader(), &scope.target).await;
+        let planner = Planner {
+            scope,
+            start: start.clone(),
+            limit,
+            reader: node.reader().clone(),
+            runtime: Handle::current(),
+            data_dir: node.config().data_dir.clone(),
+        };
+        match (pinned, self.backup.clone()) {
+            (Ok(pinned), _) => planner.plan_from_store(pinned).await,
+            (Err(Refusal::Compacted { .. }), Some(access)) => {
+                let result = access.run("get", |backup| planner.plan_from_backup(backup)).await;
+                result.map_err(|error| {
+                    Status::out_of_range(format!(
+                        "that state is compacted and could not be read from the backup: {error}"
+                    ))
+                })?
+            }
+            (Err(refusal), _) => Err(refused(undone, &refusal, node.config().backup.is_some())),
+        }
+    }
+}
+
+/// Pins the earlier state; `None` for a bulk write.
+async fn pin_target(reader: &Arc<Reader>, target: &Target) -> Result<Option<Pinned>, Refusal> {
+    let Some(moment) = target.moment() else { return Ok(None) };
+    // Resolve and pin under one lock, so that no compaction comes in between.
+    let pinned = reader.read(|store, values| {
+        if let Some(undone) = target.undone() {
+            store.resolve_revision(undone.to_wire())?;
+        }
+        let revision = Source::of(store, values).revision_at(moment);
+        let revision = revision.ok_or_else(|| store.refuse_compacted(0))?;
+        Ok(Some(reader.pin_in(store, store.resolve_revision(revision.to_wire())?)))
+    });
+    pinned.await
+}
+
+impl Planner {
+    async fn plan_from_store(self, pinned: Option<Pinned>) -> PlanResult {
+        let (sender, receiver) = oneshot::channel();
+        // Not a thread of the runtime, which would delay a shutdown.
+        std::thread::spawn(move || {
+            let is_needed = || !sender.is_closed();
+            let earlier = pinned.map(|pinned| self.snapshot(pinned, &is_needed));
+            let result = self.plan(earlier, &[], &is_needed);
+            let _ = sender.send(result);
+        });
+        receiver.await.map_err(|_| Status::internal("the undo failed: see the member's log"))?
+    }
+
+    fn plan_from_backup(self, mut backup: BackupReader) -> Result<PlanResult, BackupError> {
+        let target = &self.scope.target;
+        let moment = target.moment().expect("a bulk write reads no history");
+        // The state after a revision also has its keys, and their versions before it.
+        let state = backup.restore(target.undone().map_or(moment, Moment::Revision))?;
+        let revision = match moment {
+            Moment::Revision(revision) => revision,
+            Moment::Time(_) => state.revision(),
+        };
+        // A migration's target did not have all keys yet.
+        if revision < state.source().oldest || state.source().store.is_incomplete() {
+            return Err(BackupError::NotCovered(RecoveryTarget::Revision(revision.get())));
+        }
+        let is_needed = &*backup.is_needed;
+        let earlier = Snapshot { revision, store: SnapshotStore::Backup(&state), is_needed };
+        Ok(self.plan(Some(earlier), &backup.flags(), is_needed))
+    }
+
+    fn plan(
+        mut self,
+        earlier: Option<Snapshot<'_>>,
+        backup_flags: &[String],
+        is_needed: &dyn Fn() -> bool,
+    ) -> PlanResult {
+        let earlier = earlier.as_ref();
+        let revision = earlier.map_or(Revision::ZERO, |earlier| earlier.revision);
+        let now = self.snapshot(self.pin_shown(revision)?, is_needed);
+        // The call that confirms the plan has these revisions.
+        self.scope.shown = Some(now.revision);
+        if let Target::At(moment, _) = &mut self.scope.target {
+            *moment = Moment::Revision(revision);
+        }
+        let mut writer =
+            PlanWriter::new(self.scope.clone(), self.start.clone(), self.limit, &self.data_dir)?;
+        let keys = self.keys(earlier, &now)?;
+        let mut rest = &keys[..];
+        while !rest.is_empty() {
+            let targets = self.targets(earlier, rest)?;
+            let (step, later) = rest.split_at(targets.len());
+            self.compare(&now, step, &targets, &mut writer)?;
+            rest = later;
+        }
+        writer.finish(revision, backup_flags)
+    }
+
+    fn snapshot<'a>(&self, pinned: Pinned, is_needed: &'a dyn Fn() -> bool) -> Snapshot<'a> {
+        let revision = pinned.revision();
+        Snapshot { revision, store: SnapshotStore::Member(pinned, self.runtime.clone()), is_needed }
+    }
+
+    /// Pins the state that the user has previewed (UNDO-1), or else the latest one.
+    fn pin_shown(&self, earlier: Revision) -> Result<Pinned, Status> {
+        if self.scope.shown.is_some_and(|shown| shown < earlier) {
+            let reason = "`shown_revision` is older than the target revision";
+            return Err(Status::invalid_argument(reason));
+        }
+        let shown = self.scope.shown.map_or(0, Revision::to_wire);
+        match self.runtime.block_on(self.reader.pin(shown)) {
+            Ok((pinned, _)) => Ok(pinned),
+            Err(Refusal::Compacted { .. }) => Err(compacted_meanwhile()),
+            Err(refusal) => Err(Status::out_of_range(refusal.to_string())),
+        }
+    }
+
+    /// The keys that may differ from their targets, in order.
+    fn keys(&self, earlier: Option<&Snapshot<'_>>, now: &Snapshot<'_>) -> Result<Vec<Key>, Status> {
+        let earlier = || earlier.expect("an undo has an earlier state");
+        let mut keys = match &self.scope.target {
+            Target::Before(undone, range) => earlier().changed_by(*undone, range.as_ref())?,
+            Target::At(_, range) => {
+                let mut keys = earlier().keys_not_in(Some(now), range)?;
+                keys.extend(now.keys_not_in(Some(earlier()), range)?);
+                keys
+            }
+            Target::Deleted(range) => now.keys_not_in(None, range)?,
+            Target::Values(values) => values.keys().cloned().collect(),
+        };
+        keys.retain(|key| key[..] >= self.start[..]);
+        keys.sort_unstable();
+        keys.dedup();
+        Ok(keys)
+    }
+
+    /// The targets of as many of the first keys as fit into a step.
+    fn targets(
+        &self,
+        earlier: Option<&Snapshot<'_>>,
+        keys: &[Key],
+    ) -> Result<Vec<TargetKey>, Status> {
+        let target = &self.scope.target;
+        if let Some(earlier) = earlier {
+            let undone = target.undone();
+            return earlier
+                .read(|source| Ok(TargetKey::read(source, earlier.revision, undone, keys)?));
+        }
+        let value = |key| match target {
+            Target::Values(values) => values.get(key).cloned(),
+            Target::Before(..) | Target::At(..) | Target::Deleted(_) => None,
+        };
+        let mut pace = Pace::default();
+        let keys = keys.iter().take_while(|key| pace.admit(key));
+        Ok(keys.map(|key| TargetKey::new(key.clone(), value(key))).collect())
+    }
+
+    /// Adds the keys that differ from their targets to the plan.
+    fn compare(
+        &self,
+        now: &Snapshot<'_>,
+        keys: &[Key],
+        targets: &[TargetKey],
+        writer: &mut PlanWriter,
+    ) -> Result<(), Status> {
+        let rules = self.scope.rules(now.revision);
+        let mut done = 0;
+        while done < targets.len() {
+            let differences = now.read(|source| {
+                let differences = Difference::read(source, rules, &targets[done..])?;
+                self.permit(source.store, &keys[done..][..differences.len()], &differences)?;
+                Ok(differences)
+            })?;
+            done += differences.len();
+            differences.into_iter().flatten().try_for_each(|difference| writer.add(difference))?;
+        }
+        Ok(())
+    }
+
+    /// Checks the user's permissions (UNDO-6). A preview needs those to write, too, so that it
+    /// shows only what can be undone.
+    fn permit(
+        &self,
+        store: &Store,
+        keys: &[Key],
+        differences: &[Option<Difference>],
+    ) -> Result<(), Refusal> {
+        let requester = &self.scope.requester;
+        if store.auth().rights(requester)?.is_root() {
+            return Ok(());
+        }
+        // That a key needs no write also says something about its value.
+        for key in keys {
+            store.permit_read(requester, &KeyRange::point(Bytes::copy_from_slice(key)))?;
+        }
+        let writes = differences.iter().flatten().filter(|one| one.details.left_out.is_empty());
+        let txn = Txn { success: writes.map(Difference::operation).collect(), ..Txn::default() };
+        Ok(store.permit(requester, &Operation::Txn(Box::new(txn)))?)
+    }
+}
+
+impl Snapshot<'_> {
+    /// Runs one step. It is repeated if a value must be loaded first.
+    fn read<T>(
+        &self,
+        mut step: impl FnMut(Source<'_>) -> Result<T, ReadError>,
+    ) -> Result<T, Status> {
+        if !(self.is_needed)() {
+            return Err(Status::cancelled("the client has left"));
+        }
+        let result = match &self.store {
+            SnapshotStore::Member(pinned, runtime) => {
+                runtime.block_on(pinned.read(|store, values| step(Source::of(store, values))))
+            }
+            SnapshotStore::Backup(state) => step(state.source()),
+        };
+        result.map_err(|error| match error {
+            ReadError::Refused(Refusal::Compacted { .. }) => compacted_meanwhile(),
+            error => status::read(error),
+        })
+    }
+
+    /// The keys that the next revision, `undone`, has changed.
+    fn changed_by(&self, undone: Revision, range: Option<&KeyRange>) -> Result<Vec<Key>, Status> {
+        let mut keys = Vec::new();
+        let mut next = Position::start_of(undone);
+        let mut step = |source: Source<'_>| {
+            let mut pace = Pace::default();
+            let changes = source.store.changes_from(next);
+            for change in changes.take_while(|change| change.revision == undone) {
+                if !pace.admit(change.key) {
+                    return Ok(true);
+                }
+                next.sub = change.sub + 1;
+                let is_selected = range.is_none_or(|range| range.contains(change.key));
+                if change.kind == KeyKind::Key && is_selected {
+                    keys.push(change.key.clone());
+                }
+            }
+            Ok(false)
+        };
+        while self.read(&mut step)? {}
+        Ok(keys)
+    }
+
+    /// The keys in a range, except those that have the same version in `other`.
+    fn keys_not_in(
+        &self,
+        other: Option<&Snapshot<'_>>,
+        range: &KeyRange,
+    ) -> Result<Vec<Key>, Status> {
+        let mut keys = Vec::new();
+        let mut rest = range.clone();
+        loop {
+            let mut step: Vec<_> = self.read(|source| {
+                let mut pace = Pace::default();
+                let visited = source.store.visit(&rest, self.revision);
+                let visited = visited.take_while(|(key, _)| pace.admit(key));
+                Ok(visited.map(|(key, version)| (key.clone(), written(version))).collect())
+            })?;
+            let Some((last, _)) = step.last() else { return Ok(keys) };
+            rest = rest.after(last);
+            step.retain(|(_, revision)| revision.is_some());
+            if let Some(other) = other {
+                other.read(|Source { store, .. }| {
+                    step.retain(|(key, own)| {
+                        written(store.version_at(key, other.revision)) != *own
+                    });
+                    Ok(())
+                })?;
+            }
+            keys.extend(step.into_iter().map(|(key, _)| key));
+        }
+    }
+}
+
+fn written(version: Option<&KeyVersion>) -> Option<Revision> {
+    version.map(KeyVersion::revision)
+}
+
+fn compacted_meanwhile() -> Status {
+    Status::out_of_range("the history was compacted in the meantime: preview the undo again")
+}
+
+/// The error for a target that the store does not have.
+fn refused(undone: Option<Revision>, refusal: &Refusal, has_backup: bool) -> Status {
+    let Refusal::Compacted { requested, oldest } = refusal else {
+        return Status::out_of_range(refusal.to_string());
+    };
+    let reason = match undone {
+        // The store reports the pinned revision, but the user asked about the one after it.
+        Some(undone) => format!(
+            "the state before revision {undone} has been compacted: only revisions after {oldest} \
+             can be undone"
+        ),
+        None if *requested == 0 => {
+            format!("that time is compacted; the oldest revision is {oldest}")
+        }
+        None => refusal.to_string(),
+    };
+    let advice =
+        if has_backup { ". A user with the root role can undo from the backup" } else { "" };
+    Status::out_of_range(reason + advice)
+}
