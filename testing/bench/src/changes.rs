@@ -36,12 +36,11 @@ pub(super) fn measure(server: &Path) -> Result<()> {
     println!("first page of {} revisions:", side.member.revision());
     for prefix in ["", LEASES, "/unused/"] {
         // After the Leases were created. The limit is that of quoratectl.
-        let request =
-            json!({"prefix": base64(prefix), "since": {"time": times[10]}, "limit": 1000});
+        let request = json!({"prefix": base64(prefix), "since": {"time": times[10]}, "limit": 50});
         let began = Instant::now();
-        let page = side.member.call("inspect/changes", request);
+        let page = side.member.call("inspect/revisions", request);
         let (time, renewals) = (began.elapsed(), page["renewals"].as_str().unwrap_or("0"));
-        let changes = page["changes"].as_array().map_or(0, Vec::len);
+        let changes = page["revisions"].as_array().map_or(0, Vec::len);
         println!("  prefix {prefix:18} {time:.2?}: {changes} changes, {renewals} renewals");
     }
     Ok(())

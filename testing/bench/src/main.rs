@@ -34,6 +34,7 @@ mod sizes;
 mod sync;
 mod targets;
 mod train;
+mod undo;
 mod waits;
 mod watch;
 
@@ -119,6 +120,9 @@ struct Bench {
     /// Measure the memory, disk space and CPU time of thirty quiet clusters instead.
     #[arg(long, conflicts_with_all = ["save", "only", "recovery", "quiet"])]
     many: bool,
+    /// Measure an undo of 100,000 keys from a backup of 1 GB instead.
+    #[arg(long, conflicts_with_all = ["save", "against", "only", "recovery", "quiet", "many"])]
+    undo: bool,
     /// Send the load of a Kubernetes with this many nodes instead. Several numbers, separated by
     /// commas, are tried in turn. 130,000 nodes need 40 GB of disk.
     ///
@@ -218,6 +222,9 @@ impl Bench {
             return faults::measure(&self.programs()?, |case| self.wants(case), rounds);
         }
         let divisor = if self.quick { 50 } else { 1 };
+        if self.undo {
+            return undo::measure(&self.release_server()?, divisor);
+        }
         if self.many {
             return many::measure(&self.programs()?, divisor);
         }
