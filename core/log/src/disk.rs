@@ -63,6 +63,9 @@ pub trait Disk: Clone {
         Ok(false)
     }
 
+    /// A hint that the file's current contents need not stay in the page cache.
+    fn evict(&self, _name: &str) {}
+
     /// Whether a read of this file has met a bad block since the directory was opened.
     fn has_bad_block(&self, _name: &str) -> bool {
         false

@@ -370,9 +370,14 @@ fn is_reusable<D: Disk>(
     if !intact_header(disk, spare, directory)?.is_some_and(is_earlier) {
         return Ok(false);
     }
-    // The search below would hide the bugs of the checksum.
-    if planted!(TrustsHeaderOfSpare) || planted!(AcceptsOldBatches) || planted!(ChecksumWithoutKey)
-    {
+    if planted!(TrustsHeaderOfSpare) {
+        return Ok(true);
+    }
+    // The search would hide these two bugs of the checksum.
+    if planted!(AcceptsOldBatches) {
+        return Ok(true);
+    }
+    if planted!(ChecksumWithoutKey) {
         return Ok(true);
     }
     // The header proves nothing about the rest: a copy of a running member's file has parts from
@@ -380,6 +385,8 @@ fn is_reusable<D: Disk>(
     let first = Link::first(number, SEGMENT_HEAD);
     let mut reader = BatchReader::of_file(disk, spare.into(), directory, first, Format::Marked)?;
     let found = reader.scan(SEGMENT_HEAD)?;
+    // Linux caches a sequential read in large pages, and each small write would then dirty one.
+    disk.evict(spare);
     Ok(found.batch.is_none() && !found.has_end_mark && found.bad_blocks.is_empty())
 }
 

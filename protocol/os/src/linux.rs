@@ -67,6 +67,11 @@ pub fn start_writeback(file: &File) {
     let _ = unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
 }
 
+/// Asks the system to drop a file's clean pages from the page cache.
+pub fn evict(file: &File) {
+    let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+}
+
 /// Whether overwriting a part of a file may take free space: on btrfs, ZFS and bcachefs, or if it
 /// shares blocks with a copy.
 pub fn is_copy_on_write(file: &File) -> bool {

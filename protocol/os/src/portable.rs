@@ -197,6 +197,9 @@ pub fn backlog_len(_listener: BorrowedFd<'_>) -> Option<u32> {
 /// Does nothing: the next sync writes everything.
 pub fn start_writeback(_file: &File) {}
 
+/// Does nothing: the pages stay cached.
+pub fn evict(_file: &File) {}
+
 /// Assumes the worst, because APFS and ZFS never overwrite shared blocks in place.
 pub fn is_copy_on_write(_file: &File) -> bool {
     true

@@ -12,8 +12,8 @@ use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, MutexGuard};
 use std::time::Instant;
 
 use quorate_log::{Disk, DiskError, DiskErrorKind};
@@ -149,13 +149,8 @@ impl FsDisk {
         Ok(opened?.into())
     }
 
-    fn files(&self) -> MutexGuard<'_, Vec<OpenFile>> {
-        // A panic leaves the list consistent.
-        self.shared.files.lock()
-    }
-
     fn file(&self, name: &str, usage: Use) -> io::Result<Arc<File>> {
-        let mut files = self.files();
+        let mut files = self.shared.files.lock();
         let mut open = match take(&mut files, name) {
             Some(open) => open,
             None => {
@@ -277,7 +272,7 @@ impl Disk for FsDisk {
 
     fn create(&self, name: &str) -> Result<(), DiskError> {
         self.note_if_moved();
-        let mut files = self.files();
+        let mut files = self.shared.files.lock();
         let create = || -> io::Result<File> {
             // Unlink instead of truncating: the old file may be mapped, and reading a mapping
             // beyond the end of its file raises SIGBUS.
@@ -349,6 +344,12 @@ impl Disk for FsDisk {
         }
     }
 
+    fn evict(&self, name: &str) {
+        if let Ok(file) = self.file(name, Use::Reading) {
+            quorate_os::evict(&file);
+        }
+    }
+
     fn is_linked(&self, name: &str) -> Result<bool, DiskError> {
         let stat = rustix::fs::statat(&self.shared.directory, name, AtFlags::empty());
         Ok(stat.map_err(|error| refused("inspect", name, &error.into()))?.st_nlink > 1)
@@ -369,7 +370,7 @@ impl Disk for FsDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-        let mut files = self.files();
+        let mut files = self.shared.files.lock();
         let directory = &self.shared.directory;
         renameat(directory, from, directory, to)
             .map_err(|error| refused("rename", from, &error.into()))?;
@@ -382,7 +383,7 @@ impl Disk for FsDisk {
     }
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
-        let mut files = self.files();
+        let mut files = self.shared.files.lock();
         unlinkat(&self.shared.directory, name, AtFlags::empty())
             .map_err(|error| refused("remove", name, &error.into()))?;
         // The file's space is not freed while a descriptor is open.
@@ -522,8 +523,8 @@ mod tests {
             disk.write_at(&name, 0, b"x").unwrap();
             disk.sync(&name).unwrap();
         }
-        assert_eq!(disk.files().len(), MAX_OPEN_FILES);
+        assert_eq!(disk.shared.files.lock().len(), MAX_OPEN_FILES);
         assert_eq!(disk.read_at("0", 0, &mut [0; 9]).unwrap(), 1);
-        assert_eq!(disk.files().len(), MAX_OPEN_FILES);
+        assert_eq!(disk.shared.files.lock().len(), MAX_OPEN_FILES);
     }
 }

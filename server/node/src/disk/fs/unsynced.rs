@@ -34,7 +34,7 @@ impl FsDisk {
     pub(crate) fn resume_syncs(&self) -> Result<(), DiskError> {
         let has_marker = file_exists(self, MARKER)?;
         // With this lock, no file escapes the list by being renamed.
-        let mut files = self.files();
+        let mut files = self.shared.files.lock();
         if !self.shared.skips_syncs.swap(false, SeqCst) && !has_marker {
             return Ok(());
         }
@@ -68,7 +68,7 @@ impl FsDisk {
     pub(super) fn extend(&self, name: &str, bytes: u64) -> io::Result<()> {
         let file = self.file(name, Use::Writing)?;
         // With this lock, no hole appears after `resume_syncs`.
-        let files = self.files();
+        let files = self.shared.files.lock();
         if !self.skips_syncs() {
             drop(files);
             return quorate_os::allocate(&file, bytes);
