@@ -6,7 +6,7 @@
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 
-use crate::{Requester, Revision, Store};
+use crate::{Requester, Revision};
 
 /// The number of changes of the user that are kept, at 24 bytes each.
 const MAX_RUNS: usize = 1 << 16;
@@ -39,14 +39,10 @@ impl Authors {
         }
         self.0.push_back((revision, name));
     }
-}
 
-impl Store {
-    /// The user who requested a revision; `None` if there was no login, or if that is not known.
-    pub fn author(&self, revision: Revision) -> Option<&str> {
-        let Authors(runs) = &self.authors;
-        let position = runs.partition_point(|(first, _)| *first <= revision).checked_sub(1)?;
-        runs[position].1.as_deref()
+    pub(crate) fn get(&self, revision: Revision) -> Option<&str> {
+        let position = self.0.partition_point(|(first, _)| *first <= revision).checked_sub(1)?;
+        self.0[position].1.as_deref()
     }
 }
 
@@ -60,14 +56,14 @@ mod tests {
     fn old_authors_are_forgotten_and_never_confused() {
         let user = |name: &str| Requester::User { name: name.into(), revision: 1 };
         let name = |revision: u64| format!("user{}", revision / 3 % 50);
-        let mut store = Store::default();
+        let mut authors = Authors::default();
         let end = 10 * MAX_RUNS as u64;
         for revision in 2..end {
-            store.authors.note(Revision::new(revision), &user("refused"));
-            store.authors.note(Revision::new(revision), &user(&name(revision)));
+            authors.note(Revision::new(revision), &user("refused"));
+            authors.note(Revision::new(revision), &user(&name(revision)));
         }
-        store.authors.note(Revision::new(end), &user(&"x".repeat(100 * MAX_NAME_BYTES)));
-        let known = (0..=end).filter_map(|at| Some((at, store.author(Revision::new(at))?)));
+        authors.note(Revision::new(end), &user(&"x".repeat(100 * MAX_NAME_BYTES)));
+        let known = (0..=end).filter_map(|at| Some((at, authors.get(Revision::new(at))?)));
         let count = known.inspect(|(at, author)| assert_eq!(*author, name(*at))).count();
         assert!((3 * MAX_RUNS - 9..=3 * MAX_RUNS).contains(&count), "{count}");
     }

@@ -318,6 +318,11 @@ impl Store {
         self.history.range(index).next().map(|change| change.revision.min(self.horizon()))
     }
 
+    /// The user who requested a revision; `None` if there was no login, or if that is not known.
+    pub fn author(&self, revision: Revision) -> Option<&str> {
+        self.authors.get(revision)
+    }
+
     /// The revision of the last change up to `revision`.
     pub fn last_change_up_to(&self, revision: Revision) -> Option<Revision> {
         let end = Position::start_of(revision.min(self.revision).next());
