@@ -22,6 +22,7 @@ use quorate_programs::output;
 
 const BLOCK_BYTES: usize = 4096;
 const SECTOR_BYTES: usize = 512;
+const XFS_DIRECTORY_MAGIC: &[u8] = b"XD";
 /// XFS needs 300 MiB.
 const DEVICE_BYTES: u64 = 512 << 20;
 /// The inode of the only file.
@@ -134,7 +135,9 @@ impl Device {
         for (number, block) in &image.cache {
             let (survives, is_torn) = (rng.f64() < share, share < 1.0 && rng.u8(..4) == 0);
             let mut content = block.to_vec();
-            if is_torn {
+            // The device announces sectors of a whole block, and XFS relies on that for its own
+            // directories: otherwise it may refuse to mount.
+            if is_torn && !block.starts_with(XFS_DIRECTORY_MAGIC) {
                 let start = SECTOR_BYTES * rng.usize(1..BLOCK_BYTES / SECTOR_BYTES);
                 let old = blocks.get(number).map_or(&[0; BLOCK_BYTES][..], |old| old);
                 content[start..].copy_from_slice(&old[start..]);
