@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use quorate_load::{Keys, Pace, Until, Work};
+use quorate_load::{Histogram, Keys, Pace, Until, Work};
 use quorate_testkit::{base64, int, os, scratch};
 use serde_json::json;
 
@@ -18,8 +18,8 @@ use super::pair::{self, Side, fill_shuffled, megabytes};
 const KEYS: u32 = 1_000_000;
 const VALUE_BYTES: usize = 1_000;
 const OTHER_PUTS_PER_SECOND: u32 = 1_000;
-/// The p99 and the memory are taken for each window.
-const WINDOW: Duration = Duration::from_millis(200);
+/// The memory is sampled after each window. A stall counts only for the puts of its window.
+const WINDOW: Duration = Duration::from_millis(500);
 
 /// Prints the figures. The sizes are divided by `divisor`.
 pub(super) fn measure(server: &Path, divisor: u32) -> Result<()> {
@@ -51,7 +51,10 @@ pub(super) fn measure(server: &Path, divisor: u32) -> Result<()> {
     undo.args(["--endpoints", &side.member.url(), "undo", "--yes", "--in-steps", "--revision"]);
     beside_puts(&side, keys / 2, undo.arg(revision.to_string()))?;
     let all = json!({"key": "AA==", "range_end": "AA==", "count_only": true});
-    ensure!(int(&side.member.call("kv/range", all)["count"]) == keys.into(), "keys are missing");
+    ensure!(
+        int(&side.member.call("kv/range", all)["count"]) == i64::from(keys),
+        "keys are missing"
+    );
     Ok(())
 }
 
@@ -65,18 +68,19 @@ fn beside_puts(side: &Side, keys: u32, undo: &mut Command) -> Result<()> {
     };
     let before_kib = os::anonymous_kib(side.member.pid())?;
     let mut peak_kib = before_kib;
-    let mut p99_ns = 0;
+    let mut latencies = Histogram::default();
     std::thread::scope(|scope| {
         let undo = scope.spawn(|| timed(undo));
         while !undo.is_finished() {
-            p99_ns = pair::run(side, &mut generator, &work)?.latencies.quantile(0.99).max(p99_ns);
+            latencies.add(&pair::run(side, &mut generator, &work)?.latencies);
             peak_kib = os::anonymous_kib(side.member.pid())?.max(peak_kib);
         }
         println!(
-            "  undo: {:.2?}, {} MB more memory, p99 of other puts up to {:.1?}",
+            "  undo: {:.2?}, {} MB more memory, other puts: p99 {:.1?}, longest {:.1?}",
             undo.join().expect("it only runs a command")?,
             (peak_kib - before_kib) * 1_024 / 1_000_000,
-            Duration::from_nanos(p99_ns)
+            Duration::from_nanos(latencies.quantile(0.99)),
+            Duration::from_nanos(latencies.max())
         );
         Ok(())
     })
