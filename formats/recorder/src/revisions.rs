@@ -434,7 +434,7 @@ pub(crate) fn common_prefix<'a>(one: &'a [u8], other: &[u8]) -> &'a [u8] {
 }
 
 /// A prefix up to its last slash, or all of it if it has none.
-pub(crate) fn folder(prefix: &[u8]) -> &[u8] {
+fn folder(prefix: &[u8]) -> &[u8] {
     prefix.iter().rposition(|byte| *byte == b'/').map_or(prefix, |slash| &prefix[..=slash])
 }
 

@@ -16,18 +16,19 @@ use quorate_store::command::{Blob, Compare, DeleteRange, Op, Operand, Put, Relat
 use quorate_store::tree::View;
 use quorate_store::{Key, KeyRange, KeyVersion, Revision, Store, ValueError};
 
-use crate::revisions::{common_prefix, folder};
+use crate::revisions::common_prefix;
 use crate::scan::{MIN_KEY_BYTES, STEP_BYTES};
 use crate::source::Source;
 
 /// A `recover` command names up to this many keys, and otherwise their prefix.
-const MAX_NAMED_OBJECTS: usize = 10;
+const MAX_NAMED_OBJECTS: usize = 20;
+const PREFIX_WARNING: &str = "  # includes objects that were deleted later: check its plan";
 
 /// What an undo compares.
 #[derive(Clone, Copy, Debug)]
 pub struct UndoRules {
-    /// The revision to undo. Later changes of its keys are conflicts.
-    pub undone: Option<Revision>,
+    /// Changes after this revision are conflicts.
+    pub conflicts_after: Option<Revision>,
     /// The revision of the current state.
     pub now: Revision,
     /// Why a key that may be a lock is left out (UNDO-4); `None` if it is not.
@@ -168,7 +169,7 @@ impl Difference {
             None if target.existed_afterwards => store.oldest(),
             None => Revision::ZERO,
         };
-        let is_conflict = rules.undone.is_some_and(|undone| last_change > undone);
+        let is_conflict = rules.conflicts_after.is_some_and(|revision| last_change > revision);
         Some(Self {
             details: KeyDifference {
                 key: Bytes::copy_from_slice(key),
@@ -224,15 +225,15 @@ impl UndoneObjects {
     /// The command that recovers them as they were at `revision`; empty if there are none. `flags`
     /// select a backup.
     pub fn recover_command(&self, revision: Revision, flags: &[String]) -> String {
-        let words: Vec<&[u8]> = match self.keys.len() {
+        let (words, warning): (Vec<&[u8]>, _) = match self.keys.len() {
             0 => return String::new(),
-            1..=MAX_NAMED_OBJECTS => self.keys.iter().map(|key| &key[..]).collect(),
-            _ => vec![b"--prefix", folder(&self.prefix)],
+            1..=MAX_NAMED_OBJECTS => (self.keys.iter().map(|key| &key[..]).collect(), ""),
+            _ => (vec![b"--prefix", &self.prefix], PREFIX_WARNING),
         };
         let words = words.into_iter().chain(flags.iter().map(String::as_bytes));
         let words: Vec<_> = words.map(|word| quote(&String::from_utf8_lossy(word))).collect();
         let words = words.join(" ").replace(char::is_control, "\u{fffd}");
-        format!("quoratectl recover {words} --at {revision} --apply")
+        format!("quoratectl recover {words} --at {revision} --apply{warning}")
     }
 }
 

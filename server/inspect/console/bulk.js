@@ -164,6 +164,8 @@ function Attempt({ operation, onWritten, onClose, onRetry }) {
   const total = preview ? preview.restored + preview.deleted : 0;
   // An undo refuses Kubernetes objects. The other operations skip them.
   const isBlocked = operation.command && preview?.objects > 0;
+  // The writes of other clients after this revision are conflicts in the next attempt.
+  const resume = progress && !preview.isAtomic && preview.parts[0].header.revision;
   const isPossible = total > 0 && !isBlocked;
   const isAccepted = isPossible && (!preview.conflicts || options.overwrite) && (preview.isAtomic || options.inSteps);
   return html`
@@ -175,12 +177,12 @@ function Attempt({ operation, onWritten, onClose, onRetry }) {
         ${progress && html`<${Progress} count=${progress.restored + progress.deleted} total=${total} />`}
         ${errorText && html`<${Alert} text=${errorText} />`}
         ${isPossible && operation.command && html`
-          <p class="quiet">${preview.isAtomic ? "Equivalent command:" : "To resume after an interruption, run:"}</p>
-          <${Command} text=${operation.command({ overwrite: options.overwrite, inSteps: !preview.isAtomic })} />`}
+          <p class="quiet">${resume ? "To resume after an interruption, run:" : "Equivalent command:"}</p>
+          <${Command} text=${operation.command(resume ? { resume } : { overwrite: options.overwrite, resume: operation.requests[0].resumed_revision })} />`}
       </div>
       <footer>
         ${isWriting ? html`<button disabled=${preview.isAtomic} onClick=${stop}>Stop</button>` : html`<button onClick=${onClose}>${progress ? "Close" : "Cancel"}</button>`}
-        ${errorText && html`<button class="primary" onClick=${onRetry}>Preview again</button>`}
+        ${errorText && html`<button class="primary" onClick=${() => onRetry(resume)}>Preview again</button>`}
         ${isPossible && !progress && html`
           <button class=${preview.deleted ? "danger" : "primary"} disabled=${!isAccepted} onClick=${() => start(preview, options)}>${operation.action}</button>`}
       </footer>
@@ -188,7 +190,11 @@ function Attempt({ operation, onWritten, onClose, onRetry }) {
 }
 
 /** `onWritten` gets the result of each attempt that has changed keys, even an incomplete one. */
-export function BulkDialog(props) {
-  const [attempts, setAttempts] = useState(0);
-  return html`<${Attempt} key=${attempts} ...${props} onRetry=${() => setAttempts(attempts + 1)} />`;
+export function BulkDialog({ operation, ...props }) {
+  const [{ attempts, requests }, setState] = useState({ attempts: 0, requests: operation.requests });
+  const onRetry = (resume) => setState({
+    attempts: attempts + 1,
+    requests: resume && operation.command ? [{ ...requests[0], resumed_revision: resume }] : requests,
+  });
+  return html`<${Attempt} key=${attempts} ...${props} operation=${{ ...operation, requests }} onRetry=${onRetry} />`;
 }

@@ -8,10 +8,11 @@ import { mayWrite } from "./parts.js";
 import { plain, shellWord } from "./text.js";
 import { html, useState } from "./vendor/preact.js";
 
-export function undoCommand({ revision, toRevision, prefix }, { overwrite, inSteps } = {}) {
+/** `resume` is the revision of the preview of an undo in steps. */
+export function undoCommand({ revision, toRevision, prefix }, { overwrite, resume } = {}) {
   const words = ["quoratectl undo", revision ? `--revision ${revision}` : `--to ${toRevision}`];
   if (overwrite) words.push("--overwrite");
-  if (inSteps) words.push("--in-steps");
+  if (resume) words.push(`--in-steps --resume ${resume}`);
   if (prefix) words.push(prefix.startsWith("-") ? "--prefix --" : "--prefix", shellWord(prefix));
   return words.join(" ");
 }

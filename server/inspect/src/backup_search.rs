@@ -37,6 +37,8 @@ const NAME_BYTES: u64 = 192;
 /// more times, at this interval.
 const UPLOAD_RETRIES: u32 = 10;
 const UPLOAD_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The number of earlier full copies that may replace a corrupt one.
+const FALLBACK_COPIES: usize = 2;
 
 static TURN: Semaphore = Semaphore::const_new(1);
 
@@ -200,10 +202,10 @@ fn has_reached(archive: &Archive<ScratchDisk>, moment: Moment) -> bool {
     }
 }
 
-fn discarded(moment: Moment) -> BackupError {
+fn discarded(moment: Moment, restored: Revision) -> BackupError {
     BackupError::member(format!(
-        "{} is after the point from which this cluster was restored: `quoratectl changes` lists \
-         the revisions that can be undone",
+        "{} is after revision {restored}, from which this cluster was restored: use that revision, \
+         or one that `quoratectl changes` lists",
         RecoveryTarget::from(moment)
     ))
 }
@@ -311,10 +313,10 @@ impl BackupReader {
             let position = self.ancestors.iter().rposition(|ancestor| revision <= ancestor.last);
             self.selected = position.unwrap_or(0);
             if revision < self.ancestors[self.selected].first && self.is_before_restore(revision) {
-                return Err(discarded(moment));
+                return Err(discarded(moment, self.ancestors[self.selected + 1].last));
             }
             let archive = self.archive_up_to(moment, |copies| moment.copy_before(copies))?;
-            return archive.restore(moment.into());
+            return self.restore_from(&archive, moment);
         }
         loop {
             let archive = self.archive_up_to(moment, |copies| moment.copy_before(copies))?;
@@ -323,15 +325,29 @@ impl BackupReader {
                 return Err(BackupError::NotCovered(moment.into()));
             }
             let has_parent = self.selected + 1 < self.ancestors.len();
-            match archive.restore(moment.into()) {
+            match self.restore_from(&archive, moment) {
                 Err(BackupError::NotCovered(_)) if has_parent => self.selected += 1,
                 // Only a later write that the restore has kept shows that the time is before it.
                 Ok(state) if state.revision() >= self.ancestors[self.selected].last => {
-                    return Err(discarded(moment));
+                    return Err(discarded(moment, self.ancestors[self.selected].last));
                 }
                 result => return result,
             }
         }
+    }
+
+    /// Also tries some earlier full copies than those of `archive`, if an object is corrupt.
+    fn restore_from(
+        &self,
+        archive: &Archive<ScratchDisk>,
+        moment: Moment,
+    ) -> Result<ArchivedState<ScratchDisk>, BackupError> {
+        let result = archive.restore(moment.into());
+        if !archive.has_older_copies || !matches!(result, Err(BackupError::Corrupt(..))) {
+            return result;
+        }
+        let earlier = |copies: &[_]| moment.copy_before(copies).saturating_sub(FALLBACK_COPIES);
+        self.archive(earlier)?.restore(moment.into())
     }
 
     pub(crate) fn note(&mut self, error: BackupError) {

@@ -127,7 +127,7 @@ impl InspectApi<'_> {
     ) -> Result<UndoResponse, Status> {
         let first = plan.step_at(next_key).expect("the plan was made or chosen for this key");
         let end = if response.needs_steps { first + 1 } else { plan.step_count() };
-        self.check_quota(plan.growth_bytes_from(first)).await?;
+        self.check_quota(plan, first).await?;
         let step = plan.clone().load(first..end).await?;
         if response.needs_steps {
             let writes = &step.txn.success;
@@ -187,16 +187,25 @@ impl InspectApi<'_> {
     }
 
     /// Refuses writes that would fill the quota: the alarm would stop all other clients, too.
-    async fn check_quota(&self, growth_bytes: u64) -> Result<(), Status> {
+    async fn check_quota(&self, plan: &Plan, first_step: usize) -> Result<(), Status> {
+        let growth_bytes = plan.growth_bytes_from(first_step);
         let quota_bytes = self.api.node.config().quota_bytes.unwrap_or(u64::MAX);
         let used_bytes = self.api.view(Store::live_bytes_after_purge).await;
         let free_bytes = quota_bytes.saturating_sub(used_bytes);
         if growth_bytes <= free_bytes {
             return Ok(());
         }
+        let advice = if plan.summary.is_from_backup || plan.scope.target.is_bulk_write() {
+            ""
+        } else if self.backup.is_some() {
+            ". A compaction also frees space, but leaves the old values only in the backup: first \
+             run `quoratectl backup verify`, and check that `backup list` covers them"
+        } else {
+            ". Do not compact: that would discard the values to restore"
+        };
         Err(Reason::NoSpace.attach(Status::resource_exhausted(format!(
             "the remaining writes need {}, but only {} of the quota is free: raise \
-             --quota-backend-bytes, or select fewer keys",
+             --quota-backend-bytes, or select fewer keys{advice}",
             size(growth_bytes),
             size(free_bytes)
         ))))

@@ -209,7 +209,7 @@ def test_an_interrupted_undo_in_steps_is_resumed(page):
     expect(dialog.get_by_role("alert")).to_contain_text("not responding")
     restored = count("/large/")
     expect(dialog).to_contain_text(f"Changed {restored:,} of 5,000 keys.")
-    expect(dialog.locator("code")).to_have_text(f"quoratectl undo --revision {revision} --in-steps")
+    expect(dialog.locator("code")).to_contain_text(f"quoratectl undo --revision {revision} --in-steps --resume ")
     page.unroute("**/v3/inspect/undo")
     button(dialog, "Preview again").click()
     expect(dialog).to_contain_text(f"This will restore {5_000 - restored:,} keys.")
@@ -229,7 +229,7 @@ def test_a_folder_that_was_deleted_in_steps_is_rolled_back(page):
     assert count("/long/") == 0
     put("/outside", "1")
     button(page, "Undo").click()
-    expect(page.locator(".command code")).to_have_text(re.compile(r"undo --to \d+ --in-steps --prefix /long/$"))
+    expect(page.locator(".command code")).to_have_text(re.compile(r"undo --to \d+ --prefix /long/$"))
     page.get_by_label("Write in steps").check()
     agree(page, "Undo")
     assert count("/long/") == 2_500

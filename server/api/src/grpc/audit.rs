@@ -40,6 +40,7 @@ const LOGGED: &[&str] = &[
     "peerURLs",
     "permType",
     "range_end",
+    "resumed_revision",
     "revision",
     "role",
     "size",

@@ -1,7 +1,7 @@
 //! The writes of an undo, divided into steps.
 //!
-//! A plan that fits into one transaction is in memory. A larger one is in a file without a name in
-//! the data directory, so nothing is left if the process is killed.
+//! A small plan is in memory. A larger one is in a file without a name in the data directory, so
+//! nothing is left if the process is killed.
 
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::ops::Range;
@@ -24,6 +24,8 @@ use crate::backup_search::ScratchSpace;
 
 /// Longest transaction, in bytes. Members also send each other batches of this length under load.
 pub(super) const MAX_COMMAND_BYTES: usize = 16 << 20;
+/// A longer plan moves to a file, in bytes.
+const MAX_MEMORY_BYTES: usize = 2 << 20;
 /// A step has at most this many bytes, unless it has only one key.
 const STEP_BYTES: usize = 512 << 10;
 /// Bytes of an operation and a comparison without keys and values, at most; also those of a command
@@ -204,7 +206,7 @@ impl PlanWriter {
             first_object: None,
             first_conflict: None,
             steps: Vec::new(),
-            file: Mutex::new(SpooledTempFile::new_in(MAX_COMMAND_BYTES, data_dir)),
+            file: Mutex::new(SpooledTempFile::new_in(MAX_MEMORY_BYTES, data_dir)),
         };
         Ok(Self {
             plan,

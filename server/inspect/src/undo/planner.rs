@@ -20,13 +20,16 @@ use quorate_store::{
     Key, KeyKind, KeyRange, KeyVersion, Operation, Position, ReadError, Refusal, Revision, Store,
 };
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tonic::Status;
 
 use super::plan::{Plan, PlanWriter};
 use super::scope::{Scope, Target};
 use crate::backup_search::BackupReader;
 use crate::handlers::InspectApi;
+
+/// Limits the threads that plan from the store, and with them their memory.
+static PLANNERS: Semaphore = Semaphore::const_new(2);
 
 /// A plan, and the keys of its preview.
 type PlanResult = Result<(Arc<Plan>, Vec<KeyDifference>), Status>;
@@ -101,12 +104,14 @@ async fn pin_target(reader: &Arc<Reader>, target: &Target) -> Result<Option<Pinn
 
 impl Planner {
     async fn plan_from_store(self, pinned: Option<Pinned>) -> PlanResult {
+        let permit = PLANNERS.acquire().await;
         let (sender, receiver) = oneshot::channel();
         // Not a thread of the runtime, which would delay a shutdown.
         std::thread::spawn(move || {
             let is_needed = || !sender.is_closed();
             let earlier = pinned.map(|pinned| self.snapshot(pinned, &is_needed));
             let result = self.plan(earlier, &[], &is_needed);
+            drop(permit);
             let _ = sender.send(result);
         });
         receiver.await.map_err(|_| Status::internal("the undo failed: see the member's log"))?

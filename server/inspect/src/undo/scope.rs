@@ -22,6 +22,8 @@ pub(super) struct Scope {
     pub(super) target: Target,
     /// The revision of the preview; `None` in the request for one.
     pub(super) shown: Option<Revision>,
+    /// The revision of the first preview, if an interrupted undo is resumed.
+    resumed: Option<Revision>,
     with_leased_keys: bool,
 }
 
@@ -53,8 +55,9 @@ impl Scope {
                 return Err(Status::invalid_argument(reason));
             }
         };
+        let resumed = Revision::from_wire(request.resumed_revision);
         let with_leased_keys = request.with_leased_keys;
-        Ok(Self { requester: requester.clone(), target, shown, with_leased_keys })
+        Ok(Self { requester: requester.clone(), target, shown, resumed, with_leased_keys })
     }
 
     pub(super) fn of_bulk_write(
@@ -80,14 +83,20 @@ impl Scope {
             Target::Values(values)
         };
         let shown = Revision::from_wire(request.shown_revision);
-        Ok(Self { requester: requester.clone(), target, shown, with_leased_keys: false })
+        Ok(Self {
+            requester: requester.clone(),
+            target,
+            shown,
+            resumed: None,
+            with_leased_keys: false,
+        })
     }
 
     /// How keys are compared with their state at `now`.
     pub(super) fn rules(&self, now: Revision) -> UndoRules {
         let reason = if self.target.is_bulk_write() { LEASED_IN_BULK } else { LEASED };
         let leased_reason = (!self.with_leased_keys).then_some(reason);
-        UndoRules { undone: self.target.undone(), now, leased_reason }
+        UndoRules { conflicts_after: self.resumed.or(self.target.undone()), now, leased_reason }
     }
 }
 

@@ -243,6 +243,23 @@ fn a_compacted_deletion_is_undone_from_the_backup_unless_that_has_a_gap() {
     assert_eq!(member.get("/config/staging/41").as_deref(), Some("old"));
 }
 
+#[test]
+fn an_earlier_full_copy_replaces_a_corrupt_one() {
+    let mut member = start_with_backup("--backup-interval=1s");
+    let revision = member.put("key", "old");
+    wait_for_output(&member, "list", &format!("Z  {revision} "));
+    member.flags.pop();
+    member.restart();
+    member.wait_ready();
+    let mistake = delete_prefix(&member, "key");
+    compact(&member);
+    wait_for_backup(&member);
+    let copies = walk(&history_folder(&member.path("backup")).join("full")).unwrap();
+    fs::write(copies.iter().max().unwrap(), "damaged").unwrap();
+    ctl(&member, &format!("undo --yes --revision {mistake}")).success();
+    assert_eq!(member.get("key").as_deref(), Some("old"));
+}
+
 /// Rows have only readable keys (REVISIONS-2), and today's permissions count (UNDO-6).
 #[test]
 fn a_user_sees_and_undoes_only_own_keys_and_never_reads_the_backup() {
@@ -309,7 +326,7 @@ fn a_large_undo_needs_consent_and_quota_and_resumes_after_a_kill() {
         ctl(&member, &undo).failure().contains("not be atomic: to accept that, use --in-steps")
     );
     let text = ctl(&member, &format!("{undo} --in-steps")).failure();
-    let resume = format!("undo --to {} --in-steps --prefix k/", mistake - 1);
+    let resume = format!("undo --to {} --in-steps --resume {mistake} --prefix k/", mistake - 1);
     assert!(text.contains("of the quota is free") && text.contains(&resume), "{text}");
     assert_eq!(member.revision(), mistake);
 
@@ -321,8 +338,11 @@ fn a_large_undo_needs_consent_and_quota_and_resumes_after_a_kill() {
         member.wait_ready();
         request["next_key"] = member.call("inspect/undo", request.clone())["next_key"].clone();
     }
-    let text = ctl(&member, &format!("{resume} --yes")).success();
-    assert!(text.contains(": 190 keys restored"), "{text}");
+    member.put("k/new", "1");
+    let text = ctl(&member, &format!("{resume} --yes")).failure();
+    assert!(text.contains("1 key was changed again"), "{text}");
+    let text = ctl(&member, &format!("{resume} --yes --overwrite")).success();
+    assert!(text.contains(": 190 keys restored, 1 key deleted"), "{text}");
     assert_eq!(ctl(&member, &format!("undo --revision {mistake}")).success(), "nothing to undo\n");
     assert_eq!(member.get("k/199"), Some(value));
 }

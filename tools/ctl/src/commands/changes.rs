@@ -96,7 +96,7 @@ pub(super) struct Listing {
     /// The number of printed rows.
     pub(super) rows: usize,
     renewals: i64,
-    gaps: Vec<Gap>,
+    pub(super) gaps: Vec<Gap>,
     /// What went wrong in the backup; `None` if that was not searched.
     problems: Option<Vec<String>>,
     stale: Option<ResponseHeader>,
@@ -181,11 +181,6 @@ impl Listing {
     /// Prints the gaps. Fails if the list may lack revisions.
     pub(super) fn check(&self) -> Result<(), Failure> {
         note_gaps(&self.gaps, self.problems.as_deref());
-        self.check_quietly()
-    }
-
-    /// As [`Self::check`], if the same gaps were printed already.
-    pub(super) fn check_quietly(&self) -> Result<(), Failure> {
         check_problems(self.problems.as_deref())?;
         refuse_stale(self.stale)?;
         check_complete(&self.gaps)
@@ -345,7 +340,11 @@ pub(super) fn note_gap(gap: &Gap, reason: &str) {
 
 /// Prints the gaps of a search. `problems` is `None` if it has not included the backup.
 pub(super) fn note_gaps(gaps: &[Gap], problems: Option<&[String]>) {
-    let reason = if problems.is_some_and(<[_]>::is_empty) { NOT_IN_BACKUP } else { COMPACTED };
+    let reason = match problems {
+        None => COMPACTED,
+        Some([]) => NOT_IN_BACKUP,
+        Some(_) => "compacted, and this member could not read them from the backup",
+    };
     gaps.iter().for_each(|gap| note_gap(gap, reason));
 }
 

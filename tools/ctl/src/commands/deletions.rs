@@ -8,8 +8,8 @@ use quorate_proto::inspect::{
 use quorate_proto::time::rfc3339;
 
 use super::changes::{
-    Filter, Listing, check_complete, check_period, check_problems, describe_empty, note_gaps,
-    refuse_stale,
+    Filter, Listing, check_complete, check_period, check_problems, describe_empty, note_gap,
+    note_gaps, refuse_stale,
 };
 use crate::context::Context;
 use crate::from_backup::{self, Backup, FromBackup};
@@ -61,10 +61,10 @@ impl Deletions {
             note("to revert one of these rows, use `undo --revision REVISION`");
             listing.iter().for_each(Listing::note_limit);
         }
+        let completeness = listing.iter().try_for_each(Listing::check);
         let response = match (incidents(context, &request, &self.backup).await, &listing) {
             // Incidents need the permission to read all Kubernetes objects.
-            (Err(failure), Some(listing)) if failure.reason == Some(Reason::PermissionDenied) => {
-                listing.check()?;
+            (Err(failure), Some(_)) if failure.reason == Some(Reason::PermissionDenied) => {
                 note(
                     "Kubernetes objects are not listed here for this user: use `changes --deleted`",
                 );
@@ -75,8 +75,8 @@ impl Deletions {
         context.print.response(&response, |out| {
             response.incidents.iter().for_each(|incident| show(out, incident));
         })?;
-        report(&response)?;
-        listing.iter().try_for_each(Listing::check_quietly)?;
+        report(&response, listing.as_ref())?;
+        completeness?;
         if listing.is_none() && !has_filter {
             note(
                 "this format lists only Kubernetes objects: for all keys, use `changes --deleted`",
@@ -143,9 +143,17 @@ fn show(out: &mut Text, incident: &Incident) {
 }
 
 /// Says what the list may lack.
-fn report(response: &DeletionsResponse) -> Result<(), Failure> {
+fn report(response: &DeletionsResponse, listing: Option<&Listing>) -> Result<(), Failure> {
     let problems = response.backup.as_ref().map(|backup| &backup.problems[..]);
-    note_gaps(&response.gaps, problems);
+    match listing {
+        None => note_gaps(&response.gaps, problems),
+        // Only the rows continue before a restore.
+        Some(listing) => {
+            for gap in response.gaps.iter().filter(|gap| !listing.gaps.contains(gap)) {
+                note_gap(gap, "not searched for Kubernetes objects: use `changes --deleted`");
+            }
+        }
+    }
     if let Some(Moment { revision, time }) = response.incomplete_until {
         note(format_args!(
             "there are too many deletions in this time range, so the list is complete only after \

@@ -71,7 +71,7 @@ impl History {
             check_complete(&gaps)?;
             return Err(Failure::error(format!(
                 "no versions found: the key \"{}\" was never written, or its history was compacted. \
-                 For all keys that start with it, use --prefix",
+                 To include all keys that start with it and the cluster's backup, use --prefix",
                 key(&bytes(&self.name))
             )));
         }

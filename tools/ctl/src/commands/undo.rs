@@ -2,6 +2,7 @@ use std::io::{BufRead as _, IsTerminal as _, Write as _, stderr, stdin};
 use std::pin::pin;
 use std::time::Duration;
 
+use quorate_client::Reason;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::progress::Progress;
 use quorate_client::cli::time::{MOMENT, moment};
@@ -57,8 +58,8 @@ pub(crate) struct Undo {
     /// Roll back to this point, deleting keys created since.
     #[arg(long, group = "state", value_name = MOMENT, value_parser = moment)]
     to: Option<Moment>,
-    /// With --revision, also undo later changes to the same keys.
-    #[arg(long, conflicts_with = "to")]
+    /// With --revision or --resume, also undo later changes to the same keys.
+    #[arg(long)]
     overwrite: bool,
     /// Also change Kubernetes objects, bypassing the API server.
     ///
@@ -77,6 +78,11 @@ pub(crate) struct Undo {
     /// It is not atomic: other clients see the keys come back step by step.
     #[arg(long)]
     in_steps: bool,
+    /// Continue an undo in steps that began at this revision.
+    ///
+    /// Keys that other clients have changed since then require --overwrite.
+    #[arg(long, value_name = "REVISION", requires = "state", value_parser = clap::value_parser!(i64).range(1..))]
+    resume: Option<i64>,
     /// Maximum keys to show in the diff.
     #[arg(long, default_value_t = 40)]
     limit: i64,
@@ -161,8 +167,9 @@ impl Undo {
         mut request: UndoRequest,
         preview: &UndoResponse,
     ) -> Result<(), Failure> {
-        let command = self.resume_command(&request);
-        note(format_args!("if this is interrupted, resume with: {command}"));
+        let advice =
+            format!("resume with the same connection flags and: {}", self.resume_command(&request));
+        note(format_args!("if this is interrupted, {advice}"));
         let total = preview.restored + preview.deleted;
         let mut outcome = UndoResponse { restored: 0, deleted: 0, ..preview.clone() };
         let mut progress = Progress::new("");
@@ -172,7 +179,7 @@ impl Undo {
             progress.report(|| format!("undone: {status}"));
             let step = context.client.write(request.clone()).await.map_err(|error| {
                 let mut failure = Failure::from(error);
-                failure.text += &format!("\nstopped after {status}; resume with: {command}");
+                failure.text += &format!("\nstopped after {status}; {advice}");
                 failure
             })?;
             outcome.restored += step.restored;
@@ -193,6 +200,8 @@ impl Undo {
             let revision = outcome.header.map_or(0, |header| header.revision);
             let counts = summary(&outcome, "restored", "deleted");
             out.line(format_args!("done at revision {revision}: {counts}"));
+            let began = self.resume.unwrap_or(request.shown_revision);
+            out.line(format_args!("to revert this, roll the same keys back with --to {began}"));
         })
     }
 
@@ -202,9 +211,9 @@ impl Undo {
             Some(revision) => format!("quoratectl undo --revision {revision} --in-steps"),
             None => format!("quoratectl undo --to {} --in-steps", request.to_revision),
         };
+        command += &format!(" --resume {}", request.shown_revision);
         let has_dash = self.keys.keys.iter().any(|key| bytes(key).starts_with(b"-"));
         let flags = [
-            (" --overwrite", self.overwrite),
             (" --bypass-kubernetes", self.bypass_kubernetes),
             (" --with-leased-keys", self.with_leased_keys),
             (" --prefix", self.keys.prefix),
@@ -233,7 +242,7 @@ impl Undo {
             return Err(Failure::error(format!(
                 "{} changed again after revision {}: use --overwrite to also undo those changes",
                 count(preview.changed_again, "key was", "keys were"),
-                self.revision.unwrap_or(0)
+                self.resume.or(self.revision).unwrap_or(0)
             )));
         }
         if preview.needs_steps && self.yes && !self.in_steps {
@@ -259,6 +268,7 @@ impl Undo {
             to_time: self.to.map_or(0, |to| to.time),
             key,
             range_end,
+            resumed_revision: self.resume.unwrap_or(0),
             overwrite: self.overwrite,
             bypass_kubernetes: self.bypass_kubernetes,
             with_leased_keys: self.with_leased_keys,
@@ -304,13 +314,19 @@ impl Undo {
 
 async fn preview(context: &Context, request: &UndoRequest) -> Result<UndoResponse, Failure> {
     let mut call = pin!(context.inspect(request.clone()));
-    let preview = match tokio::time::timeout(SLOW_PREVIEW, &mut call).await {
-        Ok(result) => result?,
+    let result = match tokio::time::timeout(SLOW_PREVIEW, &mut call).await {
+        Ok(result) => result,
         Err(_) => {
             let _progress = Progress::new("reading the earlier state, which may need the backup");
-            call.await?
+            call.await
         }
     };
+    let preview = result.map_err(|mut failure| {
+        if failure.reason == Some(Reason::PermissionDenied) && request.key.is_empty() {
+            failure.text += "\nto undo only your own keys of this revision, add --prefix PREFIX";
+        }
+        failure
+    })?;
     let versions = preview.keys.iter().flat_map(|key| [&key.before, &key.now]);
     check_secrets(context.print, versions.flatten())?;
     Ok(preview)
