@@ -202,6 +202,22 @@ impl Losses<'_> {
         Ok(items)
     }
 
+    /// The keys that only an optional history has. The plan does not keep its state.
+    pub(crate) fn of_optional(&self, other: &History) -> Items {
+        let heading = format!("Not included, because only the history of {} has it", other.name);
+        let mut items = Items { are_lost: true, ..Items::new(heading) };
+        match Replay::new(self.sources, &other.sources).best() {
+            Ok(Some(rebuilt)) => {
+                let store = self.rebuilt.state_machine.store();
+                items.add_surplus(rebuilt.state_machine.store(), store, true);
+            }
+            Ok(None) => {}
+            // Files that the rescue does not need must not prevent it.
+            Err(error) => items.add(format!("keys that cannot be listed: {error}")),
+        }
+        items
+    }
+
     /// The writes that are kept, although no source knows that they were committed. A log learns
     /// that only with its next write, so the last acknowledged write is usually among them.
     pub(crate) fn unconfirmed(&self) -> Result<Items, WriteError> {

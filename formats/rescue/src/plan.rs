@@ -196,6 +196,8 @@ impl Planner<'_> {
 
         // List what the new cluster lacks, and what it brings back.
         plan.items = losses.of_damage()?;
+        let unread = survey.unread_histories(histories, chosen);
+        plan.items.extend(unread.map(|other| losses.of_optional(other)));
         plan.items.extend(of_others);
         plan.items.push(losses.unconfirmed()?);
         self.list_leased_keys(&mut plan, rebuilt);

@@ -248,6 +248,30 @@ impl Survey {
         self.sources.iter().any(|source| source.cluster == Some(id))
     }
 
+    /// The optional histories, except those that earlier rescues have read on the way to `chosen`.
+    /// The plans of these rescues have listed their losses already.
+    pub(crate) fn unread_histories<'a>(
+        &self,
+        histories: &'a [History],
+        chosen: &'a History,
+    ) -> impl Iterator<Item = &'a History> {
+        let mut unread: Vec<_> = histories.iter().collect();
+        let mut successors = vec![chosen];
+        while let Some(successor) = successors.pop() {
+            successors.extend(unread.extract_if(.., |other| self.was_read_for(other, successor)));
+        }
+        unread.into_iter().filter(|other| other.is_optional && other.rebuilt.is_none())
+    }
+
+    /// Whether the rescue that has begun `successor` has fenced the newest entry of `history`.
+    fn was_read_for(&self, history: &History, successor: &History) -> bool {
+        let cluster = successor.sources.iter().find_map(|position| self.sources[*position].cluster);
+        let fences = self.fences.iter().filter(|(_, fence)| Some(fence.successor) == cluster);
+        let tip = self.sources[history.newest].tip();
+        let mut fenced = fences.filter_map(|(position, _)| *position);
+        fenced.any(|at| history.sources.contains(&at) && self.sources[at].tip() == tip)
+    }
+
     /// The fences of other rescues than the one with these settings.
     pub(crate) fn earlier_fences(&self, settings: &Settings) -> impl Iterator<Item = &Fence> {
         let fences = self.fences.iter().map(|(_, fence)| fence);
