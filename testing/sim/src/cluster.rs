@@ -394,11 +394,17 @@ impl Cluster {
         }
     }
 
-    /// Handles a member that stopped by itself. Only a disk fault, a rolled-back disk or its
-    /// removal may cause this.
+    /// Handles a member that stopped by itself. Only a disk fault, a rolled-back disk, a diverged
+    /// state or its removal may cause this.
     fn stopped(&mut self, id: u64, reason: &StopReason) {
         let node = self.node(id);
         if node.is_old && matches!(reason, StopReason::Halt(Halt::LostEntries { .. })) {
+            node.is_gone = true;
+            return self.crash(id);
+        }
+        // A member that falls behind before it learns of its divergence cannot tell that from a
+        // rolled-back majority (FORK-1). It waits for the operator.
+        if node.is_diverging() && matches!(reason, StopReason::Halt(Halt::Contradiction { .. })) {
             node.is_gone = true;
             return self.crash(id);
         }

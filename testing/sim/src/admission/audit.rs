@@ -126,7 +126,9 @@ impl Site {
         rescued_keys: &Keys,
     ) {
         let promise = self.promise.as_ref().expect("the scenario has disasters");
+        // A member that has just joined has no state that relates it to its cluster.
         let old_disk = self.hosts[rescuer].moved.last();
+        let old_disk = old_disk.filter(|disk| has_no_state(*disk) != Ok(true));
         let old_identity = old_disk.and_then(|disk| Identity::load(disk).ok().flatten());
         for (other, host) in self.hosts.iter().enumerate().filter(|(other, _)| *other != rescuer) {
             let Some(process) = &host.process else { continue };

@@ -6,6 +6,7 @@ use quorate_store::AlarmBy;
 use quorate_store::command::Operation;
 
 use super::Cluster;
+use crate::node::SimNode;
 use crate::workload;
 
 /// Time limit for the cluster to become idle, in milliseconds.
@@ -54,7 +55,7 @@ impl Cluster {
     /// Waits until the cluster is idle, and compares each member with the model.
     pub(super) fn compare_members(&mut self) {
         self.wait("rest", |cluster| cluster.is_at_rest() && cluster.has_no_leftovers());
-        let ids: Vec<u64> = self.ledger.state().members().keys().copied().collect();
+        let ids: Vec<u64> = self.remaining_members().copied().collect();
         for id in ids {
             let member = self.nodes[&id].running();
             self.ledger.check_reads(member, &mut self.rng);
@@ -151,9 +152,16 @@ impl Cluster {
         agree.then_some(leader)
     }
 
+    /// The members, except one that has diverged and waits for the operator.
+    fn remaining_members(&self) -> impl Iterator<Item = &u64> {
+        let awaits_operator = |node: &SimNode| node.is_gone && node.may_diverge();
+        let ids = self.ledger.state().members().keys();
+        ids.filter(move |id| !self.nodes.get(id).is_some_and(awaits_operator))
+    }
+
     fn is_at_rest(&self) -> bool {
         let last = self.ledger.last_index();
-        let mut members = self.ledger.state().members().keys();
+        let mut members = self.remaining_members();
         let caught_up = members.all(|id| {
             self.member(*id).is_some_and(|m| {
                 m.state_machine.applied().0 == last
@@ -170,7 +178,7 @@ impl Cluster {
 
     /// Whether no member reports a problem, or has more than a link to and from each other one.
     fn has_no_leftovers(&self) -> bool {
-        let mut ids = self.ledger.state().members().keys();
+        let mut ids = self.remaining_members();
         ids.all(|id| {
             self.member(*id).is_some_and(|member| {
                 member.driver().problems().is_empty()
