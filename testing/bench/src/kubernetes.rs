@@ -153,6 +153,8 @@ fn run(
         worst.memory_mb,
         worst.disk_mb,
     );
+    // Otherwise the test kit would wait until they have reclaimed gigabytes.
+    side.members_mut().for_each(|member| member.kill());
     Ok(worst)
 }
 
