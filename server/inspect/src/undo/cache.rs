@@ -59,9 +59,10 @@ pub(super) fn keep(node: &Node, plan: &Arc<Plan>, is_running: bool) {
     }
     let member = MemberKey::of(node);
     entries.push(Entry { member: MemberKey::of(node), plan: plan.clone(), is_running, deadline });
-    let own = entries.iter().enumerate().filter(|(_, entry)| entry.member == member);
-    if own.clone().count() > MAX_PLANS
-        && let Some((position, _)) = own.min_by_key(|(_, entry)| (entry.is_running, entry.deadline))
+    let local = entries.iter().enumerate().filter(|(_, entry)| entry.member == member);
+    if local.clone().count() > MAX_PLANS
+        && let Some((position, _)) =
+            local.min_by_key(|(_, entry)| (entry.is_running, entry.deadline))
     {
         entries.remove(position);
     }

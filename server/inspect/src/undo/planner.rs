@@ -329,8 +329,8 @@ impl Snapshot<'_> {
             step.retain(|(_, revision)| revision.is_some());
             if let Some(other) = other {
                 other.read(|Source { store, .. }| {
-                    step.retain(|(key, own)| {
-                        written(store.version_at(key, other.revision)) != *own
+                    step.retain(|(key, revision)| {
+                        written(store.version_at(key, other.revision)) != *revision
                     });
                     Ok(())
                 })?;

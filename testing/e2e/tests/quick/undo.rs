@@ -1,7 +1,10 @@
 //! `undo` and `changes`, from the cluster's history and from its backup.
 
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::path::PathBuf;
 
 use fastrand::Rng;
 use quorate_programs::workspace::walk;
@@ -36,6 +39,14 @@ fn start_with_backup(flag: &str) -> Member {
     member.wait_ready();
     wait_for_output(&member, "status", "verified by a trial restore");
     member
+}
+
+/// The files in a folder of the backup, except one that is still being written.
+fn objects(member: &Member, folder: &str) -> Vec<PathBuf> {
+    let mut files = walk(&history_folder(&member.path("backup")).join(folder)).unwrap();
+    let is_final = |name: &str| name.split('-').all(|part| part.parse::<u64>().is_ok());
+    files.retain(|file| is_final(&file.file_name().unwrap().to_string_lossy()));
+    files
 }
 
 fn compact(member: &Member) {
@@ -227,7 +238,7 @@ fn a_compacted_deletion_is_undone_from_the_backup_unless_that_has_a_gap() {
     assert!(text.contains("no changes under /other/ since") && text.contains("backup"), "{text}");
 
     let undo = format!("undo --yes --prefix /config/ --to {time}");
-    let chunks = walk(&history_folder(&member.path("backup")).join("log")).unwrap();
+    let chunks = objects(&member, "log");
     let contents: Vec<_> = chunks.iter().map(|chunk| fs::read(chunk).unwrap()).collect();
     chunks.iter().for_each(|chunk| fs::write(chunk, "damaged").unwrap());
     for command in [&undo, &format!("undo --yes --revision {mistake}")] {
@@ -254,7 +265,7 @@ fn an_earlier_full_copy_replaces_a_corrupt_one() {
     let mistake = delete_prefix(&member, "key");
     compact(&member);
     wait_for_backup(&member);
-    let copies = walk(&history_folder(&member.path("backup")).join("full")).unwrap();
+    let copies = objects(&member, "full");
     fs::write(copies.iter().max().unwrap(), "damaged").unwrap();
     ctl(&member, &format!("undo --yes --revision {mistake}")).success();
     assert_eq!(member.get("key").as_deref(), Some("old"));

@@ -193,14 +193,13 @@ fn a_lost_write_before_an_unreadable_batch_is_corruption() {
 #[test]
 fn a_spare_with_valid_batches_or_a_bad_block_is_filled_with_zeros() {
     let future = Log::new(|_| {}).content();
-    let faults: [&dyn Fn(&SimDisk, &str); 2] = [
-        &|disk, name| {
-            disk.put_file(name, [&disk.content(name).unwrap()[..64], &future[64..]].concat())
-        },
-        &|disk, name| disk.make_unreadable(name, 30 * BLOCK_BYTES),
+    let name = "2.spare";
+    let faults: [&dyn Fn(&SimDisk); 2] = [
+        &|disk| disk.put_file(name, [&disk.content(name).unwrap()[..64], &future[64..]].concat()),
+        &|disk| disk.make_unreadable(name, 30 * BLOCK_BYTES),
     ];
     for fault in faults {
-        let log = Log::with_spares(|member| fault(&member.disk, "2.spare"));
+        let log = Log::with_spares(|member| fault(&member.disk));
         assert!(log.content()[future.len() / 2..].iter().all(|byte| *byte == 0));
     }
 }
