@@ -58,7 +58,7 @@ pub(crate) struct Undo {
     /// Roll back to this point, deleting keys created since.
     #[arg(long, group = "state", value_name = MOMENT, value_parser = moment)]
     to: Option<Moment>,
-    /// With --revision or --resume, also undo later changes to the same keys.
+    /// With --revision or --resume, also undo later changes.
     #[arg(long)]
     overwrite: bool,
     /// Also change Kubernetes objects, bypassing the API server.
