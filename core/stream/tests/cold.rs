@@ -117,15 +117,15 @@ fn count_loads(store: &Store, start_revision: i64, count: usize) -> usize {
     let mut output = Counter::default();
     let mut loads = 0;
     // A member keeps the loaded values until a step succeeds.
-    let mut held_values = 0;
+    let mut value_count = 0;
     loop {
         match stream.step(store, &log, Waker::noop(), &mut output) {
             Ok(Next::Wait) => break,
-            Ok(Next::Step | Next::Yield) => held_values = 0,
+            Ok(Next::Step | Next::Yield) => value_count = 0,
             Err(_) => {
                 loads += 1;
-                held_values += log.requested.get_mut().len();
-                assert!(held_values * VALUE.len() <= 1 << 20, "it holds {held_values} values");
+                value_count += log.requested.get_mut().len();
+                assert!(value_count * VALUE.len() <= 1 << 20, "it holds {value_count} values");
                 log.loaded.append(log.requested.get_mut());
             }
         }
