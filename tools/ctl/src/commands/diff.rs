@@ -150,7 +150,7 @@ mod tests {
         format!(r#"{{"apiVersion":"v1","kind":"Secret","data":{{{data}}}}}"#)
     }
 
-    /// DECODE-3.
+    /// The fallback to a text diff must not reveal a Secret (DECODE-3).
     #[test]
     fn a_secret_is_not_printed_as_text_whatever_it_is_compared_with() {
         let old = secret(r#""a":"old""#);
