@@ -9,6 +9,10 @@
 //! ```
 //!
 //! Most histories never take the lower paths. A check needs no successful write (BACKUP-13).
+//!
+//! Until a history is named, two leaders may derive different ids for it. So a leader first puts
+//! only `owner` into a new folder, and checks again. It uploads data if it still leads after that:
+//! every later leader then finds the folder (FOLDER-3).
 
 use std::mem;
 use std::time::Duration;
@@ -45,6 +49,10 @@ pub(crate) struct Uploader {
     previous: Option<HistoryId>,
     /// Its `owner` is missing or names other members.
     is_owner_outdated: bool,
+    /// Its folder has neither a log nor a full copy.
+    is_empty: bool,
+    /// The last folder that this process has begun with `owner`.
+    claimed: Option<HistoryId>,
     /// Another history has replaced it, and knows its last upload (FOLDER-2).
     is_closed: bool,
     /// Describes an open history of the location that is not this cluster's.
@@ -207,6 +215,10 @@ impl Uploader {
                 Some(origin) if !is_numbered && origin.history != self.history.0 => {
                     self.begin_scan(member)
                 }
+                // The next leader may have looked for a folder already, and found none.
+                None if self.is_empty && member.role != MemberRole::Leader => {
+                    return Err(BackupError::NotLeader);
+                }
                 origin if self.is_owner_outdated && (origin.is_none() || is_numbered) => {
                     self.phase = Phase::PuttingOwner;
                     return self.send(Request::Put(owner::NAME.into(), member.owner.encode()));
@@ -215,7 +227,11 @@ impl Uploader {
             },
             Phase::PuttingOwner => {
                 response?;
-                begin_upload(member)?
+                if self.is_empty && self.claimed.replace(self.history) != Some(self.history) {
+                    self.begin_scan(member)
+                } else {
+                    begin_upload(member)?
+                }
             }
             &mut Phase::Uploading(upload) => {
                 return response.and_then(|_| self.put(upload, member));
@@ -271,6 +287,7 @@ impl Uploader {
         }
         let stored = histories.get(history).and_then(|history| history.owner.as_deref());
         self.is_owner_outdated = stored != Some(&member.owner.encode());
+        self.is_empty = histories.get(history).is_none_or(|history| history.last_index() == 0);
         self.other_history = histories.describe_rival(history, member.owner.origin.as_ref());
         self.is_closed =
             self.other_history.is_some() && histories.open().all(|open| open.id != history);

@@ -11,11 +11,14 @@ struct Process {
     writer: BackupWriter,
     second: u64,
     role: MemberRole,
+    /// It loses the leadership while it puts an object whose name ends with this.
+    deposed_at: Option<&'static str>,
 }
 
 fn leader() -> Process {
     let config = WriterConfig { is_directory: true, ..WriterConfig::default() };
-    Process { writer: BackupWriter::new(config), second: 0, role: MemberRole::Leader }
+    let writer = BackupWriter::new(config);
+    Process { writer, second: 0, role: MemberRole::Leader, deposed_at: None }
 }
 
 fn cluster(cluster_id: u64, directories: &[u128]) -> Owner {
@@ -50,7 +53,14 @@ impl Process {
                 log: &source.log,
             };
             input = Input::Response(match self.writer.step(input, &member) {
-                Effect::Store(request) => source.store.execute(request),
+                Effect::Store(request) => {
+                    if let Request::Put(name, _) = &request
+                        && self.deposed_at.is_some_and(|suffix| name.ends_with(suffix))
+                    {
+                        self.role = MemberRole::Follower;
+                    }
+                    source.store.execute(request)
+                }
                 Effect::NameHistory(HistoryId(history)) if may_name => {
                     owner.origin = Some(Origin { history, ..Origin::default() });
                     Ok(Response::Done)
@@ -107,6 +117,19 @@ fn a_backup_begins_while_a_member_is_down_and_is_named_once_that_is_removed() {
     owner.directories = vec![2, 3];
     assert_eq!(next_leader.round(&source, &mut owner, true), "");
     assert_eq!(folders(&source), [HistoryId(owner.origin.unwrap().history)]);
+}
+
+/// The next leader may have missed the folder, and chosen another one (FOLDER-3).
+#[test]
+fn a_deposed_leader_uploads_nothing_to_a_folder_that_it_has_just_begun() {
+    let source = one_write();
+    let mut process = Process { deposed_at: Some("owner"), ..leader() };
+    let error = process.round(&source, &mut cluster(7, &[2, 3]), false);
+    assert_eq!(error, BackupError::NotLeader.to_string());
+    assert_eq!(source.store.0.borrow().len(), 1);
+    let expected = folders(&source);
+    assert_eq!(leader().round(&source, &mut cluster(7, &[1, 2, 3]), false), "");
+    assert_eq!(folders(&source), expected);
 }
 
 /// A stranger may take a location that was emptied, but does not lock its owner out (FOLDER-3).
