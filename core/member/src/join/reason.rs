@@ -9,11 +9,8 @@ pub enum WaitReason {
     #[error("looking for the other servers")]
     Starting,
     #[error(
-        "no member is responding, and a new cluster forms only if its first {size} servers are all \
-         empty, but there is no response from {missing}. Start them with the same join secret; the \
-         log shows the error for each. With a single DNS name in --join, their ordinals must start \
-         at 0. If they have had data and cannot come back: {advice}",
-        advice = Advice::Rescue
+        "waiting for the other servers: no response from {missing}. A new cluster forms once its \
+         first {size} servers are running with the same join secret"
     )]
     SilentFounders { size: u32, missing: String },
     #[error(

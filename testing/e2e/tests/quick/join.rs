@@ -283,7 +283,7 @@ fn a_server_with_another_secret_learns_nothing_and_joins_nothing() {
     fs::write(servers[2].path("secret"), SECRET.to_uppercase()).unwrap();
     servers[2].restart();
     servers[2].process().wait_for_log("secret");
-    wait_for_reason(&servers[2], "no member is responding");
+    wait_for_reason(&servers[2], "with the same join secret");
     assert_eq!(http::get(servers[0].peer.number, "/members").unwrap().status, 400);
     // The file is read again without a restart.
     fs::write(servers[2].path("secret"), SECRET).unwrap();

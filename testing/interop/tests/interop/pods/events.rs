@@ -136,7 +136,7 @@ fn two_lost_volumes_form_no_cluster(node: &Node) {
     node.run("kubectl scale statefulset quorate --replicas=2");
     for pod in ["quorate-0", "quorate-1"] {
         let line = node.retry(&format!(
-            "kubectl logs {pod} | grep 'no response from quorate-2[^ ]* Start.*quorate rescue'"
+            "kubectl logs {pod} | grep 'waiting for the other servers: no response from quorate-2'"
         ));
         print!("{pod} says: {line}");
     }
