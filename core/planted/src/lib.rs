@@ -332,6 +332,8 @@ bugs! {
     IgnoresWritesOfReplacedHistory,
     /// A cluster whose record was deleted does not recognize its folder.
     NeedsRecordForIdentity,
+    /// A follower does not report that its key cannot read the backup.
+    FollowerIgnoresKey,
     /// A rescue reads the backup that a restore would take, and not its own cluster's.
     RescueReadsLatestBackup,
     /// A cluster backs up to a location that only an unrelated one has used.

@@ -8,6 +8,8 @@ pub(crate) const MISSED_HEARTBEATS: u32 = 4;
 /// A running cluster changes the result of [`crate::Repository::survey`] several times in this
 /// period, also when it is idle.
 pub const QUIET_PERIOD: Duration = HEARTBEAT_INTERVAL.saturating_mul(MISSED_HEARTBEATS);
+/// The next check of the repository is due after this multiple of the time that the last one took.
+const CHECK_FACTOR: u32 = 200;
 
 /// The settings of a [`crate::BackupWriter`]. [`Default`] has the values of the server.
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +36,14 @@ pub struct WriterConfig {
     pub retry_pause: (Duration, Duration),
     /// Approximate size of an object. One with a single long value is larger.
     pub object_bytes: usize,
+}
+
+impl WriterConfig {
+    /// The pause after a check of the repository that took this long.
+    pub(crate) fn check_pause(&self, took: Duration) -> Duration {
+        let (min, max) = self.check_interval;
+        (took * CHECK_FACTOR).clamp(min, max)
+    }
 }
 
 impl Default for WriterConfig {

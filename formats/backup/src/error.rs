@@ -54,8 +54,8 @@ pub enum BackupError {
     OtherCluster,
     /// A follower does not see the leader's heartbeats.
     #[error(
-        "this member does not see the leader's uploads in its directory. All members must share \
-         that directory, for example over NFS, and have the same key"
+        "this member does not see the leader's uploads there. All members must use the same bucket \
+         or share the directory, for example over NFS, and have the same key"
     )]
     NotShared,
     /// BACKUP-4: the location is this cluster's, but has another log, which ends at this state.

@@ -45,6 +45,7 @@ mod search;
 mod sizes;
 mod status;
 mod survey;
+mod takeover;
 mod target;
 mod timeline;
 mod upload;

@@ -14,11 +14,11 @@ use bytes::Bytes;
 use quorate_store::codec::{Read, Wire as _};
 use quorate_store::{Origin, wire};
 
-use crate::config::{MISSED_HEARTBEATS, WriterConfig};
+use crate::config::WriterConfig;
 use crate::effect::{MemberRole, MemberView};
 use crate::error::BackupError;
 use crate::history::HistoryId;
-use crate::object::{Request, Response, StoreResult};
+use crate::object::{Request, StoreResult};
 use crate::repository::Repository;
 
 pub(crate) const NAME: &str = "record";
@@ -40,15 +40,6 @@ wire! { struct Record { cluster_id, origin, wall_ms, uptime_us } }
 pub(crate) struct Heartbeat {
     due: Duration,
     is_failing: bool,
-}
-
-/// Lets a follower find out whether it has the directory to which its leader writes.
-#[derive(Default)]
-pub(crate) struct DirectoryCheck {
-    due: Duration,
-    content: Option<Bytes>,
-    /// The number of reads in a row that have found no new content.
-    misses: u32,
 }
 
 impl Record {
@@ -108,37 +99,5 @@ impl Heartbeat {
             tracing::warn!(%error, "cannot write backup heartbeat");
         }
         self.is_failing = response.is_err();
-    }
-}
-
-impl DirectoryCheck {
-    /// The request to the whole location, if one is due.
-    pub(crate) fn request(
-        &mut self,
-        member: &MemberView<'_>,
-        config: &WriterConfig,
-    ) -> Option<Request> {
-        if !config.is_directory || !member.has_leader {
-            self.misses = 0;
-            return None;
-        }
-        let history = HistoryId(member.owner.origin.as_ref()?.history);
-        if member.now < self.due {
-            return None;
-        }
-        self.due = member.now + config.heartbeat_interval;
-        Some(history.add_prefix(Request::Get(NAME.into())))
-    }
-
-    /// Takes the outcome of that request.
-    pub(crate) fn record(&mut self, response: StoreResult) {
-        let content = response.ok().and_then(Response::object);
-        let has_changed = content.is_some() && content != self.content;
-        self.misses = if has_changed { 0 } else { self.misses.saturating_add(1) };
-        self.content = content;
-    }
-
-    pub(crate) fn error(&self) -> Option<BackupError> {
-        (self.misses > MISSED_HEARTBEATS).then_some(BackupError::NotShared)
     }
 }

@@ -7,7 +7,7 @@ use crate::error::BackupError;
 use crate::histories::{Histories, History};
 use crate::history::{HistoryId, RESTORED};
 use crate::object::{Exchange, FOLDERS, FULL, LOG, Request, Response, StoreResult, if_readable};
-use crate::owner;
+use crate::owner::{self, Owner};
 use crate::record::{self, Record};
 use crate::repository::Repository;
 
@@ -35,8 +35,15 @@ enum ScanState {
 }
 
 impl Scan {
-    pub(crate) fn new(first_indexes: Vec<(HistoryId, u64)>) -> Self {
-        Self { first_indexes, ..Self::default() }
+    /// A scan that skips the log that the cluster has replaced, and that of its own histories up to
+    /// the indexes in `local`.
+    pub(crate) fn for_cluster(
+        owner: &Owner,
+        local: impl IntoIterator<Item = (HistoryId, u64)>,
+    ) -> Self {
+        let replaced = owner.origin.iter().flat_map(|origin| &origin.replaced);
+        let replaced = replaced.map(|one| (HistoryId(one.history), one.last_index));
+        Self { first_indexes: replaced.chain(local).collect(), ..Self::default() }
     }
 
     /// # Errors

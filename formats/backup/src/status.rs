@@ -19,7 +19,7 @@ const CLOCK_TOLERANCE_MS: u64 = 1_000;
 pub struct Progress {
     /// A full copy, and the last upload of the log that continues it.
     pub(crate) restorable: Option<(Point, Upload)>,
-    /// When the round in progress began.
+    /// When the round in progress began, or a follower's check.
     pub(crate) busy_since: Option<Duration>,
     /// Why the last round has failed; empty if it has succeeded.
     pub error: String,
@@ -67,7 +67,7 @@ impl Progress {
         }
         let busy = now.saturating_sub(self.busy_since.unwrap_or(now));
         if error.is_empty() && busy > STALL_TIMEOUT {
-            error = format!("no upload has finished for {} s", busy.as_secs());
+            error = format!("the backup location has been slow or silent for {} s", busy.as_secs());
         }
         let restore = match self.restorable {
             Some(_) => self.sizes.estimate(end.index.saturating_sub(copy.index)),

@@ -33,9 +33,6 @@ use crate::resume::{Comparison, TailListing, matches_log};
 use crate::scan::Scan;
 use crate::sizes::Sizes;
 
-/// The next check is due after this multiple of the time that the last one took.
-const CHECK_FACTOR: u32 = 200;
-
 /// Uploads the log.
 #[derive(Default)]
 pub(crate) struct Uploader {
@@ -263,12 +260,10 @@ impl Uploader {
 
     fn begin_scan(&mut self, member: &MemberView<'_>) -> Phase {
         self.has_passed_check = false;
-        let replaced = member.owner.origin.iter().flat_map(|origin| &origin.replaced);
-        let replaced = replaced.map(|one| (HistoryId(one.history), one.last_index));
         // The next phase lists this cluster's own log.
         let local = self.previous.filter(|id| !id.is_numbered());
         let local = local.map(|id| (id, member.applied.index));
-        Phase::Scanning(Scan::new(replaced.chain(local).collect()))
+        Phase::Scanning(Scan::for_cluster(&member.owner, local))
     }
 
     /// Returns a chunk that must still prove that the history is this cluster's.
@@ -308,9 +303,7 @@ impl Uploader {
         self.position = Some(UploadPosition { end, copy });
         self.sizes.copy_bytes = catalog.copies.last().map_or(0, |copy| copy.bytes);
         self.sizes.chunks = catalog.log.len() as u64;
-        let (min, max) = self.config.check_interval;
-        let pause = (member.now - self.check_began) * CHECK_FACTOR;
-        self.next_check = member.now + pause.clamp(min, max);
+        self.next_check = member.now + self.config.check_pause(member.now - self.check_began);
     }
 
     /// Sends the next chunk of an upload, if there is one.

@@ -1,8 +1,8 @@
 //! The state machine that writes a backup. The server and the simulator both run it.
 //!
 //! Every member has a [`BackupWriter`]. Its driver calls [`BackupWriter::step`] with an [`Input`],
-//! performs the [`Effect`] that it returns, and calls it again. A follower's writer only reads.
-//! The leader's runs one *round* per second:
+//! performs the [`Effect`] that it returns, and calls it again. A follower's writer only checks
+//! that it could take over (`takeover`). The leader's runs one *round* per second:
 //!
 //! 1. If it has just become the leader, after a failure, and from time to time, it checks the
 //!    repository: which folder is this cluster's (`histories`), and where the log in it ends
@@ -33,9 +33,9 @@ use crate::config::WriterConfig;
 use crate::effect::{Effect, Input, MemberRole, MemberView};
 use crate::error::BackupError;
 use crate::object::{Exchange, Response, StoreResult};
-use crate::record::DirectoryCheck;
 use crate::schedule::{JobKind, Schedule};
 use crate::status::Progress;
+use crate::takeover::TakeoverCheck;
 use crate::upload::Uploader;
 
 /// A lasting failure is logged at this interval.
@@ -47,7 +47,7 @@ pub struct BackupWriter {
     state: WriterState,
     uploader: Uploader,
     schedule: Schedule,
-    directory_check: DirectoryCheck,
+    takeover: TakeoverCheck,
     /// The member's cluster time, and when the writer first saw it.
     cluster_time: (ClusterTime, Duration),
     progress: Progress,
@@ -65,8 +65,8 @@ enum WriterState {
     CheckingKey(Option<BackupError>),
     /// The last upload of a member that has stopped, or no longer leads.
     Leaving,
-    /// A follower reads the record.
-    CheckingDirectory,
+    /// A follower checks that it could take over.
+    CheckingTakeover,
 }
 
 impl BackupWriter {
@@ -77,7 +77,7 @@ impl BackupWriter {
             state: WriterState::Idle,
             uploader: Uploader::new(config),
             schedule: Schedule::new(config),
-            directory_check: DirectoryCheck::default(),
+            takeover: TakeoverCheck::new(config),
             cluster_time: Default::default(),
             progress: Progress::default(),
             next_round: Duration::ZERO,
@@ -131,7 +131,7 @@ impl BackupWriter {
         if member.role == MemberRole::Leader && !self.is_stopping {
             self.state = WriterState::Uploading;
             self.progress.busy_since = Some(member.now);
-            self.directory_check = DirectoryCheck::default();
+            self.takeover = TakeoverCheck::new(self.config);
         } else if self.uploader.skip_check() {
             // The next leader may stop before its first upload, so upload the rest.
             self.state = WriterState::Leaving;
@@ -145,21 +145,28 @@ impl BackupWriter {
 
     /// A follower reports only whether it could continue the leader's backup.
     fn follow(&mut self, member: &MemberView<'_>) -> Effect {
-        if let Some(request) = self.directory_check.request(member, &self.config) {
-            self.state = WriterState::CheckingDirectory;
-            return Effect::Store(request);
-        }
-        let error = self.directory_check.error();
-        self.progress.error = error.map(|error| error.to_string()).unwrap_or_default();
+        self.progress.error = self.takeover.error().unwrap_or_default().to_owned();
         self.progress.newer_write = None;
         self.progress.other_history = None;
-        Effect::Wait(self.config.follower_interval)
+        self.progress.busy_since = None;
+        let Some(request) = self.takeover.begin(member) else {
+            return Effect::Wait(self.config.follower_interval);
+        };
+        self.state = WriterState::CheckingTakeover;
+        self.progress.busy_since = Some(member.now);
+        Effect::Store(request)
     }
 
     fn continue_round(&mut self, response: StoreResult, member: &MemberView<'_>) -> Effect {
-        if matches!(self.state, WriterState::CheckingDirectory) {
-            self.directory_check.record(response);
+        if matches!(self.state, WriterState::CheckingTakeover) {
+            // A new leader does not wait for the rest of its check.
+            if member.role != MemberRole::Leader
+                && let Some(request) = self.takeover.step(response, member)
+            {
+                return Effect::Store(request);
+            }
             self.state = WriterState::Idle;
+            self.progress.busy_since = None;
             return self.maybe_start_round(member);
         }
         if let WriterState::CheckingKey(upload_error) = &mut self.state {

@@ -197,6 +197,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::UsesReplacedKey => (Backup, 108027),
         Bug::SharesLocationWithStranger => (Backup, 0),
         Bug::NeedsRecordForIdentity => (Backup, 24),
+        Bug::FollowerIgnoresKey => (Backup, 0),
         Bug::IgnoresWritesOfReplacedHistory => (Backup, 7),
         Bug::RescueReadsLatestBackup => (TwoClusters, 33),
         Bug::ComparesBackupWhileBehind => (Backup, 40),

@@ -13,12 +13,13 @@ struct Process {
     role: MemberRole,
     /// It loses the leadership while it puts an object whose name ends with this.
     deposed_at: Option<&'static str>,
+    is_read_only: bool,
 }
 
 fn leader() -> Process {
     let config = WriterConfig { is_directory: true, ..WriterConfig::default() };
     let writer = BackupWriter::new(config);
-    Process { writer, second: 0, role: MemberRole::Leader, deposed_at: None }
+    Process { writer, second: 0, role: MemberRole::Leader, deposed_at: None, is_read_only: false }
 }
 
 fn cluster(cluster_id: u64, directories: &[u128]) -> Owner {
@@ -53,6 +54,9 @@ impl Process {
                 log: &source.log,
             };
             input = Input::Response(match self.writer.step(input, &member) {
+                Effect::Store(Request::Put(..)) if self.is_read_only => {
+                    Err(BackupError::Store("read-only".into()))
+                }
                 Effect::Store(request) => {
                     if let Request::Put(name, _) = &request
                         && self.deposed_at.is_some_and(|suffix| name.ends_with(suffix))
@@ -201,5 +205,26 @@ fn a_follower_reports_a_directory_in_which_it_does_not_see_the_leader() {
         errors.push(followers[1].round(&separate, &mut owner, true));
     }
     assert_eq!(errors[0], "");
-    assert!(errors[5].contains("must share that directory"), "{errors:?}");
+    assert!(errors[5].contains("does not see the leader's uploads"), "{errors:?}");
+    assert!(separate.store.0.borrow().is_empty(), "BACKUP-14");
+}
+
+/// BACKUP-14
+#[test]
+fn a_follower_reports_a_location_that_it_cannot_write_and_leaves_nothing_in_one_that_it_can() {
+    let source = one_write();
+    let mut owner = cluster(7, &[1, 2, 3]);
+    let mut process = leader();
+    let mut follower = Process { role: MemberRole::Follower, is_read_only: true, ..leader() };
+    let mut round = |follower: &mut Process| {
+        process.round(&source, &mut owner, true);
+        let objects = source.store.0.borrow().clone();
+        let error = follower.round(&source, &mut owner, true);
+        assert!(*source.store.0.borrow() == objects);
+        error
+    };
+    let errors: Vec<_> = (0..4).map(|_| round(&mut follower)).collect();
+    assert_eq!(errors, ["", "", "read-only", "read-only"]);
+    follower.is_read_only = false;
+    assert_eq!(round(&mut follower), "");
 }

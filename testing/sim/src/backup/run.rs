@@ -15,6 +15,9 @@ use crate::workload;
 
 /// The backup must catch up within this number of rounds. It includes the backoff of a slow copy.
 pub(super) const MAX_CATCH_UP_ROUNDS: u64 = 1_000;
+/// A follower must report a wrong key within this number of rounds. The leader may first have to
+/// write a deleted record again.
+const MAX_TAKEOVER_ROUNDS: u64 = 30;
 
 /// Simulates the backup of one cluster, or two that have the same location.
 ///
@@ -29,6 +32,7 @@ pub fn backup(seed: u64, trace: Trace) -> BackupStats {
     // Some runs restore every promised revision.
     let count = *world.rng.pick(&[4, 4, 4, 4, 4, 4, 4, usize::MAX]);
     world.audit(count);
+    world.restart_follower_with_other_key();
     match world.rng.below(6) {
         0 => world.corrupt_copies(),
         1 => world.roll_back_cluster(),
@@ -177,10 +181,33 @@ impl BackupWorld {
                 (true, false) if status.other_history.is_some() => true,
                 (true, false) if status.newer_write.is_some() => true,
                 (true, false) => status.error.contains("backups of another cluster"),
+                // BACKUP-14: no false alarm outlasts the faults.
+                (false, true) if !status.error.is_empty() => false,
                 (false, _) => member.role(self.now) == MemberRole::Follower,
             }
         };
         self.members.iter().all(is_settled) && !self.bucket.borrow().has_delayed_writes()
+    }
+
+    /// BACKUP-14: the follower must report its key before it ever leads.
+    fn restart_follower_with_other_key(&mut self) {
+        let cluster = self.owner().expect("it has caught up");
+        let is_follower = |id: &usize| {
+            self.members[*id].cluster == cluster && self.histories[cluster].leader != *id
+        };
+        let Some(id) = (0..self.members.len()).find(is_follower) else {
+            return;
+        };
+        self.members[id].key_on_disk = !ORIGINAL_KEY;
+        self.restart(id);
+        let mut rounds = 0;
+        while !self.members[id].status(self.now).error.contains("another key") {
+            assert!(rounds < MAX_TAKEOVER_ROUNDS, "BACKUP-14: a wrong key is not reported");
+            self.run_rounds(1);
+            rounds += 1;
+        }
+        self.members[id].key_on_disk = ORIGINAL_KEY;
+        self.restart(id);
     }
 
     /// Corrupts all full copies. Once a verification has found that, the leader takes a new one.
