@@ -11,13 +11,12 @@ use serde_json::json;
 
 use super::clients;
 use crate::context::Context;
-use crate::metrics::quantile;
 use crate::print::{Format, columns, key, size};
 
 /// Number of clients of each member whose rates are calculated.
 const CLIENTS: u32 = 10_000;
 
-/// Show live request rates, the busiest clients and the most-written prefixes.
+/// Show live request rates, sync latency, the busiest clients and the most-written prefixes.
 #[derive(clap::Args)]
 pub(crate) struct Top {
     /// Print one update and exit.
@@ -50,6 +49,8 @@ struct Rates {
     clients: i64,
     /// The names of the members that are not included, and why.
     missing: Vec<(String, String)>,
+    /// For each member, the 99th percentile of its syncs in its last sample; `None` without any.
+    syncs: Vec<(String, Option<Duration>)>,
     requests: Vec<Request>,
     busiest: Vec<Busy>,
     writes: Vec<(String, f64)>,
@@ -101,7 +102,7 @@ impl Top {
 
     async fn sample(&self, context: &Context, since_revision: i64) -> Result<Sample, Failure> {
         let request =
-            ActivityRequest { clients: CLIENTS, methods: true, ..ActivityRequest::default() };
+            ActivityRequest { clients: CLIENTS, methods: true, samples: 1, ..Default::default() };
         let members = context.inspect(request).await?.members;
         let taken_at = Instant::now();
         let request = WritesRequest {
@@ -167,7 +168,12 @@ fn p99_s(before: &MethodCalls, now: &MethodCalls) -> Option<f64> {
             bound_us => (bound_us as f64 / 1e6, total),
         }
     });
-    quantile(&buckets.collect::<Vec<_>>(), 0.99)
+    let buckets: Vec<_> = buckets.collect();
+    if total == 0.0 {
+        return None;
+    }
+    let (bound, _) = buckets.into_iter().find(|(_, count)| *count >= 0.99 * total)?;
+    Some(bound)
 }
 
 impl Rates {
@@ -199,6 +205,9 @@ impl Rates {
         };
         let elapsed_s = (now.uptime_ms - before.uptime_ms).max(1) as f64 / 1e3;
         self.clients += now.client_count;
+        let sync_us = now.samples.last().map_or(0, |sample| sample.sync_p99_us);
+        let sync_time = (sync_us > 0).then(|| Duration::from_micros(sync_us.into()));
+        self.syncs.push((now.name.clone(), sync_time));
         self.requests.extend(requests(before, now, elapsed_s));
         self.busiest.extend(busy(before, now, elapsed_s));
     }
@@ -217,6 +226,10 @@ impl Rates {
                 ("PER SECOND", rate(request.per_s)),
                 ("P99", latency),
             ]
+        });
+        let syncs = columns(&self.syncs, |(name, time)| {
+            let time = time.map(|time| format!("{:.1} ms", time.as_secs_f64() * 1e3));
+            vec![("MEMBER", name.clone()), ("DISK SYNC P99", time.unwrap_or("-".to_owned()))]
         });
         let clients = columns(&self.busiest, |busy| {
             vec![
@@ -237,7 +250,8 @@ impl Rates {
         let missing = missing.map(|(name, reason)| format!("{name} {reason}: not included\n"));
         let missing: String = missing.collect();
         format!(
-            "{} requests/s, {} client{}, revision {}\n{missing}\n{requests}\n{clients}\n{writes}",
+            "{} requests/s, {} client{}, revision {}\n{missing}\n{syncs}\n{requests}\n\
+             {clients}\n{writes}",
             rate(total),
             self.clients,
             if self.clients == 1 { "" } else { "s" },
@@ -266,6 +280,9 @@ impl Rates {
                 "watches": busy.client.watches,
             })
         });
+        let syncs = self.syncs.iter().map(
+            |(name, time)| json!({"member": name, "p99_s": time.map(|time| time.as_secs_f64())}),
+        );
         let writes = self.writes.iter();
         let writes = writes.map(|(name, per_s)| json!({"prefix": name, "per_s": per_s}));
         let missing = self.missing.iter();
@@ -274,6 +291,7 @@ impl Rates {
             "missing": missing.collect::<Vec<_>>(),
             "revision": self.revision,
             "client_count": self.clients,
+            "syncs": syncs.collect::<Vec<_>>(),
             "requests": requests.collect::<Vec<_>>(),
             "clients": clients.collect::<Vec<_>>(),
             "writes": writes.collect::<Vec<_>>(),
