@@ -94,6 +94,11 @@ impl Caller {
         }
     }
 
+    /// Its token, or whatever else it has sent in that header.
+    pub fn token(&self) -> Option<&str> {
+        self.token.as_deref()
+    }
+
     /// Whether the call has a token. If so, authentication may be enabled although this member does
     /// not know it yet.
     pub fn has_token(&self) -> bool {

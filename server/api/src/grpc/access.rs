@@ -12,6 +12,7 @@ use quorate_store::{KeyRange, Requester, Store};
 use tonic::Status;
 
 use super::{Api, status};
+use crate::web::login::{self, Credentials};
 use quorate_auth::Caller;
 use quorate_node::IdentifyError;
 
@@ -24,6 +25,23 @@ impl Api {
         // Boxed to keep the future of the frequent calls small.
         let requester = Box::pin(self.node.logins().identify(caller)).await;
         requester.map_err(status::unauthenticated)
+    }
+
+    /// As [`Self::requester`], but also accepts `Basic` credentials in place of the token.
+    pub(super) async fn requester_by_password_or_token(
+        &self,
+        caller: &Caller,
+    ) -> Result<Requester, Status> {
+        let header = caller.token().map(str::as_bytes);
+        let Some(header) = header.filter(|header| login::basic(header).is_some()) else {
+            return self.requester(caller).await;
+        };
+        let credentials = Credentials { authorization: Some(header.to_vec()), certificate: None };
+        let requester = login::requester(&self.node, &credentials, true).await;
+        requester.map_err(|error| match error {
+            IdentifyError::Token => status::auth(Refusal::LoginFailed),
+            IdentifyError::Unavailable(error) => status::unavailable(error),
+        })
     }
 
     /// Refuses a call unless `may` accepts the caller's rights.

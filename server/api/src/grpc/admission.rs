@@ -85,13 +85,18 @@ impl Api {
         method: Method,
         caller: &Caller,
     ) -> Result<Requester, Status> {
-        let permission = Policy::of(method).permission;
+        let Policy { permission, accepts_password, .. } = Policy::of(method);
         let needs_root = match permission {
             Permission::Public | Permission::Login => return Ok(Requester::Anonymous),
             Permission::Keys | Permission::User => false,
             Permission::Root => true,
         };
-        let requester = self.requester(caller).await;
+        let requester = if accepts_password {
+            // Boxed to keep the future of the frequent calls small.
+            Box::pin(self.requester_by_password_or_token(caller)).await
+        } else {
+            self.requester(caller).await
+        };
         let requester = requester.map_err(|status| error_of(method, status))?;
         // Key permissions depend on the request, so they are checked when the keys are accessed.
         if permission != Permission::Keys && self.node.logins().identities().is_enabled() {

@@ -76,6 +76,9 @@ pub struct Policy {
     pub(super) may_wait: bool,
     /// Whether errors of authentication have the code `Unknown`, as in etcd's recipes.
     pub(super) hides_codes: bool,
+    /// Whether it accepts a name and a password in place of a token, as in HTTP Basic
+    /// authentication. Unlike a login, that writes nothing and needs no quorum.
+    pub(super) accepts_password: bool,
     /// Maximum size of a request in bytes, if it does not follow from `--max-request-bytes`.
     pub(super) max_bytes: Option<u32>,
 }
@@ -118,6 +121,10 @@ impl Policy {
         Self { is_audited: true, ..self }
     }
 
+    const fn accepts_password(self) -> Self {
+        Self { accepts_password: true, ..self }
+    }
+
     const fn may_wait(self) -> Self {
         Self { may_wait: true, ..self }
     }
@@ -134,6 +141,7 @@ const fn other(permission: Permission, paths: &'static [&'static str]) -> Policy
         is_audited: false,
         may_wait: false,
         hides_codes: false,
+        accepts_password: false,
         max_bytes: None,
     }
 }
@@ -243,7 +251,9 @@ const fn health(method: HealthMethod) -> Policy {
 
 const fn inspect(method: InspectMethod) -> Policy {
     match method {
-        InspectMethod::Members => read(Root, &["inspect/members"]).requires(Nothing),
+        InspectMethod::Members => {
+            read(Root, &["inspect/members"]).requires(Nothing).accepts_password()
+        }
         InspectMethod::Resize => privileged(&["inspect/resize"]),
         InspectMethod::Activity => read(Root, &["inspect/activity"]).requires(Nothing).may_wait(),
         InspectMethod::BackupPeriods => read(Root, &["inspect/backup/periods"]),

@@ -120,7 +120,7 @@ async fn of_certificate(node: &Node, credentials: &Credentials) -> Option<Reques
 }
 
 /// Returns name and password from HTTP Basic.
-fn basic(header: &[u8]) -> Option<(String, String)> {
+pub(crate) fn basic(header: &[u8]) -> Option<(String, String)> {
     let (scheme, text) = header.split_at_checked(6)?;
     if !scheme.eq_ignore_ascii_case(b"basic ") {
         return None;
