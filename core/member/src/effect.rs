@@ -209,6 +209,11 @@ impl Status {
         self.leader.is_none() && !self.is_electing
     }
 
+    /// Whether writes to this member fail, even if the rest of the cluster works.
+    pub fn is_cut_off(&self) -> bool {
+        self.lacks_leader() || self.is_stalled
+    }
+
     /// Whether a stream must end, so that its client resumes at another member. `needs_apply`: it
     /// waits for entries that this member applies.
     pub fn ends_stream(&self, needs_apply: bool) -> bool {

@@ -148,6 +148,8 @@ bugs! {
     FollowsCrashLoop,
     /// A member replaces its recorded address as soon as a peer reaches it at another one.
     TrustsHint,
+    /// A member judges its disk by all syncs since its start, not by the recent ones.
+    JudgesDiskSinceStart,
     /// A member assumes that overwriting needs no free space, even with copy-on-write.
     TrustsAllocatedBlocks,
     /// The closed connections of a link that keeps returning count as a dead process.

@@ -37,7 +37,6 @@ pub mod size;
 #[warn(missing_docs, clippy::all)]
 pub mod time;
 
-pub use last_write::{OTHER_BACKUP_ADVICE, TWO_HISTORIES, TWO_HISTORIES_ADVICE};
 pub use reason::Reason;
 
 /// All of the .proto files as a `FileDescriptorSet`, for the JSON gateway, which finds fields by

@@ -3,7 +3,7 @@
 
 import { call, stream } from "./api.js";
 import { fromBase64, toArray } from "./bytes.js";
-import { backupProblems, cluster, nameOf, self } from "./cluster.js";
+import { cluster, nameOf, problems, self } from "./cluster.js";
 import { date, duration, number, size } from "./format.js";
 import { Bar, Failure, Heading, Problems, save, Table } from "./parts.js";
 import { useLive, useStore } from "./state.js";
@@ -85,7 +85,7 @@ export function Backup() {
     <${Failure} error=${error} />
     ${done !== undefined && html`<p role="status"><${Bar} part=${done / all} isFull=${false} /> ${size(done)} of ${size(all)}</p>`}
     ${saved && html`<p role="status">Saved ${saved.name}, ${size(saved.bytes)}.</p>`}
-    <${Problems} found=${backupProblems(known)} />
+    <${Problems} found=${problems(known, ({ check }) => check === "backups" || check === "history")} />
     <section>
       <h2>Continuous backup</h2>
       <p>${known.members && summary(known)}</p>

@@ -1,7 +1,7 @@
 // The page of one member: its id, URLs and state, how busy it is, and what has happened to it.
 
 import { Activity } from "./activity.js";
-import { cluster, memberProblems, nameOf, roleOf, self } from "./cluster.js";
+import { cluster, nameOf, problems, roleOf, self } from "./cluster.js";
 import { RecentEvents } from "./events.js";
 import { date, id, number, plural, size } from "./format.js";
 import { Failure, Heading, Problems } from "./parts.js";
@@ -58,7 +58,7 @@ export function Member({ rest }) {
       ["Client URLs", html`<${Urls} urls=${member.client_urls} />`],
       ["Peer URLs", html`<${Urls} urls=${member.peer_urls} />`],
     ]} />
-    <${Problems} found=${memberProblems(member, [])} />
+    <${Problems} found=${problems(state, (finding) => finding.member_id === member.id)} />
     ${member.status && html`<${State} member=${member} />`}
     ${!state.isPartial && html`<${Activity} only=${member.id} /><${RecentEvents} only=${member.id} count=${20} />`}`;
 }

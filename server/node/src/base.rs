@@ -14,6 +14,7 @@ use crate::process::Process;
 use crate::published::Published;
 use crate::space::Space;
 use crate::state::State;
+use crate::unrepaired::Unrepaired;
 
 /// The shared parts. None of these refers to a part that has a `Base`.
 ///
@@ -28,6 +29,7 @@ pub(crate) struct Base {
     pub(crate) space: Arc<Space>,
     pub(crate) links: Arc<Links>,
     pub(crate) tls: Arc<Tls>,
+    pub(crate) unrepaired: Arc<Unrepaired>,
 }
 
 impl Base {
@@ -59,6 +61,7 @@ impl Base {
             space,
             links: Arc::default(),
             tls,
+            unrepaired: Arc::default(),
         })
     }
 }

@@ -9,7 +9,7 @@ pub use quorate_auth::{JwtKeys, LoginConfig, TokenKind};
 use quorate_backup_io::Location;
 use quorate_member::{AutoCompaction, KindPolicy};
 use quorate_net::Url;
-use quorate_proto::inspect::Listener;
+use quorate_proto::inspect::{Listener, Setting};
 
 /// The settings of a member.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -92,6 +92,35 @@ pub struct Config {
 }
 
 impl Config {
+    /// The flags that should be the same on all members, and that have no field in the status.
+    pub(crate) fn cluster_settings(&self) -> Vec<Setting> {
+        let tokens = match self.logins.tokens {
+            TokenKind::None => "none",
+            TokenKind::Simple => "simple",
+            TokenKind::Jwt(_) => "jwt",
+        };
+        let retention = match self.auto_compaction {
+            AutoCompaction::Off => "off".to_owned(),
+            AutoCompaction::Periodic { retention, .. } => format!("{retention:?}"),
+            AutoCompaction::Revision { retention } => format!("{retention} revisions"),
+        };
+        let mut settings = vec![
+            ("auth-token", tokens.to_owned()),
+            ("auto-compaction-retention", retention),
+            ("client-cert-auth", self.client_cert_auth.to_string()),
+            ("kubernetes-prefix", self.kubernetes_prefix.trim_matches('/').to_owned()),
+            ("max-request-bytes", self.max_request_bytes.to_string()),
+            ("max-txn-ops", self.max_txn_ops.to_string()),
+        ];
+        if let Some(BackupConfig { interval, retention, .. }) = &self.backup {
+            let retention = retention.map_or("unlimited".to_owned(), |time| format!("{time:?}"));
+            settings.push(("backup-interval", format!("{interval:?}")));
+            settings.push(("backup-retention", retention));
+        }
+        let settings = settings.into_iter();
+        settings.map(|(flag, value)| Setting { flag: flag.to_owned(), value }).collect()
+    }
+
     /// Leases, those of the API servers, Nodes, and the compactor's key are refused last.
     pub(crate) fn kind_policy(&self) -> KindPolicy {
         // kube-apiserver adds the slashes if they are missing.

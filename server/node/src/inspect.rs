@@ -1,5 +1,5 @@
 //! The status that a member reports about itself to operators, and to other members on their
-//! behalf.
+//! behalf. [`quorate_diagnosis`] derives the findings from it.
 //!
 //! The message is that of the API, so members of different versions can read it.
 
@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message as _;
+use quorate_diagnosis::{Names, Survey, work_problem};
 use quorate_driver::{Problem, Work};
 use quorate_log::ReserveState;
 use quorate_member::handshake::Lineage;
 use quorate_proto::inspect::{
-    Certificate, DialFailure, LastWrite, MemberStatus, MovedDirectory, WorkProblem,
+    Certificate, DialFailure, LastWrite, MemberStatus, MembersResponse, MovedDirectory,
 };
 use quorate_store::Store;
 use tokio::time::timeout;
@@ -38,18 +39,16 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const DISK_TIMEOUT: Duration = Duration::from_millis(500);
 /// The number of [`MovedDirectory`] items in a status.
 const MAX_MOVED: usize = 100;
-/// How long a status reports a slow sync.
-const SLOW_SYNC_WINDOW: Duration = Duration::from_secs(15);
 const DAY_S: i64 = 24 * 60 * 60;
 
 /// The response of another member to a request for its status.
 #[derive(Clone, Debug)]
-pub struct PeerStatus {
+struct PeerStatus {
     /// `None` if its version cannot report it.
-    pub status: Option<MemberStatus>,
+    status: Option<MemberStatus>,
     /// By how many milliseconds its clock is ahead of this member's; 0 if the difference is within
     /// the round trip.
-    pub clock_ahead_ms: i64,
+    clock_ahead_ms: i64,
 }
 
 /// Reports on this member and on others.
@@ -118,7 +117,7 @@ impl Inspector {
     }
 
     /// Measures the data directory and the free space. Gives up if the disk is slow or hangs.
-    pub async fn measure_disk(&self) {
+    async fn measure_disk(&self) {
         let space = self.base.space.clone();
         let usage = self.disk_usage.clone();
         let path = self.base.process.config().data_dir.clone();
@@ -133,7 +132,7 @@ impl Inspector {
         self.disk_usage.clone().update(measure).await;
     }
 
-    /// Total size of the files in the data directory, in bytes, as of [`Self::measure_disk`].
+    /// Total size of the files in the data directory, in bytes, as of the last status.
     pub fn directory_bytes(&self) -> Option<u64> {
         *self.disk_usage.directory_bytes.lock()
     }
@@ -158,8 +157,49 @@ impl Inspector {
         self.contacts.lock().others(Instant::now())
     }
 
+    /// The members and the findings of the whole cluster, without a header. A member that does not
+    /// respond is reported as unreachable after a second.
+    pub async fn survey_cluster(self: &Arc<Self>) -> MembersResponse {
+        let mut survey = self.begin_survey().await;
+        let reports = join_all(survey.members.iter().map(|member| self.status_of(member.id))).await;
+        for (member, report) in survey.members.iter_mut().zip(reports) {
+            let Some(report) = report else {
+                member.failure = self.dial_failure(member.id);
+                continue;
+            };
+            member.is_reachable = true;
+            member.status = report.status;
+            member.clock_ahead_ms = report.clock_ahead_ms;
+        }
+        survey.finish(Names::Visible)
+    }
+
+    /// As [`Self::survey_cluster`], for a caller without a login. It sends no requests, so it knows
+    /// only whether the other members are connected. Findings refer to members by their ids.
+    pub async fn survey_locally(self: &Arc<Self>) -> MembersResponse {
+        let mut survey = self.begin_survey().await;
+        for member in &mut survey.members {
+            if member.id == self.base.process.member_id() {
+                member.is_reachable = true;
+                member.status = Some(self.local_status().await);
+            } else if self.base.links.is_up(member.id) {
+                member.is_reachable = true;
+            } else {
+                member.failure = self.dial_failure(member.id);
+            }
+        }
+        survey.finish(Names::Hidden)
+    }
+
+    /// This is a local read on purpose: operators need it most when there is no quorum.
+    async fn begin_survey(&self) -> Survey {
+        let id = self.base.process.member_id();
+        let leader = self.base.cluster.status().leader;
+        self.base.state.view(|state_machine| Survey::begin(id, state_machine.state(), leader)).await
+    }
+
     /// Why this member's recent dials of a peer have failed.
-    pub fn dial_failure(&self, peer: u64) -> Option<DialFailure> {
+    fn dial_failure(&self, peer: u64) -> Option<DialFailure> {
         self.contacts.lock().failure(Instant::now(), peer)
     }
 
@@ -185,7 +225,7 @@ impl Inspector {
     }
 
     /// The status of any member; `None` if it does not respond within a second.
-    pub async fn status_of(self: &Arc<Self>, member: u64) -> Option<PeerStatus> {
+    async fn status_of(self: &Arc<Self>, member: u64) -> Option<PeerStatus> {
         if member == self.base.process.member_id() {
             return Some(PeerStatus { status: Some(self.local_status().await), clock_ahead_ms: 0 });
         }
@@ -232,9 +272,9 @@ impl Inspector {
         let live_bytes = store.live_bytes();
         let last_write = self.last_write_of(store);
         let lineage = Lineage::of(state_machine.membership().members().values());
+        let corrupt_keys = self.base.unrepaired.keys(store);
         drop(state_machine);
-        let long_sync = &self.base.process.disk_times().log.long_sync;
-        let since = Instant::now().checked_sub(SLOW_SYNC_WINDOW);
+        let memory = self.shortages().memory_use();
         let free_bytes = *self.disk_usage.free_bytes.lock();
         let (started_at, _) = self.base.process.started();
         MemberStatus {
@@ -263,9 +303,15 @@ impl Inspector {
             last_write: Some(last_write),
             lineage: lineage.encode(),
             other_histories: self.other_histories(),
-            slow_sync_ms: since.map_or(0, |since| ms(long_sync.share_since(since))),
             moved_directories: self.disk_usage.moved.lock().clone(),
             evicted_connections: self.evicted_connections(),
+            slow_syncs: self.base.process.disk_times().log.recent_syncs.slow(),
+            keys_memory_bytes: memory.keys_bytes,
+            max_keys_memory_bytes: memory.max_keys_bytes,
+            memory_limit_bytes: self.shortages().budget.current().bytes,
+            is_cut_off: raft.is_cut_off(),
+            corrupt_keys,
+            settings: config.cluster_settings(),
         }
     }
 
@@ -286,16 +332,6 @@ impl Inspector {
             days_left: (certificate.expires_at_s - now_s).div_euclid(DAY_S),
         });
         certificates.collect()
-    }
-}
-
-fn work_problem(problem: Problem) -> WorkProblem {
-    WorkProblem {
-        work: problem.work.name().to_owned(),
-        peer_id: problem.peer,
-        stuck_ms: problem.stuck_ms,
-        failures: problem.failures,
-        cause: problem.cause,
     }
 }
 

@@ -11,6 +11,7 @@ mod calls;
 mod last_long;
 mod peers;
 mod series;
+mod sync_window;
 mod tree;
 
 use std::sync::Arc;
@@ -26,6 +27,7 @@ pub(crate) use calls::buckets;
 pub use last_long::LastLong;
 pub use peers::{Peer, Peers};
 pub use series::{Outcomes, StepBounds, StepTimes};
+pub use sync_window::SyncWindow;
 pub use tree::{TreeCounts, WriteKind};
 
 /// Lines that an output of the server's log has lost. The log belongs to the process.
@@ -136,6 +138,7 @@ pub struct WriteStats {
     /// Duration of each write before its sync.
     pub writes: SyncTimes,
     pub long_sync: LastLong,
+    pub recent_syncs: SyncWindow,
     /// Bytes written.
     pub bytes: AtomicU64,
 }

@@ -49,6 +49,7 @@ impl Repairer {
         let key = key.escape_ascii().to_string();
         let revision = revision.get();
         let Some(data) = self.fetch_intact(corrupt).await else {
+            self.base.unrepaired.add(corrupt);
             let hint = "restore the key from a backup, overwrite it, or delete it";
             tracing::error!(
                 key,

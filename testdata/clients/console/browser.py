@@ -602,7 +602,7 @@ def test_a_refused_write_comes_before_everything_else(page):
         page.route("**/ui/v3/inspect/members", fill_disk)
         expect(page.get_by_role("heading", name="Writes are blocked: m3 is out of disk space")).to_be_visible()
         problems = page.get_by_role("list", name="Needs attention").get_by_role("listitem")
-        expect(problems.filter(has_text="m3")).to_have_count(1)
+        expect(problems.filter(has_text="NOSPACE alarm on m3")).to_have_count(1)
     finally:
         page.unroute_all(behavior="ignoreErrors")
         call("maintenance/alarm", action="DEACTIVATE", **alarm)

@@ -11,6 +11,7 @@ mod clients;
 mod connections;
 mod failover;
 mod faults;
+mod findings;
 mod keep_alives;
 mod lease_calls;
 mod leases;

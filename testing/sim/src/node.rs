@@ -1,9 +1,13 @@
 //! One member with its disk, clock and process.
 
+use std::time::Duration;
+
+use quorate_diagnosis::{RecentSyncs, work_problem};
 use quorate_driver::Work;
 use quorate_log::DiskErrorKind;
 use quorate_member::{Monotonic, Now};
 use quorate_planted::planted;
+use quorate_proto::inspect::MemberStatus;
 use quorate_store::UnixMs;
 use quorate_store::command::RequestId;
 
@@ -69,6 +73,7 @@ pub(crate) struct SimNode {
     pub(crate) sync_ms: u64,
     /// When the write in flight ends, and its number of requests: 0 for the idle mark.
     slow_write: Option<(u64, usize)>,
+    recent_syncs: RecentSyncs,
     clock: Clock,
     next_tick_ms: u64,
     pub(crate) last_turn_ms: u64,
@@ -131,6 +136,7 @@ impl SimNode {
         };
         self.life += 1;
         (self.paused_ms, self.slow_write) = (0, None);
+        self.recent_syncs = RecentSyncs::default();
         self.publishes_ms = Some(now_ms);
         (self.next_tick_ms, self.last_turn_ms, self.last_disk_ms) = (now_ms, now_ms, now_ms);
         // Gives each start different election timeouts.
@@ -150,6 +156,19 @@ impl SimNode {
 
     pub(crate) fn running_mut(&mut self) -> &mut SimMember {
         self.member.as_mut().expect("a running member")
+    }
+
+    /// The part of its running member's status that a simulated machine has.
+    pub(crate) fn report(&self, now_ms: u64) -> MemberStatus {
+        let member = self.running();
+        let quarantine = member.consensus().quarantine().map(|reason| format!("{reason:?}"));
+        MemberStatus {
+            quarantine: quarantine.unwrap_or_default(),
+            is_cut_off: member.status().is_cut_off(),
+            work_problems: member.driver().problems().iter().cloned().map(work_problem).collect(),
+            slow_syncs: self.recent_syncs.slow(Duration::from_millis(now_ms)),
+            ..MemberStatus::default()
+        }
     }
 
     /// The id for the next request to its running member.
@@ -255,16 +274,22 @@ impl SimNode {
         self.last_disk_ms = now_ms;
         if !self.running().log_is_idle() {
             self.last_busy_ms = now_ms;
+            self.record_sync(now_ms, 0);
         } else if now_ms - self.last_busy_ms < IDLE_MS {
             return Ok(());
         }
         self.running_mut().run_log(usize::MAX)
     }
 
+    fn record_sync(&mut self, now_ms: u64, took_ms: u64) {
+        self.recent_syncs.record(Duration::from_millis(now_ms), Duration::from_millis(took_ms));
+    }
+
     /// Requests that arrive during a write wait for the next one, also during the idle mark.
     fn run_slow_disk(&mut self, now_ms: u64, rng: &mut Rng) -> Result<(), StopReason> {
         if let Some((_, count)) = self.slow_write.take_if(|(end_ms, _)| *end_ms <= now_ms) {
             self.last_busy_ms = now_ms;
+            self.record_sync(now_ms, self.sync_ms);
             self.running_mut().run_log(count)?;
         }
         let (count, is_marked) = self.running().log_queue();

@@ -78,8 +78,8 @@ pub fn limits(seed: u64, without: &[Fault], trace: Trace) -> ClusterStats {
 pub(crate) fn small_site(seed: u64, trace: Trace) -> Tally {
     let mut plan = Plan::draw(seed);
     match (seed % KINDS) as usize {
-        kind @ 0..7 => SITE_SCRIPTS[kind](ClusterPlan::draw(seed), trace).1.tally,
-        7 | 8 => SITE_SCRIPTS[0](ClusterPlan::draw(seed), trace).1.tally,
+        kind @ 0..8 => SITE_SCRIPTS[kind](ClusterPlan::draw(seed), trace).1.tally,
+        8 => SITE_SCRIPTS[0](ClusterPlan::draw(seed), trace).1.tally,
         9 => copy_on_write(plan).tally,
         10 | 11 => {
             // Some values do not fit into the first segments.

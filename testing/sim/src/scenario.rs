@@ -189,6 +189,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::PriorityUndoesTransfer => (Sites, 4),
         Bug::TrustsAllocatedBlocks => (Sites, 9),
         Bug::TrustsHint => (Sites, 204),
+        Bug::JudgesDiskSinceStart => (Sites, 7),
 
         // Backup.
         Bug::GapAfterFirstCopy => (Backup, 247),

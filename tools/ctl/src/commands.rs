@@ -28,6 +28,7 @@ mod program;
 mod put;
 mod reboot_lock;
 mod recover;
+mod report;
 mod role;
 mod snapshot;
 mod top;
@@ -91,8 +92,8 @@ pub(crate) enum Command {
     Cluster(cluster::Cluster),
     /// Check cluster health and suggest next steps.
     ///
-    /// Exits with 1 if a voter is down, an alarm is active, or any other action is needed. For a
-    /// full check, including disks and backups, run `doctor`.
+    /// Prints the members and their findings. Exits with 1 if a voter is down, writes are rejected,
+    /// or there are two histories. Unlike `doctor`, it exits with 0 if there are only warnings.
     Status,
     Doctor(doctor::Doctor),
     Top(top::Top),

@@ -55,17 +55,19 @@ impl Context {
 
     /// Sends a request of the Inspect service, which only Quorate has.
     pub(crate) async fn inspect<R: Unary>(&self, request: R) -> Result<R::Response, Failure> {
-        let response = self.client.read(request).await;
-        response.map_err(|error| {
-            if error.reason() != Some(Reason::UnknownMethod) {
-                return error.into();
-            }
-            Failure::feature(
-                "the server does not support this command: it is running etcd or an older version \
-                 of Quorate",
-            )
-        })
+        self.client.read(request).await.map_err(inspect_failure)
     }
+}
+
+/// Explains the error of a request to the Inspect service.
+pub(crate) fn inspect_failure(error: Error) -> Failure {
+    if error.reason() != Some(Reason::UnknownMethod) {
+        return error.into();
+    }
+    Failure::feature(
+        "the server does not support this command: it is running etcd or an older version of \
+         Quorate",
+    )
 }
 
 /// Returns a client for requests that may take `timeout`. It first connects within the usual

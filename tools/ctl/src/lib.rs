@@ -17,7 +17,6 @@ mod extra_arguments;
 mod from_backup;
 mod help;
 mod message;
-mod metrics;
 mod print;
 
 use std::io::Write as _;

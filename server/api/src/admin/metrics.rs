@@ -11,6 +11,7 @@ use axum_core::body::Body;
 use axum_core::response::IntoResponse;
 use http::header::CONTENT_TYPE;
 use http::{Response, StatusCode};
+use quorate_diagnosis::Check;
 use quorate_metrics::{Bounds, Text};
 use quorate_net::task::spawn_blocking;
 use quorate_stream::WatchLimits;
@@ -30,7 +31,8 @@ pub(super) async fn respond(node: &Node) -> Response<Body> {
     out.gauge("quorate_data_format", node.reader().format().await);
     out.gauge("quorate_state_holds", node.state().hold_count().await);
     split_brain(&mut out, node).await;
-    node.inspector().measure_disk().await;
+    // This also measures the disk.
+    findings(&mut out, node).await;
     let node = node.clone();
     // This lists the process's open files, which may take long.
     let rendered = spawn_blocking(move || render(out, &node)).await;
@@ -100,6 +102,16 @@ async fn split_brain(out: &mut Text, node: &Node) {
     out.family("quorate_last_write_timestamp_seconds", "gauge");
     for (side, write) in sides {
         out.sample(&[("side", side)], write.written_at as f64 / 1e3);
+    }
+}
+
+async fn findings(out: &mut Text, node: &Node) {
+    let report = node.inspector().survey_locally().await;
+    let findings = report.diagnosis.unwrap_or_default().findings;
+    out.family("quorate_findings", "gauge");
+    for check in Check::ALL {
+        let count = findings.iter().filter(|finding| check.has_found(finding)).count();
+        out.sample(&[("check", check.name())], count);
     }
 }
 

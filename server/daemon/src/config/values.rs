@@ -99,6 +99,7 @@ impl Config {
                 is_for_peers,
                 requires_certificate: url.scheme.is_secure()
                     && (tls.requires_certificates() || needs_secret),
+                serves_v2: !is_for_peers && self.enable_v2,
             })
         });
         listeners.collect()

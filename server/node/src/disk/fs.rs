@@ -334,6 +334,7 @@ impl Disk for FsDisk {
             let took = start.elapsed();
             stats.syncs.record(took);
             stats.long_sync.ended(start, took);
+            stats.recent_syncs.record(start, took);
         }
         Ok(())
     }

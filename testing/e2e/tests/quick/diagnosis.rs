@@ -5,6 +5,8 @@ use std::fs;
 use quorate_testkit::{Member, cluster, int, program, run, wait_for, wait_until};
 use serde_json::json;
 
+use crate::findings::SKIP_DISK;
+
 /// Waits until a command of `quoratectl` fails with this text, and returns its output.
 #[track_caller]
 fn wait_for_failure(member: &Member, args: &[&str], text: &str) -> String {
@@ -103,10 +105,10 @@ fn the_cause_of_a_lost_quorum_is_shown_without_a_login() {
     member.ctl(&["user", "add", "root:r"]).success();
     member.ctl(&["auth", "enable"]).success();
     peer.kill();
-    for args in [&["status"][..], &["doctor"], &["--user=root:r", "--command-timeout=1s", "status"]]
-    {
-        let text = wait_for_failure(&member, args, "is not responding: nothing listens");
-        assert!(text.contains("no quorum: this member reaches 1 of 2 voters"), "{text}");
+    for command in ["status", "doctor"] {
+        let no_quorum = "no quorum: this member reaches 1 of 2 voters";
+        let text = wait_for_failure(&member, &[command], no_quorum);
+        assert!(text.contains("is not responding: nothing listens"), "{text}");
         assert!(text.contains("quorate rescue"), "{text}");
     }
     let text = member.http("GET", "/diagnosis", &[], "").text();
@@ -121,7 +123,7 @@ fn doctor_lists_directories_that_were_moved_aside() {
     fs::write(moved.join("identity"), [0; 56]).unwrap();
     let note = format!("note: m0 keeps {} (", moved.display());
     wait_until(&note, || {
-        let output = member.ctl(&["doctor"]);
+        let output = member.ctl(&["doctor", SKIP_DISK]);
         output.code == Some(0) && output.text.contains(&note)
     });
 }

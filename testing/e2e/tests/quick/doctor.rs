@@ -40,7 +40,7 @@ fn status_fails_if_a_static_cluster_has_an_alarm_or_lost_members() {
     first.call("maintenance/alarm", serde_json::json!({"action": "ACTIVATE", "alarm": "CORRUPT"}));
     expect("CORRUPT alarm");
     second.kill();
-    expect("No quorum");
+    expect("no quorum");
     expect("quorate rescue");
 }
 
@@ -84,7 +84,7 @@ fn guests_of_the_v2_api_leave_a_cluster_open() {
     let text = doctor("--user=root:r");
     assert!(text.contains("gets the guest role"), "{text}");
     let text = doctor("--user=ann:a");
-    assert!(text.contains("open peer ports (etcdserver: permission denied)"), "{text}");
+    assert!(text.contains("security (etcdserver: permission denied)"), "{text}");
 
     let revoke = "--user=root:r role revoke-permission guest / --prefix";
     member.ctl(&revoke.split(' ').collect::<Vec<_>>()).success();
@@ -262,19 +262,6 @@ fn the_demo_keeps_its_first_port_through_a_kill_and_an_undo() {
     assert!(has_motd() && ctl(first, "history /config/motd").contains(", deleted"));
     demo.write("q");
     demo.wait().success();
-}
-
-#[test]
-fn doctor_works_without_a_quorum() {
-    let [first, mut others @ ..] = cluster::<3>(&[]);
-    others.iter_mut().for_each(Member::kill);
-    // The remaining member notices after an election timeout.
-    wait_until("a report without a leader", || {
-        let output = first.ctl(&["doctor"]);
-        assert_eq!(output.code, Some(1), "{output:?}");
-        assert_eq!(output.text.matches(" is not responding: ").count(), 2, "{output:?}");
-        output.text.contains("there is no leader")
-    });
 }
 
 /// Servers that ran before they were configured are healthy clusters of one.

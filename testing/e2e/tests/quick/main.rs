@@ -11,6 +11,7 @@ mod doctor;
 mod du;
 mod etcdutl;
 mod faults;
+mod findings;
 mod fleet;
 mod history;
 mod http;

@@ -55,7 +55,7 @@ fn value(number: usize) -> String {
 }
 
 /// Writes all keys, each as a batch of its own on all `members`.
-fn write_keys(members: &[Member]) {
+pub(crate) fn write_keys(members: &[Member]) {
     write_range(members, 0..KEYS);
 }
 
@@ -78,7 +78,7 @@ fn count_keys(member: &Member) -> usize {
     (0..KEYS).filter(|number| member.get(&format!("k{number}")) == Some(value(*number))).count()
 }
 
-fn flip_value(member: &Member, number: usize) {
+pub(crate) fn flip_value(member: &Member, number: usize) {
     let (path, value) = (member.data_dir().join(SEGMENT), value(number));
     let content = fs::read(&path).expect("a log");
     let at = content.windows(value.len()).position(|part| part == value.as_bytes());

@@ -56,7 +56,11 @@ impl Cluster {
     pub(super) fn compare_members(&mut self) {
         self.wait("rest", |cluster| cluster.is_at_rest() && cluster.has_no_leftovers());
         let ids: Vec<u64> = self.remaining_members().copied().collect();
+        let is_complete = ids.len() == self.ledger.state().members().len();
         for id in ids {
+            if is_complete {
+                self.assert_no_false_alarm(id);
+            }
             let member = self.nodes[&id].running();
             self.ledger.check_reads(member, &mut self.rng);
             self.ledger.check_full_state(member);

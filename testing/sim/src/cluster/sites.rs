@@ -2,6 +2,7 @@
 //!
 //! These scripts check progress, too: a leader is elected in time, is the right one, and stays.
 
+use quorate_diagnosis::Check;
 use quorate_member::Input;
 
 use super::stalls::SETTLED_MS;
@@ -13,9 +14,11 @@ use crate::trace::Trace;
 
 const ELECTION_MS: u64 = 1_000;
 const MINUTE_MS: u64 = 60_000;
+/// A finding must begin or end within this time.
+const FINDING_MS: u64 = 20_000;
 
 /// All scripts of this module.
-pub(crate) const SITE_SCRIPTS: [Script; 7] = [
+pub(crate) const SITE_SCRIPTS: [Script; 8] = [
     slow_syncs,
     mixed_syncs,
     distant_member,
@@ -23,6 +26,7 @@ pub(crate) const SITE_SCRIPTS: [Script; 7] = [
     overridden_priority,
     only_log_at_priority_zero,
     priorities_with_faults,
+    reported_faults,
 ];
 
 /// Members with these priorities and no clients, whose logs need no checkpoint for a long time.
@@ -221,6 +225,33 @@ fn priorities_with_faults(mut plan: ClusterPlan, trace: Trace) -> (Trace, Cluste
         }
     }
     panic!("PRIORITY-3: {:?} leads", cluster.leader());
+}
+
+/// The disk of one member is slow for a while. Then all members restart, one after the other.
+///
+/// # Panics
+/// If a member does not report such a fault in time, or reports anything else.
+fn reported_faults(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
+    let mut cluster = site(plan, &[1, 1, 1], trace);
+    cluster.assert_findings("DIAGNOSIS-2", &[]);
+    let slow = 1 + cluster.rng.below(3);
+    cluster.node(slow).sync_ms = *cluster.rng.pick(&[50, 120, 250, 2_000]);
+    cluster.stats.tally.add(Fault::Stall, 1);
+    cluster.write_for(FINDING_MS);
+    cluster.assert_findings("DIAGNOSIS-3", &[(Check::DiskLatency, slow)]);
+    cluster.node(slow).sync_ms = 0;
+    cluster.write_for(FINDING_MS);
+    cluster.assert_findings("DIAGNOSIS-2", &[]);
+    for id in cluster.ids() {
+        cluster.stats.tally.add(Fault::Crash, 1);
+        cluster.crash_until(id, u64::MAX);
+        cluster.write_for(FINDING_MS);
+        cluster.assert_findings("a missing member", &[(Check::Members, id)]);
+        cluster.node(id).starts_ms = 0;
+        cluster.write_for(FINDING_MS);
+        cluster.assert_findings("DIAGNOSIS-2", &[]);
+    }
+    cluster.settle_and_end()
 }
 
 impl Cluster {

@@ -3,13 +3,13 @@ use std::time::Duration;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::progress::duration;
 use quorate_client::{Client, Settings};
-use quorate_proto::OTHER_BACKUP_ADVICE;
+use quorate_diagnosis::Check;
 use quorate_proto::etcdserverpb::StatusRequest;
-use quorate_proto::inspect::{BackupCopy, BackupsRequest, BackupsResponse, Member, MembersRequest};
+use quorate_proto::inspect::{BackupCopy, BackupsRequest, BackupsResponse, Finding, Member};
 use quorate_proto::time::rfc3339;
 
-use super::doctor::checks;
-use crate::context::{Context, with_min_timeout};
+use super::report::Report;
+use crate::context::{Context, inspect_failure, with_min_timeout};
 use crate::print::{Format, Row, Text, columns, size};
 
 /// Listing and verifying a large backup take much longer than other requests.
@@ -34,9 +34,12 @@ pub(crate) enum Backup {
 
 impl Backup {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let cluster = context.inspect(MembersRequest {}).await?;
-        let leader = cluster.members.iter().find(|member| member.is_leader);
-        let findings = checks::backups(&cluster).into_iter();
+        let report = Report::fetch(&context.client).await.map_err(inspect_failure)?;
+        let leader = report.cluster.members.iter().find(|member| member.is_leader);
+        let concerns_backup = |finding: &&Finding| {
+            Check::Backups.has_found(finding) || Check::History.has_found(finding)
+        };
+        let findings = report.findings.iter().filter(concerns_backup);
         let mut problems: Vec<_> = findings
             .map(|finding| format!("{}\n    {}", finding.problem, finding.action))
             .collect();
@@ -102,9 +105,6 @@ fn status(
         );
         return Err(Failure::error(reason));
     };
-    if !backup.other_history.is_empty() {
-        problems.push(format!("{}\n    {OTHER_BACKUP_ADVICE}", backup.other_history));
-    }
     if problems.is_empty() && backup.complete_at == 0 {
         problems.push("the backup is not complete yet".to_owned());
     }

@@ -18,7 +18,6 @@ use tokio::time::{Instant, sleep_until};
 use super::defrag::defragment;
 use super::work::Signals;
 use crate::context::Context;
-use crate::metrics::Metrics;
 
 const PERF_TIME: Duration = Duration::from_secs(60);
 /// Limits for a healthy cluster.
@@ -285,7 +284,7 @@ async fn resident_bytes(context: &Context, time: &str) -> Result<f64, Failure> {
     const NAME: &str = "process_resident_memory_bytes";
     let metrics = context.client.http_get("/metrics").await;
     let result = metrics.map_err(Failure::from).and_then(|text| {
-        let bytes = Metrics::parse(&text).total(NAME);
+        let bytes = text.lines().find_map(|line| line.strip_prefix(NAME)?.trim().parse().ok());
         bytes.ok_or_else(|| Failure::error(format!("the server's /metrics has no {NAME}")))
     });
     if result.is_err() {

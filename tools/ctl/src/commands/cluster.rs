@@ -1,6 +1,5 @@
 //! The size of a cluster that manages itself.
 
-pub(super) mod diagnosis;
 mod kube_api;
 mod pods;
 mod rollout;
@@ -11,10 +10,11 @@ use std::time::{Duration, Instant};
 use quorate_client::Reason;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::note;
-use quorate_proto::inspect::{Member, MembersRequest, MembersResponse, Problem, ResizeRequest};
-use quorate_proto::{TWO_HISTORIES, TWO_HISTORIES_ADVICE, duration};
+use quorate_proto::duration;
+use quorate_proto::inspect::{Diagnosis, Member, MembersRequest, MembersResponse, ResizeRequest};
 
-use crate::context::Context;
+use super::report::{self, Report, explain_login};
+use crate::context::{Context, inspect_failure};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -67,20 +67,18 @@ impl Cluster {
 }
 
 pub(super) async fn status(context: &Context) -> Result<(), Failure> {
-    let client = &context.client;
-    let (status, split) =
-        tokio::join!(context.inspect(MembersRequest {}), diagnosis::split_endpoints(client));
-    let mut status = match status {
-        Ok(status) => status,
-        Err(failure) => return Err(diagnosis::explain_login(client, failure).await),
+    let report = match Report::fetch(&context.client).await {
+        Ok(report) => report,
+        Err(error) => return Err(explain_login(&context.client, inspect_failure(error)).await),
     };
-    if let Some(cause) = split {
-        let name = TWO_HISTORIES.to_owned();
-        let action = TWO_HISTORIES_ADVICE.to_owned();
-        status.problems.push(Problem { name, cause, action, is_conflict: true });
-    }
-    context.print.response(&status, |out| out.line(describe(&status)))?;
-    if problems(&status).is_empty() { Ok(()) } else { Err(Failure::exit(1)) }
+    print_report(context, &report)?;
+    if report.errors().next().is_none() { Ok(()) } else { Err(Failure::exit(1)) }
+}
+
+fn print_report(context: &Context, report: &Report) -> Result<(), Failure> {
+    let diagnosis = Some(Diagnosis { findings: report.findings.clone() });
+    let response = MembersResponse { diagnosis, ..report.cluster.clone() };
+    context.print.response(&response, |out| out.line(describe(report)))
 }
 
 /// Sets the size. With a timeout, also waits until the cluster has it.
@@ -121,11 +119,11 @@ async fn resize(context: &Context, size: u32, timeout: Option<Duration>) -> Resu
                 });
             }
             Ok(status) if status.size == size && voters(&status) == size as usize => {
-                return context.print.response(&status, |out| out.line(describe(&status)));
+                return print_report(context, &Report::new(status, context.client.clone()));
             }
             _ if began.elapsed() < timeout => tokio::time::sleep(POLL_INTERVAL).await,
             status => {
-                let status = describe(&status?);
+                let status = describe(&Report::new(status?, context.client.clone()));
                 return Err(Failure::error(format!(
                     "timed out waiting for the resize, which continues in the background:\n{status}"
                 )));
@@ -173,7 +171,8 @@ fn voters(status: &MembersResponse) -> usize {
     status.members.iter().filter(|member| !member.is_learner).count()
 }
 
-fn describe(status: &MembersResponse) -> String {
+fn describe(report: &Report) -> String {
+    let status = &report.cluster;
     let mut lines = vec![match status.size {
         0 if voters(status) == 1 => "1 voter (static membership)".to_owned(),
         0 => format!("{} voters (static membership)", voters(status)),
@@ -185,36 +184,8 @@ fn describe(status: &MembersResponse) -> String {
     let mut members: Vec<_> = status.members.iter().collect();
     members.sort_by_key(|member| (member.name.len(), &member.name));
     lines.extend(members.into_iter().map(line));
-    lines.extend(problems(status));
+    lines.extend(report.findings.iter().map(report::describe));
     lines.join("\n")
-}
-
-/// Everything that needs the operator's attention, with what to do about it.
-fn problems(status: &MembersResponse) -> Vec<String> {
-    let count = voters(status);
-    let up = responding_voters(status);
-    let mut lines = Vec::new();
-    if up <= count / 2 {
-        lines.push("No quorum: the cluster cannot accept writes.".to_owned());
-    } else if !status.members.iter().any(|member| member.is_leader) {
-        lines.push("No leader. If this persists, run `quoratectl doctor`.".to_owned());
-    }
-    for problem in &status.problems {
-        lines.push(format!("{}: {}\n  {}", problem.name, problem.cause, problem.action));
-    }
-    if !status.advice.is_empty() {
-        lines.push(status.advice.clone());
-    } else if up < count && status.problems.is_empty() {
-        // The server has no advice for a static cluster with a quorum.
-        let advice = "Start the missing members. If one is already running, read its log first: it \
-            may belong to another cluster and have newer writes. To replace a member that lost its \
-            data, run `quoratectl member remove` and `quoratectl member add`.";
-        lines.push(advice.to_owned());
-    }
-    for alarm in &status.alarms {
-        lines.push(format!("{} alarm: {}\n  {}", alarm.name, alarm.cause, alarm.action));
-    }
-    lines
 }
 
 fn responding_voters(status: &MembersResponse) -> usize {
@@ -229,8 +200,6 @@ fn line(member: &Member) -> String {
         Member { is_learner: true, .. } => "is a learner",
         Member { .. } => "is a follower",
     };
-    let cause = member.failure.as_ref().map(|failure| format!(": {}", failure.cause));
     let urls = member.peer_urls.join(",");
-    let cause = cause.unwrap_or_default();
-    format!("  {} ({:x}, {urls}) {role}{cause}", member.name, member.id)
+    format!("  {} ({:x}, {urls}) {role}", member.name, member.id)
 }

@@ -1,26 +1,39 @@
-//! Collects the state of all members; [`checks`] finds what is wrong.
+//! Prints the findings of the members, and adds what only a client can see.
 
-pub(super) mod checks;
-mod migration;
+mod foreign;
 
 use std::time::SystemTime;
 
+use clap::builder::PossibleValuesParser;
 use futures_util::future::join_all;
 use quorate_client::cli::failure::Failure;
-use quorate_client::{Client, Reason, Settings};
-use quorate_proto::etcdserverpb::{
-    AuthRoleGetRequest, AuthStatusRequest, RangeRequest, ResponseHeader, StatusRequest,
-};
-use quorate_proto::inspect::{Certificate, MembersRequest};
+use quorate_client::{Client, Reason};
+use quorate_diagnosis::{Check, certificate_expiry, is_local_only, member_name};
+use quorate_proto::inspect::{Certificate, Finding, Member, MembersRequest, MembersResponse};
 use quorate_proto::time::unix_ms;
 use serde_json::json;
 
-use super::cluster::diagnosis::{explain_login, split_endpoints, without_login};
-use super::{alarm, member::members};
+use super::report::{Report, describe, explain_login};
 use crate::context::{Context, member_client};
-use crate::metrics::Metrics;
-use crate::print::{Format, Printer};
-use checks::{Cluster, Finding, Member, NEEDS_QUORATE, finding};
+use crate::print::{Format, Printer, size};
+
+/// The checks that need root, and members that report their own findings.
+const NEEDS_QUORATE: [Check; 11] = [
+    Check::Clocks,
+    Check::Certificates,
+    Check::DiskLatency,
+    Check::FreeDiskSpace,
+    Check::Memory,
+    Check::Quota,
+    Check::Quarantine,
+    Check::Backups,
+    Check::BackgroundWork,
+    Check::Migration,
+    Check::Security,
+];
+
+const OTHER_SERVER: &str = "the server is running etcd or an older version of Quorate";
+const WRONG_MEMBER: &str = "a different server is listening at its URL";
 
 /// Diagnose problems and suggest fixes.
 ///
@@ -31,67 +44,90 @@ pub(crate) struct Doctor {
     /// Checks to skip, such as `backups`.
     ///
     /// Each reported problem starts with the name of its check.
-    #[arg(long, value_name = "CHECK", value_delimiter = ',')]
+    #[arg(long, value_name = "CHECK", value_delimiter = ',', value_parser = check_names())]
     skip: Vec<String>,
+}
+
+fn check_names() -> PossibleValuesParser {
+    PossibleValuesParser::new(Check::ALL.map(Check::name))
+}
+
+/// The result of all checks.
+#[derive(Default)]
+struct Examination {
+    findings: Vec<Finding>,
+    notes: Vec<String>,
+    /// Why the checks in [`NEEDS_QUORATE`] were not possible.
+    skip_reason: Option<String>,
 }
 
 impl Doctor {
     pub(super) async fn run(self, Context { client, print }: &Context) -> Result<(), Failure> {
-        let (cluster, skipped) = collect(client).await?;
-        let mut findings = cluster.check();
-        if skipped.is_some()
-            && let Some(text) = without_login(client).await
-        {
-            let (problem, action) = text.rsplit_once('\n').unwrap_or(("there is no leader", &text));
-            findings.push(finding("members", problem.replace('\n', "\n    "), action));
-        }
-        findings.extend(migration::check(client).await);
-        findings.extend(client_certificates(client));
-        findings.retain(|finding| !self.skip.iter().any(|check| check == finding.check));
-        let notes: Vec<_> = cluster.moved_directories().collect();
-        show(*print, &findings, &notes, skipped.as_deref())?;
-        findings.is_empty().then_some(()).ok_or(Failure::exit(1))
+        let mut examination = examine(client).await?;
+        examination.findings.extend(client_certificates(client));
+        examination.findings.retain(|finding| !self.skip.contains(&finding.check));
+        examination.print(*print)?;
+        if examination.findings.is_empty() { Ok(()) } else { Err(Failure::exit(1)) }
     }
 }
 
-/// Also returns why the checks that need Quorate are not possible.
-pub(super) async fn collect(client: &Client) -> Result<(Cluster, Option<String>), Failure> {
-    // Not linearizable, because there may be no leader.
-    let known = match members(client, true).await {
-        Ok(known) => known,
-        Err(failure) => return Err(explain_login(client, failure).await),
+async fn examine(client: &Client) -> Result<Examination, Failure> {
+    let skip_reason = match Report::fetch(client).await {
+        Ok(report) => return Ok(examine_report(report).await),
+        Err(error) if error.reason() == Some(Reason::UnknownMethod) => OTHER_SERVER.to_owned(),
+        Err(error) if error.reason() == Some(Reason::PermissionDenied) => Failure::from(error).text,
+        Err(error) => return Err(explain_login(client, error.into()).await),
     };
-    let cluster_id = known.header.map_or(0, |header| header.cluster_id);
-    let (endpoints, split) = tokio::join!(identify_endpoints(client), split_endpoints(client));
-    let members = known.members.into_iter();
-    let members = members.map(|member| query_member(client, member, cluster_id, &endpoints));
-    let members = join_all(members).await;
-    let (inspected, skipped) = match client.read(MembersRequest {}).await {
-        Ok(response) => (response, None),
-        Err(error) if error.reason() == Some(Reason::UnknownMethod) => (
-            Default::default(),
-            Some("the server is running etcd or an older version of Quorate".to_owned()),
-        ),
-        Err(error) => (Default::default(), Some(Failure::from(error).text)),
+    let findings = foreign::diagnose(client).await?;
+    Ok(Examination { findings, skip_reason: Some(skip_reason), ..Examination::default() })
+}
+
+async fn examine_report(report: Report) -> Examination {
+    let members = report.cluster.members.iter();
+    let probes = members.map(|member| compare_reachability(&report, member));
+    let probes = join_all(probes).await;
+    let mut findings = report.findings;
+    findings.extend(probes.into_iter().flatten());
+    Examination {
+        findings,
+        notes: moved_directories(&report.cluster),
+        skip_reason: report.is_from_older_version.then(|| OTHER_SERVER.to_owned()),
+    }
+}
+
+/// Reports a member that responds only to its peers, or only to this client.
+async fn compare_reachability(report: &Report, member: &Member) -> Option<Finding> {
+    if member.client_urls.is_empty() || is_local_only(&report.cluster, member) {
+        return None;
+    }
+    let name = member_name(member);
+    let finding = match (member.is_reachable, probe(report, member).await) {
+        (true, Err(Failure { text, .. })) => {
+            let urls = member.client_urls.join(", ");
+            let problem = format!("{name} is running but unreachable from here at {urls}: {text}");
+            let action = "unless you are using port forwarding or a proxy, check its certificate, \
+                          and set its --advertise-client-urls to an address that clients can reach";
+            Check::Configuration.warning(problem, action)
+        }
+        (false, Ok(())) => {
+            let problem = format!("{name} responds to this client, but not to the queried member");
+            let action = "it is running: keep its data, and check the network between the members";
+            Check::Members.warning(problem, action)
+        }
+        (true, Ok(())) | (false, Err(_)) => return None,
     };
-    let alarms = match &skipped {
-        Some(_) => alarm::list(client).await.map(|response| response.alarms),
-        // `inspected` has them, with their causes.
-        None => Ok(Vec::new()),
-    };
-    let endpoints = endpoints.into_iter().map(|(endpoint, header)| (endpoint, header.cluster_id));
-    let has_users = has_users(client).await;
-    let has_guests = skipped.is_none() && has_users == Some(true) && has_guests(client).await;
-    let cluster = Cluster {
-        endpoints: endpoints.collect(),
-        split,
-        members,
-        inspected,
-        alarms,
-        has_users,
-        has_guests,
-    };
-    Ok((cluster, skipped))
+    Some(Finding { member_id: member.id, ..finding })
+}
+
+/// Checks that the member itself responds at its advertised URLs.
+async fn probe(report: &Report, member: &Member) -> Result<(), Failure> {
+    let client = member_client(report.client.settings(), &member.client_urls)?;
+    let header = client.read(MembersRequest {}).await?.header.unwrap_or_default();
+    let cluster_id = report.cluster.header.unwrap_or_default().cluster_id;
+    if header.member_id != member.id || header.cluster_id != cluster_id {
+        return Err(Failure::error(WRONG_MEMBER));
+    }
+    Ok(())
 }
 
 /// Checks the certificates that this program uses: members need not know their clients' authority.
@@ -104,135 +140,63 @@ fn client_certificates(client: &Client) -> impl Iterator<Item = Finding> {
             expires_at_s: file.expires_at_s,
             days_left: (file.expires_at_s - now_s).div_euclid(24 * 60 * 60),
         };
-        checks::expiry("this client", &certificate)
+        certificate_expiry("this client", &certificate)
     })
 }
 
-/// Whether authentication is enabled; `None` if that is unknown.
-async fn has_users(client: &Client) -> Option<bool> {
-    if let Ok(status) = client.read(AuthStatusRequest {}).await {
-        return Some(status.enabled);
+/// Describes the directories that servers have moved aside. They are no problem.
+fn moved_directories(cluster: &MembersResponse) -> Vec<String> {
+    let mut notes = Vec::new();
+    for member in &cluster.members {
+        for directory in member.status.iter().flat_map(|status| &status.moved_directories) {
+            notes.push(format!(
+                "{} keeps {} ({}): its files from before a rejoin, a repair or a rescue. They may \
+                 have writes that the cluster lacks; `quorate rescue` reads them",
+                member_name(member),
+                directory.path,
+                size(directory.bytes)
+            ));
+        }
     }
-    // That call needs a leader, the role root, and etcd 3.5. So try a read without a login.
-    let anonymous = Client::new(Settings { user: String::new(), ..client.settings().clone() });
-    let request = RangeRequest { serializable: true, ..RangeRequest::of("\0") };
-    match anonymous.ok()?.read(request).await {
-        // A certificate may have been the login.
-        Ok(_) => client.settings().cert.is_none().then_some(false),
-        Err(error) => matches!(error.reason(), Some(Reason::NoUser | Reason::PermissionDenied))
-            .then_some(true),
-    }
+    notes
 }
 
-/// Whether v2 clients without a login may read arbitrary keys, as after `PUT /v2/auth/enable`.
-async fn has_guests(client: &Client) -> bool {
-    // Without this role, the request below would only be logged as a refusal.
-    if client.read(AuthRoleGetRequest { role: "guest".to_owned() }).await.is_err() {
-        return false;
-    }
-    // Requests by HTTP have no password, but a certificate could be a login.
-    let settings = Settings { cert: None, key: None, ..client.settings().clone() };
-    for endpoint in &settings.endpoints {
-        if let Ok(anonymous) = member_client(&settings, std::slice::from_ref(endpoint))
-            && let Ok(body) = anonymous.http_get("/v2/keys/_doctor").await
-        {
-            // "Key not found" is only sent to those who may read the key.
-            return body.contains(r#""errorCode":100"#);
+impl Examination {
+    fn print(&self, print: Printer) -> Result<(), Failure> {
+        match print.format {
+            Format::Json => print.line(self.json()),
+            Format::Simple => print.line(self.text()),
+            Format::Fields | Format::Table | Format::Protobuf => Err(print.unsupported()),
         }
     }
-    false
-}
 
-/// The endpoints that respond, with the ids of their members and clusters.
-async fn identify_endpoints(client: &Client) -> Vec<(String, ResponseHeader)> {
-    let headers = client.settings().endpoints.iter().map(async |endpoint| {
-        let client = member_client(client.settings(), std::slice::from_ref(endpoint)).ok()?;
-        let status = client.read(StatusRequest {}).await.ok()?;
-        Some((endpoint.clone(), status.header?))
-    });
-    join_all(headers).await.into_iter().flatten().collect()
-}
-
-/// Reads a member's status and metrics at its advertised URLs, or else at one of `endpoints`.
-async fn query_member(
-    client: &Client,
-    member: quorate_proto::etcdserverpb::Member,
-    cluster_id: u64,
-    endpoints: &[(String, ResponseHeader)],
-) -> Member {
-    let is_expected_member =
-        |header: &ResponseHeader| (header.member_id, header.cluster_id) == (member.id, cluster_id);
-    let query = async |urls: &[String]| {
-        if urls.is_empty() {
-            return Err(Failure::error("it has no client URL"));
+    fn json(&self) -> serde_json::Value {
+        let problems = self.findings.iter().map(|Finding { check, problem, action, .. }| {
+            json!({"check": check, "problem": problem, "action": action})
+        });
+        let problems: Vec<_> = problems.collect();
+        let skipped = self.skip_reason.iter().flat_map(|_| NEEDS_QUORATE.map(Check::name));
+        let skipped: Vec<_> = skipped.collect();
+        let mut report =
+            json!({"problems": problems, "skipped": skipped, "skipped_because": self.skip_reason});
+        if !self.notes.is_empty() {
+            report["notes"] = self.notes.clone().into();
         }
-        let client = member_client(client.settings(), urls)?;
-        let status = client.read(StatusRequest {}).await?;
-        if !status.header.as_ref().is_some_and(is_expected_member) {
-            return Err(Failure::error("a different server is listening at its URL"));
-        }
-        let metrics = client.http_get("/metrics").await.unwrap_or_default();
-        Ok((status, Metrics::parse(&metrics)))
-    };
-    let mut result = query(&member.client_ur_ls).await;
-    let mut url_error = None;
-    if let Err(failure) = &result
-        && let Some((endpoint, _)) = endpoints.iter().find(|(_, header)| is_expected_member(header))
-        && let Ok(report) = query(std::slice::from_ref(endpoint)).await
-    {
-        url_error = Some(failure.text.clone());
-        result = Ok(report);
+        report
     }
-    let (status, metrics) = match result {
-        Ok((status, metrics)) => (Ok(status), metrics),
-        Err(failure) => (Err(failure.text), Metrics::default()),
-    };
-    Member { member, status, metrics, url_error }
-}
 
-fn show(
-    print: Printer,
-    findings: &[Finding],
-    notes: &[String],
-    skipped: Option<&str>,
-) -> Result<(), Failure> {
-    match print.format {
-        Format::Json => {
-            let problems = findings.iter().map(|finding| {
-                let check = finding.check;
-                let problem = &finding.problem;
-                let action = &finding.action;
-                json!({"check": check, "problem": problem, "action": action})
-            });
-            let problems: Vec<_> = problems.collect();
-            let checks = if skipped.is_some() { NEEDS_QUORATE } else { &[] };
-            let mut report =
-                json!({"problems": problems, "skipped": checks, "skipped_because": skipped});
-            if !notes.is_empty() {
-                report["notes"] = notes.into();
-            }
-            print.line(report)
+    fn text(&self) -> String {
+        let mut lines: Vec<_> = self.findings.iter().map(describe).collect();
+        lines.extend(self.notes.iter().map(|note| format!("note: {note}")));
+        if let Some(reason) = &self.skip_reason {
+            let checks = NEEDS_QUORATE.map(Check::name).join(", ");
+            lines.push(format!("not checked: {checks} ({reason})"));
         }
-        Format::Simple => {
-            for found in findings {
-                let check = found.check;
-                let problem = &found.problem;
-                let action = &found.action;
-                print.line(format_args!("{check}: {problem}\n    {action}"))?;
-            }
-            for note in notes {
-                print.line(format_args!("note: {note}"))?;
-            }
-            if let Some(reason) = skipped {
-                let checks = NEEDS_QUORATE.join(", ");
-                print.line(format_args!("not checked: {checks} ({reason})"))?;
-            }
-            print.line(match findings.len() {
-                0 => "no problems found".to_owned(),
-                1 => "1 problem found".to_owned(),
-                count => format!("{count} problems found"),
-            })
-        }
-        Format::Fields | Format::Table | Format::Protobuf => Err(print.unsupported()),
+        lines.push(match self.findings.len() {
+            0 => "no problems found".to_owned(),
+            1 => "1 problem found".to_owned(),
+            count => format!("{count} problems found"),
+        });
+        lines.join("\n")
     }
 }

@@ -4,14 +4,19 @@
 //! all of them read it (docs/formats/command.md).
 
 use quorate_client::cli::failure::Failure;
+use quorate_diagnosis::member_name;
+use quorate_proto::inspect::{Finding, Member, MembersResponse};
 use serde_json::json;
 
-use super::doctor::checks::{Cluster, Member};
-use crate::context::Context;
+use super::report::{Report, explain_login};
+use crate::context::{Context, inspect_failure};
 use crate::print::Format;
 
 /// All releases, oldest first. The last one is this program's, which may be unreleased.
 const RELEASES: &[&str] = &["0.1.0", "0.2.0-dev"];
+/// A member that is further behind is catching up. Less is normal under load, since members are not
+/// asked at once.
+const MAX_ENTRIES_BEHIND: u64 = 10_000;
 
 /// A released version. Later ones are greater.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
@@ -51,10 +56,16 @@ fn find(version: &str) -> Option<Release> {
 impl Upgrade {
     pub(super) async fn run(self, Context { client, print }: &Context) -> Result<(), Failure> {
         let Self::Check { version: target } = self;
-        let (cluster, _) = super::doctor::collect(client).await?;
-        let obstacles = obstacles(&cluster, target);
-        let order = order(&cluster, target);
-        let notes = [availability(&cluster)];
+        let report = match Report::fetch(client).await {
+            Ok(report) => report,
+            Err(error) => return Err(explain_login(client, inspect_failure(error)).await),
+        };
+        let describe = |finding: &Finding| format!("{}: {}", finding.problem, finding.action);
+        let mut obstacles: Vec<_> = report.errors().map(describe).collect();
+        let members = report.cluster.members.iter();
+        obstacles.extend(members.filter_map(|member| obstacle(member, target)));
+        let order = order(&report.cluster, target);
+        let notes = [availability(&report.cluster)];
         let version = target.version;
         print.line(match print.format {
             Format::Json => {
@@ -76,46 +87,42 @@ impl Upgrade {
     }
 }
 
-/// The release that a member runs; `None` for etcd and for later versions.
+/// The release that a member runs; `None` for later versions.
 fn running(member: &Member) -> Option<Release> {
-    let version = member.metrics.label("quorate_build_info", "version")?;
-    find(version)
+    find(&member.status.as_ref()?.version)
 }
 
-fn obstacles(cluster: &Cluster, target: Release) -> Vec<String> {
-    let findings = cluster.check_before_restart().into_iter();
-    let findings = findings.map(|finding| format!("{}: {}", finding.problem, finding.action));
-    let responding = cluster.members.iter().filter(|member| member.status.is_ok());
-    let unfit = responding.filter_map(|member| {
-        let name = member.name();
-        let Some(running) = running(member) else {
-            return Some(format!(
-                "{name} is running an unknown version: use that version's quoratectl, or `quorate \
-                 migrate` if it is etcd"
-            ));
-        };
-        (running > target).then(|| {
-            format!(
-                "{name} is running {}, which is newer: downgrades are not supported",
-                running.version
-            )
-        })
-    });
-    findings.chain(unfit).collect()
+/// What the findings do not say about a member, because it matters only for an upgrade.
+fn obstacle(member: &Member, target: Release) -> Option<String> {
+    let name = member_name(member);
+    if !member.is_reachable {
+        return member.is_learner.then(|| format!("{name} is not responding: start it"));
+    }
+    let Some(running) = running(member) else {
+        return Some(format!(
+            "{name} is running an unknown version: use that version's quoratectl"
+        ));
+    };
+    if running > target {
+        let version = running.version;
+        return Some(format!(
+            "{name} is running {version}, which is newer: downgrades are not supported"
+        ));
+    }
+    let is_behind = member.entries_behind > MAX_ENTRIES_BEHIND;
+    is_behind.then(|| format!("{name} is catching up: wait, or check its log"))
 }
 
 /// The members that do not run `target` yet. The leader comes last, so that it changes only once.
-fn order(cluster: &Cluster, target: Release) -> Vec<String> {
+fn order(cluster: &MembersResponse, target: Release) -> Vec<String> {
     let mut members: Vec<_> = cluster.members.iter().collect();
     members.retain(|member| running(member) != Some(target));
-    let leads =
-        |member: &Member| matches!(&member.status, Ok(status) if status.leader == member.member.id);
-    members.sort_by_key(|member| (leads(member), member.name()));
-    members.into_iter().map(Member::name).collect()
+    members.sort_by_key(|member| (member.is_leader, member_name(member)));
+    members.into_iter().map(member_name).collect()
 }
 
-fn availability(cluster: &Cluster) -> &'static str {
-    if cluster.voters() < 3 {
+fn availability(cluster: &MembersResponse) -> &'static str {
+    if cluster.members.iter().filter(|member| !member.is_learner).count() < 3 {
         "the cluster will be unavailable during each restart because it has fewer than 3 voting \
          members"
     } else {
@@ -125,35 +132,32 @@ fn availability(cluster: &Cluster) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::etcdserverpb::{self, StatusResponse};
+    use quorate_proto::inspect::MemberStatus;
 
     use super::*;
-    use crate::metrics::Metrics;
 
-    const OLD: &str = "quorate_build_info{version=\"0.1.0+local\"} 1";
-    const NEW: &str = concat!("quorate_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"} 1");
+    const OLD: &str = "0.1.0+local";
+    const NEW: &str = env!("CARGO_PKG_VERSION");
 
     fn current() -> Release {
         release(env!("CARGO_PKG_VERSION")).unwrap()
     }
 
-    /// Members with these metrics, of which m1 leads.
-    fn cluster(metrics: &[&str]) -> Cluster {
-        let member = |(id, metrics): (u64, &&str)| Member {
-            url_error: None,
-            member: etcdserverpb::Member { id, name: format!("m{id}"), ..Default::default() },
-            status: Ok(StatusResponse { leader: 1, ..Default::default() }),
-            metrics: Metrics::parse(metrics),
+    /// Members with these versions, of which m1 leads.
+    fn cluster(versions: &[&str]) -> MembersResponse {
+        let member = |(id, version): (u64, &&str)| Member {
+            id,
+            name: format!("m{id}"),
+            is_leader: id == 1,
+            is_reachable: true,
+            status: Some(MemberStatus { version: version.to_string(), ..Default::default() }),
+            ..Member::default()
         };
-        Cluster {
-            endpoints: Vec::new(),
-            split: None,
-            members: (1..).zip(metrics).map(member).collect(),
-            inspected: Default::default(),
-            alarms: Ok(Vec::new()),
-            has_users: None,
-            has_guests: false,
-        }
+        MembersResponse { members: (1..).zip(versions).map(member).collect(), ..Default::default() }
+    }
+
+    fn obstacles(cluster: &MembersResponse, target: Release) -> Vec<String> {
+        cluster.members.iter().filter_map(|member| obstacle(member, target)).collect()
     }
 
     #[test]
@@ -187,8 +191,9 @@ mod tests {
     #[test]
     fn newer_and_unhealthy_members_block_a_version_change() {
         let mut cluster = cluster(&[NEW, "", OLD, OLD]);
-        cluster.members[2].status = Err("refused".to_owned());
-        cluster.members[0].status.as_mut().unwrap().raft_index = 1_000_000;
+        cluster.members[2].is_reachable = false;
+        cluster.members[2].is_learner = true;
+        cluster.members[3].entries_behind = 1_000_000;
         let found = obstacles(&cluster, release("0.1.0").unwrap()).join("\n");
         for text in [
             "which is newer: downgrades are not supported",

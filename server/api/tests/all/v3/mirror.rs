@@ -48,6 +48,7 @@ fn a_mirror_refuses_reads_until_it_is_complete_and_writes_until_it_ends() {
         let refused = put(&channel).await.expect_err("it is read-only");
         assert_eq!(refused.code(), Code::FailedPrecondition);
         assert!(refused.message().contains("read-only"));
+        assert!(has_migration_finding(&member).await);
         let refused = time_to_live(&channel).await.expect_err("no time runs");
         assert_eq!(refused.code(), Code::FailedPrecondition);
         let again = mirror.write(writes(8, 9)).await.expect_err("a repetition");
@@ -58,6 +59,7 @@ fn a_mirror_refuses_reads_until_it_is_complete_and_writes_until_it_ends() {
             .await
             .expect("the latest revision");
         put(&channel).await.expect("an ordinary cluster");
+        assert!(!has_migration_finding(&member).await);
         let left = time_to_live(&channel).await.expect("a lease with its full time");
         assert!((50..=60).contains(&left), "{left}");
         member.stop().await;
@@ -115,4 +117,9 @@ async fn time_to_live(channel: &Channel) -> Result<i64, Status> {
     let request = LeaseTimeToLiveRequest { id: ID, keys: false };
     let mut client = LeaseClient::new(channel.clone());
     Ok(client.lease_time_to_live(request).await?.into_inner().ttl)
+}
+
+async fn has_migration_finding(member: &Member) -> bool {
+    let response = http::fetch(member.client.address, "POST /v3/inspect/members", "", "{}").await;
+    response.body.contains("it is the target of a migration")
 }

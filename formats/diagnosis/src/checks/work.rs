@@ -1,8 +1,24 @@
 //! Explains background work that is stuck or keeps failing.
 
-use quorate_proto::inspect::WorkProblem;
+use quorate_driver::{Problem, Work};
+use quorate_proto::inspect::{Finding, Severity, WorkProblem};
 
-use super::facts::{Finding, finding};
+use crate::finding::Check;
+
+/// Converts a problem of the driver for a member's status.
+pub fn work_problem(problem: Problem) -> WorkProblem {
+    WorkProblem {
+        work: problem.work.name().to_owned(),
+        peer_id: problem.peer,
+        stuck_ms: problem.stuck_ms,
+        failures: problem.failures,
+        cause: problem.cause,
+    }
+}
+
+pub(super) fn is_stalled_log(problem: &WorkProblem) -> bool {
+    problem.work == Work::Log.name()
+}
 
 /// `name` is the member that reports the problem, and `peer` the other member of a transfer or
 /// join.
@@ -50,7 +66,12 @@ pub(super) fn explain(name: &str, peer: &str, problem: &WorkProblem) -> Finding 
         0 => format!("has made no progress for {} s", problem.stuck_ms / 1_000),
         failures => format!("has failed {failures} times in a row"),
     };
-    finding("background work", format!("{subject} {state}: {}", problem.cause), action)
+    let text = format!("{subject} {state}: {}", problem.cause);
+    // Such a member accepts no writes.
+    if is_stalled_log(problem) {
+        return Check::DiskLatency.finding(Severity::Error, text, action);
+    }
+    Check::BackgroundWork.warning(text, action)
 }
 
 #[cfg(test)]

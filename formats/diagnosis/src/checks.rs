@@ -1,0 +1,33 @@
+//! The checks, by subject.
+
+pub(crate) mod alarms;
+mod backups;
+mod exposure;
+pub(crate) mod histories;
+pub(crate) mod member;
+mod membership;
+mod migration;
+mod settings;
+pub(crate) mod work;
+
+use std::cmp::Reverse;
+
+use quorate_proto::inspect::Finding;
+
+use crate::cluster::Cluster;
+
+/// Runs all checks. Another history comes first, because other advice may be wrong until the
+/// operator has chosen one. The others follow by severity.
+pub(crate) fn run(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let mut findings = histories::check(cluster);
+    let conflicts = findings.len();
+    findings.extend(membership::check(cluster, conflicts > 0));
+    findings.extend(alarms::check(cluster));
+    findings.extend(migration::check(cluster));
+    findings.extend(member::check(cluster));
+    findings.extend(backups::check(cluster));
+    findings.extend(settings::check(cluster));
+    findings.extend(exposure::check(cluster));
+    findings[conflicts..].sort_by_key(|finding| Reverse(finding.severity));
+    findings
+}

@@ -1,0 +1,80 @@
+//! Writes that this cluster may lack: in another cluster, or in the backup.
+
+use std::collections::BTreeMap;
+
+use quorate_proto::inspect::{Finding, LastWrite, Severity};
+
+use crate::cluster::Cluster;
+use crate::finding::Check;
+
+/// What to do about two clusters that should be one.
+pub const TWO_HISTORIES_ADVICE: &str = "each side may have writes that the other lacks, and a \
+    damaged or restarted member may have later ones than it reports. Run `quorate rescue \
+    --data-dir=DIR` on a server that has the data you want. It compares the two, changes nothing, \
+    and prints the command that keeps one. If the clusters are unrelated, check --initial-cluster \
+    and the peer URLs";
+
+const OTHER_BACKUP_ADVICE: &str = "this cluster is still backed up, but a restore may not choose \
+    it. To compare the two, run `quorate rescue --data-dir=DIR` on a member's host, which changes \
+    nothing. If the other one was a trial or is given up, stop its cluster or change its \
+    --backup-to, and move its folder out of the location";
+
+const NEWER_BACKUP_ADVICE: &str = "new writes are not backed up. Stop the clients if you can, and \
+    keep the backup. To compare the two and bring those writes back, run `quorate rescue \
+    --data-dir=DIR` on a member's host; it changes nothing without --apply";
+
+pub(super) fn check(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let statuses = || cluster.statuses().map(|(_, status)| status);
+    let writes = statuses().filter_map(|status| status.last_write);
+    let ours = writes.max_by_key(|write| write.revision).unwrap_or_default();
+    let mut others = BTreeMap::<u64, BTreeMap<u64, LastWrite>>::new();
+    for theirs in statuses().flat_map(|status| &status.other_histories) {
+        others.entry(theirs.cluster_id).or_default().insert(theirs.member_id, *theirs);
+    }
+    let splits = others.values().map(|members| other_cluster(cluster, ours, members));
+    let mut findings: Vec<_> = splits.collect();
+    let backups = || statuses().flat_map(|status| &status.backup);
+    if let Some(end) = backups().find_map(|backup| backup.newer_write) {
+        let cause = format!(
+            "the backup has newer writes, up to {end}, which this cluster lacks; its own last \
+             write is {ours}. Its disks may have been rolled back, or a copy of it may be running"
+        );
+        findings.push(two_histories(&cause, NEWER_BACKUP_ADVICE));
+    }
+    if let Some(backup) = backups().find(|backup| !backup.other_history.is_empty()) {
+        findings.push(two_histories(&backup.other_history, OTHER_BACKUP_ADVICE));
+    }
+    findings
+}
+
+fn two_histories(cause: &str, action: &str) -> Finding {
+    Check::History.finding(Severity::Error, format!("Two histories: {cause}"), action)
+}
+
+/// `members` are those of one other cluster, by id.
+fn other_cluster(
+    cluster: &Cluster<'_>,
+    ours: LastWrite,
+    members: &BTreeMap<u64, LastWrite>,
+) -> Finding {
+    let theirs = members.values().max_by_key(|write| write.revision).copied().unwrap_or_default();
+    let names: Vec<_> = members.keys().map(|id| cluster.name(*id)).collect();
+    let other = match theirs.cluster_id {
+        0 => "another cluster".to_owned(),
+        id if id == ours.cluster_id => "another cluster with the same ID".to_owned(),
+        id => format!("another cluster ({id:x})"),
+    };
+    let activity = if members.values().all(|theirs| theirs.is_stopped) {
+        "has stopped, with entries that this one lacks,"
+    } else {
+        "is running"
+    };
+    // A server that has restarted behind its fence has not read its log.
+    let last = if theirs.revision == 0 { "unknown".to_owned() } else { theirs.to_string() };
+    let cause = format!(
+        "{other} {activity} on {}. Its last write is {last}; that of this cluster ({:x}) is {ours}",
+        names.join(", "),
+        ours.cluster_id
+    );
+    two_histories(&cause, TWO_HISTORIES_ADVICE)
+}

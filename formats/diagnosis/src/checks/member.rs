@@ -1,0 +1,231 @@
+//! What each member reports about itself.
+
+use quorate_proto::inspect::{Certificate, Finding, Member, MemberStatus, Severity};
+use quorate_proto::size::size;
+
+use super::work;
+use crate::cluster::Cluster;
+use crate::finding::Check;
+
+/// As in the server, which logs a warning.
+const MAX_CLOCK_MS: u64 = 1_000;
+const MIN_CERTIFICATE_DAYS: i64 = 30;
+const MIN_FREE_BYTES: u64 = 1 << 30;
+/// The part of the quota, and of the memory for keys, that may be used without a warning.
+const MAX_USED_PERCENT: u64 = 80;
+
+/// The report of one member.
+struct Report<'a> {
+    cluster: &'a Cluster<'a>,
+    member: &'a Member,
+    status: &'a MemberStatus,
+    name: String,
+}
+
+pub(super) fn check(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let reports = cluster.statuses().map(|(member, status)| {
+        let name = cluster.name(member.id);
+        Report { cluster, member, status, name }
+    });
+    let mut findings: Vec<_> = reports.flat_map(|report| report.findings()).collect();
+    findings.extend(quota(cluster));
+    findings
+}
+
+impl Report<'_> {
+    fn findings(&self) -> Vec<Finding> {
+        let checks = [
+            self.quarantine(),
+            self.cut_off(),
+            self.corrupt_values(),
+            self.slow_disk(),
+            self.free_disk_space(),
+            self.memory(),
+            self.evictions(),
+            self.clock(),
+        ];
+        let mut findings: Vec<_> = checks.into_iter().flatten().collect();
+        for problem in &self.status.work_problems {
+            findings.push(work::explain(&self.name, &self.cluster.name(problem.peer_id), problem));
+        }
+        for certificate in &self.status.certificates {
+            findings.extend(certificate_expiry(&self.name, certificate));
+        }
+        for finding in &mut findings {
+            finding.member_id = self.member.id;
+        }
+        findings
+    }
+
+    /// The finding of the alarm has the cause, and says more about the consequences.
+    fn has_space_alarm(&self) -> bool {
+        let mut alarms = self.cluster.report.alarms.iter();
+        alarms.any(|alarm| alarm.member_id == self.member.id && alarm.name == "NOSPACE")
+    }
+
+    fn quarantine(&self) -> Option<Finding> {
+        if self.status.quarantine.is_empty() {
+            return None;
+        }
+        let problem = format!("{} is not serving clients: {}", self.name, self.status.quarantine);
+        let action = if self.cluster.has_leader() {
+            "it will resync from the other members automatically; if this happens again, check its \
+             memory and disk"
+        } else {
+            "keep its files: they may have the only copy of some writes"
+        };
+        Some(Check::Quarantine.finding(Severity::Error, problem, action))
+    }
+
+    fn cut_off(&self) -> Option<Finding> {
+        let has_known_cause = !self.cluster.has_leader()
+            || !self.status.quarantine.is_empty()
+            || self.status.work_problems.iter().any(work::is_stalled_log);
+        if !self.status.is_cut_off || has_known_cause {
+            return None;
+        }
+        let problem =
+            format!("{} is not keeping up with the leader, so writes to it fail", self.name);
+        let action = "check its log, its disk, and its connection to the leader";
+        Some(Check::Members.finding(Severity::Error, problem, action))
+    }
+
+    fn corrupt_values(&self) -> Option<Finding> {
+        if self.status.corrupt_keys.is_empty() {
+            return None;
+        }
+        let problem = format!(
+            "{} has corrupt values, and no other member has sent an intact copy: {}",
+            self.name,
+            self.status.corrupt_keys.join(", ")
+        );
+        let action = "start any members that are down, and read these keys again. If that fails, \
+                      write them again, for example from a backup. Check this member's disk";
+        Some(Check::Corruption.finding(Severity::Error, problem, action))
+    }
+
+    fn slow_disk(&self) -> Option<Finding> {
+        let syncs = self.status.slow_syncs?;
+        let problem = format!(
+            "the disk on {} is slow: {} of its {} syncs in the last {} s took {} ms on average",
+            self.name, syncs.count, syncs.total, syncs.window_s, syncs.mean_ms
+        );
+        let action = if self.cluster.has_leader() {
+            "writes may wait for this disk. Check what else writes to it, and whether its volume \
+             is throttled. `quoratectl top` shows the load"
+        } else {
+            "an election waits for two such syncs. Keep the member running, and check its volume. \
+             Requests time out if a sync takes over 3 s, unless you raise --election-timeout"
+        };
+        Some(Check::DiskLatency.warning(problem, action))
+    }
+
+    fn free_disk_space(&self) -> Option<Finding> {
+        let status = self.status;
+        let action = "delete keys and compact, free up space on the data volume, or expand the \
+                      volume. When the disk is full, history is compacted early; if that is not \
+                      enough, writes are rejected";
+        if status.is_disk_short {
+            let problem = format!("{} is out of disk space", self.name);
+            let finding = Check::FreeDiskSpace.finding(Severity::Error, problem, action);
+            return (!self.has_space_alarm()).then_some(finding);
+        }
+        // A small volume is large enough while the data directory can double.
+        (status.disk_free < MIN_FREE_BYTES.min(status.db_size)).then(|| {
+            let free = size(status.disk_free);
+            let problem = format!("the disk on {} has only {free} left", self.name);
+            Check::FreeDiskSpace.warning(problem, action)
+        })
+    }
+
+    /// This also covers replicas, which raise no alarm.
+    fn memory(&self) -> Option<Finding> {
+        let status = self.status;
+        let percent = percent(status.keys_memory_bytes, status.max_keys_memory_bytes)?;
+        if percent <= MAX_USED_PERCENT || (status.is_memory_short && self.has_space_alarm()) {
+            return None;
+        }
+        let problem = format!(
+            "{} is using {percent}% of the memory available for keys (memory limit: {})",
+            self.name,
+            size(status.memory_limit_bytes)
+        );
+        let action = "delete keys or add memory (see --memory-limit-bytes). At 100%, a voter \
+                      rejects writes and a replica may be killed";
+        let severity = if status.is_memory_short { Severity::Error } else { Severity::Warning };
+        Some(Check::Memory.finding(severity, problem, action))
+    }
+
+    fn evictions(&self) -> Option<Finding> {
+        let count = self.status.evicted_connections;
+        (count > 0).then(|| {
+            let problem = format!(
+                "{} has closed {count} connections for lack of memory or open files, some within \
+                 the last hour",
+                self.name
+            );
+            let action = "find the client with `quoratectl clients`, or raise the limit that the \
+                          member's log names";
+            Check::Connections.warning(problem, action)
+        })
+    }
+
+    fn clock(&self) -> Option<Finding> {
+        let ahead_ms = self.member.clock_ahead_ms;
+        (ahead_ms.unsigned_abs() > MAX_CLOCK_MS).then(|| {
+            let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
+            let seconds = ahead_ms.unsigned_abs() as f64 / 1e3;
+            let problem = format!(
+                "the clock on {} is {seconds:.1} s {direction} the clock on {}",
+                self.name,
+                self.cluster.observer_name()
+            );
+            let action = "synchronize the clocks on all machines, for example with chrony";
+            Check::Clocks.warning(problem, action)
+        })
+    }
+}
+
+/// All members have the same data, so only the fullest one is reported.
+fn quota(cluster: &Cluster<'_>) -> Option<Finding> {
+    let usage = cluster.statuses().filter_map(|(member, status)| {
+        Some((percent(status.db_size_in_use, status.quota)?, member, status))
+    });
+    let (percent, member, status) = usage.max_by_key(|(percent, ..)| *percent)?;
+    if percent <= MAX_USED_PERCENT {
+        return None;
+    }
+    let name = cluster.name(member.id);
+    let mut problem = format!("{name} is using {percent}% of its {} quota", size(status.quota));
+    let mut kinds = cluster.statuses().map(|(_, status)| &status.growing_kind);
+    if let Some(kind) = kinds.find(|kind| !kind.is_empty()) {
+        problem += &format!(". {kind} is growing, and its writes are rejected at a full quota");
+    }
+    let action = "delete keys and compact, or restart the members with a larger \
+                  --quota-backend-bytes. `quoratectl du` shows what is using the space";
+    Some(Check::Quota.warning(problem, action))
+}
+
+/// `None` if there is no limit.
+fn percent(bytes: u64, max_bytes: u64) -> Option<u64> {
+    bytes.saturating_mul(100).checked_div(max_bytes)
+}
+
+/// Checks a file of certificates that `owner` presents or trusts.
+pub fn certificate_expiry(owner: &str, certificate: &Certificate) -> Option<Finding> {
+    let file = &certificate.file;
+    let flag = &certificate.flag;
+    let expiry = match certificate.days_left {
+        ..0 => "has expired".to_owned(),
+        days @ 0..MIN_CERTIFICATE_DAYS => format!("expires in {days} days"),
+        _ => return None,
+    };
+    let problem = format!("certificate {file} on {owner} (--{flag}) {expiry}");
+    let action = if flag.ends_with("trusted-ca-file") || flag == "cacert" {
+        "certificates signed by an expired CA are rejected: renew the CA on all members and \
+         clients, or remove it from the file if it is no longer used"
+    } else {
+        "replace the file: new connections will use it without a restart"
+    };
+    Some(Check::Certificates.warning(problem, action))
+}

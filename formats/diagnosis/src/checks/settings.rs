@@ -1,0 +1,103 @@
+//! Settings that differ between members, and URLs that cannot work.
+
+use std::collections::BTreeSet;
+
+use quorate_proto::inspect::{Finding, Member, MemberStatus};
+
+use crate::cluster::{Cluster, is_local_only, is_loopback};
+use crate::finding::Check;
+
+pub(super) fn check(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let of_status = |check, subject, value: fn(&MemberStatus) -> String| {
+        difference(cluster, check, subject, |member| member.status.as_ref().map(value))
+    };
+    let differences = [
+        of_status(Check::Versions, "version", |status| status.version.clone()),
+        of_status(Check::Quota, "--quota-backend-bytes", |status| status.quota.to_string()),
+        of_status(Check::Timeouts, "--heartbeat-interval", |status| {
+            format!("{} ms", status.heartbeat_interval_ms)
+        }),
+        of_status(Check::Timeouts, "--election-timeout", |status| {
+            format!("{} ms", status.election_timeout_ms)
+        }),
+        difference(cluster, Check::Configuration, "TLS for clients", |member| {
+            describe_tls(&member.client_urls)
+        }),
+        difference(cluster, Check::Configuration, "TLS for peers", |member| {
+            describe_tls(&member.peer_urls)
+        }),
+    ];
+    let mut findings: Vec<_> = differences.into_iter().flatten().collect();
+    findings.extend(different_flags(cluster));
+    findings.extend(cluster.members().flat_map(|member| unreachable_urls(cluster, member)));
+    findings
+}
+
+/// Reports a value that differs between the members that have one.
+pub(super) fn difference(
+    cluster: &Cluster<'_>,
+    check: Check,
+    subject: &str,
+    value: impl Fn(&Member) -> Option<String>,
+) -> Option<Finding> {
+    let values =
+        cluster.members().filter_map(|member| Some((cluster.name(member.id), value(member)?)));
+    let mut values: Vec<_> = values.collect();
+    if values.iter().all(|(_, value)| *value == values[0].1) {
+        return None;
+    }
+    values.sort();
+    let values: Vec<_> = values.iter().map(|(name, value)| format!("{name}: {value}")).collect();
+    let problem = format!("{subject} differs between members ({})", values.join(", "));
+    let action = if check == Check::Versions {
+        "upgrade the remaining members, one at a time"
+    } else {
+        "restart the members one at a time, all with the same settings"
+    };
+    Some(check.warning(problem, action))
+}
+
+/// `None` for a member that has not published its URLs yet.
+fn describe_tls(urls: &[String]) -> Option<String> {
+    if urls.is_empty() {
+        return None;
+    }
+    let has_tls = urls.iter().any(|url| url.starts_with("https:") || url.starts_with("unixs:"));
+    Some(if has_tls { "on" } else { "off" }.to_owned())
+}
+
+/// A member of another version may report other flags, or none.
+fn different_flags(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let settings = cluster.statuses().flat_map(|(_, status)| &status.settings);
+    let flags: BTreeSet<_> = settings.map(|setting| &setting.flag).collect();
+    let findings = flags.into_iter().filter_map(|flag| {
+        difference(cluster, Check::Configuration, &format!("--{flag}"), |member| {
+            let mut settings = member.status.as_ref()?.settings.iter();
+            Some(settings.find(|setting| setting.flag == *flag)?.value.clone())
+        })
+    });
+    findings.collect()
+}
+
+/// The URLs at which other machines cannot reach a member.
+fn unreachable_urls(cluster: &Cluster<'_>, member: &Member) -> Vec<Finding> {
+    let all_urls = member.client_urls.iter().chain(&member.peer_urls);
+    let is_unspecified = |url: &&String| url.contains("://0.0.0.0") || url.contains("://[::]");
+    let mut urls: Vec<_> = all_urls.filter(is_unspecified).collect();
+    let has_remote_peers = member.peer_urls.iter().all(|url| !is_loopback(url));
+    if let [url] = &member.client_urls[..]
+        && is_loopback(url)
+        && has_remote_peers
+        && !is_local_only(cluster.report, member)
+    {
+        urls.push(url);
+    }
+    let findings = urls.into_iter().map(|url| {
+        let name = cluster.name(member.id);
+        let problem = format!("{name} advertises {url}, which other machines cannot reach");
+        let action = "set --advertise-client-urls or --initial-advertise-peer-urls to a routable \
+                      address; to change an existing member's peer URLs, use `member update`";
+        Finding { member_id: member.id, ..Check::Configuration.warning(problem, action) }
+    });
+    findings.collect()
+}

@@ -1,0 +1,35 @@
+//! Finds what is wrong with a cluster in what its members report. No clocks, files or sockets.
+//!
+//! Each member keeps what only it can know, from recent data: whether its syncs are slow
+//! ([`RecentSyncs`]), which work is stuck, and whether it could take over the backup. It reports
+//! that in its `MemberStatus`. The member that an operator asks collects these in a [`Survey`],
+//! which turns them into *findings*. `doctor`, `status`, the console, `/diagnosis` and the metric
+//! `quorate_findings` only present those, so they cannot disagree.
+//!
+//! A finding says what was observed, and then what to do. That advice must be harmless if the
+//! diagnosis is wrong.
+//!
+//! DIAGNOSIS-1: a rescue is advised for a lost quorum only if the intact voters are no majority,
+//!     and no missing voter is running.
+//! DIAGNOSIS-2: a cluster that has had no fault for 20 seconds, and has caught up, has no finding
+//!     about its members or their disks.
+//! DIAGNOSIS-3: a member whose syncs are all slow says so within 20 seconds, if it has had three.
+//!
+//! Source: docs/decisions/028-findings.md.
+
+mod checks;
+mod cluster;
+mod finding;
+mod survey;
+mod syncs;
+
+pub use checks::histories::TWO_HISTORIES_ADVICE;
+pub use checks::member::certificate_expiry;
+pub use checks::work::work_problem;
+pub use cluster::{Names, is_local_only, member_name};
+pub use finding::Check;
+pub use survey::{Survey, diagnose_without_state};
+pub use syncs::RecentSyncs;
+
+#[cfg(test)]
+mod tests;

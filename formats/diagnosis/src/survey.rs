@@ -1,0 +1,74 @@
+//! Collects the reports of the members, and runs the checks on them.
+
+use std::collections::BTreeMap;
+
+use quorate_proto::inspect::{Diagnosis, Finding, Member, MembersResponse};
+use quorate_store::{Alarm, AlarmBy, MemberInfo, ReplicatedState, Role};
+
+use crate::checks::{self, alarms};
+use crate::cluster::{Cluster, Names, StoreFacts};
+
+/// One member's view of its cluster, while it collects the reports of the others.
+///
+/// It needs no quorum and writes nothing.
+#[derive(Debug)]
+pub struct Survey {
+    /// All members. The caller sets `is_reachable`, `status`, `clock_ahead_ms` and `failure`.
+    pub members: Vec<Member>,
+    observer: u64,
+    size: u32,
+    alarms: BTreeMap<Alarm, AlarmBy>,
+    store: StoreFacts,
+}
+
+impl Survey {
+    /// Begins a survey at the member `observer`, with its state and the leader that it knows.
+    pub fn begin(observer: u64, state: &ReplicatedState, leader: Option<u64>) -> Self {
+        let member = |info: &MemberInfo| Member {
+            id: info.id,
+            name: info.name.clone(),
+            peer_urls: info.peer_urls.clone(),
+            client_urls: info.client_urls.clone(),
+            is_learner: info.role != Role::Voter,
+            is_replica: info.role == Role::Replica,
+            is_leader: leader == Some(info.id),
+            ..Member::default()
+        };
+        Self {
+            members: state.members().values().map(member).collect(),
+            observer,
+            size: state.membership().cluster_size().map_or(0, |size| size.voters),
+            alarms: state.store().alarms().clone(),
+            store: StoreFacts::of(state.store()),
+        }
+    }
+
+    /// Returns the report with its findings, and without a header.
+    pub fn finish(mut self, names: Names) -> MembersResponse {
+        // Lag is relative to the most advanced member, which also works without a leader.
+        let statuses = self.members.iter().flat_map(|member| &member.status);
+        let committed = statuses.map(|status| status.raft_index).max().unwrap_or(0);
+        for member in &mut self.members {
+            let applied = member.status.as_ref().map(|status| status.raft_applied_index);
+            member.entries_behind = applied.map_or(0, |applied| committed.saturating_sub(applied));
+        }
+        let mut report = MembersResponse {
+            header: None,
+            alarms: alarms::explain(&self.alarms, &self.members),
+            members: self.members,
+            size: self.size,
+            diagnosis: None,
+        };
+        let observer = Some(self.observer);
+        let cluster = Cluster { report: &report, observer, store: Some(&self.store), names };
+        report.diagnosis = Some(Diagnosis { findings: checks::run(&cluster) });
+        report
+    }
+}
+
+/// The findings in a report that has none of its own: one from version 0.1.0, or one that a client
+/// has put together from what etcd reports. A report without a header is the client's own view.
+pub fn diagnose_without_state(report: &MembersResponse) -> Vec<Finding> {
+    let observer = report.header.map(|header| header.member_id);
+    checks::run(&Cluster { report, observer, store: None, names: Names::Visible })
+}

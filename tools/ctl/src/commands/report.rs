@@ -1,0 +1,188 @@
+//! Fetches the findings of the members for `status`, `doctor`, `backup` and `upgrade`.
+//!
+//! Adds only what no member can know: whether the endpoints belong to different clusters.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use futures_util::future::join_all;
+use quorate_client::cli::failure::Failure;
+use quorate_client::{Client, Error, Reason, Settings};
+use quorate_diagnosis::{Check, TWO_HISTORIES_ADVICE, diagnose_without_state};
+use quorate_member::handshake::Lineage;
+use quorate_proto::inspect::{Finding, LastWrite, MembersRequest, MembersResponse, Severity};
+
+use crate::commands::endpoint::different_clusters;
+
+/// The members of a cluster, and what is wrong with it.
+pub(super) struct Report {
+    /// Without its diagnosis.
+    pub(super) cluster: MembersResponse,
+    /// The most urgent first.
+    pub(super) findings: Vec<Finding>,
+    /// The member has sent no findings, so they were derived from its response.
+    pub(super) is_from_older_version: bool,
+    /// The client that the member has accepted.
+    pub(super) client: Client,
+}
+
+impl Report {
+    /// Writes nothing to the cluster, unless a member of an older version needs a login.
+    pub(super) async fn fetch(client: &Client) -> Result<Self, Error> {
+        match Self::fetch_with(without_token(client)?).await {
+            Err(error) if error.reason() == Some(Reason::InvalidToken) => {
+                Self::fetch_with(client.clone()).await
+            }
+            result => result,
+        }
+    }
+
+    async fn fetch_with(client: Client) -> Result<Self, Error> {
+        let (cluster, split) = tokio::join!(client.read(MembersRequest {}), compare(&client));
+        let mut report = Self::new(cluster?, client);
+        report.findings.splice(..0, split.map(split_brain));
+        Ok(report)
+    }
+
+    pub(super) fn new(mut cluster: MembersResponse, client: Client) -> Self {
+        let diagnosis = cluster.diagnosis.take();
+        let is_from_older_version = diagnosis.is_none();
+        let findings = match diagnosis {
+            Some(diagnosis) => diagnosis.findings,
+            None => diagnose_without_state(&cluster),
+        };
+        Self { cluster, findings, is_from_older_version, client }
+    }
+
+    /// The findings that are more than warnings.
+    pub(super) fn errors(&self) -> impl Iterator<Item = &Finding> {
+        self.findings.iter().filter(|finding| finding.severity() != Severity::Warning)
+    }
+}
+
+/// A finding as the commands print it.
+pub(super) fn describe(Finding { check, problem, action, .. }: &Finding) -> String {
+    format!("{check}: {problem}\n    {action}")
+}
+
+pub(super) fn split_brain(problem: String) -> Finding {
+    Check::History.finding(Severity::Error, problem, TWO_HISTORIES_ADVICE)
+}
+
+/// A client that sends its password with each `Members` request. A login would write its token to
+/// the log, and so need a quorum.
+fn without_token(client: &Client) -> Result<Client, Error> {
+    let settings = client.settings();
+    if settings.user.is_empty() || !settings.token.is_empty() {
+        return Ok(client.clone());
+    }
+    let credentials = STANDARD.encode(format!("{}:{}", settings.user, settings.password));
+    Client::new(Settings { token: format!("Basic {credentials}"), ..settings.clone() })
+}
+
+/// The endpoints that have one history.
+struct Side<'a> {
+    endpoints: Vec<&'a str>,
+    last_write: LastWrite,
+    lineage: Lineage,
+}
+
+/// Describes the histories of the endpoints; `None` if those that respond have only one.
+async fn compare(client: &Client) -> Option<String> {
+    let settings = client.settings();
+    if settings.endpoints.len() <= 1 {
+        return None;
+    }
+    let responses = settings.endpoints.iter().map(async |endpoint| {
+        let member = client.member(endpoint).ok()?.with_timeout(settings.dial_timeout);
+        Some((endpoint, member.read(MembersRequest {}).await.ok()?))
+    });
+    let responses: Vec<_> = join_all(responses).await.into_iter().flatten().collect();
+    let sides = responses.iter().filter_map(|(endpoint, response)| Side::of(endpoint, response));
+    // Version 0.1.0 reports only the id of its cluster.
+    let cluster_ids = responses
+        .iter()
+        .map(|(endpoint, response)| (*endpoint, response.header.unwrap_or_default().cluster_id));
+    describe_sides(sides).or_else(|| different_clusters(cluster_ids))
+}
+
+impl<'a> Side<'a> {
+    fn of(endpoint: &'a str, response: &MembersResponse) -> Option<Self> {
+        let id = response.header?.member_id;
+        let status = response.members.iter().find(|member| member.id == id)?.status.as_ref()?;
+        let last_write = status.last_write?;
+        let lineage = Lineage::decode(&status.lineage)?;
+        Some(Self { endpoints: vec![endpoint], last_write, lineage })
+    }
+
+    fn is_same_history(&self, other: &Self) -> bool {
+        self.last_write.cluster_id == other.last_write.cluster_id
+            && self.lineage.conflict(&other.lineage).is_none()
+    }
+}
+
+fn describe_sides<'a>(members: impl Iterator<Item = Side<'a>>) -> Option<String> {
+    // The newest member of each side comes first, and represents it.
+    let mut members: Vec<_> = members.collect();
+    members.sort_by_key(|member| std::cmp::Reverse(member.last_write.revision));
+    let mut sides = Vec::<Side<'_>>::new();
+    for member in members {
+        match sides.iter_mut().find(|side| side.is_same_history(&member)) {
+            Some(side) => side.endpoints.extend(member.endpoints),
+            None => sides.push(member),
+        }
+    }
+    let each = sides.iter().map(|Side { endpoints, last_write, .. }| {
+        let id = last_write.cluster_id;
+        let endpoints = endpoints.join(", ");
+        format!("{id:x}: {endpoints}, whose last write is {last_write}")
+    });
+    let count = sides.len();
+    let each = each.collect::<Vec<_>>().join("; ");
+    (count > 1).then(|| {
+        format!("the endpoints belong to {count} different clusters, with separate data ({each})")
+    })
+}
+
+/// The first report of problems that an endpoint gives without a login.
+async fn without_login(client: &Client) -> Option<String> {
+    let client = client.with_timeout(client.settings().dial_timeout);
+    let texts = client.settings().endpoints.iter().map(async |endpoint| {
+        let request = http::Request::get("/diagnosis").body(String::new()).ok()?;
+        let response = client.http(endpoint, request).await.ok()?;
+        let text = str::from_utf8(response.body()).ok()?.trim_end();
+        (response.status().is_success() && !text.is_empty()).then(|| text.to_owned())
+    });
+    join_all(texts).await.into_iter().flatten().next()
+}
+
+/// Adds advice to the error of a request that needs a login, and what can be seen without one.
+pub(super) async fn explain_login(client: &Client, mut failure: Failure) -> Failure {
+    failure.text += match failure.reason {
+        Some(Reason::LoginTimedOut | Reason::NoLeader) => ". Logging in requires a quorum",
+        Some(Reason::NoUser) => ". Log in with --user",
+        Some(Reason::NoEndpoints) => return failure,
+        _ => "",
+    };
+    failure.text.extend(without_login(client).await.map(|text| format!("\n{text}")));
+    failure
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endpoints_with_one_cluster_id_and_different_lineages_are_two_sides() {
+        let side = |(endpoint, revision, lineage)| Side {
+            endpoints: vec![endpoint],
+            last_write: LastWrite { cluster_id: 7, revision, ..LastWrite::default() },
+            lineage: Lineage::decode(lineage).unwrap(),
+        };
+        let members = [("a", 2, "1=a"), ("b", 3, "1=a,2=b"), ("c", 21, "1=c,2=d")];
+        assert_eq!(describe_sides(members.map(side).into_iter().take(2)), None);
+        let text = describe_sides(members.map(side).into_iter()).unwrap();
+        let sides =
+            "(7: c, whose last write is revision 21; 7: b, a, whose last write is revision 3)";
+        assert!(text.ends_with(sides), "{text}");
+    }
+}
