@@ -259,7 +259,7 @@ impl Histories {
         ))
     }
 
-    fn check_key(&self) -> Result<(), BackupError> {
+    pub(crate) fn check_key(&self) -> Result<(), BackupError> {
         let reason = self.iter().find_map(|history| history.key_error);
         reason.map_or(Ok(()), |reason| Err(BackupError::Key(reason)))
     }

@@ -142,12 +142,16 @@ impl TakeoverCheck {
         histories: &Histories,
         member: &MemberView<'_>,
     ) -> Result<Step, BackupError> {
-        let Some(history) = histories.of(&member.owner) else {
-            return self.miss_leader(member);
-        };
         if planted!(FollowerIgnoresKey) {
             return Ok(Step::Passed);
         }
+        let Some(history) = histories.of(&member.owner) else {
+            // A numbered history is recognized by its `owner`, which needs the right key.
+            if member.owner.origin.is_none() {
+                histories.check_key()?;
+            }
+            return self.miss_leader(member);
+        };
         if let Some(reason) = history.key_error {
             return Err(BackupError::Key(reason));
         }
