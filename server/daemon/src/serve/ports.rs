@@ -7,7 +7,7 @@ use quorate_api::join::WaitingRouter;
 use quorate_api::{Router, Survivor, accept, grpc};
 use quorate_net::limits::Role;
 use quorate_net::tls::Tls;
-use quorate_net::{ClientThreads, Counters, Handler, ListenError, Listener, Port};
+use quorate_net::{ClientThreads, Counters, Handler, ListenError, Listener, Port, Url};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -34,6 +34,32 @@ impl Listeners {
             peers: bind(&config.listen_peer_urls)?,
             metrics: bind(&config.listen_metrics_urls)?,
         })
+    }
+
+    /// Replaces port 0 in the client URLs by the port that the system has chosen. The member then
+    /// advertises a URL that works, and keeps its port if it restarts within this process.
+    pub(super) fn record_client_ports(&self, config: &mut Config) {
+        let is_configured = |url: &Url| config.listen_client_urls.iter().any(|one| one.url == *url);
+        let bound = self.clients.iter().flat_map(Listener::urls);
+        let chosen: Vec<&Url> = bound.filter(|url| !is_configured(url)).collect();
+        for listen in &mut config.listen_client_urls {
+            replace_port_zero(&mut listen.url, &chosen);
+            listen.address.set_port(listen.url.port);
+        }
+        for url in &mut config.member.advertise_client_urls {
+            replace_port_zero(url, &chosen);
+        }
+    }
+}
+
+/// Takes the port from a URL with the same scheme, and if possible with the same host.
+fn replace_port_zero(url: &mut Url, chosen: &[&Url]) {
+    if url.port != 0 {
+        return;
+    }
+    let candidates = chosen.iter().filter(|candidate| candidate.scheme == url.scheme);
+    if let Some(best) = candidates.min_by_key(|candidate| candidate.host != url.host) {
+        url.port = best.port;
     }
 }
 

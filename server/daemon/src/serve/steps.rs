@@ -59,12 +59,13 @@ impl Attempt {
 impl Server<'_> {
     /// Binds the ports first, so that a second server fails before it touches the data directory.
     pub(super) fn lock(&mut self) -> Result<Attempt, ServeError> {
-        let listeners = Some(Listeners::bind(&self.config)?);
+        let listeners = Listeners::bind(&self.config)?;
+        listeners.record_client_ports(Arc::make_mut(&mut self.config));
         let takeover = Takeover::begin(&self.data_dir, &self.config)?;
         Arc::make_mut(&mut self.config).member.data_dir = takeover.files().to_owned();
         let tls = Tls::anonymous();
         Ok(Attempt {
-            listeners,
+            listeners: Some(listeners),
             waiting: None,
             takeover,
             dir: None,
