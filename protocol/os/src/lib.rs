@@ -9,6 +9,7 @@
 
 #[cfg(target_os = "linux")]
 mod linux;
+mod parent;
 #[cfg(any(test, not(target_os = "linux")))]
 #[cfg_attr(target_os = "linux", allow(unreachable_pub))]
 mod portable;
@@ -19,6 +20,7 @@ mod tests;
 
 #[cfg(target_os = "linux")]
 pub use linux::*;
+pub use parent::Parent;
 #[cfg(not(target_os = "linux"))]
 pub use portable::*;
 pub use random::random;

@@ -28,6 +28,7 @@ pub fn command_line() -> Command {
         .subcommand(Migrate::command().name("migrate"))
         .subcommand(Rescue::command().name("rescue"))
         .subcommand(RestoreBackup::command().name("restore"))
+        .subcommand(Command::new("test-server").about("Run a disposable server for tests"))
         .subcommand(Util::command().name("util"))
 }
 

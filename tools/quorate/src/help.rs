@@ -17,6 +17,7 @@ Usage: quorate [COMMAND] [flags]
 Run:
   quorate [flags]                    Start a server
   quorate demo                       Run a local three-member cluster with sample data
+  quorate test-server                Run a disposable server for tests, and print its URL
 
 Set up:
   quorate util certificates          Create TLS certificates for members and clients
@@ -40,8 +41,7 @@ Restore and repair:
 
 const COMMON_FLAGS: &str = "
 Common server flags:
-  --name NAME                        Member name
-  --data-dir DIR                     Data directory [default: NAME.etcd]
+  --data-dir DIR                     Data directory [default: default.etcd]
   --listen-client-urls URLS          Where to listen for clients [default: http://localhost:2379]
   --advertise-client-urls URLS       URLs that clients use to reach this member
   --join HOSTS                       Form or join a cluster with these servers
@@ -73,6 +73,19 @@ Server flags, such as --quota-backend-bytes=1000000, are passed to all members; 
 
 The console is writable unless you set --console. The backup is deleted on exit unless you set
 --backup-to.
+";
+
+/// The output of `quorate test-server --help`.
+pub(crate) const TEST_SERVER: &str = "\
+Run a disposable server for tests, and print its URL when it is ready (preview).
+
+Usage: quorate test-server [flags]
+
+The server listens on a free port of 127.0.0.1, and keeps its data in a new directory in TMPDIR.
+It stops and deletes that directory when its parent process exits, or on SIGTERM, SIGINT or SIGHUP.
+
+It ignores ETCD_* variables. Server flags, such as --max-txn-ops=1000 or --log-level=info, work as
+usual; see 'quorate --help'. Those for directories, URLs, clustering and backups are refused.
 ";
 
 /// Command flags that `-h` omits, so that it fits on one screen.

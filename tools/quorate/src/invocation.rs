@@ -33,6 +33,8 @@ pub enum Invocation {
     Restore(Box<RestoreBackup>),
     /// Run a cluster of three to try out. All members get these flags.
     Demo(Vec<String>),
+    /// Run a disposable server for tests, and print these warnings about its flags.
+    TestServer(Box<Config>, Vec<String>),
 }
 
 /// Reads the command line and the environment. `args` does not contain the name of the program.
@@ -78,6 +80,7 @@ pub fn parse(
                 ParsedFlags::Query(Query::Version) => Invocation::Version,
             });
         }
+        Some("test-server") => return parse_test_server(args[1..].to_vec()),
         Some(command @ ("gateway" | "grpc-proxy")) => {
             return Err(UsageError::config(format!("Quorate has no command '{command}'")));
         }
@@ -88,6 +91,16 @@ pub fn parse(
         ParsedFlags::Run((config, warnings)) => Invocation::Serve(Box::new(config), warnings),
         ParsedFlags::Query(Query::Overview) => Invocation::Help(help::overview()),
         ParsedFlags::Query(Query::Help) => Invocation::Help(help::text()),
+        ParsedFlags::Query(Query::Version) => Invocation::Version,
+    })
+}
+
+fn parse_test_server(args: Vec<String>) -> Result<Invocation, UsageError> {
+    Ok(match config::parse_test_server(args)? {
+        ParsedFlags::Run((config, warnings)) => Invocation::TestServer(Box::new(config), warnings),
+        ParsedFlags::Query(Query::Overview | Query::Help) => {
+            Invocation::Help(help::TEST_SERVER.into())
+        }
         ParsedFlags::Query(Query::Version) => Invocation::Version,
     })
 }
@@ -114,7 +127,7 @@ fn unknown_command(word: &str) -> UsageError {
 fn help_arguments(topic: &[String]) -> Result<Vec<String>, UsageError> {
     match topic.first().map(String::as_str) {
         None | Some("help" | "-h" | "--help") => Ok(vec!["-h".to_owned()]),
-        Some("demo" | "migrate" | "rescue" | "restore" | "util") => {
+        Some("demo" | "migrate" | "rescue" | "restore" | "test-server" | "util") => {
             // Stop at the first flag: it could take `--help` as its value, and run the command.
             let names = topic.iter().take_while(|word| !word.starts_with('-'));
             Ok(names.cloned().chain(["--help".to_owned()]).collect())

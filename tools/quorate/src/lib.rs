@@ -4,6 +4,7 @@ mod completion;
 pub mod demo;
 mod help;
 mod invocation;
+pub mod test_server;
 
 pub use completion::command_line;
 pub use invocation::{Invocation, parse};

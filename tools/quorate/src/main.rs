@@ -54,6 +54,9 @@ fn run_server_or_command() -> ExitCode {
         Ok(Invocation::Rescue(command)) => util::finish(util::rescue(&command)),
         Ok(Invocation::Restore(command)) => util::finish(util::restore(&command)),
         Ok(Invocation::Demo(flags)) => util::finish(demo(&flags)),
+        Ok(Invocation::TestServer(config, warnings)) => {
+            util::finish(quorate::test_server::run(*config, &warnings))
+        }
         Err(error) => {
             // Usage errors quote arguments, which may contain credentials.
             let _ = write!(io::stderr(), "{}", quorate_net::redact(&error.to_string()));

@@ -7,7 +7,7 @@ use super::table::GROUPS;
 use super::{ParsedFlags, UsageError, flags, rules};
 
 /// Whether a flag would give a member another identity, other data, or other addresses.
-fn is_reserved(flag: &str) -> bool {
+pub(super) fn is_reserved(flag: &str) -> bool {
     let names = ["name", "data-dir", "config-file", "force-new-cluster", "cluster-size"];
     let prefixes = ["listen-", "initial-cluster", "discovery", "join"];
     names.contains(&flag)

@@ -15,7 +15,7 @@ pub struct Config {
     pub member: quorate_node::Config,
     /// URLs to listen on for clients; not empty.
     pub listen_client_urls: Vec<ListenUrl>,
-    /// URLs to listen on for other members; not empty.
+    /// URLs to listen on for other members; empty only for a test server.
     pub listen_peer_urls: Vec<ListenUrl>,
     /// Additional URLs for `/metrics` and `/health`.
     pub listen_metrics_urls: Vec<ListenUrl>,

@@ -6,6 +6,7 @@
 mod crowd;
 mod program;
 mod systemd;
+mod test_server;
 mod traces;
 
 use std::process::Command;
