@@ -113,6 +113,7 @@ catalogue! {
         ("strace", "strace"),
     ]),
     PROMETHEUS "prometheus": Debian(&[("prometheus", "prometheus")]),
+    PYTEST "pytest": Python("testdata/clients/pytest", None),
     PYTHON_ETCD "python-etcd": Python("testdata/clients/python-etcd", Some("python-etcd==0.4.5")),
     RELEASE "release": Release,
     RUST_SOURCE "rust-source": Conda(&["rust=1.95.0", "rust-src=1.95.0"]),

@@ -13,6 +13,7 @@ mod distributions;
 mod etcd_client;
 mod etcdctl;
 mod examples;
+mod fixtures;
 mod languages;
 mod migrate;
 mod monitoring;
