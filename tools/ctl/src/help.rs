@@ -11,12 +11,13 @@ pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Analyze load and usage", &["top", "du", "clients", "check"]),
     ("See what changed", &["history", "changes", "deletions"]),
     ("Get data back", &["undo", "recover"]),
-    ("Back up and copy", &["backup", "snapshot", "make-mirror"]),
+    ("Back up", &["backup", "snapshot"]),
     ("Manage members", &["member", "cluster", "move-leader"]),
-    ("Maintain and upgrade", &["compaction", "defrag", "upgrade", "downgrade"]),
+    ("Maintain and upgrade", &["compaction", "upgrade"]),
     ("Control access", &["auth", "user", "role"]),
     ("Coordinate processes", &["lock", "elect", "reboot-lock"]),
     ("Other", &["version", "options", "completion"]),
+    ("Compatibility with etcd", &["defrag", "downgrade", "make-mirror"]),
 ];
 
 /// clap cannot group subcommands, so `before-help` takes the place of its list.

@@ -124,7 +124,7 @@ pub(crate) fn text() -> String {
             help += &format!("  --{name} '{default}'\n    {doc}{}\n", older_name(flag));
         }
     }
-    help += "\nAccepted only for compatibility with etcd 3.4 to 3.7:\n\n";
+    help += "\nCompatibility with etcd: flags of 3.4 to 3.7 that have no effect:\n\n";
     for flag in INERT {
         help += &format!("  --{} ({}){}\n", flag.name, flag.doc, older_name(flag));
     }

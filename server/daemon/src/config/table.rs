@@ -71,9 +71,10 @@ const JOIN: Kind = Format(|text| parse_addresses(text).map(drop));
 const LOG_LEVEL: Kind = Format(|text| log_level(text).map(drop));
 const TLS_VERSION: Kind = Format(|text| tls_version(text).map(drop));
 
-/// The flags that have an effect, in the groups and the order of the help text.
+/// The flags that have an effect, in the groups and the order of the help text: the most used ones
+/// first, and last those that only a setup from etcd needs.
 #[rustfmt::skip]
-pub const GROUPS: [(&str, &[Flag]); 9] = [
+pub const GROUPS: [(&str, &[Flag]); 12] = [
     ("Member", &[
         flag("name", Text, "default", "Member name."),
         flag("data-dir", File, "",
@@ -84,23 +85,12 @@ pub const GROUPS: [(&str, &[Flag]); 9] = [
         flag("listen-client-urls", Urls, "http://localhost:2379",
             "URLs to listen on for client traffic. Each needs an IP address or localhost, and a \
              port."),
-        flag("listen-client-http-urls", Urls, "",
-            "Additional URLs to listen on for client traffic. All client URLs serve both gRPC and \
-             HTTP."),
         flag("advertise-client-urls", Urls, "http://localhost:2379",
             "URLs that clients use to reach this member. Required with --listen-client-urls."),
         flag("listen-peer-urls", Urls, "http://localhost:2380",
             "URLs to listen on for peer traffic."),
-        flag("socket-reuse-port", Bool, "false",
-            "Allow other processes to listen on the same ports."),
-        flag("heartbeat-interval", MILLISECONDS, "100",
-            "Time between heartbeats. A bare number means milliseconds."),
-        flag("election-timeout", MILLISECONDS, "1000",
-            "How long to wait for the leader before starting an election: at least 5 heartbeat \
-             intervals, at most 50s. A bare number means milliseconds."),
-        flag("initial-election-tick-advance", Bool, "true",
-            "Hold the first election shortly after startup instead of waiting a full election \
-             timeout."),
+        flag("initial-advertise-peer-urls", Urls, "http://localhost:2380",
+            "URLs that peers use to reach this member."),
     ]),
     ("Automatic clustering", &[
         flag("join", JOIN, "",
@@ -131,100 +121,6 @@ pub const GROUPS: [(&str, &[Flag]); 9] = [
         flag("shutdown-wait", Duration, "20s",
             "How long to delay shutdown while this member is needed for quorum. A second signal \
              skips the wait."),
-    ]),
-    ("Static clustering and discovery", &[
-        flag("initial-advertise-peer-urls", Urls, "http://localhost:2380",
-            "URLs that peers use to reach this member."),
-        flag("initial-cluster", INITIAL_CLUSTER, "",
-            "Comma-separated list of all members, as name=peer-URL. Default: only this member, \
-             with its advertised peer URLs. Once the member has data, it only dials these URLs if \
-             the recorded ones fail, and ignores the other --initial-cluster* flags."),
-        flag("initial-cluster-state", Choice(&["new", "existing"]), "new",
-            "Create a cluster (new), or join one that this member was added to (existing)."),
-        flag("initial-cluster-token", Text, "etcd-cluster",
-            "Token that keeps cluster and member IDs unique among clusters with the same URLs."),
-        flag("force-new-cluster", Bool, "false",
-            "Start a new single-member cluster, as quorate rescue --apply does. Fails if the \
-             cluster can recover by itself. Takes effect only once, even if left set."),
-        flag("force-new-cluster-despite-leader", Bool, "false",
-            "Allow --force-new-cluster even if the other members have a leader. They keep running \
-             as a separate cluster (split brain)."),
-        flag("unsafe-no-fsync", Bool, "false",
-            "Skip fsync in a single-member cluster. For testing only: a power failure can destroy \
-             all data."),
-        flag("strict-reconfig-check", Bool, "true",
-            "Reject membership changes that would cause quorum loss."),
-        flag("max-learners", Uint, "1", "Maximum number of learners.")
-            .renamed_from("experimental-max-learners"),
-        flag("leader-priority", Uint32, "1",
-            "Prefer members with a higher number as the leader (preview). A member with 0 hands \
-             over as soon as a higher one has its log, but at most once a minute to each."),
-        flag("replica", Bool, "false",
-            "Run as a read replica, which serves all requests but never votes. The server must \
-             use --join or be added as a learner. An existing voter remains a voter."),
-        flag("discovery", Format(discovery_url), "",
-            "Discovery URL (a discovery service token or a v2 directory) that members of a new \
-             cluster use to find each other. Replaces --initial-cluster."),
-        flag("discovery-fallback", Choice(&["proxy", "exit"]), "proxy",
-            "What to do if the discovered cluster is full: exit, or join as a learner (proxy) and \
-             serve v2 as etcd's proxy did."),
-        flag("discovery-srv", Text, "",
-            "Domain whose _etcd-server-ssl._tcp and _etcd-server._tcp SRV records list the \
-             members. Replaces --initial-cluster."),
-        flag("discovery-srv-name", Text, "",
-            "Suffix for the SRV records: _etcd-server-ssl-NAME._tcp and _etcd-server-NAME._tcp."),
-        flag("discovery-token", Text, "",
-            "Token for v3 discovery through --discovery-endpoints. The cluster size must be \
-             stored in /_etcd/registry/TOKEN/_config/size."),
-        flag("discovery-endpoints", List, "",
-            "Client endpoints of the etcd cluster used for v3 discovery."),
-        flag("discovery-insecure-transport", Bool, "true",
-            "Disable TLS for --discovery-endpoints that have no URL scheme."),
-        flag("discovery-insecure-skip-tls-verify", Bool, "false",
-            "Skip certificate verification for --discovery-endpoints. For testing only."),
-        flag("discovery-cert", File, "", "Client certificate for --discovery-endpoints."),
-        flag("discovery-key", File, "", "Private key for --discovery-cert."),
-        flag("discovery-cacert", File, "", "CA certificates for --discovery-endpoints."),
-        flag("discovery-user", Text, "", "User for --discovery-endpoints: NAME or NAME:PASSWORD."),
-        flag("discovery-password", Text, "", "Password for --discovery-user."),
-        // An error instead of a warning: otherwise a configured proxy would run as a member.
-        flag("proxy", Choice(&["off", "readonly", "on"]), "off",
-            "Not supported; any value but off is an error."),
-    ]),
-    ("Limits and history", &[
-        flag("quota-backend-bytes", Int, "0",
-            "Reject writes once the data exceeds this many bytes. 0 means 2 GiB; a negative value \
-             disables the quota. Recent history and most writes of Kubernetes may use up to a \
-             quarter more."),
-        flag("quota-compaction", Bool, "true",
-            "When the quota is full, compact history that is older than a minute instead of \
-             rejecting writes."),
-        flag("kubernetes-prefix", Text, "/registry",
-            "Same as kube-apiserver's --etcd-prefix. When the quota is full, only the kind of \
-             objects under it that keeps growing is rejected."),
-        flag("max-request-bytes", Uint, "1572864",
-            "Maximum request size in bytes, up to 33554432."),
-        flag("max-txn-ops", Uint, "128", "Maximum number of operations in a transaction."),
-        flag("max-concurrent-streams", Uint32, "4294967295",
-            "Maximum number of concurrent requests per connection."),
-        flag("client-threads", CLIENT_THREADS, "auto",
-            "Number of threads serving clients, in addition to the Raft thread. With 0, the Raft \
-             thread serves clients too. auto is the number of cores minus one, or 0 on one or two \
-             cores."),
-        flag("history-memory-bytes", Uint, "268435456",
-            "Memory budget for old key versions, in bytes. History is compacted early to stay \
-             within it."),
-        flag("memory-limit-bytes", Uint, "0",
-            "Memory limit for keys, history and queues, in bytes. History is compacted early to \
-             fit; if the keys do not fit, the NOSPACE alarm is raised. 0 uses the container's \
-             limit or the machine's memory."),
-        flag("auto-compaction-mode", Text, "periodic",
-            "Whether --auto-compaction-retention is a duration (periodic) or a number of \
-             revisions (revision)."),
-        flag("auto-compaction-retention", Text, "",
-            "How much history to keep: hours, a duration, or a number of revisions. 0 disables \
-             auto-compaction. Default: 1h, but older history stays while it fits into a 32nd of \
-             the quota and a 16th of --history-memory-bytes, or has at most 1000 revisions."),
     ]),
     ("Backups", &[
         flag("backup-to", Text, "",
@@ -268,9 +164,6 @@ pub const GROUPS: [(&str, &[Flag]); 9] = [
         flag("cert-file", File, "",
             "Certificate chain for https client URLs (PEM). Reloaded when it changes."),
         flag("key-file", File, "", "Private key for --cert-file (PEM)."),
-        flag("client-cert-file", File, "",
-            "Validated as in etcd, but unused: the server never connects to its own client port."),
-        flag("client-key-file", File, "", "Private key for --client-cert-file."),
         flag("client-cert-auth", Bool, "false",
             "Require client certificates. Implied by --trusted-ca-file."),
         flag("client-crl-file", File, "",
@@ -320,17 +213,49 @@ pub const GROUPS: [(&str, &[Flag]); 9] = [
             "Do not check a connecting peer's address against its certificate's SANs.")
             .renamed_from("experimental-peer-skip-client-san-verification"),
     ]),
+    ("Limits and history", &[
+        flag("quota-backend-bytes", Int, "0",
+            "Reject writes once the data exceeds this many bytes. 0 means 2 GiB; a negative value \
+             disables the quota. Recent history and most writes of Kubernetes may use up to a \
+             quarter more."),
+        flag("quota-compaction", Bool, "true",
+            "When the quota is full, compact history that is older than a minute instead of \
+             rejecting writes."),
+        flag("kubernetes-prefix", Text, "/registry",
+            "Same as kube-apiserver's --etcd-prefix. When the quota is full, only the kind of \
+             objects under it that keeps growing is rejected."),
+        flag("max-request-bytes", Uint, "1572864",
+            "Maximum request size in bytes, up to 33554432."),
+        flag("max-txn-ops", Uint, "128", "Maximum number of operations in a transaction."),
+        flag("max-concurrent-streams", Uint32, "4294967295",
+            "Maximum number of concurrent requests per connection."),
+        flag("client-threads", CLIENT_THREADS, "auto",
+            "Number of threads serving clients, in addition to the Raft thread. With 0, the Raft \
+             thread serves clients too. auto is the number of cores minus one, or 0 on one or two \
+             cores."),
+        flag("history-memory-bytes", Uint, "268435456",
+            "Memory budget for old key versions, in bytes. History is compacted early to stay \
+             within it."),
+        flag("memory-limit-bytes", Uint, "0",
+            "Memory limit for keys, history and queues, in bytes. History is compacted early to \
+             fit; if the keys do not fit, the NOSPACE alarm is raised. 0 uses the container's \
+             limit or the machine's memory."),
+        flag("auto-compaction-mode", Text, "periodic",
+            "Whether --auto-compaction-retention is a duration (periodic) or a number of \
+             revisions (revision)."),
+        flag("auto-compaction-retention", Text, "",
+            "How much history to keep: hours, a duration, or a number of revisions. 0 disables \
+             auto-compaction. Default: 1h, but older history stays while it fits into a 32nd of \
+             the quota and a 16th of --history-memory-bytes, or has at most 1000 revisions."),
+    ]),
     ("Logging, metrics and traces", &[
         flag("log-level", LOG_LEVEL, "info",
             "Log level: debug, info, warn or error (panic and fatal mean error)."),
-        flag("debug", Bool, "false", "Same as --log-level=debug."),
         flag("log-outputs", List, "default",
             "Where to log: default or systemd/journal (both are stderr), stdout, or file names.")
             .renamed_from("log-output"),
         flag("log-format", Choice(&["json", "console"]), "json",
             "Log format: json, or console for tab-separated text."),
-        flag("logger", Choice(&["zap", "capnslog"]), "zap",
-            "Accepted for compatibility; both values select the same logger."),
         flag("audit-log", File, "",
             "Audit log file. Records every write and administrative call to this member, as JSON \
              lines."),
@@ -362,6 +287,88 @@ pub const GROUPS: [(&str, &[Flag]); 9] = [
             "Number of requests to trace per million. Requests with a trace context follow the \
              client's sampling decision.")
             .renamed_from("experimental-distributed-tracing-sampling-rate"),
+    ]),
+    ("Advanced", &[
+        flag("heartbeat-interval", MILLISECONDS, "100",
+            "Time between heartbeats. A bare number means milliseconds."),
+        flag("election-timeout", MILLISECONDS, "1000",
+            "How long to wait for the leader before starting an election: at least 5 heartbeat \
+             intervals, at most 50s. A bare number means milliseconds."),
+        flag("initial-election-tick-advance", Bool, "true",
+            "Hold the first election shortly after startup instead of waiting a full election \
+             timeout."),
+        flag("leader-priority", Uint32, "1",
+            "Prefer members with a higher number as the leader (preview). A member with 0 hands \
+             over as soon as a higher one has its log, but at most once a minute to each."),
+        flag("replica", Bool, "false",
+            "Run as a read replica, which serves all requests but never votes. The server must \
+             use --join or be added as a learner. An existing voter remains a voter."),
+        flag("max-learners", Uint, "1", "Maximum number of learners.")
+            .renamed_from("experimental-max-learners"),
+        flag("strict-reconfig-check", Bool, "true",
+            "Reject membership changes that would cause quorum loss."),
+        flag("socket-reuse-port", Bool, "false",
+            "Allow other processes to listen on the same ports."),
+        flag("force-new-cluster", Bool, "false",
+            "Start a new single-member cluster, as quorate rescue --apply does. Fails if the \
+             cluster can recover by itself. Takes effect only once, even if left set."),
+        flag("force-new-cluster-despite-leader", Bool, "false",
+            "Allow --force-new-cluster even if the other members have a leader. They keep running \
+             as a separate cluster (split brain)."),
+        flag("unsafe-no-fsync", Bool, "false",
+            "Skip fsync in a single-member cluster. For testing only: a power failure can destroy \
+             all data."),
+    ]),
+    ("Compatibility with etcd: static clusters", &[
+        flag("initial-cluster", INITIAL_CLUSTER, "",
+            "Comma-separated list of all members, as name=peer-URL. Default: only this member, \
+             with its advertised peer URLs. Once the member has data, it only dials these URLs if \
+             the recorded ones fail, and ignores the other --initial-cluster* flags."),
+        flag("initial-cluster-state", Choice(&["new", "existing"]), "new",
+            "Create a cluster (new), or join one that this member was added to (existing)."),
+        flag("initial-cluster-token", Text, "etcd-cluster",
+            "Token that keeps cluster and member IDs unique among clusters with the same URLs."),
+    ]),
+    ("Compatibility with etcd: discovery", &[
+        flag("discovery", Format(discovery_url), "",
+            "Discovery URL (a discovery service token or a v2 directory) that members of a new \
+             cluster use to find each other. Replaces --initial-cluster."),
+        flag("discovery-fallback", Choice(&["proxy", "exit"]), "proxy",
+            "What to do if the discovered cluster is full: exit, or join as a learner (proxy) and \
+             serve v2 as etcd's proxy did."),
+        flag("discovery-srv", Text, "",
+            "Domain whose _etcd-server-ssl._tcp and _etcd-server._tcp SRV records list the \
+             members. Replaces --initial-cluster."),
+        flag("discovery-srv-name", Text, "",
+            "Suffix for the SRV records: _etcd-server-ssl-NAME._tcp and _etcd-server-NAME._tcp."),
+        flag("discovery-token", Text, "",
+            "Token for v3 discovery through --discovery-endpoints. The cluster size must be \
+             stored in /_etcd/registry/TOKEN/_config/size."),
+        flag("discovery-endpoints", List, "",
+            "Client endpoints of the etcd cluster used for v3 discovery."),
+        flag("discovery-insecure-transport", Bool, "true",
+            "Disable TLS for --discovery-endpoints that have no URL scheme."),
+        flag("discovery-insecure-skip-tls-verify", Bool, "false",
+            "Skip certificate verification for --discovery-endpoints. For testing only."),
+        flag("discovery-cert", File, "", "Client certificate for --discovery-endpoints."),
+        flag("discovery-key", File, "", "Private key for --discovery-cert."),
+        flag("discovery-cacert", File, "", "CA certificates for --discovery-endpoints."),
+        flag("discovery-user", Text, "", "User for --discovery-endpoints: NAME or NAME:PASSWORD."),
+        flag("discovery-password", Text, "", "Password for --discovery-user."),
+    ]),
+    ("Compatibility with etcd: other flags", &[
+        flag("listen-client-http-urls", Urls, "",
+            "Additional URLs to listen on for client traffic. All client URLs serve both gRPC and \
+             HTTP."),
+        flag("client-cert-file", File, "",
+            "Validated as in etcd, but unused: the server never connects to its own client port."),
+        flag("client-key-file", File, "", "Private key for --client-cert-file."),
+        flag("debug", Bool, "false", "Same as --log-level=debug."),
+        flag("logger", Choice(&["zap", "capnslog"]), "zap",
+            "Accepted for compatibility; both values select the same logger."),
+        // An error instead of a warning: otherwise a configured proxy would run as a member.
+        flag("proxy", Choice(&["off", "readonly", "on"]), "off",
+            "Not supported; any value but off is an error."),
     ]),
 ];
 

@@ -74,6 +74,18 @@ fn advanced_flags_are_only_in_the_long_help() {
 }
 
 #[test]
+fn the_long_help_lists_compatibility_flags_last() {
+    let text = help("--help");
+    let (ours, compatibility) = text.split_once("\nCompatibility with etcd").expect("a heading");
+    for flag in ["data-dir", "join", "backup-to", "cert-file", "unsafe-no-fsync"] {
+        assert!(ours.contains(&format!("\n  --{flag} ")), "{flag}");
+    }
+    for flag in ["initial-cluster", "discovery", "discovery-srv", "proxy", "snapshot-count"] {
+        assert!(compatibility.contains(&format!("\n  --{flag} ")), "{flag}");
+    }
+}
+
+#[test]
 fn old_command_names_are_hidden() {
     assert!(!help("util --help").contains("recover"));
     assert!(!help("util snapshot --help").contains("\n  restore"));
