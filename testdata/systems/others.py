@@ -1,17 +1,21 @@
 """Other users of etcd. Each function starts one, and returns functions that write a number, read it, and restart the system."""
 
 import os
+import socket
 import statistics
 import time
+import uuid
 import xmlrpc.client
 
 import dns.message
 import dns.query
+import etcd
 import requests
+import urllib3
 import yaml
 from tooz import coordination
 
-from harness import Database, Process, wait_for, write_json
+from harness import Database, Process, flags, wait_for, write_json
 
 
 def check(program, start):
@@ -44,6 +48,10 @@ def http(method, url, **options):
     response = requests.request(method, f"http://127.0.0.1:{url}", timeout=10, **options)
     response.raise_for_status()
     return response
+
+
+def running_host(database):
+    return next(host for host, member in zip(database.hosts, database.members) if member.runs())
 
 
 def coredns(database):
@@ -132,7 +140,7 @@ def tooz(database):
     clients = {}
 
     def client(name):
-        host = next(host for host, member in zip(database.hosts, database.members) if member.runs())
+        host = running_host(database)
         if (name, host) not in clients:
             new = coordination.get_coordinator(f"etcd3+http://{host}?api_version=v3&membership_timeout=600", name)
             new.start()
@@ -178,3 +186,49 @@ def apscheduler(database):
     process = Process("apscheduler", "python3", f"{os.path.dirname(__file__)}/apscheduler/server.py", ",".join(database.hosts))
     server = xmlrpc.client.ServerProxy("http://127.0.0.1:8000")
     return server.add, server.run, process.restart
+
+
+def mooncake(database):
+    """A cache for LLM inference. Stores the lease of its master, the master's log, and the addresses of its memory segments."""
+    hosts = ";".join(database.hosts)
+    master = Process(
+        "master", "mooncake_master", "--enable_ha", "--enable_oplog", f"--etcd_endpoints={hosts}", "--rpc_address=127.0.0.1")
+    wait_for("master", lambda: socket.create_connection(("127.0.0.1", 50051)).close() or True)
+    # Only the first client provides memory, so the second one must look up its segment.
+    for port, segment_bytes in [(8000, 64 << 20), (8001, 0)]:
+        Process(f"client-{port}", "python3", f"{os.path.dirname(__file__)}/mooncake/server.py", hosts, str(port), str(segment_bytes))
+    writer, reader = (xmlrpc.client.ServerProxy(f"http://127.0.0.1:{port}") for port in [8000, 8001])
+    return writer.put, reader.get, master.restart
+
+
+def pytorch(database):
+    """The rendezvous of distributed training, with both of its backends for etcd. It takes one endpoint."""
+    # conda-forge has no python-etcd, so PyTorch gets that package and its dependencies from here.
+    os.mkdir("packages")
+    for package in [dns, etcd, urllib3]:
+        os.symlink(package.__path__[0], f"packages/{package.__name__}")
+    python = ["env", "PYTHONPATH=packages", "GLOO_SOCKET_IFNAME=lo", "python3"]
+    scripts = f"{os.path.dirname(__file__)}/pytorch"
+    backends = ["etcd", "etcd-v2"]
+    run_ids = {}
+
+    for backend in backends:
+        torchrun = [*python, "-m", "torch.distributed.run", *flags(
+            nnodes=2, local_addr="127.0.0.1", rdzv_backend=backend, rdzv_endpoint=database.hosts[0], rdzv_id="torchrun")]
+        nodes = [Process(f"{backend}-node-{number}", *torchrun, f"{scripts}/worker.py") for number in range(2)]
+        assert [node.child.wait(120) for node in nodes] == [0, 0], f"torchrun has failed with {backend}"
+
+    process = Process("pytorch", *python, f"{scripts}/server.py")
+    server = xmlrpc.client.ServerProxy("http://127.0.0.1:8000")
+    assert not any(wait_for("PyTorch", lambda: [server.is_closed(backend, database.hosts[0], "unused") for backend in backends]))
+
+    def write(number):
+        # A retry must not join the rendezvous of a failed attempt.
+        run_ids[number] = uuid.uuid4().hex
+        for backend in backends:
+            server.run_job(backend, running_host(database), run_ids[number])
+
+    def read(number):
+        return all(server.is_closed(backend, running_host(database), run_ids[number]) for backend in backends) and str(number)
+
+    return write, read, process.restart

@@ -81,6 +81,7 @@ catalogue! {
     ETCD_CLIENT "etcd-client": EtcdClient,
     GO "go": Unpacked(GO_PACKAGES),
     HELM "helm": Conda(&["kubernetes-helm=4.2.0"]),
+    IBVERBS "ibverbs": Debian(&[("/usr/share/doc/libibverbs1/copyright", "libibverbs1")]),
     IMAGE_TOOLS "image-tools": Debian(&[
         ("mmdebstrap", "mmdebstrap"),
         ("podman", "podman"),
@@ -97,6 +98,7 @@ catalogue! {
     MILVUS "milvus": Python("testdata/systems/milvus", None),
     MINIO "minio": Conda(&["minio-server=2025.01.20.14.49.07"]),
     MKFS "mkfs": Debian(&[("mkfs.xfs", "xfsprogs"), ("mkfs.btrfs", "btrfs-progs")]),
+    MOONCAKE "mooncake": Python("testdata/systems/mooncake", None),
     NETFILTER "netfilter": Debian(&[("nft", "nftables"), ("iptables", "iptables")]),
     NODE "node": Npm("testdata/clients/node"),
     OPENSSL "openssl": Debian(&[("openssl", "openssl")]),
@@ -115,6 +117,7 @@ catalogue! {
     PROMETHEUS "prometheus": Debian(&[("prometheus", "prometheus")]),
     PYTEST "pytest": Python("testdata/clients/pytest", None),
     PYTHON_ETCD "python-etcd": Python("testdata/clients/python-etcd", Some("python-etcd==0.4.5")),
+    PYTORCH "pytorch": Conda(&["pytorch=2.13.0=cpu_generic*", "python=3.11"]),
     RELEASE "release": Release,
     RUST_SOURCE "rust-source": Conda(&["rust=1.95.0", "rust-src=1.95.0"]),
     SCRIPT "script": Debian(&[("script", "bsdutils")]),

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use quorate_programs::needs::{
-    APSCHEDULER, CHROMIUM, COREDNS, ETCD, HELM, IP, KUBERNETES, MILVUS, MINIO, Need, OPENSSL,
-    POSTGRES, SEAWEEDFS, SYSTEMS, TRAEFIK, VAULT, needs,
+    APSCHEDULER, CHROMIUM, COREDNS, ETCD, HELM, IBVERBS, IP, KUBERNETES, MILVUS, MINIO, MOONCAKE,
+    Need, OPENSSL, POSTGRES, PYTORCH, SEAWEEDFS, SYSTEMS, TRAEFIK, VAULT, needs,
 };
 use quorate_programs::search_path;
 use quorate_programs::workspace::{empty_dir, root};
@@ -208,4 +208,15 @@ fn milvus() {
 #[test]
 fn apscheduler() {
     run_with("apscheduler", APSCHEDULER);
+}
+
+#[test]
+fn mooncake() {
+    let [programs, _] = needs([MOONCAKE, IBVERBS]);
+    run("mooncake", &[&programs]);
+}
+
+#[test]
+fn pytorch() {
+    run_with("pytorch", PYTORCH);
 }
