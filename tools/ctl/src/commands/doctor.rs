@@ -13,7 +13,7 @@ use quorate_proto::inspect::{Certificate, Finding, Member, MembersRequest, Membe
 use quorate_proto::time::unix_ms;
 use serde_json::json;
 
-use super::report::{Report, describe, explain_login};
+use super::report::{Report, WRONG_MEMBER, describe, explain_login};
 use crate::context::{Context, member_client};
 use crate::print::{Format, Printer, size};
 
@@ -33,7 +33,6 @@ const NEEDS_QUORATE: [Check; 11] = [
 ];
 
 const OTHER_SERVER: &str = "the server is running etcd or an older version of Quorate";
-const WRONG_MEMBER: &str = "a different server is listening at its URL";
 
 /// Diagnose problems and suggest fixes.
 ///

@@ -13,6 +13,9 @@ use quorate_proto::inspect::{Finding, LastWrite, MembersRequest, MembersResponse
 
 use crate::commands::endpoint::different_clusters;
 
+/// The cause if the response from the URL of a member has another id.
+pub(super) const WRONG_MEMBER: &str = "a different server is listening at its URL";
+
 /// The members of a cluster, and what is wrong with it.
 pub(super) struct Report {
     /// Without its diagnosis.

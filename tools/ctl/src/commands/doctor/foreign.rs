@@ -9,10 +9,9 @@ use quorate_diagnosis::diagnose_without_state;
 use quorate_proto::etcdserverpb::{self, StatusRequest, StatusResponse};
 use quorate_proto::inspect::{Alarm, DialFailure, Finding, Member, MemberStatus, MembersResponse};
 
-use super::WRONG_MEMBER;
 use crate::commands::endpoint::different_clusters;
 use crate::commands::member::members;
-use crate::commands::report::split_brain;
+use crate::commands::report::{WRONG_MEMBER, split_brain};
 use crate::context::member_client;
 
 const ALARM_ADVICE: &str = "fix the cause (NOSPACE: compact, then defragment; CORRUPT: compare \
