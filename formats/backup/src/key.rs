@@ -71,8 +71,7 @@ impl KeyFile {
         let secret = str::from_utf8(&secret).map_or(&secret[..], |text| text.trim().as_bytes());
         if secret.len() < MIN_SECRET_BYTES {
             return Err(BackupError::Key(
-                "the key file is shorter than 32 bytes: create one with `head -c 32 /dev/urandom | \
-                 base64`",
+                "the key file is shorter than 32 bytes: create one with `quorate util secret FILE`",
             ));
         }
         Ok(secret.to_vec())

@@ -24,7 +24,7 @@ use super::authority::{Authority, AuthorityId, MAX_SECRETS, SecretHandshake};
 use super::files::{FlagFile, Reloading};
 
 const MIN_CHARACTERS: usize = 32;
-const CREATE_ADVICE: &str = "create a secret with `head -c 32 /dev/urandom | base64`";
+const CREATE_ADVICE: &str = "create a secret with `quorate util secret FILE`";
 
 /// Why a connection with the join secret failed. The texts have no varying parts, so that callers
 /// can log each only once.

@@ -184,8 +184,8 @@ fn join(settings: &mut Settings, urls: &[Url]) -> Result<Option<Join>, SettingEr
     }
     if !settings.is_set("join-secret-file") {
         return invalid(
-            "--join requires --join-secret-file. Create one with `head -c 32 /dev/urandom | \
-             base64 > FILE`, and copy it to all servers",
+            "--join requires --join-secret-file. Create one with `quorate util secret FILE`, and \
+             copy it to all servers",
         );
     }
     let size = settings.get::<u32>("cluster-size");

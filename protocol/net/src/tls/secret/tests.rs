@@ -596,7 +596,7 @@ fn an_invalid_file_is_refused_at_the_start() {
     };
     let lines = |count| format!("{OLD}\n").repeat(count).into_bytes();
     let cases: [(&[u8], _); 6] = [
-        (b" \n\n", "no secret found; create a secret with `head"),
+        (b" \n\n", "no secret found; create a secret with `quorate util secret"),
         (&OLD.as_bytes()[..31], "line 1 has fewer than 32 characters; create"),
         (&"ä".repeat(31).into_bytes(), "line 1 has fewer"),
         (&[0xff; 40], "not a text file; create"),
