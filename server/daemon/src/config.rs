@@ -45,6 +45,7 @@ pub use error::SettingError;
 pub use flags::{Flag, Kind};
 pub use quorate_api::{AllowList, Console, version};
 pub use quorate_member::AutoCompaction;
+pub use quorate_member::join::MAX_CLUSTER_SIZE;
 pub use quorate_node::config::{JwtKeys, LoginConfig, TokenKind};
 pub use settings::Query;
 pub use table::{GROUPS, INERT, flags};

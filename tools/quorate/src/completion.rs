@@ -6,7 +6,7 @@ use clap::{Arg, ArgAction, Command, CommandFactory as _, ValueHint};
 use quorate_daemon::config::version::QUORATE_VERSION;
 use quorate_daemon::config::{Flag, GROUPS, Kind};
 use quorate_migrate::Migrate;
-use quorate_util::{Rescue, RestoreBackup, Util};
+use quorate_util::{Init, Rescue, RestoreBackup, Util};
 
 /// The flags that have an effect, and `quorate util`.
 #[must_use]
@@ -25,6 +25,7 @@ pub fn command_line() -> Command {
         .arg(print("version", "Print version information."))
         .args(flags)
         .subcommand(Command::new("demo").about("Run a local three-member cluster with sample data"))
+        .subcommand(Init::command().name("init"))
         .subcommand(Migrate::command().name("migrate"))
         .subcommand(Rescue::command().name("rescue"))
         .subcommand(RestoreBackup::command().name("restore"))

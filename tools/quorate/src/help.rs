@@ -20,6 +20,7 @@ Run:
   quorate test-server                Run a disposable server for tests, and print its URL
 
 Set up:
+  quorate init --hosts HOSTS         Create the files for a cluster with TLS, a login and a backup
   quorate util certificates          Create TLS certificates for members and clients
   quorate util secret FILE           Generate a join secret, root password or backup key
   quorate util completion SHELL      Print a shell completion script

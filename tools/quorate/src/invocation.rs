@@ -8,7 +8,7 @@ use quorate_client::cli::retired;
 use quorate_client::cli::suggestions::{with_restore_tip, without_hidden};
 use quorate_daemon::config::{self, Config, ParsedFlags, Query, UsageError};
 use quorate_migrate::Migrate;
-use quorate_util::{Rescue, RestoreBackup, Util, UtilCommand};
+use quorate_util::{Init, Rescue, RestoreBackup, Util, UtilCommand};
 
 use crate::completion::command_line;
 use crate::help;
@@ -25,6 +25,8 @@ pub enum Invocation {
     Help(String),
     /// Execute a command of `quorate util`.
     Util(Box<UtilCommand>),
+    /// Create the files of a cluster.
+    Init(Box<Init>),
     /// Copy a running etcd.
     Migrate(Box<Migrate>),
     /// Bring back a cluster from the data that is left.
@@ -60,6 +62,7 @@ pub fn parse(
         Some("util") => {
             return parse_command(args, |util: Util| Invocation::Util(util.command.into()));
         }
+        Some("init") => return parse_command(args, |init: Init| Invocation::Init(init.into())),
         Some("migrate") => {
             return parse_command(args, |migrate: Migrate| Invocation::Migrate(migrate.into()));
         }
@@ -127,7 +130,7 @@ fn unknown_command(word: &str) -> UsageError {
 fn help_arguments(topic: &[String]) -> Result<Vec<String>, UsageError> {
     match topic.first().map(String::as_str) {
         None | Some("help" | "-h" | "--help") => Ok(vec!["-h".to_owned()]),
-        Some("demo" | "migrate" | "rescue" | "restore" | "test-server" | "util") => {
+        Some("demo" | "init" | "migrate" | "rescue" | "restore" | "test-server" | "util") => {
             // Stop at the first flag: it could take `--help` as its value, and run the command.
             let names = topic.iter().take_while(|word| !word.starts_with('-'));
             Ok(names.cloned().chain(["--help".to_owned()]).collect())

@@ -50,6 +50,7 @@ fn run_server_or_command() -> ExitCode {
         Ok(Invocation::Util(command)) => {
             util::finish(util::execute(&command, quorate::command_line))
         }
+        Ok(Invocation::Init(command)) => util::finish(util::init(&command)),
         Ok(Invocation::Migrate(command)) => util::finish(migrate(&command)),
         Ok(Invocation::Rescue(command)) => util::finish(util::rescue(&command)),
         Ok(Invocation::Restore(command)) => util::finish(util::restore(&command)),

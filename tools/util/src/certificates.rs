@@ -12,9 +12,7 @@ use std::path::Path;
 use quorate_net::tls::{Authority, Holder, write_new};
 
 use crate::arguments::Subject;
-use crate::output::{Done, named, note, print};
-
-type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+use crate::output::{Done, Result, named, note, print};
 
 /// The common name of all members.
 const MEMBER: &str = "quorate-member";
@@ -72,9 +70,7 @@ fn open_authority(dir: &Path) -> Result<Authority> {
     let key = dir.join("ca.key");
     // If only one of the two exists, fail to read it instead of creating a mismatched pair.
     if cert.exists() || key.exists() {
-        let (authority, warning) = Authority::read(&cert, &key)?;
-        warning.into_iter().for_each(note);
-        return Ok(authority);
+        return read_authority(dir);
     }
     fs::create_dir_all(dir).map_err(|error| named(dir, &error))?;
     let authority = Authority::create(&cert, &key)?;
@@ -83,6 +79,13 @@ fn open_authority(dir: &Path) -> Result<Authority> {
         cert.display(),
         key.display()
     ))?;
+    Ok(authority)
+}
+
+/// Reads `ca.crt` and `ca.key` in a directory, and warns if the authority expires soon.
+pub(crate) fn read_authority(dir: &Path) -> Result<Authority> {
+    let (authority, warning) = Authority::read(&dir.join("ca.crt"), &dir.join("ca.key"))?;
+    warning.into_iter().for_each(note);
     Ok(authority)
 }
 
@@ -103,16 +106,21 @@ fn create_member(authority: &Authority, dir: &Path, member: &Subject, cluster: &
     for dir in [&files, &etc.join("default")] {
         fs::create_dir_all(dir).map_err(|error| named(dir, &error))?;
     }
-    // Let clients on the member's host connect over loopback.
-    let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
-    let hosts = [&member.hosts[..], &local].concat();
-    let cert = files.join("member.crt");
-    let key = files.join("member.key");
-    authority.issue(&cert, &key, MEMBER, Holder::Member(&hosts))?;
-    write_new(&files.join("ca.crt"), 0o644, authority.certificate())?;
+    issue_member(authority, &files, &member.hosts)?;
     write_new(&etc.join("default/quorate"), 0o644, &settings(member, cluster))?;
     print(advice(&etc, member))?;
     Ok(())
+}
+
+/// Writes `member.crt`, `member.key` and `ca.crt` to a directory.
+pub(crate) fn issue_member(authority: &Authority, dir: &Path, hosts: &[String]) -> Result<()> {
+    // Let clients on the member's host connect over loopback.
+    let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
+    let hosts = [hosts, &local].concat();
+    let cert = dir.join("member.crt");
+    let key = dir.join("member.key");
+    authority.issue(&cert, &key, MEMBER, Holder::Member(&hosts))?;
+    write_new(&dir.join("ca.crt"), 0o644, authority.certificate())
 }
 
 /// The settings of a running server may have its peers and its backup, so they must stay.

@@ -1,5 +1,5 @@
-//! The commands that work on the files of a member: `quorate util`, `quorate rescue`, `quorate
-//! restore` and `etcdutl`.
+//! The commands that work on the files of a member: `quorate init`, `quorate util`, `quorate
+//! rescue`, `quorate restore` and `etcdutl`.
 //!
 //! They run on the member's host and need no cluster. All functions block, and print their results.
 
@@ -11,6 +11,7 @@ mod commands;
 pub mod etcdutl;
 mod export;
 mod given;
+mod init;
 mod output;
 mod owner;
 mod rescue;
@@ -21,6 +22,7 @@ pub use arguments::{
     Import, Restore, RestoreBackup, SnapshotCommand, Subject, Util, UtilCommand, WriteOut,
 };
 pub use commands::execute;
+pub use init::{Init, init};
 pub use output::{Done, finish, note, print};
 pub use rescue::{Rescue, rescue};
 pub use restore::restore;

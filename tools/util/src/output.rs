@@ -6,8 +6,11 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
 
+/// The error is the text for the operator.
+pub(crate) type Result<T> = std::result::Result<T, Box<dyn Error>>;
+
 /// Whether the command succeeded, or the error to print.
-pub type Done = Result<bool, Box<dyn Error>>;
+pub type Done = std::result::Result<bool, Box<dyn Error>>;
 
 /// Prints the error, if any, and returns the exit code.
 pub fn finish(done: Done) -> ExitCode {

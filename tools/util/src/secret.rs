@@ -1,4 +1,4 @@
-//! `quorate util secret`: creates a file with a random secret, for systems without a shell.
+//! `quorate util secret`: creates a file with a random secret.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -20,6 +20,11 @@ pub(crate) fn create(file: &Path) -> Done {
     print(named(file, &"created"))
 }
 
+/// Returns a line with 256 random bits.
+pub(crate) fn generate() -> String {
+    format!("{}\n", URL_SAFE_NO_PAD.encode(random::<32>()))
+}
+
 /// Writes under another name first: a later run would keep a file that a crash has left empty.
 fn write(file: &Path) -> io::Result<()> {
     let file = std::path::absolute(file)?;
@@ -27,7 +32,7 @@ fn write(file: &Path) -> io::Result<()> {
     let mut options = OpenOptions::new();
     let options = options.write(true).create_new(true).mode(0o600);
     let mut output = options.open(&temporary)?;
-    writeln!(output, "{}", URL_SAFE_NO_PAD.encode(random::<32>()))?;
+    output.write_all(generate().as_bytes())?;
     output.sync_all()?;
     // Unlike a rename, this never replaces the secret of a concurrent run.
     let linked = fs::hard_link(&temporary, &file);

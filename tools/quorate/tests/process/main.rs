@@ -4,6 +4,7 @@
 //! it the locks of data directories that members in that process are about to open again.
 
 mod crowd;
+mod init;
 mod program;
 mod systemd;
 mod test_server;

@@ -1,0 +1,147 @@
+//! The operator's folder: the CA, the secrets, the shared settings, and variables for `quoratectl`.
+
+use std::path::{Path, PathBuf};
+
+use quorate_net::tls::{Authority, write_new};
+use quorate_proto::shell;
+
+use super::folder;
+use super::host::{self, CLIENT_PORT, Host, OPERATOR, PEER_PORT};
+use crate::certificates::read_authority;
+use crate::output::{Result, named};
+use crate::secret;
+
+/// The file of settings, in the operator's folder and in each machine's.
+pub(super) const SETTINGS: &str = "settings";
+const SECRETS: [&str; 3] = ["join-secret", "root-password", "backup.key"];
+
+/// The content of the operator's folder.
+pub(super) struct Operator {
+    path: PathBuf,
+    pub(super) authority: Authority,
+    /// The name and the content of each file.
+    pub(super) secrets: Vec<(&'static str, String)>,
+    /// The operator may have edited them, for example to add credentials.
+    pub(super) settings: String,
+}
+
+impl Operator {
+    /// The folder's path below `--dir`.
+    pub(super) fn path(dir: &Path) -> PathBuf {
+        dir.join(OPERATOR)
+    }
+
+    /// Writes the folder of a new cluster.
+    pub(super) fn create(dir: &Path, hosts: &[Host], backup_to: &str) -> Result<()> {
+        let path = Self::path(dir);
+        let variables = client_variables(&std::path::absolute(&path)?, hosts);
+        folder::create(&path, |temporary| {
+            write_authority(dir, temporary)?;
+            for name in SECRETS {
+                write_new(&temporary.join(name), 0o600, &secret::generate())?;
+            }
+            write_new(&temporary.join(SETTINGS), 0o600, &shared_settings(hosts, backup_to))?;
+            write_new(&temporary.join("env"), 0o600, &variables)
+        })
+    }
+
+    /// Fails if a file is missing (INIT-3).
+    pub(super) fn open(dir: &Path) -> Result<Self> {
+        let path = Self::path(dir);
+        let read = |name: &str| {
+            let text = folder::read(&path.join(name));
+            text.map_err(|error| format!("{error}. Restore it from your copy of this folder"))
+        };
+        let mut secrets = Vec::new();
+        for name in SECRETS {
+            secrets.push((name, read(name)?));
+        }
+        let settings = read(SETTINGS)?;
+        let authority = read_authority(&path)?;
+        Ok(Self { path, authority, secrets, settings })
+    }
+
+    /// Refuses arguments that were meant for another cluster. `host` is any of `--hosts`.
+    pub(super) fn check_arguments(&self, host: &Host, backup_to: Option<&str>) -> Result<()> {
+        let location = self.backup_to();
+        if backup_to.is_some_and(|backup_to| backup_to != location) {
+            let error = format!(
+                "this cluster backs up to {location}, and all members must use the same location. \
+                 Omit --backup-to, or use another --dir for a new cluster"
+            );
+            return Err(named(&self.path.join(SETTINGS), &error).into());
+        }
+        if let Some(founder) = self.founders().first() {
+            host::check_reachable(founder, host)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn backup_to(&self) -> &str {
+        self.setting("ETCD_BACKUP_TO")
+    }
+
+    /// The hosts in `ETCD_JOIN`. Any other server can only join a cluster that has room for it.
+    pub(super) fn founders(&self) -> Vec<Host> {
+        let parse =
+            |entry: &str| entry.parse().ok().or_else(|| entry.rsplit_once(':')?.0.parse().ok());
+        self.setting("ETCD_JOIN").split(',').filter_map(parse).collect()
+    }
+
+    /// The last value of a variable, as systemd and shells use it; empty if it is not set.
+    fn setting(&self, name: &str) -> &str {
+        let mut lines = self.settings.lines().rev();
+        let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+        value.unwrap_or_default().trim_matches(['"', '\''])
+    }
+}
+
+/// Copies the CA that the operator has put into `dir`, or creates one.
+fn write_authority(dir: &Path, target: &Path) -> Result<()> {
+    let cert = dir.join("ca.crt");
+    let key = dir.join("ca.key");
+    if !cert.exists() && !key.exists() {
+        return Authority::create(&target.join("ca.crt"), &target.join("ca.key")).map(drop);
+    }
+    // `Operator::open` prints the warning about a CA that expires soon.
+    let (authority, _) = Authority::read(&cert, &key)?;
+    write_new(&target.join("ca.crt"), 0o644, authority.certificate())?;
+    write_new(&target.join("ca.key"), 0o600, &folder::read(&key)?)
+}
+
+fn shared_settings(hosts: &[Host], backup_to: &str) -> String {
+    let addresses: Vec<_> = hosts.iter().map(|host| host.with_port(PEER_PORT)).collect();
+    let addresses = addresses.join(",");
+    let size = hosts.len();
+    format!(
+        "\
+# Written by `quorate init`. These settings are the same on all members. See `man quorate`.
+ETCD_JOIN={addresses}
+ETCD_CLUSTER_SIZE={size}
+ETCD_JOIN_SECRET_FILE=/etc/quorate/join-secret
+ETCD_CERT_FILE=/etc/quorate/member.crt
+ETCD_KEY_FILE=/etc/quorate/member.key
+ETCD_ROOT_PASSWORD_FILE=/etc/quorate/root-password
+ETCD_BACKUP_TO={backup_to}
+ETCD_BACKUP_KEY_FILE=/etc/quorate/backup.key
+# Console access: read or write. User permissions still apply.
+ETCD_CONSOLE=read
+"
+    )
+}
+
+/// The content of `env`. `path` is the absolute path of the operator's folder.
+fn client_variables(path: &Path, hosts: &[Host]) -> String {
+    let endpoints: Vec<_> = hosts.iter().map(|host| host.url(CLIENT_PORT)).collect();
+    let endpoints = endpoints.join(",");
+    let path = shell::quote(&path.to_string_lossy());
+    format!(
+        "\
+# Source this file to use quoratectl as root. If you move this folder, correct the next line.
+quorate_operator={path}
+export ETCDCTL_ENDPOINTS='{endpoints}'
+export ETCDCTL_CACERT=\"$quorate_operator/ca.crt\"
+export ETCDCTL_USER=\"root:$(cat \"$quorate_operator/root-password\")\"
+"
+    )
+}
