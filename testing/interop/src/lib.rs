@@ -2,7 +2,7 @@
 //!
 //! They are containers with systemd as their first process, so that the server runs under the
 //! restrictions of its unit. All share one installation. What they write is in memory, and lost
-//! when they stop.
+//! when they stop, except in `/mnt/backup`, which they share.
 
 use std::fs;
 use std::path::Path;
@@ -45,6 +45,8 @@ pub struct Installation {
     process: Process,
     dir: TempDir,
     binds: Vec<String>,
+    /// `/mnt/backup` in all systems, as if it were mounted over NFS.
+    shared: TempDir,
 }
 
 impl Installation {
@@ -53,9 +55,10 @@ impl Installation {
         needs([CONTAINERS]);
         needs_root();
         let dir = scratch();
+        let shared = scratch();
         let process =
             Process::spawn(Command::new("sh").args(["-ec", INSTALL, "sh"]).arg(dir.path()));
-        Self { process, dir, binds: Vec::new() }
+        Self { process, dir, binds: Vec::new(), shared }
     }
 
     /// Waits until Debian is installed. `binds` are directories of this machine, with their paths
@@ -65,6 +68,7 @@ impl Installation {
         let binds = binds.iter();
         let binds = binds.map(|(from, to)| format!("--bind-ro={}:{to}", from.display()));
         self.binds = binds.collect();
+        self.binds.push(format!("--bind={}:/mnt/backup", self.shared.path().display()));
     }
 }
 

@@ -1,52 +1,120 @@
 //! Runs the commands of the guide on clean systems, in the order of a cluster's life.
 //!
-//! The word before `$` names the system on which a command is typed: m1 to m4, or all for the first
-//! three. Without a word, it is a single server.
+//! The word before `$` names the system on which a command is typed: m1 to m4, or all for the three
+//! members. Without a word, it is a single server, m5.
 
 use std::fs;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
 
-use quorate_interop::Installation;
+use quorate_interop::{Installation, System, cluster};
 use quorate_programs::workspace::root;
 use quorate_testkit::golden::pages::{PageRunner, console_blocks};
 
-/// The pages, which of their commands run, and what happens before each without the user.
-const PAGES: [(&str, Part, &str); 13] = [
+/// A page, which of its commands run, and what happens before them without the user.
+type Step = (&'static str, Part, &'static str);
+
+const FIRST_MEMBERS: [&str; 3] = ["m1", "m2", "m3"];
+const MEMBERS_AFTER_REPLACEMENT: [&str; 3] = ["m1", "m2", "m4"];
+
+/// The journey of a cluster from `quorate init`: set up, migrate and use.
+const JOURNEY_START: [Step; 1] = [("cluster", Part::Before("## Replace a machine"), REMOTE_ETCD)];
+/// It continues: replace a machine, undo, restore and upgrade. Then come the pages that it links.
+const JOURNEY_END: [Step; 5] = [
+    ("cluster", Part::From("## Replace a machine"), INSTALL_CHECKS_AND_LOSS),
+    ("restore", Part::Before("## Restore a snapshot"), ""),
+    ("upgrade", Part::All, NEXT),
+    ("users", Part::From("## Grant access to a prefix"), ""),
+    ("tls", Part::Cluster, ""),
+];
+
+/// The pages for a single server and a static cluster.
+const PAGES: [Step; 13] = [
     ("migrate", Part::All, ETCD),
     ("backup", Part::SingleServer, ""),
     ("restore", Part::SingleServer, ""),
     ("static-cluster", Part::All, ""),
     ("users", Part::All, CLIENT_IS_NO_MEMBER),
     ("monitoring", Part::All, ""),
-    ("tls", Part::All, ""),
-    ("backup", Part::Cluster, NO_CLIENT_CERTIFICATES),
-    ("restore", Part::Cluster, ""),
+    ("tls", Part::SingleServer, ""),
+    ("backup", Part::Cluster, ""),
+    ("restore", Part::From("## Restore a snapshot"), ""),
     ("tuning", Part::All, ""),
     ("upgrade", Part::All, NEXT),
     ("members", Part::All, ""),
     ("troubleshooting", Part::All, LOST),
 ];
 
-/// Selects commands by their prompt, for a page whose parts run at different times.
+/// Selects commands, for a page whose parts run at different times.
 #[derive(Clone, Copy)]
 enum Part {
     All,
     SingleServer,
     Cluster,
+    /// The cluster's commands before this heading.
+    Before(&'static str),
+    /// The cluster's commands after this heading.
+    From(&'static str),
 }
 
 impl Part {
+    /// Returns the sections of a page that may have commands of this part.
+    fn sections(self, text: &str) -> Result<&str> {
+        let split = |heading: &str| text.split_once(heading).context(format!("no {heading}"));
+        Ok(match self {
+            Self::All | Self::SingleServer | Self::Cluster => text,
+            Self::Before(heading) => split(heading)?.0,
+            Self::From(heading) => split(heading)?.1,
+        })
+    }
+
     /// `names` is the word before the command's `$`.
     fn includes(self, names: &str) -> bool {
         match self {
             Self::All => true,
             Self::SingleServer => names.is_empty(),
-            Self::Cluster => !names.is_empty(),
+            Self::Cluster | Self::Before(_) | Self::From(_) => !names.is_empty(),
         }
     }
 }
+
+/// etcd stores a key, and serves other machines.
+const REMOTE_ETCD: &str = "\
+m5$ printf 'ETCD_%s_CLIENT_URLS=http://10.0.0.5:2379\\n' LISTEN ADVERTISE >> /etc/default/etcd
+m5$ systemctl enable --now etcd
+…
+m5$ etcdctl --endpoints=10.0.0.5:2379 put greeting 'hello from etcd'
+OK";
+
+/// `install.sh` keeps secrets private, and refuses a machine with another member's files or with
+/// old data. m3 ends up stopped and empty.
+const INSTALL_CHECKS_AND_LOSS: &str = "\
+m2$ stat -c '%a %U %n' /etc/default/quorate /etc/quorate/*
+600 root /etc/default/quorate
+400 quorate /etc/quorate/backup.key
+644 quorate /etc/quorate/ca.crt
+400 quorate /etc/quorate/join-secret
+400 quorate /etc/quorate/member.crt
+400 quorate /etc/quorate/member.key
+400 quorate /etc/quorate/root-password
+m1$ cluster/10.0.0.2/install.sh 2>&1 | grep -o 'member.crt differs'
+member.crt differs
+m1$ quorate init --hosts 10.0.0.1 --backup-to /mnt/backup/other --dir other
+…
+m1$ other/10.0.0.1/install.sh 2>&1 | grep -o 'ca.crt differs'
+ca.crt differs
+m3$ systemctl disable --now quorate
+…
+m3$ mv /etc/default/quorate settings.old
+m3$ 10.0.0.3/install.sh --keep-data
+10.0.0.3: installed. Start it with: systemctl enable --now quorate
+m3$ mv /etc/default/quorate settings.old
+m3$ 10.0.0.3/install.sh 2>&1 | grep -o 'quorate util move-aside.*' | sh
+…
+m3$ 10.0.0.3/install.sh
+10.0.0.3: installed. Start it with: systemctl enable --now quorate
+m3$ test ! -e /var/lib/quorate/identity";
 
 /// etcd stores a key.
 const ETCD: &str = "\
@@ -62,10 +130,6 @@ m1$ quorate util certificates cluster eve
 m1$ curl -s --cacert cluster/ca.crt --cert cluster/eve.crt --key cluster/eve.key https://10.0.0.1:2380 || echo refused
 refused";
 
-const NO_CLIENT_CERTIFICATES: &str = "\
-all$ sed -i -E '/^ETCD_(TRUSTED_CA_FILE|CLIENT_CERT_AUTH)/d' /etc/default/quorate
-all$ systemctl restart quorate";
-
 /// There is a new version of the package.
 const NEXT: &str = "\
 all$ rm quorate_*.deb
@@ -79,31 +143,33 @@ m1$ sleep 5";
 
 /// Returns the number of commands, and how many outputs differ from the documented ones.
 pub(crate) fn run(installation: &Installation) -> Result<(usize, usize)> {
-    let joined = run_pages(installation, 3, &[("cluster", Part::All, "")])?;
+    let mut runs = Vec::new();
+    let systems = cluster(installation, 5)?;
+    runs.push(run_pages(&systems, FIRST_MEMBERS, &JOURNEY_START)?);
+    runs.push(run_pages(&systems, MEMBERS_AFTER_REPLACEMENT, &JOURNEY_END)?);
+    drop(systems);
     // The commands without a system's name are for Helm, and `pods::` runs them.
-    let many = run_pages(installation, 3, &[("many-clusters", Part::Cluster, "")])?;
-    let others = run_pages(installation, 5, &PAGES)?;
-    Ok((joined.0 + many.0 + others.0, joined.1 + many.1 + others.1))
+    let many_clusters = [("many-clusters", Part::Cluster, "")];
+    runs.push(run_pages(&cluster(installation, 3)?, FIRST_MEMBERS, &many_clusters)?);
+    runs.push(run_pages(&cluster(installation, 5)?, FIRST_MEMBERS, &PAGES)?);
+    let commands = runs.iter().map(|(commands, _)| commands).sum();
+    let differences = runs.iter().map(|(_, differences)| differences).sum();
+    Ok((commands, differences))
 }
 
-/// Like [`run`], for some pages on `count` new systems.
-fn run_pages(
-    installation: &Installation,
-    count: u8,
-    pages: &[(&str, Part, &str)],
-) -> Result<(usize, usize)> {
-    let systems = quorate_interop::cluster(installation, count)?;
+/// Like [`run`], for some pages. The prompt `all$` selects the systems in `members`.
+fn run_pages(systems: &[System], members: [&str; 3], steps: &[Step]) -> Result<(usize, usize)> {
     let (mut commands, mut differences) = (0, 0);
-    for &(page, part, before) in pages {
+    for &(page, part, before) in steps {
         let page = format!("docs/guide/{page}.md");
         let text = fs::read_to_string(root().join(&page)).context(page.clone())?;
         let (mut runner, began) = (PageRunner::new(&page), Instant::now());
-        let mut blocks = console_blocks(&page, &text)?;
+        let mut blocks = console_blocks(&page, part.sections(&text).context(page.clone())?)?;
         blocks.insert(0, before.to_owned());
         let page_scripts = blocks.iter().flat_map(|block| scripts(block));
         for (names, script) in page_scripts.filter(|(names, _)| part.includes(names)) {
             let named = systems.iter().filter(|system| match names {
-                "all" => ["m1", "m2", "m3"].contains(&&*system.name),
+                "all" => members.contains(&&*system.name),
                 "" => system.name == "m5",
                 name => system.name == name,
             });
