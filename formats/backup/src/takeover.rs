@@ -2,7 +2,8 @@
 //!
 //! It scans the location as a new leader would, which tests the URL, the credentials and the key.
 //! Once it has seen the leader's heartbeats, it also writes and deletes the empty object `probe` in
-//! the cluster's folder, because its credentials or its mount may be read-only.
+//! the cluster's folder, because its credentials or its mount may be read-only. Last, it checks
+//! that its key file is unchanged, because its next start reads that again.
 //!
 //! BACKUP-14: a follower that could not continue the backup reports that while the leader still
 //!     writes it. Its check changes no object of a backup.
@@ -12,7 +13,7 @@ use std::time::Duration;
 use quorate_planted::planted;
 
 use crate::config::{MISSED_HEARTBEATS, WriterConfig};
-use crate::effect::MemberView;
+use crate::effect::{Effect, MemberView};
 use crate::error::BackupError;
 use crate::histories::Histories;
 use crate::history::HistoryId;
@@ -42,15 +43,17 @@ pub(crate) struct TakeoverCheck {
     /// The store has failed the last check.
     has_store_failed: bool,
     error: Option<String>,
+    key_file_error: Option<String>,
 }
 
 #[derive(Default)]
 enum Phase {
     #[default]
     Idle,
-    Scanning(Scan),
+    Scanning(Box<Scan>),
     PuttingProbe(HistoryId),
     DeletingProbe,
+    CheckingKey,
 }
 
 /// The outcome of a step.
@@ -68,11 +71,11 @@ impl TakeoverCheck {
 
     /// Why this member could not continue the backup.
     pub(crate) fn error(&self) -> Option<&str> {
-        self.error.as_deref()
+        self.error.as_deref().or(self.key_file_error.as_deref())
     }
 
-    /// Begins a check if one is due, and returns its first request.
-    pub(crate) fn begin(&mut self, member: &MemberView<'_>) -> Option<Request> {
+    /// Begins a check if one is due, and returns its first effect.
+    pub(crate) fn begin(&mut self, member: &MemberView<'_>) -> Option<Effect> {
         if !member.has_leader {
             self.unseen_since = None;
         }
@@ -82,18 +85,23 @@ impl TakeoverCheck {
         }
         self.began = member.now;
         let local = member.owner.ids().into_iter().map(|id| (id, member.applied.index));
-        self.phase = Phase::Scanning(Scan::for_cluster(&member.owner, local));
+        self.phase = Phase::Scanning(Box::new(Scan::for_cluster(&member.owner, local)));
         self.step(Ok(Response::Done), member)
     }
 
-    /// Takes the outcome of a request, and returns the next one; `None` at the end of the check.
+    /// Takes the outcome of an effect, and returns the next one; `None` at the end of the check.
     pub(crate) fn step(
         &mut self,
         response: StoreResult,
         member: &MemberView<'_>,
-    ) -> Option<Request> {
+    ) -> Option<Effect> {
+        if matches!(self.phase, Phase::CheckingKey) {
+            self.key_file_error = response.err().map(|error| error.to_string());
+            self.phase = Phase::Idle;
+            return None;
+        }
         let pause = match self.advance(response, member) {
-            Ok(Step::Send(request)) => return Some(request),
+            Ok(Step::Send(request)) => return Some(Effect::Store(request)),
             Ok(Step::Passed) => {
                 self.has_store_failed = false;
                 self.error = None;
@@ -105,9 +113,9 @@ impl TakeoverCheck {
                 self.retry_pause()
             }
         };
-        self.phase = Phase::Idle;
+        self.phase = Phase::CheckingKey;
         self.due = Some(member.now + pause);
-        None
+        Some(Effect::CheckKey)
     }
 
     fn advance(
@@ -116,7 +124,7 @@ impl TakeoverCheck {
         member: &MemberView<'_>,
     ) -> Result<Step, BackupError> {
         match &mut self.phase {
-            Phase::Idle => unreachable!("no request is in flight"),
+            Phase::Idle | Phase::CheckingKey => unreachable!("no request is in flight"),
             Phase::Scanning(scan) => match scan.step(response)? {
                 Exchange::Send(request) => Ok(Step::Send(request)),
                 Exchange::Done(histories) => self.end_scan(&histories, member),

@@ -149,21 +149,21 @@ impl BackupWriter {
         self.progress.newer_write = None;
         self.progress.other_history = None;
         self.progress.busy_since = None;
-        let Some(request) = self.takeover.begin(member) else {
+        let Some(effect) = self.takeover.begin(member) else {
             return Effect::Wait(self.config.follower_interval);
         };
         self.state = WriterState::CheckingTakeover;
         self.progress.busy_since = Some(member.now);
-        Effect::Store(request)
+        effect
     }
 
     fn continue_round(&mut self, response: StoreResult, member: &MemberView<'_>) -> Effect {
         if matches!(self.state, WriterState::CheckingTakeover) {
             // A new leader does not wait for the rest of its check.
             if member.role != MemberRole::Leader
-                && let Some(request) = self.takeover.step(response, member)
+                && let Some(effect) = self.takeover.step(response, member)
             {
-                return Effect::Store(request);
+                return effect;
             }
             self.state = WriterState::Idle;
             self.progress.busy_since = None;

@@ -144,6 +144,7 @@ fn another_backup_key_is_reported_before_its_member_leads() {
     let [first, _second, third] = &mut members;
     wait_until("a backup", || first.ctl(&["backup", "status"]).code == Some(0));
     fs::write(third.path("key"), "x".repeat(32)).unwrap();
+    wait_until("the changed file", || first.ctl(&["doctor"]).text.contains("has changed"));
     third.stop();
     third.restart();
     expect(first, &["backups: m2 could not take over the backup"]);

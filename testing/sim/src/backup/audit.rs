@@ -3,7 +3,7 @@
 //! A status, or a period in the list of the backup, is a *promise*. Each of its revisions and times
 //! must restore to the model's state (BACKUP-8), until it leaves the retention period (BACKUP-5).
 
-use quorate_backup::{BackupError, Catalog, RecoveryTarget, Repository, restore};
+use quorate_backup::{BackupError, Catalog, MemberRole, RecoveryTarget, Repository, restore};
 use quorate_log::{Config, Identity, Journal, MemoryDisk};
 use quorate_member::DiskValues;
 use quorate_store::UnixMs;
@@ -53,8 +53,11 @@ impl BackupWorld {
     pub(super) fn check_round(&mut self, id: usize) {
         let member = &self.members[id];
         let error = member.status(self.now).error;
+        // A follower that has started with a wrong key may not have read the backup yet.
+        let is_leader = member.role(self.now) == MemberRole::Leader;
+        let expected_key = if is_leader { ORIGINAL_KEY } else { member.sender().key };
         assert!(
-            !error.is_empty() || member.key_on_disk == ORIGINAL_KEY,
+            !error.is_empty() || member.key_on_disk == expected_key,
             "BACKUP-7: the status is fine, but the key in the file restores nothing"
         );
         let bucket = self.bucket.borrow();
