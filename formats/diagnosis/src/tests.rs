@@ -331,6 +331,16 @@ fn a_failing_backup_has_one_finding() {
 }
 
 #[test]
+fn a_leader_without_the_backup_of_its_followers_is_named() {
+    let mut site = Site::healthy();
+    site.backup(2).url.push('/');
+    assert_eq!(site.findings(Names::Visible), []);
+    site.status(1).backup = None;
+    let findings = site.findings(Names::Visible);
+    assert!(findings[0].problem.starts_with("new writes are not backed up"), "{findings:#?}");
+}
+
+#[test]
 fn a_wrong_number_of_voters_has_one_finding() {
     use Severity::{Error, Warning};
     assert_cases(&[

@@ -16,14 +16,27 @@ pub(super) fn check(cluster: &Cluster<'_>) -> Vec<Finding> {
     let failures =
         statuses.filter_map(|(member, status)| failure(cluster, member, status.backup.as_ref()?));
     let mut findings: Vec<_> = failures.collect();
+    findings.extend(leader_without_backup(cluster));
     findings.extend(difference(cluster, Check::Backups, "--backup-to", |member| {
-        Some(match &member.status.as_ref()?.backup {
-            Some(backup) if backup.is_encrypted => format!("{} (encrypted)", backup.url),
-            Some(backup) => backup.url.clone(),
-            None => "not set".to_owned(),
-        })
+        let Some(backup) = &member.status.as_ref()?.backup else {
+            return Some("not set".to_owned());
+        };
+        let url = backup.url.trim_end_matches('/');
+        Some(if backup.is_encrypted { format!("{url} (encrypted)") } else { url.to_owned() })
     }));
     findings
+}
+
+/// Only the leader writes the backup.
+fn leader_without_backup(cluster: &Cluster<'_>) -> Option<Finding> {
+    let (leader, status) = cluster.statuses().find(|(member, _)| member.is_leader)?;
+    if status.backup.is_some() || cluster.statuses().all(|(_, status)| status.backup.is_none()) {
+        return None;
+    }
+    let name = cluster.name(leader.id);
+    let problem = format!("new writes are not backed up: the leader, {name}, has no --backup-to");
+    let action = "restart it with the backup settings of the other members";
+    Some(Finding { member_id: leader.id, ..Check::Backups.warning(problem, action) })
 }
 
 fn failure(cluster: &Cluster<'_>, member: &Member, backup: &BackupStatus) -> Option<Finding> {
