@@ -40,8 +40,17 @@ impl Report {
     }
 
     async fn fetch_with(client: Client) -> Result<Self, Error> {
-        let (cluster, split) = tokio::join!(client.read(MembersRequest {}), compare(&client));
-        let mut report = Self::new(cluster?, client);
+        let (cluster, responses) = tokio::join!(client.read(MembersRequest {}), ask_each(&client));
+        let mut cluster = cluster?;
+        let split = compare(&responses);
+        // A member that is cut off sees no quorum, although the rest of its cluster works.
+        if split.is_none()
+            && !has_leader(&cluster)
+            && let Some((_, response)) = responses.iter().find(|(_, other)| has_leader(other))
+        {
+            cluster.clone_from(response);
+        }
+        let mut report = Self::new(cluster, client);
         report.findings.splice(..0, split.map(split_brain));
         Ok(report)
     }
@@ -89,22 +98,30 @@ struct Side<'a> {
     lineage: Lineage,
 }
 
-/// Describes the histories of the endpoints; `None` if those that respond have only one.
-async fn compare(client: &Client) -> Option<String> {
+fn has_leader(cluster: &MembersResponse) -> bool {
+    cluster.members.iter().any(|member| member.is_leader)
+}
+
+/// The endpoints that respond, with their responses; none if there is only one to ask.
+async fn ask_each(client: &Client) -> Vec<(String, MembersResponse)> {
     let settings = client.settings();
     if settings.endpoints.len() <= 1 {
-        return None;
+        return Vec::new();
     }
     let responses = settings.endpoints.iter().map(async |endpoint| {
         let member = client.member(endpoint).ok()?.with_timeout(settings.dial_timeout);
-        Some((endpoint, member.read(MembersRequest {}).await.ok()?))
+        Some((endpoint.clone(), member.read(MembersRequest {}).await.ok()?))
     });
-    let responses: Vec<_> = join_all(responses).await.into_iter().flatten().collect();
+    join_all(responses).await.into_iter().flatten().collect()
+}
+
+/// Describes the histories of the endpoints; `None` if they have only one.
+fn compare(responses: &[(String, MembersResponse)]) -> Option<String> {
     let sides = responses.iter().filter_map(|(endpoint, response)| Side::of(endpoint, response));
     // Version 0.1.0 reports only the id of its cluster.
     let cluster_ids = responses
         .iter()
-        .map(|(endpoint, response)| (*endpoint, response.header.unwrap_or_default().cluster_id));
+        .map(|(endpoint, response)| (endpoint, response.header.unwrap_or_default().cluster_id));
     describe_sides(sides).or_else(|| different_clusters(cluster_ids))
 }
 
