@@ -84,7 +84,7 @@ fn guests_of_the_v2_api_leave_a_cluster_open() {
     let text = doctor("--user=root:r");
     assert!(text.contains("gets the guest role"), "{text}");
     let text = doctor("--user=ann:a");
-    assert!(text.contains("security (etcdserver: permission denied)"), "{text}");
+    assert!(text.contains("permission denied. This command needs the root role"), "{text}");
 
     let revoke = "--user=root:r role revoke-permission guest / --prefix";
     member.ctl(&revoke.split(' ').collect::<Vec<_>>()).success();

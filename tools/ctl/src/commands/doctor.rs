@@ -17,7 +17,7 @@ use super::report::{Report, WRONG_MEMBER, describe, explain_login};
 use crate::context::{Context, member_client};
 use crate::print::{Format, Printer, size};
 
-/// The checks that need root, and members that report their own findings.
+/// The checks that need members that report their own findings.
 const NEEDS_QUORATE: [Check; 11] = [
     Check::Clocks,
     Check::Certificates,
@@ -52,12 +52,11 @@ fn check_names() -> PossibleValuesParser {
 }
 
 /// The result of all checks.
-#[derive(Default)]
 struct Examination {
     findings: Vec<Finding>,
     notes: Vec<String>,
     /// Why the checks in [`NEEDS_QUORATE`] were not possible.
-    skip_reason: Option<String>,
+    skip_reason: Option<&'static str>,
 }
 
 impl Doctor {
@@ -71,14 +70,14 @@ impl Doctor {
 }
 
 async fn examine(client: &Client) -> Result<Examination, Failure> {
-    let skip_reason = match Report::fetch(client).await {
-        Ok(report) => return Ok(examine_report(report).await),
-        Err(error) if error.reason() == Some(Reason::UnknownMethod) => OTHER_SERVER.to_owned(),
-        Err(error) if error.reason() == Some(Reason::PermissionDenied) => Failure::from(error).text,
-        Err(error) => return Err(explain_login(client, error.into()).await),
-    };
-    let findings = foreign::diagnose(client).await?;
-    Ok(Examination { findings, skip_reason: Some(skip_reason), ..Examination::default() })
+    match Report::fetch(client).await {
+        Ok(report) => Ok(examine_report(report).await),
+        Err(error) if error.reason() == Some(Reason::UnknownMethod) => {
+            let findings = foreign::diagnose(client).await?;
+            Ok(Examination { findings, notes: Vec::new(), skip_reason: Some(OTHER_SERVER) })
+        }
+        Err(error) => Err(explain_login(client, error.into()).await),
+    }
 }
 
 async fn examine_report(report: Report) -> Examination {
@@ -90,7 +89,7 @@ async fn examine_report(report: Report) -> Examination {
     Examination {
         findings,
         notes: moved_directories(&report.cluster),
-        skip_reason: report.is_from_older_version.then(|| OTHER_SERVER.to_owned()),
+        skip_reason: report.is_from_older_version.then_some(OTHER_SERVER),
     }
 }
 

@@ -180,6 +180,7 @@ pub(super) async fn explain_login(client: &Client, mut failure: Failure) -> Fail
     failure.text += match failure.reason {
         Some(Reason::LoginTimedOut | Reason::NoLeader) => ". Logging in requires a quorum",
         Some(Reason::NoUser) => ". Log in with --user",
+        Some(Reason::PermissionDenied) => ". This command needs the root role",
         Some(Reason::NoEndpoints) => return failure,
         _ => "",
     };

@@ -1,4 +1,4 @@
-//! Puts a report together from etcd's own API, for an etcd cluster or a user other than root.
+//! Puts a report together from etcd's own API, for an etcd cluster.
 
 use std::collections::BTreeSet;
 
@@ -67,8 +67,6 @@ fn report(
         peer_urls: member.peer_ur_ls,
         client_urls: member.client_ur_ls,
         is_learner: member.is_learner,
-        // etcd's API does not tell the two apart, and a replica is no problem.
-        is_replica: member.is_learner,
         is_leader: responses().any(|status| status.leader == member.id),
         is_reachable: status.is_ok(),
         status: (status.as_ref().ok()).map(|status| MemberStatus {
