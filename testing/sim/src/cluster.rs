@@ -405,7 +405,8 @@ impl Cluster {
         }
         // A member that falls behind before it learns of its divergence cannot tell that from a
         // rolled-back majority (FORK-1). It waits for the operator.
-        if node.is_diverging() && matches!(reason, StopReason::Halt(Halt::Contradiction { .. })) {
+        let has_diverged = node.member.as_ref().is_some_and(|member| member.has_diverged);
+        if has_diverged && matches!(reason, StopReason::Halt(Halt::Contradiction { .. })) {
             node.is_gone = true;
             return self.crash(id);
         }
