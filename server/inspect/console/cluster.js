@@ -27,7 +27,7 @@ async function load(signal) {
     is_unknown: true,
   }));
   const alarms = errors.flatMap((text) => /alarm:(\w+)/.exec(text)?.[1] ?? []).map((name) => ({ name, cause: `the ${name} alarm is active` }));
-  const findings = alarms.map(({ cause }) => ({ check: "alarms", problem: cause, action: "sign in with the root role to see the cause" }));
+  const findings = alarms.map(({ cause }) => ({ check: "alarms", severity: "OUTAGE", problem: cause, action: "sign in with the root role to see the cause" }));
   return { isPartial: true, header, dataBytes: dbSizeInUse, members: known, alarms, diagnosis: { findings } };
 }
 
@@ -55,10 +55,12 @@ const capitalize = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}`;
  * Why an alarm refuses writes. Its `cause` ends with the consequence: "the disk is full, so writes
  * …".
  */
-function refusal({ member_id: id, cause }, members) {
+function refusal({ member_id: id, name, cause }, members) {
   const member = members.find((one) => one.id === id);
-  return member?.status?.is_disk_short ? `${nameOf(member)} is out of disk space` : cause.split(", so ")[0];
+  return member?.status?.is_disk_short ? `${nameOf(member)} is out of disk space` : cause.split(", so ")[0].replace("this alarm", `the ${name} alarm`);
 }
+
+export const isBlocked = ({ findings }) => findings.some(({ severity }) => severity === "OUTAGE");
 
 /** One sentence about whether the cluster works, and what it can still lose. */
 export function verdict({ members, alarms, findings, isPartial }) {
@@ -81,7 +83,7 @@ export function verdict({ members, alarms, findings, isPartial }) {
     const text = "Sign in with the root role to see member health.";
     return { state: "", title: "The cluster has a leader and no alarms", text };
   }
-  if (findings.some(({ severity }) => severity === "OUTAGE")) return { state: "bad", title: "Writes are blocked", text: "" };
+  if (isBlocked({ findings })) return { state: "bad", title: "Writes are blocked", text: "" };
   const state = findings.length ? "warn" : "good";
   const attention = findings.length ? ` ${plural(findings.length, "problem")} found.` : "";
   if (voters.length === 1 && up === 1) {

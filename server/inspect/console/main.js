@@ -4,7 +4,7 @@ import { access, connection, logIn, logOut, session } from "./api.js";
 import { Backup } from "./backup.js";
 import { Changes } from "./changes.js";
 import { Clients } from "./clients.js";
-import { cluster, nameOf, refresh, self } from "./cluster.js";
+import { cluster, isBlocked, nameOf, refresh, self } from "./cluster.js";
 import { Events } from "./events.js";
 import { Fleet, ROOT as FLEET, RUNTIME_PREFIXES as FLEET_RUNTIME } from "./fleet.js";
 import { date, plural } from "./format.js";
@@ -79,7 +79,7 @@ function State() {
   const localMember = self(state);
   const health = leader ? `leader: ${nameOf(leader)}` : "no leader";
   const count = state.isPartial ? plural(members.length, "member") : `${up} of ${members.length} up`;
-  const text = `${count}, ${state.alarms.length ? "writes blocked" : health}`;
+  const text = `${count}, ${leader && isBlocked(state) ? "writes blocked" : health}`;
   return html`
     <a class="state" href="#/">
       <${Mark} members=${lostAt ? members.map((member) => ({ ...member, is_reachable: false })) : state.members} />
