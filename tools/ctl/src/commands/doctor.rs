@@ -44,6 +44,7 @@ pub(crate) struct Doctor {
     ///
     /// Each reported problem starts with the name of its check.
     #[arg(long, value_name = "CHECK", value_delimiter = ',', value_parser = check_names())]
+    #[arg(hide_possible_values = true)]
     skip: Vec<String>,
 }
 
