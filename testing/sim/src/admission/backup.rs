@@ -47,11 +47,15 @@ impl Site {
         };
         let config = WriterConfig { object_bytes: 2_048, ..WriterConfig::default() };
         let (mut writer, mut input) = (BackupWriter::new(config), Input::Tick);
+        let mut has_proposed_name = false;
         loop {
             input = match writer.step(input, &member) {
                 Effect::Store(request) => Input::Response(repository.0.execute(request)),
                 Effect::ReadIndex | Effect::CheckKey => Input::Response(Ok(Response::Done)),
+                // The writer repeats it, because its view of the member never shows the result.
+                Effect::NameHistory(_) if has_proposed_name => Input::Response(Ok(Response::Done)),
                 Effect::NameHistory(HistoryId(history)) => {
+                    has_proposed_name = true;
                     let operation = Barrier::NameHistory(history).operation();
                     if self.hosts[index].is_ready() && !self.rng.one_in(4) {
                         self.submit(index, operation.expect("it is a command"));
