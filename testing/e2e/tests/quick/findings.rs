@@ -5,9 +5,7 @@
 use std::fs;
 use std::time::Duration;
 
-use quorate_testkit::{
-    Member, chaos, cluster, http, int, program, run, scratch, wait_for, wait_until,
-};
+use quorate_testkit::{Member, chaos, cluster, http, int, program, run, scratch, wait_until};
 use serde_json::{Value, json};
 
 use crate::join::{servers, wait_for_reason};
@@ -26,11 +24,11 @@ fn doctor(member: &Member, flags: &[&str]) -> Vec<String> {
 }
 
 /// Waits until `doctor` has exactly one finding for each of these beginnings, and `status` prints
-/// them too. Returns the exit code of `status`.
+/// them too and exits with `status_code`.
 #[track_caller]
-fn expect(member: &Member, expected: &[&str]) -> Option<i32> {
+fn expect(member: &Member, expected: &[&str], status_code: i32) {
     let mut previous = Vec::new();
-    wait_for(&format!("the findings {expected:?}"), || {
+    wait_until(&format!("the findings {expected:?}"), || {
         let findings = doctor(member, &[SKIP_DISK]);
         if findings != previous {
             println!("{findings:#?}");
@@ -38,11 +36,11 @@ fn expect(member: &Member, expected: &[&str]) -> Option<i32> {
         }
         let has = |start: &&str| findings.iter().any(|finding| finding.starts_with(start));
         if findings.len() != expected.len() || !expected.iter().all(has) {
-            return None;
+            return false;
         }
         let status = member.ctl(&["status"]);
-        expected.iter().all(|start| status.text.contains(start)).then_some(status.code)
-    })
+        status.code == Some(status_code) && expected.iter().all(|start| status.text.contains(start))
+    });
 }
 
 #[track_caller]
@@ -54,18 +52,18 @@ fn expect_metric(member: &Member, check: &str, count: u32) {
 #[test]
 fn a_member_that_is_down_and_a_lost_quorum_are_reported_until_they_end() {
     let [first, mut second, mut third] = cluster(&[]);
-    assert_eq!(expect(&first, &[]), Some(0));
+    expect(&first, &[], 0);
     third.kill();
     let down = "members: m2 is not responding: nothing listens";
-    assert_eq!(expect(&first, &[down]), Some(1));
+    expect(&first, &[down], 1);
     expect_metric(&first, "members", 1);
     second.kill();
     let no_quorum = "members: no quorum: m0 reaches 1 of 3 voters";
-    expect(&first, &[no_quorum, "members: m1 is not responding", down]);
+    expect(&first, &[no_quorum, "members: m1 is not responding", down], 1);
     expect_metric(&first, "members", 3);
     second.restart();
     third.restart();
-    expect(&first, &[]);
+    expect(&first, &[], 0);
     expect_metric(&first, "members", 0);
 }
 
@@ -84,7 +82,7 @@ fn a_slow_disk_is_reported_for_its_member_and_shown_by_top() {
             && first.ctl(&["status"]).text.contains(finding)
     });
     expect_metric(&slow, "disk latency", 1);
-    assert_eq!(expect(&first, &[]), Some(0));
+    expect(&first, &[], 0);
     wait_until("the latency in top", || {
         first.put("key", "value");
         let text = first.ctl(&["top", "--once", "--interval=10ms", "-w", "json"]).success();
@@ -103,7 +101,7 @@ fn a_full_quota_is_reported_with_its_cause() {
     };
     assert!(!(0..100).all(put));
     let alarm = "alarms: NOSPACE alarm on m0: the database has reached the quota";
-    assert_eq!(expect(&member, &[alarm, "quota: m0 is using"]), Some(1));
+    expect(&member, &[alarm, "quota: m0 is using"], 1);
     expect_metric(&member, "alarms", 1);
 }
 
@@ -113,9 +111,9 @@ fn a_value_that_cannot_be_repaired_is_reported_until_its_key_is_written() {
     crate::rescue::write_keys(std::slice::from_ref(&member));
     crate::rescue::flip_value(&member, 7);
     member.ctl(&["get", "k7"]).failure();
-    assert_eq!(expect(&member, &["corruption: m0 has corrupt values"]), Some(1));
+    expect(&member, &["corruption: m0 has corrupt values"], 1);
     member.put("k7", "new");
-    assert_eq!(expect(&member, &[]), Some(0));
+    expect(&member, &[], 0);
 }
 
 #[test]
@@ -123,7 +121,7 @@ fn a_setting_that_differs_is_a_warning() {
     let [first, _second, mut third] = cluster(&[]);
     third.start(&["--max-txn-ops=5"]);
     let finding = "configuration: --max-txn-ops differs between members (m0: 128, m1: 128, m2: 5)";
-    assert_eq!(expect(&first, &[finding]), Some(0));
+    expect(&first, &[finding], 0);
 }
 
 /// BACKUP-14
@@ -147,7 +145,7 @@ fn another_backup_key_is_reported_before_its_member_leads() {
     wait_until("the changed file", || first.ctl(&["doctor"]).text.contains("has changed"));
     third.stop();
     third.restart();
-    expect(first, &["backups: m2 could not take over the backup"]);
+    expect(first, &["backups: m2 could not take over the backup"], 0);
     assert!(first.ctl(&["backup", "status"]).failure().contains("a different key"));
     expect_metric(third, "backups", 1);
     third.wait_ready();
@@ -155,7 +153,7 @@ fn another_backup_key_is_reported_before_its_member_leads() {
 
     fs::write(third.path("key"), "k".repeat(32)).unwrap();
     third.restart();
-    expect(first, &[]);
+    expect(first, &[], 0);
 }
 
 /// DIAGNOSIS-2
@@ -171,7 +169,7 @@ fn a_rolling_restart_with_a_backup_and_compactions_leaves_no_finding() {
         member.wait_ready();
         let revision = member.put("key", "value");
         member.call("kv/compaction", json!({"revision": revision}));
-        members.iter().for_each(|member| assert_eq!(expect(member, &[]), Some(0)));
+        members.iter().for_each(|member| expect(member, &[], 0));
     }
 }
 
@@ -218,7 +216,7 @@ fn the_first_server_of_a_new_cluster_says_only_that_it_waits() {
     let [mut first, _second, _third] = Member::group();
     first.start(&[]);
     wait_until("a running member", || http::get(first.client.number, "/livez").is_ok());
-    expect(&first, &["members: this new cluster is waiting for the member at"]);
+    expect(&first, &["members: this new cluster is waiting for the member at"], 1);
 
     let [mut joining, _second, _third] = servers(&[]);
     joining.restart();
