@@ -3,7 +3,7 @@ name: quorate
 
 x-container: &container
   # No image is published: packaging/image.sh builds one with this name.
-  image: ${QUORATE_IMAGE:-localhost/quorate:0.2.0-dev}
+  image: ${QUORATE_IMAGE:-localhost/quorate:0.2.0}
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]

@@ -13,7 +13,7 @@ use crate::context::{Context, inspect_failure};
 use crate::print::Format;
 
 /// All releases, oldest first. The last one is this program's, which may be unreleased.
-const RELEASES: &[&str] = &["0.1.0", "0.2.0-dev"];
+const RELEASES: &[&str] = &["0.1.0", "0.2.0"];
 /// A member that is further behind is catching up. Less is normal under load, since members are not
 /// asked at once.
 const MAX_ENTRIES_BEHIND: u64 = 10_000;
