@@ -110,7 +110,7 @@ impl Links {
                 }
             }
             let text = self.describe(&failures);
-            self.settings().notify(Notice::Debug(&text));
+            self.settings().notify(Notice::Unreachable(&text));
             if Instant::now() + RETRY_PAUSE >= deadline {
                 return Err(unreachable(&text, &failures));
             }

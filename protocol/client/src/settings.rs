@@ -53,8 +53,10 @@ pub type NoticeHandler = Arc<dyn Fn(Notice<'_>) + Send + Sync>;
 /// An event that a program may want to log.
 #[derive(Clone, Copy, Debug)]
 pub enum Notice<'a> {
-    /// The client has connected, could not connect, or repeats a request.
+    /// The client has connected, or repeats a request.
     Debug(&'a str),
+    /// Why no endpoint has accepted a connection. A request keeps trying until its timeout.
+    Unreachable(&'a str),
     /// A watch cannot reach the cluster, and keeps trying.
     WatchRetry(&'a Error),
 }

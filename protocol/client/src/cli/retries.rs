@@ -26,8 +26,11 @@ pub fn note_retry(error: &Failure) {
 /// Writes a client's notices to standard error. `debug` is the flag of that name.
 pub fn note_notices(debug: bool) -> NoticeHandler {
     Arc::new(move |notice| match notice {
-        Notice::Debug(text) if debug => note!("debug: {}", with_flags(text, &[])),
-        Notice::Debug(_) => {}
+        Notice::Debug(text) | Notice::Unreachable(text) => {
+            if debug {
+                note!("debug: {}", with_flags(text, &[]));
+            }
+        }
         Notice::WatchRetry(error) => note_retry(&error.clone().into()),
     })
 }

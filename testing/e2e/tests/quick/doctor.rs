@@ -276,6 +276,16 @@ fn endpoints_of_different_clusters_are_reported() {
 }
 
 #[test]
+fn migrate_reports_a_failed_connection_before_its_request_times_out() {
+    let [source] = cluster(&[]);
+    let closed = Port::reserve();
+    let mut command = program("quorate");
+    command.args(["migrate", "--from", &source.url(), "--to", &closed.url()]);
+    let migration = Process::spawn(command.args(["--cut-over", "--stall-timeout=1h"]));
+    migration.wait_for_log(&format!("cannot connect to {}", closed.url()));
+}
+
+#[test]
 fn two_demos_that_start_at_once_use_different_ports() {
     let directory = tempfile::tempdir().unwrap();
     let start = || Process::spawn(program("quorate").arg("demo").env("TMPDIR", directory.path()));

@@ -1,8 +1,9 @@
 //! Converts the errors of the client library. Their messages name the flags of the command.
 
 use quorate_client::cli::failure::Failure;
+use quorate_client::cli::retries::note_retry;
 use quorate_client::cli::setting::{Flag, with_flags};
-use quorate_client::{Error, Reason};
+use quorate_client::{Error, Notice, Reason};
 
 use crate::stop::RequestError;
 
@@ -29,6 +30,15 @@ pub(super) fn error_text(error: &Error) -> String {
 /// What follows the server's text. Empty for most errors.
 pub(super) fn advice(error: &Error) -> &'static str {
     if error.reason() == Some(Reason::NoUser) { ": use --from-user or --to-user" } else { "" }
+}
+
+/// Reports a failed connection at once, because a request may take minutes to time out.
+pub(super) fn note_notice(notice: Notice<'_>) {
+    match notice {
+        Notice::Debug(_) => {}
+        Notice::Unreachable(text) => note_retry(&Failure::error(with_flags(text, &FLAGS))),
+        Notice::WatchRetry(error) => note_retry(&Failure::error(error_text(error))),
+    }
 }
 
 /// Why no client can be created.

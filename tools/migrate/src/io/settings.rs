@@ -1,11 +1,12 @@
 //! Converts the arguments of the command to the settings of a client.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_client::Settings;
-use quorate_client::cli::retries::note_notices;
 
+use super::errors::note_notice;
 use crate::command::Migrate;
 
 impl Migrate {
@@ -39,7 +40,7 @@ impl Migrate {
             cacert,
             cert,
             key,
-            on_notice: Some(note_notices(false)),
+            on_notice: Some(Arc::new(note_notice)),
             ..Settings::default()
         }
     }
