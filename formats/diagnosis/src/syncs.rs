@@ -115,7 +115,7 @@ mod tests {
         }
     }
 
-    /// DIAGNOSIS-3
+    /// Only the last seconds count (DIAGNOSIS-3).
     #[test]
     fn a_day_of_fast_syncs_neither_hides_nor_prolongs_slow_ones() {
         let mut disk = Disk::default();

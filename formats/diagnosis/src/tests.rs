@@ -367,7 +367,7 @@ fn a_wrong_number_of_voters_has_one_finding() {
     ]);
 }
 
-/// DIAGNOSIS-1
+/// A rescue is the advice only if waiting cannot help (DIAGNOSIS-1).
 #[test]
 fn members_that_show_life_are_not_called_lost() {
     // Voters by letter: Follower, Quarantined, Down, or Refusing its peers.

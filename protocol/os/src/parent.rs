@@ -22,9 +22,9 @@ impl Parent {
     /// started in a session of its own.
     pub fn find() -> Option<Self> {
         let parent = Self { id: parent_id() };
-        let own_id = std::process::id();
-        let is_adopted = match (session(own_id), session(parent.id)) {
-            (Some(ours), Some(parents)) => ours != own_id && ours != parents,
+        let process_id = std::process::id();
+        let is_adopted = match (session(process_id), session(parent.id)) {
+            (Some(ours), Some(parents)) => ours != process_id && ours != parents,
             _ => false,
         };
         if is_adopted { None } else { Some(parent) }

@@ -209,7 +209,7 @@ fn a_follower_reports_a_directory_in_which_it_does_not_see_the_leader() {
     assert!(separate.store.0.borrow().is_empty(), "BACKUP-14");
 }
 
-/// BACKUP-14
+/// The probe is written only after a heartbeat, and its first failure is retried (BACKUP-14).
 #[test]
 fn a_follower_reports_a_location_that_it_cannot_write_and_leaves_nothing_in_one_that_it_can() {
     let source = one_write();

@@ -67,7 +67,7 @@ fn a_member_that_is_down_and_a_lost_quorum_are_reported_until_they_end() {
     expect_metric(&first, "members", 0);
 }
 
-/// DIAGNOSIS-3
+/// The other members pass the finding on (DIAGNOSIS-3).
 #[test]
 fn a_slow_disk_is_reported_for_its_member_and_shown_by_top() {
     let library = scratch();
@@ -124,7 +124,7 @@ fn a_setting_that_differs_is_a_warning() {
     expect(&first, &[finding], 0);
 }
 
-/// BACKUP-14
+/// The member has priority 0, so it finds the problem as a follower (BACKUP-14).
 #[test]
 fn another_backup_key_is_reported_before_its_member_leads() {
     let location = scratch();
@@ -156,7 +156,7 @@ fn another_backup_key_is_reported_before_its_member_leads() {
     expect(first, &[], 0);
 }
 
-/// DIAGNOSIS-2
+/// Routine work raises no false alarm (DIAGNOSIS-2).
 #[test]
 fn a_rolling_restart_with_a_backup_and_compactions_leaves_no_finding() {
     let location = scratch();

@@ -46,7 +46,7 @@ fn assert_refused(dir: &Path, args: &[&str], error: &str) {
     assert!(files(dir) == before, "{args:?} has changed the files");
 }
 
-/// INIT-1.
+/// The output may end up in a log (INIT-1).
 #[test]
 fn secrets_are_private_and_never_printed() {
     let scratch = scratch();
@@ -70,7 +70,7 @@ fn secrets_are_private_and_never_printed() {
     }
 }
 
-/// INIT-3.
+/// With different backup keys, the backup would stop at an election (INIT-3).
 #[test]
 fn machines_share_their_secrets_and_clusters_do_not() {
     let scratch = scratch();
@@ -106,7 +106,7 @@ fn the_server_accepts_the_settings_for_names_and_both_ip_versions() {
     }
 }
 
-/// INIT-1.
+/// The existing folders may be the only copies (INIT-1).
 #[test]
 fn a_later_run_adds_a_machine_and_changes_no_file() {
     let scratch = scratch();
@@ -144,7 +144,7 @@ fn a_folder_that_was_moved_away_returns_with_only_a_new_certificate() {
     }
 }
 
-/// INIT-3.
+/// A new secret would not match those of the running members (INIT-3).
 #[test]
 fn a_missing_secret_is_never_generated_again() {
     let scratch = scratch();

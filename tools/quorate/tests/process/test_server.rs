@@ -73,7 +73,7 @@ fn assert_advertises(port: u16) {
     assert_eq!(http::read(port, "/v2/machines").expect("a response"), url);
 }
 
-/// TESTSERVER-2
+/// Each accepts writes as soon as it has printed its URL (TESTSERVER-2).
 #[test]
 fn twenty_five_servers_run_at_once_with_separate_data() {
     let temporary = scratch();
@@ -95,7 +95,7 @@ fn twenty_five_servers_run_at_once_with_separate_data() {
     assert_eq!(count_entries(temporary.path()), 0);
 }
 
-/// TESTSERVER-3
+/// Test runners and terminals send different signals (TESTSERVER-3).
 #[test]
 fn a_signal_stops_the_server_and_removes_its_directory() {
     let temporary = scratch();
@@ -108,7 +108,7 @@ fn a_signal_stops_the_server_and_removes_its_directory() {
     }
 }
 
-/// TESTSERVER-3
+/// A killed parent cannot run its own cleanup (TESTSERVER-3).
 #[test]
 fn the_server_ends_when_its_parent_is_killed() {
     let temporary = scratch();
@@ -139,7 +139,7 @@ fn the_server_outlives_the_thread_that_started_it() {
     assert!(server.is_running());
 }
 
-/// TESTSERVER-3
+/// Test runners start servers from short-lived threads (TESTSERVER-3).
 #[cfg(target_os = "linux")]
 #[test]
 fn the_server_does_not_start_if_its_parent_has_already_exited() {
@@ -154,7 +154,7 @@ fn the_server_does_not_start_if_its_parent_has_already_exited() {
     assert_eq!(count_entries(temporary.path()), 0);
 }
 
-/// TESTSERVER-3
+/// A closed pipe means that the parent has gone (TESTSERVER-3).
 #[test]
 fn the_server_ends_if_nobody_can_read_its_url() {
     let temporary = scratch();
@@ -168,7 +168,7 @@ fn the_server_ends_if_nobody_can_read_its_url() {
     assert_eq!(count_entries(temporary.path()), 0);
 }
 
-/// TESTSERVER-1
+/// The shell may have the settings of a real member (TESTSERVER-1).
 #[test]
 fn flags_apply_but_variables_do_not() {
     let temporary = scratch();
@@ -191,7 +191,7 @@ fn flags_apply_but_variables_do_not() {
     assert_eq!(count_entries(real.path()), 0);
 }
 
-/// TESTSERVER-1
+/// The server deletes its data directory when it stops (TESTSERVER-1).
 #[test]
 fn flags_that_name_real_data_or_a_cluster_are_refused() {
     let temporary = scratch();

@@ -43,7 +43,7 @@ pub(super) fn read(file: &Path) -> Result<String> {
 mod tests {
     use std::fs;
 
-    /// INIT-2.
+    /// A failed run leaves nothing behind, so it can be repeated (INIT-2).
     #[test]
     fn a_folder_appears_only_when_it_is_complete() {
         let dir = tempfile::tempdir().unwrap();
@@ -57,7 +57,7 @@ mod tests {
         assert_eq!(dir.path().read_dir().unwrap().count(), 0);
     }
 
-    /// INIT-1.
+    /// The slower run fails instead of replacing the secrets (INIT-1).
     #[test]
     fn the_folder_of_a_concurrent_run_is_kept() {
         let dir = tempfile::tempdir().unwrap();
