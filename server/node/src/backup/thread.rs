@@ -85,7 +85,11 @@ impl BackupThread {
         self.backups.notify(Input::Stop);
         let ended = tokio::time::timeout(STOP_TIMEOUT, &mut self.ended).await;
         if ended.is_err() {
-            tracing::warn!("shutting down before the latest writes were backed up");
+            // A follower may hang, too, in its check of the location.
+            tracing::warn!(
+                "shutting down while the backup location is not responding; unless another member \
+                 is the leader, the latest writes are not backed up"
+            );
         }
     }
 }

@@ -24,7 +24,7 @@ fn a_silent_object_store_is_logged_and_blocks_neither_writes_nor_the_stop() -> R
     member.process().wait_for_log("backup is stalled");
     member.put("key", "value");
     let log = member.stop().success();
-    assert!(log.contains("before the latest writes were backed up"), "{log}");
+    assert!(log.contains("the latest writes are not backed up"), "{log}");
     Ok(())
 }
 
