@@ -43,12 +43,8 @@ impl Report {
         let (cluster, responses) = tokio::join!(client.read(MembersRequest {}), ask_each(&client));
         let mut cluster = cluster?;
         let split = compare(&responses);
-        // A member that is cut off sees no quorum, although the rest of its cluster works.
-        if split.is_none()
-            && !has_leader(&cluster)
-            && let Some((_, response)) = responses.iter().find(|(_, other)| has_leader(other))
-        {
-            cluster.clone_from(response);
+        if split.is_none() {
+            cluster = prefer_view_with_leader(cluster, responses);
         }
         let mut report = Self::new(cluster, client);
         report.findings.splice(..0, split.map(split_brain));
@@ -100,6 +96,17 @@ struct Side<'a> {
 
 fn has_leader(cluster: &MembersResponse) -> bool {
     cluster.members.iter().any(|member| member.is_leader)
+}
+
+/// A member that is cut off sees no quorum, although the rest of its cluster works.
+fn prefer_view_with_leader(
+    first: MembersResponse,
+    others: Vec<(String, MembersResponse)>,
+) -> MembersResponse {
+    if has_leader(&first) {
+        return first;
+    }
+    others.into_iter().map(|(_, response)| response).find(has_leader).unwrap_or(first)
 }
 
 /// The endpoints that respond, with their responses; none if there is only one to ask.
@@ -190,7 +197,24 @@ pub(super) async fn explain_login(client: &Client, mut failure: Failure) -> Fail
 
 #[cfg(test)]
 mod tests {
+    use quorate_proto::inspect::Member;
+
     use super::*;
+
+    #[test]
+    fn an_endpoint_that_is_cut_off_does_not_hide_a_working_cluster() {
+        let view = |id, is_leader| MembersResponse {
+            members: vec![Member { id, is_leader, ..Member::default() }],
+            ..MembersResponse::default()
+        };
+        let choose = |has_leader: [bool; 3]| {
+            let responses = (1..).zip(has_leader).map(|(id, has)| (String::new(), view(id, has)));
+            prefer_view_with_leader(view(1, has_leader[0]), responses.collect()).members[0].id
+        };
+        assert_eq!(choose([false, false, true]), 3);
+        assert_eq!(choose([true, true, true]), 1);
+        assert_eq!(choose([false, false, false]), 1);
+    }
 
     #[test]
     fn endpoints_with_one_cluster_id_and_different_lineages_are_two_sides() {
