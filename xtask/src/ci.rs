@@ -68,7 +68,7 @@ const RANDOM_SEEDS: &str = "break_no_promise";
 /// What the test target `full` needs.
 pub(crate) const E2E_NEEDS: [Need; 3] = [needs::IP, needs::MKFS, needs::SCRIPT];
 
-/// What the tests of [`CLIENTS`] and [`INTEROP`] need.
+/// What the tests of [`CLIENTS`] need, and most of [`INTEROP`].
 const NEEDS: [Need; 8] = [
     needs::CHROMIUM,
     needs::CURL,
@@ -88,11 +88,12 @@ const CLIENTS: [&str; 4] = [
     "systems::kubernetes_short",
 ];
 
-/// The tests that need no more software than [`CLIENTS`], but optimised programs or more time.
-const INTEROP: [&str; 12] = [
+/// The tests that need little more software than [`CLIENTS`], but optimised programs or more time.
+const INTEROP: [&str; 13] = [
     "commands::",
     "console::",
     "examples::",
+    "fixtures::",
     "migrate::",
     "recipes::python",
     "recipes::shell",
@@ -272,5 +273,6 @@ fn e2e() -> Result<()> {
 
 fn interop() -> Result<()> {
     setup::install(&NEEDS)?;
+    setup::install(&[needs::NODE, needs::PYTEST])?;
     run(tiers::command("interop", &build_release()?).args(INTEROP))
 }
