@@ -139,7 +139,7 @@ fn the_server_outlives_the_thread_that_started_it() {
     assert!(server.is_running());
 }
 
-/// Test runners start servers from short-lived threads (TESTSERVER-3).
+/// Nothing would ever stop such a server (TESTSERVER-3).
 #[cfg(target_os = "linux")]
 #[test]
 fn the_server_does_not_start_if_its_parent_has_already_exited() {
