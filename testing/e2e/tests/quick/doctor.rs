@@ -277,12 +277,12 @@ fn endpoints_of_different_clusters_are_reported() {
 
 #[test]
 fn migrate_reports_a_failed_connection_before_its_request_times_out() {
-    let [source] = cluster(&[]);
-    let closed = Port::reserve();
+    let source = Port::reserve();
+    let target = Port::reserve();
     let mut command = program("quorate");
-    command.args(["migrate", "--from", &source.url(), "--to", &closed.url()]);
+    command.args(["migrate", "--from", &source.url(), "--to", &target.url(), "--without-v2"]);
     let migration = Process::spawn(command.args(["--cut-over", "--stall-timeout=1h"]));
-    migration.wait_for_log(&format!("cannot connect to {}", closed.url()));
+    migration.wait_for_log(&format!("cannot connect to {}", source.url()));
 }
 
 #[test]
