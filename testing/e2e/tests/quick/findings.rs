@@ -1,6 +1,6 @@
 //! A matrix of real faults: each must cause its findings and no others, in `doctor`, `status` and
-//! the metric alike. `diagnosis`, `backup`, `join` and `rescue` have the remaining faults of the
-//! troubleshooting guide.
+//! the metric alike. `diagnosis`, `backup`, `join`, `rescue` and `full::root::full_disk` have the
+//! remaining faults of the troubleshooting guide.
 
 use std::fs;
 use std::time::Duration;
@@ -114,6 +114,26 @@ fn a_value_that_cannot_be_repaired_is_reported_until_its_key_is_written() {
     expect(&member, &["corruption: m0 has corrupt values"], 1);
     member.put("k7", "new");
     expect(&member, &[], 0);
+}
+
+#[test]
+fn a_member_with_a_damaged_log_is_reported_until_it_is_repaired() {
+    let mut members = cluster::<3>(&[]);
+    crate::rescue::write_keys(&members);
+    let [first, damaged, third] = &mut members;
+    // Without a leader, the member cannot repair itself.
+    third.kill();
+    damaged.kill();
+    crate::rescue::flip_value(damaged, 7);
+    damaged.restart();
+    damaged.process().wait_for_log("no leader yet");
+    let quarantine = "quarantine: m1 is not serving clients";
+    let down = "members: m2 is not responding";
+    expect(first, &["members: there is no leader", down, quarantine], 1);
+    expect_metric(damaged, "quarantine", 1);
+    third.restart();
+    expect(first, &[], 0);
+    expect_metric(damaged, "quarantine", 0);
 }
 
 #[test]

@@ -193,10 +193,23 @@ async fn follower(members: &mut [Member]) -> Result<()> {
     let filled = tokio::try_join!(first.fill("a"), second.fill("b"), full.fill("c"));
     filled.context("filling")?;
     full.check_full().await.context("on the full disk")?;
+    let cause = "alarms: NOSPACE alarm on m2: the disk is full";
+    await_doctor(&members[0], &[cause, "1 problem found"])?;
     full.restart(&mut members[2]).await?;
     first.delete_all().await.context("making room")?;
     full.await_room("deleted").await?;
+    await_doctor(&members[0], &["no problems found"])?;
     full.check_all().await
+}
+
+/// Waits until the report of `doctor` has all these texts.
+fn await_doctor(member: &Member, texts: &[&str]) -> Result<()> {
+    try_wait_for(&format!("the report {texts:?}"), LIMIT, || {
+        // The disks of a busy test machine may really be slow.
+        let report = member.ctl(&["doctor", "--skip=disk latency"]).text;
+        println!("{report}");
+        Ok(texts.iter().all(|text| report.contains(text)).then_some(()))
+    })
 }
 
 /// A member with a full disk, and the keys of all members.
