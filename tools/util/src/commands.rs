@@ -166,7 +166,7 @@ fn restore(
     // The source is open already, so root's rights are no longer needed for it.
     let owner = act_as_owner(directory)?;
     let is_needed = has_backup && (settings.protects_clients || settings.continues_backup);
-    let location = is_needed.then(|| owner.open(&command.location(&command.backup_to)));
+    let location = is_needed.then(|| owner.open_for_writing(&command.location(&command.backup_to)));
     let past = location.as_ref().map_or(Past::Unknown, |location| {
         let location = location.as_ref().map_err(ToString::to_string);
         Past::Location(location.and_then(|all| all.histories().map_err(|error| error.to_string())))

@@ -18,6 +18,8 @@ use quorate_os::{effective_user, set_effective_user};
 
 use crate::output::named;
 
+/// The user and the group of root.
+const ROOT: (u32, u32) = (0, 0);
 /// The group `nogroup`.
 const NO_GROUP: u32 = 65_534;
 /// The length of the file `identity`.
@@ -36,9 +38,8 @@ pub(crate) struct Owner {
 
 /// If root runs this process, it continues as the owner of `data_dir`, which need not exist.
 pub(crate) fn act_as_owner(data_dir: &Path) -> Result<Owner, Box<dyn Error>> {
-    let ids = find_owner(data_dir).filter(|file| effective_user() == 0 && file.uid() != 0);
-    // `chown USER` leaves the group root, to which that user does not belong.
-    let ids = ids.map(|file| (file.uid(), if file.gid() == 0 { NO_GROUP } else { file.gid() }));
+    let file = find_owner(data_dir).filter(|file| effective_user() == 0 && file.uid() != 0);
+    let ids = file.as_ref().map(ids_of);
     let mut owner = Owner { dir: data_dir.to_owned(), ids, origin: None };
     let Some((user, group)) = ids else { return Ok(owner) };
     set_effective_user(user, group).map_err(|error| {
@@ -52,6 +53,12 @@ pub(crate) fn act_as_owner(data_dir: &Path) -> Result<Owner, Box<dyn Error>> {
         owner.origin = Some(origin);
     }
     Ok(owner)
+}
+
+/// The user and the group that own a file.
+fn ids_of(file: &Metadata) -> (u32, u32) {
+    // `chown USER` leaves the group root, to which that user does not belong.
+    (file.uid(), if file.gid() == 0 { NO_GROUP } else { file.gid() })
 }
 
 /// Returns a file of the user who controls what `data_dir` contains.
@@ -87,24 +94,53 @@ impl Owner {
     /// Opens a backup, whose key file and directory may be readable only by root.
     pub(crate) fn open(&self, location: &Location) -> Result<Repository, BackupError> {
         let repository = self.as_root(|| location.open())?;
-        let path = Path::new(location.url.trim_start_matches("file://"));
         // The server's own backup directory is no safer than its data directory.
         let is_own = |path: &Path| path.metadata().is_ok_and(|dir| dir.uid() == effective_user());
-        Ok(match self.as_root(|| path.canonicalize()) {
-            Ok(path) if self.ids.is_some() && !is_own(&path) => {
-                Repository(Rc::new(RootStore(self.clone(), repository)))
-            }
+        Ok(match self.as_root(|| local_path(location).canonicalize()) {
+            Ok(path) if self.ids.is_some() && !is_own(&path) => self.store_as(ROOT, repository),
             _ => repository,
         })
     }
+
+    /// Like [`Self::open`], but a directory is accessed as its own owner. The server could not
+    /// continue a backup in folders that root has created.
+    pub(crate) fn open_for_writing(&self, location: &Location) -> Result<Repository, BackupError> {
+        let is_root = self.ids.is_some() || effective_user() == 0;
+        match self.as_root(|| local_path(location).metadata()) {
+            Ok(directory) if is_root && directory.uid() != 0 => {
+                Ok(self.store_as(ids_of(&directory), self.as_root(|| location.open())?))
+            }
+            _ => self.open(location),
+        }
+    }
+
+    fn store_as(&self, ids: (u32, u32), repository: Repository) -> Repository {
+        Repository(Rc::new(StoreAs { owner: self.clone(), ids, repository }))
+    }
 }
 
-/// A backup directory that is accessed as root, one request at a time.
-struct RootStore(Owner, Repository);
+/// The directory of a backup. For an object store, no such path exists.
+fn local_path(location: &Location) -> &Path {
+    Path::new(location.url.trim_start_matches("file://"))
+}
 
-impl ObjectStore for RootStore {
+/// A backup directory that is accessed as another user, one request at a time.
+struct StoreAs {
+    owner: Owner,
+    ids: (u32, u32),
+    repository: Repository,
+}
+
+impl ObjectStore for StoreAs {
     fn execute(&self, request: Request) -> StoreResult {
-        let Self(owner, Repository(store)) = self;
-        owner.as_root(|| store.execute(request))
+        let (user, group) = self.ids;
+        self.owner.as_root(|| {
+            set_effective_user(user, group).map_err(|error| {
+                BackupError::Store(format!("cannot act as the directory's owner, {user}: {error}"))
+            })?;
+            let response = self.repository.0.execute(request);
+            set_effective_user(0, 0).expect("root has started this process");
+            response
+        })
     }
 }

@@ -96,10 +96,11 @@ fn restore_backup(command: &RestoreBackup) -> Done {
         revision.set(restored.head.revision);
         restoration.write_backup(restored, journal)
     };
+    let writable = owner.open_for_writing(&command.location())?;
     let created = layout::create(&owner.dir, |path| -> Result<_, RestoreError> {
         let mut cluster = write(&plan, path, restore)?;
         // Inside the closure: if this fails, no data directory is left.
-        cluster.announce_restore(&location, history, revision.get())?;
+        cluster.announce_restore(&writable, history, revision.get())?;
         Ok(cluster)
     });
     let cluster = created.map_err(|error| error as Box<dyn Error>)?;
