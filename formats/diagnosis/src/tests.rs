@@ -313,6 +313,12 @@ fn a_failing_backup_has_one_finding() {
             "m2 could not take over the backup at s3://b: another key",
         ),
         (
+            |site| (2..=3).for_each(|id| site.backup(id).error = "another key".into()),
+            Check::Backups,
+            Warning,
+            "the leader, m1, writes to s3://b (m2: another key; m3: another key)",
+        ),
+        (
             |site| (1..=3).for_each(|id| site.backup(id).error = "denied".into()),
             Check::Backups,
             Warning,

@@ -6,16 +6,14 @@ use super::settings::difference;
 use crate::cluster::Cluster;
 use crate::finding::Check;
 
+/// A leader with the wrong key or an unmounted directory writes without an error.
+const SUSPECT_LEADER_ADVICE: &str = "the leader may be the one that differs. Check that it has the \
+    shared location mounted, and compare each member's key file with the copy that you have saved. \
+    Keep the leader's key file: the backup so far needs it. To change the key, restart all members \
+    with an empty --backup-to location";
+
 pub(super) fn check(cluster: &Cluster<'_>) -> Vec<Finding> {
-    let leader = cluster.statuses().find(|(member, _)| member.is_leader);
-    // While the leader does not write, its followers do not see it write, either.
-    let has_leader_stopped = leader.is_some_and(|(_, status)| {
-        status.backup.as_ref().is_none_or(|backup| !backup.error.is_empty())
-    });
-    let statuses = cluster.statuses().filter(|(member, _)| member.is_leader || !has_leader_stopped);
-    let failures =
-        statuses.filter_map(|(member, status)| failure(cluster, member, status.backup.as_ref()?));
-    let mut findings: Vec<_> = failures.collect();
+    let mut findings = failures(cluster);
     findings.extend(leader_without_backup(cluster));
     findings.extend(difference(cluster, Check::Backups, "--backup-to", |member| {
         let Some(backup) = &member.status.as_ref()?.backup else {
@@ -25,6 +23,44 @@ pub(super) fn check(cluster: &Cluster<'_>) -> Vec<Finding> {
         Some(if backup.is_encrypted { format!("{url} (encrypted)") } else { url.to_owned() })
     }));
     findings
+}
+
+fn failures(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let backups =
+        cluster.statuses().filter_map(|(member, status)| Some((member, status.backup.as_ref()?)));
+    let followers: Vec<_> = backups.filter(|(member, _)| !member.is_leader).collect();
+    if let Some((leader, status)) = cluster.statuses().find(|(member, _)| member.is_leader) {
+        // While the leader does not write, its followers do not see it write, either.
+        let Some(backup) = &status.backup else {
+            return Vec::new();
+        };
+        if !backup.error.is_empty() {
+            return failure(cluster, leader, backup).into_iter().collect();
+        }
+        if followers.len() > 1 && followers.iter().all(|(_, backup)| !backup.error.is_empty()) {
+            return vec![suspect_leader(cluster, leader, backup, &followers)];
+        }
+    }
+    followers.iter().filter_map(|(member, backup)| failure(cluster, member, backup)).collect()
+}
+
+/// The finding if no follower can use the backup that `leader` writes.
+fn suspect_leader(
+    cluster: &Cluster<'_>,
+    leader: &Member,
+    backup: &BackupStatus,
+    followers: &[(&Member, &BackupStatus)],
+) -> Finding {
+    let errors = followers
+        .iter()
+        .map(|(member, backup)| format!("{}: {}", cluster.name(member.id), backup.error));
+    let problem = format!(
+        "no follower could take over the backup that the leader, {}, writes to {} ({})",
+        cluster.name(leader.id),
+        backup.url,
+        errors.collect::<Vec<_>>().join("; ")
+    );
+    Finding { member_id: leader.id, ..Check::Backups.warning(problem, SUSPECT_LEADER_ADVICE) }
 }
 
 /// Only the leader writes the backup.
@@ -53,9 +89,9 @@ fn failure(cluster: &Cluster<'_>, member: &Member, backup: &BackupStatus) -> Opt
         Check::Backups.warning(problem, action)
     } else {
         let problem = format!("{name} could not take over the backup at {url}: {error}");
-        let action = "the backup would stop if this member became the leader. Compare its \
-                      location, credentials and key file with the leader's, and restart it after \
-                      you correct them. Keep a copy of any key file that you replace";
+        let action = "the backup would stop if this member became the leader. Compare its location \
+                      and credentials with the leader's, and both key files with the copy that \
+                      you have saved. Keep any key file that you replace, and restart the member";
         Check::Backups.warning(problem, action)
     };
     Some(Finding { member_id: member.id, ..finding })
