@@ -322,7 +322,7 @@ fn a_failing_backup_has_one_finding() {
             |site| (1..=3).for_each(|id| site.backup(id).error = "denied".into()),
             Check::Backups,
             Warning,
-            "m1 cannot write the backup to s3://b: denied",
+            "the backup to s3://b is failing on m1: denied",
         ),
         (
             |site| {

@@ -83,9 +83,10 @@ fn failure(cluster: &Cluster<'_>, member: &Member, backup: &BackupStatus) -> Opt
     }
     let name = cluster.name(member.id);
     let finding = if member.is_leader {
-        let problem = format!("{name} cannot write the backup to {url}: {error}");
-        let action = "new writes are not backed up. Fix the cause, and the backup resumes. After \
-                      you correct a key file or credentials, restart the member";
+        let problem = format!("the backup to {url} is failing on {name}: {error}");
+        let action = "new writes may not be backed up: `quoratectl backup status` shows the last \
+                      one that is. Fix the cause, and the backup resumes. After you correct a key \
+                      file or credentials, restart the member";
         Check::Backups.warning(problem, action)
     } else {
         let problem = format!("{name} could not take over the backup at {url}: {error}");

@@ -91,7 +91,7 @@ impl Test {
         println!("the store is killed, then all members");
         self.minio.process.kill();
         self.write()?;
-        self.await_output("doctor", "cannot write the backup")?;
+        self.await_output("doctor", "is failing on")?;
         self.restart_all(&[]);
         self.minio.restart();
         self.write()?;

@@ -66,7 +66,7 @@ fn the_periods_of_a_backup_and_its_failure_are_shown() {
     std::fs::write(&backup, "").unwrap();
     member.put("a", "b");
     for page in ["", "backup"] {
-        page_with(member.client.number, page, "cannot write the backup to");
+        page_with(member.client.number, page, " is failing on ");
     }
     page_with(member.client.number, "events", "cannot write the backup: ");
 }
