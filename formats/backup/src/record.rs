@@ -39,7 +39,8 @@ wire! { struct Record { cluster_id, origin, wall_ms, uptime_us } }
 #[derive(Default)]
 pub(crate) struct Heartbeat {
     due: Duration,
-    is_failing: bool,
+    /// Why the last one has failed.
+    error: Option<String>,
 }
 
 impl Record {
@@ -94,10 +95,16 @@ impl Heartbeat {
         let pause = config.heartbeat_interval.saturating_sub(margin);
         self.due = now + pause.max(config.upload_interval);
         if let Err(error) = response
-            && !self.is_failing
+            && self.error.is_none()
         {
             tracing::warn!(%error, "cannot write backup heartbeat");
         }
-        self.is_failing = response.is_err();
+        self.error = response.as_ref().err().map(ToString::to_string);
+    }
+
+    /// The last failure, unless it may be the policy of an object store. It is the only sign that an
+    /// idle leader cannot write to its directory.
+    pub(crate) fn error(&self, config: &WriterConfig) -> Option<String> {
+        if config.is_directory { self.error.clone() } else { None }
     }
 }

@@ -54,7 +54,7 @@ pub(crate) struct Uploader {
     is_closed: bool,
     /// Describes an open history of the location that is not this cluster's.
     pub(crate) other_history: Option<String>,
-    heartbeat: Heartbeat,
+    pub(crate) heartbeat: Heartbeat,
     /// Whether the last check has shown that the repository has this cluster's history.
     has_passed_check: bool,
     check_began: Duration,

@@ -210,6 +210,7 @@ impl BackupWriter {
         // A changed key file stops nothing, so that putting the old key back is enough.
         let job = self.maybe_start_job(upload_error.is_some(), member);
         let error = upload_error.or(key_error).as_ref().map(BackupError::to_string);
+        let error = error.or(self.uploader.heartbeat.error(&self.config));
         self.report(error.or(self.schedule.error(member.now)), member.now);
         job.unwrap_or(Effect::Wait(self.config.upload_interval))
     }

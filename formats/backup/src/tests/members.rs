@@ -209,6 +209,18 @@ fn a_follower_reports_a_directory_in_which_it_does_not_see_the_leader() {
     assert!(separate.store.0.borrow().is_empty(), "BACKUP-14");
 }
 
+/// Otherwise only the followers would report a problem, because they see no heartbeats.
+#[test]
+fn an_idle_leader_reports_a_directory_that_it_cannot_write() {
+    let source = one_write();
+    let mut owner = cluster(7, &[1, 2, 3]);
+    let mut process = leader();
+    for (is_read_only, error) in [(false, ""), (false, ""), (true, "read-only"), (false, "")] {
+        process.is_read_only = is_read_only;
+        assert_eq!(process.round(&source, &mut owner, true), error);
+    }
+}
+
 /// The probe is written only after a heartbeat, and its first failure is retried (BACKUP-14).
 #[test]
 fn a_follower_reports_a_location_that_it_cannot_write_and_leaves_nothing_in_one_that_it_can() {
