@@ -31,6 +31,7 @@ pub(crate) fn explain(
         let status = member.and_then(|member| member.status.as_ref());
         let (name, (cause, action)) = match alarm.kind {
             AlarmKind::NoSpace => ("NOSPACE", no_space(*by, status)),
+            AlarmKind::Corrupt if *by == AlarmBy::Client => ("CORRUPT", CORRUPT_BY_CLIENT),
             AlarmKind::Corrupt => ("CORRUPT", CORRUPT),
         };
         Alarm {
@@ -50,6 +51,12 @@ const CORRUPT: (&str, &str) = (
      and `quoratectl member remove` the others. On these, run `quorate util move-aside \
      --data-dir=DIR`, which keeps their files, and add them again; then run `quoratectl alarm \
      disarm`",
+);
+
+const CORRUPT_BY_CLIENT: (&str, &str) = (
+    "a client raised this alarm, so all writes are rejected",
+    "find out why, and compare the members with `quoratectl endpoint hashkv --cluster`. If they \
+     agree, run `quoratectl alarm disarm` to allow writes again",
 );
 
 fn no_space(by: AlarmBy, status: Option<&MemberStatus>) -> (&'static str, &'static str) {
@@ -99,9 +106,10 @@ mod tests {
             (alarm(2, AlarmKind::NoSpace), AlarmBy::Member),
             (alarm(3, AlarmKind::NoSpace), AlarmBy::Client),
             (alarm(4, AlarmKind::NoSpace), AlarmBy::Member),
+            (alarm(5, AlarmKind::Corrupt), AlarmBy::Client),
         ]);
         let alarms = explain(&raised, &[member(1, true), member(2, false), member(4, false)]);
-        let causes = ["different data", "disk is full", "quota", "a client", "memory"];
+        let causes = ["different data", "disk is full", "quota", "a client", "memory", "a client"];
         assert_eq!(alarms.len(), causes.len());
         for (alarm, cause) in alarms.iter().zip(causes) {
             assert!(alarm.cause.contains(cause), "{alarm:?}");
