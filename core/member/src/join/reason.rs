@@ -92,8 +92,9 @@ pub enum WaitReason {
     #[error("{0}")]
     NoRoom(String),
     #[error(
-        "all servers are empty, but the backup location cannot be restored: {0}. To start without \
-         data, choose an empty --backup-to location"
+        "all servers are empty, and cannot tell whether the backup location has data: {0}. Check \
+         this server's credentials and key file, or that the directory is mounted. If the location \
+         is of no use, choose another --backup-to"
     )]
     BackupUnreadable(String),
     #[error(
