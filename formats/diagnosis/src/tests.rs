@@ -251,6 +251,12 @@ fn a_setting_that_differs_has_one_warning() {
             "TLS for clients differs between members (m1: on, m2: off, m3: on)",
         ),
         (
+            |site| site.status(2).network_listeners[0].url = "http://0.0.0.0:2379".into(),
+            Configuration,
+            Warning,
+            "TLS for clients differs between members (m1: on, m2: on some URLs, m3: on)",
+        ),
+        (
             |site| site.member(2).client_urls = vec!["https://localhost:2379".into()],
             Configuration,
             Warning,
@@ -284,7 +290,9 @@ fn a_cluster_on_the_network_needs_a_login_or_certificates_and_a_backup() {
             "the peer port is open",
         ),
         (
-            |site| site.member(2).client_urls.push("http://10.0.0.2:1".into()),
+            |site| {
+                (1..=3).for_each(|id| site.member(id).client_urls.push("http://10.0.0.2:1".into()))
+            },
             Configuration,
             Warning,
             "cleartext to http://10.0.0.2:1",

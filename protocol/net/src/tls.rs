@@ -69,6 +69,7 @@ pub struct Tls {
     /// separate because the files may be on different volumes.
     reloaders: Vec<(Role, Reloader)>,
     thread: Thread,
+    min_version: TlsVersion,
 }
 
 /// Request extension: the request arrived over TLS.
@@ -84,6 +85,13 @@ pub(crate) struct Accepted {
     pub(crate) stream: Stream,
     /// `None` if certificates are not requested.
     pub(crate) client: Option<ClientCertificate>,
+}
+
+/// A short name for a key or for certificates, by which an operator can tell whether two differ.
+pub fn fingerprint(content: &[u8]) -> String {
+    let hash = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, content);
+    let start = hash.as_ref().first_chunk().expect("the hash has 32 bytes");
+    format!("fingerprint {:08x}", u32::from_be_bytes(*start))
 }
 
 impl Tls {
@@ -135,6 +143,7 @@ impl Tls {
             secrets: secret_file.map(JoinSecrets::open).transpose()?,
             reloaders: Vec::new(),
             thread: Thread::default(),
+            min_version: settings.min_version,
         };
         tls.start_reloaders().map_err(TlsError::Thread)?;
         Ok(Arc::new(tls))
@@ -247,6 +256,22 @@ impl Tls {
     pub fn certificates(&self) -> Vec<CertificateFile> {
         let endpoints = self.clients.iter().chain([&self.peers]);
         endpoints.flat_map(|endpoint| endpoint.certificates()).collect()
+    }
+
+    /// The flags that decide who may connect, with values that members can compare.
+    pub fn access_settings(&self) -> [(&'static str, String); 4] {
+        let client_ca = self.clients.as_ref().and_then(|clients| clients.authorities_fingerprint());
+        let peer_ca = self.peers.authorities_fingerprint();
+        let mut names = self.peers.transport.allowed_cns.clone();
+        names.sort();
+        let names = if names.is_empty() { None } else { Some(names.join(",")) };
+        let describe = |value: Option<String>| value.unwrap_or("not set".to_owned());
+        [
+            ("trusted-ca-file", describe(client_ca)),
+            ("peer-trusted-ca-file", describe(peer_ca)),
+            ("peer-cert-allowed-cn", describe(names)),
+            ("tls-min-version", self.min_version.to_string()),
+        ]
     }
 
     /// Warnings about certificates that are not valid for the hosts that this member advertises to

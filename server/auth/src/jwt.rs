@@ -69,6 +69,12 @@ impl Jwt {
         })
     }
 
+    /// Identifies the key that verifies tokens. Even of a secret, it reveals less than any token.
+    pub(crate) fn fingerprint(&self) -> String {
+        let key = self.public.try_get_as_bytes().expect("it was not made from RSA components");
+        quorate_net::tls::fingerprint(key)
+    }
+
     /// A token for an authenticated user; `None` without a private key.
     pub(crate) fn make(&self, name: &str, revision: u64) -> Option<Arc<str>> {
         let end = get_current_timestamp() + self.ttl.as_secs();

@@ -125,6 +125,15 @@ impl Identities {
         })
     }
 
+    /// The kind of tokens and their key, which must be the same on all members.
+    pub fn describe_tokens(&self) -> String {
+        match &self.tokens {
+            Tokens::None => "none".to_owned(),
+            Tokens::Simple(_) => "simple".to_owned(),
+            Tokens::Jwt(jwt) => format!("jwt with {}", jwt.fingerprint()),
+        }
+    }
+
     /// Whether clients must authenticate.
     pub fn is_enabled(&self) -> bool {
         self.enabled.load(Ordering::Relaxed)

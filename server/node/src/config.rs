@@ -9,7 +9,7 @@ pub use quorate_auth::{JwtKeys, LoginConfig, TokenKind};
 use quorate_backup_io::Location;
 use quorate_member::{AutoCompaction, KindPolicy};
 use quorate_net::Url;
-use quorate_proto::inspect::{Listener, Setting};
+use quorate_proto::inspect::Listener;
 
 /// The settings of a member.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -93,19 +93,13 @@ pub struct Config {
 
 impl Config {
     /// The flags that should be the same on all members, and that have no field in the status.
-    pub(crate) fn cluster_settings(&self) -> Vec<Setting> {
-        let tokens = match self.logins.tokens {
-            TokenKind::None => "none",
-            TokenKind::Simple => "simple",
-            TokenKind::Jwt(_) => "jwt",
-        };
+    pub(crate) fn cluster_settings(&self) -> Vec<(&'static str, String)> {
         let retention = match self.auto_compaction {
             AutoCompaction::Off => "off".to_owned(),
             AutoCompaction::Periodic { retention, .. } => format!("{retention:?}"),
             AutoCompaction::Revision { retention } => format!("{retention} revisions"),
         };
         let mut settings = vec![
-            ("auth-token", tokens.to_owned()),
             ("auto-compaction-retention", retention),
             ("client-cert-auth", self.client_cert_auth.to_string()),
             ("kubernetes-prefix", self.kubernetes_prefix.trim_matches('/').to_owned()),
@@ -117,8 +111,7 @@ impl Config {
             settings.push(("backup-interval", format!("{interval:?}")));
             settings.push(("backup-retention", retention));
         }
-        let settings = settings.into_iter();
-        settings.map(|(flag, value)| Setting { flag: flag.to_owned(), value }).collect()
+        settings
     }
 
     /// Leases, those of the API servers, Nodes, and the compactor's key are refused last.

@@ -14,7 +14,7 @@ use quorate_driver::{Problem, Work};
 use quorate_log::ReserveState;
 use quorate_member::handshake::Lineage;
 use quorate_proto::inspect::{
-    Certificate, DialFailure, LastWrite, MemberStatus, MembersResponse, MovedDirectory,
+    Certificate, DialFailure, LastWrite, MemberStatus, MembersResponse, MovedDirectory, Setting,
 };
 use quorate_store::Store;
 use tokio::time::timeout;
@@ -311,8 +311,17 @@ impl Inspector {
             memory_limit_bytes: self.shortages().budget.current().bytes,
             is_cut_off: raft.is_cut_off(),
             corrupt_keys,
-            settings: config.cluster_settings(),
+            settings: self.settings(),
         }
+    }
+
+    /// The flags that should be the same on all members.
+    fn settings(&self) -> Vec<Setting> {
+        let mut settings = self.base.process.config().cluster_settings();
+        settings.push(("auth-token", self.base.published.identities.describe_tokens()));
+        settings.extend(self.base.tls.access_settings());
+        let settings = settings.into_iter();
+        settings.map(|(flag, value)| Setting { flag: flag.to_owned(), value }).collect()
     }
 
     fn evicted_connections(&self) -> u64 {

@@ -21,10 +21,12 @@ pub(super) fn check(cluster: &Cluster<'_>) -> Vec<Finding> {
             format!("{} ms", status.election_timeout_ms)
         }),
         difference(cluster, Check::Configuration, "TLS for clients", |member| {
-            describe_tls(&member.client_urls)
+            let listeners = member.status.as_ref()?.network_listeners.iter();
+            let listeners = listeners.filter(|listener| !listener.is_for_peers);
+            describe_tls(member.client_urls.iter().chain(listeners.map(|listener| &listener.url)))
         }),
         difference(cluster, Check::Configuration, "TLS for peers", |member| {
-            describe_tls(&member.peer_urls)
+            describe_tls(member.peer_urls.iter())
         }),
     ];
     let mut findings: Vec<_> = differences.into_iter().flatten().collect();
@@ -58,12 +60,14 @@ pub(super) fn difference(
 }
 
 /// `None` for a member that has not published its URLs yet.
-fn describe_tls(urls: &[String]) -> Option<String> {
-    if urls.is_empty() {
-        return None;
+fn describe_tls<'a>(urls: impl Iterator<Item = &'a String>) -> Option<String> {
+    let has_tls = |url: &&String| url.starts_with("https:") || url.starts_with("unixs:");
+    let (secure, cleartext): (Vec<_>, Vec<_>) = urls.partition(has_tls);
+    if secure.is_empty() {
+        return (!cleartext.is_empty()).then(|| "off".to_owned());
     }
-    let has_tls = urls.iter().any(|url| url.starts_with("https:") || url.starts_with("unixs:"));
-    Some(if has_tls { "on" } else { "off" }.to_owned())
+    let is_exposed = cleartext.iter().any(|url| url.starts_with("http:") && !is_loopback(url));
+    Some(if is_exposed { "on some URLs" } else { "on" }.to_owned())
 }
 
 /// A member of another version may report other flags, or none.

@@ -26,7 +26,7 @@ pub(super) type Files = (PathBuf, PathBuf);
 
 /// TLS for either client and metrics URLs, or peer URLs.
 pub(super) struct Endpoint {
-    transport: Transport,
+    pub(super) transport: Transport,
     /// Members with self-signed certificates trust any certificate.
     self_signed: bool,
     versions: Vec<&'static SupportedProtocolVersion>,
@@ -137,6 +137,15 @@ impl Endpoint {
         let authorities = if has_ca_file { state.authorities.as_ref() } else { None };
         let authorities = authorities.map(|all| all.first_file().describe_authorities(all.value()));
         identities.chain(authorities).flatten().collect()
+    }
+
+    /// Identifies the certificates in its CA file, in any order; `None` without such a file.
+    pub(super) fn authorities_fingerprint(&self) -> Option<String> {
+        self.transport.trusted_ca_file.as_ref()?;
+        let state = self.state();
+        let authorities = state.authorities.as_ref()?.value().iter();
+        let certificates: BTreeSet<_> = authorities.map(|one| &one.certificate[..]).collect();
+        Some(super::fingerprint(&certificates.into_iter().collect::<Vec<_>>().concat()))
     }
 
     /// Warns if the certificate is not valid for the hosts of these URLs, under which others

@@ -144,6 +144,30 @@ fn a_setting_that_differs_is_a_warning() {
     expect(&first, &[finding], 0);
 }
 
+#[test]
+fn another_ca_or_key_for_tokens_is_a_warning() {
+    let mut members = Member::group::<3>();
+    let files = scratch();
+    let path = |name: &str| files.path().join(name).display().to_string();
+    for owner in ["most", "m2"] {
+        run(program("quorate").args(["util", "certificates", &path(owner), "alice"])).success();
+        fs::write(path(&format!("{owner}/secret")), owner).unwrap();
+    }
+    for member in &mut members {
+        let dir = path(if member.name == "m2" { "m2" } else { "most" });
+        member.start(&[
+            &format!("--peer-trusted-ca-file={dir}/ca.crt"),
+            &format!("--auth-token=jwt,sign-method=HS256,priv-key={dir}/secret"),
+        ]);
+    }
+    let expected = [
+        "configuration: --auth-token differs between members (m0: jwt with fingerprint",
+        "configuration: --peer-trusted-ca-file differs between members (m0: fingerprint",
+    ];
+    members.iter_mut().for_each(Member::wait_ready);
+    expect(&members[0], &expected, 0);
+}
+
 /// The member has priority 0, so it finds the problem as a follower (BACKUP-14).
 #[test]
 fn another_backup_key_is_reported_before_its_member_leads() {
