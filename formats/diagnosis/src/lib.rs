@@ -28,7 +28,7 @@ pub use checks::member::certificate_expiry;
 pub use checks::work::work_problem;
 pub use cluster::{Names, is_local_only, member_name};
 pub use finding::Check;
-pub use survey::{Survey, diagnose_without_state};
+pub use survey::{Survey, diagnose_without_state, note_running};
 pub use syncs::RecentSyncs;
 
 #[cfg(test)]

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use quorate_proto::inspect::{Diagnosis, Finding, Member, MembersResponse};
+use quorate_proto::inspect::{Diagnosis, DialFailure, Finding, Member, MembersResponse};
 use quorate_store::{Alarm, AlarmBy, MemberInfo, ReplicatedState, Role};
 
 use crate::checks::{self, alarms};
-use crate::cluster::{Cluster, Names, StoreFacts};
+use crate::cluster::{Cluster, Names, StoreFacts, member_name};
+use crate::finding::Check;
 
 /// One member's view of its cluster, while it collects the reports of the others.
 ///
@@ -71,4 +72,27 @@ impl Survey {
 pub fn diagnose_without_state(report: &MembersResponse) -> Vec<Finding> {
     let observer = report.header.map(|header| header.member_id);
     checks::run(&Cluster { report, observer, store: None, names: Names::Visible })
+}
+
+/// Records that a member responds to a client. If the report has it as missing, this corrects the
+/// `findings` about members, whose advice would treat it as stopped or lost.
+pub fn note_running(report: &mut MembersResponse, findings: &mut Vec<Finding>, member_id: u64) {
+    let observer_id = report.header.unwrap_or_default().member_id;
+    let observer = report.members.iter().find(|member| member.id == observer_id);
+    let observer = observer.map_or("the queried member".to_owned(), member_name);
+    let Some(member) = report.members.iter_mut().find(|member| member.id == member_id) else {
+        return;
+    };
+    if member.is_reachable || member.failure.as_ref().is_some_and(|failure| failure.is_alive) {
+        return;
+    }
+    let mut cause = format!("this client can reach it, but {observer} cannot");
+    cause.extend(member.failure.iter().map(|failure| format!(" ({})", failure.cause)));
+    member.failure = Some(DialFailure { cause, is_alive: true });
+
+    let is_about_members = |finding: &Finding| Check::Members.has_found(finding);
+    let position = findings.iter().position(is_about_members).unwrap_or(findings.len());
+    findings.retain(|finding| !is_about_members(finding));
+    let corrected = diagnose_without_state(report).into_iter().filter(is_about_members);
+    findings.splice(position..position, corrected);
 }

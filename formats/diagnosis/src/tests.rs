@@ -410,6 +410,34 @@ fn members_that_show_life_are_not_called_lost() {
 }
 
 #[test]
+fn followers_that_cannot_reach_each_other_are_reported_unless_one_has_just_started() {
+    let mut site = Site::healthy();
+    site.status(2).disconnected_voters = vec![3];
+    site.status(3).disconnected_voters = vec![2];
+    site.status(2).clock = 60_000;
+    assert_eq!(site.findings(Names::Visible), []);
+    site.status(3).clock = 60_000;
+    let problems: Vec<_> =
+        site.findings(Names::Visible).into_iter().map(|one| one.problem).collect();
+    assert_eq!(problems, ["m2 and m3 are running, but cannot reach each other"]);
+}
+
+#[test]
+fn a_member_that_responds_to_the_client_is_not_called_lost() {
+    let mut site = Site::healthy();
+    site.member(1).is_leader = false;
+    (2..=3).for_each(|id| site.disconnect(id, false));
+    let mut findings = site.findings(Names::Visible);
+    assert!(findings[0].action.contains("rescue"));
+    for id in [1, 2, 3, 3] {
+        crate::note_running(&mut site.report, &mut findings, id);
+    }
+    assert_eq!(findings.len(), 3, "{findings:#?}");
+    assert!(findings.iter().all(|finding| finding.action.contains("is running")), "{findings:#?}");
+    assert_eq!(findings[2].problem.matches("this client can").count(), 1, "{findings:#?}");
+}
+
+#[test]
 fn the_first_member_of_a_new_cluster_only_waits() {
     let mut site = Site::healthy();
     (2..=3).for_each(|id| site.disconnect(id, false));

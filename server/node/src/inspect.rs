@@ -273,7 +273,9 @@ impl Inspector {
         let last_write = self.last_write_of(store);
         let lineage = Lineage::of(state_machine.membership().members().values());
         let corrupt_keys = self.base.unrepaired.keys(store);
+        let mut disconnected_voters: Vec<_> = state_machine.membership().voters().collect();
         drop(state_machine);
+        disconnected_voters.retain(|id| *id != last_write.member_id && !self.base.links.is_up(*id));
         let memory = self.shortages().memory_use();
         let free_bytes = *self.disk_usage.free_bytes.lock();
         let (started_at, _) = self.base.process.started();
@@ -312,6 +314,7 @@ impl Inspector {
             is_cut_off: raft.is_cut_off(),
             corrupt_keys,
             settings: self.settings(),
+            disconnected_voters,
         }
     }
 

@@ -19,6 +19,9 @@ const ELECTING: &str = "a majority of the members responds, so keep them running
     leader, check their disks and the network between them, or raise --election-timeout. \
     Without --apply, `quorate rescue --data-dir=DIR` only shows whether their data is damaged";
 
+/// A member that has just started is still connecting to its peers.
+const CONNECT_TIME_MS: u64 = 10_000;
+
 /// `has_conflict`: the operator must choose a history before any member is added or replaced.
 pub(super) fn check(cluster: &Cluster<'_>, has_conflict: bool) -> Vec<Finding> {
     if cluster.voters().count() == 0 {
@@ -33,6 +36,7 @@ pub(super) fn check(cluster: &Cluster<'_>, has_conflict: bool) -> Vec<Finding> {
     let mut findings: Vec<_> = no_leader(cluster).into_iter().collect();
     let missing = cluster.members().filter(|member| !member.is_reachable);
     findings.extend(missing.map(|member| missing_member(cluster, member, may_change_members)));
+    findings.extend(disconnected_pairs(cluster));
     if may_change_members {
         findings.extend(wrong_size(cluster).or_else(|| even_voters(cluster)));
         findings.extend(learners(cluster));
@@ -121,6 +125,29 @@ fn missing_member(cluster: &Cluster<'_>, member: &Member, may_replace: bool) -> 
          `quoratectl member add`"
     };
     Finding { member_id, ..Check::Members.finding(severity, problem, action) }
+}
+
+/// Voters that both respond to the observer, but not to each other.
+fn disconnected_pairs(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let voters = cluster.statuses().filter(|(member, status)| {
+        !member.is_learner && status.clock.abs_diff(status.started_at) > CONNECT_TIME_MS
+    });
+    let voters: Vec<_> = voters.collect();
+    let mut findings = Vec::new();
+    for (position, (first, first_status)) in voters.iter().enumerate() {
+        for (second, second_status) in &voters[position + 1..] {
+            if first_status.disconnected_voters.contains(&second.id)
+                && second_status.disconnected_voters.contains(&first.id)
+            {
+                let names = [first.id, second.id].map(|id| cluster.name(id)).join(" and ");
+                let problem = format!("{names} are running, but cannot reach each other");
+                let action = "they cannot form a quorum together: check the network between \
+                              them, and their logs. Keep all members running until then";
+                findings.push(Check::Members.finding(Severity::Error, problem, action));
+            }
+        }
+    }
+    findings
 }
 
 fn wrong_size(cluster: &Cluster<'_>) -> Option<Finding> {

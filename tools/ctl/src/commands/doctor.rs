@@ -81,41 +81,35 @@ async fn examine(client: &Client) -> Result<Examination, Failure> {
     }
 }
 
-async fn examine_report(report: Report) -> Examination {
-    let members = report.cluster.members.iter();
-    let probes = members.map(|member| compare_reachability(&report, member));
-    let probes = join_all(probes).await;
-    let mut findings = report.findings;
-    findings.extend(probes.into_iter().flatten());
+async fn examine_report(mut report: Report) -> Examination {
+    let mut members = report.cluster.members.clone();
+    members.retain(|member| !member.client_urls.is_empty());
+    members.retain(|member| !is_local_only(&report.cluster, member));
+    let probes = join_all(members.iter().map(|member| probe(&report, member))).await;
+    for (member, probe) in members.iter().zip(probes) {
+        match probe {
+            Ok(()) => report.note_running(member.id),
+            Err(failure) if member.is_reachable => {
+                report.findings.push(unreachable_from_here(member, &failure.text));
+            }
+            Err(_) => {}
+        }
+    }
     Examination {
-        findings,
+        findings: report.findings,
         notes: moved_directories(&report.cluster),
         skip_reason: report.is_from_older_version.then_some(OTHER_SERVER),
     }
 }
 
-/// Reports a member that responds only to its peers, or only to this client.
-async fn compare_reachability(report: &Report, member: &Member) -> Option<Finding> {
-    if member.client_urls.is_empty() || is_local_only(&report.cluster, member) {
-        return None;
-    }
+/// The finding for a member that responds only to its peers.
+fn unreachable_from_here(member: &Member, cause: &str) -> Finding {
     let name = member_name(member);
-    let finding = match (member.is_reachable, probe(report, member).await) {
-        (true, Err(Failure { text, .. })) => {
-            let urls = member.client_urls.join(", ");
-            let problem = format!("{name} is running but unreachable from here at {urls}: {text}");
-            let action = "unless you are using port forwarding or a proxy, check its certificate, \
-                          and set its --advertise-client-urls to an address that clients can reach";
-            Check::Configuration.warning(problem, action)
-        }
-        (false, Ok(())) => {
-            let problem = format!("{name} responds to this client, but not to the queried member");
-            let action = "it is running: keep its data, and check the network between the members";
-            Check::Members.warning(problem, action)
-        }
-        (true, Ok(())) | (false, Err(_)) => return None,
-    };
-    Some(Finding { member_id: member.id, ..finding })
+    let urls = member.client_urls.join(", ");
+    let problem = format!("{name} is running but unreachable from here at {urls}: {cause}");
+    let action = "unless you are using port forwarding or a proxy, check its certificate, and set \
+                  its --advertise-client-urls to an address that clients can reach";
+    Finding { member_id: member.id, ..Check::Configuration.warning(problem, action) }
 }
 
 /// Checks that the member itself responds at its advertised URLs.

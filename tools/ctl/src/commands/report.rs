@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
 use quorate_client::cli::failure::Failure;
 use quorate_client::{Client, Error, Reason, Settings};
-use quorate_diagnosis::{Check, TWO_HISTORIES_ADVICE, diagnose_without_state};
+use quorate_diagnosis::{Check, TWO_HISTORIES_ADVICE, diagnose_without_state, note_running};
 use quorate_member::handshake::Lineage;
 use quorate_proto::inspect::{Finding, LastWrite, MembersRequest, MembersResponse, Severity};
 
@@ -41,14 +41,22 @@ impl Report {
 
     async fn fetch_with(client: Client) -> Result<Self, Error> {
         let (cluster, responses) = tokio::join!(client.read(MembersRequest {}), ask_each(&client));
-        let mut cluster = cluster?;
-        let split = compare(&responses);
-        if split.is_none() {
-            cluster = prefer_view_with_leader(cluster, responses);
+        let cluster = cluster?;
+        if let Some(problem) = compare(&responses) {
+            let mut report = Self::new(cluster, client);
+            report.findings.insert(0, split_brain(problem));
+            return Ok(report);
         }
-        let mut report = Self::new(cluster, client);
-        report.findings.splice(..0, split.map(split_brain));
+        let mut report = Self::new(prefer_view_with_leader(cluster, &responses), client);
+        for (_, response) in &responses {
+            report.note_running(response.header.unwrap_or_default().member_id);
+        }
         Ok(report)
+    }
+
+    /// Records that a member has responded to this client.
+    pub(super) fn note_running(&mut self, member_id: u64) {
+        note_running(&mut self.cluster, &mut self.findings, member_id);
     }
 
     pub(super) fn new(mut cluster: MembersResponse, client: Client) -> Self {
@@ -101,12 +109,13 @@ fn has_leader(cluster: &MembersResponse) -> bool {
 /// A member that is cut off sees no quorum, although the rest of its cluster works.
 fn prefer_view_with_leader(
     first: MembersResponse,
-    others: Vec<(String, MembersResponse)>,
+    others: &[(String, MembersResponse)],
 ) -> MembersResponse {
     if has_leader(&first) {
         return first;
     }
-    others.into_iter().map(|(_, response)| response).find(has_leader).unwrap_or(first)
+    let other = others.iter().find(|(_, response)| has_leader(response));
+    other.map_or(first, |(_, response)| response.clone())
 }
 
 /// The endpoints that respond, with their responses; none if there is only one to ask.
@@ -209,7 +218,8 @@ mod tests {
         };
         let choose = |has_leader: [bool; 3]| {
             let responses = (1..).zip(has_leader).map(|(id, has)| (String::new(), view(id, has)));
-            prefer_view_with_leader(view(1, has_leader[0]), responses.collect()).members[0].id
+            let responses: Vec<_> = responses.collect();
+            prefer_view_with_leader(view(1, has_leader[0]), &responses).members[0].id
         };
         assert_eq!(choose([false, false, true]), 3);
         assert_eq!(choose([true, true, true]), 1);
