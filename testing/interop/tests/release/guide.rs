@@ -87,8 +87,9 @@ m5$ systemctl enable --now etcd
 m5$ etcdctl --endpoints=10.0.0.5:2379 put greeting 'hello from etcd'
 OK";
 
-/// `install.sh` keeps secrets private, and refuses a machine with another member's files or with
-/// old data. m3 ends up stopped and empty.
+/// `install.sh` keeps secrets private, and names what it does not replace. It refuses a machine with
+/// another member's files, with old data, or without the shared storage. m3 ends up stopped and
+/// empty.
 const INSTALL_CHECKS_AND_LOSS: &str = "\
 m2$ stat -c '%a %U %n' /etc/default/quorate /etc/quorate/*
 600 root /etc/default/quorate
@@ -106,7 +107,13 @@ m1$ other/10.0.0.1/install.sh 2>&1 | grep -o 'ca.crt differs'
 ca.crt differs
 m3$ systemctl disable --now quorate
 …
+m3$ cp -a 10.0.0.3 changed; echo other > changed/backup.key; echo ETCD_BACKUP_TO=/srv/local >> changed/settings
+m3$ changed/install.sh 2>&1 | grep -o 'warning: [^ ]*'
+warning: /etc/quorate/backup.key
+warning: ETCD_BACKUP_TO
 m3$ mv /etc/default/quorate settings.old
+m3$ cp 10.0.0.3/backup.key changed; changed/install.sh --keep-data 2>&1 | grep -o 'Mount the shared storage'
+Mount the shared storage
 m3$ 10.0.0.3/install.sh --keep-data
 10.0.0.3: installed. Start it with: systemctl enable --now quorate
 m3$ mv /etc/default/quorate settings.old

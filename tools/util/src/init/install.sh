@@ -19,6 +19,27 @@ setting() {
     sed -n "s/^$1=//p" "$2" | tail -n 1
 }
 
+# Prints the mount point of a path, which need not exist.
+mount_point() {
+    path=$1
+    while [ ! -e "$path" ]; do path=$(dirname "$path"); done
+    findmnt --noheadings --first-only --output TARGET --target "$path"
+}
+
+# Names what this folder has and the installed member lacks. It never prints a value.
+report_differences() {
+    for file in join-secret root-password backup.key; do
+        cmp -s "$file" "/etc/quorate/$file" ||
+            echo "warning: /etc/quorate/$file differs from this folder's. To replace it, keep a" \
+                "copy, run 'install -o quorate -m 400 $PWD/$file /etc/quorate', and restart quorate"
+    done
+    sed -n 's/^\([A-Za-z0-9_]*\)=.*/\1/p' settings | sort -u | while read -r variable; do
+        [ "$(setting "$variable" settings)" = "$(setting "$variable" /etc/default/quorate)" ] ||
+            echo "warning: $variable in /etc/default/quorate differs from this folder's settings." \
+                'To change it, edit that file, and restart quorate'
+    done
+}
+
 install_file() {
     install -o quorate -m 400 "$1" "/etc/quorate/$1.new"
     sync "/etc/quorate/$1.new"
@@ -37,6 +58,7 @@ if [ "$installed_name" = "$name" ] && cmp -s ca.crt /etc/quorate/ca.crt; then
     install_file member.key
     install_file member.crt
     echo "$name: replaced the certificate, and kept the settings and secrets. No restart is needed"
+    report_differences >&2
     exit
 fi
 
@@ -61,7 +83,14 @@ case $backup/ in
     ;;
 /?*)
     # Another machine may have created it already.
-    [ -d "$backup" ] || install -d -o quorate -m 700 "$backup"
+    if [ ! -d "$backup" ]; then
+        if [ "$(setting ETCD_CLUSTER_SIZE settings)" != 1 ] && [ "$(mount_point "$backup")" = / ]; then
+            fail "$backup would be on this machine's root file system, but all members must share" \
+                'it. Mount the shared storage first. If this machine exports it, create it with:' \
+                "install -d -o quorate -m 700 $backup"
+        fi
+        install -d -o quorate -m 700 "$backup"
+    fi
     install -d -m 755 /etc/systemd/system/quorate.service.d
     # With the dash, the server also starts while the directory is missing.
     printf '[Service]\nReadWritePaths=-%s\n' "$backup" |
