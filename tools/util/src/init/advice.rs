@@ -41,7 +41,7 @@ pub(super) fn text(
 }
 
 const ADDED_MACHINE: &str = "\
-An added machine joins the running cluster once there is room for it. To replace a member, run
+A machine that is not a member yet joins once there is room for it. To replace a member, run
 `quoratectl member remove OLD-HOST`. To grow the cluster, run `quoratectl cluster resize SIZE`.
 To correct the hosts of a cluster that has never run, start again with another --dir.";
 
