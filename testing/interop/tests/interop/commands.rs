@@ -7,7 +7,7 @@ use std::process::Command;
 
 use quorate_programs::needs::{STRACE, needs};
 use quorate_programs::workspace::{root, walk};
-use quorate_testkit::{Output, program, program_path, run};
+use quorate_testkit::{Output, cluster, program, program_path, run, wait_until};
 
 fn snapshot() -> String {
     root().join("formats/etcd-files/testdata/etcd-3.4.23.snapshot").display().to_string()
@@ -70,6 +70,29 @@ fn root_acts_as_the_owner_of_a_data_directory() {
         lchown(path("planted/lock"), Some(SERVICE), None).unwrap();
         quorate("restore --from=source --data-dir=planted").failure();
         assert!(!path("victim").exists());
+    }
+}
+
+/// The data directories do not exist yet, so they have no owner that root could act as.
+#[test]
+fn root_continues_a_backup_as_the_owner_of_its_directory() {
+    let parent = tempfile::tempdir().unwrap();
+    fs::set_permissions(parent.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    let backup = parent.path().join("backup");
+    let [mut member] = cluster(&[&format!("--backup-to={}", backup.display())]);
+    wait_until("a backup", || member.ctl(&["backup", "status"]).code == Some(0));
+    member.stop();
+    run(Command::new("chown").args(["-R", &SERVICE.to_string()]).arg(&backup)).success();
+    for (name, source) in [("first", "backup".to_owned()), ("second", snapshot())] {
+        let count = walk(&backup).unwrap().len();
+        let mut restore = program("quorate");
+        restore.args(["restore", "--continue-backup", "--from", &source, "--data-dir", name]);
+        run(restore.env("ETCD_BACKUP_TO", &backup).current_dir(parent.path())).success();
+        let files = walk(&backup).unwrap();
+        assert!(files.len() > count, "the restore has begun a history");
+        for path in files.iter().flat_map(|file| [&**file, file.parent().unwrap()]) {
+            assert_eq!(path.metadata().unwrap().uid(), SERVICE, "{}", path.display());
+        }
     }
 }
 
