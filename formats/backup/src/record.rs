@@ -102,8 +102,8 @@ impl Heartbeat {
         self.error = response.as_ref().err().map(ToString::to_string);
     }
 
-    /// The last failure, unless it may be the policy of an object store. It is the only sign that an
-    /// idle leader cannot write to its directory.
+    /// The last failure, unless it may be the policy of an object store. It is the only sign that
+    /// an idle leader cannot write to its directory.
     pub(crate) fn error(&self, config: &WriterConfig) -> Option<String> {
         if config.is_directory { self.error.clone() } else { None }
     }

@@ -245,6 +245,7 @@ fn a_setting_that_differs_has_one_warning() {
             |site| {
                 site.report.size = 3;
                 site.member(2).client_urls = vec!["http://localhost:2379".into()];
+                site.status(2).network_listeners.clear();
             },
             Configuration,
             Warning,

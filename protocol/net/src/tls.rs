@@ -38,7 +38,7 @@ use rustls::pki_types::ServerName;
 use socket2::SockRef;
 use tokio::net::TcpStream;
 
-pub use certificate::ClientCertificate;
+pub use certificate::{ClientCertificate, fingerprint};
 pub use client::{client_certificates, client_config};
 pub use error::TlsError;
 pub use files::CertificateFile;
@@ -85,13 +85,6 @@ pub(crate) struct Accepted {
     pub(crate) stream: Stream,
     /// `None` if certificates are not requested.
     pub(crate) client: Option<ClientCertificate>,
-}
-
-/// A short name for a key or for certificates, by which an operator can tell whether two differ.
-pub fn fingerprint(content: &[u8]) -> String {
-    let hash = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, content);
-    let start = hash.as_ref().first_chunk().expect("the hash has 32 bytes");
-    format!("fingerprint {:08x}", u32::from_be_bytes(*start))
 }
 
 impl Tls {

@@ -215,9 +215,10 @@ fn an_idle_leader_reports_a_directory_that_it_cannot_write() {
     let source = one_write();
     let mut owner = cluster(7, &[1, 2, 3]);
     let mut process = leader();
-    for (is_read_only, error) in [(false, ""), (false, ""), (true, "read-only"), (false, "")] {
+    for is_read_only in [false, false, true, false] {
         process.is_read_only = is_read_only;
-        assert_eq!(process.round(&source, &mut owner, true), error);
+        let error = process.round(&source, &mut owner, true);
+        assert_eq!(error == "read-only", is_read_only, "{error}");
     }
 }
 

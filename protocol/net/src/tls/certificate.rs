@@ -159,6 +159,13 @@ impl ClientCertificate {
     }
 }
 
+/// A short name for a key or for certificates, by which an operator can tell whether two differ.
+pub fn fingerprint(content: &[u8]) -> String {
+    let hash = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, content);
+    let start = hash.as_ref().first_chunk().expect("the hash has 32 bytes");
+    format!("fingerprint {:08x}", u32::from_be_bytes(*start))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

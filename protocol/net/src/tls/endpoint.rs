@@ -145,7 +145,7 @@ impl Endpoint {
         let state = self.state();
         let authorities = state.authorities.as_ref()?.value().iter();
         let certificates: BTreeSet<_> = authorities.map(|one| &one.certificate[..]).collect();
-        Some(super::fingerprint(&certificates.into_iter().collect::<Vec<_>>().concat()))
+        Some(certificate::fingerprint(&certificates.into_iter().collect::<Vec<_>>().concat()))
     }
 
     /// Warns if the certificate is not valid for the hosts of these URLs, under which others

@@ -87,9 +87,9 @@ m5$ systemctl enable --now etcd
 m5$ etcdctl --endpoints=10.0.0.5:2379 put greeting 'hello from etcd'
 OK";
 
-/// `install.sh` keeps secrets private, and names what it does not replace. It refuses a machine with
-/// another member's files, with old data, or without the shared storage. m3 ends up stopped and
-/// empty.
+/// `install.sh` keeps secrets private, and names what it does not replace. It refuses a machine
+/// with another member's files, with old data, or without the shared storage. m3 ends up stopped
+/// and empty.
 const INSTALL_CHECKS_AND_LOSS: &str = "\
 m2$ stat -c '%a %U %n' /etc/default/quorate /etc/quorate/*
 600 root /etc/default/quorate
