@@ -102,13 +102,13 @@ impl Owner {
         })
     }
 
-    /// Like [`Self::open`], but a directory is accessed as its own owner. The server could not
-    /// continue a backup in folders that root has created.
+    /// Like [`Self::open`], but a directory is accessed as the user whose server writes to it. That
+    /// server could not continue a backup in folders that root has created.
     pub(crate) fn open_for_writing(&self, location: &Location) -> Result<Repository, BackupError> {
         let is_root = self.ids.is_some() || effective_user() == 0;
-        match self.as_root(|| local_path(location).metadata()) {
-            Ok(directory) if is_root && directory.uid() != 0 => {
-                Ok(self.store_as(ids_of(&directory), self.as_root(|| location.open())?))
+        match self.as_root(|| find_writer(local_path(location))) {
+            Some(file) if is_root => {
+                Ok(self.store_as(ids_of(&file), self.as_root(|| location.open())?))
             }
             _ => self.open(location),
         }
@@ -122,6 +122,14 @@ impl Owner {
 /// The directory of a backup. For an object store, no such path exists.
 fn local_path(location: &Location) -> &Path {
     Path::new(location.url.trim_start_matches("file://"))
+}
+
+/// Returns a backup directory or one of its folders, if another user than root owns it. A volume
+/// may be root's, and writable for a group.
+fn find_writer(directory: &Path) -> Option<Metadata> {
+    let entries = directory.read_dir().into_iter().flatten().flatten();
+    let folders = entries.filter_map(|entry| entry.metadata().ok()).filter(Metadata::is_dir);
+    directory.metadata().into_iter().chain(folders).find(|file| file.uid() != 0)
 }
 
 /// A backup directory that is accessed as another user, one request at a time.

@@ -82,8 +82,12 @@ fn root_continues_a_backup_as_the_owner_of_its_directory() {
     let [mut member] = cluster(&[&format!("--backup-to={}", backup.display())]);
     wait_until("a backup", || member.ctl(&["backup", "status"]).code == Some(0));
     member.stop();
-    run(Command::new("chown").args(["-R", &SERVICE.to_string()]).arg(&backup)).success();
-    for (name, source) in [("first", "backup".to_owned()), ("second", snapshot())] {
+    run(Command::new("chown").args(["-R", &format!("{SERVICE}:{SERVICE}")]).arg(&backup)).success();
+    fs::set_permissions(&backup, fs::Permissions::from_mode(0o770)).unwrap();
+    // A volume may be root's, and writable for the group of the service.
+    for (name, source, user) in [("first", "backup".to_owned(), SERVICE), ("second", snapshot(), 0)]
+    {
+        chown(&backup, Some(user), None).unwrap();
         let count = walk(&backup).unwrap().len();
         let mut restore = program("quorate");
         restore.args(["restore", "--continue-backup", "--from", &source, "--data-dir", name]);
