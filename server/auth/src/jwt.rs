@@ -69,10 +69,10 @@ impl Jwt {
         })
     }
 
-    /// Identifies the key that verifies tokens. Even of a secret, it reveals less than any token.
-    pub(crate) fn fingerprint(&self) -> String {
+    /// The method, and a fingerprint of the key. Even of a secret, that reveals less than a token.
+    pub(crate) fn describe(&self) -> String {
         let key = self.public.try_get_as_bytes().expect("it was not made from RSA components");
-        quorate_net::tls::fingerprint(key)
+        format!("{:?} with {}", self.header.alg, quorate_net::tls::fingerprint(key))
     }
 
     /// A token for an authenticated user; `None` without a private key.

@@ -130,7 +130,7 @@ impl Identities {
         match &self.tokens {
             Tokens::None => "none".to_owned(),
             Tokens::Simple(_) => "simple".to_owned(),
-            Tokens::Jwt(jwt) => format!("jwt with {}", jwt.fingerprint()),
+            Tokens::Jwt(jwt) => jwt.describe(),
         }
     }
 

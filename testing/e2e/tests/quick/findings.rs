@@ -161,7 +161,7 @@ fn another_ca_or_key_for_tokens_is_a_warning() {
         ]);
     }
     let expected = [
-        "configuration: --auth-token differs between members (m0: jwt with fingerprint",
+        "configuration: --auth-token differs between members (m0: HS256 with fingerprint",
         "configuration: --peer-trusted-ca-file differs between members (m0: fingerprint",
     ];
     members.iter_mut().for_each(Member::wait_ready);
