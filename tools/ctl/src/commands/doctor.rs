@@ -9,12 +9,12 @@ use futures_util::future::join_all;
 use quorate_client::cli::failure::Failure;
 use quorate_client::{Client, Reason};
 use quorate_diagnosis::{Check, certificate_expiry, is_local_only, member_name};
-use quorate_proto::inspect::{Certificate, Finding, Member, MembersRequest, MembersResponse};
+use quorate_proto::inspect::{Certificate, Finding, Member, MembersResponse};
 use quorate_proto::time::unix_ms;
 use serde_json::json;
 
-use super::report::{Report, WRONG_MEMBER, describe, explain_login};
-use crate::context::{Context, member_client};
+use super::report::{Report, describe, explain_login};
+use crate::context::Context;
 use crate::print::{Format, Printer, size};
 
 /// The checks that need members that report their own findings.
@@ -84,8 +84,8 @@ async fn examine(client: &Client) -> Result<Examination, Failure> {
 async fn examine_report(mut report: Report) -> Examination {
     let mut members = report.cluster.members.clone();
     members.retain(|member| !member.client_urls.is_empty());
-    members.retain(|member| !is_local_only(&report.cluster, member));
-    let probes = join_all(members.iter().map(|member| probe(&report, member))).await;
+    members.retain(|member| !member.is_reachable || !is_local_only(&report.cluster, member));
+    let probes = join_all(members.iter().map(|member| report.probe(member))).await;
     for (member, probe) in members.iter().zip(probes) {
         match probe {
             Ok(()) => report.note_running(member.id),
@@ -110,17 +110,6 @@ fn unreachable_from_here(member: &Member, cause: &str) -> Finding {
     let action = "unless you are using port forwarding or a proxy, check its certificate, and set \
                   its --advertise-client-urls to an address that clients can reach";
     Finding { member_id: member.id, ..Check::Configuration.warning(problem, action) }
-}
-
-/// Checks that the member itself responds at its advertised URLs.
-async fn probe(report: &Report, member: &Member) -> Result<(), Failure> {
-    let client = member_client(report.client.settings(), &member.client_urls)?;
-    let header = client.read(MembersRequest {}).await?.header.unwrap_or_default();
-    let cluster_id = report.cluster.header.unwrap_or_default().cluster_id;
-    if header.member_id != member.id || header.cluster_id != cluster_id {
-        return Err(Failure::error(WRONG_MEMBER));
-    }
-    Ok(())
 }
 
 /// Checks the certificates that this program uses: members need not know their clients' authority.

@@ -1,6 +1,7 @@
 //! Fetches the findings of the members for `status`, `doctor`, `backup` and `upgrade`.
 //!
-//! Adds only what no member can know: whether the endpoints belong to different clusters.
+//! Adds only what no member can know: whether the endpoints belong to different clusters, and
+//! whether a missing member responds to this client.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -9,9 +10,12 @@ use quorate_client::cli::failure::Failure;
 use quorate_client::{Client, Error, Reason, Settings};
 use quorate_diagnosis::{Check, TWO_HISTORIES_ADVICE, diagnose_without_state, note_running};
 use quorate_member::handshake::Lineage;
-use quorate_proto::inspect::{Finding, LastWrite, MembersRequest, MembersResponse, Severity};
+use quorate_proto::inspect::{
+    Finding, LastWrite, Member, MembersRequest, MembersResponse, Severity,
+};
 
 use crate::commands::endpoint::different_clusters;
+use crate::context::member_client;
 
 /// The cause if the response from the URL of a member has another id.
 pub(super) const WRONG_MEMBER: &str = "a different server is listening at its URL";
@@ -51,7 +55,30 @@ impl Report {
         for (_, response) in &responses {
             report.note_running(response.header.unwrap_or_default().member_id);
         }
+        // Only then is the advice worth the wait: it would mention a rescue.
+        if !has_leader(&report.cluster) {
+            report.probe_missing_members().await;
+        }
         Ok(report)
+    }
+
+    async fn probe_missing_members(&mut self) {
+        let missing = self.cluster.members.iter().filter(|member| !member.is_reachable);
+        let probes = missing.map(async |member| self.probe(member).await.ok().map(|()| member.id));
+        for member_id in join_all(probes).await.into_iter().flatten() {
+            self.note_running(member_id);
+        }
+    }
+
+    /// Checks that the member itself responds at its advertised URLs.
+    pub(super) async fn probe(&self, member: &Member) -> Result<(), Failure> {
+        let client = member_client(self.client.settings(), &member.client_urls)?;
+        let header = client.read(MembersRequest {}).await?.header.unwrap_or_default();
+        let cluster_id = self.cluster.header.unwrap_or_default().cluster_id;
+        if header.member_id != member.id || header.cluster_id != cluster_id {
+            return Err(Failure::error(WRONG_MEMBER));
+        }
+        Ok(())
     }
 
     /// Records that a member has responded to this client.
@@ -206,8 +233,6 @@ pub(super) async fn explain_login(client: &Client, mut failure: Failure) -> Fail
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::inspect::Member;
-
     use super::*;
 
     #[test]
