@@ -38,6 +38,9 @@ report_differences() {
             echo "warning: $variable in /etc/default/quorate differs from this folder's settings." \
                 'To change it, edit that file, and restart quorate'
     done
+    [ "$backup" = "$(setting ETCD_BACKUP_TO /etc/default/quorate)" ] ||
+        echo 'A new backup directory must be writable for the user quorate, and be listed in' \
+            '/etc/systemd/system/quorate.service.d/init.conf; then run systemctl daemon-reload'
 }
 
 install_file() {
@@ -82,15 +85,15 @@ case $backup/ in
         'folders, for example to a directory below /mnt or /srv'
     ;;
 /?*)
+    size=$(setting ETCD_CLUSTER_SIZE settings)
     # Another machine may have created it already.
-    if [ ! -d "$backup" ]; then
-        if [ "$(setting ETCD_CLUSTER_SIZE settings)" != 1 ] && [ "$(mount_point "$backup")" = / ]; then
-            fail "$backup would be on this machine's root file system, but all members must share" \
-                'it. Mount the shared storage first. If this machine exports it, create it with:' \
-                "install -d -o quorate -m 700 $backup"
-        fi
+    if [ ! -d "$backup" ] && { [ "$size" = 1 ] || [ "$(mount_point "$backup")" != / ]; }; then
         install -d -o quorate -m 700 "$backup"
     fi
+    runuser -u quorate -- test -d "$backup" -a -w "$backup" ||
+        fail "the user quorate cannot write to $backup, which all members must share. Mount the" \
+            'shared storage first. If that is done, or if this machine exports it, run:' \
+            "mkdir -p $backup && chown quorate $backup"
     install -d -m 755 /etc/systemd/system/quorate.service.d
     # With the dash, the server also starts while the directory is missing.
     printf '[Service]\nReadWritePaths=-%s\n' "$backup" |
