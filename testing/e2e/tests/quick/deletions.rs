@@ -223,7 +223,7 @@ fn deletions_are_recovered_from_the_store_while_the_backup_fails() {
         std::fs::write(&backup, "").is_ok()
     });
     create_and_delete(&member, "configmaps/shop/web", &object(&json!({})));
-    wait_for("cannot write the backup");
+    wait_for("is failing on");
     let list = member.ctl(&["deletions"]).success();
     assert!(list.contains("web -n shop --since 3 --apply"), "{list}");
     assert!(list.contains("before the next compaction"), "{list}");
