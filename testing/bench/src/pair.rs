@@ -152,9 +152,14 @@ impl Side {
     pub(super) fn disk(&self) -> Result<Disk> {
         let mut disk = Disk::default();
         for path in workspace::walk(&self.member.data_dir())? {
-            let metadata = path.metadata()?;
+            let file = match File::open(&path) {
+                // The server deletes its spares when it becomes idle.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                file => file?,
+            };
+            let metadata = file.metadata()?;
             disk.length += metadata.len();
-            disk.written += written(&path, metadata.len())?;
+            disk.written += written(&file, metadata.len())?;
             disk.allocated += metadata.blocks() * 512;
         }
         Ok(disk)
@@ -189,8 +194,7 @@ pub(super) fn megabytes(dir: &Path) -> Result<f64> {
 }
 
 /// The length of a file without the zeros at its end.
-fn written(path: &Path, length: u64) -> io::Result<u64> {
-    let file = File::open(path)?;
+fn written(file: &File, length: u64) -> io::Result<u64> {
     let mut buffer = vec![0; 1 << 20];
     let mut end = length;
     while end > 0 {
@@ -250,7 +254,8 @@ mod tests {
                 bytes[end - 1] = 1;
             }
             std::fs::write(&path, &bytes).expect("a file");
-            assert_eq!(written(&path, bytes.len() as u64).expect("it is there"), end as u64);
+            let file = File::open(&path).expect("it is there");
+            assert_eq!(written(&file, bytes.len() as u64).expect("it is readable"), end as u64);
         };
         [0, 1, 1 << 20, (2 << 20) + 7, 3 << 20].into_iter().for_each(&mut check);
     }
