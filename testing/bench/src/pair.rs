@@ -242,6 +242,8 @@ pub(super) fn run(side: &Side, generator: &mut Generator, work: &Work) -> Result
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
+
     use super::written;
 
     #[test]
