@@ -9,7 +9,7 @@ use fastrand::Rng;
 use quorate_programs::workspace::walk;
 use quorate_testkit::damage::copy_data;
 use quorate_testkit::states::{self, State};
-use quorate_testkit::{Member, grpc, program, run, seed, wait_for, wait_until};
+use quorate_testkit::{Member, Signal, grpc, program, run, seed, wait_for, wait_until};
 
 use crate::join::{self, servers, wait_for_reason};
 
@@ -115,6 +115,8 @@ fn a_restored_cluster_continues_the_backup_only_if_asked_and_two_histories_need_
     let has_changed = || fs::read(&record).is_ok_and(|new| new != heartbeat);
     wait_until("a heartbeat of the idle cluster", has_changed);
 
+    // Its next heartbeat would make `verify` report that both histories continue.
+    original.signal(Signal::STOP);
     let successor = restore(&["--continue-backup"]);
     let revision = successor.put("key", "successor");
     ensure!(revision > 10_000_000_000);
@@ -122,6 +124,7 @@ fn a_restored_cluster_continues_the_backup_only_if_asked_and_two_histories_need_
     wait_for_output(&successor, "verify", &format!("succeeded: revision {revision}"));
     let new_id = history_ids(&backup).into_iter().find(|id| *id != old_id).unwrap();
     ensure!(fs::metadata(backup.join(&new_id))?.permissions().mode() & 0o077 == 0);
+    original.signal(Signal::CONT);
     wait_for_output(&original, "status", &format!("history {new_id}, which a restore"));
 
     // Even without clients' writes, a cluster that keeps running is not given up.
