@@ -122,9 +122,11 @@ fn a_member_with_a_damaged_log_is_reported_until_it_is_repaired() {
     crate::rescue::write_keys(&members);
     let [first, damaged, third] = &mut members;
     // Without a leader, the member cannot repair itself.
+    first.kill();
     third.kill();
     damaged.kill();
     crate::rescue::flip_value(damaged, 7);
+    first.restart();
     damaged.restart();
     damaged.process().wait_for_log("no leader yet");
     let quarantine = "quarantine: m1 is not serving clients";
