@@ -319,7 +319,7 @@ impl Scan {
         // No batch begins at the last end mark or after it. Without one, the invalid bytes may be a
         // corrupt batch of any length.
         let end = match self.torn_end {
-            None => from + BATCH_HEAD as u32,
+            None => from.saturating_add(BATCH_HEAD as u32),
             Some(end) if self.has_end_mark => end,
             Some(_) => u32::MAX,
         };

@@ -761,7 +761,7 @@ fn adopt_next<D: Disk>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Identity, MemoryDisk};
+    use crate::{CheckpointWriter, Identity, MemoryDisk, newest_checkpoint};
 
     #[test]
     fn the_log_since_an_entry_is_measured_across_segments_that_grow() {
@@ -780,6 +780,26 @@ mod tests {
         let bytes = journal.bytes_since(10);
         assert!((991_000..1_010_000).contains(&bytes), "{bytes}");
         assert_eq!(journal.position_for(1_000, bytes).segment(), locations[9].1.segment);
+    }
+
+    #[test]
+    fn a_checkpoint_that_points_past_the_end_of_its_segment_is_corrupt() {
+        let config = Config::fixed(1 << 14);
+        for offset in [config.segment_bytes, 1 << 31, u32::MAX - 7] {
+            let disk = MemoryDisk::default();
+            let directory = Identity::create(&disk, config, [1; 16], 1, 1).unwrap().directory;
+            let mut position = Position::after(1, HardState::default());
+            position.point.link = Link::first(1, offset);
+            let writer = CheckpointWriter::begin(disk.clone(), directory, 1, 1, &position, &[]);
+            writer.unwrap().finish().unwrap();
+            let head = newest_checkpoint(&disk, directory).unwrap().reader.unwrap().head().clone();
+
+            assert!(!crate::verify(&disk).unwrap().is_sound());
+            assert!(crate::scan(&disk).unwrap().unwrap().runs.is_empty());
+            let error = Journal::open(disk.clone(), directory, config, Some(&head)).err();
+            assert!(matches!(error, Some(LogError::Corrupt(_))), "{error:?}");
+            assert!(Journal::open_corrupt(disk, directory, config, Some(&head)).unwrap().is_none());
+        }
     }
 
     #[test]
