@@ -150,7 +150,7 @@ fn a_rescue_on_a_stale_pod_completes_two_damaged_logs() {
     node.run("kubectl uncordon node");
     node.retry(
         "kubectl exec quorate-0 -- quoratectl status 2>&1 | tee ~/status || true
-         grep 'quorate rescue.*data is damaged' ~/status",
+         grep 'too few members have intact data.*quorate rescue' ~/status",
     );
     let plan = node.retry("kubectl exec quorate-0 -- quorate rescue");
     assert!(!plan.contains("LOST") && !plan.contains("--lost"), "{plan}");
