@@ -471,8 +471,10 @@ fn a_rehearsal_on_a_copied_directory_stops_no_server_and_replaces_no_backup() {
         command.args(words).arg("--data-dir").arg(copy.path());
         run(command.env("ETCD_BACKUP_TO", location.path()))
     };
-    let refusal = on_copy(&["util", "force-new-cluster"]).failure();
-    assert!(refusal.contains("may be a copy"), "{refusal}");
+    // Until the survivor notices the loss of the quorum, the reason is that it has a leader.
+    wait_until("the refusal of a copy", || {
+        on_copy(&["util", "force-new-cluster"]).failure().contains("may be a copy")
+    });
 
     let lost_names = format!("--lost={},{}", lost[0].name, lost[1].name);
     let result = on_copy(&["rescue", "--apply", "--accept-split-brain", &lost_names]).success();
