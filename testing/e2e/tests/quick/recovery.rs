@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use quorate_testkit::{Member, base64, cluster, program, run, wait_until};
 use serde_json::json;
 
+use crate::rescue::persist_starts;
+
 const FORCE: &str = "--force-new-cluster";
 const JOIN: &str = "--initial-cluster-state=existing";
 /// Part of the texts of both refusals between clusters.
@@ -211,9 +213,9 @@ fn restored_cluster_id_depends_on_state_members_and_bump() {
 #[test]
 fn force_is_refused_while_the_others_have_a_leader_and_never_stops_them() {
     let mut members = cluster::<3>(&[]);
+    persist_starts(&members);
     let [healthy @ .., stale] = &mut members;
     let old_id = header_id(stale, "cluster_id");
-    // Its log now shows that its peers' starts are committed, so it can prove itself to them.
     put(stale, "key", "old");
     stale.kill();
     put(&healthy[0], "key", "new");

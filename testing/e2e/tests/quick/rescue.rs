@@ -59,6 +59,12 @@ pub(crate) fn write_keys(members: &[Member]) {
     write_range(members, 0..KEYS);
 }
 
+/// Waits until the disks of all `members` show that their starts are committed. Only then does a
+/// member know its peers' names and directories after a crash.
+pub(crate) fn persist_starts(members: &[Member]) {
+    write_range(members, 0..1);
+}
+
 fn write_range(members: &[Member], numbers: Range<usize>) {
     for number in numbers {
         wait_until("a write", || {
@@ -276,6 +282,7 @@ fn a_member_stops_beside_a_rolled_back_majority_and_a_rescue_keeps_its_writes() 
 fn one_of_two_interrupted_rescues_can_be_finished() {
     let mut members = cluster::<3>(&[FAST]);
     members[0].put("key", "value");
+    persist_starts(&members);
     members.iter_mut().for_each(Member::kill);
     for (member, successor) in members[..2].iter_mut().zip([1_u64, 2]) {
         let name = member.name.as_bytes();
@@ -559,6 +566,7 @@ fn old_members_that_return_stop_by_themselves_and_a_rescue_can_keep_their_furthe
 fn a_lost_member_that_returns_without_further_writes_leaves_nothing_to_choose() {
     let mut members = cluster::<3>(&[FAST]);
     members[0].put("key", "value");
+    persist_starts(&members);
     members[2].stop();
     wait_until("a write", || members[0].ctl(&["put", "key", "later"]).code == Some(0));
     members[1].kill();

@@ -3,6 +3,8 @@
 use quorate_testkit::{Member, Port, cluster, start_all, wait_until};
 use serde_json::json;
 
+use crate::rescue::persist_starts;
+
 const FAST: [&str; 2] = ["--heartbeat-interval=50", "--election-timeout=500"];
 
 /// ADDRESS-1. As with kubeadm, each `--initial-cluster` lists only the earlier members.
@@ -10,10 +12,7 @@ const FAST: [&str; 2] = ["--heartbeat-interval=50", "--election-timeout=500"];
 fn a_static_cluster_finds_and_records_its_new_addresses() {
     let mut members: [Member; 3] = cluster(&FAST);
     members[0].put("key", "value");
-    // A member knows its peers' names once it has stored the commit index of their starts.
-    for member in &members {
-        member.put("other", "value");
-    }
+    persist_starts(&members);
     members.iter_mut().for_each(Member::kill);
     let (mut listed, mut old_ports) = (Vec::new(), Vec::new());
     for member in &mut members {
