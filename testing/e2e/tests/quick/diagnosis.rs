@@ -105,10 +105,13 @@ fn the_cause_of_a_lost_quorum_is_shown_without_a_login() {
     member.ctl(&["user", "add", "root:r"]).success();
     member.ctl(&["auth", "enable"]).success();
     peer.kill();
+    // The first dial may still reach the dying process, and fail for another reason.
+    let cause = "is not responding: nothing listens";
+    wait_for_failure(&member, &["status"], cause);
     for command in ["status", "doctor"] {
         let no_quorum = "no quorum: this member reaches 1 of 2 voters";
         let text = wait_for_failure(&member, &[command], no_quorum);
-        assert!(text.contains("is not responding: nothing listens"), "{text}");
+        assert!(text.contains(cause), "{text}");
         assert!(text.contains("quorate rescue"), "{text}");
     }
     let text = member.http("GET", "/diagnosis", &[], "").text();

@@ -9,7 +9,7 @@ use serde_json::json;
 /// LONGREADS-1: the status is sent before the list, so only the missing end shows the error.
 #[test]
 fn a_json_list_that_a_compaction_overtakes_is_incomplete_and_logged() -> Result<()> {
-    let member = single(&server(), &[]);
+    let mut member = single(&server(), &[]);
     let value = "v".repeat(1 << 20);
     (0..20).for_each(|number| _ = member.put(&format!("k{number}"), &value));
     let body = json!({"key": base64("k"), "range_end": base64("l")}).to_string();
@@ -24,7 +24,7 @@ fn a_json_list_that_a_compaction_overtakes_is_incomplete_and_logged() -> Result<
     member.call("kv/compaction", json!({"revision": revision, "physical": true}));
     response.extend(http::to_end(&mut connection)?);
     assert!(!response.ends_with(b"0\r\n\r\n"), "the last chunk was sent");
-    assert!(member.log().contains("aborted a long list"), "{}", member.log());
+    member.process().wait_for_log("aborted a long list");
     Ok(())
 }
 

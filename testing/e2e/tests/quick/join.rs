@@ -140,8 +140,8 @@ fn a_wiped_server_replaces_its_member_and_no_write_is_lost() {
 fn two_empty_servers_form_no_cluster_and_one_command_recovers_the_third() {
     let mut servers = form::<3>(&["--election-timeout=500"]);
     let old_id = servers[0].header_id("cluster_id");
-    let refusal = recover(&servers[0]).failure();
-    assert!(refusal.contains("has a leader"), "{refusal}");
+    // During an election, the reason is that a majority has intact data.
+    wait_until("the refusal", || recover(&servers[0]).failure().contains("has a leader"));
     wait_complete(&mut servers);
     assert_eq!(servers[0].header_id("cluster_id"), old_id);
 
@@ -419,8 +419,11 @@ fn a_replica_serves_all_requests_without_a_vote_and_ends_watches_when_it_is_cut_
         voters[1].put("read", value);
         assert_eq!(replica.get("read").as_deref(), Some(value));
     }
-    let status = voters[0].ctl(&["cluster", "status"]).success();
-    assert!(status.contains("voters: 3 of 3") && status.matches("read replica").count() == 1);
+    wait_until("three voters and one replica", || {
+        let Output { code, text } = voters[0].ctl(&["cluster", "status"]);
+        let replicas = text.matches("read replica").count();
+        code == Some(0) && text.contains("voters: 3 of 3") && replicas == 1
+    });
     let id = format!("{:x}", replica.header_id("member_id"));
     voters[0].ctl(&["member", "promote", &id]).failure();
 
