@@ -13,8 +13,11 @@
 //! `$` starts a command, `>` continues it, `#` is a comment. Standard output and error are
 //! combined; a non-zero exit is the last line, as `[exit 1]`. Empty lines before the next command
 //! are ignored. Commands of one script share a scratch directory and these shell functions:
-//! `later FILE COMMAND...` runs a command in the background, with its output in FILE;
-//! `lines FILE COUNT` waits until FILE has that many lines, ends the command and prints them.
+//!
+//! - `later FILE COMMAND...` starts a command in the background, with its output in FILE.
+//! - `lines FILE COUNT` waits until FILE has that many lines, ends the command and prints them.
+//! - `watchers COUNT` waits until the only endpoint has exactly that many watchers.
+//! - `catch_up` waits until every endpoint has applied all committed entries.
 
 mod normalise;
 pub mod pages;
@@ -30,9 +33,9 @@ pub use normalise::Normaliser;
 const PRELUDE: &str = r#"exec 2>&1
 later() {
     local file=$1; shift
+    : >"$file"
     timeout 30 "$@" >"$file" 2>&1 &
     echo $! >"$file.pid"
-    sleep 1
 }
 lines() {
     local try
@@ -43,6 +46,17 @@ lines() {
     # Before the kill, after which a command may report that its input has ended.
     cat "$1"
     kill "$(cat "$1.pid")" 2>/dev/null || true
+}
+watchers() {
+    local path=metrics pattern="^etcd_debugging_mvcc_watcher_total $1\$"
+    [ "$ETCDCTL_API" = 3 ] || path=v2/stats/store pattern="\"watchers\":$1\b"
+    until curl -s --noproxy '*' "$ETCDCTL_ENDPOINTS/$path" | grep -q "$pattern"; do sleep 0.1; done
+}
+catch_up() {
+    local endpoint
+    for endpoint in ${ETCDCTL_ENDPOINTS//,/ }; do
+        ETCDCTL_ENDPOINTS=$endpoint etcdctl get key >/dev/null
+    done
 }
 "#;
 
