@@ -49,7 +49,7 @@ fn the_leader_survives_k_in_the_demo_and_resigns_on_ctrl_c() -> Result<()> {
     let writes = count_writes();
     wait_until("two more writes", || count_writes() >= writes + 2);
     assert!(!leader.log().contains(" lost ") && !follower.log().contains(" leads "));
-    leader.signal(Signal::INT);
+    interrupt(&mut leader);
     leader.wait().success();
     follower.wait_for_log(" leads ");
     demo.write("q");
@@ -341,7 +341,19 @@ fn ctrl_c_stops_the_leader_without_a_quorum() -> Result<()> {
     let mut leader = Process::spawn(&mut harness.command());
     leader.wait_for_log(" leads ");
     harness.members[1..].iter_mut().for_each(Member::kill);
-    leader.signal(Signal::INT);
+    interrupt(&mut leader);
     leader.wait().success();
     Ok(())
+}
+
+/// Sends SIGINT until the process exits, because Python 3.11 drops a few interrupts.
+fn interrupt(process: &mut Process) {
+    let mut next_signal = Instant::now();
+    wait_until("the exit after Ctrl-C", || {
+        if Instant::now() >= next_signal {
+            process.signal(Signal::INT);
+            next_signal += Duration::from_secs(30);
+        }
+        !process.is_running()
+    });
 }
