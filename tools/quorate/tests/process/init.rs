@@ -221,7 +221,8 @@ mod loopback {
 
     /// Replaces etcd's ports, which another program on this machine may use.
     fn use_ports(dir: &Path, client: &Port, peer: &Port) {
-        for path in super::files(dir).keys() {
+        // A script can't be executed while another test's child has inherited it for writing.
+        for path in super::files(dir).keys().filter(|path| !path.ends_with("run.sh")) {
             let text = fs::read_to_string(path).expect("a text file");
             // Through a placeholder, because the first new port may begin with 2380.
             let text =
