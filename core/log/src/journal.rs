@@ -795,7 +795,8 @@ mod tests {
             let head = newest_checkpoint(&disk, directory).unwrap().reader.unwrap().head().clone();
 
             assert!(!crate::verify(&disk).unwrap().is_sound());
-            assert!(crate::scan(&disk).unwrap().unwrap().runs.is_empty());
+            let remains = crate::scan(&disk).unwrap().unwrap();
+            assert_eq!((remains.runs.len(), remains.damage.len()), (0, 1));
             let error = Journal::open(disk.clone(), directory, config, Some(&head)).err();
             assert!(matches!(error, Some(LogError::Corrupt(_))), "{error:?}");
             assert!(Journal::open_corrupt(disk, directory, config, Some(&head)).unwrap().is_none());

@@ -17,7 +17,7 @@ use crate::disk::{Disk, DiskErrorKind};
 use crate::error::{Corrupt, LogError};
 use crate::position::{EntryAt, Link, Position, ReplayPoint, ReplayPoints, SEGMENT_HEAD};
 use crate::record::{CopiedValue, Entry, HardState, Record};
-use crate::segment::{Header, check_segment, list_segments, seal_bytes, segment_name};
+use crate::segment::{Header, check_segment, list_segments, segment_name};
 
 /// The contents of the journal after a checkpoint.
 #[derive(Clone, Debug)]
@@ -388,11 +388,7 @@ impl ReplayState {
             );
             return Err(Corrupt::new(file, offset, what).into());
         }
-        // JOURNAL-3 would not hold, and the journal could never leave this segment.
-        if link.at.offset > header.bytes.saturating_sub(seal_bytes()) {
-            let what = "the segment has no space for its seal";
-            return Err(Corrupt::new(file, offset, what).into());
-        }
+        header.check_journal_end(link.at.offset)?;
         // Applied entries are committed. The commit index of a batch may be ahead of its entries.
         let commit = self.hard.commit.max(self.commit).max(self.applied);
         self.hard.commit = commit.min(self.last_index);

@@ -220,8 +220,15 @@ impl<D: Disk> Scanner<'_, D> {
             offset = next.max(offset + BATCH_ALIGN as u32);
         }
         // A segment that is not in use yet may be unfinished.
-        if is_used {
-            note(&mut self.remains.damage, check_segment(self.disk, directory, segment))?;
+        if !is_used {
+            return Ok(());
+        }
+        let header = note(&mut self.remains.damage, check_segment(self.disk, directory, segment))?;
+        // An impossible position in the checkpoint has hidden the segment's batches.
+        if let Some(header) = header
+            && self.link.at.segment == segment
+        {
+            note(&mut self.remains.damage, header.check_journal_end(self.link.at.offset))?;
         }
         Ok(())
     }

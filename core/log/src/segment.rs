@@ -186,6 +186,21 @@ pub(crate) struct Header {
     pub(crate) bytes: u32,
 }
 
+impl Header {
+    /// Checks that the journal can end at `offset` of this segment.
+    ///
+    /// # Errors
+    /// [`LogError::Corrupt`] if no seal fits there, so that the journal could never leave this
+    /// segment (JOURNAL-3).
+    pub(crate) fn check_journal_end(&self, offset: u32) -> Result<(), LogError> {
+        if offset > self.bytes.saturating_sub(seal_bytes()) {
+            let what = "the segment has no space for its seal";
+            return Err(Corrupt::new(segment_name(self.number), offset.into(), what).into());
+        }
+        Ok(())
+    }
+}
+
 /// Reads the header of a segment, or of a spare that was one.
 ///
 /// # Errors
