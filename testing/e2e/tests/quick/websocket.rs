@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-use quorate_testkit::{Member, base64, http, int, server, single};
+use quorate_testkit::{Member, base64, http, int, server, single, wait_until};
 use serde_json::{Value, json};
 
 const CONTINUATION: u8 = 0;
@@ -159,7 +159,8 @@ fn messages_may_be_split_joined_or_long_and_each_end_has_a_close_frame() {
     assert_eq!(Socket::open(&member, "/v3/watch", "Sec-WebSocket-Version: 8\r\n").status(), "400");
     let mut deaf = Socket::open(&member, "/v3/watch", "");
     let pings = [&[FINAL | PING, 0x80 | 125][..], &[0; 4 + 125]].concat().repeat(1_000);
-    assert!((0..10_000).any(|_| deaf.stream.write_all(&pings).is_err()), "pongs pile up");
+    // The server discards input for a while before it closes, so no number of writes is enough.
+    wait_until("the close after unread pongs", || deaf.stream.write_all(&pings).is_err());
     assert_eq!(Socket::open(&member, "/version", "").status(), "200");
 
     member.stop();
