@@ -33,7 +33,7 @@ use crate::timeouts::{CLOSE_TIMEOUT, HeadTimeout, Stage, Streaming, close_with};
 use crate::tls::{Accepted, ClientCertificate, Stream, TLS_TO_HTTP_PORT, has_proved_secret};
 use crate::unread::Unread;
 use crate::websocket::{self, Session};
-use crate::{fast_path, panics};
+use crate::{fast_path, memory, panics};
 
 /// The response to a request whose head did not arrive in time.
 const HEAD_TIMEOUT: &[u8] = b"HTTP/1.1 408 Request Timeout\r\n\
@@ -198,7 +198,11 @@ impl<H: Handler> Connection<H> {
                 if shutdown.as_mut().poll(context).is_ready() {
                     serving.as_mut().graceful_shutdown();
                 }
+                let start_bytes = open.received_bytes.get();
                 let served = serving.as_mut().poll(context);
+                // hyper's buffer doubles as a head arrives, so it takes up to twice the input.
+                let input_bytes = open.received_bytes.get() - start_bytes;
+                memory::note_growth(&self.port.counters, 2 * input_bytes);
                 if served.is_pending() && self.head_timeout.poll(&self.stage, context).is_ready() {
                     // Send a 408 only if a request is pending. An idle connection is closed
                     // silently.

@@ -50,7 +50,7 @@ pub fn measure_spare_bytes(counters: &Counters) -> u64 {
     counters.spare_bytes.get()
 }
 
-/// For input that takes far more memory than its length. That can outrun the guard's thread, so the
+/// For input that takes more memory than its length. That can outrun the guard's thread, so the
 /// calling thread measures, too.
 pub(crate) fn note_growth(counters: &Counters, bytes: u64) {
     let total_bytes = UNMEASURED_BYTES.get() + bytes;
