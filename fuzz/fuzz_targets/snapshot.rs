@@ -5,7 +5,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::OnceLock;
 
-const ORIGINAL: &[u8] = include_bytes!("../../formats/etcd-files/testdata/etcd-3.4.23.snapshot");
+const ORIGINAL: &[u8] = include_bytes!("../../operations/etcd-files/testdata/etcd-3.4.23.snapshot");
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     // One file for all inputs: they are of one length.

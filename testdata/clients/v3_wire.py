@@ -18,7 +18,7 @@ from google.protobuf.message import DecodeError  # noqa: F401, for the scripts
 from grpc_tools import protoc
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-PROTO = os.path.join(HERE, "../../protocol/proto/proto")
+PROTO = os.path.join(HERE, "../../base/proto/proto")
 # As etcd's own client: nothing is too large to receive.
 OPTIONS = [("grpc.max_receive_message_length", -1), ("grpc.max_send_message_length", -1)]
 

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 
 /// The top-level folders whose subdirectories are crates, as layers: each uses only the ones
 /// before it. All but the last are the product.
-pub const CRATE_FOLDERS: [&str; 6] = ["core", "protocol", "formats", "server", "tools", "testing"];
+pub const CRATE_FOLDERS: [&str; 6] = ["core", "base", "operations", "server", "tools", "testing"];
 
 /// Returns the repository's root.
 pub fn root() -> &'static Path {

@@ -102,7 +102,7 @@ fn every_method_has_all_its_series_from_the_start() {
     block_on(async {
         let member = Member::start().await;
         let scrape = member.scrape().await;
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../protocol/proto/proto");
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../base/proto/proto");
         let names = [
             "rpc.proto",
             "lock.proto",

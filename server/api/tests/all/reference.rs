@@ -19,7 +19,7 @@ const PAGE: &str = "docs/api.md";
 static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
     let embedded = DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("descriptors");
     let names = embedded.files().map(|file| file.name().to_owned());
-    let files = protox::compile(names, [format!("{ROOT}/protocol/proto/proto")]);
+    let files = protox::compile(names, [format!("{ROOT}/base/proto/proto")]);
     DescriptorPool::from_file_descriptor_set(files.expect("they compile")).expect("all imports")
 });
 

@@ -12,7 +12,7 @@ use super::*;
 /// A copy of a backup that version 0.1.0 has written. It ends with revision 30, at index 36.
 fn sample_location(directory: &Path) -> Location {
     let sample =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../formats/backup-io/testdata/format-1");
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../operations/backup-io/testdata/format-1");
     for folder in quorate_backup::FOLDERS {
         fs::create_dir(directory.join(folder)).unwrap();
         for entry in fs::read_dir(sample.join(folder)).unwrap() {

@@ -8,7 +8,7 @@ use regex::Regex;
 use quorate_programs::workspace::{has_ending, root, walk};
 
 /// The folders whose texts operators see.
-const FOLDERS: [&str; 6] = ["core", "protocol", "formats", "server", "tools", "packaging/helm"];
+const FOLDERS: [&str; 6] = ["core", "base", "operations", "server", "tools", "packaging/helm"];
 /// The demo destroys its own data on request.
 const DEMO: &str = "tools/quorate/src/demo";
 const DESTRUCTIVE: &str = concat!(

@@ -412,13 +412,13 @@ mod tests {
     fn a_dependency_on_a_higher_folder_is_reported() {
         let is_reported = |folder: &str, kind: Option<&str>| {
             let mut backup = package("backup", &["other"], &[]);
-            backup.manifest_path = root().join("formats/backup/Cargo.toml");
+            backup.manifest_path = root().join("operations/backup/Cargo.toml");
             backup.dependencies[0].path = Some(root().join(folder).join("other"));
             backup.dependencies[0].kind = kind.map(str::to_owned);
             !upward_dependencies(&[&backup]).is_empty()
         };
         assert!(!is_reported("core", None));
-        assert!(!is_reported("formats", None));
+        assert!(!is_reported("operations", None));
         assert!(is_reported("server", None));
         assert!(is_reported("server", Some("dev")));
         assert!(is_reported("testing", None));

@@ -10,7 +10,7 @@ use quorate_programs::workspace::{root, walk};
 use quorate_testkit::{Output, cluster, program, program_path, run, wait_until};
 
 fn snapshot() -> String {
-    root().join("formats/etcd-files/testdata/etcd-3.4.23.snapshot").display().to_string()
+    root().join("operations/etcd-files/testdata/etcd-3.4.23.snapshot").display().to_string()
 }
 
 /// Runs a command in `dir`, and checks that it syncs each of these paths after its last rename.

@@ -1,6 +1,6 @@
 //! Sample objects of Kubernetes, in the protobuf that its API server stores.
 //!
-//! The numbers of the fields are those of formats/kubernetes/schema.txt. Times are in seconds
+//! The numbers of the fields are those of operations/kubernetes/schema.txt. Times are in seconds
 //! since 1970.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

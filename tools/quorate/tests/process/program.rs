@@ -258,7 +258,7 @@ fn force_new_cluster_changes_nothing_on_a_healthy_member() {
 fn restore_and_import_announce_a_single_member_cluster() {
     let snapshot = concat!(
         env!("CARGO_MANIFEST_DIR"),
-        "/../../formats/etcd-files/testdata/etcd-3.4.23.snapshot"
+        "/../../operations/etcd-files/testdata/etcd-3.4.23.snapshot"
     );
     let two = "--initial-cluster=default=http://localhost:2380,b=http://b:2380";
     for command in [["restore", "--from"], ["util", "import"]] {

@@ -14,8 +14,10 @@ use quorate_rescue::REVISION_BUMP;
 use super::*;
 use crate::{RestoreBackup, Util};
 
-const SNAPSHOT: &str =
-    concat!(env!("CARGO_MANIFEST_DIR"), "/../../formats/etcd-files/testdata/etcd-3.4.23.snapshot");
+const SNAPSHOT: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../operations/etcd-files/testdata/etcd-3.4.23.snapshot"
+);
 
 /// Imports the sample snapshot into `data_dir`.
 fn import_sample(data_dir: &Path, flags: &[&str]) -> Result<(), String> {

@@ -20,7 +20,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
 static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../protocol/proto/proto");
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../base/proto/proto");
     let names = ["rpc.proto", "lock.proto", "election.proto", "health.proto"];
     let files = protox::compile(names, [folder]).expect("they compile");
     DescriptorPool::from_file_descriptor_set(files).expect("they are whole")
