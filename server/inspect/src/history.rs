@@ -5,9 +5,9 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use quorate_api::grpc::{framed, status};
 use quorate_backup::BackupError;
+use quorate_history::{Moment, Versions, summarize, version};
 use quorate_proto::inspect::{BackupSearch, HistoryRequest, HistoryResponse};
 use quorate_proto::list::limit;
-use quorate_recorder::{Moment, Versions, summarize, version};
 use quorate_store::{Key, KeyRange, Refusal, Requester, Revision, prefetch};
 use tonic::Status;
 

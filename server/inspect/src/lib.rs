@@ -12,6 +12,7 @@
 
 mod backup_search;
 mod backups;
+mod changes;
 mod clients;
 pub mod console;
 mod decode;
@@ -20,7 +21,6 @@ mod history;
 mod members;
 mod names;
 mod prefixes;
-mod recorder;
 mod revisions;
 mod search;
 mod undo;

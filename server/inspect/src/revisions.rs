@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use quorate_api::grpc::{framed, status};
 use quorate_backup::BackupError;
+use quorate_history::{Moment, Revisions, Source};
 use quorate_proto::inspect::{BackupSearch, RevisionsRequest, RevisionsResponse};
-use quorate_recorder::{Moment, Revisions, Source};
 use quorate_store::{Refusal, Requester, Revision, Store, Values};
 use tonic::Status;
 

@@ -11,8 +11,8 @@ use quorate_backup::{BackupError, HistoryId, KeyFile, Point, RecoveryTarget};
 use quorate_backup_io::{Location, ScratchDisk};
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::progress::Progress;
+use quorate_history::{Archive, ArchivedState, Damage, Moment, Revisions, Source, Visitor};
 use quorate_proto::inspect::{BackupSearch, Gap, RevisionsRequest, RevisionsResponse};
-use quorate_recorder::{Archive, ArchivedState, Damage, Moment, Revisions, Source, Visitor};
 use quorate_store::Revision;
 
 use crate::print::note;
@@ -83,7 +83,7 @@ impl BackupLocation {
     /// The flags that select it.
     pub(crate) fn flags(&self) -> Vec<String> {
         let Location { url, key_file } = &self.location;
-        let mut flags = quorate_recorder::backup_flags(url, key_file.as_ref().map(KeyFile::path));
+        let mut flags = quorate_history::backup_flags(url, key_file.as_ref().map(KeyFile::path));
         if let Some(history) = self.history {
             flags.extend(["--backup-history".to_owned(), history.to_string()]);
         }

@@ -9,9 +9,9 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use quorate_history::{Difference, UndoneObjects};
 use quorate_kubernetes::is_object;
 use quorate_proto::inspect::{KeyDifference, UndoRequest, UndoResponse, Version};
-use quorate_recorder::{Difference, UndoneObjects};
 use quorate_store::codec::{Read, Wire as _};
 use quorate_store::command::{Blob, Operand, Txn};
 use quorate_store::tree::View;

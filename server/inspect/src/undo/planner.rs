@@ -12,9 +12,9 @@ use bytes::Bytes;
 use quorate_api::grpc::status;
 use quorate_backup::{BackupError, RecoveryTarget};
 use quorate_backup_io::ScratchDisk;
+use quorate_history::{ArchivedState, Difference, Moment, Source, TargetKey};
 use quorate_node::{Pace, Pinned, Reader};
 use quorate_proto::inspect::KeyDifference;
-use quorate_recorder::{ArchivedState, Difference, Moment, Source, TargetKey};
 use quorate_store::command::Txn;
 use quorate_store::{
     Key, KeyKind, KeyRange, KeyVersion, Operation, Position, ReadError, Refusal, Revision, Store,

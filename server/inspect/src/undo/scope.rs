@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_api::grpc::status;
+use quorate_history::{Moment, UndoRules};
 use quorate_proto::inspect::{BulkWriteRequest, UndoRequest};
 use quorate_proto::recipes::below;
-use quorate_recorder::{Moment, UndoRules};
 use quorate_store::{Key, KeyRange, Refusal, Requester, Revision, UnixMs};
 use tonic::Status;
 

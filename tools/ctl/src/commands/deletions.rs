@@ -112,8 +112,8 @@ fn read_backup(
     request: &DeletionsRequest,
     flags: &[String],
 ) -> Result<DeletionsResponse, Failure> {
-    let mut deletions = quorate_recorder::Deletions::new(request);
-    let since = quorate_recorder::Moment::from_wire(request.since);
+    let mut deletions = quorate_history::Deletions::new(request);
+    let since = quorate_history::Moment::from_wire(request.since);
     let since = since.expect("--since is a revision from 1, or a time after 1970");
     let end = backup
         .replay(since, &mut |source| deletions.add_all(source).map_err(BackupError::member))?;

@@ -1,10 +1,10 @@
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::time::{MOMENT, optional_moment};
+use quorate_history::{Moment, Source};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use quorate_proto::{convert, inspect};
-use quorate_recorder::{Moment, Source};
 use quorate_store::Store;
 
 use super::changes::resolve;

@@ -5,11 +5,11 @@ use std::ops::ControlFlow;
 use quorate_backup::BackupError;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::time::{MOMENT, optional_moment};
+use quorate_history::{Moment, Source, Versions};
 use quorate_proto::inspect::{
     self, Gap, HistoryRequest, HistoryResponse, RevisionsRequest, Version,
 };
 use quorate_proto::time::rfc1123;
-use quorate_recorder::{Moment, Source, Versions};
 use quorate_store::{Key, Revision};
 
 use super::changes::{Listing, NOT_IN_BACKUP, check_complete, note_gap, resolve};

@@ -7,11 +7,11 @@ use std::path::PathBuf;
 
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::time::{MOMENT, moment};
+use quorate_history::{ObjectPattern, Query};
 use quorate_kubernetes::{
     Blueprint, DEFAULT_ROOT, LabelSelector, ObjectKey, Plan, is_other_cluster,
 };
 use quorate_proto::inspect::{self, RecoverRequest, RecoverResponse};
-use quorate_recorder::{ObjectPattern, Query};
 
 use self::encryption::Keyring;
 use self::kubectl::Kubectl;

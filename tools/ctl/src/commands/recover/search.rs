@@ -6,12 +6,12 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quorate_backup::BackupError;
 use quorate_client::cli::failure::Failure;
+use quorate_history::{Batch, MAX_VERSIONS, Moment, Query, Recovery, Source};
 use quorate_kubernetes::{Blueprint, decode};
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::inspect::{
     self, ChangesRequest, HistoryRequest, RecoverRequest, RecoverResponse, Version,
 };
-use quorate_recorder::{Batch, MAX_VERSIONS, Moment, Query, Recovery, Source};
 use quorate_store::{Revision, UnixMs};
 
 use super::encryption::Keyring;

@@ -1,9 +1,9 @@
-//! Runs [`quorate_recorder`] on the member's store, and before that on its backup.
+//! Runs [`quorate_history`] on the member's store, and before that on its backup.
 //!
 //! Each step copies a batch under the store's lock, and passes it to the decoder's thread. So the
 //! threads that serve clients never decode.
 //!
-//! RECORDER-1: a response has each write that was committed before its call, or is marked as stale.
+//! CHANGES-1: a response has each write that was committed before its call, or is marked as stale.
 //!     It is not refused, because operators also need it when the quorum is lost.
 
 use std::ops::ControlFlow;
@@ -13,13 +13,13 @@ use bytes::Bytes;
 use quorate_api::decoder::Permit;
 use quorate_api::grpc::{framed, status};
 use quorate_backup::BackupError;
+use quorate_history::{Changes, Deletions, Moment, Recovery, Scan, Source};
 use quorate_node::Unavailable;
 use quorate_proto::inspect::{
     BackupSearch, ChangesRequest, ChangesResponse, DeletionsRequest, DeletionsResponse,
     RecoverRequest, RecoverResponse,
 };
 use quorate_proto::recipes::below;
-use quorate_recorder::{Changes, Deletions, Moment, Recovery, Scan, Source};
 use quorate_store::{ReadError, Refusal, Requester, Revision, Store, Values};
 use tokio::runtime::Handle;
 use tonic::Status;
@@ -101,7 +101,7 @@ impl InspectApi<'_> {
             biased;
             result = read_index => match result {
                 Ok(Ok(())) => Ok(true),
-                // RECORDER-1: without a quorum, answer from the local state.
+                // CHANGES-1: without a quorum, answer from the local state.
                 Ok(Err(Unavailable::TimedOut(_) | Unavailable::NoLeader | Unavailable::Stalled))
                 | Err(_) => Ok(false),
                 Ok(Err(error)) => Err(status::unavailable(error)),

@@ -2,12 +2,12 @@
 
 use std::borrow::Cow;
 
+use quorate_history::{
+    Changes, InvalidSelection, ObjectPattern, Query, Recovery, Revisions, Source, TooLarge,
+};
 use quorate_proto::inspect::{
     Change, ChangesRequest, ChangesResponse, Gap, Moment, RecoverRequest, RecoverResponse,
     RevisionsRequest, RevisionsResponse,
-};
-use quorate_recorder::{
-    Changes, InvalidSelection, ObjectPattern, Query, Recovery, Revisions, Source, TooLarge,
 };
 use quorate_store::auth::Rights;
 use quorate_store::command::{Blob, DeleteRange, Put, RequestId};
