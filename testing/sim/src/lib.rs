@@ -9,7 +9,6 @@
 //!
 //! See docs/internals/simulation.md.
 
-mod admission;
 mod backup;
 pub mod cluster;
 mod compare;
@@ -17,6 +16,7 @@ pub mod disk;
 mod folders;
 pub mod forgery;
 mod ledger;
+mod lifecycle;
 mod member;
 pub mod migration;
 mod network;
@@ -36,12 +36,12 @@ mod watchers;
 mod workload;
 mod world;
 
-pub use admission::{
-    AdmissionStats, disaster, disaster_beside_other_cluster, join, loss_during_promotion,
-    peer_admission, return_after_rescue, write_admission,
-};
 pub use backup::{BackupStats, backup, backup_on_raft};
 pub use cluster::{ClusterPlan, ClusterStats, KeepAliveStats, cluster, keep_alive_streams};
+pub use lifecycle::{
+    LifecycleStats, disaster, disaster_beside_other_cluster, join, loss_during_promotion,
+    peer_admission, return_after_rescue, write_admission,
+};
 pub use plan::Plan;
 pub use rng::Rng;
 pub use runs::{

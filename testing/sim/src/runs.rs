@@ -1,7 +1,6 @@
 //! Complete simulation runs: randomized ones, and short scripts with a crash at every disk
 //! operation.
 
-use crate::admission::{moved_hosts, reused_addresses};
 use crate::cluster::SITE_SCRIPTS;
 use crate::cluster::{
     ClusterPlan, ClusterStats, Script, broken_transfers, cluster, concurrent_changes,
@@ -13,6 +12,7 @@ use crate::cluster::{
     unsynced_term,
 };
 use crate::disk::Crash;
+use crate::lifecycle::{moved_hosts, reused_addresses};
 use crate::plan::Plan;
 use crate::rng::Rng;
 use crate::tally::{Fault, Tally};

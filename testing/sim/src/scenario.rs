@@ -5,12 +5,12 @@ use std::fmt;
 use clap::ValueEnum;
 use quorate_planted::Bug;
 
-use crate::admission::{
+use crate::backup::{backup, backup_on_raft};
+use crate::cluster::keep_alive_streams;
+use crate::lifecycle::{
     disaster, disaster_beside_other_cluster, join, peer_admission, rescue_with_other_history,
     return_after_rescue, write_admission,
 };
-use crate::backup::{backup, backup_on_raft};
-use crate::cluster::keep_alive_streams;
 use crate::migration;
 use crate::runs::{self, KINDS};
 use crate::tally::{Fault, Tally};

@@ -1,4 +1,4 @@
-//! Dials between the members of a cluster. There is no handshake: `crate::admission` has that.
+//! Dials between the members of a cluster. There is no handshake: `crate::lifecycle` has that.
 
 use quorate_driver::{CONNECT_TIMEOUT_MS, Peer};
 use quorate_member::Input;

@@ -1,9 +1,9 @@
 //! Tests the log, a single member and clusters in the simulator.
 
-mod admission;
 mod backup;
 mod cluster;
 mod disk;
+mod lifecycle;
 mod limits;
 mod log;
 mod member;

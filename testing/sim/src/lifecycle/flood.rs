@@ -4,7 +4,7 @@ use quorate_store::command::{Blob, DeleteRange, Operation};
 use quorate_store::{AlarmKind, KeyRange, Revision};
 
 use super::host::Response;
-use super::site::{AdmissionStats, Site};
+use super::site::{LifecycleStats, Site};
 use crate::plan::Plan;
 use crate::trace::Trace;
 use crate::workload;
@@ -17,7 +17,7 @@ const KIND: &str = "/registry/example.com/widgets/";
 ///
 /// # Panics
 /// If an invariant of `member::maintenance::quota` is broken; the message names it.
-pub(super) fn flood(seed: u64, trace: Trace) -> AdmissionStats {
+pub(super) fn flood(seed: u64, trace: Trace) -> LifecycleStats {
     let plan = Plan {
         segment_bytes: 256 << 10,
         checkpoint_growth: 128 << 10,

@@ -8,14 +8,14 @@ use quorate_rescue::{Options, Refusal};
 use super::disaster::put;
 use super::host::{Fate, NEVER};
 use super::promise::Promise;
-use super::site::{AdmissionStats, Site};
+use super::site::{LifecycleStats, Site};
 use crate::disk::{Crash, SimDisk};
 use crate::plan::Plan;
 use crate::trace::Trace;
 
 /// # Panics
 /// If a rescue takes the two histories for one.
-pub(crate) fn rescue_with_other_history(seed: u64, trace: Trace) -> AdmissionStats {
+pub(crate) fn rescue_with_other_history(seed: u64, trace: Trace) -> LifecycleStats {
     let mut site = Site::new(Plan { chunk_keys: 16, ..Plan::draw(seed) }, 3, 20, trace);
     site.promise = Some(Promise::default());
     site.promise().may_fork = true;

@@ -13,7 +13,7 @@ use quorate_store::{MemberChange, MemberInfo, Operation};
 use super::disaster::{DISASTERS, Damage, put};
 use super::host::{Host, NEVER, Response, Server, url};
 use super::promise::{Promise, keys_of};
-use super::site::{AdmissionStats, Site, peers_of};
+use super::site::{LifecycleStats, Site, peers_of};
 use crate::disk::SimDisk;
 use crate::member::first_member;
 use crate::plan::Plan;
@@ -39,7 +39,7 @@ enum Location {
 /// # Panics
 /// If the other one stops, or loses its data or its backup (RESCUE-6, HANDSHAKE-5, JOIN-2); if P11
 /// is broken.
-pub fn disaster_beside_other_cluster(seed: u64, trace: Trace) -> AdmissionStats {
+pub fn disaster_beside_other_cluster(seed: u64, trace: Trace) -> LifecycleStats {
     let mut site = Site::new(Plan { chunk_keys: 16, ..Plan::draw(seed) }, SIZE, 20, trace);
     site.promise = Some(Promise::default());
     use Location::{Continued, OfBystander, OfStruck, Unused};

@@ -12,7 +12,7 @@ use quorate_store::{MemberChange, Operation, Role};
 use super::clients::put;
 use super::host::{Fate, NEVER, Server, url};
 use super::servers::SEATS;
-use super::site::{AdmissionStats, Site};
+use super::site::{LifecycleStats, Site};
 use crate::disk::{Crash, SimDisk};
 use crate::plan::Plan;
 use crate::tally::Fault;
@@ -46,7 +46,7 @@ const INCIDENTS: [fn(&mut Site); 14] = [
 ///
 /// # Panics
 /// If an invariant of `member::join` is broken; the message names it.
-pub fn join(seed: u64, trace: Trace) -> AdmissionStats {
+pub fn join(seed: u64, trace: Trace) -> LifecycleStats {
     let plan = Plan { chunk_keys: 16, ..Plan::draw(seed) };
     let max_delay_ms = [2, 20, 20, 100][(seed / 6 % 4) as usize];
     let mut site = Site::new(plan, HOSTS - 1, max_delay_ms, trace);

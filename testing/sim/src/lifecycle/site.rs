@@ -30,7 +30,7 @@ const SPARE_HOSTS: usize = 1;
 
 /// Event counts of a run.
 #[derive(Clone, Debug, Default)]
-pub struct AdmissionStats {
+pub struct LifecycleStats {
     /// How often each decision was made, by name.
     pub decisions: BTreeMap<&'static str, u64>,
     /// Statistics of the run.
@@ -83,7 +83,7 @@ pub(super) struct Site {
     entries: BTreeMap<(u64, u64), (u64, Bytes)>,
     last_number: u64,
     pub(super) deployment: Deployment,
-    pub(super) stats: AdmissionStats,
+    pub(super) stats: LifecycleStats,
     /// Set once a disaster may have given hosts any history.
     pub(super) promise: Option<Promise>,
     /// The histories of the hosts that a rescue has fenced.
@@ -118,7 +118,7 @@ impl Site {
             entries: BTreeMap::new(),
             last_number: 100,
             deployment: Deployment::default(),
-            stats: AdmissionStats::default(),
+            stats: LifecycleStats::default(),
             promise: None,
             bystander: Bystander::default(),
             slow_host: None,
@@ -131,7 +131,7 @@ impl Site {
         site
     }
 
-    pub(super) fn end(mut self) -> AdmissionStats {
+    pub(super) fn end(mut self) -> LifecycleStats {
         self.wait("P10: rest", |site| {
             let mut members = site.hosts.iter().flat_map(|host| &host.node.member);
             members.all(|member| member.unfinished().is_none())

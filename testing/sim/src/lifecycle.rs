@@ -1,5 +1,5 @@
-//! Scenarios for the admission of peers (`member::handshake`), of writes (`member::admission`) and
-//! of servers (`member::join`).
+//! Scenarios for the life cycle of clusters: servers start, join, move and fail, and an operator
+//! rescues or restores them.
 //!
 //! All run real members on the hosts of one [`site`]. Unlike in [`mod@crate::cluster`], the hosts
 //! may belong to several clusters, a connection carries frames only after its handshake, and a
@@ -35,5 +35,5 @@ pub use join::join;
 pub(crate) use moves::{moved_hosts, reused_addresses};
 pub use peers::peer_admission;
 pub use returns::return_after_rescue;
-pub use site::AdmissionStats;
+pub use site::LifecycleStats;
 pub use writes::write_admission;

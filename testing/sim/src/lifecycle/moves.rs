@@ -2,7 +2,7 @@
 
 use super::clients::REQUEST_TIMEOUT_MS;
 use super::host::{Host, url};
-use super::site::{AdmissionStats, Site, peers_of};
+use super::site::{LifecycleStats, Site, peers_of};
 use crate::plan::Plan;
 use crate::trace::Trace;
 
@@ -14,7 +14,7 @@ const HOSTS: [usize; 6] = [0, 1, 2, 4, 5, 6];
 /// # Panics
 /// If a cluster does not recover, mixes with the other one, or records a wrong address
 /// (ADDRESS-1).
-pub(crate) fn moved_hosts(seed: u64, trace: Trace) -> AdmissionStats {
+pub(crate) fn moved_hosts(seed: u64, trace: Trace) -> LifecycleStats {
     let plan = Plan { chunk_keys: 16, ..Plan::draw(seed) };
     let mut site = Site::new(plan, 3, [2, 20, 100][(seed % 3) as usize], trace);
     let cluster = site.initial_cluster_id() + site.rng.below(2);
@@ -68,7 +68,7 @@ pub(crate) fn moved_hosts(seed: u64, trace: Trace) -> AdmissionStats {
 ///
 /// # Panics
 /// If one of them stops a member of the other one (HANDSHAKE-2), or they mix.
-pub(crate) fn reused_addresses(seed: u64, trace: Trace) -> AdmissionStats {
+pub(crate) fn reused_addresses(seed: u64, trace: Trace) -> LifecycleStats {
     let plan = Plan { chunk_keys: 16, ..Plan::draw(seed) };
     let mut site = Site::new(plan, 3, [2, 20, 100][(seed % 3) as usize], trace);
     site.settle(0);

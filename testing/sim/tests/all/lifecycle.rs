@@ -1,13 +1,13 @@
-//! Fixed seeds of the admission of peers and of writes, and the decisions that they must reach.
+//! Fixed seeds of the life cycle scenarios, and the decisions that they must reach.
 
 use std::collections::BTreeSet;
 
 use quorate_sim::{
-    AdmissionStats, Trace, disaster, disaster_beside_other_cluster, join, loss_during_promotion,
+    LifecycleStats, Trace, disaster, disaster_beside_other_cluster, join, loss_during_promotion,
     peer_admission, return_after_rescue, write_admission,
 };
 
-fn assert_reached(run: fn(u64, Trace) -> AdmissionStats, seeds: u64, decisions: &[&str]) {
+fn assert_reached(run: fn(u64, Trace) -> LifecycleStats, seeds: u64, decisions: &[&str]) {
     let runs = (0..seeds).map(|seed| run(seed, Trace::Silent));
     let reached: BTreeSet<_> = runs.flat_map(|stats| stats.decisions.into_keys()).collect();
     for decision in decisions {

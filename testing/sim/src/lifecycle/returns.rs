@@ -9,7 +9,7 @@ use quorate_rescue::{Options, Refusal};
 use super::disaster::put;
 use super::host::{Fate, NEVER, url};
 use super::promise::{Promise, keys_of};
-use super::site::{AdmissionStats, Site};
+use super::site::{LifecycleStats, Site};
 use crate::disk::{Crash, SimDisk};
 use crate::plan::Plan;
 use crate::trace::Trace;
@@ -17,7 +17,7 @@ use crate::trace::Trace;
 /// # Panics
 /// If the members that return accept a write beside a rescued one that they can reach, stop
 /// although they have a leader or are unrelated, or give up their writes without a word.
-pub fn return_after_rescue(seed: u64, trace: Trace) -> AdmissionStats {
+pub fn return_after_rescue(seed: u64, trace: Trace) -> LifecycleStats {
     let mut site = Site::new(Plan { chunk_keys: 16, ..Plan::draw(seed) }, 3, 20, trace);
     site.promise = Some(Promise::default());
     let history = site.form_cluster(seed.is_multiple_of(2));

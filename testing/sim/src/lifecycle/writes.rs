@@ -8,7 +8,7 @@ use quorate_store::{AlarmKind, KeyRange};
 use super::clients::put;
 use super::flood::flood;
 use super::host::{Host, NEVER, Response};
-use super::site::{AdmissionStats, Site};
+use super::site::{LifecycleStats, Site};
 use crate::plan::Plan;
 use crate::rng::Rng;
 use crate::tally::Fault;
@@ -23,7 +23,7 @@ const RECOVERY_MS: u64 = 20_000;
 ///
 /// # Panics
 /// If an invariant of `member::admission` is broken; the message names it.
-pub fn write_admission(seed: u64, trace: Trace) -> AdmissionStats {
+pub fn write_admission(seed: u64, trace: Trace) -> LifecycleStats {
     if seed % 16 == 14 {
         return flood(seed, trace);
     }

@@ -12,7 +12,7 @@ use quorate_store::{MemberChange, Operation, Role};
 
 use super::host::{Fate, NEVER, Server, url};
 use super::promise::{Keys, Promise};
-use super::site::{AdmissionStats, Site, peers_of};
+use super::site::{LifecycleStats, Site, peers_of};
 use crate::disk::{Crash, SimDisk};
 use crate::plan::Plan;
 use crate::tally::Fault;
@@ -72,7 +72,7 @@ pub(super) const DISASTERS: [&[Damage]; 8] = {
 ///
 /// # Panics
 /// If P11 or an invariant of `quorate_rescue` is broken; the message names it.
-pub fn disaster(seed: u64, trace: Trace) -> AdmissionStats {
+pub fn disaster(seed: u64, trace: Trace) -> LifecycleStats {
     let plan = Plan { chunk_keys: 16, ..Plan::draw(seed) };
     let size = [3, 3, 5, 3, 1][(seed % 5) as usize];
     let mut site = Site::new(plan, size, 20, trace);
@@ -102,7 +102,7 @@ pub fn disaster(seed: u64, trace: Trace) -> AdmissionStats {
 ///
 /// # Panics
 /// If the operator ends without a cluster (RESCUE-3).
-pub fn loss_during_promotion(seed: u64, trace: Trace) -> AdmissionStats {
+pub fn loss_during_promotion(seed: u64, trace: Trace) -> LifecycleStats {
     let mut site = Site::new(Plan { chunk_keys: 16, ..Plan::draw(seed) }, 3, 20, trace);
     site.promise = Some(Promise::default());
     site.settle(0);

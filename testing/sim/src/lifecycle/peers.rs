@@ -10,7 +10,7 @@ use quorate_store::{MemberChange, Operation, Role};
 
 use super::clients::put;
 use super::host::{Fate, NEVER, address, url};
-use super::site::{AdmissionStats, Site, peers_of};
+use super::site::{LifecycleStats, Site, peers_of};
 use crate::disk::Crash;
 use crate::plan::Plan;
 use crate::tally::Fault;
@@ -38,7 +38,7 @@ const INCIDENTS: [Incident; 12] = [
 ///
 /// # Panics
 /// If an invariant of `member::handshake` is broken; the message names it.
-pub fn peer_admission(seed: u64, trace: Trace) -> AdmissionStats {
+pub fn peer_admission(seed: u64, trace: Trace) -> LifecycleStats {
     let plan = Plan { chunk_keys: 16, ..Plan::draw(seed) };
     let size = [3, 3, 5][(seed % 3) as usize];
     let max_delay_ms = [2, 20, 20, 100][(seed / 3 % 4) as usize];
