@@ -12,7 +12,7 @@ use core::hash::Hasher;
 use quorate_planted::planted;
 use siphasher::sip::SipHasher13;
 
-use crate::bytes::{Fields, crc32c, crc32c_of};
+use crate::bytes::Fields;
 use crate::directory_id::DirectoryId;
 use crate::position::{BATCH_ALIGN, EntryAt, Link, SEGMENT_HEAD};
 
@@ -23,18 +23,9 @@ pub(crate) const END_MARK: usize = BATCH_ALIGN;
 /// Offset of the checksum, which covers everything from `CHECKED_FROM` on.
 const CHECKSUM_AT: usize = 4;
 const CHECKED_FROM: usize = 8;
-/// Offset of the upper half of the checksum. Format 1 has a segment's number there.
+/// Offset of the upper half of the checksum.
 const UPPER_AT: usize = 24;
 const UPPER_END: usize = 28;
-
-/// The format of a segment and its batches.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Format {
-    /// Version 1: batches have a CRC, and only zeros follow the last one.
-    Zeroed,
-    /// Version 2: batches have a keyed checksum. An end mark follows the last one, then anything.
-    Marked,
-}
 
 /// The fields of a batch's header.
 #[derive(Clone, Copy, Debug)]
@@ -59,7 +50,6 @@ pub(crate) fn batch_bytes(length: usize) -> usize {
 /// Computes and verifies the checksums of one segment's batches.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchChecksum {
-    pub(crate) format: Format,
     directory: DirectoryId,
     segment: u32,
     magic: [u8; 4],
@@ -68,13 +58,10 @@ pub(crate) struct BatchChecksum {
 impl BatchChecksum {
     /// The magic number of batches is derived from the directory's random id, so that clients
     /// cannot put it into values to slow down the search for batches.
-    pub(crate) fn new(format: Format, directory: DirectoryId, segment: u32) -> Self {
-        let mut checksum = Self { format, directory, segment, magic: [0; 4] };
-        let magic = match format {
-            Format::Zeroed => crc32c(&directory.0),
-            // No batch begins at offset 0.
-            Format::Marked => checksum.keyed_hash(0, &[]) as u32,
-        };
+    pub(crate) fn new(directory: DirectoryId, segment: u32) -> Self {
+        let mut checksum = Self { directory, segment, magic: [0; 4] };
+        // No batch begins at offset 0.
+        let magic = checksum.keyed_hash(0, &[]) as u32;
         // The set bit keeps the magic number from being zero, which unwritten space would match.
         checksum.magic = (magic | 1).to_le_bytes();
         checksum
@@ -104,19 +91,9 @@ impl BatchChecksum {
 
     /// The bytes at `CHECKSUM_AT` and at `UPPER_AT` that a valid batch has.
     fn checksum(&self, offset: u32, batch: &[u8]) -> [[u8; 4]; 2] {
-        match self.format {
-            Format::Zeroed => {
-                let segment = self.segment.to_le_bytes();
-                let checked = &batch[CHECKED_FROM..];
-                let crc = crc32c_of(&[&self.directory.0, &segment, &offset.to_le_bytes(), checked]);
-                [crc, self.synced_segment(offset)].map(u32::to_le_bytes)
-            }
-            Format::Marked => {
-                let parts = [&batch[CHECKED_FROM..UPPER_AT], &batch[UPPER_END..]];
-                let hash = self.keyed_hash(offset, &parts);
-                [hash as u32, (hash >> 32) as u32].map(u32::to_le_bytes)
-            }
-        }
+        let parts = [&batch[CHECKED_FROM..UPPER_AT], &batch[UPPER_END..]];
+        let hash = self.keyed_hash(offset, &parts);
+        [hash as u32, (hash >> 32) as u32].map(u32::to_le_bytes)
     }
 
     /// The segment in which the batch before the one at `offset` ends.
@@ -141,7 +118,6 @@ impl BatchChecksum {
         batch[8..12].copy_from_slice(&link.chain.to_le_bytes());
         batch[12..16].copy_from_slice(&length.to_le_bytes());
         batch[16..UPPER_AT].copy_from_slice(&commit.to_le_bytes());
-        batch[UPPER_AT..UPPER_END].copy_from_slice(&link.synced.segment.to_le_bytes());
         batch[UPPER_END..BATCH_HEAD].copy_from_slice(&link.synced.offset.to_le_bytes());
         // The checksum comes last, because it covers the other fields of the header.
         let [lower, upper] = self.checksum(offset, batch);
@@ -153,11 +129,9 @@ impl BatchChecksum {
     /// The bytes at `offset` if the journal ends there (LOG-8).
     pub(crate) fn end_mark(&self, offset: u32) -> [u8; END_MARK] {
         let mut mark = [0; END_MARK];
-        if self.format == Format::Marked {
-            let checksum = self.keyed_hash(offset, &[]) as u32;
-            mark[..CHECKSUM_AT].copy_from_slice(&self.mark_magic());
-            mark[CHECKSUM_AT..].copy_from_slice(&checksum.to_le_bytes());
-        }
+        let checksum = self.keyed_hash(offset, &[]) as u32;
+        mark[..CHECKSUM_AT].copy_from_slice(&self.mark_magic());
+        mark[CHECKSUM_AT..].copy_from_slice(&checksum.to_le_bytes());
         mark
     }
 
@@ -166,7 +140,7 @@ impl BatchChecksum {
         (u32::from_le_bytes(self.magic) ^ 2).to_le_bytes()
     }
 
-    /// Whether `bytes`, read at `offset`, start with an end mark of format 2.
+    /// Whether `bytes`, read at `offset`, start with an end mark.
     pub(crate) fn is_end_mark(&self, bytes: &[u8], offset: u32) -> bool {
         // The first check saves the hash at almost every offset.
         bytes.starts_with(&self.mark_magic()) && bytes.starts_with(&self.end_mark(offset))

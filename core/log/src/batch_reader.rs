@@ -9,13 +9,14 @@ use bytes::Bytes;
 
 use quorate_planted::planted;
 
-use crate::batch::{BATCH_HEAD, BatchChecksum, BatchHead, END_MARK, Format, batch_bytes};
+use crate::batch::{BATCH_HEAD, BatchChecksum, BatchHead, END_MARK, batch_bytes};
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, if_readable};
 use crate::error::{Corrupt, LogError};
-use crate::position::{BATCH_ALIGN, EntryAt, Link, SEGMENT_HEAD};
+use crate::format::FORMAT_VERSION;
+use crate::position::{BATCH_ALIGN, EntryAt, Link};
 use crate::record::{BadRecord, Records};
-use crate::segment::{BLOCK_BYTES, SEGMENT_VERSION, intact_header, list_segments, segment_name};
+use crate::segment::{BLOCK_BYTES, segment_name};
 use crate::window::Window;
 
 /// A batch with a valid checksum that follows the previous one.
@@ -45,11 +46,10 @@ impl Batch {
                 "term {term} is impossibly high: a forged message reached the peer \
                     port"
             ),
-            BadRecord::Retired => return LogError::Retired { file: file.into() },
             // An unknown kind of record also means a later file format.
             BadRecord::Newer(format) => {
-                let found = u32::from(format).max(SEGMENT_VERSION + 1);
-                return LogError::newer(file, found, SEGMENT_VERSION);
+                let found = u32::from(format).max(FORMAT_VERSION + 1);
+                return LogError::Newer { file: file.into(), found };
             }
         };
         Corrupt::new(file, u64::from(self.offset), what).into()
@@ -79,23 +79,7 @@ impl<D: Disk> BatchReader<D> {
     /// # Errors
     /// Those of the disk, except bad blocks.
     pub(crate) fn open(disk: &D, directory: DirectoryId, link: Link) -> Result<Self, DiskError> {
-        let mut format = format_of(disk, directory, link.at.segment)?;
-        if planted!(AcceptsOldFormat) {
-            let mut old = Self::with_format(disk, directory, link, Format::Zeroed)?;
-            if old.scan(link.at.offset)?.batch.is_some() {
-                format = Format::Zeroed;
-            }
-        }
-        Self::with_format(disk, directory, link, format)
-    }
-
-    fn with_format(
-        disk: &D,
-        directory: DirectoryId,
-        link: Link,
-        format: Format,
-    ) -> Result<Self, DiskError> {
-        Self::of_file(disk, segment_name(link.at.segment), directory, link, format)
+        Self::of_file(disk, segment_name(link.at.segment), directory, link)
     }
 
     /// Reads any file as the segment of `link`.
@@ -104,13 +88,12 @@ impl<D: Disk> BatchReader<D> {
         name: String,
         directory: DirectoryId,
         link: Link,
-        format: Format,
     ) -> Result<Self, DiskError> {
         let segment_bytes = u32::try_from(disk.len(&name)?).unwrap_or(u32::MAX);
         Ok(Self {
             window: Window::new(disk.clone(), &name, u64::from(segment_bytes)),
             name,
-            checksum: BatchChecksum::new(format, directory, link.at.segment),
+            checksum: BatchChecksum::new(directory, link.at.segment),
             segment_bytes,
             link,
         })
@@ -243,12 +226,6 @@ impl<D: Disk> BatchReader<D> {
 
     /// Notes what a write at `from` has left in `block`, which begins at `at` (LOG-8).
     fn note_traces(&self, block: &[u8], at: u32, from: u32, scan: &mut Scan) {
-        if self.checksum.format == Format::Zeroed {
-            if let Some(last) = block.iter().rposition(|byte| *byte != 0) {
-                scan.torn_end = Some(at + u32::try_from(last + 1).expect("4,096 at most"));
-            }
-            return;
-        }
         for (bytes, offset) in aligned(block, at) {
             let is_end_mark = self.checksum.is_end_mark(bytes, offset);
             scan.has_end_mark |= is_end_mark;
@@ -265,33 +242,6 @@ impl<D: Disk> BatchReader<D> {
 fn aligned(block: &[u8], at: u32) -> impl Iterator<Item = (&[u8], u32)> {
     const { assert!(END_MARK == BATCH_ALIGN) };
     block.chunks(BATCH_ALIGN).zip((at..=u32::MAX).step_by(BATCH_ALIGN))
-}
-
-/// The format of a segment. Old contents can pass for a batch of format 1, so without a header
-/// that format is the last resort (LOG-7).
-fn format_of<D: Disk>(disk: &D, directory: DirectoryId, segment: u32) -> Result<Format, DiskError> {
-    let format_in_header = |number| {
-        let header = intact_header(disk, &segment_name(number), directory)?;
-        // After a lost write, a file has the header of its previous use.
-        Ok(header.filter(|header| header.number == number).map(|header| header.format))
-    };
-    if let Some(format) = format_in_header(segment)? {
-        return Ok(format);
-    }
-    // Format 1 never follows format 2, so the earlier segments decide if this one cannot.
-    let segments = list_segments(disk)?.into_iter().filter(|number| *number <= segment);
-    for number in segments.rev() {
-        if let Some(format) = format_in_header(number)? {
-            return Ok(format);
-        }
-        let first = Link::first(number, SEGMENT_HEAD);
-        let mut reader = BatchReader::with_format(disk, directory, first, Format::Marked)?;
-        let found = reader.scan(SEGMENT_HEAD)?;
-        if found.batch.is_some() || found.has_end_mark {
-            return Ok(Format::Marked);
-        }
-    }
-    Ok(Format::Zeroed)
 }
 
 /// The result of [`BatchReader::scan`].

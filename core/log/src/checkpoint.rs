@@ -15,14 +15,16 @@ use bytes::Bytes;
 use crate::bytes::{Fields, crc32c, crc32c_of};
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, TEMPORARY};
-use crate::error::FORMAT_VERSION;
 use crate::error::LogError;
+use crate::format::FORMAT_VERSION;
 use crate::position::Position;
 use crate::reserve::with_reserve;
 
 pub(crate) const MAGIC: [u8; 8] = *b"QRTCHKP\0";
 /// Bytes of the file's header: magic, format, index, directory, checksum.
 pub(crate) const FILE_HEAD: usize = 40;
+/// Offset of that checksum.
+pub(crate) const CRC_AT: usize = 36;
 /// Bytes of a block's header: checksum, length, kind.
 pub(crate) const BLOCK_HEAD: usize = 12;
 const BLOCK_TARGET: usize = 64 << 10;
@@ -96,9 +98,9 @@ pub(crate) fn file_head(directory: DirectoryId, index: u64) -> [u8; FILE_HEAD] {
     head[..8].copy_from_slice(&MAGIC);
     head[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
     head[12..20].copy_from_slice(&index.to_le_bytes());
-    head[20..36].copy_from_slice(&directory.0);
-    let crc = crc32c(&head[..36]);
-    head[36..].copy_from_slice(&crc.to_le_bytes());
+    head[20..CRC_AT].copy_from_slice(&directory.0);
+    let crc = crc32c(&head[..CRC_AT]);
+    head[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
     head
 }
 

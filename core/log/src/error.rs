@@ -2,9 +2,10 @@
 
 use alloc::string::String;
 
-use quorate_store::retired::TENANTS_REMOVED;
+use quorate_store::codec::OLDER_FORMAT_ADVICE;
 
 use crate::disk::{DiskError, DiskErrorKind};
+use crate::format::FORMAT_VERSION;
 
 /// Data that is unreadable, or differs from what was written and is not an incomplete last write.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -45,23 +46,26 @@ pub enum LogError {
     Corrupt(#[from] Corrupt),
     /// Written by a later version of this program. Start that version instead.
     #[error(
-        "{file} has format version {found}, but this binary supports only versions up to {known}: \
-         upgrade it"
+        "{file} has format version {found}, but this binary supports only version \
+         {FORMAT_VERSION}: upgrade it"
     )]
     Newer {
         /// The file's name within the data directory.
         file: String,
         /// The version found.
         found: u32,
-        /// The newest version that this program reads.
-        known: u32,
     },
-    /// Valid data of a removed feature: see [`crate::retired`]. Halt and show the message. It is
-    /// not corruption, so repair nothing.
-    #[error("{file} has data of tenants: {TENANTS_REMOVED}")]
-    Retired {
+    /// Written by a build whose format this program no longer reads. Halt and show the message. It
+    /// is not corruption, so repair nothing.
+    #[error(
+        "{file} has format version {found}, which this binary no longer reads. Nothing was \
+         changed. To keep the data, {OLDER_FORMAT_ADVICE}"
+    )]
+    Older {
         /// The file's name within the data directory.
         file: String,
+        /// The version found.
+        found: u32,
     },
     /// An earlier write or sync failed. Halt: the contents of the disk are no longer known.
     #[error("the journal is closed because an earlier write or sync failed")]
@@ -101,11 +105,4 @@ impl LogError {
     pub fn is_full(&self) -> bool {
         matches!(self, Self::Disk(error) | Self::Full(error) if error.kind == DiskErrorKind::Full)
     }
-
-    pub(crate) fn newer(file: &str, found: u32, known: u32) -> Self {
-        Self::Newer { file: file.into(), found, known }
-    }
 }
-
-/// The version of identities and checkpoints that this program writes and reads.
-pub const FORMAT_VERSION: u32 = 1;

@@ -14,17 +14,18 @@ use crate::checkpoint::list_checkpoints;
 use crate::checkpoint::remove_unfinished;
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskErrorKind, file_exists, read_file, replace_file};
-use crate::error::{Corrupt, FORMAT_VERSION, LogError};
+use crate::error::{Corrupt, LogError};
+use crate::format::{FORMAT_VERSION, check_version};
 use crate::position::SEGMENT_HEAD;
 use crate::reserve::{Batches, prepare_segment, with_reserve};
 use crate::segment::Config;
 use crate::segment::{list_segments, segment_name};
 use crate::window::Window;
 
-const NAME: &str = "identity";
+pub(crate) const NAME: &str = "identity";
 const MAGIC: [u8; 8] = *b"QRTIDNT\0";
 const FILE_BYTES: usize = 56;
-const CRC_AT: usize = 52;
+pub(crate) const CRC_AT: usize = 52;
 
 /// The identity file.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -153,10 +154,7 @@ impl Identity {
         }
         // The version is read after the checksum, so that a flipped bit is reported as corruption
         // and not as a newer format.
-        let found = fields.u32().unwrap_or_default();
-        if found > FORMAT_VERSION {
-            return Err(LogError::newer(NAME, found, FORMAT_VERSION));
-        }
+        check_version(NAME, fields.u32().unwrap_or_default())?;
         Self::decode_fields(&mut fields).ok_or_else(|| corrupt("the file is too short"))
     }
 

@@ -20,7 +20,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_planted::planted;
 
-use crate::batch::{BATCH_HEAD, BatchChecksum, Format, batch_bytes};
+use crate::batch::{BATCH_HEAD, BatchChecksum, batch_bytes};
 use crate::checkpoint::CheckpointHead;
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError};
@@ -161,7 +161,7 @@ impl<D: Disk> Journal<D> {
             "a committed entry is in the log"
         );
         let header = replayed.header;
-        let checksum = BatchChecksum::new(header.format, directory, header.number);
+        let checksum = BatchChecksum::new(directory, header.number);
         with_reserve(&disk, 0, || repair(&disk, &replayed, &checksum))?;
         // A previous run may have prepared the next segment.
         let next = replayed.link.at.segment + 1;
@@ -347,7 +347,7 @@ impl<D: Disk> Journal<D> {
     /// and the end of these.
     fn short_segment(&self, mut link: Link) -> (Vec<u8>, Link) {
         let segment = link.at.segment;
-        let checksum = BatchChecksum::new(Format::Marked, self.directory, segment);
+        let checksum = BatchChecksum::new(self.directory, segment);
         let mut content = encode_header(self.directory, segment, SHORT_SEGMENT);
         let RaftState { last_index, hard } = self.durable;
         let mut with_hard_state = vec![0; BATCH_HEAD];
@@ -604,7 +604,7 @@ impl<D: Disk> Journal<D> {
     fn write_to(&mut self, segment: u32, segment_bytes: u32) {
         self.name = segment_name(segment);
         self.segment_bytes = segment_bytes;
-        self.checksum = BatchChecksum::new(Format::Marked, self.directory, segment);
+        self.checksum = BatchChecksum::new(self.directory, segment);
     }
 
     /// Prepares the next segment, unless another thread has done that, as it normally has, and a
@@ -744,10 +744,10 @@ fn adopt_next<D: Disk>(
     if !list_segments(disk)?.contains(&next) {
         return Ok(false);
     }
-    // Replay found no batch in it. An unfinished segment is created again, as is one of format 1.
+    // Replay found no batch in it. An unfinished segment is created again.
     let lengths = config.min_segment_bytes..=config.segment_bytes;
     match check_segment(disk, directory, next) {
-        Ok(header) if header.format == Format::Marked && lengths.contains(&header.bytes) => {
+        Ok(header) if lengths.contains(&header.bytes) => {
             // The previous run may have stopped before the file and its name were durable (LOG-4).
             disk.sync(&segment_name(next))?;
             disk.sync_dir()?;
@@ -801,22 +801,5 @@ mod tests {
             assert!(matches!(error, Some(LogError::Corrupt(_))), "{error:?}");
             assert!(Journal::open_corrupt(disk, directory, config, Some(&head)).unwrap().is_none());
         }
-    }
-
-    #[test]
-    fn a_retired_record_is_neither_corruption_nor_a_newer_format() {
-        let disk = MemoryDisk::default();
-        let config = Config::fixed(1 << 14);
-        let directory = Identity::create(&disk, config, [1; 16], 1, 1).unwrap().directory;
-        let (mut journal, _) = Journal::open(disk.clone(), directory, config, None).unwrap();
-        // Kind 5, as commit 1fee46a0 wrote it: a copy of "v" at key "k", revision 2, in store 1.
-        journal.batch.extend_from_slice(b"\x18\0\0\0\x01\x05\x01\0\0\0\0\0\0\0");
-        journal.batch.extend_from_slice(b"\x02\0\0\0\0\0\0\0\x01\0\0\0kv");
-        journal.sync().unwrap();
-        let refusal = Some(LogError::Retired { file: segment_name(1) });
-        assert_eq!(crate::retired::check_directory(&disk).err(), refusal);
-        assert_eq!(crate::verify(&disk).err(), refusal);
-        assert_eq!(crate::scan(&disk).err(), refusal);
-        assert_eq!(Journal::open(disk, directory, config, None).err(), refusal);
     }
 }

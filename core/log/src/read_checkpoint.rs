@@ -7,12 +7,14 @@ use bytes::{Buf, Bytes};
 
 use crate::bytes::{Fields, crc32c};
 use crate::checkpoint::{
-    BLOCK_HEAD, BlockKind, CheckpointHead, FILE_HEAD, MAGIC, REJECTED, block_crc, checkpoint_name,
-    decode_head, file_head, is_received_state, list_checkpoints, remove_unfinished,
+    BLOCK_HEAD, BlockKind, CRC_AT, CheckpointHead, FILE_HEAD, MAGIC, REJECTED, block_crc,
+    checkpoint_name, decode_head, file_head, is_received_state, list_checkpoints,
+    remove_unfinished,
 };
 use crate::directory_id::DirectoryId;
 use crate::disk::Disk;
-use crate::error::{Corrupt, FORMAT_VERSION, LogError};
+use crate::error::{Corrupt, LogError};
+use crate::format::check_version;
 use crate::position::Position;
 use crate::segment::list_segments;
 use crate::window::Window;
@@ -246,13 +248,10 @@ fn check_file_head<D: Disk>(
     if read < FILE_HEAD || found[..8] != MAGIC {
         return Err(corrupt("the file is not a checkpoint"));
     }
-    if crc32c(&found[..36]).to_le_bytes() != found[36..] {
+    if crc32c(&found[..CRC_AT]).to_le_bytes() != found[CRC_AT..] {
         return Err(corrupt("header checksum mismatch"));
     }
-    let version = Fields(&found[8..]).u32().unwrap_or_default();
-    if version > FORMAT_VERSION {
-        return Err(LogError::newer(name, version, FORMAT_VERSION));
-    }
+    check_version(name, Fields(&found[8..]).u32().unwrap_or_default())?;
     // Everything else in the header follows from the directory and the index.
     if found != file_head(directory, index) {
         return Err(corrupt("the checkpoint belongs to another directory or index"));

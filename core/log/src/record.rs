@@ -80,8 +80,7 @@ const KIND_ENTRY: u8 = 1;
 const KIND_HARD_STATE: u8 = 2;
 const KIND_SEALED: u8 = 3;
 const KIND_MOVED: u8 = 4;
-/// Retired (020).
-const KIND_RETIRED: u8 = 5;
+// 5 is retired.
 
 /// Length prefix, format byte and kind byte.
 const RECORD_HEAD: usize = 6;
@@ -113,8 +112,6 @@ pub(crate) enum BadRecord {
     Term(u64),
     /// It was written by a later version.
     Newer(u8),
-    /// See [`crate::retired`].
-    Retired,
 }
 
 /// Returns the end of the record in `into`.
@@ -208,7 +205,6 @@ impl Records {
         }
         match body.get(1) {
             Some(KIND_ENTRY..=KIND_MOVED) => {}
-            Some(&KIND_RETIRED) => return Err(BadRecord::Retired),
             // A later version may add kinds without changing the format byte.
             Some(_) => return Err(BadRecord::Newer(RECORD_FORMAT)),
             None => return Err(BadRecord::Malformed),

@@ -28,13 +28,12 @@ use alloc::vec::Vec;
 
 use quorate_planted::planted;
 
-use crate::batch::Format;
 use crate::batch_reader::BatchReader;
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, DiskErrorKind};
 use crate::position::{Link, SEGMENT_HEAD};
 use crate::segment::{
-    Config, Header, begin_segment, fill_with_zeros, intact_header, list_segments, segment_name,
+    Config, begin_segment, fill_with_zeros, intact_header, list_segments, segment_name,
 };
 
 /// Spare segments that are kept for a full disk.
@@ -365,9 +364,7 @@ fn is_reusable<D: Disk>(
     directory: DirectoryId,
     number: u32,
 ) -> Result<bool, DiskError> {
-    // Without zeros, the first segment of format 2 could be taken for a torn one of format 1.
-    let is_earlier = |header: Header| header.number < number && header.format == Format::Marked;
-    if !intact_header(disk, spare, directory)?.is_some_and(is_earlier) {
+    if intact_header(disk, spare, directory)?.is_none_or(|header| header.number >= number) {
         return Ok(false);
     }
     if planted!(TrustsHeaderOfSpare) {
@@ -383,7 +380,7 @@ fn is_reusable<D: Disk>(
     // The header proves nothing about the rest: a copy of a running member's file has parts from
     // different times.
     let first = Link::first(number, SEGMENT_HEAD);
-    let mut reader = BatchReader::of_file(disk, spare.into(), directory, first, Format::Marked)?;
+    let mut reader = BatchReader::of_file(disk, spare.into(), directory, first)?;
     let found = reader.scan(SEGMENT_HEAD)?;
     // Linux caches a sequential read in large pages, and each small write would then dirty one.
     disk.evict(spare);

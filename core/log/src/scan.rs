@@ -15,6 +15,7 @@ use crate::checkpoint::{CheckpointHead, checkpoint_name, is_received_state, list
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, if_readable};
 use crate::error::{Corrupt, LogError};
+use crate::format::check_format;
 use crate::identity::Identity;
 use crate::position::{BATCH_ALIGN, EntryAt, Link, Position, SEGMENT_HEAD};
 use crate::read_checkpoint::verify_checkpoint;
@@ -82,8 +83,9 @@ impl Run {
 /// Reads a data directory. Returns `None` if no file has a readable directory id.
 ///
 /// # Errors
-/// Those of the disk, except bad blocks; [`LogError::Newer`].
+/// Those of the disk, except bad blocks, and those of [`check_format`].
 pub fn scan<D: Disk>(disk: &D) -> Result<Option<Remains>, LogError> {
+    check_format(disk)?;
     let mut damage = Vec::new();
     let identity = note(&mut damage, Identity::load(disk))?.flatten();
     let Some(directory) = directory_id(disk)? else {
@@ -118,28 +120,14 @@ pub fn has_entries<D: Disk>(disk: &D) -> Result<bool, LogError> {
     let Some(directory) = directory_id(disk)? else {
         return Ok(false);
     };
-    let mut has_entries = false;
-    visit_batches(disk, directory, EntryAt { segment: 0, offset: 0 }, |batch, _| {
-        let mut records = batch.records().map_while(Result::ok);
-        has_entries |= records.any(|record| matches!(record, Record::Entry(..)));
-        Ok(())
-    })?;
-    Ok(has_entries)
-}
-
-/// Calls `visit` with each valid batch from `from` on, and its segment. Continues after corruption.
-pub(crate) fn visit_batches<D: Disk>(
-    disk: &D,
-    directory: DirectoryId,
-    from: EntryAt,
-    mut visit: impl FnMut(&Batch, u32) -> Result<(), LogError>,
-) -> Result<(), LogError> {
-    for segment in list_segments(disk)?.into_iter().filter(|segment| *segment >= from.segment) {
-        let mut offset = if segment == from.segment { from.offset } else { SEGMENT_HEAD };
+    for segment in list_segments(disk)? {
+        let mut offset = SEGMENT_HEAD;
         let mut reader = BatchReader::open(disk, directory, Link::first(segment, offset))?;
         loop {
             if let Some(batch) = if_readable(reader.batch_at(offset))?.flatten() {
-                visit(&batch, segment)?;
+                if batch.records().any(|record| matches!(record, Ok(Record::Entry(..)))) {
+                    return Ok(true);
+                }
                 offset += batch.bytes.len() as u32;
             } else if let Some(next) = reader.scan(offset)?.batch {
                 offset = next.max(offset + BATCH_ALIGN as u32);
@@ -148,7 +136,7 @@ pub(crate) fn visit_batches<D: Disk>(
             }
         }
     }
-    Ok(())
+    Ok(false)
 }
 
 /// Finds the directory's id in the identity, or else in the header of a segment or a checkpoint.

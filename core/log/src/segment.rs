@@ -6,21 +6,20 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use crate::batch::{BATCH_HEAD, BatchChecksum, END_MARK, Format, batch_bytes};
+use crate::batch::{BATCH_HEAD, BatchChecksum, END_MARK, batch_bytes};
 use crate::bytes::{Fields, crc32c};
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError};
 use crate::error::{Corrupt, LogError};
+use crate::format::{FORMAT_VERSION, check_version};
 use crate::position::SEGMENT_HEAD;
 use crate::record::{ENTRY_HEAD, SEALED_BYTES};
 
 const MAGIC: [u8; 8] = *b"QRTSEGM\0";
-/// The format version of new segments: [`Format::Marked`].
-pub(crate) const SEGMENT_VERSION: u32 = 2;
 /// The unit in which a disk is written and cached, and in which its data becomes unreadable.
 pub(crate) const BLOCK_BYTES: u32 = 4096;
 /// The header's checksum is its last field and covers everything before it.
-const CRC_AT: usize = 60;
+pub(crate) const CRC_AT: usize = 60;
 const SUFFIX: &str = ".segment";
 /// Zeros per write. Linux may cache each write as one large page (a folio), and then walks all its
 /// blocks for every append.
@@ -159,7 +158,7 @@ pub(crate) fn begin_segment<D: Disk>(
     assert!(number > 0, "a segment 0 would not be listed");
     assert!(longest_batch(segment_bytes) > 0, "a segment has space for a batch");
     let mut bytes = encode_header(directory, number, segment_bytes);
-    let checksum = BatchChecksum::new(Format::Marked, directory, number);
+    let checksum = BatchChecksum::new(directory, number);
     end_write(&mut bytes, 0, &checksum, segment_bytes);
     disk.write_at(name, 0, &bytes)?;
     disk.sync(name)
@@ -168,7 +167,7 @@ pub(crate) fn begin_segment<D: Disk>(
 pub(crate) fn encode_header(directory: DirectoryId, number: u32, segment_bytes: u32) -> Vec<u8> {
     let mut bytes = vec![0; SEGMENT_HEAD as usize];
     bytes[..8].copy_from_slice(&MAGIC);
-    bytes[8..12].copy_from_slice(&SEGMENT_VERSION.to_le_bytes());
+    bytes[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
     bytes[12..16].copy_from_slice(&number.to_le_bytes());
     bytes[16..32].copy_from_slice(&directory.0);
     bytes[32..36].copy_from_slice(&segment_bytes.to_le_bytes());
@@ -180,7 +179,6 @@ pub(crate) fn encode_header(directory: DirectoryId, number: u32, segment_bytes: 
 /// The intact header of a segment of this directory.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Header {
-    pub(crate) format: Format,
     pub(crate) number: u32,
     /// The length of the file, in bytes.
     pub(crate) bytes: u32,
@@ -204,7 +202,8 @@ impl Header {
 /// Reads the header of a segment, or of a spare that was one.
 ///
 /// # Errors
-/// [`LogError::Corrupt`] if it is damaged, or another directory's; [`LogError::Newer`].
+/// [`LogError::Corrupt`] if it is damaged, or another directory's; those of
+/// [`check_version`].
 pub(crate) fn read_header<D: Disk>(
     disk: &D,
     name: &str,
@@ -221,21 +220,15 @@ pub(crate) fn read_header<D: Disk>(
     if fields.array() != Some(MAGIC) {
         return Err(bad(0, "not a segment header"));
     }
-    // Magic, version and checksum have the same offsets in every later version.
     if crc32c(&header[..CRC_AT]).to_le_bytes() != header[CRC_AT..] {
         return Err(bad(0, "header checksum mismatch"));
     }
-    let format = match fields.u32().unwrap_or_default() {
-        0 => return Err(bad(8, "the header has no format version")),
-        1 => Format::Zeroed,
-        SEGMENT_VERSION => Format::Marked,
-        found => return Err(LogError::newer(name, found, SEGMENT_VERSION)),
-    };
+    check_version(name, fields.u32().unwrap_or_default())?;
     let number = fields.u32().unwrap_or_default();
     if fields.array() != Some(directory.0) {
         return Err(bad(16, "the segment belongs to another data directory"));
     }
-    Ok(Header { format, number, bytes: fields.u32().unwrap_or_default() })
+    Ok(Header { number, bytes: fields.u32().unwrap_or_default() })
 }
 
 /// As [`read_header`], but `None` if the header is not one that this program can use.

@@ -55,7 +55,7 @@ pub enum OpenError {
 impl OpenError {
     /// Whether the directory has data of a removed feature: see [`quorate_store::retired`].
     pub fn is_retired(&self) -> bool {
-        matches!(self, Self::Log(LogError::Retired { .. }) | Self::Halt(Halt::Retired(_)))
+        matches!(self, Self::Halt(Halt::Retired(_)))
     }
 }
 
@@ -165,7 +165,7 @@ impl<D: Disk> Opened<D> {
     /// If the log is corrupt but other members can send their state, this member's state is used
     /// only to find these members.
     ///
-    /// Call [`quorate_log::retired::check_directory`] first: this also repairs files.
+    /// Call [`quorate_log::check_format`] first: this also repairs files.
     ///
     /// Applied entries are kept in memory up to `recent_bytes`, if there are other members.
     /// `values` reads the journal's segments; `seen` is called with all applied entries that are

@@ -70,8 +70,6 @@ bugs! {
     ChecksumWithoutKey,
     /// A spare with the header of an earlier segment is reused without a search for batches.
     TrustsHeaderOfSpare,
-    /// Batches of format 1 are accepted in a recycled segment.
-    AcceptsOldFormat,
     /// No end mark follows a batch, so a clean end looks torn.
     OmitsEndMark,
     /// A start leaves the end mark of a torn batch, so the next start reports it again.

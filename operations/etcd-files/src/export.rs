@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
-use quorate_log::{Config as JournalConfig, Corrupt, DirectoryId, Disk, Files, retired};
+use quorate_log::{Config as JournalConfig, Corrupt, DirectoryId, Disk, Files};
 use quorate_member::{Committed, OpenError, Opened, StateMachine};
 use quorate_store::Values;
 
@@ -89,8 +89,6 @@ pub(crate) fn read<D: Disk + 'static>(
     directory: DirectoryId,
     values: &DiskValues<D>,
 ) -> Result<(Opened<Files>, Option<Corrupt>), OpenError> {
-    // Damage before a retired command must not hide it.
-    retired::check_directory(&disk)?;
     let config = JournalConfig::default();
     let mut opened = Opened::read(Files::of(disk), directory, config, 0, values, &mut |_| {})?;
     apply_rest(&mut opened, values)?;

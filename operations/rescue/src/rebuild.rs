@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_backup::Restored;
-use quorate_log::retired::check_directory;
 use quorate_log::{
     CheckpointReader, Corrupt, Disk, DiskError, DiskErrorKind, EntryAt, Files, FoundEntry, Journal,
     LogError, segment_name,
@@ -253,8 +252,6 @@ impl Rebuilt {
     /// # Errors
     /// Those of the disk.
     pub fn of_directory(files: Files) -> Result<Option<(Self, Option<Corrupt>)>, WriteError> {
-        // The replay does not read the entries after a hole.
-        check_directory(&files)?;
         let sources: Vec<_> = Source::of_directory("it".into(), files)?.into_iter().collect();
         let Some(source) = sources.first() else {
             return Ok(None);

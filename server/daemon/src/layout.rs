@@ -125,7 +125,7 @@ pub fn revert(root: &Path) -> Result<Vec<String>, LayoutError> {
         if !steps.is_empty() {
             let disk = FsDisk::open(&dir.files)?;
             let _lock = DirLock::take_to_read(&disk)?;
-            quorate_log::retired::check_directory(&disk)?;
+            quorate_log::check_format(&disk)?;
             if let Err(error) = dir.run(&steps) {
                 // Frees the space of the export. If this fails, too, the next start does it.
                 let _ = dir.recover(false);

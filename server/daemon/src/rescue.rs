@@ -75,7 +75,7 @@ pub fn execute(
     let disk = FsDisk::open(&path)?;
     let is_plan = matches!(task, Task::Rescue(options) if !options.applies);
     let _lock = if is_plan { DirLock::take_to_read(&disk)? } else { Some(DirLock::take(&disk)?) };
-    quorate_log::retired::check_directory(&disk)?;
+    quorate_log::check_format(&disk)?;
     let finish = || if is_plan { Ok(()) } else { aside::finish_interrupted(&path) };
     finish()?;
     let (is_ok, mut text) = match task {

@@ -18,35 +18,19 @@ const SEGMENTS: u32 = 4;
 /// file is a copy that was taken while it changed.
 const VALID_ONE_IN: u32 = 11;
 
-/// An empty batch of format 1. Its secret has only 32 bits, so a client may guess it.
-pub fn of_format_1(directory: DirectoryId, segment: u32, offset: u32) -> [u8; BATCH_BYTES] {
-    let mut batch = unchecked(segment, offset);
-    let checked = [&directory.0[..], &segment.to_le_bytes(), &offset.to_le_bytes(), &batch[8..]];
-    let crc = crc_fast::crc32_iscsi(&checked.concat());
-    batch[..4].copy_from_slice(&(crc_fast::crc32_iscsi(&directory.0) | 1).to_le_bytes());
-    batch[4..8].copy_from_slice(&crc.to_le_bytes());
-    batch
-}
-
-/// An empty batch of format 2, which is valid if `key` is the directory's id.
-pub fn of_format_2(key: DirectoryId, segment: u32, offset: u32) -> [u8; BATCH_BYTES] {
+/// An empty batch, which is valid if `key` is the directory's id.
+pub fn batch(key: DirectoryId, segment: u32, offset: u32) -> [u8; BATCH_BYTES] {
     let hash = |offset: u32, bytes: &[u8]| {
         let mut hasher = SipHasher13::new_with_key(&key.0);
         hasher.write(&[&segment.to_le_bytes()[..], &offset.to_le_bytes(), bytes].concat());
         hasher.finish()
     };
-    let mut batch = unchecked(segment, offset);
+    let mut batch = [0; BATCH_BYTES];
+    batch[28..].copy_from_slice(&offset.to_le_bytes());
     let checksum = hash(offset, &[&batch[8..24], &batch[28..]].concat()).to_le_bytes();
     batch[..4].copy_from_slice(&(hash(0, &[]) as u32 | 1).to_le_bytes());
     batch[4..8].copy_from_slice(&checksum[..4]);
     batch[24..28].copy_from_slice(&checksum[4..]);
-    batch
-}
-
-fn unchecked(segment: u32, offset: u32) -> [u8; BATCH_BYTES] {
-    let mut batch = [0; BATCH_BYTES];
-    batch[24..28].copy_from_slice(&segment.to_le_bytes());
-    batch[28..].copy_from_slice(&offset.to_le_bytes());
     batch
 }
 
@@ -62,11 +46,9 @@ pub fn fill_spares(disk: &SimDisk, directory: DirectoryId) {
         let mut offset = disk.len(name).expect("it was just read") as u32;
         for segment in last + 1..=last + SEGMENTS {
             offset -= BATCH_BYTES as u32;
-            disk.overwrite_durably(name, offset, &of_format_1(directory, segment, offset));
-            offset -= BATCH_BYTES as u32;
             let is_known = segment.is_multiple_of(VALID_ONE_IN);
             let guess = if is_known { directory } else { DirectoryId([0; 16]) };
-            disk.overwrite_durably(name, offset, &of_format_2(guess, segment, offset));
+            disk.overwrite_durably(name, offset, &batch(guess, segment, offset));
         }
     }
 }

@@ -230,7 +230,6 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::AcceptsOldBatches => (Members, 329),
         Bug::ChecksumWithoutKey => (Members, 80),
         Bug::TrustsHeaderOfSpare => (Members, 144),
-        Bug::AcceptsOldFormat => (Members, 80),
         Bug::OmitsEndMark => (Members, 0),
         Bug::KeepsTornEndMark => (Members, 656),
         Bug::CheckpointsLostLog => (Members, 904),

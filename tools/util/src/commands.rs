@@ -78,7 +78,7 @@ pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Do
 fn verify(data_dir: &Path) -> Done {
     let disk = FsDisk::open(data_dir)?;
     data_dir::check_finished(data_dir)?;
-    quorate_log::retired::check_directory(&disk)?;
+    quorate_log::check_format(&disk)?;
     let report = quorate_log::verify(&disk)?;
     // A log without an identity is in the report. Without both, this is not a data directory.
     if report.is_sound() {

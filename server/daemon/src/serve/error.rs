@@ -68,7 +68,7 @@ impl ServeError {
             // A retry would act as soon as the other members have an outage.
             Self::Force(_) => 3,
             // No retry can succeed.
-            Self::Open(OpenError::Outdated(..) | OpenError::Log(LogError::Retired { .. })) => 3,
+            Self::Open(OpenError::Outdated(..) | OpenError::Log(LogError::Older { .. })) => 3,
             _ => 1,
         }
     }

@@ -3,7 +3,7 @@
 use std::os::unix::fs::DirBuilderExt;
 
 use quorate_log::{
-    Config as JournalConfig, Disk as _, DiskError, DiskErrorKind, Identity, LogError, retired,
+    Config as JournalConfig, Disk as _, DiskError, DiskErrorKind, Identity, LogError, check_format,
 };
 use quorate_member::handshake::PeerUrls;
 use quorate_member::startup::Plan;
@@ -55,13 +55,9 @@ impl MemberDir {
         made.map_err(|error| OpenError::Directory { path: path.display().to_string(), error })?;
         let disk = FsDisk::open(path).map_err(LogError::from)?;
         let lock = DirLock::take(&disk)?;
-        // Before anything changes, and before a caller can decide to replace the files. Other
-        // errors are left to the replay, which knows how to recover from them. The check has a
-        // disk of its own, because a disk caches descriptors, and the files may be moved aside.
-        let checked = retired::check_directory(&FsDisk::open(path).map_err(LogError::from)?);
-        if let Err(error @ LogError::Retired { .. }) = checked {
-            return Err(error.into());
-        }
+        // Before anything changes, and before a caller can decide to replace the files. The check
+        // has a disk of its own, because a disk caches descriptors, and the files may be moved.
+        check_format(&FsDisk::open(path).map_err(LogError::from)?)?;
         // Only under the lock, because this moves and deletes files.
         aside::finish_interrupted(path)
             .map_err(|error| OpenError::Directory { path: path.display().to_string(), error })?;

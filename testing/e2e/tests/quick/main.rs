@@ -18,11 +18,11 @@ mod http;
 mod join;
 #[cfg(target_os = "linux")]
 mod no_fsync;
+mod older_format;
 mod prefix;
 mod recovery;
 mod rescue;
 mod rest;
-mod retired;
 mod root_password;
 mod security;
 mod shutdown;

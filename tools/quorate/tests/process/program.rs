@@ -115,32 +115,6 @@ fn an_output_without_space_does_not_end_the_server() {
     check_serves_with(File::create("/dev/full").expect("a device"));
 }
 
-/// As the releases left them, without the zeros at the segment's end.
-#[test]
-fn data_directories_of_every_release_open() {
-    const SEGMENT_BYTES: u64 = 64 << 20;
-    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/released");
-    for release in released.read_dir().expect("directories") {
-        let release = release.expect("a directory").path();
-        let mut member = new_member();
-        let directory = member.data_dir();
-        std::fs::create_dir(&directory).expect("a directory");
-        for file in release.read_dir().expect("files") {
-            let file = file.expect("a file");
-            std::fs::copy(file.path(), directory.join(file.file_name())).expect("a copy");
-        }
-        let segment = directory.join("0000000001.segment");
-        let segment = File::options().write(true).open(segment);
-        segment.expect("a segment").set_len(SEGMENT_BYTES).expect("room");
-        member.start(&[]);
-        member.wait_ready();
-        let keys = member.v2("GET", "keys/?recursive=true&sorted=true", "");
-        let keys = keys.text();
-        let expected = std::fs::read_to_string(release.join("keys.json")).expect("its keys");
-        assert!(keys.contains(&expected), "{release:?}: {keys}");
-    }
-}
-
 /// Runs each command that only prints, with `stdout` as its standard output.
 fn print_to(stdout: impl AsFd) -> [Output; 3] {
     [&["--help"][..], &["--version"], &["util", "--help"]].map(|arguments| {

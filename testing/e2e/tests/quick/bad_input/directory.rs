@@ -53,12 +53,12 @@ fn a_directory_of_a_newer_format_is_refused() -> Result<()> {
     let member = used();
     let path = member.data_dir().join("identity");
     let mut bytes = fs::read(&path)?;
-    bytes[8..12].copy_from_slice(&2_u32.to_le_bytes());
+    bytes[8..12].copy_from_slice(&99_u32.to_le_bytes());
     let end = bytes.len() - 4;
     let crc = crc32_iscsi(&bytes[..end]).to_le_bytes();
     bytes[end..].copy_from_slice(&crc);
     fs::write(&path, &bytes)?;
-    assert_refused(&member.data_dir(), "identity has format version 2");
+    assert_refused(&member.data_dir(), "identity has format version 99");
     assert_eq!(fs::read(&path)?, bytes, "the identity was changed");
     Ok(())
 }

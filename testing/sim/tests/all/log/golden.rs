@@ -1,23 +1,20 @@
-//! Reference files of each format version: every version must stay readable.
+//! Reference files of the data directory's format. A change to them needs a new format version.
 //!
-//! `ACCEPT=1 cargo test -p quorate-sim log::golden` writes the files of the current version. Those
-//! of released versions are never written again.
+//! `ACCEPT=1 cargo test log::golden` writes the files of the current version.
 
 use std::fmt::Write as _;
 use std::fs;
 use std::path::PathBuf;
 
 use quorate_log::{
-    Config, CopiedValue, Disk, HardState, Identity, Journal, newest_checkpoint, scan, segment_name,
-    verify,
+    Config, CopiedValue, Disk, FORMAT_VERSION, HardState, Identity, Journal, newest_checkpoint,
+    scan, segment_name, verify,
 };
-use quorate_sim::disk::{Crash, SimDisk};
+use quorate_sim::disk::SimDisk;
 
 use super::member::{Member, Model, Step, entry};
 
 const CONFIG: Config = Config::fixed(2048);
-/// The present version of segments.
-const VERSION: u32 = 2;
 
 /// Writes every kind of file and record: a full segment, an overwritten entry, both kinds of
 /// entries, hard states, a moved value, a checkpoint, an idle mark, and an incomplete last batch.
@@ -50,9 +47,9 @@ fn write_present_version() -> SimDisk {
     disk
 }
 
-fn directory(version: u32) -> PathBuf {
+fn directory() -> PathBuf {
     let testdata = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../core/log/testdata");
-    testdata.join(format!("format-{version}"))
+    testdata.join(format!("format-{FORMAT_VERSION}"))
 }
 
 /// Describes what a member recovers from a directory.
@@ -82,11 +79,11 @@ fn describe(disk: &SimDisk) -> String {
     text
 }
 
-/// The files of a version, and what [`describe`] says about them.
-fn load(version: u32) -> (SimDisk, String) {
+/// The reference files, and what [`describe`] says about them.
+fn load() -> (SimDisk, String) {
     let disk = SimDisk::new();
     let mut expected = String::new();
-    for file in fs::read_dir(directory(version)).expect("the files are there") {
+    for file in fs::read_dir(directory()).expect("the files are there") {
         let file = file.expect("it is listed");
         let name = file.file_name().into_string().expect("names are plain");
         if name == "read.txt" {
@@ -99,10 +96,10 @@ fn load(version: u32) -> (SimDisk, String) {
 }
 
 #[test]
-fn files_of_all_formats_are_still_readable() {
+fn the_reference_files_are_readable() {
     if std::env::var_os("ACCEPT").is_some() {
         let disk = write_present_version();
-        let directory = directory(VERSION);
+        let directory = directory();
         fs::create_dir_all(&directory).expect("it can be made");
         for name in disk.list().expect("the disk works") {
             let content = disk.content(&name).expect("it is listed");
@@ -110,57 +107,36 @@ fn files_of_all_formats_are_still_readable() {
         }
         fs::write(directory.join("read.txt"), describe(&disk)).expect("it can be written");
     }
-    for version in 1..=VERSION {
-        let (disk, expected) = load(version);
-        assert_eq!(describe(&disk), expected, "format {version}");
-    }
+    let (disk, expected) = load();
+    assert_eq!(describe(&disk), expected);
 }
 
 #[test]
 fn written_files_match_the_present_format() {
     let disk = write_present_version();
     for name in disk.list().expect("the disk works") {
-        let golden = fs::read(directory(VERSION).join(&name)).expect("the file is there");
+        let golden = fs::read(directory().join(&name)).expect("the file is there");
         assert!(disk.content(&name) == Some(golden), "{name} is written in another way now");
     }
 }
 
 #[test]
-fn a_log_of_format_1_continues_in_the_present_format() {
-    let (mut disk, _) = load(1);
-    for _ in 0..40 {
-        let (mut member, found) = Member::open(&disk, CONFIG).expect("it starts");
-        let index = found.recovered.last_index + 1;
-        let entries = [entry(index, 3, 100)];
-        member.journal.append(None, &entries, 0, &mut Vec::new()).expect("the disk works");
-        member.journal.sync().expect("the disk works");
-        disk = disk.survivors(Crash::Lost);
-        let report = verify(&disk).expect("the disk works");
-        assert!(report.is_sound() && report.torn.is_none(), "{report}");
-        assert_eq!(report.last_index, index);
+fn a_rescue_reads_segments_without_their_headers() {
+    let (disk, _) = load();
+    let expected = count_entries(&disk);
+    assert!(expected > 5);
+    // What a lost write leaves of a header: that of an earlier segment.
+    let old_header = disk.content(&segment_name(1)).expect("it is there");
+    for (number, header) in [(3, &old_header[..64]), (1, &[0; 64]), (2, &[0; 64])] {
+        let name = segment_name(number);
+        let mut content = disk.content(&name).expect("it is there");
+        content[..64].copy_from_slice(header);
+        disk.put_file(&name, content);
+        assert_eq!(count_entries(&disk), expected, "{name}");
     }
-    let version = |number| disk.content(&segment_name(number)).expect("it is there")[8];
-    assert_eq!([3, 4, 5].map(version), [1, 2, 2]);
 }
 
-#[test]
-fn a_rescue_reads_segments_of_all_formats_without_their_headers() {
-    for version in 1..=VERSION {
-        let (disk, _) = load(version);
-        let entries = || {
-            let remains = scan(&disk).expect("the disk works").expect("it has an id");
-            remains.runs.iter().map(|run| run.entries.len()).sum::<usize>()
-        };
-        let expected = entries();
-        assert!(expected > 5);
-        // What a lost write leaves of a header: that of an earlier segment.
-        let old_header = load(1).0.content(&segment_name(1)).expect("it is there");
-        for (number, header) in [(3, &old_header[..64]), (1, &[0; 64]), (2, &[0; 64])] {
-            let name = segment_name(number);
-            let mut content = disk.content(&name).expect("it is there");
-            content[..64].copy_from_slice(header);
-            disk.put_file(&name, content);
-            assert_eq!(entries(), expected, "format {version}, {name}");
-        }
-    }
+fn count_entries(disk: &SimDisk) -> usize {
+    let remains = scan(disk).expect("the disk works").expect("it has an id");
+    remains.runs.iter().map(|run| run.entries.len()).sum()
 }

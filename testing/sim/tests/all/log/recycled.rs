@@ -102,11 +102,11 @@ fn a_batch_that_is_forged_with_the_directory_id_is_found() {
     let mut content = log.content();
     let offset = content.len() - BATCH_BYTES;
     let directory: DirectoryId = log.member.identity.directory;
-    content[offset..].copy_from_slice(&forgery::of_format_2(directory, log.segment, offset as u32));
+    content[offset..].copy_from_slice(&forgery::batch(directory, log.segment, offset as u32));
     assert!(matches!(Member::open(&log.with_content(content), CONFIG), Err(LogError::Corrupt(_))));
 }
 
-/// Without a header, the reader must not fall back to the weak checksum of format 1 (LOG-7).
+/// LOG-7 does not rely on the header.
 #[test]
 fn a_repair_and_a_rescue_ignore_old_contents_even_without_the_header() {
     let log = forged();
@@ -117,7 +117,6 @@ fn a_repair_and_a_rescue_ignore_old_contents_even_without_the_header() {
     content[..64].fill(0);
     assert_eq!(remains(&log.with_content(content)), (entries, 1));
 
-    // Nothing is left that shows the format of this segment.
     let mut content = log.content();
     let half = content.len() / 2;
     content[..half].fill(0);

@@ -1,0 +1,72 @@
+//! The format version of a data directory. All its files have the same one.
+//!
+//! Every version keeps the magic, the version and the checksum of a header at the same offsets, so
+//! that a file of another version is never taken for a corrupt one, and repaired.
+
+use alloc::string::String;
+
+use crate::bytes::{Fields, crc32c};
+use crate::disk::{Disk, DiskError, DiskErrorKind};
+use crate::error::LogError;
+use crate::position::SEGMENT_HEAD;
+use crate::{checkpoint, identity, segment};
+
+/// The only version that this program writes and reads. Lower numbers are retired.
+pub const FORMAT_VERSION: u32 = 3;
+
+/// Offset of the version in every header.
+const VERSION_AT: usize = 8;
+
+/// Refuses a directory that has a file of another version. It only reads, so call it before
+/// anything that repairs or moves files.
+///
+/// # Errors
+/// [`LogError::Older`], [`LogError::Newer`], and those of the disk. Corruption is left for the
+/// caller to find.
+pub fn check_format<D: Disk>(disk: &D) -> Result<(), LogError> {
+    let mut names = disk.list()?;
+    // The identity sorts last, and is the file that an error should name.
+    names.sort_unstable_by(|a, b| b.cmp(a));
+    for name in names {
+        if let Some(version) = read_version(disk, &name)? {
+            check_version(&name, version)?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks the version in a header whose checksum is correct.
+pub(crate) fn check_version(file: &str, found: u32) -> Result<(), LogError> {
+    let file = String::from(file);
+    match found {
+        FORMAT_VERSION => Ok(()),
+        ..FORMAT_VERSION => Err(LogError::Older { file, found }),
+        _ => Err(LogError::Newer { file, found }),
+    }
+}
+
+/// Returns `None` unless the file has an intact header.
+fn read_version<D: Disk>(disk: &D, name: &str) -> Result<Option<u32>, DiskError> {
+    let crc_at = if name == identity::NAME {
+        identity::CRC_AT
+    } else if segment::segment_number(name).is_some() {
+        segment::CRC_AT
+    } else if checkpoint::checkpoint_index(name).is_some() {
+        checkpoint::CRC_AT
+    } else {
+        return Ok(None);
+    };
+    let mut header = [0; SEGMENT_HEAD as usize];
+    match disk.read_at(name, 0, &mut header) {
+        Ok(_) => {}
+        // A running member may have freed the file since it was listed.
+        Err(DiskError { kind: DiskErrorKind::NotFound | DiskErrorKind::Unreadable, .. }) => {
+            return Ok(None);
+        }
+        Err(error) => return Err(error),
+    }
+    if Fields(&header[crc_at..]).u32() != Some(crc32c(&header[..crc_at])) {
+        return Ok(None);
+    }
+    Ok(Fields(&header[VERSION_AT..]).u32())
+}
