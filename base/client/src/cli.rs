@@ -10,7 +10,6 @@ pub mod failure;
 pub mod flags;
 mod notes;
 pub mod progress;
-pub mod retired;
 pub mod retries;
 pub mod setting;
 pub mod suggestions;

@@ -19,7 +19,6 @@ mod files;
 mod handshake;
 mod issue;
 mod reloader;
-mod retired;
 mod secret;
 mod self_signed;
 mod settings;

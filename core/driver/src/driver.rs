@@ -21,7 +21,6 @@ use crate::settings::Settings;
 use crate::throttle::{MAX_THROTTLE_MS, Throttle};
 use crate::transfers::{Context, Incoming, Outgoing};
 use crate::work::{Failures, JobHandle, Problem, STUCK_MS, Work};
-use crate::worker::TransferError;
 
 /// Time after which a blocked purge or an idle join is a [`Problem`], in milliseconds. Every
 /// checkpoint and snapshot blocks the purge for a while, and a new server needs time to start.
@@ -271,12 +270,7 @@ impl Driver {
             if let Outcome::Receive(Ok(Some(received)), _) = &outcome {
                 check_history(host, received)?;
             }
-            let is_retired = matches!(outcome, Outcome::Receive(Err(TransferError::Retired), _));
             self.finish_job(host, outcome);
-            // Every further attempt would bring the same data.
-            if is_retired {
-                return Err(Halt::Retired("the leader's state".into()));
-            }
         }
         let done = take(&mut self.done);
         let mut effects = Vec::new();

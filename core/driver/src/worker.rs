@@ -95,9 +95,6 @@ pub enum TransferError {
     /// The frames are not a valid state.
     #[error("the received data is invalid: {0}")]
     Invalid(String),
-    /// The state has data of a removed feature, so the receiver halts.
-    #[error("{}", DecodeError::Retired)]
-    Retired,
     /// The driver has given the transfer up, or has replaced the state that was being sent.
     #[error("the transfer was cancelled")]
     Cancelled,
@@ -105,10 +102,7 @@ pub enum TransferError {
 
 impl From<DecodeError> for TransferError {
     fn from(error: DecodeError) -> Self {
-        match error {
-            DecodeError::Retired => Self::Retired,
-            error => Self::Invalid(error.to_string()),
-        }
+        Self::Invalid(error.to_string())
     }
 }
 

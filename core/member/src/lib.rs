@@ -198,7 +198,6 @@ pub mod transfer;
 mod values;
 
 use quorate_store::codec::DecodeError;
-use quorate_store::retired::TENANTS_REMOVED;
 
 pub use advice::Advice;
 pub use apply::{Applier, apply_batch};
@@ -251,10 +250,6 @@ pub enum Halt {
     /// The state in a checkpoint is invalid.
     #[error("the state in the checkpoint is invalid: {0}")]
     State(DecodeError),
-    /// A checkpoint, an entry or a peer has valid data of a removed feature: see
-    /// [`quorate_store::retired`]. This is not damage, so nothing may repair or replace the files.
-    #[error("{0} has data of tenants: {TENANTS_REMOVED}")]
-    Retired(String),
     /// The leader has committed entries that this member acknowledged, but does not have.
     #[error(
         "the data directory has lost acknowledged entries: the leader has committed entry \
@@ -292,22 +287,4 @@ pub enum Halt {
     /// The Raft library rejected a valid call.
     #[error("raft: {0}")]
     Raft(String),
-}
-
-impl Halt {
-    /// The reason to stop at an entry that cannot be decoded.
-    pub(crate) fn of_entry(index: u64, reason: DecodeError) -> Self {
-        match reason {
-            DecodeError::Retired => Self::Retired(format!("log entry {index}")),
-            reason => Self::Entry { index, reason },
-        }
-    }
-
-    /// The same for a row of the checkpoint at `index`.
-    pub(crate) fn of_row(index: u64, reason: DecodeError) -> Self {
-        match reason {
-            DecodeError::Retired => Self::Retired(format!("the checkpoint at entry {index}")),
-            reason => Self::State(reason),
-        }
-    }
 }

@@ -52,13 +52,6 @@ pub enum OpenError {
     },
 }
 
-impl OpenError {
-    /// Whether the directory has data of a removed feature: see [`quorate_store::retired`].
-    pub fn is_retired(&self) -> bool {
-        matches!(self, Self::Halt(Halt::Retired(_)))
-    }
-}
-
 /// A member's durable state, as read at the start.
 #[derive(Debug)]
 pub struct Opened<D> {
@@ -165,8 +158,6 @@ impl<D: Disk> Opened<D> {
     /// If the log is corrupt but other members can send their state, this member's state is used
     /// only to find these members.
     ///
-    /// Call [`quorate_log::check_format`] first: this also repairs files.
-    ///
     /// Applied entries are kept in memory up to `recent_bytes`, if there are other members.
     /// `values` reads the journal's segments; `seen` is called with all applied entries that are
     /// read, also those that the checkpoint has.
@@ -228,10 +219,6 @@ impl<D: Disk> Opened<D> {
             take(recovered.entries.drain(..count).collect());
             (journal, recovered)
         });
-        if applied.as_ref().is_err_and(OpenError::is_retired) {
-            // Also if the log is corrupt further on: a repair would replace the data.
-            applied.clone()?;
-        }
         let mut quarantine = None;
         // Corruption need not be fatal: the member can start in quarantine, and get another's
         // state.
@@ -342,7 +329,7 @@ pub fn load_checkpoint<D: Disk>(
     let head = reader.head().clone();
     let mut loader = Loader::default();
     while let Some(row) = reader.row()? {
-        loader.row(row).map_err(|reason| Halt::of_row(head.index, reason))?;
+        loader.row(row).map_err(Halt::State)?;
     }
     let applied = (head.index, head.term);
     Ok(StateMachine::load(applied, &head.meta, loader)?)

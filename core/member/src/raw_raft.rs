@@ -28,7 +28,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use quorate_log::{EntryAt, EntryKind};
 use quorate_planted::{planted, test_assert};
-use quorate_store::{ClusterTime, Command, ValueAt, retired};
+use quorate_store::{ClusterTime, Command, ValueAt};
 use raft::eraftpb::{
     ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Entry, HardState, Message,
     MessageType,
@@ -398,7 +398,6 @@ impl RawRaft {
         if self.node.raft.prs().get(from).is_some() {
             self.priorities.read(self.now, &message);
         }
-        self.refuse_retired(&message)?;
         let is_unknown = unknown_sender_times.is_some();
         if let Some(times) = unknown_sender_times
             && !self.is_harmless(&message, times)
@@ -468,20 +467,6 @@ impl RawRaft {
         self.note_role();
         self.history.is_confirmed |= confirms_history;
         Ok(newest)
-    }
-
-    /// Stops before a retired command reaches the log. If this member only dropped the message, the
-    /// leader would send it again and again.
-    fn refuse_retired(&self, message: &Message) -> Result<(), Halt> {
-        let Some(entry) = message.entries.iter().find(|entry| retired::is_command(&entry.data))
-        else {
-            return Ok(());
-        };
-        // An unknown peer must not stop this member, and the library ignores an old leader.
-        if self.node.raft.prs().get(message.from).is_none() || message.term < self.term() {
-            return Ok(());
-        }
-        Err(Halt::Retired(format!("the leader's log entry {}", entry.index)))
     }
 
     /// Whether a member acknowledges entries that this leader does not have: the library would

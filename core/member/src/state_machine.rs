@@ -431,7 +431,7 @@ impl StateMachine {
             Some((started, paused)) => (started, self.state.resume(*paused, values, budget)),
             None => {
                 let command = Command::decode(&entry.data);
-                let command = command.map_err(|reason| Halt::of_entry(index, reason))?;
+                let command = command.map_err(|reason| Halt::Entry { index, reason })?;
                 // CONSENSUS-2 holds within one history. Members that were rolled back may use a
                 // term again, and then Raft does not notice that their entries follow other ones.
                 if command.time < self.time {

@@ -16,8 +16,7 @@ use quorate_planted::planted;
 use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::command::Blob;
 use quorate_store::{
-    ClusterTime, Key, KeyVersion, Loader, Store, ValueAt, ValueError, Values, key_row,
-    key_versions, retired,
+    ClusterTime, Key, KeyVersion, Loader, Store, ValueAt, ValueError, Values, key_row, key_versions,
 };
 
 use crate::Halt;
@@ -29,8 +28,7 @@ const FORMAT: u8 = 1;
 const VALUE: u8 = 1;
 const ROW: u8 = 2;
 const END: u8 = 3;
-/// Retired (020).
-const RETIRED_VALUE: u8 = 4;
+// 4 is retired (020).
 
 /// A state that is being sent. A clone continues from the same position.
 #[derive(Clone, Debug)]
@@ -262,16 +260,12 @@ impl Receiving {
                     moved.push(value);
                 }
                 ROW => {
-                    // Before the frame's values are written to the log.
-                    if retired::is_row(&read.bytes()?) {
-                        return Err(DecodeError::Retired);
-                    }
+                    read.bytes()?;
                 }
                 END => {
                     read.u64()?;
                     is_last = true;
                 }
-                RETIRED_VALUE => return Err(DecodeError::Retired),
                 _ => return Err(DecodeError::Bad("item of a state")),
             }
         }
@@ -304,7 +298,6 @@ impl Receiving {
                     let row = read.bytes()?;
                     self.row(row)?;
                 }
-                RETIRED_VALUE => return Err(DecodeError::Retired),
                 // The count reveals a lost frame.
                 END if read.u64()? == self.rows => self.is_complete = true,
                 _ => return Err(DecodeError::Bad("end of a state")),

@@ -50,9 +50,6 @@ pub enum DecodeError {
     /// Written by a newer version.
     #[error("format version {0} is newer than this binary supports: upgrade this member")]
     Newer(u8),
-    /// Valid data of a removed feature: see [`crate::retired`]. It must not be skipped or repaired.
-    #[error("found data of tenants: {}", crate::retired::TENANTS_REMOVED)]
-    Retired,
 }
 
 /// Writes the codec's primitives.

@@ -177,7 +177,6 @@ mod quota;
 mod range;
 mod read;
 mod refusal;
-pub mod retired;
 mod revision;
 mod since;
 mod state;

@@ -19,7 +19,6 @@ use crate::history::History;
 use crate::mirror::Mirror;
 use crate::obsolete::LoadedObsolete;
 use crate::quota::{dir_bytes, key_memory_bytes, node_memory_bytes};
-use crate::retired;
 use crate::walk::unzigzag;
 use crate::{
     Alarm, AlarmBy, ClusterTime, Deadline, DirVersion, Expiry, InlineValue, Key, KeyKind,
@@ -125,11 +124,8 @@ impl Loader {
     /// Reads the next row.
     ///
     /// # Errors
-    /// [`DecodeError`] for invalid bytes, and for a retired row.
+    /// [`DecodeError`] for invalid bytes.
     pub fn row(&mut self, row: Bytes) -> Result<(), DecodeError> {
-        if retired::is_row(&row) {
-            return Err(DecodeError::Retired);
-        }
         let mut read = Read::new(row);
         let kind = read.u8()?;
         // Exactly one head, and first: the other rows are checked against its revision.

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use quorate_store::codec::{DecodeError, Read, Wire as _, Write as _};
-use quorate_store::retired;
 
 use crate::catalog::LogChunk;
 use crate::error::BackupError;
@@ -40,9 +39,6 @@ impl LogEntries {
             read.finish().map(|()| Self { entries, digest })
         };
         let decoded = decode().map_err(|error| BackupError::corrupt(&chunk.name(), error))?;
-        if decoded.entries.iter().any(|(_, command)| retired::is_command(command)) {
-            return Err(BackupError::Retired(chunk.name()));
-        }
         Ok(decoded)
     }
 }

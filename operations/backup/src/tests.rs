@@ -20,7 +20,6 @@ mod clocks;
 mod histories;
 mod limits;
 mod members;
-mod retired;
 
 /// A member that writes backups. Revision `n` writes `value(n)` to the key `k`, at the time `10 *
 /// n`.

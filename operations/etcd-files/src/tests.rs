@@ -253,18 +253,6 @@ fn a_snapshot_keeps_guests_until_etcd_changes_the_users() {
     }
 }
 
-/// Commit 1fee46a0 has added this item, with an id and a name. Its snapshots are the way out.
-#[test]
-fn the_snapshot_of_a_tenant_is_imported_like_any_other() {
-    let keys = vec![put(2, 0, kv("k", "1", (2, 2, 1)))];
-    let retired = vec![(b"tenant".to_vec(), b"\x07\0\0\0\0\0\0\0\x01a".to_vec())];
-    let case = Case::new();
-    let database = case.file(&[(buckets::KEY, keys), (buckets::QUORATE, retired)]);
-    assert_eq!(case.import(&database, Options::default()).unwrap().notes, [""; 0]);
-    let (state_machine, values) = case.opened().unwrap();
-    assert_eq!(keys_at(state_machine.store(), &values, 2), ["k=1 2/2/1 0"]);
-}
-
 #[test]
 fn errors_name_the_bucket_and_the_item() {
     let good = || put(2, 0, kv("k", "1", (2, 2, 1)));

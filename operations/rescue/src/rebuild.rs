@@ -15,7 +15,6 @@ use quorate_log::{
     LogError, segment_name,
 };
 use quorate_member::{Committed, LiveValue, Purged, Recipients, StateMachine, load_checkpoint};
-use quorate_store::retired::{TENANTS_REMOVED, is_command};
 use quorate_store::{
     BytesError, Command, Key, KeyEnd, KeyRange, MemberChange, MemberInfo, Operation, Role, Value,
     ValueAt, Values,
@@ -45,7 +44,6 @@ pub struct Rebuilt {
 /// The segments of all sources.
 pub struct Segments {
     files: Vec<Files>,
-    names: Vec<String>,
     /// The source of the checkpoint.
     pub(crate) base: usize,
     /// The source and the own number of each segment from [`FOREIGN`] on.
@@ -137,13 +135,10 @@ impl<'a> Replay<'a> {
         base: Mark,
         values: &mut Segments,
     ) -> Result<StateMachine, WriteError> {
-        let Source { name, files, directory, checkpoints, .. } = &self.sources[source];
+        let Source { files, directory, checkpoints, .. } = &self.sources[source];
         if checkpoints.contains(&base) {
             let reader = CheckpointReader::open(files.clone(), *directory, base.1)?;
-            return match load_checkpoint(reader) {
-                Err(error) if error.is_retired() => Err(format!("{name}: {error}").into()),
-                loaded => Ok(loaded?),
-            };
+            return Ok(load_checkpoint(reader)?);
         }
         // The first state has only the founders: the members that start without having been added.
         let mut seen = BTreeSet::new();
@@ -330,9 +325,8 @@ impl Rebuilt {
 impl Segments {
     pub(crate) fn new(sources: &[Source], base: usize) -> Self {
         let files = sources.iter().map(|source| source.files.clone()).collect();
-        let names = sources.iter().map(|source| source.name.clone()).collect();
         let (window, failure) = Default::default();
-        Self { files, names, base, foreign: Vec::new(), window, failure }
+        Self { files, base, foreign: Vec::new(), window, failure }
     }
 
     /// The number by which the state refers to a segment of a source.
@@ -354,8 +348,7 @@ impl Segments {
         foreign.copied().unwrap_or((self.base, number))
     }
 
-    /// Reads an entry; `None` if it has become corrupt since the scan. Fails for a retired command,
-    /// which a replay would take for damage, and a plan would omit.
+    /// Reads an entry; `None` if it has become corrupt since the scan.
     pub(crate) fn entry(
         &mut self,
         source: usize,
@@ -365,10 +358,6 @@ impl Segments {
         let offset = at.offset;
         let data = self.get(&ValueAt { segment, offset, len, crc });
         self.check()?;
-        if data.as_deref().is_some_and(is_command) {
-            let name = &self.names[source];
-            return Err(format!("{name}: entry {index} has tenant data: {TENANTS_REMOVED}").into());
-        }
         let location = Some(EntryAt { segment, offset });
         Ok(data.map(|data| Committed { index, term, data, location }))
     }

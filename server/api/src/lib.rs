@@ -19,7 +19,6 @@ pub mod fuzz;
 mod gateway;
 pub mod grpc;
 mod origin;
-mod retired;
 mod router;
 mod v2;
 pub mod version;

@@ -40,7 +40,7 @@ use crate::audit::Source;
 use crate::gateway::Gateway;
 use crate::grpc::{Effect, Payload, Policy};
 use crate::web::{self, RequestLine, path};
-use crate::{Config, admin, console, gateway, grpc, origin, retired, v2};
+use crate::{Config, admin, console, gateway, grpc, origin, v2};
 use fast_path::FastRequest;
 use route::Route;
 
@@ -154,14 +154,10 @@ impl Handler for Router {
     type FastRequest = FastRequest;
 
     async fn respond(&self, request: Request<Body>) -> Response<Body> {
-        // The other futures are boxed, to keep that of each gRPC call small.
-        if let Err(status) = retired::check_headers(request.headers()) {
-            let is_grpc = is_grpc(&request);
-            return Box::pin(retired::respond(request, is_grpc, status)).await;
-        }
         if self.is_plain_grpc(&request) {
             return self.grpc.respond(request).await;
         }
+        // Boxed, to keep the future of each gRPC call small.
         Box::pin(self.respond_http(request)).await
     }
 
@@ -185,8 +181,7 @@ impl Handler for Router {
     ) -> impl Future<Output = CallResponse> + Send + use<> {
         // The future cannot borrow the request, so everything that reads headers runs before it.
         let header = |name: &str| request.get(name.as_bytes());
-        let admitted = retired::check_call(header)
-            .and_then(|()| self.grpc.admit(Method::Unary(method), header, client));
+        let admitted = self.grpc.admit(Method::Unary(method), header, client);
         let router = self.clone();
         async move {
             match admitted {

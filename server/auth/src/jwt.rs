@@ -86,10 +86,6 @@ impl Jwt {
     /// The user of a token, and the auth revision of the login.
     pub(super) fn user(&self, token: &str) -> Option<(Arc<str>, u64)> {
         let claims: Value = decode(token, &self.public, &self.validation).ok()?.claims;
-        // A retired claim (020): the token's user, who may be root, is not a user of this cluster.
-        if !claims["tenant"].is_null() {
-            return None;
-        }
         let name = claims["username"].as_str().filter(|name| !name.is_empty())?;
         Some((name.into(), claims["revision"].as_u64()?))
     }
@@ -199,21 +195,5 @@ qfhZ/dvLRewBkUVx0VC7LD3icc1Eewh02w==
         assert_eq!(maker.user(&hmac_token), None);
         let missing = Jwt::load(&keys(es, Some(public), Some(directory.path().join("none")), 60));
         assert!(missing.err().unwrap().to_string().starts_with("--auth-token: "));
-    }
-
-    #[test]
-    fn a_token_that_names_a_tenant_is_invalid() {
-        let directory = tempfile::tempdir().unwrap();
-        let secret = directory.path().join("secret");
-        std::fs::write(&secret, "long enough to be one").unwrap();
-        let ttl = Duration::from_secs(60);
-        let keys = JwtKeys { method: Algorithm::HS256, public: None, private: Some(secret), ttl };
-        let jwt = Jwt::load(&keys).unwrap();
-        let sign = |claims: &Value| encode(&jwt.header, claims, jwt.private.as_ref().unwrap());
-        let end = get_current_timestamp() + ttl.as_secs();
-        let mut claims = json!({ "username": "root", "revision": 1, "exp": end });
-        assert_eq!(jwt.user(&sign(&claims).unwrap()), Some(("root".into(), 1)));
-        claims["tenant"] = json!("5/0");
-        assert_eq!(jwt.user(&sign(&claims).unwrap()), None);
     }
 }

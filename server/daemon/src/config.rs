@@ -18,7 +18,6 @@ mod error;
 mod flags;
 #[cfg(test)]
 mod reference;
-mod retired;
 mod rules;
 mod security;
 mod settings;
@@ -80,7 +79,6 @@ pub fn parse(
         return Ok(ParsedFlags::Query(query));
     }
     let env: Vec<_> = env.into_iter().collect();
-    retired::check_environment(&env).map_err(UsageError::config)?;
     let misspelt = env.iter();
     let misspelt = misspelt.filter_map(|(name, value)| settings::misspelt_prefix(name, value));
     let misspelt: Vec<_> = misspelt.collect();

@@ -9,7 +9,6 @@ use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser};
 use quorate_client::Client;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::flags::{flags_from_variables, with_global_flags};
-use quorate_client::cli::retired;
 use quorate_client::cli::suggestions::{with_restore_tip, without_hidden};
 use quorate_kubernetes::View;
 
@@ -55,16 +54,13 @@ pub(crate) fn parse(mut line: Vec<OsString>) -> Result<Cli, clap::Error> {
     let command = command();
     // Without arguments, clap prints the help.
     if line.len() > 1 {
-        let flags = flags_from_variables(&command, &line, std::env::vars_os())?;
+        let flags = flags_from_variables(&command, &line, std::env::vars_os());
         line.splice(1..1, flags);
     }
     let line = flags_after_command(&command, line);
     let mut command = extra_arguments::accept(command, "");
     let matches = command.try_get_matches_from_mut(&line);
-    let matches = matches.map_err(|error| {
-        let error = with_restore_tip(without_hidden(error, &command));
-        retired::explain(error, &line)
-    })?;
+    let matches = matches.map_err(|error| with_restore_tip(without_hidden(error, &command)))?;
     Ok(Cli {
         failure: extra_arguments::check(&matches, &line).err(),
         ..Cli::from_arg_matches(&matches)?

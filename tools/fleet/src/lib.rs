@@ -30,8 +30,8 @@ use quorate_client::Client;
 use quorate_client::cli::completion::Completion;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::flags::{ConnectionFlags, flags_from_variables, with_global_flags};
+use quorate_client::cli::runtime;
 use quorate_client::cli::suggestions::without_hidden;
-use quorate_client::cli::{retired, runtime};
 
 use agent::Agent;
 use unit::{Instance, name};
@@ -101,12 +101,11 @@ fn parse(
     // Without arguments, clap prints the help. A keeper does not connect, and its output is that of
     // a unit.
     if line.get(1).is_some_and(|word| word != "keep") {
-        let flags = flags_from_variables(&command, &line, variables)?;
+        let flags = flags_from_variables(&command, &line, variables);
         line.splice(1..1, flags);
     }
     let matches = command.try_get_matches_from_mut(&line);
-    let explain = |error| retired::explain(without_hidden(error, &command), &line);
-    Cli::from_arg_matches(&matches.map_err(explain)?)
+    Cli::from_arg_matches(&matches.map_err(|error| without_hidden(error, &command))?)
 }
 
 /// Executes the command line of this process.

@@ -4,7 +4,6 @@ use std::ffi::OsString;
 use std::io;
 use std::path::Path;
 
-use quorate_client::cli::retired;
 use quorate_client::cli::suggestions::{with_restore_tip, without_hidden};
 use quorate_daemon::config::{self, Config, ParsedFlags, Query, UsageError};
 use quorate_migrate::Migrate;
@@ -144,7 +143,6 @@ fn parse_command<C: clap::Parser>(
     args: Vec<String>,
     invocation: impl FnOnce(C) -> Invocation,
 ) -> Result<Invocation, UsageError> {
-    retired::check_flags(&args).map_err(|error| UsageError::command(error.to_string()))?;
     let is_short_help = args.iter().any(|arg| arg == "-h");
     let matches = C::command().mut_args(help::hide_advanced).try_get_matches_from(args);
     match matches.and_then(|matches| C::from_arg_matches(&matches)) {

@@ -12,7 +12,6 @@ use quorate_proto::duration;
 use crate::cli::discovery;
 use crate::cli::failure::Failure;
 use crate::cli::note;
-use crate::cli::retired;
 use crate::cli::retries::note_notices;
 use crate::cli::terminal::read_password;
 
@@ -165,14 +164,11 @@ const OTHER_VARIABLES: [&str; 5] = ["API", "HEX", "WATCH_KEY", "WATCH_RANGE_END"
 
 /// Returns flags for those environment variables whose names are `ETCDCTL_` and a global flag of
 /// `command`, unless the command line has the flag. Warns about unknown flags.
-///
-/// # Errors
-/// If the variable of a retired flag is set.
 pub fn flags_from_variables(
     command: &Command,
     line: &[OsString],
     variables: impl IntoIterator<Item = (OsString, OsString)>,
-) -> Result<Vec<OsString>, clap::Error> {
+) -> Vec<OsString> {
     let mut flags = Vec::new();
     for (variable, value) in variables {
         let name = variable.to_str();
@@ -185,7 +181,6 @@ pub fn flags_from_variables(
             continue;
         }
         let name = suffix.to_lowercase().replace('_', "-");
-        retired::check_variable(&variable, &name)?;
         let mut arguments = command.get_arguments();
         if arguments.all(|arg| arg.get_long() != Some(&name)) {
             if !OTHER_VARIABLES.contains(&suffix) {
@@ -201,7 +196,7 @@ pub fn flags_from_variables(
             flags.push(flag);
         }
     }
-    Ok(flags)
+    flags
 }
 
 /// Accepts the flags of a program also after its subcommands, and switches such as `--debug=false`,

@@ -9,7 +9,7 @@ use rustls::sign::SingleCertAndKey;
 
 use super::files::{self, FlagFile};
 use super::verify::{Rules, ServerVerifier};
-use super::{CertificateFile, TlsError, retired};
+use super::{CertificateFile, TlsError};
 
 /// Creates a configuration for gRPC from the files that `--cacert`, `--cert` and `--key` name.
 ///
@@ -41,7 +41,6 @@ pub fn client_config(
     let mut config = match identity {
         None => builder.with_no_client_auth(),
         Some((cert, key)) => {
-            retired::check_file(cert)?;
             let identity = files::identity(&[file("cert", cert), file("key", key)])?;
             builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
         }

@@ -23,7 +23,7 @@ use super::authority::PROTOCOL;
 use super::endpoint::Endpoint;
 use super::secret::{JoinSecrets, SecretError};
 use super::stream::Socket;
-use super::{ClientCertificate, TlsError, address, authority_error, certificate, retired};
+use super::{ClientCertificate, TlsError, address, authority_error, certificate};
 use crate::Scheme;
 use crate::limits::Role;
 use crate::protocol::TLS_HANDSHAKE;
@@ -304,7 +304,6 @@ async fn check_client(
         let checked = address::check(&subjects, from.ip()).await;
         checked.map_err(|error| HandshakeError::Failed(error.to_string()))?;
     }
-    retired::check(cert).map_err(HandshakeError::Failed)?;
     Ok(Some(ClientCertificate::of(cert)))
 }
 

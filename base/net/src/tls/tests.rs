@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-use quorate_store::retired::TENANTS_REMOVED;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
     DnType, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType,
@@ -175,36 +174,6 @@ async fn members_with_the_same_authority_connect_and_see_the_common_name() {
     let (served, connected) = handshake(&server, &client).await;
     assert_eq!(served, Ok("m2".to_owned()));
     connected.unwrap();
-}
-
-#[tokio::test]
-async fn the_certificate_of_a_tenant_is_refused_on_every_port_and_by_clients() {
-    let authority = Authority::new("ours");
-    let transport = authority.sign("m1", &["127.0.0.1"], 1);
-    let clients = Transport { client_cert_auth: true, ..transport.clone() };
-    let settings = Settings { clients, ..settings(transport) };
-    let server = Tls::load(&settings, Path::new(""), [&[], &[]]).unwrap();
-    for (uri, is_refused) in [
-        ("spiffe://x/y", false),
-        ("quorate://tenant/a", true),
-        ("QUORATE://tenant/a", true),
-        ("quorate://other/a", true),
-    ] {
-        let transport = authority.sign("root", &["127.0.0.1", "spiffe://x/z", uri], 2);
-        let identity = transport.cert_file.as_deref().zip(transport.key_file.as_deref());
-        let config = client_config(None, identity, true);
-        let mut errors = vec![config.err().map(|error| error.to_string())];
-        let client = member(transport);
-        for role in [Role::Client, Role::Peer, Role::Metrics] {
-            let (served, connected) = handshake_on(role, &server, &client).await;
-            assert_eq!(connected.is_err(), is_refused, "{uri} {role:?}");
-            errors.push(served.err());
-        }
-        for error in errors {
-            assert_eq!(error.is_some(), is_refused, "{uri}: {error:?}");
-            assert!(error.is_none_or(|error| error.ends_with(TENANTS_REMOVED)));
-        }
-    }
 }
 
 /// TLS-1

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_planted::{planted, test_assert};
 use quorate_store::command::Operation::Tick;
 use quorate_store::command::{Proposal, RequestId};
-use quorate_store::{ClusterTime, Command, MemberChange, retired};
+use quorate_store::{ClusterTime, Command, MemberChange};
 
 use super::leadership::{Decision, internal_proposal};
 use super::{Consensus, Effect, NotDone};
@@ -260,12 +260,6 @@ impl Consensus {
     ) {
         for command in commands {
             let Ok(proposal) = Proposal::received(command) else {
-                // The sender's client must not wait for its timeout.
-                if retired::is_command(command)
-                    && let Some(id) = Command::id_of(command).filter(|id| id.member == from)
-                {
-                    self.refuse(id, NotDone::NotUnderstood, out);
-                }
                 continue;
             };
             let id = proposal.id();

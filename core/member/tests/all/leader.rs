@@ -504,29 +504,6 @@ fn a_silent_leader_is_given_up_after_eleven_ticks_although_they_jitter() {
     assert_eq!(consensus.status().leader, None);
 }
 
-#[test]
-fn a_forwarded_command_of_a_retired_format_is_refused() {
-    let (mut consensus, now) = campaigning(3);
-    for kind in [PRE_VOTE_RESPONSE, VOTE_RESPONSE] {
-        step(&mut consensus, now, response(2, kind, 0));
-    }
-    let last_index = consensus.last_index();
-    let mut command = crate::retired::golden("command").to_vec();
-    // It is request 3 of incarnation 2. Make it one of member 2.
-    command[4] = 2;
-    let mut forward = vec![2];
-    forward.u64(consensus.status().term);
-    forward.count(1);
-    forward.bytes(&command);
-    let sent = frames(&mut consensus, now, Input::Peer { from: 2, frame: forward.into() });
-    let mut refusal = vec![3];
-    refusal.u64(2);
-    refusal.u64(3);
-    refusal.u8(quorate_member::NotDone::NotUnderstood as u8);
-    assert_eq!(sent, [(2, refusal.into())]);
-    assert_eq!(consensus.last_index(), last_index);
-}
-
 /// The entry carries the commit index to the other disks. Without it, a member might restart with
 /// the old configuration, and need the vote of the removed member.
 #[test]

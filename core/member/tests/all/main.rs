@@ -9,6 +9,5 @@ mod join;
 mod leader;
 mod mirror;
 mod purge;
-mod retired;
 mod slices;
 mod startup;

@@ -10,7 +10,7 @@ use bytes::{Buf, Bytes};
 
 pub use crate::codec::DecodeError;
 use crate::codec::{Read, Tagged as _, Wire, Write};
-use crate::{ClusterTime, KeyEnd, KeyRange, MemberChange, Requester, UnixMs, retired, wire};
+use crate::{ClusterTime, KeyEnd, KeyRange, MemberChange, Requester, UnixMs, wire};
 
 use super::check::MAX_DEPTH;
 use super::{
@@ -177,9 +177,6 @@ impl Command {
         let format = read.u8()?;
         if format > FORMAT {
             return Err(DecodeError::Newer(format));
-        }
-        if format == retired::COMMAND_FORMAT {
-            return Err(DecodeError::Retired);
         }
         if format == 0 {
             return Err(DecodeError::Bad("command format"));

@@ -8,6 +8,5 @@ mod hostile;
 mod mirror;
 mod model;
 mod reads;
-mod retired;
 mod scripts;
 mod support;

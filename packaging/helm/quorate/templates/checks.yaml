@@ -51,9 +51,6 @@
 {{- if and (or .Values.auth.tls.clientCertAuth .Values.auth.client.enableAuthentication) (not $tls.clientCertAuth) }}
 {{- fail "client certificates would not be checked: set auth.tls.enabled with auth.tls.clientCertAuth, or auth.client.secureTransport with auth.client.enableAuthentication" }}
 {{- end }}
-{{- if or .Values.tenants .Values.tenantDomain }}
-{{- fail "tenants or tenantDomain is set: tenants have been removed. To keep their data, take a snapshot of each store with Quorate at commit 1fee46a0, and restore each snapshot as a cluster of its own (docs/guide/many-clusters.md)" }}
-{{- end }}
 {{- if and .Values.migration.from .Values.migration.copyUsers (not .Values.migration.existingSecret) }}
 {{- fail "migration.copyUsers needs migration.existingSecret. If etcd has no users, set auth.rbac.create=false instead" }}
 {{- end }}

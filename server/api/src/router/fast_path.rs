@@ -16,6 +16,7 @@ use axum_core::body::Body;
 use http::Method;
 
 use super::route::Route;
+use crate::Config;
 use crate::origin::{PAGE_HEADERS, is_host_allowed};
 use crate::v2::keys::{self, KeysRequest};
 use crate::v2::request::{BodyKind, parameters};
@@ -23,7 +24,6 @@ use crate::v2::response::Content;
 use crate::v2::trace;
 use crate::web::login::Credentials;
 use crate::web::path::{self, below};
-use crate::{Config, retired};
 use quorate_net::Parsed;
 use quorate_net::fast_path::MAX_BYTES;
 use quorate_net::tls::ClientCertificate;
@@ -151,7 +151,6 @@ impl<'a> Head<'a> {
                 body_bytes = Some(length(value)?);
             } else if is("content-length")
                 || is("host")
-                || retired::is_header(name)
                 || is("transfer-encoding")
                 || is("expect")
                 || is("upgrade")

@@ -5,7 +5,6 @@ mod metrics;
 mod panic_check;
 mod reference;
 mod reflection;
-mod retired;
 mod v2_golden;
 mod v3;
 

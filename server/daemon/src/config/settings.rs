@@ -9,7 +9,6 @@ use quorate_net::Url;
 use super::UsageError;
 use super::error::SettingError;
 use super::flags::{Flag, Kind, variable};
-use super::retired;
 use super::syntax::list;
 use super::table::{self, flag};
 
@@ -129,7 +128,6 @@ impl Settings {
                 Some((name, value)) => (name, Some(value.to_owned())),
                 None => (body, None),
             };
-            retired::check(name, &format!("--{name}")).map_err(UsageError::config)?;
             let flag = match name {
                 "h" => return Ok(Some(Query::Overview)),
                 "help" => return Ok(Some(Query::Help)),

@@ -14,7 +14,7 @@ use super::error::{SettingError, invalid};
 use super::flags::{Flag, Kind};
 use super::settings::Settings;
 use super::syntax::integer;
-use super::{retired, table};
+use super::table;
 
 /// The sections of etcd's file.
 const SECTIONS: [&str; 7] = [
@@ -73,9 +73,8 @@ fn read_section(
     Ok(())
 }
 
-/// Fails for a key that is retired or valid elsewhere, and warns of any other.
+/// Fails for a key that is valid elsewhere, and warns of any other.
 fn check_unknown(key: &str, path: &str, settings: &mut Settings) -> Result<(), SettingError> {
-    retired::check(key, path)?;
     let outer = SECTIONS.into_iter().filter(|section| !section.contains('.'));
     let sections = std::iter::once("").chain(outer).filter(|section| find(section, key).is_some());
     let valid_paths: Vec<_> = sections.map(|section| join(section, key)).collect();

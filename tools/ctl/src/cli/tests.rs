@@ -110,8 +110,3 @@ fn restore_points_to_the_server_command() {
     assert!(text.contains("`quorate restore`"), "{text}");
     assert!(!text.contains("recover"), "{text}");
 }
-
-#[test]
-fn a_retired_flag_is_passed_on_to_the_program_of_a_lock() {
-    assert!(parse_line("lock name program --tenant other").is_ok());
-}

@@ -40,12 +40,6 @@ fn assert_contains(text: &str, parts: &[&str]) {
 }
 
 #[test]
-fn retired_tenant_values_are_an_error() {
-    let text = helm(&["template", "n", CHART, "--set=preview=true,tenants[0].name=a"]).failure();
-    assert_contains(&text, &["commit 1fee46a0"]);
-}
-
-#[test]
 fn helm_lint_passes() {
     for values in [
         "",

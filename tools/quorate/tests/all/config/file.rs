@@ -8,7 +8,6 @@ use std::time::Duration;
 use quorate::Invocation;
 use quorate_daemon::config::{AutoCompaction, Config, LogOutput, UsageError};
 use quorate_net::tls::Transport;
-use quorate_store::retired::TENANTS_REMOVED;
 
 fn parse(args: &[&str], env: &[(&str, &str)], file: &str) -> Result<Invocation, UsageError> {
     let env = env.iter().map(|(name, value)| (OsString::from(name), OsString::from(value)));
@@ -386,31 +385,5 @@ fn both_tls_sections_have_etcds_keys() {
         "ignoring peer auto TLS since certs given",
     ] {
         assert!(warnings.contains(part), "{warnings}");
-    }
-}
-
-#[test]
-fn retired_flags_are_refused_wherever_they_are_set() {
-    let file = "--config-file=q.yaml";
-    for (name, variable) in
-        [("tenant-domain", "TENANT_DOMAIN"), ("metrics-tenant-names", "METRICS_TENANT_NAMES")]
-    {
-        let flag = format!("--{name}=true");
-        let default = format!("QUORATE_DEFAULT_{variable}");
-        let variable = format!("ETCD_{variable}");
-        for result in [
-            parse(&[&flag], &[], ""),
-            parse(&[&format!("-{name}")], &[], ""),
-            parse(&[], &[(&variable, "true")], ""),
-            parse(&[], &[(&default, "true")], ""),
-            parse(&[file], &[], &format!("{name}: true")),
-            // Other flags and variables are ignored beside a file.
-            parse(&[file, &flag], &[], ""),
-            parse(&[file], &[(&variable, "true")], ""),
-        ] {
-            let error = result.unwrap_err();
-            assert!(error.to_string().contains(TENANTS_REMOVED), "{error}");
-            assert_eq!(error.exit_code(), 1);
-        }
     }
 }
