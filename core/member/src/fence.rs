@@ -72,8 +72,7 @@ impl Fence {
     /// # Errors
     /// Those of the disk.
     pub fn load(disk: &impl Disk) -> Result<Option<Self>, LogError> {
-        // Earlier versions wrote neither of the optional fields.
-        Ok(read(disk, FENCE_FILE, &[0, 0])?.map(Option::unwrap_or_default))
+        Ok(read(disk, FENCE_FILE)?.map(Option::unwrap_or_default))
     }
 
     /// Writes this fence durably, if the directory has it already, or has the `expected` one
@@ -138,7 +137,7 @@ impl RescuedDirectory {
         moved: impl IntoIterator<Item = D>,
     ) -> BTreeSet<Self> {
         let load = |disk: &D| -> BTreeSet<Self> {
-            read(disk, RESCUED_FILE, &[]).ok().flatten().flatten().unwrap_or_default()
+            read(disk, RESCUED_FILE).ok().flatten().flatten().unwrap_or_default()
         };
         let mut rescued = load(disk);
         let count = rescued.len();
@@ -157,15 +156,11 @@ impl RescuedDirectory {
 }
 
 /// `None` if the file does not exist, and `Some(None)` if it is corrupt.
-fn read<T: Wire>(
-    disk: &impl Disk,
-    name: &str,
-    padding: &[u8],
-) -> Result<Option<Option<T>>, LogError> {
+fn read<T: Wire>(disk: &impl Disk, name: &str) -> Result<Option<Option<T>>, LogError> {
     if !file_exists(disk, name)? {
         return Ok(None);
     }
-    let bytes = [&read_file(disk, name)?[..], padding].concat();
+    let bytes = read_file(disk, name)?;
     Ok(Some(T::decode(&mut Read::new(bytes.into())).ok()))
 }
 

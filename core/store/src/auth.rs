@@ -180,9 +180,6 @@ impl Auth {
     }
 
     /// The requester of a v2 request without credentials (USER-3).
-    ///
-    /// Decided when the request arrives and not when its command is applied, so that the logs of
-    /// earlier builds, which always had guests, are replayed with the same results.
     pub fn v2_anonymous(&self) -> Requester {
         if self.has_guests { Requester::Guest } else { Requester::Anonymous }
     }
@@ -223,8 +220,7 @@ impl Auth {
 
     /// The contribution to [`crate::Store::digest`].
     pub(crate) fn digest(&self) -> u64 {
-        // Without `has_guests`: a checkpoint of an earlier build lacks it, but its log does not.
-        let head = (*self != Self::default()).then(|| digest_of(&self.head_row(false)));
+        let head = (*self != Self::default()).then(|| digest_of(&self.head_row()));
         self.digest.wrapping_add(head.unwrap_or(0))
     }
 

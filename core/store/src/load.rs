@@ -295,8 +295,7 @@ impl Loader {
         self.store.compacted = compacted;
         // The loader drops compacted versions, so nothing older can be read.
         self.store.unpurged = self.store.oldest();
-        // Checkpoints of older clusters lack this field.
-        self.store.written = last_number(read)?;
+        self.store.written = read.u64()?;
         self.history = Changes::of(&self.store);
         self.has_head = true;
         Ok(())

@@ -204,7 +204,7 @@ struct InitialRole;
 impl Encoding<Role> for InitialRole {
     fn decode(read: &mut Read) -> Result<Role, DecodeError> {
         match Role::decode(read)? {
-            // A voter would hit an assertion on every member, and older versions lack replicas.
+            // A voter would hit an assertion on every member, and a replica has its own change.
             Role::Voter | Role::Replica => Err(DecodeError::Bad("role of a new member")),
             role @ (Role::Learner | Role::Joining) => Ok(role),
         }

@@ -53,12 +53,9 @@ impl Wire for Mirror {
         out.u64(self.ended_at.get());
         out.bool(self.is_frozen);
         out.u8(u8::from(self.has_users) | u8::from(self.is_v2) << 1);
-        // Without an attempt, the row is the same as in older versions.
-        if self.attempt > 0 {
-            out.u64(self.attempt);
-            out.u64(self.copied_to.get());
-            out.bool(self.has_paused_ttls);
-        }
+        out.u64(self.attempt);
+        out.u64(self.copied_to.get());
+        out.bool(self.has_paused_ttls);
     }
 
     fn decode(read: &mut Read) -> Result<Self, DecodeError> {
@@ -70,12 +67,6 @@ impl Wire for Mirror {
         if flags > 0b11 {
             return Err(DecodeError::Bad("mirror"));
         }
-        // Rows without an attempt end here.
-        let (attempt, copied_to, has_paused_ttls) = if read.is_empty() {
-            (0, Revision::ZERO, false)
-        } else {
-            (read.u64()?, read.revision()?, read.bool()?)
-        };
         Ok(Self {
             source,
             complete_at,
@@ -83,9 +74,9 @@ impl Wire for Mirror {
             is_frozen,
             has_users: flags & 1 != 0,
             is_v2: flags & 2 != 0,
-            attempt,
-            copied_to,
-            has_paused_ttls,
+            attempt: read.u64()?,
+            copied_to: read.revision()?,
+            has_paused_ttls: read.bool()?,
         })
     }
 }

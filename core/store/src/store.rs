@@ -82,9 +82,8 @@ pub struct Store {
     /// Sum of the digests of all live keys, live directories and leases.
     pub(crate) digest: u64,
     /// Sum of the digests of all versions ever written, tombstones included. It reveals a missed
-    /// write even after the key was overwritten. `None` in clusters that were created before this
-    /// digest existed.
-    pub(crate) written: Option<u64>,
+    /// write even after the key was overwritten.
+    pub(crate) written: u64,
     /// Stored versions of keys, including compacted ones not yet purged.
     versions: u64,
     /// See [`crate::ReplicatedState::bytes_by_segment`].
@@ -100,7 +99,7 @@ pub struct Store {
 pub(crate) struct Totals {
     pub(crate) revision: Revision,
     digest: u64,
-    written: Option<u64>,
+    written: u64,
 }
 
 impl Default for Store {
@@ -126,7 +125,7 @@ impl Default for Store {
             memory: 0,
             live_memory: 0,
             digest: 0,
-            written: Some(0),
+            written: 0,
             versions: 0,
             segment_bytes: BTreeMap::new(),
             unsynced: Vec::new(),
@@ -252,7 +251,7 @@ impl Store {
     pub fn digest(&self) -> u64 {
         let state = self.digest.wrapping_add(self.auth.digest());
         // The revision is included, because some commands change nothing else.
-        state ^ mix(self.written.unwrap_or(0) ^ mix(self.revision.get()))
+        state ^ mix(self.written ^ mix(self.revision.get()))
     }
 
     /// Whether it has never had a key, and has no user or role.
@@ -513,7 +512,7 @@ impl Store {
         self.count(key, &version);
         let digest = digest::of_key(key, &version);
         // `written` sums all versions ever written, and `digest` only the live ones.
-        self.written = self.written.map(|sum| sum.wrapping_add(digest));
+        self.written = self.written.wrapping_add(digest);
         if version.is_tombstone() {
             self.obsolete.add(revision, version.quota_bytes(key));
         } else {
@@ -600,7 +599,7 @@ impl Store {
         self.live_bytes += dir_bytes(path);
         self.memory += node_memory_bytes(path);
         let digest = digest::of_dir(path, &version);
-        self.written = self.written.map(|sum| sum.wrapping_add(digest));
+        self.written = self.written.wrapping_add(digest);
         if version.tombstone {
             self.obsolete.add(revision, dir_bytes(path));
         } else {

@@ -38,8 +38,8 @@ pub struct Head {
     pub revision: Revision,
     /// The revision of the last compaction; -1 if there was none.
     pub compacted: i64,
-    /// Digest of all past writes, a part of [`Store::digest`]; `None` if unknown.
-    pub written: Option<u64>,
+    /// Digest of all past writes, a part of [`Store::digest`].
+    pub written: u64,
     /// The leases.
     pub leases: Vec<LeaseTime>,
     /// The members.
@@ -287,9 +287,7 @@ impl Head {
         head_row(out, HEAD, |row| {
             row.u64(self.revision.get());
             row.i64(self.compacted);
-            // This field and a lease's end below are optional: the length of the row shows if they
-            // exist.
-            self.written.iter().for_each(|sum| row.u64(*sum));
+            row.u64(self.written);
         });
         // Leases come before keys, because the loader attaches each key to its lease.
         for lease in &self.leases {

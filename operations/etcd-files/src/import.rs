@@ -244,7 +244,7 @@ impl<'a, D: Disk> Import<'a, D> {
             self.keys.add(row?)?;
         }
         self.keys.flush()?;
-        self.head = Head { written: Some(0), ..replay.store.head() };
+        self.head = Head { written: 0, ..replay.store.head() };
         Ok(())
     }
 
@@ -346,7 +346,7 @@ fn head(metadata: &mut Metadata, last: u64) -> Head {
     Head {
         revision: Revision::new(revision),
         compacted: metadata.compacted,
-        written: Some(0),
+        written: 0,
         leases: leases.map(|row| row.lease(metadata.time())).collect(),
         alarms: alarms.map(|alarm| (*alarm, AlarmBy::Client)).collect(),
         auth: std::mem::take(&mut metadata.auth),

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_log::{Corrupt, Disk, Identity, LogError, file_exists, read_file, replace_file};
 use quorate_store::codec::{DecodeError, Read, Wire, Write as _};
-use quorate_store::{MemberInfo, Predecessors};
+use quorate_store::{MemberInfo, Predecessors, wire};
 use sha2::{Digest as _, Sha256};
 
 use crate::open::has_no_state;
@@ -63,24 +63,8 @@ impl Forming {
     }
 }
 
-impl Wire for Forming {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.founders.encode(out);
-        let restore = self.restore.as_ref();
-        restore.map(|point| point.history).encode(out);
-        restore.map(|point| point.index).encode(out);
-        restore.iter().for_each(|point| point.predecessors.encode(out));
-    }
-
-    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        let founders = Vec::decode(read)?;
-        let Some((history, index)) = Option::decode(read)?.zip(Option::decode(read)?) else {
-            return Ok(Self { founders, restore: None });
-        };
-        let predecessors = Predecessors::decode(read)?;
-        Ok(Self { founders, restore: Some(RestorePoint { history, index, predecessors }) })
-    }
-}
+wire! { struct Forming { founders, restore } }
+wire! { struct RestorePoint { history, index, predecessors } }
 
 impl Agreement {
     /// This founder's id in the new cluster.

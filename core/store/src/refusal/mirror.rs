@@ -20,7 +20,6 @@ pub enum MirrorRefusal {
     #[error("the new cluster is already a copy of cluster {0:x}: migrate to an empty cluster")]
     OtherSource(u64),
     /// The cluster is not a mirror, or no longer.
-    // `quorate migrate` 0.1.0 matches this text to decide whether to retry.
     #[error("this cluster is not a copy of another one")]
     NotMirror,
     /// The command was made for another revision than the latest, for example because it was sent

@@ -129,25 +129,16 @@ fn state_rows_are_stable() {
 }
 
 fn rows_are(name: &str, world: &World) {
-    // The head's row has become longer since the first.
-    for (format, is_written) in [("golden_v1", false), ("golden_v2", true)] {
-        let mut golden = Golden::open(&format!("{format}/{name}"));
-        let written = rows(&world.state, 100);
-        let stored = written.iter().zip(1..).map(|(row, number): (_, u32)| {
-            let stored = golden.line(&format!("row {number}"), row);
-            let is_same = *row == stored || number == 1 && !is_written;
-            assert!(is_same, "row {number} is written as it was");
-            stored
-        });
-        let loaded = load(&stored.collect::<Vec<_>>()).expect("rows of this format");
-        let [old, new] = [&world.state, &loaded].map(|state| everything(state, &world.log));
-        assert_eq!(old, new);
-        assert_eq!(loaded.store().auth(), world.store().auth());
-        if is_written {
-            assert_eq!(loaded.digest(), world.state.digest());
-        }
-        golden.close();
+    let mut golden = Golden::open(&format!("golden_v2/{name}"));
+    let written = rows(&world.state, 100);
+    for (row, number) in written.iter().zip(1_u32..) {
+        assert_eq!(*row, golden.line(&format!("row {number}"), row), "row {number}");
     }
+    golden.close();
+    let loaded = load(&written).expect("valid rows");
+    assert_eq!(everything(&loaded, &world.log), everything(&world.state, &world.log));
+    assert_eq!(loaded.store().auth(), world.store().auth());
+    assert_eq!(loaded.digest(), world.state.digest());
 }
 
 /// CRC32C, bit by bit.
@@ -418,7 +409,7 @@ fn mirror_row_is_stable() {
     let rows = rows(&world.state, 1);
     let row: &[u8] = &[
         12, 0x2b, 0x5c, 0xa3, 0xe3, 0x18, 0x18, 0xf8, 0xcd, 0x2c, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
-        0, 0, 0, 0, 0, 0,
+        0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
     ];
     assert_eq!(&rows[1][..], row);
     let loaded = load(&rows).expect("rows");

@@ -99,7 +99,7 @@ impl Nodes {
         let head = Head {
             revision: Revision::new(index.clamp(1, LAST_INDEX)),
             compacted: -1,
-            written: Some(0),
+            written: 0,
             ..Head::default()
         };
         let mut rows = Vec::new();

@@ -247,7 +247,7 @@ impl LockedDir {
 
     fn mark(&self) -> io::Result<()> {
         if self.files == self.root && !self.path(MEMBER).is_dir() {
-            // Earlier releases take a directory with `member/wal` for etcd's.
+            // One file is enough: etcd cannot create its directory in its place.
             return self.write(&self.path(MEMBER), NOTE_TEXT);
         }
         self.write(&self.path(NOTE), NOTE_TEXT)?;
@@ -383,8 +383,8 @@ impl LockedDir {
     }
 }
 
-/// Whether a file is the empty database of an earlier version's marker, or of an etcd that the
-/// marker has stopped.
+/// Whether a file is the empty database of the marker for k0s, or of an etcd that the marker has
+/// stopped.
 fn has_no_keys(path: &Path) -> bool {
     let Ok(file) = path.metadata() else { return false };
     if !file.is_file() || file.len() > MAX_EMPTY_DATABASE_BYTES {

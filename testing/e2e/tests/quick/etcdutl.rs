@@ -27,7 +27,7 @@ fn etcdutl(member: &Member, line: &str) -> Output {
 }
 
 fn assert_restored(member: &mut Member, flags: &[&str]) {
-    // An earlier version has left it, and a backup script would copy it.
+    // An etcd that the marker has stopped leaves it, and a backup script would copy it.
     let database = member.data_dir().join("member/snap/db");
     assert!(!database.exists());
     std::fs::create_dir_all(member.data_dir().join("member/snap")).expect("a directory");
