@@ -8,19 +8,32 @@ use anyhow::{Context, Result};
 
 use crate::{cargo, git, run};
 
-/// Returns the version and the commit of the newest release.
-pub fn newest() -> (&'static str, &'static str) {
-    let mut lines = include_str!("../../../testdata/releases.txt").lines();
-    let last = lines.next_back().and_then(|line| line.split_once(' '));
-    last.expect("the last line is a version and a commit")
+/// A line of `testdata/releases.txt`.
+#[derive(Clone, Copy, Debug)]
+pub struct Release {
+    /// Such as `1.2.3`.
+    pub version: &'static str,
+    /// The commit with its tag.
+    pub commit: &'static str,
+}
+
+/// Returns the newest release; `None` before the first one.
+pub fn newest() -> Option<Release> {
+    let lines = include_str!("../../../testdata/releases.txt").lines();
+    let last = lines.rev().find(|line| !line.starts_with('#'))?;
+    let (version, commit) = last.split_once(' ').expect("a line is a version and a commit");
+    Some(Release { version, commit })
 }
 
 /// Builds it without optimisation, as `quorate` in `dir`.
 pub(crate) fn build(dir: &Path) -> Result<()> {
+    let Some(release) = newest() else {
+        return Ok(());
+    };
     let source = dir.join("source");
     fs::create_dir(&source)?;
     let archive = source.join("source.tar");
-    run(git(&["archive", newest().1, "--output"]).arg(&archive))
+    run(git(&["archive", release.commit, "--output"]).arg(&archive))
         .context("the release's source is not in this clone: run `git fetch --unshallow`")?;
     run(Command::new("tar").arg("-xf").arg(&archive).current_dir(&source))?;
     let mut build = cargo(&["build", "--package=quorate", "--target-dir=target"]);

@@ -45,11 +45,11 @@ fn status_fails_if_a_static_cluster_has_an_alarm_or_lost_members() {
 }
 
 #[test]
-fn upgrade_check_refuses_an_older_version() {
+fn upgrade_check_refuses_an_unknown_version() {
     let [member] = cluster(&[]);
     member.put("a", "b");
-    let text = member.ctl(&["upgrade", "check", "0.1.0"]).failure();
-    assert!(text.contains("downgrades are not supported"), "{text}");
+    let text = member.ctl(&["upgrade", "check", "0.0.1"]).failure();
+    assert!(text.contains("known versions are"), "{text}");
     let text = member.ctl(&["upgrade", "check"]).success();
     assert!(text.contains("all members run"), "{text}");
 }

@@ -1,6 +1,6 @@
 //! Installs the packages in clean Debian systems, and runs the commands of the guide there.
 //!
-//! The first package that is installed has an older server, which is then upgraded.
+//! The first package that is installed has the released server, which is then upgraded.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use quorate_interop::{Installation, System, cluster, create_network};
-use quorate_programs::needs::{PACKERS, RELEASE, needs};
+use quorate_programs::needs::{PACKERS, needs};
 use quorate_programs::output;
 use quorate_programs::workspace::root;
 use quorate_testkit::golden::Shell;
@@ -17,6 +17,7 @@ use quorate_testkit::golden::pages::run_all;
 use quorate_testkit::{ProcessGroup, scratch, server};
 
 use crate::guide;
+use crate::upgrade::released_server;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const PAGE: &str = "docs/guide/install.md";
@@ -60,14 +61,14 @@ $ ls /var/lib/quorate/identity
 /// Uses the packages in the directory `QUORATE_PACKAGES`, or else packs the programs under test.
 #[test]
 fn the_packages_are_installed_upgraded_and_removed_as_the_guide_says() -> Result<()> {
-    let [released, _] = needs([RELEASE, PACKERS]);
+    needs([PACKERS]);
     let (mut installation, scratch) = (Installation::start(), scratch());
     let dir = scratch.path();
     let packages = &match std::env::var_os("QUORATE_PACKAGES") {
         Some(packages) => root().join(packages),
         None => pack(&dir.join("packages"))?,
     };
-    let old = repack(packages, dir, "0.0.9", Some(&released))?;
+    let old = repack(packages, dir, "0.0.9", Some(&released_server()))?;
     let page = fs::read_to_string(root().join(PAGE))?;
     let (page, containers) = page.split_once("\n## Containers").context(PAGE)?;
     let (first, later) = page.split_once("\n## Upgrade").context(PAGE)?;
@@ -106,16 +107,12 @@ fn pack(dir: &Path) -> Result<PathBuf> {
 }
 
 /// Makes a directory with a package of another version, and of another server if there is one.
-/// That package has three executables, as 0.1.0 had.
 fn repack(packages: &Path, dir: &Path, version: &str, server: Option<&Path>) -> Result<PathBuf> {
     let script = "\
         set -e
         dpkg-deb --raw-extract $1/quorate_*.deb tree
         sed -i \"s/^Version: .*/Version: $2/\" tree/DEBIAN/control
         if [ -n \"$3\" ]; then
-            for name in quoratectl quorate-fleet; do
-                cp --remove-destination tree/usr/bin/quorate tree/usr/bin/$name
-            done
             strip -o tree/usr/bin/quorate $3
         fi
         dpkg-deb -Znone --root-owner-group --build tree .

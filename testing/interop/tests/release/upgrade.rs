@@ -2,6 +2,7 @@
 //!
 //! Each restarted member leads for a while, so that each version replicates to the other.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -15,10 +16,18 @@ use quorate_testkit::{server, try_wait_for};
 /// timeout.
 const COMPARISONS: u32 = 3;
 
+/// The server of the newest release, or the current one while there is no release.
+pub(crate) fn released_server() -> PathBuf {
+    if released::newest().is_none() {
+        return server();
+    }
+    let [released] = needs([RELEASE]);
+    released
+}
+
 #[test]
 fn members_are_upgraded_under_load() -> Result<()> {
-    let [server] = needs([RELEASE]);
-    with_cluster(Setup { server, ..Setup::new(3) }, run)
+    with_cluster(Setup { server: released_server(), ..Setup::new(3) }, run)
 }
 
 async fn run(cluster: &mut Cluster, rng: &mut Rng) -> Result<()> {
@@ -26,7 +35,8 @@ async fn run(cluster: &mut Cluster, rng: &mut Rng) -> Result<()> {
     let busy = Busy::start(cluster, Instant::now(), load, rng).await?;
     cluster.setup.server = server();
     // Until the version is raised after a release, all members have the same one.
-    let is_same_version = released::newest().0 == env!("CARGO_PKG_VERSION");
+    let is_same_version =
+        released::newest().is_none_or(|release| release.version == env!("CARGO_PKG_VERSION"));
     for member in 0..cluster.size() {
         check(cluster, if is_same_version { cluster.size() } else { member })?;
         let upgraded = replace(cluster, member, load).await;

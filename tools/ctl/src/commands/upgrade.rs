@@ -13,7 +13,7 @@ use crate::context::{Context, inspect_failure};
 use crate::print::Format;
 
 /// All releases, oldest first. The last one is this program's, which may be unreleased.
-const RELEASES: &[&str] = &["0.1.0", "0.2.0"];
+const RELEASES: &[&str] = &["0.2.0"];
 /// A member that is further behind is catching up. Less is normal under load, since members are not
 /// asked at once.
 const MAX_ENTRIES_BEHIND: u64 = 10_000;
@@ -136,12 +136,10 @@ mod tests {
 
     use super::*;
 
-    const OLD: &str = "0.1.0+local";
-    const NEW: &str = env!("CARGO_PKG_VERSION");
+    const CURRENT: &str = env!("CARGO_PKG_VERSION");
 
-    fn current() -> Release {
-        release(env!("CARGO_PKG_VERSION")).unwrap()
-    }
+    /// The release after this program's.
+    const NEXT: Release = Release { position: RELEASES.len(), version: "9.9.9" };
 
     /// Members with these versions, of which m1 leads.
     fn cluster(versions: &[&str]) -> MembersResponse {
@@ -174,34 +172,38 @@ mod tests {
 
     #[test]
     fn releases_are_matched_only_by_version_number() {
-        assert!(release("v0.1.0").is_ok());
+        assert!(release(concat!("v", env!("CARGO_PKG_VERSION"))).is_ok());
         assert!(release(concat!(env!("CARGO_PKG_VERSION"), "+local")).is_ok());
         assert!(release("714a65a").is_err());
     }
 
     #[test]
-    fn a_mixed_cluster_is_upgraded_with_the_leader_last() {
-        let mixed = cluster(&[OLD, NEW, OLD]);
-        assert!(obstacles(&mixed, current()).is_empty());
-        assert_eq!(order(&mixed, current()), ["m3", "m1"]);
-        assert!(availability(&mixed).contains("stay available"));
-        assert!(availability(&cluster(&[OLD])).contains("unavailable"));
+    fn a_cluster_is_upgraded_with_the_leader_last() {
+        let three = cluster(&[CURRENT; 3]);
+        assert!(obstacles(&three, NEXT).is_empty());
+        assert_eq!(order(&three, NEXT), ["m2", "m3", "m1"]);
+        assert!(order(&three, release(CURRENT).unwrap()).is_empty());
+        assert!(availability(&three).contains("stay available"));
+        assert!(availability(&cluster(&[CURRENT])).contains("unavailable"));
     }
 
     #[test]
-    fn newer_and_unhealthy_members_block_a_version_change() {
-        let mut cluster = cluster(&[NEW, "", OLD, OLD]);
+    fn unknown_and_unhealthy_members_block_a_version_change() {
+        let mut cluster = cluster(&[CURRENT, "", CURRENT, CURRENT]);
         cluster.members[2].is_reachable = false;
         cluster.members[2].is_learner = true;
         cluster.members[3].entries_behind = 1_000_000;
-        let found = obstacles(&cluster, release("0.1.0").unwrap()).join("\n");
-        for text in [
-            "which is newer: downgrades are not supported",
-            "m2 is running an unknown",
-            "m3 is not responding",
-            "m4 is catching up",
-        ] {
+        let found = obstacles(&cluster, NEXT).join("\n");
+        for text in ["m2 is running an unknown", "m3 is not responding", "m4 is catching up"] {
             assert!(found.contains(text), "{found}");
         }
+    }
+
+    #[test]
+    fn a_downgrade_is_refused() {
+        // Of two releases at one position, the text of the version decides.
+        let previous = Release { version: "0.0.1", ..release(CURRENT).unwrap() };
+        let found = obstacles(&cluster(&[CURRENT]), previous).join("\n");
+        assert!(found.contains("which is newer: downgrades are not supported"), "{found}");
     }
 }
