@@ -1,8 +1,8 @@
 //! Why a request has failed, for programs: no decision may depend on the text of an error.
 //!
 //! A member sends the name of a reason in the header `quorate-reason`: in the metadata of a gRPC
-//! status, and in the headers of an HTTP response. etcd and Quorate 0.1.0 send none, so the client
-//! library finds the reason of etcd's errors in a table of their texts.
+//! status, and in the headers of an HTTP response. etcd sends none, so the client library finds
+//! the reason of etcd's errors in a table of their texts.
 //!
 //! To add a reason, add a line below, and attach it where the server creates the error. A released
 //! name never changes. Clients ignore names that they do not know.

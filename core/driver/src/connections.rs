@@ -117,8 +117,7 @@ impl Connections {
     /// Whether a connection is open that [`Self::tick`] has reported as silent.
     pub(crate) fn has_silent(&self, settings: &Settings) -> bool {
         self.table.values().any(|connection| {
-            connection.peer.is_some_and(|peer| peer.has_keepalives)
-                && connection.silence.ticks >= settings.silence_ticks()
+            connection.peer.is_some() && connection.silence.ticks >= settings.silence_ticks()
         })
     }
 
@@ -128,13 +127,10 @@ impl Connections {
         let is_keepalive_due = self.ticks.is_multiple_of(settings.keepalive_ticks());
         let mut silent = Vec::new();
         for (id, connection) in &mut self.table {
-            let Some(peer) = connection.peer else {
-                continue;
-            };
-            connection.silence.tick(host.traffic(*id).heard);
-            if !peer.has_keepalives {
+            if connection.peer.is_none() {
                 continue;
             }
+            connection.silence.tick(host.traffic(*id).heard);
             let mut is_silent = connection.silence.ticks >= settings.silence_ticks();
             if planted!(KeepsSilentConnection) {
                 is_silent = false;

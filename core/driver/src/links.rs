@@ -48,7 +48,7 @@ struct Link {
 /// What the connections say about the peer's process (DRIVER-6).
 #[derive(Clone, Copy, Debug, Default)]
 struct Liveness {
-    /// That of the last connection; `None` if the peer must not be reported.
+    /// That of the last connection; `None` before the first one.
     incarnation: Option<u64>,
     is_gone: bool,
     distrust_ticks: u64,
@@ -119,8 +119,7 @@ impl Links {
             if planted!(TrustsFlappingLink) {
                 liveness.is_gone = false;
             }
-            // Version 0.1.0, which has no keepalives, renews leases until a timeout has passed.
-            let incarnation = peer.has_keepalives.then_some(peer.incarnation);
+            let incarnation = Some(peer.incarnation);
             if std::mem::replace(&mut liveness.incarnation, incarnation) != incarnation {
                 liveness.distrust_ticks = 0;
             } else if liveness.is_gone {

@@ -32,8 +32,6 @@ pub struct Peer {
     pub format: u8,
     /// It also reads the links that it has dialled.
     pub is_duplex: bool,
-    /// It sends and accepts keepalives. Version 0.1.0 does neither.
-    pub has_keepalives: bool,
 }
 
 impl From<&Hello> for Peer {
@@ -43,7 +41,6 @@ impl From<&Hello> for Peer {
             incarnation: hello.storage.incarnation,
             format: hello.format,
             is_duplex: hello.is_duplex,
-            has_keepalives: hello.has_keepalives,
         }
     }
 }

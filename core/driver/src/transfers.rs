@@ -276,7 +276,7 @@ impl Incoming {
         let id = self.connection;
         self.handle.tick(context.connections.progress(context.host, id));
         let sender = context.connections.get(id).and_then(|open| open.peer);
-        if self.handle.idle.ticks == 0 && sender.is_some_and(|peer| peer.has_keepalives) {
+        if self.handle.idle.ticks == 0 && sender.is_some() {
             context.host.signal(id, Bytes::from_static(PROGRESS));
         } else if self.handle.idle.ticks >= context.settings.ticks(GIVE_UP_MS) {
             self.abort(context, stalled());

@@ -35,8 +35,7 @@ impl Walk {
         }
     }
 
-    /// Adds the ages of the revisions, for a checkpoint. Other members and backups do not get them,
-    /// because older versions would refuse them.
+    /// Adds the ages of the revisions, for a checkpoint. Other members and backups do not get them.
     pub fn keep_ages(&mut self, state_machine: &StateMachine) {
         assert_eq!(self.index, state_machine.applied().0, "the walk has just begun");
         state_machine.ages.encode(&mut self.meta);

@@ -58,7 +58,7 @@ wire! {
         5 => ReadIndexResponse(round, index),
         9 => StateRequest(term, index),
         // Change these three numbers whenever the digest of the same state changes, so that members
-        // that compute it differently do not compare it. 6 to 8 were used by earlier versions.
+        // that compute it differently do not compare it. 6 to 8 are retired.
         10 => DigestRequest(index),
         11 => Digest(index, digest),
         12 => Differs(index, majority),

@@ -53,9 +53,8 @@ pub enum LeaseStep {
     LookUp,
     /// Wait as for a linearizable read, and call [`LeaseCall::look_up`].
     AwaitReadIndex,
-    /// Propose these commands together, and pass their replies to
-    /// [`LeaseCall::logged`].
-    Propose(Vec<Operation>),
+    /// Propose this command, and pass its reply to [`LeaseCall::logged`].
+    Propose(Operation),
     /// Respond with the time of each lease; `None` if it is unknown or expired.
     Respond(Vec<Option<LeaseRemaining>>),
     /// Respond that there is no leader.
@@ -199,23 +198,21 @@ impl LeaseCall {
             self.has_caught_up = false;
             return LeaseStep::Pause(LEADER_LAG_PAUSE);
         }
-        let ids = || self.proposed.iter().map(|position| self.leases[*position]);
-        let batch = Operation::LeaseRenewBatch { ids: ids().collect() };
-        // A renewal never raises the format of the log. Single entries still share a sync.
-        if self.proposed.len() > 1 && batch.format() <= state_machine.format() {
-            LeaseStep::Propose(vec![batch])
-        } else {
-            LeaseStep::Propose(ids().map(|id| Operation::LeaseRenew { id }).collect())
-        }
+        let ids: Vec<_> = self.proposed.iter().map(|position| self.leases[*position]).collect();
+        let renewal = match ids[..] {
+            [id] => Operation::LeaseRenew { id },
+            _ => Operation::LeaseRenewBatch { ids },
+        };
+        LeaseStep::Propose(renewal)
     }
 
-    /// Takes the reply to each proposed command, in their order; `None` if it was refused.
-    pub fn logged(&mut self, replies: Vec<Option<Reply>>) -> LeaseStep {
-        let ttls = replies.into_iter().flat_map(|reply| match reply {
+    /// Takes the reply to the proposed command; `None` if it was refused.
+    pub fn logged(&mut self, reply: Option<Reply>) -> LeaseStep {
+        let ttls = match reply {
             Some(Reply::LeasesRenewed(ttls)) => ttls,
             Some(Reply::LeaseRenewed { ttl_s }) => vec![Some(ttl_s)],
             _ => vec![None],
-        });
+        };
         for (position, ttl_s) in self.proposed.iter().zip(ttls) {
             self.results[*position] = ttl_s.map(renewed);
         }

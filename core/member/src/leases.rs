@@ -55,9 +55,6 @@ struct LeaseClock {
 enum Stage {
     /// Only this member knows when it expires.
     Unlogged,
-    /// The same, and its expiration time is not logged, because an older member could not read that
-    /// entry.
-    Unloggable,
     /// Its expiration time is logged, or being logged (LEASECLOCK-1).
     Logged,
     /// An entry in flight ends or renews it (LEASECLOCK-2).
@@ -81,7 +78,7 @@ impl Queues {
     ) -> Option<(&mut BTreeSet<(ClusterTime, i64)>, ClusterTime)> {
         match lease.stage {
             Stage::Unlogged => Some((&mut self.unlogged, lease.logged_at())),
-            Stage::Unloggable | Stage::Logged => Some((&mut self.expiring, lease.ends)),
+            Stage::Logged => Some((&mut self.expiring, lease.ends)),
             Stage::InFlight => None,
         }
     }
@@ -308,24 +305,18 @@ impl LeaseClocks {
         Some((left_ms.min(ttl_ms(lease.ttl_s)), lease.ttl_s))
     }
 
-    /// Up to `max` leases whose expiration time is to be logged now, with that time (LEASECLOCK-1);
-    /// none if `is_loggable` is false.
+    /// Up to `max` leases whose expiration time is to be logged now, with that time (LEASECLOCK-1).
     pub(crate) fn take_unlogged(
         &mut self,
         now: ClusterTime,
         max: usize,
-        is_loggable: bool,
     ) -> Vec<(i64, ClusterTime)> {
-        let stage = if is_loggable { Stage::Logged } else { Stage::Unloggable };
         let due = self.queues.unlogged.iter();
         let due = due.take_while(|(at, _)| *at <= now).take(max);
         let due: Vec<i64> = due.map(|(_, id)| *id).collect();
         // The stage changes before the entry is proposed, so no unlogged renewal can come between.
         for id in &due {
-            self.change(*id, |lease| lease.stage = stage);
-        }
-        if !is_loggable {
-            return Vec::new();
+            self.change(*id, |lease| lease.stage = Stage::Logged);
         }
         due.into_iter().map(|id| (id, self.leases[&id].ends)).collect()
     }
@@ -423,7 +414,7 @@ mod tests {
         let renewed = Renewal::Done { ttl_s: 60 };
         assert_eq!(clocks.renew(ID, ClusterTime(1_000)), renewed);
         let ends = ClusterTime(61_000);
-        let unnoted = clocks.take_unlogged(ClusterTime(31_000), 9, true);
+        let unnoted = clocks.take_unlogged(ClusterTime(31_000), 9);
         assert_eq!(unnoted, [(ID, ends)]);
         assert_eq!(clocks.renew(ID, ClusterTime(31_000)), Renewal::ByLog);
         let noted = LeaseEvent::Noted { id: ID, ends, keys: 0 };
@@ -450,7 +441,7 @@ mod tests {
     #[test]
     fn a_lease_does_not_expire_while_its_renewal_is_in_flight() {
         let mut clocks = granted();
-        clocks.take_unlogged(ClusterTime(30_000), 9, true);
+        clocks.take_unlogged(ClusterTime(30_000), 9);
         clocks.note_in_flight(ID, 5);
         let late = ClusterTime(90_000);
         assert_eq!(clocks.take_expired(late, 9), []);

@@ -101,7 +101,6 @@ impl Plan {
 
 impl PeerReport {
     /// Whether its cluster is the planned one, has begun to work, and has the planned member.
-    /// Version 0.1.0 does not say whether it has data.
     pub(crate) fn awaits(&self, plan: &Plan) -> bool {
         self.cluster.as_ref().is_some_and(|(cluster_id, members)| {
             *cluster_id == plan.cluster_id

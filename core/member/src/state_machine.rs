@@ -18,7 +18,7 @@ use bytes::Bytes;
 use quorate_log::{CopyLocation, EntryAt};
 use quorate_planted::test_assert;
 use quorate_store::codec::{DecodeError, Read, Write};
-use quorate_store::command::{FORMAT, JOIN_FORMAT, ORIGIN_FORMAT, Operation, RequestId};
+use quorate_store::command::{FORMAT, Operation, RequestId};
 use quorate_store::mirror::Change;
 use quorate_store::{
     ClusterTime, Command, LeaseTime, Loader, LogPosition, MemberInfo, Membership, Outcome, Paused,
@@ -32,9 +32,9 @@ use crate::hold::{Hold, HoldPurpose, Holds};
 use crate::reclaim::LiveValue;
 use crate::values::Blocking;
 
-/// The format of a new or restored state. It is that of version 0.1.0, whose members may be
-/// among the founders.
-pub(crate) const FIRST_FORMAT: u8 = 3;
+/// The format of a new or restored state: the newest one that every peer with our
+/// [`crate::handshake::PROTOCOL`] reads. It does not grow with [`FORMAT`].
+pub(crate) const FIRST_FORMAT: u8 = 6;
 
 /// The replicated state, and the last entry applied to it.
 #[derive(Debug, Default)]
@@ -583,15 +583,6 @@ impl StateMachine {
         let state = loader.finish().map_err(Halt::State)?;
         // The metadata may have no ages (AGES-1).
         ages.note(time, state.store().revision());
-        // Only founders with `--join` have a name before they have started. They all read the
-        // commands for joining, and must be able to replace one that never connects.
-        let is_founder =
-            |member: &MemberInfo| member.has_started() && member.storage.directory == 0;
-        let has_founder = state.members().values().any(is_founder);
-        let format = if has_founder { format.max(JOIN_FORMAT) } else { format };
-        // The first state of a restored cluster has an origin that no command has written.
-        let has_origin = state.membership().origin().is_some();
-        let format = if has_origin { format.max(ORIGIN_FORMAT) } else { format };
         Ok(Self { state, applied, time, format, ages, ..Self::default() })
     }
 }

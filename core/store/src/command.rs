@@ -14,7 +14,7 @@ mod writes;
 
 pub use blob::Blob;
 pub use check::RequestLimits;
-pub use wire::{COMPRESSION_FORMAT, DecodeError, FORMAT, JOIN_FORMAT, ORIGIN_FORMAT, Proposal};
+pub use wire::{DecodeError, FORMAT, Proposal};
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;

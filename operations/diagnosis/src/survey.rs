@@ -67,8 +67,8 @@ impl Survey {
     }
 }
 
-/// The findings in a report that has none of its own: one from version 0.1.0, or one that a client
-/// has put together from what etcd reports. A report without a header is the client's own view.
+/// The findings in a report that a client has corrected, or has put together from what etcd
+/// reports. A report without a header is the client's own view.
 pub fn diagnose_without_state(report: &MembersResponse) -> Vec<Finding> {
     let observer = report.header.map(|header| header.member_id);
     checks::run(&Cluster { report, observer, store: None, names: Names::Visible })

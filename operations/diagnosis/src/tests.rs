@@ -234,12 +234,12 @@ fn a_setting_that_differs_has_one_warning() {
         (|site| site.status(2).settings[0].value = "9".into(), Configuration, Warning, "m2: 9"),
         (
             |site| {
-                site.status(2).version = "0.1.0".into();
+                site.status(2).version = "9.9.9".into();
                 site.status(2).settings.clear();
             },
             Versions,
             Warning,
-            "m2: 0.1.0",
+            "m2: 9.9.9",
         ),
         (
             |site| {

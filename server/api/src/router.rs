@@ -32,6 +32,7 @@ use quorate_net::tls::ClientCertificate;
 use quorate_net::websocket;
 use quorate_net::{CallResponse, ClientThreads, Handler, Listener, Parsed, Port};
 use quorate_node::peer;
+use quorate_node::peer::PeerRefusal;
 use quorate_proto::method::{Method, UnaryMethod};
 use tokio::sync::watch;
 use tonic::Status;
@@ -66,6 +67,10 @@ impl Router {
     /// Serves a request that a web page may have sent.
     async fn respond_http(&self, mut request: Request<Body>) -> Response<Body> {
         let node = &self.grpc.node;
+        if self.role == Role::Peer && peer::is_older_request(&request) {
+            peer::log_older_request(node.peers(), request.headers());
+            return peers::refuse(&PeerRefusal::OlderProtocol);
+        }
         // A web page can send neither a peer upgrade nor proof of the join secret, so these
         // requests skip the origin check.
         if self.role == Role::Peer && peer::is_upgrade(request.headers()) {
@@ -158,7 +163,11 @@ impl Handler for Router {
             return self.grpc.respond(request).await;
         }
         // Boxed, to keep the future of each gRPC call small.
-        Box::pin(self.respond_http(request)).await
+        let mut response = Box::pin(self.respond_http(request)).await;
+        if self.role == Role::Peer {
+            peer::write_protocol(response.headers_mut());
+        }
+        response
     }
 
     fn method(path: &[u8]) -> Option<UnaryMethod> {

@@ -233,11 +233,8 @@ impl Inspector {
             return None;
         }
         let sent_ms = wall_clock().0;
-        // Older versions respond only to requests with an id.
-        let request = [0; size_of::<i64>()];
         let deadline = Instant::now() + TIMEOUT.min(self.base.process.config().election_timeout);
-        let response =
-            self.base.links.request(member, RequestKind::Status, &request, deadline).await?;
+        let response = self.base.links.request(member, RequestKind::Status, &[], deadline).await?;
         // An empty response means "unsupported", but would decode as a status of all zeros.
         let status = if response.is_empty() { None } else { MemberStatus::decode(response).ok() };
         let clock = status.as_ref().map_or(0, |status| status.clock);

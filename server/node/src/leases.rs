@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
-use quorate_member::{LeaseCall, LeaseQuery, LeaseRemaining, LeaseStep, NotDone};
+use quorate_member::{LeaseCall, LeaseQuery, LeaseRemaining, LeaseStep};
+use quorate_store::Requester;
 use quorate_store::codec::{Read, Write};
-use quorate_store::{Operation, Reply, Requester};
 
 use crate::base::Base;
 use crate::error::{TIMED_OUT, Unavailable};
@@ -87,9 +86,9 @@ impl Leases {
                 LeaseStep::AwaitReadIndex => {
                     self.reader.read_index().await.map(|()| LeaseStep::LookUp)?
                 }
-                LeaseStep::Propose(commands) => {
-                    let proposals = commands.into_iter().map(|command| self.propose(command));
-                    call.logged(try_join_all(proposals).await?)
+                LeaseStep::Propose(renewal) => {
+                    let outcome = self.proposer.propose(&Requester::Member, renewal).await?;
+                    call.logged(outcome.result.ok())
                 }
                 LeaseStep::Respond(results) => return Ok(results),
                 LeaseStep::NoLeader => return Err(Unavailable::NoLeader),
@@ -100,14 +99,6 @@ impl Leases {
 
     fn ask(&self, call: &mut LeaseCall) -> LeaseStep {
         self.base.cluster.with_member(|member, now| call.ask(member.consensus_mut(), now))
-    }
-
-    async fn propose(&self, operation: Operation) -> Result<Option<Reply>, Unavailable> {
-        match self.proposer.propose(&Requester::Member, operation).await {
-            // Not all members support this command yet, so the lease is not renewed.
-            Err(Unavailable::NotDone(NotDone::NotUnderstood)) => Ok(None),
-            outcome => Ok(outcome?.result.ok()),
-        }
     }
 
     /// The response to another member, whose request has the ids of the leases.

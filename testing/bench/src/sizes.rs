@@ -186,7 +186,7 @@ fn add_member(side: &mut Side, name: &str, is_replica: bool) -> Member {
     new
 }
 
-/// Adds a member, and starts it. etcd and earlier builds lack replicas, and get a learner instead.
+/// Adds a member, and starts it. etcd lacks replicas, and gets a learner instead.
 pub(super) fn start_member(side: &mut Side, name: &str, is_replica: bool) -> Member {
     let (mut new, old) = (Member::new(&side.member.server, name), &mut side.member);
     let member = serde_json::json!({"peerURLs": [new.peer.url()], "isLearner": is_replica});

@@ -84,11 +84,7 @@ impl Authority {
         &self,
         key: &impl PublicKeyData,
     ) -> Result<CertificateDer<'static>, rcgen::Error> {
-        let mut params = named("member");
-        // Version 0.1.0 compares the dates with its clock.
-        params.not_before = rcgen::date_time_ymd(1970, 1, 1);
-        params.not_after = rcgen::date_time_ymd(9999, 1, 1);
-        Ok(params.signed_by(key, &self.issuer)?.into())
+        Ok(named("member").signed_by(key, &self.issuer)?.into())
     }
 }
 
@@ -236,7 +232,7 @@ impl ClientCertVerifier for SecretHandshake {
 mod tests {
     use super::*;
 
-    /// JOINSECRET-5. Version 0.1.0 issues certificates for the two days around its own time.
+    /// JOINSECRET-5.
     #[test]
     fn a_certificate_is_accepted_whatever_its_dates() {
         let authorities = Arc::new(vec![Authority::derive("a secret")]);
@@ -247,11 +243,6 @@ mod tests {
             params.not_after = rcgen::date_time_ymd(year, 1, 3);
             let certificate = params.signed_by(&key, &authorities[0].issuer).unwrap();
             SecretHandshake::new(authorities.clone()).verify(certificate.der(), &[]).unwrap();
-        }
-        let validity = Validity::of(&authorities[0].issue(&key).unwrap()).unwrap();
-        for time_s in [0, 1 << 37] {
-            let time = UnixTime::since_unix_epoch(std::time::Duration::from_secs(time_s));
-            validity.check(time).unwrap();
         }
     }
 }

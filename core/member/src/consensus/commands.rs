@@ -51,16 +51,8 @@ impl Consensus {
 
     /// Whether every member can apply a command: the log already has commands of its format, or all
     /// members are connected and have announced that they read it.
-    ///
-    /// Commands that end or renew a lease never introduce a new format: until another command needs
-    /// it, an older version can still use the data directory.
     fn is_understood(&self, proposal: &Proposal) -> bool {
         let format = proposal.format();
-        format <= self.format || proposal.leases().is_empty() && self.all_read(format)
-    }
-
-    /// Whether all members are known to read commands of this format.
-    pub fn all_read(&self, format: u8) -> bool {
         let reads = |id| self.formats.get(&id).is_some_and(|max| *max >= format);
         format <= self.format || self.others().all(reads)
     }

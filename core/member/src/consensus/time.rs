@@ -44,10 +44,8 @@ impl Consensus {
     }
 
     fn log_lease_ends(&mut self, now: Now) {
-        // These entries must not introduce a new format: see `is_understood`.
-        let is_loggable = self.format >= Operation::LeaseEnds { leases: vec![] }.format();
         let max_leases = NOTE_ENTRIES * LEASE_NOTES;
-        let unlogged = self.leases.take_unlogged(self.time(now), max_leases, is_loggable);
+        let unlogged = self.leases.take_unlogged(self.time(now), max_leases);
         if planted!(LeaseTimesNotLogged) {
             return;
         }

@@ -3,13 +3,29 @@
 use quorate_log::Identity;
 use quorate_planted::planted;
 use quorate_store::StorageId;
+use quorate_store::codec::OLDER_FORMAT_ADVICE;
 use sha2::{Digest as _, Sha256};
 
 use super::lineage::Lineage;
 use crate::EntryId;
 
 /// The name and version of the protocol between members.
-pub const PROTOCOL: &str = "quorate-1";
+pub const PROTOCOL: &str = "quorate-2";
+/// The protocol of the builds before the first release.
+pub const OLDER_PROTOCOL: &str = "quorate-1";
+
+/// Checks the protocol that a Quorate server has named, before anything else that it has sent
+/// (HANDSHAKE-7). Older builds name theirs only in a hello.
+///
+/// # Errors
+/// [`PeerRefusal::OlderProtocol`]; [`PeerRefusal::InvalidHello`] for an unknown protocol.
+pub fn check_protocol(theirs: Option<&str>) -> Result<(), PeerRefusal> {
+    match theirs {
+        Some(PROTOCOL) => Ok(()),
+        Some(OLDER_PROTOCOL) | None => Err(PeerRefusal::OlderProtocol),
+        Some(_) => Err(PeerRefusal::InvalidHello),
+    }
+}
 
 /// The part of a refusal that proves a rescue.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -33,7 +49,7 @@ pub struct Hello {
     pub member: u64,
     /// `storage.directory` is 0 if the receiver may not be a member.
     pub storage: StorageId,
-    /// Random for each start; 0 from older versions. Two copies may have the same incarnation.
+    /// Random for each start. Two copies may have the same incarnation.
     pub process: u64,
     /// Proves the directory to the receiver. Invalid if the sender does not know the receiver's.
     pub proof: u128,
@@ -52,8 +68,6 @@ pub struct Hello {
     /// It runs with `--join`: it reads frames on the connections that it opens, too, and its peer
     /// URLs may have changed.
     pub is_duplex: bool,
-    /// It sends empty frames on idle connections, and accepts them. Version 0.1.0 does not.
-    pub has_keepalives: bool,
     /// It has a leader, and so does not stop for a [`RescueProof`].
     pub has_leader: bool,
 }
@@ -68,6 +82,12 @@ pub enum PeerRefusal {
          members or incompatible versions"
     )]
     InvalidHello,
+    /// It runs a build from before the first release. Both sides log this text.
+    #[error(
+        "an older build of Quorate (protocol {OLDER_PROTOCOL}) cannot be in a cluster with this \
+         one ({PROTOCOL}). To move its data, {OLDER_FORMAT_ADVICE}"
+    )]
+    OlderProtocol,
     /// The hello has arrived, but not as an upgrade.
     #[error(
         "the `Upgrade: {PROTOCOL}` header did not arrive over HTTP/1.1: configure the proxy \
@@ -132,8 +152,7 @@ pub enum PeerRefusal {
 impl PeerRefusal {
     /// The HTTP status for a caller that is not known. etcd responds with it to every hello.
     pub const UNKNOWN: u16 = 404;
-    /// The HTTP status for a caller whose directory is not the recorded one. Version 0.1.0 also
-    /// sends it in place of [`Self::OUTDATED`].
+    /// The HTTP status for a caller whose directory is not the recorded one.
     pub const OTHER_DIRECTORY: u16 = 409;
     /// The HTTP status for a caller whose directory is a copy of the recorded one.
     pub const OUTDATED: u16 = 424;
@@ -143,7 +162,8 @@ impl PeerRefusal {
     /// The HTTP status of the refusal. The caller's reaction depends on nothing else.
     pub fn status(&self) -> u16 {
         match self {
-            Self::InvalidHello => 400,
+            // HANDSHAKE-7: after this status, older builds only retry.
+            Self::InvalidHello | Self::OlderProtocol => 400,
             Self::NoUpgrade => 426,
             Self::Cluster { .. }
             | Self::Lineage { .. }

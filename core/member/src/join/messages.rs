@@ -128,8 +128,7 @@ impl Application {
     /// # Errors
     /// [`DecodeError`], also for an empty name or the token 0.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
-        // Earlier versions do not send the last field.
-        let application: Self = Wire::decode(&mut Read::new([&bytes, &[0][..]].concat().into()))?;
+        let application: Self = Wire::decode(&mut Read::new(bytes))?;
         if application.token == 0 || application.name.is_empty() {
             Err(DecodeError::Bad("application"))
         } else {

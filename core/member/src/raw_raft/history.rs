@@ -4,7 +4,7 @@
 //! rolled back: they forget their votes, and use a term again for other entries. So a leader adds
 //! two numbers to each append and heartbeat: the index of its last entry, and the *fingerprint* of
 //! the entry that the message names. For a heartbeat, that is the last one. They travel in fields
-//! that the library uses only in other messages, so version 0.1.0 ignores them, and sends zeros.
+//! that the library uses only in other messages.
 //!
 //! FORK-1: a member takes no entry from a leader that contradicts its log. It stops instead.
 //! FORK-2: a follower answers a linearizable read only after the leader has shown, on the
@@ -66,10 +66,6 @@ impl RawRaft {
         }
         let last_index = message.commit_term;
         let fingerprint = message.reject_hint;
-        // Version 0.1.0 sends zeros, so there is nothing to compare.
-        if last_index == 0 {
-            return Ok(true);
-        }
         let storage = self.node.store();
         let committed = self.committed();
         let index = message.index;

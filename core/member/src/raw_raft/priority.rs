@@ -1,10 +1,9 @@
 //! What members tell each other about their priorities, and about transfers of leadership.
 //!
-//! Both travel in `reject_hint`, which the library uses only in the response to an append. Version
-//! 0.1.0 ignores it there, and sends 0. A pre-vote request and a heartbeat response have the
-//! sender's priority, so the receiver always ranks by the current one. The order to take over has
-//! the reason, and the new leader repeats it in its vote requests. So all voters know it, whichever
-//! of them leads later.
+//! Both travel in `reject_hint`, which the library uses only in the response to an append. A
+//! pre-vote request and a heartbeat response have the sender's priority, so the receiver always
+//! ranks by the current one. The order to take over has the reason, and the new leader repeats it
+//! in its vote requests. So all voters know it, whichever of them leads later.
 //!
 //! PRIORITY-1: after an [`Override`](TransferReason::Override), priorities cause no transfer for
 //!     [`OVERRIDE_MS`], except from a member with priority 0 that it has not chosen.
@@ -27,7 +26,7 @@ pub(crate) enum TransferReason {
     Override = 2,
     /// The other member has a higher priority.
     Priority = 1,
-    /// The leader stops, or loses its vote. Also any transfer of version 0.1.0.
+    /// The leader stops, or loses its vote.
     #[default]
     Departure = 0,
 }

@@ -33,7 +33,8 @@ impl Message<'_> {
         frame.u64(self.time);
         frame.u8(self.kind);
         let (index, index_term) = self.after;
-        for number in [self.term, index_term, index, self.commit, 0] {
+        let last_index = index.saturating_add(self.entry.iter().len() as u64).max(1);
+        for number in [self.term, index_term, index, self.commit, last_index] {
             frame.varint(number);
         }
         frame.bool(false);

@@ -43,6 +43,22 @@ fn round(server: &mut Joiner, now_ms: u64, statuses: &[&ServerStatus]) -> JoinSt
     step
 }
 
+/// HANDSHAKE-7
+#[test]
+fn no_cluster_forms_until_a_server_of_an_older_build_is_replaced() {
+    let mut founder = server_with("q-0", 1, 1, 0);
+    let replacement = server_with("q-1", 2, 1, 0).status();
+    let url = replacement.peer_urls[0].clone();
+    founder.note_older_server(&url);
+    for now_ms in [0, 3_600_000] {
+        let step = round(&mut founder, now_ms, &[]);
+        assert_eq!(step, JoinStep::Wait(WaitReason::OlderServer(url.clone())));
+        assert!(founder.learned_urls().contains(&url));
+    }
+    let step = round(&mut founder, 3_600_001, &[&replacement]);
+    assert!(matches!(step, JoinStep::Record(Some(_))), "{step:?}");
+}
+
 /// JOIN-1: with one phase, `a` with `b` and `twin` with `c` would each be a quorum.
 #[test]
 fn two_servers_of_one_name_cannot_complete_two_formings() {

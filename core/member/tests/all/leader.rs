@@ -9,8 +9,8 @@ use quorate_member::{
     Boot, Consensus, Effect, Input, Monotonic, NotDone, Notice, Now, Persisted, StateMachine,
 };
 use quorate_store::codec::{Read, Write as _};
-use quorate_store::command::{Blob, Operation, Proposal, Put, RequestId};
-use quorate_store::{Command, MemberChange, Requester, Role};
+use quorate_store::command::{Blob, FORMAT, Operation, Proposal, Put, RequestId};
+use quorate_store::{Command, MemberChange, Requester, Role, UnixMs};
 
 const FORWARD_FRAME: u8 = 2;
 const NOT_DONE_FRAME: u8 = 3;
@@ -73,7 +73,9 @@ fn response_in_term(term: u64, from: u64, kind: u8, index: u64) -> Input {
     frame.u8(1);
     frame.u64(0);
     frame.u8(kind);
-    for number in [term, 0, index, 0, 0] {
+    // A heartbeat names the leader's last entry (FORK-1), which is the first one of all members.
+    let numbers = if kind == HEARTBEAT { [term, 1, 1, 0, 1] } else { [term, 0, index, 0, 0] };
+    for number in numbers {
         frame.varint(number);
     }
     frame.bool(false);
@@ -243,7 +245,7 @@ fn a_repaired_member_forwards_to_a_leader_that_reconnected_during_the_repair() {
     let (mut consensus, now) = (crate::common::consensus(3), Now::default());
     step(&mut consensus, now, Input::Unreachable { member: 2 });
     step(&mut consensus, now, Input::Stuck);
-    let format = quorate_store::command::FORMAT;
+    let format = FORMAT;
     step(&mut consensus, now, Input::Reachable { member: 2, format });
     let (state, settings) = (crate::common::genesis(3), crate::common::settings());
     consensus.install(&state, settings).expect("no halt");
@@ -256,16 +258,39 @@ fn a_repaired_member_forwards_to_a_leader_that_reconnected_during_the_repair() {
 }
 
 #[test]
+fn a_command_of_a_new_format_is_logged_only_once_all_members_read_it() {
+    let old_format = FORMAT - 1;
+    let hard = HardState { term: 1, vote: 0, commit: 1 };
+    let mut boot = Boot::after(&crate::common::genesis(3), hard, crate::common::settings());
+    boot.format = old_format;
+    let consensus = Consensus::new(boot).expect("it starts");
+    let (mut consensus, now) = after_timeout(consensus);
+    for kind in [PRE_VOTE_RESPONSE, VOTE_RESPONSE] {
+        step(&mut consensus, now, response(2, kind, 0));
+    }
+    let notice =
+        Notice { index: 2, term: 2, format: old_format, digests: vec![0], ..Notice::default() };
+    step(&mut consensus, now, response(2, APPEND_RESPONSE, 2));
+    step(&mut consensus, now, Input::Applied(notice));
+    step(&mut consensus, now, Input::Reachable { member: 2, format: FORMAT });
+    let operation = Operation::Member { id: 0, change: MemberChange::NameHistory { history: 7 } };
+    assert_eq!(operation.format(), FORMAT);
+    for (counter, format) in [(1, old_format), (2, FORMAT)] {
+        step(&mut consensus, now, Input::Reachable { member: 3, format });
+        let last_index = consensus.last_index();
+        let id = RequestId { member: 1, incarnation: 1, counter };
+        let proposal = Proposal::requested_by(&Requester::Member, id, UnixMs(0), &operation);
+        step(&mut consensus, now, Input::Propose(vec![proposal]));
+        assert_eq!(consensus.last_index() > last_index, format == FORMAT, "format {format}");
+    }
+}
+
+#[test]
 fn refused_membership_changes_do_not_fill_the_queue_of_forwarded_commands() {
     let (mut consensus, now) = leading(3);
     // A new leader changes no members before it has applied its first entry.
-    let notice = Notice {
-        index: 2,
-        term: 2,
-        format: quorate_store::command::FORMAT,
-        digests: vec![0],
-        ..Notice::default()
-    };
+    let notice =
+        Notice { index: 2, term: 2, format: FORMAT, digests: vec![0], ..Notice::default() };
     step(&mut consensus, now, Input::Applied(notice));
     for member in [2, 3] {
         step(&mut consensus, now, Input::Unreachable { member });
@@ -341,7 +366,7 @@ fn a_leader_whose_command_waits_for_a_value_bounds_its_log_and_hands_over() {
         term: 2,
         is_paused: true,
         digests: vec![0],
-        format: quorate_store::command::FORMAT,
+        format: FORMAT,
         ..Notice::default()
     };
     step(&mut consensus, now, Input::Applied(notice.clone()));

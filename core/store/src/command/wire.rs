@@ -25,11 +25,9 @@ use super::{
 /// Format 5 is retired (020).
 pub const FORMAT: u8 = ORIGIN_FORMAT;
 /// The format that has an [`crate::Origin`].
-pub const ORIGIN_FORMAT: u8 = 6;
+const ORIGIN_FORMAT: u8 = 6;
 /// The format of the membership changes of `--join`.
-pub const JOIN_FORMAT: u8 = 4;
-/// Versions that read commands of this format also read compressed backups and states.
-pub const COMPRESSION_FORMAT: u8 = 4;
+const JOIN_FORMAT: u8 = 4;
 /// Offset of the request id, after the format, the kind and the required cluster version.
 const ID_AT: usize = 1 + 1 + 2;
 const TIME_AT: usize = ID_AT + 24;

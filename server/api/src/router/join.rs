@@ -16,21 +16,22 @@ use quorate_net::limits::Role;
 use quorate_net::task::spawn_blocking;
 use quorate_net::tls::{ClientCertificate, ProvedSecret};
 use quorate_net::{CallResponse, Handler, Parsed};
-use quorate_node::{Node, peer};
+use quorate_node::Node;
+use quorate_node::peer::{self, PeerRefusal};
 use quorate_proto::Reason;
 use quorate_proto::inspect::LastWrite;
 use tokio::sync::Semaphore;
 
-use super::peers::refuse_other_history;
+use super::peers::{refuse, refuse_other_history};
 use crate::Survivor;
 use crate::web::{bad_request, text_response, with_reason};
 
 /// Path at which two servers exchange their [`ServerStatus`], by POST.
-pub const STATUS: &str = "/quorate/status";
+pub const STATUS: &str = "/quorate/2/status";
 /// Path for an [`Application`], by POST.
-pub const APPLY: &str = "/quorate/join";
+pub const APPLY: &str = "/quorate/2/join";
 /// Path for the requests of a rescue, by POST.
-pub const RESCUE: &str = "/quorate/rescue";
+pub const RESCUE: &str = "/quorate/2/rescue";
 const MAX_BODY_BYTES: usize = 64 << 10;
 /// Checking the proof of a rescue reads the disk, and anybody can ask for that. So these requests
 /// get only a few of the blocking threads, which the member needs, too.
@@ -40,6 +41,9 @@ const MAX_UNPROVEN_REQUESTS: usize = 2;
 pub trait Waiting: Send + Sync + 'static {
     /// Takes the status of a caller, and returns its own; `None` if it does not try to join.
     fn exchange(&self, caller: &ServerStatus) -> Option<ServerStatus>;
+
+    /// Takes the status of a caller that runs an older build.
+    fn note_older_caller(&self, caller: &ServerStatus);
 
     /// Returns why it waits and what an operator can do, and whether its member was removed.
     fn reason(&self) -> (String, bool);
@@ -113,11 +117,11 @@ async fn read(request: Request<Body>) -> Bytes {
     }
 }
 
-impl Handler for WaitingRouter {
-    type Method = Infallible;
-    type FastRequest = Infallible;
-
-    async fn respond(&self, request: Request<Body>) -> Response<Body> {
+impl WaitingRouter {
+    async fn route(&self, request: Request<Body>) -> Response<Body> {
+        if self.role == Role::Peer && peer::is_older_request(&request) {
+            return self.refuse_older(request).await;
+        }
         if is_rescue(self.role, &request) {
             return respond_to_rescue(self.survivor.clone(), request).await;
         }
@@ -152,6 +156,30 @@ impl Handler for WaitingRouter {
             response.headers_mut().insert(peer::DATA, peer::HAS_FILES);
         }
         with_reason(response, Some(reason))
+    }
+
+    /// The caller may be a member that `--join` does not list, and have the only data (JOIN-1).
+    async fn refuse_older(&self, request: Request<Body>) -> Response<Body> {
+        if request.extensions().get::<ProvedSecret>().is_some()
+            && request.uri().path() == peer::OLDER_STATUS
+            && let Ok(caller) = ServerStatus::decode(read(request).await)
+        {
+            self.server.note_older_caller(&caller);
+        }
+        refuse(&PeerRefusal::OlderProtocol)
+    }
+}
+
+impl Handler for WaitingRouter {
+    type Method = Infallible;
+    type FastRequest = Infallible;
+
+    async fn respond(&self, request: Request<Body>) -> Response<Body> {
+        let mut response = self.route(request).await;
+        if self.role == Role::Peer {
+            peer::write_protocol(response.headers_mut());
+        }
+        response
     }
 
     /// A gRPC client would keep the connection, and send a share of its calls here.

@@ -18,7 +18,7 @@ use quorate_node::{Node, member_id};
 
 /// Path of the request on a peer port. The response is that of `GET /members`, or the reason for a
 /// refusal.
-pub const PATH: &str = "/quorate/late";
+pub const PATH: &str = "/quorate/2/late";
 /// Header with the URL of the token.
 pub const TOKEN: HeaderName = HeaderName::from_static("x-quorate-token");
 /// Header with the peer URLs of the new member.

@@ -29,10 +29,7 @@ pub(super) async fn respond(node: &Node, request: Request<Body>) -> Response<Bod
                     }
                     response
                 }
-                Err(reason) => {
-                    let status = StatusCode::from_u16(reason.status());
-                    refuse(&reason, status.unwrap_or(StatusCode::BAD_REQUEST))
-                }
+                Err(reason) => refuse(&reason),
             }
         }
         peer::LEADER => text_response(peer::confirm_leader(node.reader()).await, ""),
@@ -41,13 +38,14 @@ pub(super) async fn respond(node: &Node, request: Request<Body>) -> Response<Bod
         learner::PATH => learner::add(node, request.headers()).await,
         // etcd's peer protocol uses these paths. Tell its members why they cannot connect.
         path if path.starts_with("/raft") => {
-            refuse(&PeerRefusal::InvalidHello, StatusCode::NOT_IMPLEMENTED)
+            text_response(StatusCode::NOT_IMPLEMENTED, format!("{}\n", PeerRefusal::InvalidHello))
         }
         _ => not_found(),
     }
 }
 
-fn refuse(reason: &PeerRefusal, status: StatusCode) -> Response<Body> {
+pub(super) fn refuse(reason: &PeerRefusal) -> Response<Body> {
+    let status = StatusCode::from_u16(reason.status()).unwrap_or(StatusCode::BAD_REQUEST);
     text_response(status, format!("{reason}\n"))
 }
 

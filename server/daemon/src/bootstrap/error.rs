@@ -1,7 +1,7 @@
 //! Why a new member cannot find or join its cluster.
 
 use quorate_member::startup::Conflict;
-use quorate_node::peer::EtcdMember;
+use quorate_node::peer::{EtcdMember, PeerRefusal};
 
 use super::discovery::DiscoveryError;
 
@@ -40,6 +40,9 @@ pub enum BootError {
     /// The other members run etcd.
     #[error(transparent)]
     Etcd(#[from] EtcdMember),
+    /// The server at this peer URL runs an older build.
+    #[error("cannot join {0}: {refusal}", refusal = PeerRefusal::OlderProtocol)]
+    OlderPeer(String),
     /// No other member answered.
     #[error("cannot fetch cluster info from peer urls: {0}")]
     Unreachable(String),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use http::{Method, Request};
 use quorate_api::learner::{PATH, PEER_URLS, TOKEN};
 use quorate_net::Url;
+use quorate_node::peer::{is_etcd, is_older_response};
 use tokio::time::sleep;
 
 use super::client::Client;
@@ -34,6 +35,14 @@ pub(super) async fn join(
                 .header(PEER_URLS, super::local_member(local_plan).peer_urls.join(","));
             let response = client.send(&url, PATH, request, String::new(), REQUEST_TIMEOUT).await;
             let info = match response {
+                // Neither an older build nor etcd has this path.
+                Ok(response)
+                    if response.status == 404
+                        && is_older_response(&response.headers)
+                        && !is_etcd(&client.0, &url, REQUEST_TIMEOUT).await =>
+                {
+                    return Err(BootError::OlderPeer(url));
+                }
                 // A rejection is final. Other failures may only mean that the cluster is still
                 // forming.
                 Ok(response) if (400..500).contains(&response.status) => {

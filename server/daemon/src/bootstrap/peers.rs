@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use http::HeaderValue;
 use quorate_member::startup::{Conflict, PeerReport};
-use quorate_node::peer::{self, EtcdMember, is_etcd};
+use quorate_node::peer::{self, EtcdMember, PeerRefusal, is_etcd};
+use quorate_proto::Reason;
 use quorate_store::MemberInfo;
 use serde_json::Value;
 use tokio::task::JoinSet;
@@ -29,6 +30,8 @@ pub(super) struct ClusterInfo {
     /// Sorted by id.
     pub(super) members: Vec<MemberInfo>,
     is_etcd: bool,
+    /// It runs an older build, unless it runs etcd.
+    is_older: bool,
     /// The value of [`peer::DATA`].
     data: Option<HeaderValue>,
 }
@@ -40,6 +43,8 @@ pub(super) enum InfoError {
     Request(#[from] RequestError),
     #[error("status {status}")]
     Status { status: u16, has_data: bool },
+    #[error("{}", PeerRefusal::OlderProtocol)]
+    OlderProtocol,
     #[error("no cluster ID: not an etcd peer URL")]
     NoClusterId,
     #[error("invalid member list")]
@@ -56,7 +61,7 @@ pub(super) async fn ask(client: &Client, new: &Plan) -> Result<Vec<PeerReport>, 
     while let Some(response) = requests.join_next().await {
         match response {
             Ok((url, Ok(info))) => {
-                refuse_etcd(new, &info)?;
+                check_program(new, &info)?;
                 let is_intact = info.data != Some(peer::HAS_FILES);
                 let cluster = is_intact.then_some((info.cluster_id, info.members));
                 reports.push(PeerReport { url, has_data: info.data.is_some(), cluster });
@@ -64,6 +69,7 @@ pub(super) async fn ask(client: &Client, new: &Plan) -> Result<Vec<PeerReport>, 
             Ok((url, Err(InfoError::Status { has_data, .. }))) => {
                 reports.push(PeerReport { url, has_data, cluster: None });
             }
+            Ok((url, Err(InfoError::OlderProtocol))) => return Err(BootError::OlderPeer(url)),
             Ok((_, Err(_))) | Err(_) => {}
         }
     }
@@ -71,11 +77,13 @@ pub(super) async fn ask(client: &Client, new: &Plan) -> Result<Vec<PeerReport>, 
     Ok(reports)
 }
 
-/// Fails for etcd, which answers `GET /members` like Quorate, but uses another protocol between
-/// members.
-fn refuse_etcd(plan: &Plan, info: &ClusterInfo) -> Result<(), BootError> {
+/// Fails for etcd and for older builds (HANDSHAKE-7). They answer `GET /members` like this one, but
+/// use another protocol between members.
+fn check_program(plan: &Plan, info: &ClusterInfo) -> Result<(), BootError> {
     if info.is_etcd {
         Err(BootError::Etcd(EtcdMember { url: info.url.clone(), flags: super::flags_of(plan) }))
+    } else if info.is_older {
+        Err(BootError::OlderPeer(info.url.clone()))
     } else {
         Ok(())
     }
@@ -89,7 +97,7 @@ pub(super) async fn join(client: &Client, listed: &Plan) -> Result<Plan, BootErr
     while let Some(response) = requests.join_next().await {
         match response {
             Ok((_, Ok(info))) => {
-                refuse_etcd(listed, &info)?;
+                check_program(listed, &info)?;
                 match match_members(listed, &info, Instant::now() + LOOKUP_TIMEOUT).await {
                     Ok(plan) => return Ok(plan),
                     // Another member may be more up to date.
@@ -254,7 +262,12 @@ fn request_info(
 /// Decodes the response to `GET /members`.
 pub(super) fn read(url: &str, response: &Response) -> Result<ClusterInfo, InfoError> {
     let data = response.headers.get(peer::DATA).cloned();
+    let is_older = peer::is_older_response(&response.headers);
     if response.status != 200 {
+        // Only Quorate names a reason: a proxy whose member is down does not.
+        if is_older && Reason::of_headers(&response.headers).is_some() {
+            return Err(InfoError::OlderProtocol);
+        }
         return Err(InfoError::Status { status: response.status, has_data: data.is_some() });
     }
     let cluster = response.headers.get("X-Etcd-Cluster-ID");
@@ -268,7 +281,7 @@ pub(super) fn read(url: &str, response: &Response) -> Result<ClusterInfo, InfoEr
         return Err(InfoError::NoMembers);
     }
     members.sort_by_key(|one| one.id);
-    Ok(ClusterInfo { url: url.to_owned(), cluster_id, members, is_etcd: false, data })
+    Ok(ClusterInfo { url: url.to_owned(), cluster_id, members, is_etcd: false, is_older, data })
 }
 
 fn read_member(value: &Value) -> Option<MemberInfo> {

@@ -47,9 +47,13 @@ async fn other(cluster_id: u64, members: &'static [(u64, &'static str, bool)]) -
             format!(r#"{{"id":{id},"peerURLs":["{url}"]{rest}}}"#)
         });
         let list = list.collect::<Vec<_>>().join(",");
-        Some((200, format!("X-Etcd-Cluster-Id: {cluster_id:x}"), format!("[{list}]\n")))
+        Some((200, headers(cluster_id), format!("[{list}]\n")))
     })
     .await
+}
+
+fn headers(cluster_id: u64) -> String {
+    format!("X-Etcd-Cluster-Id: {cluster_id:x}\r\nX-Quorate-Protocol: quorate-2")
 }
 
 /// The plan of a member in a cluster of two, if the other member returns these members.
@@ -175,7 +179,7 @@ fn a_member_does_not_create_a_second_cluster() {
             let begun = plan_offline(&settings(&with_other(server_url))).expect("a plan");
             let body =
                 format!(r#"[{{"id":7,"peerURLs":["{server_url}"],"clientURLs":["http://c:1"]}}]"#);
-            Some((200, format!("X-Etcd-Cluster-Id: {:x}", begun.cluster_id), body))
+            Some((200, headers(begun.cluster_id), body))
         })
         .await;
         let error = plan(&settings(&with_other(&url)), false, &Tls::anonymous())

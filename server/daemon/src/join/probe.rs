@@ -12,6 +12,7 @@ use quorate_api::join::STATUS;
 use quorate_member::join::{JoinSettings, Probe, ServerStatus};
 use quorate_net::tls::Tls;
 use quorate_net::{Url, dns};
+use quorate_node::peer::is_older_response;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -32,8 +33,12 @@ enum Event {
 pub(crate) enum PostError {
     #[error(transparent)]
     Request(RequestError),
-    #[error("HTTP status {0}")]
-    Status(u16),
+    #[error("HTTP status {status}")]
+    Status {
+        status: u16,
+        /// The server runs an older build, provided that it has proved the join secret.
+        is_older: bool,
+    },
     #[error(transparent)]
     Invalid(Box<dyn Error + Send + Sync>),
     #[error("the name does not resolve")]
@@ -136,7 +141,10 @@ pub(crate) async fn post(
 ) -> Result<Bytes, PostError> {
     match client.send(url, path, Request::post("/"), body, limit).await {
         Ok(response) if response.status == 200 => Ok(response.body),
-        Ok(response) => Err(PostError::Status(response.status)),
+        Ok(response) => Err(PostError::Status {
+            status: response.status,
+            is_older: is_older_response(&response.headers),
+        }),
         Err(error) => Err(PostError::Request(error)),
     }
 }

@@ -151,8 +151,15 @@ impl WaitingServer {
         while let Some(probe) = round.next().await {
             probes.push(probe);
         }
-        let failures = round.failures.iter().map(|(url, reason)| format!("{url}: {reason}"));
-        (self.joiner().decide(self.now(), &probes), failures.collect::<Vec<_>>().join("; "))
+        let mut failures = Vec::new();
+        for (url, reason) in &round.failures {
+            if matches!(reason, PostError::Status { is_older: true, .. }) {
+                self.joiner().note_older_server(url);
+            } else {
+                failures.push(format!("{url}: {reason}"));
+            }
+        }
+        (self.joiner().decide(self.now(), &probes), failures.join("; "))
     }
 
     async fn apply(&self, tls: &Arc<Tls>, url: &str, application: &Application) -> JoinStep {
@@ -177,6 +184,12 @@ impl Waiting for WaitingServer {
         let mut joiner = self.joiner.is_some().then(|| self.joiner())?;
         joiner.note_caller(self.now(), caller);
         Some(joiner.status())
+    }
+
+    fn note_older_caller(&self, caller: &ServerStatus) {
+        if self.is_joining() {
+            caller.peer_urls.iter().for_each(|url| self.joiner().note_older_server(url));
+        }
     }
 
     fn fork(&self) -> Option<LastWrite> {

@@ -12,7 +12,6 @@ use quorate_backup::{
     Repository, Request, Response, StoreResult, WriterConfig,
 };
 use quorate_backup_io::{KeyCheck, Location};
-use quorate_store::command::COMPRESSION_FORMAT;
 use quorate_store::{BytesError, MemberChange, Operation, Requester, ValueAt, Values};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -161,11 +160,7 @@ impl BackupDriver {
     }
 
     fn open(&self) -> Result<Repository, BackupError> {
-        // Any member may become the leader, and must then read the end of the backup.
-        let cluster = self.backups.base.cluster.clone();
-        let may_compress =
-            move || cluster.member.with(|member| member.consensus().all_read(COMPRESSION_FORMAT));
-        self.location.create_compressed(may_compress)
+        self.location.create_compressed(|| true)
     }
 
     /// Opens the repository again after an error, because its directory may have been deleted.

@@ -17,8 +17,6 @@ use crate::inbox::Connected;
 use crate::links::{Outbox, PING, WRITE_BYTES};
 use crate::wire::{self, Frames, TrafficCounters};
 
-/// Timeout for a peer without keepalives to accept a write of its link.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the round trip is measured.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// A link that has carried a frame this recently needs no keepalive.
@@ -36,7 +34,7 @@ pub(super) enum Order {
     /// The frames of this link, from now on.
     WriteLink(Arc<Outbox>),
     /// The frames of a state, until the channel ends.
-    WriteState { frames: Receiver<Bytes>, may_compress: bool },
+    WriteState(Receiver<Bytes>),
     /// This frame, and then nothing more.
     Finish(Bytes),
 }
@@ -58,7 +56,6 @@ impl Connection {
             peers: self.peers.clone(),
             traffic: self.traffic.clone(),
             orders,
-            timeout: (!peer.has_keepalives).then_some(WRITE_TIMEOUT),
             write,
             buffer: BytesMut::new(),
         };
@@ -111,8 +108,6 @@ struct Writer {
     peers: Arc<Peers>,
     traffic: Arc<TrafficCounters>,
     orders: Receiver<Order>,
-    /// For the writes of a link.
-    timeout: Option<Duration>,
     write: WriteHalf<Connected>,
     buffer: BytesMut,
 }
@@ -124,9 +119,7 @@ impl Writer {
             match order {
                 Order::Signal(frame) => self.write_frame(&frame).await?,
                 Order::WriteLink(outbox) => self.write_link(&outbox).await?,
-                Order::WriteState { frames, may_compress } => {
-                    self.write_state(frames, may_compress).await?;
-                }
+                Order::WriteState(frames) => self.write_state(frames).await?,
                 Order::Finish(frame) => {
                     self.write_frame(&frame).await?;
                     self.write.shutdown().await?;
@@ -165,19 +158,12 @@ impl Writer {
             }
             written_at = now;
             let bytes = self.buffer.len() as u64;
-            match self.timeout {
-                Some(timeout) => tokio::time::timeout(timeout, self.flush()).await??,
-                None => self.flush().await?,
-            }
+            self.flush().await?;
             process.metrics().peers.sent(outbox.member, frames as u64, bytes);
         }
     }
 
-    async fn write_state(
-        &mut self,
-        mut frames: Receiver<Bytes>,
-        may_compress: bool,
-    ) -> io::Result<()> {
+    async fn write_state(&mut self, mut frames: Receiver<Bytes>) -> io::Result<()> {
         let mut bytes = 0;
         let mut waited = Duration::ZERO;
         loop {
@@ -192,7 +178,7 @@ impl Writer {
                 }
             };
             // On a fast network, compression would become the bottleneck.
-            if may_compress && is_slow(bytes, waited) {
+            if is_slow(bytes, waited) {
                 // The compressed frame is freed where it was allocated (see `Spool::in_flight`).
                 let mut buffer = std::mem::take(&mut self.buffer);
                 let compressed = tokio::task::spawn_blocking(move || {

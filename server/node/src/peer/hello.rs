@@ -5,7 +5,9 @@
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use quorate_member::EntryId;
-use quorate_member::handshake::{Hello, Lineage, RescueProof};
+use quorate_member::handshake::{
+    Hello, Lineage, PROTOCOL, PeerRefusal, RescueProof, check_protocol,
+};
 use quorate_proto::inspect::LastWrite;
 use quorate_store::StorageId;
 
@@ -25,30 +27,45 @@ pub const STATE: &str = "/quorate/state";
 /// Path for receiving a state from a member that cannot connect to the caller.
 pub const PULL_STATE: &str = "/quorate/pull-state";
 
+/// Has [`PROTOCOL`], in every response of a peer port.
+const RESPONSE_PROTOCOL: HeaderName = HeaderName::from_static("x-quorate-protocol");
 const CLUSTER: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 const MEMBER: HeaderName = HeaderName::from_static("x-quorate-member");
 const RECIPIENT: HeaderName = HeaderName::from_static("x-quorate-wanted");
 const DIRECTORY: HeaderName = HeaderName::from_static("x-quorate-directory");
-/// Older versions do not send it.
 const PROOF: HeaderName = HeaderName::from_static("x-quorate-proof");
 const INCARNATION: HeaderName = HeaderName::from_static("x-quorate-incarnation");
 /// The caller's peer URLs, for a member that was offline when the caller was added.
 const URLS: HeaderName = HeaderName::from_static("x-quorate-peer-urls");
-/// The newest command format that the member reads. The first versions do not send it.
+/// The newest command format that the member reads.
 const FORMAT: HeaderName = HeaderName::from_static("x-quorate-format");
 const LAST_INDEX: HeaderName = HeaderName::from_static("x-quorate-last-index");
-/// Older versions do not send these.
 const TERM: HeaderName = HeaderName::from_static("x-quorate-term");
 const LINEAGE: HeaderName = HeaderName::from_static("x-quorate-lineage");
 const PROCESS: HeaderName = HeaderName::from_static("x-quorate-process");
 const DUPLEX: HeaderName = HeaderName::from_static("x-quorate-duplex");
-const KEEPALIVES: HeaderName = HeaderName::from_static("x-quorate-keepalives");
 const LEADER_KNOWN: HeaderName = HeaderName::from_static("x-quorate-has-leader");
 const RESCUED: HeaderName = HeaderName::from_static("x-quorate-rescued");
 const HINT: HeaderName = HeaderName::from_static("x-quorate-hint");
 const REVISION: HeaderName = HeaderName::from_static("x-quorate-revision");
 const WRITTEN_AT: HeaderName = HeaderName::from_static("x-quorate-written-at");
 const STOPPED: HeaderName = HeaderName::from_static("x-quorate-stopped");
+
+/// Names this server's protocol in a response of its peer port.
+pub fn write_protocol(headers: &mut HeaderMap) {
+    headers.insert(RESPONSE_PROTOCOL, HeaderValue::from_static(PROTOCOL));
+}
+
+/// Whether a response is from an older build, provided that it is from a Quorate server.
+pub fn is_older_response(headers: &HeaderMap) -> bool {
+    let theirs = headers.get(RESPONSE_PROTOCOL).and_then(|value| value.to_str().ok());
+    check_protocol(theirs) == Err(PeerRefusal::OlderProtocol)
+}
+
+/// Whether a response to `GET /members` is from etcd or Quorate, and not from a proxy.
+pub(super) fn names_cluster(headers: &HeaderMap) -> bool {
+    headers.contains_key(CLUSTER)
+}
 
 /// Writes a hello to the headers of a request or a response.
 pub(super) fn write(hello: &Hello, headers: &mut HeaderMap) {
@@ -64,7 +81,6 @@ pub(super) fn write(hello: &Hello, headers: &mut HeaderMap) {
         (TERM, u128::from(hello.term)),
         (FORMAT, u128::from(hello.format)),
         (DUPLEX, u128::from(hello.is_duplex)),
-        (KEEPALIVES, u128::from(hello.has_keepalives)),
         (LEADER_KNOWN, u128::from(hello.has_leader)),
     ] {
         let value = HeaderValue::from_str(&format!("{number:x}"));
@@ -90,20 +106,20 @@ pub(super) fn read(headers: &HeaderMap) -> Option<Hello> {
         recipient: number_64(RECIPIENT)?,
         hint: headers.get(HINT).and_then(|url| url.to_str().ok()).map(str::to_owned),
         storage: StorageId { directory: number(DIRECTORY)?, incarnation: number_64(INCARNATION)? },
-        process: number_64(PROCESS).unwrap_or_default(),
-        proof: number(PROOF).unwrap_or_default(),
+        process: number_64(PROCESS)?,
+        proof: number(PROOF)?,
         last_index: number_64(LAST_INDEX)?,
-        term: number_64(TERM).unwrap_or_default(),
-        format: number(FORMAT).map_or(1, |format| format.try_into().unwrap_or(u8::MAX)),
-        is_duplex: number(DUPLEX) == Some(1),
-        has_keepalives: number(KEEPALIVES) == Some(1),
-        // Older versions never stop for a rescue.
-        has_leader: number(LEADER_KNOWN) != Some(0),
-        lineage: match headers.get(LINEAGE) {
-            Some(value) => Lineage::decode(value.to_str().ok()?)?,
-            None => Lineage::default(),
-        },
+        term: number_64(TERM)?,
+        format: number(FORMAT)?.try_into().unwrap_or(u8::MAX),
+        is_duplex: number(DUPLEX)? == 1,
+        has_leader: number(LEADER_KNOWN)? == 1,
+        lineage: Lineage::decode(headers.get(LINEAGE)?.to_str().ok()?)?,
     })
+}
+
+/// The sender of a hello that may be incomplete.
+pub(super) fn read_member(headers: &HeaderMap) -> Option<u64> {
+    u64::from_str_radix(headers.get(MEMBER)?.to_str().ok()?, 16).ok()
 }
 
 /// Writes the sender's cluster and last write to a hello or a refusal, for the operator of a peer
@@ -175,7 +191,6 @@ mod tests {
             recipient: 0x8e9e_05c5_2164_694d,
             format: 3,
             is_duplex: true,
-            has_keepalives: true,
             has_leader: false,
             hint: Some("http://a:1".to_owned()),
             lineage: Lineage::decode("1=a,2=b").expect("a valid lineage"),
@@ -187,10 +202,7 @@ mod tests {
         let hello = hello();
         let mut headers = HeaderMap::new();
         write(&hello, &mut headers);
-        assert_eq!(read(&headers), Some(hello.clone()));
-        headers.remove("x-quorate-format");
-        let older = Hello { format: 1, ..hello };
-        assert_eq!(read(&headers), Some(older));
+        assert_eq!(read(&headers), Some(hello));
         headers.remove("x-quorate-directory");
         assert_eq!(read(&headers), None);
     }

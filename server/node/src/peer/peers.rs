@@ -116,7 +116,6 @@ impl Peers {
         let sent = quorate_member::Monotonic(sent / 1_000_000);
         self.admission.handshake().note_pong(member, sent);
         self.base.process.metrics().peers.round_trip(member, took);
-        // The first versions did not send their time.
         if let Ok(theirs) = read.u64() {
             self.compare_clocks(member, UnixMs(theirs), wall_clock(), took);
         }

@@ -5,8 +5,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_driver::{ConnectionId, NetworkInput, Peer, Purpose, Traffic};
-use quorate_member::Member;
-use quorate_store::command::COMPRESSION_FORMAT;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::task::AbortHandle;
 
@@ -121,11 +119,8 @@ impl Sockets {
         if let Some(frames) = socket.frames.take() {
             return Pipe::Receive(frames);
         }
-        // During a rolling upgrade, the receiver may not support compression yet.
-        let all_read = |member: &mut Member| member.consensus().all_read(COMPRESSION_FORMAT);
-        let may_compress = self.peers.base.cluster.member.with(all_read);
         let (sender, frames) = channel(QUEUED_FRAMES);
-        self.order(id, Order::WriteState { frames, may_compress });
+        self.order(id, Order::WriteState(frames));
         Pipe::Send(sender)
     }
 

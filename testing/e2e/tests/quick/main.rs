@@ -19,6 +19,7 @@ mod join;
 #[cfg(target_os = "linux")]
 mod no_fsync;
 mod older_format;
+mod older_peer;
 mod prefix;
 mod recovery;
 mod rescue;

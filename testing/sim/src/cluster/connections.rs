@@ -127,7 +127,6 @@ impl Cluster {
             incarnation: self.member(member).expect("it runs").incarnation(),
             format: FORMAT,
             is_duplex: self.plan.is_duplex,
-            has_keepalives: true,
         }
     }
 }

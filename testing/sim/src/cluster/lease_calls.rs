@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_member::{LeaseCall, LeaseQuery, LeaseRemaining, LeaseStep};
-use quorate_store::Operation;
 use quorate_store::command::RequestId;
 
 use super::Cluster;
@@ -64,7 +63,7 @@ enum Wait {
     /// The number of the request.
     Response(u64),
     Read(ReadKey),
-    Proposals(Vec<RequestId>),
+    Proposal(RequestId),
 }
 
 /// Requests and responses in flight.
@@ -177,15 +176,12 @@ impl Call {
             },
             Wait::Read(key) if cluster.requests.is_reading(key) => return is_due.then_some(None),
             Wait::Read(_) => LeaseStep::LookUp,
-            Wait::Proposals(requests) if requests.iter().any(is_pending) => {
-                return is_due.then_some(None);
-            }
-            Wait::Proposals(requests) => {
-                let reply = |request| Some(cluster.outcome_of(request)?.result.ok());
-                let Some(replies) = requests.iter().map(reply).collect() else {
+            Wait::Proposal(request) if is_pending(request) => return is_due.then_some(None),
+            Wait::Proposal(request) => {
+                let Some(outcome) = cluster.outcome_of(request) else {
                     return Some(None);
                 };
-                self.machine.logged(replies)
+                self.machine.logged(outcome.result.ok())
             }
         };
         self.perform(step, cluster, links)
@@ -222,11 +218,9 @@ impl Call {
                 links.stats.caught_up += 1;
                 (cluster.start_read(id).map(Wait::Read), timeout)
             }
-            LeaseStep::Propose(commands) => {
-                links.stats.logged += commands.len() as u64;
-                let propose = |command: &Operation| cluster.propose(id, command);
-                let requests: Option<_> = commands.iter().map(propose).collect();
-                (requests.map(Wait::Proposals), timeout)
+            LeaseStep::Propose(renewal) => {
+                links.stats.logged += 1;
+                (cluster.propose(id, &renewal).map(Wait::Proposal), timeout)
             }
             LeaseStep::Respond(results) => return Some(Some(results)),
             LeaseStep::NoLeader | LeaseStep::TimedOut => {

@@ -249,6 +249,7 @@ impl Site {
 fn name(refusal: &PeerRefusal) -> &'static str {
     match refusal {
         PeerRefusal::InvalidHello | PeerRefusal::NoUpgrade => "refuses an invalid hello",
+        PeerRefusal::OlderProtocol => "refuses an older protocol",
         PeerRefusal::Cluster { .. } => "refuses another cluster",
         PeerRefusal::Lineage { .. } => "refuses another lineage",
         PeerRefusal::Rescued(_) => "proves a rescue",

@@ -15,12 +15,10 @@ use super::shared::REQUEST_TIMEOUT;
 use crate::http::HttpResponse;
 
 /// Errors after which the request was certainly not executed.
-const NOT_DONE: [&str; 4] = [
+const NOT_DONE: [&str; 3] = [
     "etcdserver: no leader",
     "etcdserver: too many requests",
     "etcdserver: this member is not receiving updates from the cluster: use another endpoint",
-    // The same error from 0.1.0.
-    "etcdserver: this member does not receive the cluster's changes: use another endpoint",
 ];
 
 /// Sends a request and reads its response.

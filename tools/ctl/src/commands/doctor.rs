@@ -32,7 +32,7 @@ const NEEDS_QUORATE: [Check; 11] = [
     Check::Security,
 ];
 
-const OTHER_SERVER: &str = "the server is running etcd or an older version of Quorate";
+const OTHER_SERVER: &str = "the server is running etcd";
 
 /// Diagnose problems and suggest fixes.
 ///
@@ -98,7 +98,7 @@ async fn examine_report(mut report: Report) -> Examination {
     Examination {
         findings: report.findings,
         notes: moved_directories(&report.cluster),
-        skip_reason: report.is_from_older_version.then_some(OTHER_SERVER),
+        skip_reason: None,
     }
 }
 

@@ -63,7 +63,6 @@ impl Du {
             By::Writes => return print_writes(context, &self.writes(context, &prefix).await?),
         };
         let usage = self.usage(context, &prefix, grouping).await?;
-        check_grouping(usage.grouping(), grouping)?;
         print_usage(context, &usage)?;
         // Other formats have one response.
         let is_text = matches!(context.print.format, Format::Simple | Format::Table);
@@ -78,7 +77,7 @@ impl Du {
         let root = format!("{}/", self.etcd_prefix.trim_end_matches('/')).into_bytes();
         for grouping in [Grouping::ByKind, Grouping::ByNamespace] {
             let usage = self.usage(context, &root, grouping).await?;
-            if usage.groups.is_empty() || usage.grouping() != grouping {
+            if usage.groups.is_empty() {
                 return Ok(());
             }
             context.print.line("")?;
@@ -115,18 +114,8 @@ impl Du {
             grouping: Grouping::ByKey.into(),
             ..WritesRequest::default()
         };
-        let response = context.inspect(request).await?;
-        check_grouping(response.grouping(), Grouping::ByKey).map(|()| response)
+        context.inspect(request).await
     }
-}
-
-fn check_grouping(actual: Grouping, requested: Grouping) -> Result<(), Failure> {
-    if actual != requested {
-        return Err(Failure::feature(
-            "this member can only group by prefix: upgrade it, or omit --by",
-        ));
-    }
-    Ok(())
 }
 
 fn print_usage(context: &Context, response: &UsageResponse) -> Result<(), Failure> {

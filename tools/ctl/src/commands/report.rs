@@ -8,13 +8,12 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
 use quorate_client::cli::failure::Failure;
 use quorate_client::{Client, Error, Reason, Settings};
-use quorate_diagnosis::{Check, TWO_HISTORIES_ADVICE, diagnose_without_state, note_running};
+use quorate_diagnosis::{Check, TWO_HISTORIES_ADVICE, note_running};
 use quorate_member::handshake::Lineage;
 use quorate_proto::inspect::{
     Finding, LastWrite, Member, MembersRequest, MembersResponse, Severity,
 };
 
-use crate::commands::endpoint::different_clusters;
 use crate::context::member_client;
 
 /// The cause if the response from the URL of a member has another id.
@@ -26,24 +25,14 @@ pub(super) struct Report {
     pub(super) cluster: MembersResponse,
     /// The most urgent first.
     pub(super) findings: Vec<Finding>,
-    /// The member has sent no findings, so they were derived from its response.
-    pub(super) is_from_older_version: bool,
     /// The client that the member has accepted.
     pub(super) client: Client,
 }
 
 impl Report {
-    /// Writes nothing to the cluster, unless a member of an older version needs a login.
+    /// Writes nothing to the cluster.
     pub(super) async fn fetch(client: &Client) -> Result<Self, Error> {
-        match Self::fetch_with(without_token(client)?).await {
-            Err(error) if error.reason() == Some(Reason::InvalidToken) => {
-                Self::fetch_with(client.clone()).await
-            }
-            result => result,
-        }
-    }
-
-    async fn fetch_with(client: Client) -> Result<Self, Error> {
+        let client = without_token(client)?;
         let (cluster, responses) = tokio::join!(client.read(MembersRequest {}), ask_each(&client));
         let cluster = cluster?;
         if let Some(problem) = compare(&responses) {
@@ -87,13 +76,8 @@ impl Report {
     }
 
     pub(super) fn new(mut cluster: MembersResponse, client: Client) -> Self {
-        let diagnosis = cluster.diagnosis.take();
-        let is_from_older_version = diagnosis.is_none();
-        let findings = match diagnosis {
-            Some(diagnosis) => diagnosis.findings,
-            None => diagnose_without_state(&cluster),
-        };
-        Self { cluster, findings, is_from_older_version, client }
+        let findings = cluster.diagnosis.take().unwrap_or_default().findings;
+        Self { cluster, findings, client }
     }
 
     /// The findings that are more than warnings.
@@ -161,11 +145,7 @@ async fn ask_each(client: &Client) -> Vec<(String, MembersResponse)> {
 /// Describes the histories of the endpoints; `None` if they have only one.
 fn compare(responses: &[(String, MembersResponse)]) -> Option<String> {
     let sides = responses.iter().filter_map(|(endpoint, response)| Side::of(endpoint, response));
-    // Version 0.1.0 reports only the id of its cluster.
-    let cluster_ids = responses
-        .iter()
-        .map(|(endpoint, response)| (endpoint, response.header.unwrap_or_default().cluster_id));
-    describe_sides(sides).or_else(|| different_clusters(cluster_ids))
+    describe_sides(sides)
 }
 
 impl<'a> Side<'a> {

@@ -289,8 +289,7 @@ impl Undo {
         if all == 0 && is_folder && !self.keys.prefix && !self.keys.from_key {
             out.line("to undo the keys under this one, use --prefix");
         }
-        // Version 0.1.0 does not name the revision.
-        if all > 0 && preview.to_revision > 0 {
+        if all > 0 {
             let source =
                 if preview.is_from_backup { "the backup" } else { "the cluster's history" };
             out.line(format_args!("source: {source}, at revision {}", preview.to_revision));

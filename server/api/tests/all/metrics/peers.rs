@@ -24,9 +24,11 @@ fn hello(node: &Node, member: u64, urls: &str) -> String {
     let (cluster, target) = (node.cluster_id(), node.member_id());
     format!(
         "GET /quorate/link HTTP/1.1\r\nHost: localhost\r\n\
-         Connection: upgrade\r\nUpgrade: quorate-1\r\n\
+         Connection: upgrade\r\nUpgrade: quorate-2\r\n\
          X-Etcd-Cluster-ID: {cluster:x}\r\nX-Quorate-Member: {member:x}\r\n\
          X-Quorate-Wanted: {target:x}\r\nX-Quorate-Directory: 0\r\nX-Quorate-Incarnation: ff\r\n\
+         X-Quorate-Process: 1\r\nX-Quorate-Proof: 0\r\nX-Quorate-Term: 0\r\nX-Quorate-Format: 6\r\n\
+         X-Quorate-Duplex: 0\r\nX-Quorate-Has-Leader: 0\r\nX-Quorate-Lineage: \r\n\
          X-Quorate-Last-Index: ffffff\r\nX-Quorate-Peer-URLs: {urls}\r\n\r\n"
     )
 }
@@ -99,9 +101,9 @@ fn a_hello_that_a_proxy_has_stripped_of_its_upgrade_is_refused_with_that_reason(
         let member = Member::start().await;
         let hello = hello(&member.node, 0xdead, "").replace(": upgrade", ": close");
         for (from, to, expected) in [
-            ("Upgrade: quorate-1\r\n", "", "`Upgrade: quorate-1`"),
-            ("HTTP/1.1", "HTTP/1.0", "`Upgrade: quorate-1`"),
-            ("quorate-1", "quorate-0", "incompatible versions"),
+            ("Upgrade: quorate-2\r\n", "", "`Upgrade: quorate-2`"),
+            ("HTTP/1.1", "HTTP/1.0", "`Upgrade: quorate-2`"),
+            ("quorate-2", "quorate-0", "incompatible versions"),
         ] {
             let response =
                 http::exchange_async(member.peer.address, &hello.replace(from, to)).await;

@@ -37,7 +37,7 @@ fn pages_of_other_sites_are_kept_out_of_every_port() {
             (metrics, "GET /readyz/data_corruption"),
             (peer, "GET /version"),
             (peer, "GET /members"),
-            (peer, "POST /quorate/late"),
+            (peer, "POST /quorate/2/late"),
         ] {
             for host in ["page.example", "page.example:2379", "10.0.0.1", "localhost.page.example"]
             {

@@ -46,7 +46,7 @@ fn each_listener_checks_hosts_and_no_foreign_page_changes_anything() {
     for header in [("User-Agent", "Mozilla/5.0"), ("Accept-Language", "")] {
         assert_eq!(status(&public, "GET /new", &[header]), 403, "{header:?}");
     }
-    assert_eq!(status(&member.peer, "GET /quorate/late", &[]), 405);
+    assert_eq!(status(&member.peer, "GET /quorate/2/late", &[]), 405);
     assert_eq!(member.revision(), revision);
 
     assert_eq!(status(&public, "POST /v3/kv/range", &rebound), 200);
