@@ -33,9 +33,8 @@ printf '%s\n' root:x:0:0::/root:/sbin/nologin quorate:x:1001:1001::/var/lib/quor
 printf '%s\n' root:x:0: quorate:x:1001: > "$root/etc/group"
 strip -o "$root/usr/bin/quorate" "$programs/quorate"
 chmod 755 "$root/usr/bin/quorate"
-# Hard links, so that `docker cp` and `COPY --from` yield a program.
+# A hard link, so that `docker cp` and `COPY --from` yield a program.
 ln "$root/usr/bin/quorate" "$root/usr/bin/quoratectl"
-ln "$root/usr/bin/quorate" "$root/usr/bin/quorate-fleet"
 # etcd's image has its programs in /usr/local/bin, and its operator starts them by that path.
 for dir in usr/bin usr/local/bin; do
     ln -s /usr/bin/quorate "$root/$dir/etcd"

@@ -23,8 +23,7 @@ cp ../LICENSE "$share/doc/quorate/copyright"
 gzip -9nc ../CHANGELOG.md > "$share/doc/quorate/changelog.gz"
 strip -o "$root/usr/bin/quorate" "$programs/quorate"
 ln -s quorate "$root/usr/bin/quoratectl"
-ln -s quorate "$root/usr/bin/quorate-fleet"
-for name in quorate quoratectl quorate-fleet; do
+for name in quorate quoratectl; do
     ./manual.sh "$root/usr/bin/$name" "$2" "$share/man/man1"
     command=("$root/usr/bin/$name")
     if [ $name = quorate ]; then

@@ -16,8 +16,8 @@ Requires: systemd
 Stores configuration, locks and the state of other systems on one or more machines.
 Existing etcd clients and tools work unchanged.
 
-This package contains the quorate server, the quoratectl command-line client,
-and quorate-fleet, which runs commands on a set of machines.
+This package contains the quorate server and the quoratectl command-line
+client.
 
 %package etcd
 Summary: Drop-in etcd, etcdctl and etcdutl commands for Quorate
@@ -65,7 +65,7 @@ fi
 %preun
 # $1 is the number of versions that remain installed.
 if [ $1 -eq 0 ] && [ -d /run/systemd/system ]; then
-    systemctl disable --now quorate.service quorate-fleet-agent.service quorate-fleet-engine.service
+    systemctl disable --now quorate.service
     systemctl stop 'quorate@*.service'
 fi
 

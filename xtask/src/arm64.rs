@@ -64,7 +64,7 @@ fn build() -> Result<PathBuf> {
 /// Returns a directory with a script for each program.
 fn write_wrappers(qemu: &Path, server: &Path, page_bytes: u32) -> Result<PathBuf> {
     let (dir, qemu, server) = (workspace::empty_dir("arm64")?, qemu.display(), server.display());
-    for name in ["quorate", "quoratectl", "quorate-fleet"] {
+    for name in ["quorate", "quoratectl"] {
         let flags = format!("-L /usr/aarch64-linux-gnu -p {page_bytes} -0 \"$0\"");
         fs::write(dir.join(name), format!("#!/bin/sh\nexec {qemu} {flags} '{server}' \"$@\"\n"))?;
         fs::set_permissions(dir.join(name), fs::Permissions::from_mode(0o755))?;

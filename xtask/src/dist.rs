@@ -84,11 +84,10 @@ fn build() -> Result<PathBuf> {
     quorate_programs::run(&mut zigbuild(&flags.collect::<Vec<_>>())?)?;
     // As in the packages, so that tests of this directory run what users run.
     let dir = programs()?;
-    for link in ["quoratectl", "quorate-fleet"].map(|name| dir.join(name)) {
-        // It may not exist yet. Any other error recurs in the next call.
-        let _ = fs::remove_file(&link);
-        std::os::unix::fs::symlink("quorate", link)?;
-    }
+    let link = dir.join("quoratectl");
+    // It may not exist yet. Any other error recurs in the next call.
+    let _ = fs::remove_file(&link);
+    std::os::unix::fs::symlink("quorate", link)?;
     Ok(dir)
 }
 

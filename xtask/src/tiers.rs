@@ -56,7 +56,12 @@ pub(crate) fn cut_power(options: &[String]) -> Result<()> {
 
 /// Like [`command`], but optimises the tests too. Otherwise their clients limit the load.
 pub(crate) fn optimised_command(target: &str, programs: &Path) -> Command {
-    let flags = ["--release", "--package=quorate-e2e", "--package=quorate-interop"];
+    let flags = [
+        "--release",
+        "--package=quorate-e2e",
+        "--package=quorate-fleet",
+        "--package=quorate-interop",
+    ];
     cargo_test(target, programs, &flags)
 }
 

@@ -1,6 +1,5 @@
-//! What `quoratectl`, `quorate-fleet` and `quorate migrate` share on top of the client library: the
-//! flags for connecting, the time syntax, password prompts, shell completion, notes, progress, and
-//! exit codes.
+//! What command line programs share on top of the client library: the flags for connecting, the
+//! time syntax, password prompts, shell completion, notes, progress, and exit codes.
 //!
 //! Prints no results, and sends no requests.
 
@@ -23,17 +22,12 @@ pub use notes::note;
 
 pub use crate::note;
 
-/// Maximum number of threads that wait for child processes or files.
-const MAX_BLOCKING_THREADS: usize = 1 << 14;
-
 /// Creates a single-threaded runtime with additional threads for blocking work.
 ///
 /// # Errors
 /// If the system denies the required resources.
 pub fn runtime() -> Result<Runtime, Failure> {
-    let mut builder = Builder::new_current_thread();
-    builder.max_blocking_threads(MAX_BLOCKING_THREADS);
-    let runtime = builder.enable_all().build();
+    let runtime = Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| Failure::error(format!("cannot create the runtime: {error}")))
 }
 

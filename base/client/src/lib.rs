@@ -85,11 +85,11 @@
 //!
 //! [`Error::kind`] says what the caller may do next, and [`Error::reason`] names the cause. Texts
 //! are only for people. [`Client::read`] and [`Client::write`] send any request of
-//! [`quorate_proto`].
+//! [`etcdserverpb`].
 //!
 //! ```
+//! use quorate_client::etcdserverpb::LeaseRevokeRequest;
 //! use quorate_client::{Client, ErrorKind, Reason};
-//! use quorate_proto::etcdserverpb::LeaseRevokeRequest;
 //!
 //! # quorate_embedded::block_on(async {
 //! # let member = quorate_embedded::Member::start().await;
@@ -125,10 +125,10 @@ pub use error::{Error, ErrorKind, etcd_reason};
 pub use keys::{Event, Events};
 pub use lock::{LockGuard, Loss};
 pub use login::{Connection, Credentials};
-pub use quorate_proto::Reason;
 pub use quorate_proto::recipes::{
     Compare, Contender, LockGrant, Op, Row, Txn, TxnResponse, prefix_end,
 };
+pub use quorate_proto::{Reason, etcdserverpb, mvccpb};
 pub use session::Session;
 pub use settings::{Notice, NoticeHandler, Settings};
 pub use watcher::Watcher;

@@ -16,10 +16,7 @@ use rustix::fs::{
     AtFlags, FallocateFlags, OFlags, StatxFlags, fallocate, fcntl_setfl, fstatfs, statx,
 };
 use rustix::io::Errno;
-use rustix::process::{
-    DumpableBehavior, Resource, Signal, getrlimit, set_dumpable_behavior,
-    set_parent_process_death_signal,
-};
+use rustix::process::{Resource, Signal, getrlimit, set_parent_process_death_signal};
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 
 use crate::shared::{extend_with_zeros, set_open_file_limit};
@@ -139,24 +136,6 @@ pub fn set_huge_pages(is_enabled: bool) -> bool {
 /// If the system refuses.
 pub fn terminate_with_parent() -> io::Result<()> {
     Ok(set_parent_process_death_signal(Some(Signal::TERM))?)
-}
-
-/// Hides the memory and the environment of this process from other processes of its user.
-/// Returns whether the system supports that.
-///
-/// # Errors
-/// If the system refuses.
-pub fn hide_memory() -> io::Result<bool> {
-    set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
-    Ok(true)
-}
-
-/// A path that starts this program, in this version even if its file was replaced.
-///
-/// # Errors
-/// Never on Linux.
-pub fn own_program() -> io::Result<PathBuf> {
-    Ok("/proc/self/exe".into())
 }
 
 /// Takes a lock that all users of this machine share; `None` if it is taken. Child processes

@@ -134,22 +134,6 @@ pub fn terminate_with_parent() -> io::Result<()> {
     Ok(())
 }
 
-/// Returns `false`: other processes of the same user can read the environment of this one.
-///
-/// # Errors
-/// Only on Linux.
-pub fn hide_memory() -> io::Result<bool> {
-    Ok(false)
-}
-
-/// The path of this program. If its file was replaced, that starts the new version.
-///
-/// # Errors
-/// If the path is unknown.
-pub fn own_program() -> io::Result<PathBuf> {
-    std::env::current_exe()
-}
-
 /// Takes a lock that all users of this machine share; `None` if it is taken. Child processes
 /// inherit the descriptor, and the lock ends when all copies are closed. An empty file remains.
 ///

@@ -100,13 +100,6 @@ macro_rules! test_implementation {
             }
 
             #[test]
-            fn own_program_returns_the_running_executable() {
-                let program = os::own_program().unwrap().canonicalize().unwrap();
-                let running = std::env::current_exe().unwrap();
-                assert_eq!(program, running.canonicalize().unwrap());
-            }
-
-            #[test]
             fn the_limit_of_open_files_is_raised() {
                 let _exclusive = LIMIT.lock().unwrap();
                 crate::shared::set_open_file_limit(Some(200)).unwrap();
@@ -178,7 +171,6 @@ fn the_portable_functions_report_missing_features() {
     assert_eq!(os::is_mapped(&std::env::current_exe().unwrap()), None);
     assert_eq!(os::anonymous_bytes(), None);
     assert!(!os::set_huge_pages(false));
-    assert!(!os::hide_memory().unwrap());
 }
 
 #[cfg(target_os = "linux")]

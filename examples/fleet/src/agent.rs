@@ -23,8 +23,7 @@ use quorate_client::cli::failure::Failure;
 use quorate_client::cli::retries::note_retry;
 use quorate_client::cli::time::seconds;
 use quorate_client::cli::{machine_id, note};
-use quorate_client::{Client, LockGuard, Loss, Session};
-use quorate_proto::recipes::{Compare, Contender, Op, Txn};
+use quorate_client::{Client, Compare, Contender, LockGuard, Loss, Op, Session, Txn};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -108,7 +107,7 @@ impl Agent {
         if !geteuid().is_root() {
             note!("warning: units share the agent's user; run the agent as root to isolate them");
             // Otherwise units could read the password from this process's environment and memory.
-            if !quorate_os::hide_memory()? {
+            if !crate::os::hide_memory()? {
                 note!("warning: on this system, units can read this agent's environment");
             }
         }

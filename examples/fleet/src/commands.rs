@@ -6,10 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::Client;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::note;
-use quorate_proto::recipes::{Compare, Op, Txn};
+use quorate_client::{Client, Compare, Op, Txn};
 use tokio::time::timeout;
 
 use crate::fleet::{Fleet, Run, State, key, wait_for_change};

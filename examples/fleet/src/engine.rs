@@ -10,8 +10,7 @@ use std::time::{Duration, Instant};
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::note;
 use quorate_client::cli::retries::note_retry;
-use quorate_client::{Client, LockGuard};
-use quorate_proto::recipes::{Compare, Contender, Op, Txn};
+use quorate_client::{Client, Compare, Contender, LockGuard, Op, Txn};
 
 use crate::fleet::{Fleet, key, wait_for_change};
 use crate::schedule::schedule;

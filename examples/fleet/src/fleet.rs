@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_client::cli::failure::Failure;
+use quorate_client::etcdserverpb::{RangeRequest, WatchCreateRequest};
+use quorate_client::mvccpb::KeyValue;
 use quorate_client::{Client, Watcher, prefix_end};
-use quorate_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
-use quorate_proto::mvccpb::KeyValue;
 use serde::{Deserialize, Serialize};
 
 use crate::schedule::{Plan, Units};

@@ -7,7 +7,7 @@
 //! Stores nothing outside the cluster except the output and directories of units, and uses clocks
 //! only to measure the length of leases.
 //!
-//! Guarantees: docs/guide/fleet.md.
+//! It is an example, and uses Quorate only through [`quorate_client`]. Guarantees: README.md.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
@@ -17,6 +17,7 @@ mod engine;
 mod fleet;
 mod keeper;
 mod launch;
+mod os;
 mod schedule;
 mod unit;
 
@@ -30,11 +31,14 @@ use quorate_client::Client;
 use quorate_client::cli::completion::Completion;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::flags::{ConnectionFlags, flags_from_variables, with_global_flags};
-use quorate_client::cli::runtime;
 use quorate_client::cli::suggestions::without_hidden;
+use tokio::runtime::{Builder, Runtime};
 
 use agent::Agent;
 use unit::{Instance, name};
+
+/// An agent waits for each of its commands on a thread.
+const MAX_BLOCKING_THREADS: usize = 1 << 14;
 
 /// Keep commands running on a set of machines.
 #[derive(Parser)]
@@ -108,8 +112,7 @@ fn parse(
     Cli::from_arg_matches(&matches.map_err(|error| without_hidden(error, &command))?)
 }
 
-/// Executes the command line of this process.
-pub fn main() -> ExitCode {
+fn main() -> ExitCode {
     let cli = parse(std::env::args_os().collect(), std::env::vars_os());
     let Cli { connection, command } = cli.unwrap_or_else(|error| error.exit());
     let done = match command {
@@ -120,6 +123,12 @@ pub fn main() -> ExitCode {
         command => runtime().and_then(|runtime| runtime.block_on(run(connection, command))),
     };
     done.map_or_else(|failure| failure.report(), |()| ExitCode::SUCCESS)
+}
+
+fn runtime() -> Result<Runtime, Failure> {
+    let mut builder = Builder::new_current_thread();
+    builder.max_blocking_threads(MAX_BLOCKING_THREADS).enable_all();
+    builder.build().map_err(|error| Failure::error(format!("cannot create the runtime: {error}")))
 }
 
 async fn run(connection: ConnectionFlags, command: Command) -> Result<(), Failure> {

@@ -4,10 +4,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 
 use quorate_testkit::{
-    Member, Output, Process, Signal, cluster, program, run, scratch, wait_for, wait_until,
+    Member, Output, Process, Signal, cluster, run, scratch, wait_for, wait_until,
 };
 use serde_json::{Value, json};
 
+const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate-fleet");
 const PASSWORD: &str = "agentpassword";
 
 /// A member with authentication, an engine and an agent.
@@ -32,7 +33,7 @@ impl Fleet {
     }
 
     fn command(&self, args: &[&str]) -> Command {
-        let mut command = program("quorate-fleet");
+        let mut command = Command::new(PROGRAM);
         command.args(args);
         command.env("ETCDCTL_ENDPOINTS", self.member.url());
         command.env("ETCDCTL_USER", format!("root:{PASSWORD}"));
@@ -170,7 +171,7 @@ fn a_changed_unit_is_not_reported_as_running_while_its_earlier_version_runs() {
 fn a_keeper_does_not_start_a_command_after_its_deadline() {
     let dir = scratch();
     let launch = json!({"command": ["/bin/sleep", "1000"], "environment": {}, "home": dir.path()});
-    let mut keeper = Process::spawn(program("quorate-fleet").arg("keep"));
+    let mut keeper = Process::spawn(Command::new(PROGRAM).arg("keep"));
     keeper.write(&format!("{launch}\n1\n"));
     let output = keeper.wait();
     assert_eq!(output.code, Some(127), "{output:?}");
@@ -196,22 +197,16 @@ fn the_largest_unit_is_assigned_in_several_transactions() {
     let unit = json!({"command": ["a".repeat(9_950)], "count": 300, "started": true});
     member.put("/fleet/units/large", &unit.to_string());
     member.put("/fleet/machines/a/1", "{}");
-    let mut engine = program("quorate-fleet");
+    let mut engine = Command::new(PROGRAM);
     let _engine = Process::spawn(engine.args(["engine", "--endpoints", &member.url()]));
     wait_until("the last assignment", || member.get("/fleet/work/large/300").is_some());
 }
 
 #[test]
 fn a_password_in_an_endpoint_is_not_printed() {
-    for (name, command) in [
-        ("quorate-fleet", &["list-units"][..]),
-        ("quoratectl", &["endpoint", "health"]),
-        ("quoratectl", &["doctor"]),
-    ] {
-        for endpoint in ["http://ann:secret@127.0.0.1:1", "ann:secret/@localhost:1"] {
-            let mut program = program(name);
-            let text = run(program.args(command).args(["--endpoints", endpoint])).failure();
-            assert!(text.contains("--user") && !text.contains("secret"), "{text}");
-        }
+    for endpoint in ["http://ann:secret@127.0.0.1:1", "ann:secret/@localhost:1"] {
+        let text =
+            run(Command::new(PROGRAM).args(["list-units", "--endpoints", endpoint])).failure();
+        assert!(text.contains("--user") && !text.contains("secret"), "{text}");
     }
 }

@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 /// The top-level folders whose subdirectories are crates, as layers: each uses only the ones
-/// before it. All but the last are the product.
-pub const CRATE_FOLDERS: [&str; 6] = ["core", "base", "operations", "server", "tools", "testing"];
+/// before it. All but the last two are the product.
+pub const CRATE_FOLDERS: [&str; 7] =
+    ["core", "base", "operations", "server", "tools", "examples", "testing"];
 
 /// Returns the repository's root.
 pub fn root() -> &'static Path {

@@ -18,6 +18,7 @@
 //! | `QUORATE_SEED` | repeats the random choices of a run |
 //! | `QUORATE_SOAK` | selects the long form of tests; minutes for those that have no other limit |
 
+pub mod applications;
 pub mod certificates;
 pub mod chaos;
 pub mod damage;

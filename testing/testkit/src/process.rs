@@ -12,10 +12,10 @@ use tempfile::{NamedTempFile, TempDir};
 
 use crate::{TIMEOUT, try_wait_for, wait_until};
 
-/// Returns the path of `quorate`, `quoratectl` or `quorate-fleet`.
+/// Returns the path of `quorate` or `quoratectl`.
 ///
 /// They are taken from the directory in `QUORATE_PROGRAMS`, or else built from the sources. Then
-/// the clients are links to `quorate`, as in the packages.
+/// the client is a link to `quorate`, as in the packages.
 pub fn program_path(name: &str) -> PathBuf {
     static SERVER: LazyLock<PathBuf> = LazyLock::new(|| {
         std::env::var_os("CARGO_BIN_EXE_quorate").map_or_else(build, PathBuf::from)

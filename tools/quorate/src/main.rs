@@ -3,7 +3,6 @@
 //! | name | runs |
 //! |---|---|
 //! | `quoratectl`, `etcdctl` | the command line client |
-//! | `quorate-fleet` | fleet's engine, agent and commands |
 //! | `etcdutl` | the commands of etcd's offline tool |
 //! | any other, such as `quorate` or `etcd` | the server, or the command in its first argument |
 
@@ -32,8 +31,6 @@ fn main() -> ExitCode {
     // A client that was saved under a name such as `quoratectl-0.2` must not start a server.
     if name.contains("quoratectl") || name.contains("etcdctl") {
         quorate_ctl::main()
-    } else if name.contains("quorate-fleet") {
-        quorate_fleet::main()
     } else if name == "etcdutl" {
         etcdutl::run()
     } else {

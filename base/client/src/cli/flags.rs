@@ -1,4 +1,4 @@
-//! The global flags of `quoratectl` and `quorate-fleet`: how to connect to a cluster.
+//! The global flags of `quoratectl`: how to connect to a cluster.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

@@ -3,7 +3,7 @@
 /// A setting as the library's messages name it, and what a program shows instead.
 pub type Flag = (&'static str, &'static str);
 
-/// The flags of `quoratectl` and `quorate-fleet`. The pair comes before its parts.
+/// The flags of `quoratectl`. The pair comes before its parts.
 const FLAGS: [Flag; 9] = [
     ("`endpoints`", "--endpoints"),
     ("`user`", "--user"),

@@ -15,9 +15,9 @@ use anyhow::{Context, Result, ensure};
 use fastrand::Rng;
 use serde_json::json;
 
-use super::{Client, Cluster, fault_time};
 use quorate_programs::output;
-use quorate_testkit::{Process, Signal, scratch, seed, try_wait_for, wait_until};
+use quorate_testkit::applications::{Client, Cluster, fault_time};
+use quorate_testkit::{Process, Signal, program_path, scratch, seed, try_wait_for, wait_until};
 
 const AGENTS: usize = 10;
 const ENGINES: usize = 3;
@@ -35,9 +35,9 @@ exec sleep 1000000"#;
 #[test]
 fn units_keep_their_instance_count_while_processes_are_killed() -> Result<()> {
     let (mut rng, dir, mut cluster) = (Rng::with_seed(seed()), scratch(), Cluster::start());
-    let editor = cluster.client("quoratectl");
+    let editor = cluster.client(program_path("quoratectl"));
     let fleet = Fleet {
-        client: cluster.client("quorate-fleet"),
+        client: cluster.client(crate::PROGRAM),
         dir: dir.path().to_owned(),
         user: output(Command::new("id").arg("-un"))?.trim().to_owned(),
     };

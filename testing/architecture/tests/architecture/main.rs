@@ -85,8 +85,8 @@ fn ours(packages: &[Package]) -> Vec<&Package> {
 
 /// Whether a crate's lines count. `planted` only names bugs for the simulator.
 fn is_product(package: &Package) -> bool {
-    let is_in = |folder| package.manifest_path.starts_with(root().join(folder));
-    !is_in("testing") && !is_in("xtask") && package.name != "quorate-planted"
+    layer(&package.manifest_path) < layer(&root().join("examples"))
+        && package.name != "quorate-planted"
 }
 
 fn expect_none(violations: impl IntoIterator<Item = String>) -> Result<()> {

@@ -12,7 +12,6 @@ mod du;
 mod etcdutl;
 mod faults;
 mod findings;
-mod fleet;
 mod history;
 mod http;
 mod join;

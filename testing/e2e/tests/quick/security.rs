@@ -63,3 +63,14 @@ fn guests_exist_only_if_v2_enabled_authentication() {
     assert_eq!(statuses(&member), (200, 200));
     assert_eq!(statuses(&restore(&member)), (200, 200));
 }
+
+#[test]
+fn a_password_in_an_endpoint_is_not_printed() {
+    for command in [&["endpoint", "health"][..], &["doctor"]] {
+        for endpoint in ["http://ann:secret@127.0.0.1:1", "ann:secret/@localhost:1"] {
+            let mut ctl = program("quoratectl");
+            let text = run(ctl.args(command).args(["--endpoints", endpoint])).failure();
+            assert!(text.contains("--user") && !text.contains("secret"), "{text}");
+        }
+    }
+}

@@ -34,12 +34,6 @@ fn locks() -> Result<()> {
     check("docs/guide/locks.md")
 }
 
-#[test]
-fn fleet() -> Result<()> {
-    needs([CURL, ETCD]);
-    check("docs/guide/fleet.md")
-}
-
 fn check(page: &str) -> Result<()> {
     use_own_network();
     let (scratch, programs) = (scratch(), server().with_file_name(""));

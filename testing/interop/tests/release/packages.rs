@@ -34,7 +34,6 @@ $ readlink /proc/$(pidof quorate)/exe
 const RPM: &str = "\
 ```console
 $ systemd-analyze verify --man=no quorate.service quorate@shop.service
-$ systemd-analyze verify --man=no quorate-fleet-agent.service quorate-fleet-engine.service
 $ systemd-analyze security --threshold=20 quorate.service
 …
 $ systemd-analyze security --threshold=20 quorate@shop.service

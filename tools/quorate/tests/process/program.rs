@@ -258,7 +258,6 @@ fn the_executable_acts_by_its_name() {
         ("quoratectl-0.2", "Usage: quoratectl"),
         ("etcdctl", "Usage: etcdctl"),
         ("etcdutl", "Usage: etcdutl"),
-        ("quorate-fleet", "Usage: quorate-fleet"),
     ] {
         let link = dir.path().join(name);
         std::os::unix::fs::symlink(crate::PROGRAM, &link).expect("a link");

@@ -16,9 +16,9 @@ use anyhow::{Context, Result, ensure};
 use fastrand::Rng;
 use serde_json::Value;
 
-use super::{Client, Cluster, fault_time};
 use quorate_programs::output;
-use quorate_testkit::{Process, scratch, seed};
+use quorate_testkit::applications::{Client, Cluster, fault_time};
+use quorate_testkit::{Process, program_path, scratch, seed};
 
 const MACHINES: usize = 20;
 const MAX_DOWN: usize = 3;
@@ -30,7 +30,7 @@ const REBOOT: &str =
 #[test]
 fn at_most_three_machines_reboot_at_once_while_processes_are_killed() -> Result<()> {
     let (seed, dir, mut cluster) = (seed(), scratch(), Cluster::start());
-    let client = cluster.client("quoratectl");
+    let client = cluster.client(program_path("quoratectl"));
     output(client.command().args(["reboot-lock", "set-max", &MAX_DOWN.to_string()]))?;
     let downs = dir.path().join("downs");
     let watch = Process::spawn(client.command().args(["watch", KEY, "--rev=1"]));
