@@ -6,7 +6,6 @@ import { Changes } from "./changes.js";
 import { Clients } from "./clients.js";
 import { cluster, isBlocked, nameOf, refresh, self } from "./cluster.js";
 import { Events } from "./events.js";
-import { Fleet, ROOT as FLEET, RUNTIME_PREFIXES as FLEET_RUNTIME } from "./fleet.js";
 import { date, plural } from "./format.js";
 import { Growth } from "./growth.js";
 import { Keys } from "./keys.js";
@@ -34,7 +33,6 @@ const PAGES = [
   ["leases", "Leases", Leases, needsLeases],
   ["locks", "Locks", Locks, needsLeases],
   ["reboot", "Reboot lock", Reboot, needsPrefix(REBOOT_LOCK), hasKeys(REBOOT_LOCK)],
-  ["fleet", "Fleet", Fleet, needsPrefix(FLEET), hasKeys(...FLEET_RUNTIME)],
   ["users", "Users", Users, needsRoot],
   ["backup", "Backup", Backup, needsRoot],
 ];

@@ -20,11 +20,10 @@ export const needsPrefix = (prefix) => mayCall("/v3/kv/range", {
 /** Seconds between two tests of whether a feature is in use. */
 const USE_INTERVAL = 30;
 
-/** Tests of whether a feature is in use: one of its prefixes has a key that the user may read. */
-export const hasKeys = (...prefixes) => async (signal) => {
-  const list = (prefix) => call("/v3/inspect/names", { prefix: toBase64(prefix), limit: 1 }, signal);
-  const results = await Promise.allSettled(prefixes.map(list));
-  return results.some(({ value }) => value?.names);
+/** Tests of whether a feature is in use: its prefix has a key that the user may read. */
+export const hasKeys = (prefix) => async (signal) => {
+  const listing = call("/v3/inspect/names", { prefix: toBase64(prefix), limit: 1 }, signal);
+  return listing.then(({ names }) => Boolean(names), () => false);
 };
 
 /** The pages that the user may see, and that are in use or open. */

@@ -23,7 +23,7 @@ URLS = MEMBERS[::2]
 PIDS = dict(zip(URLS, map(int, MEMBERS[1::2])))
 HOME = URLS[0] + "/ui/"
 REBOOT_LOCK = "/coreos.com/updateengine/rebootlock/semaphore"
-PAGES = ["Overview", "Events", "Keys", "Changes", "Growth", "Clients", "Leases", "Locks", "Reboot lock", "Fleet", "Users", "Backup"]
+PAGES = ["Overview", "Events", "Keys", "Changes", "Growth", "Clients", "Leases", "Locks", "Reboot lock", "Users", "Backup"]
 # The machine may be busy.
 LIMIT_MS = 30_000
 FLAGS = ["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
@@ -64,15 +64,13 @@ def open_key(page, key):
 
 
 def test_unused_pages_are_hidden_but_can_be_opened(page):
-    put("/fleet/units/web", "{}")
     page.goto(HOME + "#/reboot")
     page.reload()
     links = page.get_by_role("navigation", name="Pages").get_by_role("link")
-    optional = links.filter(has_text=re.compile("Reboot lock|Fleet"))
-    expect(optional).to_have_text(["Reboot lock"])
-    put("/fleet/machines/host-a/1", '{"disk":"ssd"}')
+    optional = links.filter(has_text="Reboot lock")
+    expect(optional).to_have_count(1)
     page.goto(HOME)
-    expect(optional).to_have_text(["Fleet"])
+    expect(optional).to_have_count(0)
 
 
 def test_every_page_has_content(page):
@@ -86,14 +84,11 @@ def test_every_page_has_content(page):
     lease = call("lease/grant", TTL="600")["ID"]
     put(f"/locks/deploy/{int(lease):x}", "", lease=lease)
     put(REBOOT_LOCK, '{"semaphore":1,"max":2,"holders":["m7"],"since":{"m7":1}}')
-    put("/fleet/units/web", '{"command":["httpd"],"started":true}')
-    put("/fleet/machines/host-a/1", '{"disk":"ssd"}')
-    put("/fleet/work/web/1", '{"machine":"host-a","command":["httpd"],"restart":"always"}')
     put("/registry/health", "")
     page.reload()
     expected = {
         "Overview": "All 3 members are up", "Keys": "app/", "Growth": "/many/", "Clients": "127.0.0.1",
-        "Leases": f"{int(lease):x}", "Locks": "/locks/deploy", "Reboot lock": "m7", "Fleet": "httpd",
+        "Leases": f"{int(lease):x}", "Locks": "/locks/deploy", "Reboot lock": "m7",
         "Changes": "/registry/health", "Users": "alice", "Backup": "Download snapshot", "Events": "became the leader in term",
     }
     for name in PAGES:
@@ -664,10 +659,6 @@ def test_leases_locks_and_machines_are_managed(page):
     agree(page, "Release slot")
     expect(page.get_by_role("listitem")).to_have_text(["free"] * 3)
     assert json.loads(read(REBOOT_LOCK)) == {"semaphore": 3, "max": 3, "holders": None, "since": {}}
-    go(page, "Fleet")
-    page.get_by_role("button", name="Stop").click()
-    expect(page.get_by_role("button", name="Start")).to_be_visible()
-    assert json.loads(read("/fleet/units/web"))["started"] is False
 
 
 def test_a_connection_to_another_member_is_closed(page):
@@ -722,7 +713,6 @@ def test_hostile_text_is_shown_and_never_run(page):
     put("/hostile/\u202egnp.exe", '{"\u202ea": "\\u0000</pre>"}')
     lease = call("lease/grant", TTL="600")["ID"]
     put(f"{key}/{int(lease):x}", script, lease=lease)
-    put(f"/fleet/units/{script.replace('/', '')}", json.dumps({"command": [script]}))
     put(REBOOT_LOCK,
         json.dumps({"semaphore": 0, "max": 1, "holders": [script], "since": {}}))
     go(page, "Keys")
@@ -852,16 +842,16 @@ def test_a_user_sees_only_what_it_may(page):
         page.get_by_role("button", name="Sign in").click()
         offered = page.get_by_role("navigation", name="Pages").get_by_role("link")
         expect(page.get_by_role("main")).to_contain_text("with the root role")
-        expect(offered.filter(has_text=re.compile("Events|Growth|Clients|Reboot lock|Fleet|Users|Backup"))).to_have_count(0)
+        expect(offered.filter(has_text=re.compile("Events|Growth|Clients|Reboot lock|Users|Backup"))).to_have_count(0)
         expect(page.get_by_role("table", name="Members")).to_contain_text(URLS[1])
         expect(page.get_by_role("main")).not_to_contain_text("unknown")
         page.goto(HOME + "#/users")
         expect(page.locator(".failure")).to_contain_text("permission denied")
-        permission = {"key": base64.b64encode(b"/fleet/").decode(), "range_end": base64.b64encode(b"/fleet0").decode()}
+        permission = {"key": base64.b64encode(b"/coreos.com/").decode(), "range_end": base64.b64encode(b"/coreos.com0").decode()}
         root = call("auth/authenticate", name="root", password="root's")["token"]
         call("auth/role/grant", token=root, name="reader", perm=permission)
         page.reload()
-        expect(offered.filter(has_text=re.compile("Growth|Reboot lock|Fleet"))).to_have_text(["Fleet"])
+        expect(offered.filter(has_text=re.compile("Growth|Reboot lock"))).to_have_text(["Reboot lock"])
         go(page, "Keys")
         page.get_by_role("treeitem", name="/app/").click()
         page.get_by_role("treeitem", name="config").click()

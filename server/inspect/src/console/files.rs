@@ -32,7 +32,6 @@ const FILES: &[(&str, &[u8])] = files! {
     "editor.js"
     "events.js"
     "export.js"
-    "fleet.js"
     "folder.js"
     "format.js"
     "frame.css"

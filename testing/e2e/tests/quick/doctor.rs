@@ -212,7 +212,6 @@ fn the_demo_has_sample_data_for_every_page_of_the_console() {
         ("history /registry/configmaps/shop/prices", ", deleted"),
         ("get /registry/secrets/ --prefix --decode", "user: (hidden)"),
         ("get /locks/billing/ --prefix", "10.0.0.12"),
-        ("get /fleet/units/worker", "sleep"),
         ("lease list", "found 3 leases"),
         ("reboot-lock status", "node-3"),
         ("user get checkout", "config-reader"),

@@ -19,13 +19,10 @@ const LEASE_SECONDS: u64 = 60;
 /// The key that `u` deletes and restores.
 pub(super) const UNDO_KEY: &str = "/config/motd";
 /// Keys without a lease.
-const KEYS: [(&str, &str); 6] = [
+const KEYS: [(&str, &str); 4] = [
     ("/config/checkout", r#"{"workers": 16, "log_level": "info"}"#),
     ("/config/search", r#"{"workers": 4, "index": "products-7"}"#),
     ("/feature-flags/new-cart", "true"),
-    // A real engine and agent can run these.
-    ("/fleet/units/worker", r#"{"command": ["sleep", "86400"], "count": 2, "started": true}"#),
-    ("/fleet/units/report", r#"{"command": ["date"]}"#),
     (UNDO_KEY, "Welcome to the shop."),
 ];
 /// The id of each lease, and the address and value of the service that holds it.
