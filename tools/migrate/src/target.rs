@@ -19,7 +19,7 @@ use crate::stop::{RequestError, Stop};
 use crate::window::Window;
 
 /// Ends the message of a write for which the target has no space.
-pub(crate) const NO_SPACE_ADVICE: &str =
+const NO_SPACE_ADVICE: &str =
     ": free up disk space in the new cluster, or raise its --quota-backend-bytes or memory limit";
 
 /// Separates nothing, so that the names below the empty prefix are all keys.
@@ -34,6 +34,7 @@ pub(crate) struct Target {
     /// The attempt that this process has begun last.
     attempt: Cell<u64>,
     has_sent_end: Cell<bool>,
+    was_full: Cell<bool>,
     pub(crate) window: Cell<Window>,
     pub(crate) env: Env,
 }
@@ -46,6 +47,7 @@ impl Target {
             compacted: Cell::new(-1),
             attempt: Cell::new(0),
             has_sent_end: Cell::new(false),
+            was_full: Cell::new(false),
             window: Cell::new(Window::new(env.limits.in_flight_bytes)),
             env: env.clone(),
         }
@@ -54,6 +56,11 @@ impl Target {
     /// Whether this process has sent a request that may have let clients write.
     pub(crate) fn has_sent_end(&self) -> bool {
         self.has_sent_end.get()
+    }
+
+    /// Whether the cluster has refused a request for lack of space since the last call.
+    pub(crate) fn take_was_full(&self) -> bool {
+        self.was_full.take()
     }
 
     /// Whether this process has called [`Self::begin_attempt`], which also completes a return.
@@ -212,6 +219,7 @@ impl Target {
     fn accept(&self, result: Result<StatusResponse, RequestError>) -> Result<StatusResponse, Stop> {
         let response = result.map_err(|mut error| {
             if error.reason == Some(Reason::NoSpace) {
+                self.was_full.set(true);
                 error.text += NO_SPACE_ADVICE;
             }
             error

@@ -27,7 +27,7 @@ use crate::env::race;
 use crate::pair::Pair;
 use crate::stop::Stop;
 use checks::{Comparison, Interruption};
-use report::{Check, Outcome, Report};
+use report::{Cause, Check, Outcome, Report};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 /// Time between two readings of the copy's memory and disk usage.
@@ -69,7 +69,8 @@ impl<'a> Verifier<'a> {
 
     /// Records why the copy or a check was interrupted, such as a full quota.
     pub(crate) fn record_error(&self, error: &str) {
-        self.report.borrow_mut().interrupt(error);
+        let cause = if self.pair.target.take_was_full() { Cause::NoSpace } else { Cause::Other };
+        self.report.borrow_mut().interrupt(cause, error);
         self.publish();
     }
 
@@ -115,7 +116,7 @@ impl<'a> Verifier<'a> {
         let mut report = self.report.borrow_mut();
         // A stuck copy still compares as equal, so only progress ends an interruption.
         if revision > report.revision || revision == latest.revision {
-            report.is_interrupted = false;
+            report.interruption = None;
             self.backoff.reset();
         }
         report.revision = revision;

@@ -10,7 +10,6 @@ use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::size::size;
 
 use super::difference::{Difference, quote};
-use crate::target::NO_SPACE_ADVICE;
 
 /// Keys that the report names for each check, and for the limits.
 pub(super) const MAX_FINDINGS: usize = 100;
@@ -31,6 +30,14 @@ const CAPACITIES: [[&str; 4]; 3] = [
         "--memory-limit-bytes",
     ],
 ];
+
+/// Why the copy has stopped.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Cause {
+    /// The new cluster is full.
+    NoSpace,
+    Other,
+}
 
 /// A kind of comparison.
 #[derive(Clone, Copy)]
@@ -126,8 +133,8 @@ pub(super) struct Report {
     /// Unequal checksums, after which snapshots had to decide.
     pub(super) snapshots: u64,
     pub(super) last_error: Option<String>,
-    /// The copy has made no progress since an error stopped it.
-    pub(super) is_interrupted: bool,
+    /// Set from an error that stops the copy until the copy makes progress.
+    pub(super) interruption: Option<Cause>,
     pub(super) etcd: Option<StatusResponse>,
     /// The highest readings of any member.
     memory_bytes: Option<u64>,
@@ -163,15 +170,14 @@ impl Report {
         self.next_key = next_key;
     }
 
-    pub(super) fn interrupt(&mut self, error: &str) {
-        self.is_interrupted = true;
+    pub(super) fn interrupt(&mut self, cause: Cause, error: &str) {
+        self.interruption = Some(cause);
         self.last_error = Some(error.to_owned());
     }
 
     /// Whether the copy has stopped because the new cluster is full.
     pub(super) fn lacks_space(&self) -> bool {
-        let error = self.last_error.as_ref();
-        self.is_interrupted && error.is_some_and(|error| error.contains(NO_SPACE_ADVICE))
+        self.interruption == Some(Cause::NoSpace)
     }
 
     /// Records a version that is copied, but that a client could not write to the new cluster.
@@ -214,7 +220,7 @@ impl Report {
             Err("the data does not fit into the new cluster, so the copy is not verified")
         } else if self.counts[Check::Checksum as usize][Outcome::Equal as usize] == 0 {
             Err("no checksum has been compared yet, so the copy is not verified")
-        } else if self.is_interrupted {
+        } else if self.interruption.is_some() {
             Err("the copy has stopped following etcd, so it is not verified: see the last error")
         } else {
             Ok(())
@@ -243,7 +249,7 @@ impl Report {
             lines.push(format!("Limit: etcd's v3 data needs a quota of at most {needed}"));
         } else if self.beyond_limits.lines.is_empty() {
             let is_checked =
-                self.passes > 0 && !self.is_interrupted && self.max_request_bytes.is_some();
+                self.passes > 0 && self.interruption.is_none() && self.max_request_bytes.is_some();
             let state = if is_checked { "none exceeded" } else { "not all keys were checked" };
             lines.push(format!("Limits: {state}"));
         }
@@ -289,7 +295,7 @@ impl Report {
         }
         out.counter("quorate_verify_passes_total", self.passes);
         out.counter("quorate_verify_read_bytes_total", self.read_bytes);
-        out.gauge("quorate_verify_interrupted", u64::from(self.is_interrupted));
+        out.gauge("quorate_verify_interrupted", u64::from(self.interruption.is_some()));
         out.gauge("quorate_verify_revisions_behind", self.behind);
         out.gauge("quorate_verify_limit_findings", self.beyond_limits.lines.len());
         out.into_string()
