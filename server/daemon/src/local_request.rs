@@ -17,11 +17,12 @@ use std::time::{Duration, Instant};
 
 use quorate_net::task::spawn_blocking;
 use quorate_node::disk::{DirLock, FsDisk};
+use quorate_store::codec::{Read, Wire as _};
+use quorate_store::wire;
 
 /// `quorate rescue` and its relatives: see [`crate::rescue`].
 pub(crate) const RESCUE: LocalRequest = LocalRequest {
     file: "rescue",
-    success: "result: ",
     no_response: "It may still be starting: repeat the command, or stop the server first",
     // It may read and write all data, over a slow network.
     result_timeout: Duration::from_secs(4 * 3_600),
@@ -29,7 +30,6 @@ pub(crate) const RESCUE: LocalRequest = LocalRequest {
 /// `quorate util reset-root-password`. The request is empty.
 pub const RESET_ROOT_PASSWORD: LocalRequest = LocalRequest {
     file: "reset-root-password",
-    success: "root password reset from --root-password-file",
     no_response: "This command requires a member that was started with --root-password-file",
     result_timeout: Duration::from_secs(120),
 };
@@ -43,14 +43,25 @@ const ACCEPT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// One kind of request.
 pub struct LocalRequest {
-    /// Like `success`, this must not change: the server may be older than the command.
+    /// Like the encoding of [`Response`], this must not change: the server may be older than the
+    /// command.
     file: &'static str,
-    /// Begins the result of a request that has succeeded.
-    pub(crate) success: &'static str,
     /// Advice for when the server does not take the request.
     no_response: &'static str,
     /// Timeout for the result of a request that the server has taken.
     result_timeout: Duration,
+}
+
+/// The content of a result file. Each variant has the text for the operator.
+pub(crate) enum Response {
+    Done(String),
+    /// The text is a report that explains why nothing was changed.
+    Refused(String),
+    Failed(String),
+}
+
+wire! {
+    enum Response { 1 => Done(text), 2 => Refused(text), 3 => Failed(text), } else "response"
 }
 
 /// A request that the server has read. By now, its name may belong to a later request.
@@ -69,12 +80,12 @@ impl Received {
 }
 
 impl LocalRequest {
-    /// Sends the request to the server whose files are in `path`, and returns the text for the
-    /// operator; `None` if no server uses the directory.
+    /// Sends the request to the server whose files are in `path`, and returns whether it was done,
+    /// and the text for the operator; `None` if no server uses the directory.
     ///
     /// # Errors
-    /// If the server does not take or finish the request in time, or rejects it.
-    pub fn send(&self, path: &Path, content: &[u8]) -> Result<Option<String>, String> {
+    /// If the server does not take or finish the request in time, or the request fails.
+    pub fn send(&self, path: &Path, content: &[u8]) -> Result<Option<(bool, String)>, String> {
         let disk = FsDisk::open(path).map_err(|error| error.to_string())?;
         // A running server holds this lock, except for a moment while it restarts its member.
         let is_unused = || {
@@ -116,11 +127,13 @@ impl LocalRequest {
             }
             sleep(RESULT_INTERVAL);
         }
-        let mut text = String::new();
-        match result.read_to_string(&mut text).ok().and(text.strip_suffix('\n')) {
-            Some(text) if text.starts_with(self.success) => Ok(Some(text.to_owned())),
-            Some(text) => Err(text.to_owned()),
-            None => Err("the server exited before it finished: repeat the command".to_owned()),
+        let mut bytes = Vec::new();
+        result.read_to_end(&mut bytes).map_err(|error| format!("{}: {error}", path.display()))?;
+        match Response::decode(&mut Read::new(bytes.into())) {
+            Ok(Response::Done(text)) => Ok(Some((true, text))),
+            Ok(Response::Refused(text)) => Ok(Some((false, text))),
+            Ok(Response::Failed(text)) => Err(text),
+            Err(_) => Err("the server exited before it finished: repeat the command".to_owned()),
         }
     }
 
@@ -143,14 +156,15 @@ impl LocalRequest {
         &'static self,
         path: &Path,
         request: Received,
-        work: impl Future<Output = String>,
+        work: impl Future<Output = Response>,
     ) {
         let path = path.to_owned();
         let taken = spawn_blocking(move || self.take(&path, &request)).await;
         let responded = match taken.map_err(io::Error::other).flatten() {
             Ok(mut result) => {
-                let text = work.await + "\n";
-                let written = spawn_blocking(move || result.write_all(text.as_bytes()));
+                let mut bytes = Vec::new();
+                work.await.encode(&mut bytes);
+                let written = spawn_blocking(move || result.write_all(&bytes));
                 written.await.map_err(io::Error::other).flatten()
             }
             Err(error) => Err(error),

@@ -31,7 +31,7 @@ use self::site::ServerSite;
 use crate::config::Config;
 use crate::join::{self, blocking};
 use crate::layout;
-use crate::local_request::RESCUE;
+use crate::local_request::{RESCUE, Response};
 
 /// How often the end of a restart is looked for, and how many times.
 const RESTART_INTERVAL: Duration = Duration::from_millis(50);
@@ -66,11 +66,10 @@ pub fn execute(
     let mut request = Vec::new();
     task.encode(&mut request);
     if let Some(result) = RESCUE.send(&path, &request)? {
-        let (status, text) = result.split_once('\n').unwrap_or_default();
         for _ in (0..MAX_RESTART_CHECKS).take_while(|_| aside::is_moving(&path)) {
             std::thread::sleep(RESTART_INTERVAL);
         }
-        return Ok((status.ends_with("true"), text.to_owned()));
+        return Ok(result);
     }
     let disk = FsDisk::open(&path)?;
     let is_plan = matches!(task, Task::Rescue(options) if !options.applies);
@@ -134,8 +133,9 @@ impl LocalServer {
                 let result = async { self.perform(task?).await }.await;
                 has_moved = is_move && result.is_ok();
                 match result {
-                    Ok((is_ok, text)) => format!("{}{is_ok}\n{text}", RESCUE.success),
-                    Err(error) => error.to_string(),
+                    Ok((true, text)) => Response::Done(text),
+                    Ok((false, text)) => Response::Refused(text),
+                    Err(error) => Response::Failed(error.to_string()),
                 }
             };
             RESCUE.serve(self.path(), request, work).await;

@@ -21,7 +21,7 @@ use quorate_node::{Node, Unavailable};
 use quorate_store::auth::{Change, ROOT, Refusal as AuthRefusal};
 use quorate_store::{Auth, Operation, Refusal, Requester};
 
-use crate::local_request::RESET_ROOT_PASSWORD;
+use crate::local_request::{RESET_ROOT_PASSWORD, Response};
 
 /// bcrypt ignores further bytes.
 const MAX_BYTES: usize = 72;
@@ -137,10 +137,11 @@ pub(crate) async fn serve_resets(node: &Node, file: Option<&Path>) -> Infallible
         let work = async {
             match reset(node, file).await {
                 Ok(()) => {
-                    tracing::warn!("{}", RESET_ROOT_PASSWORD.success);
-                    RESET_ROOT_PASSWORD.success.to_owned()
+                    let text = "root password reset from --root-password-file";
+                    tracing::warn!("{text}");
+                    Response::Done(text.to_owned())
                 }
-                Err(error) => format!("cannot reset the root password: {error}"),
+                Err(error) => Response::Failed(format!("cannot reset the root password: {error}")),
             }
         };
         RESET_ROOT_PASSWORD.serve(data_dir, request, work).await;

@@ -57,7 +57,8 @@ pub fn execute(command: &UtilCommand, command_line: fn() -> clap::Command) -> Do
             let path = layout::files(&act_as_owner(data_dir)?.dir)?;
             data_dir::check(&path)?;
             let no_server = || format!("no server is using {}: start it first", data_dir.display());
-            print(RESET_ROOT_PASSWORD.send(&path, b"")?.ok_or_else(no_server)?)
+            let (is_done, text) = RESET_ROOT_PASSWORD.send(&path, b"")?.ok_or_else(no_server)?;
+            print(text).map(|_| is_done)
         }
         UtilCommand::Import(command) => import(command),
         UtilCommand::Export { data_dir, file } => export(&act_as_owner(data_dir)?, file),
