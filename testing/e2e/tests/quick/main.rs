@@ -20,6 +20,7 @@ mod no_fsync;
 mod older_format;
 mod older_peer;
 mod prefix;
+mod readme;
 mod recovery;
 mod rescue;
 mod rest;

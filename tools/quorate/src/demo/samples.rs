@@ -19,10 +19,13 @@ const LEASE_SECONDS: u64 = 60;
 /// The key that `u` deletes and restores.
 pub(super) const UNDO_KEY: &str = "/config/motd";
 /// Keys without a lease.
-const KEYS: [(&str, &str); 4] = [
+const KEYS: [(&str, &str); 6] = [
     ("/config/checkout", r#"{"workers": 16, "log_level": "info"}"#),
     ("/config/search", r#"{"workers": 4, "index": "products-7"}"#),
     ("/feature-flags/new-cart", "true"),
+    // The README deletes these two, and undoes that.
+    ("/app/database", "postgres://db1/shop"),
+    ("/app/replicas", "3"),
     (UNDO_KEY, "Welcome to the shop."),
 ];
 /// The id of each lease, and the address and value of the service that holds it.
