@@ -122,7 +122,7 @@ impl Repository {
         store_values: StoreValues<'_>,
     ) -> Result<StateMachine, BackupError> {
         let name = copy.name();
-        let invalid = |error| BackupError::corrupt(&name, error);
+        let invalid = |error: DecodeError| BackupError::corrupt(&name, error);
         let mut state: Option<Receiving> = None;
         for part in self.get_all(copy.part_names()) {
             let mut part = Read::new(part?);

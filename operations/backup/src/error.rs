@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use quorate_log::LogError;
-use quorate_store::codec::OLDER_FORMAT_ADVICE;
 
 use crate::target::RecoveryTarget;
 
@@ -41,9 +40,6 @@ pub enum BackupError {
     /// A later version of Quorate wrote this object.
     #[error("object {0} was written by a newer version of Quorate: upgrade this binary")]
     Newer(String),
-    /// This object has data of a retired feature. It is not corrupt, so no other one replaces it.
-    #[error("backup object {0} has an older format: {OLDER_FORMAT_ADVICE}")]
-    Retired(String),
     /// The location has only unrelated histories (FOLDER-1).
     #[error(
         "this location contains backups of another cluster, or of this one from before a restore \

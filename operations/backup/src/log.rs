@@ -38,7 +38,6 @@ impl LogEntries {
             let digest = Option::decode(&mut read)?;
             read.finish().map(|()| Self { entries, digest })
         };
-        let decoded = decode().map_err(|error| BackupError::corrupt(&chunk.name(), error))?;
-        Ok(decoded)
+        decode().map_err(|error| BackupError::corrupt(&chunk.name(), error))
     }
 }

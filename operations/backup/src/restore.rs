@@ -16,7 +16,7 @@ use quorate_store::{
     BytesError, Command, Head, LeaseTime, Revision, Store, UnixMs, ValueAt, Values,
 };
 
-use crate::BackupError::{Corrupt, NotCovered, Retired};
+use crate::BackupError::{Corrupt, NotCovered};
 use crate::copy::check_digest;
 use crate::log::LogEntries;
 use crate::search::{self, Boundary};
@@ -49,7 +49,7 @@ pub struct Restored {
 /// corrupt.
 ///
 /// # Errors
-/// [`BackupError::Retired`] of any attempt, or else the error of the first one.
+/// The error of the first attempt.
 pub fn restore<D: Disk>(
     repository: &Repository,
     catalog: &Catalog,
@@ -102,8 +102,6 @@ pub fn restore<D: Disk>(
             notes.extend(jump.map(|jump| clock_warning(jump, revision)));
             Ok(restored)
         }
-        // The caller would try to avoid a corrupt object or a gap, and lose this data.
-        Err(error @ Retired(_)) => Err(error),
         Err(last) => Err(errors.into_iter().next().unwrap_or(last)),
     }
 }

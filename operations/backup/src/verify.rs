@@ -20,8 +20,7 @@ pub struct Verified {
 /// `journal`.
 ///
 /// # Errors
-/// [`BackupError::Store`], [`BackupError::Key`], [`BackupError::Retired`]. Corrupt objects are
-/// [`Verified::problems`].
+/// [`BackupError::Store`], [`BackupError::Key`]. Corrupt objects are [`Verified::problems`].
 pub fn verify<D: Disk>(
     repository: &Repository,
     journal: &mut Journal<D>,

@@ -323,11 +323,6 @@ pub(crate) async fn create(
                 Agreement::remove(dir.disk())?;
                 return Err(JoinError::Unrestorable(error));
             }
-            // No founder can restore it either, but an earlier moment would lose data.
-            Err(error) if matches!(error.downcast_ref(), Some(BackupError::Retired(_))) => {
-                Agreement::remove(dir.disk())?;
-                return Err(JoinError::Restore(error));
-            }
             Err(error) => return Err(JoinError::Restore(error)),
         }
         Ok(dir)
