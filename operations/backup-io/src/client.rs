@@ -38,8 +38,6 @@ pub(crate) struct StoreClient {
     pub(crate) connection: Arc<Connection>,
     /// The store's directory, if it is local.
     pub(crate) directory: Option<PathBuf>,
-    /// Asked for each object that is written.
-    pub(crate) may_compress: Box<dyn Fn() -> bool>,
 }
 
 /// The part of a client that the thread of a long download shares.
@@ -134,7 +132,7 @@ impl StoreClient {
             let (folder, _) = name.split_once('/').unwrap_or_default();
             create_private(&directory.join(folder))?;
         }
-        let stored = self.connection.envelope.seal(&name, content, (self.may_compress)());
+        let stored = self.connection.envelope.seal(&name, content);
         let put = self.connection.store.put(&name.into(), PutPayload::from_iter(stored)).await;
         put.map(|_| Response::Done).map_err(store_error)
     }
@@ -212,7 +210,10 @@ mod tests {
             runtime: runtime.enable_time().start_paused(true).build().unwrap(),
         };
         connection.runtime.block_on(async {
-            let stored = connection.envelope.seal("a", vec![0; bytes], false);
+            // Random, so that compression leaves its size.
+            let mut content = vec![0; bytes];
+            aws_lc_rs::rand::fill(&mut content).unwrap();
+            let stored = connection.envelope.seal("a", content);
             connection.store.put(&"a".into(), PutPayload::from_iter(stored)).await.unwrap();
             let began = Instant::now();
             let (sender, receiver) = mpsc::channel(count);

@@ -8,9 +8,11 @@ use quorate_backup::BackupError;
 use crate::compression::{compress, decompress};
 
 const MAGIC: &[u8] = b"QRTBACK\0";
-const PLAIN_FORMAT: u8 = 1;
-/// Version 0.1.0 cannot read this one.
-const COMPRESSED_FORMAT: u8 = 2;
+/// Formats 1 and 2 are retired, and never reused (BACKUP-15).
+const FORMAT: u8 = 3;
+/// The bits of the byte that follows the format.
+const ENCRYPTED: u8 = 1;
+const COMPRESSED: u8 = 2;
 const HEADER_BYTES: usize = MAGIC.len() + 2;
 
 /// Converts between the content of an object and its stored bytes. Encrypts if it has a key.
@@ -25,12 +27,13 @@ impl Envelope {
     }
 
     /// Returns the stored bytes in pieces, so that the content is not copied.
-    pub(crate) fn seal(&self, name: &str, content: Vec<u8>, may_compress: bool) -> [Bytes; 3] {
-        let (format, mut content) = match may_compress.then(|| compress(&content)).flatten() {
-            Some(frame) => (COMPRESSED_FORMAT, frame),
-            None => (PLAIN_FORMAT, content),
-        };
-        let mut header = [MAGIC, &[format, u8::from(self.0.is_some())]].concat();
+    pub(crate) fn seal(&self, name: &str, mut content: Vec<u8>) -> [Bytes; 3] {
+        let mut flags = if self.0.is_some() { ENCRYPTED } else { 0 };
+        if let Some(frame) = compress(&content) {
+            content = frame;
+            flags |= COMPRESSED;
+        }
+        let mut header = [MAGIC, &[FORMAT, flags]].concat();
         let mut trailer = Vec::new();
         if let Some(key) = &self.0 {
             let sealed = key.seal_in_place_separate_tag(Aad::from(name), &mut content);
@@ -48,15 +51,19 @@ impl Envelope {
         let checked = checked.filter(|(rest, sum)| checksum(&[name.as_bytes(), rest]) == **sum);
         let parts = checked.and_then(|(rest, _)| rest.split_first_chunk::<HEADER_BYTES>());
         let wrong = || BackupError::corrupt(name, "it is incomplete or has a checksum mismatch");
-        let (&[.., format, is_encrypted], body) = parts.ok_or_else(wrong)?;
-        let content = || self.decrypted(name, is_encrypted != 0, stored.slice_ref(body));
-        match format {
-            PLAIN_FORMAT => content(),
-            COMPRESSED_FORMAT => decompress(&content()?, u64::MAX)
-                .map(Bytes::from)
-                .map_err(|error| BackupError::corrupt(name, error)),
-            _ => Err(BackupError::Newer(name.to_owned())),
+        let (&[.., format, flags], body) = parts.ok_or_else(wrong)?;
+        if format < FORMAT {
+            return Err(BackupError::Older(name.to_owned()));
         }
+        if format > FORMAT || flags & !(ENCRYPTED | COMPRESSED) != 0 {
+            return Err(BackupError::Newer(name.to_owned()));
+        }
+        let content = self.decrypted(name, flags & ENCRYPTED != 0, stored.slice_ref(body))?;
+        if flags & COMPRESSED == 0 {
+            return Ok(content);
+        }
+        let content = decompress(&content, u64::MAX);
+        content.map(Bytes::from).map_err(|error| BackupError::corrupt(name, error))
     }
 
     fn decrypted(&self, name: &str, is_encrypted: bool, body: Bytes) -> Result<Bytes, BackupError> {
@@ -86,7 +93,7 @@ fn decrypt(key: &RandomizedNonceKey, name: &str, body: &[u8]) -> Option<Bytes> {
     Some(Bytes::from(content).slice(..length))
 }
 
-fn checksum(parts: &[&[u8]]) -> [u8; 4] {
+pub(crate) fn checksum(parts: &[&[u8]]) -> [u8; 4] {
     let mut digest = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
     parts.iter().for_each(|part| digest.update(part));
     (digest.finalize() as u32).to_le_bytes()

@@ -60,10 +60,6 @@ impl Location {
     /// # Errors
     /// As [`Self::check`]; [`BackupError::Store`] if a variable is missing.
     pub fn open(&self) -> Result<Repository, BackupError> {
-        self.connect(Box::new(|| false))
-    }
-
-    fn connect(&self, may_compress: Box<dyn Fn() -> bool>) -> Result<Repository, BackupError> {
         // Idle threads take turns, so with tokio's 10 s, the uploads would keep many alive.
         let runtime = Builder::new_current_thread()
             .enable_all()
@@ -77,7 +73,7 @@ impl Location {
             envelope: self.envelope()?,
             runtime: runtime.map_err(|error| BackupError::File((&self.url).into(), error))?,
         });
-        Ok(Repository(Rc::new(StoreClient { connection, directory, may_compress })))
+        Ok(Repository(Rc::new(StoreClient { connection, directory })))
     }
 
     /// As [`Self::open`], but creates a missing directory.
@@ -85,20 +81,8 @@ impl Location {
     /// # Errors
     /// As [`Self::open`].
     pub fn create(&self) -> Result<Repository, BackupError> {
-        self.create_compressed(|| false)
-    }
-
-    /// As [`Self::create`], but compresses the objects that it writes while `may_compress` returns
-    /// true. Version 0.1.0 cannot read them.
-    ///
-    /// # Errors
-    /// As [`Self::open`].
-    pub fn create_compressed(
-        &self,
-        may_compress: impl Fn() -> bool + 'static,
-    ) -> Result<Repository, BackupError> {
         self.directory()?.map_or(Ok(()), create_private)?;
-        self.connect(Box::new(may_compress))
+        self.open()
     }
 
     /// The path of a local backup.

@@ -3,13 +3,14 @@ use std::process::Command;
 
 use bytes::Bytes;
 use quorate_backup::{
-    BackupError, KeyFile, RecoveryTarget, Repository, Request, Response, restore,
+    BackupError, KeyFile, RecoveryTarget, Repository, Request, Response, restore, verify,
 };
 use quorate_log::{Config, Identity, Journal, MemoryDisk};
 use quorate_member::DiskValues;
 use tempfile::TempDir;
 
 use crate::client::REQUESTS;
+use crate::envelope::checksum;
 use crate::{KeyCheck, Location};
 
 fn location(directory: &TempDir, key: Option<&str>) -> Location {
@@ -65,15 +66,31 @@ fn backup_1_a_changed_object_is_refused() {
 }
 
 #[test]
-fn an_object_is_compressed_only_once_all_members_can_read_that() {
-    for (key, may_compress) in [(None, false), (None, true), (Some("a"), true)] {
+fn a_long_object_is_compressed() {
+    for key in [None, Some("a")] {
         let directory = TempDir::new().unwrap();
+        let repository = open(&directory, key);
         let content = b"a pod ".repeat(1_000);
-        let writer = location(&directory, key).create_compressed(move || may_compress);
-        put(&writer.unwrap(), "a", &content);
-        let stored = fs::read(directory.path().join("a")).unwrap();
-        assert_eq!((stored[8] == 2, stored.len() < 200), (may_compress, may_compress));
-        assert_eq!(get(&open(&directory, key), "a").unwrap(), content);
+        put(&repository, "a", &content);
+        assert!(fs::read(directory.path().join("a")).unwrap().len() < 200);
+        assert_eq!(get(&repository, "a").unwrap(), content);
+    }
+}
+
+/// The format is checked before the key, which does not matter for such an object (BACKUP-15).
+#[test]
+fn an_object_in_another_format_is_not_taken_for_corrupt() {
+    let directory = TempDir::new().unwrap();
+    let repository = open(&directory, Some("a"));
+    for (format, flags, is_older) in [(1, 0, true), (2, 1, true), (3, 4, false), (4, 0, false)] {
+        let mut stored = [&b"QRTBACK\0"[..], &[format, flags]].concat();
+        stored.extend(checksum(&[b"a", &stored]));
+        fs::write(directory.path().join("a"), stored).unwrap();
+        match get(&repository, "a") {
+            Err(BackupError::Older(_)) if is_older => {}
+            Err(BackupError::Newer(_)) if !is_older => {}
+            other => panic!("format {format}, flags {flags}: {other:?}"),
+        }
     }
 }
 
@@ -153,16 +170,19 @@ fn a_url_has_a_known_scheme_and_no_credentials() {
 }
 
 #[test]
-fn a_backup_of_format_1_is_restored() {
-    let url = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/format-1").to_owned();
+fn the_sample_of_format_3_is_restored() {
+    let url = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/format-3").to_owned();
     let key_file = Some(KeyFile::new(format!("{url}/key").into()));
-    let repository = Location { url, key_file }.open().unwrap();
+    let location = Location { url, key_file }.open().unwrap();
+    let histories = location.histories().unwrap();
+    let (history, catalog) = location.select(&histories, None, RecoveryTarget::Latest).unwrap();
+    let repository = location.history(history);
     let segment_bytes = 1 << 16;
     let disk = MemoryDisk::default();
     let config = Config::fixed(segment_bytes);
     let identity = Identity::create(&disk, config, [1; 16], 1, 1).unwrap();
     let (mut journal, _) = Journal::open(disk.clone(), identity.directory, config, None).unwrap();
-    let catalog = repository.catalog().unwrap();
+    assert_eq!(verify(&repository, &mut journal).unwrap().problems, [""; 0]);
     let restored = restore(&repository, &catalog, RecoveryTarget::Latest, &mut journal).unwrap();
     journal.sync().unwrap();
     let version = restored.state_machine.store().version_at(b"k", restored.head.revision);

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use quorate_log::LogError;
+use quorate_store::codec::OLDER_FORMAT_ADVICE;
 
 use crate::target::RecoveryTarget;
 
@@ -40,6 +41,13 @@ pub enum BackupError {
     /// A later version of Quorate wrote this object.
     #[error("object {0} was written by a newer version of Quorate: upgrade this binary")]
     Newer(String),
+    /// The named object or folder has a format that this build does not read (BACKUP-15).
+    #[error(
+        "the backup has an older format (found in {0}). For new backups, set --backup-to to an \
+         empty location. To recover the data, restore this backup with the older build, then \
+         {OLDER_FORMAT_ADVICE}"
+    )]
+    Older(String),
     /// The location has only unrelated histories (FOLDER-1).
     #[error(
         "this location contains backups of another cluster, or of this one from before a restore \

@@ -13,14 +13,13 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use quorate_planted::planted;
 use quorate_store::{Origin, Predecessors, Replaced, Revision};
 
-use crate::catalog::{Catalog, LogChunk, Point};
+use crate::catalog::{Catalog, Point};
 use crate::error::BackupError;
 use crate::history::HistoryId;
-use crate::owner::{self, Owner};
+use crate::owner::Owner;
 use crate::record::Record;
 use crate::repository::Repository;
 use crate::target::RecoveryTarget;
@@ -34,8 +33,6 @@ pub struct History {
     pub tail: Catalog,
     /// `None` if the object is missing or unreadable.
     pub(crate) record: Option<Record>,
-    /// The content of `owner`, if it has one.
-    pub(crate) owner: Option<Bytes>,
     /// Why the key cannot read its objects.
     pub(crate) key_error: Option<&'static str>,
 }
@@ -43,13 +40,6 @@ pub struct History {
 /// All histories of a location, by their first revisions.
 #[derive(Clone, Debug, Default)]
 pub struct Histories(Vec<History>);
-
-/// The folder that a leader writes.
-pub(crate) enum Placement {
-    Certain(HistoryId),
-    /// A numbered history has lost its `owner`. It is this cluster's if the cluster has this chunk.
-    IfLogHas(HistoryId, LogChunk),
-}
 
 impl History {
     /// The log index of its last upload; 0 if there is none.
@@ -69,8 +59,7 @@ impl History {
 
     /// The id of its cluster, if that is known.
     pub fn cluster_id(&self) -> Option<u64> {
-        let recorded = self.record.as_ref().map(|record| record.cluster_id);
-        recorded.or(self.owner.as_deref().and_then(owner::cluster_id))
+        self.record.as_ref().map(|record| record.cluster_id)
     }
 
     /// Whether a leader has written to it. Otherwise, a restore has only announced it.
@@ -80,16 +69,11 @@ impl History {
 
     /// Whether the history with this origin replaces it, and it has not written since.
     pub fn is_closed_by(&self, origin: &Origin) -> bool {
-        let last_index = self.ids().filter_map(|id| origin.replaces(id.0)).max();
+        let last_index = origin.replaces(self.id.0);
         if planted!(IgnoresWritesOfReplacedHistory) {
             return last_index.is_some();
         }
         last_index >= Some(self.last_index())
-    }
-
-    /// The ids by which a successor may name it.
-    pub fn ids(&self) -> impl Iterator<Item = HistoryId> {
-        [self.id].into_iter().chain(self.owner.iter().flat_map(|stored| owner::aliases(stored)))
     }
 
     fn highest_revision(&self) -> u64 {
@@ -124,11 +108,7 @@ impl Histories {
     pub fn open(&self) -> impl Iterator<Item = &History> {
         let restorable = self.iter().filter(|history| history.end().is_some());
         let origins = restorable.clone().filter_map(History::origin);
-        // Earlier versions stopped a backup once the location had a higher number.
-        let last_number = restorable.clone().map(|one| one.id).filter(|id| id.is_numbered()).max();
-        restorable
-            .filter(move |history| !history.id.is_numbered() || Some(history.id) == last_number)
-            .filter(move |history| !origins.clone().any(|one| history.is_closed_by(one)))
+        restorable.filter(move |history| !origins.clone().any(|one| history.is_closed_by(one)))
     }
 
     /// The history that a restore takes by default (FOLDER-2); `None` if none has a full copy.
@@ -171,11 +151,6 @@ impl Histories {
     pub fn related(&self, mut ids: BTreeSet<u64>) -> BTreeSet<u64> {
         loop {
             let count = ids.len();
-            for history in self.iter() {
-                if history.ids().any(|id| ids.contains(&id.0)) {
-                    ids.extend(history.ids().map(|id| id.0));
-                }
-            }
             for origin in self.iter().filter_map(History::origin) {
                 if origin.histories().any(|id| ids.contains(&id)) {
                     ids.extend(origin.histories());
@@ -190,53 +165,35 @@ impl Histories {
     /// The history that a cluster has begun here, if any. The name of its folder is enough to
     /// recognize it (FOLDER-3).
     pub fn of(&self, owner: &Owner) -> Option<&History> {
-        let is_owned = |one: &&History| one.owner.as_ref().is_some_and(|stored| owner.is(stored));
-        // An earlier leader may have left an `owner` in a folder that the cluster has not kept.
-        let is_eligible = |one: &&History| one.id.is_numbered() || owner.origin.is_none();
-        let owned = self.iter().filter(is_owned).filter(is_eligible);
-        let owned = owned.max_by_key(|history| (history.last_index() > 0, history.id));
-        if planted!(NeedsRecordForIdentity) {
-            return self.iter().find(|one| one.record.is_some() && owner.ids().contains(&one.id));
-        }
-        owned.or_else(|| owner.ids().into_iter().find_map(|id| self.get(id)))
+        owner.ids().into_iter().find_map(|id| self.get(id))
     }
 
-    /// Chooses the folder of a leader. `previous` is the one to which it has uploaded before.
+    /// Chooses the folder of a leader. `has_uploaded`: it has written to this location before.
     ///
     /// # Errors
     /// [`BackupError::OtherCluster`] (FOLDER-1), [`BackupError::Key`].
     pub(crate) fn place(
         &self,
         owner: &Owner,
-        previous: Option<HistoryId>,
-    ) -> Result<Placement, BackupError> {
+        has_uploaded: bool,
+    ) -> Result<HistoryId, BackupError> {
         if let Some(history) = self.of(owner) {
-            let key_error = history.key_error.map(BackupError::Key);
-            return key_error.map_or(Ok(Placement::Certain(history.id)), Err);
-        }
-        // Its objects were deleted, or the member that gave it its id was removed.
-        if let Some(previous) = previous
-            && (previous.is_numbered() || owner.origin.is_none())
-            && self.get(previous).is_none_or(|history| history.owner.is_none())
-        {
-            return Ok(Placement::Certain(previous));
+            if planted!(NeedsRecordForIdentity) && history.record.is_none() {
+                return Err(BackupError::OtherCluster);
+            }
+            return history.key_error.map(BackupError::Key).map_or(Ok(history.id), Err);
         }
         let id = *owner.ids().first().ok_or(BackupError::NotLeader)?;
-        let ancestors = owner.origin.iter().flat_map(Origin::histories);
-        // Every cluster of an earlier version has had the number 1, so that proves nothing.
-        let related = self.related(ancestors.filter(|id| !HistoryId(*id).is_numbered()).collect());
+        let related = self.related(owner.origin.iter().flat_map(Origin::histories).collect());
         let mut is_welcome = self.iter().any(|history| related.contains(&history.id.0));
         if planted!(SharesLocationWithStranger) {
             is_welcome = true;
         }
-        if is_welcome || self.0.is_empty() || previous.is_some() {
-            return Ok(Placement::Certain(id));
+        if is_welcome || self.0.is_empty() || has_uploaded {
+            return Ok(id);
         }
         self.check_key()?;
-        let ownerless = self.iter().filter(|one| one.id.is_numbered() && one.owner.is_none());
-        let last_chunks = ownerless.filter_map(|one| Some((one.id, *one.tail.log.last()?)));
-        let (id, chunk) = last_chunks.max().ok_or(BackupError::OtherCluster)?;
-        Ok(Placement::IfLogHas(id, chunk))
+        Err(BackupError::OtherCluster)
     }
 
     /// Says why a restore would not take the history `id`, whose cluster has this origin.
@@ -259,7 +216,7 @@ impl Histories {
         ))
     }
 
-    pub(crate) fn check_key(&self) -> Result<(), BackupError> {
+    fn check_key(&self) -> Result<(), BackupError> {
         let reason = self.iter().find_map(|history| history.key_error);
         reason.map_or(Ok(()), |reason| Err(BackupError::Key(reason)))
     }
@@ -272,10 +229,7 @@ impl Repository {
     /// # Errors
     /// [`BackupError::OtherCluster`], and those of the store.
     pub fn of_cluster(&self, owner: &Owner) -> Result<Self, BackupError> {
-        match self.histories()?.place(owner, None)? {
-            Placement::Certain(id) => Ok(self.history(id)),
-            Placement::IfLogHas(..) => Err(BackupError::OtherCluster),
-        }
+        Ok(self.history(self.histories()?.place(owner, false)?))
     }
 
     /// Chooses a history that has a full copy, to restore `at`. The default is the latest one,
@@ -308,7 +262,7 @@ impl Repository {
         }
         let is_earlier = |id: HistoryId| earlier.iter().any(|replaced| replaced.history == id.0);
         let restorable = histories.iter().filter(|one| one.end().is_some());
-        let candidates: Vec<_> = restorable.filter(|one| one.ids().any(is_earlier)).collect();
+        let candidates: Vec<_> = restorable.filter(|one| is_earlier(one.id)).collect();
         // Of several, one may be a trial that the operator has given up.
         let [only] = candidates[..] else {
             return Err(BackupError::NoHistoryAt(at));

@@ -4,9 +4,6 @@
 //! and no write needs a condition. Log indexes and revisions mean something only within a history,
 //! so the other modules work on one folder, and name objects relative to it. This module translates
 //! those names.
-//!
-//! Earlier versions numbered the histories: number 1 is at the root of the location, and N in
-//! `restored/N`. Such a number is not unique, so these folders have an `owner`.
 
 use std::fmt;
 use std::rc::Rc;
@@ -18,19 +15,14 @@ use crate::error::BackupError;
 use crate::object::{ObjectStore, Request, Response, StoreResult};
 use crate::repository::Repository;
 
-/// The folder with the numbered histories after the first.
-pub(crate) const RESTORED: &str = "restored";
-/// Every unique id has these bits. So it has 16 digits, and YAML does not take it for a number.
+/// Every id has these bits. So it has 16 digits, and YAML does not take it for a number.
 const UNIQUE_BITS: u64 = 0xc << 60;
 
 /// The id of a history. It is printed in hexadecimal.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub struct HistoryId(pub u64);
 
 impl HistoryId {
-    /// The history that an earlier version has written to the root of a location.
-    pub const ROOT: Self = Self(1);
-
     /// An id that is unique if these numbers are.
     pub fn derive(numbers: impl IntoIterator<Item = u64>) -> Self {
         let bytes: Vec<_> = numbers.into_iter().flat_map(u64::to_le_bytes).collect();
@@ -39,27 +31,15 @@ impl HistoryId {
         Self(u64::from_le_bytes(*head) | UNIQUE_BITS)
     }
 
-    /// Whether an earlier version has begun the history.
-    pub fn is_numbered(self) -> bool {
-        self.0 & UNIQUE_BITS != UNIQUE_BITS
-    }
-
     /// The text that precedes the names of its objects in the location.
     pub fn prefix(self) -> String {
-        match self {
-            Self::ROOT => String::new(),
-            Self(number) if self.is_numbered() => format!("{RESTORED}/{number}/"),
-            _ => format!("{self}/"),
-        }
+        format!("{self}/")
     }
 
     /// The history in a folder of the location; `None` for any other folder.
     pub(crate) fn of_folder(folder: &str) -> Option<Self> {
-        let id = match folder.split_once('/') {
-            Some((_, number)) => Self(number.parse().ok()?),
-            None => folder.parse().ok()?,
-        };
-        (id.prefix() == format!("{folder}/")).then_some(id)
+        let id: Self = folder.parse().ok()?;
+        (id.0 & UNIQUE_BITS == UNIQUE_BITS && id.to_string() == folder).then_some(id)
     }
 
     /// Converts a request to this history into one to the location.
@@ -87,12 +67,6 @@ impl HistoryId {
             }
             response => response,
         }
-    }
-}
-
-impl Default for HistoryId {
-    fn default() -> Self {
-        Self::ROOT
     }
 }
 

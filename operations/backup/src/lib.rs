@@ -16,6 +16,8 @@
 //!     period.
 //! BACKUP-6: no decision rests on a single reading of a wall clock.
 //! BACKUP-7: a process encrypts all objects with the same key.
+//! BACKUP-15: a location with a backup in an older format is refused as a whole. Nothing in it is
+//!     restored, written or deleted.
 //!
 //! Format: docs/formats/backup.md. Source: docs/decisions/014-backups.md.
 

@@ -44,8 +44,8 @@ pub trait ObjectStore {
     /// Executes one request.
     ///
     /// # Errors
-    /// [`BackupError::Store`]. For `Get` also [`BackupError::Corrupt`], [`BackupError::Key`] and
-    /// [`BackupError::Newer`].
+    /// [`BackupError::Store`]. For `Get` also [`BackupError::Corrupt`], [`BackupError::Key`],
+    /// [`BackupError::Older`] and [`BackupError::Newer`].
     fn execute(&self, request: Request) -> StoreResult;
 
     /// As [`Self::execute`]. May call `on_progress` during a long `List` or `Delete`.

@@ -3,19 +3,10 @@
 //! A restored or rescued cluster has the id of its history in its first state. Any other cluster
 //! derives one from a data directory's random id, and its leader then writes that to the state, so
 //! that it outlasts the directory.
-//!
-//! That needs all members to be up to date. Until then, and in a numbered history, the object
-//! `owner` has the cluster id and all directories.
 
 use quorate_store::{MemberInfo, Origin};
-use sha2::{Digest as _, Sha256};
 
 use crate::history::HistoryId;
-
-pub(crate) const NAME: &str = "owner";
-const HASH_BYTES: usize = 32;
-/// Precedes the cluster id, so that both have the length of a hash. Earlier builds wrote neither.
-const CLUSTER_TAG: &[u8; 24] = b"cluster\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
 
 /// A cluster that writes a backup.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -49,37 +40,4 @@ impl Owner {
             |id: &u128| HistoryId::derive([self.cluster_id, (id >> 64) as u64, *id as u64]);
         self.directories.iter().map(derive).collect()
     }
-
-    /// Stand-ins for the id of its history, for a successor that cannot read the location. They
-    /// match the folder whose `owner` has one of these directories.
-    pub fn aliases(&self) -> Vec<HistoryId> {
-        aliases(&self.encode()).collect()
-    }
-
-    /// The content of `owner`.
-    pub fn encode(&self) -> Vec<u8> {
-        let hashes = self.directories.iter().flat_map(|id| Sha256::digest(id.to_le_bytes()));
-        let hashes: Vec<_> = hashes.collect();
-        [&CLUSTER_TAG[..], &self.cluster_id.to_le_bytes(), &hashes].concat()
-    }
-
-    /// Whether a stored `owner` has this cluster id, and one of these directories.
-    pub(crate) fn is(&self, stored: &[u8]) -> bool {
-        let content = self.encode();
-        let (cluster, members) = content.split_at(HASH_BYTES);
-        let is_local = |hash| members.chunks(HASH_BYTES).any(|member| member == hash);
-        (stored.starts_with(cluster) || !stored.starts_with(CLUSTER_TAG))
-            && stored.chunks(HASH_BYTES).any(is_local)
-    }
-}
-
-/// See [`Owner::aliases`].
-pub(crate) fn aliases(stored: &[u8]) -> impl Iterator<Item = HistoryId> {
-    let hashes = stored.chunks(HASH_BYTES).filter(|hash| !hash.starts_with(CLUSTER_TAG));
-    hashes.map(|hash| HistoryId::derive(hash.iter().map(|byte| u64::from(*byte))))
-}
-
-/// The cluster id in a stored `owner`. Earlier builds wrote none.
-pub(crate) fn cluster_id(stored: &[u8]) -> Option<u64> {
-    Some(u64::from_le_bytes(*stored.strip_prefix(CLUSTER_TAG)?.first_chunk()?))
 }

@@ -9,7 +9,6 @@ use quorate_store::codec::{Read, Wire as _};
 use quorate_store::{Revision, wire};
 
 use crate::error::BackupError;
-use crate::histories::Placement;
 use crate::history::HistoryId;
 use crate::object::{Request, Response, if_readable};
 use crate::owner::Owner;
@@ -62,9 +61,7 @@ impl Repository {
     /// As [`Self::of_cluster`].
     pub fn ancestors(&self, owner: &Owner) -> Result<Vec<Ancestor>, BackupError> {
         let histories = self.histories()?;
-        let Placement::Certain(mut history) = histories.place(owner, None)? else {
-            return Err(BackupError::OtherCluster);
-        };
+        let mut history = histories.place(owner, false)?;
         let mut cluster_id = Some(owner.cluster_id);
         let mut origin = owner.origin.as_ref();
         let mut last = Revision::MAX_LOADED;

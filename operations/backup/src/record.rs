@@ -72,15 +72,14 @@ impl Repository {
 }
 
 impl Heartbeat {
-    /// The request to the history `id`, if one is due.
-    pub(crate) fn request(&self, id: HistoryId, member: &MemberView<'_>) -> Option<Request> {
+    /// The request to the cluster's history, if one is due.
+    pub(crate) fn request(&self, member: &MemberView<'_>) -> Option<Request> {
         if member.role != MemberRole::Leader || member.now < self.due {
             return None;
         }
-        let origin = member.owner.origin.clone().filter(|origin| origin.history == id.0);
         let record = Record {
             cluster_id: member.owner.cluster_id,
-            origin: origin.unwrap_or(Origin { history: id.0, ..Origin::default() }),
+            origin: member.owner.origin.clone()?,
             wall_ms: member.applied.time.0,
             uptime_us: member.now.as_micros() as u64,
         };

@@ -16,7 +16,7 @@ use quorate_store::{
     BytesError, Command, Head, LeaseTime, Revision, Store, UnixMs, ValueAt, Values,
 };
 
-use crate::BackupError::{Corrupt, NotCovered};
+use crate::BackupError::{Corrupt, NotCovered, Older};
 use crate::copy::check_digest;
 use crate::log::LogEntries;
 use crate::search::{self, Boundary};
@@ -49,7 +49,7 @@ pub struct Restored {
 /// corrupt.
 ///
 /// # Errors
-/// The error of the first attempt.
+/// [`BackupError::Older`] of any attempt, or else the error of the first one.
 pub fn restore<D: Disk>(
     repository: &Repository,
     catalog: &Catalog,
@@ -102,6 +102,8 @@ pub fn restore<D: Disk>(
             notes.extend(jump.map(|jump| clock_warning(jump, revision)));
             Ok(restored)
         }
+        // A corrupt object must not hide that no other one can be read either (BACKUP-15).
+        Err(error @ Older(_)) => Err(error),
         Err(last) => Err(errors.into_iter().next().unwrap_or(last)),
     }
 }

@@ -221,7 +221,7 @@ impl Comparison {
 
 /// Whether the entries of a chunk are the member's, as far as it has them. `None` if it is corrupt,
 /// or the member has none.
-pub(crate) fn matches_log(
+fn matches_log(
     chunk: &LogChunk,
     response: StoreResult,
     backlog: &Backlog,

@@ -28,7 +28,6 @@ impl Repository {
             index: latest.end().expect("it has a full copy").index,
             predecessors: histories.predecessors(None),
         };
-        // Version 0.1.0 writes no record, but its uploads change the predecessors.
         let records = histories.iter().flat_map(|history| &history.record);
         let hash = Sha256::digest(records.flat_map(|record| record.to_bytes()).collect::<Vec<_>>());
         let bytes = hash[..].first_chunk().expect("a hash has 32 bytes");

@@ -154,10 +154,6 @@ impl TakeoverCheck {
             return Ok(Step::Passed);
         }
         let Some(history) = histories.of(&member.owner) else {
-            // A numbered history is recognized by its `owner`, which needs the right key.
-            if member.owner.origin.is_none() {
-                histories.check_key()?;
-            }
             return self.miss_leader(member);
         };
         if let Some(reason) = history.key_error {
@@ -167,9 +163,8 @@ impl TakeoverCheck {
         let has_changed = previous.is_some() && self.record.is_some() && previous != self.record;
         self.has_seen_heartbeat |= has_changed;
         // A directory may be a copy on a local disk. But an object store may refuse to replace the
-        // record, and a leader of version 0.1.0, whose cluster has no origin, writes none.
-        let expects_heartbeats = self.config.is_directory && member.owner.origin.is_some();
-        if expects_heartbeats && !has_changed {
+        // record.
+        if self.config.is_directory && !has_changed {
             return self.miss_leader(member);
         }
         self.unseen_since = None;

@@ -20,11 +20,17 @@ mod clocks;
 mod histories;
 mod limits;
 mod members;
+mod older;
+
+/// The history that a [`Source`] writes by itself.
+const FIRST: HistoryId = HistoryId(0xc000_0000_0000_0001);
 
 /// A member that writes backups. Revision `n` writes `value(n)` to the key `k`, at the time `10 *
 /// n`.
 struct Source {
     store: Rc<MemoryStore>,
+    location: Repository,
+    /// The history [`FIRST`] in `location`.
     repository: Repository,
     state_machine: StateMachine,
     log: Commands,
@@ -92,8 +98,10 @@ fn journal() -> Journal<MemoryDisk> {
 impl Source {
     fn new() -> Self {
         let store = Rc::new(MemoryStore::default());
+        let location = Repository(store.clone());
         Self {
-            repository: Repository(store.clone()),
+            repository: location.history(FIRST),
+            location,
             store,
             state_machine: StateMachine::genesis([]),
             log: Commands(vec![Bytes::new(); 2]),
@@ -158,7 +166,7 @@ impl Source {
         }
         let digest = Some(self.state_machine.state().digest());
         let request = LogEntries::put(&LogChunk { first, end }, content, digest);
-        self.store.execute(request).unwrap();
+        self.repository.0.execute(request).unwrap();
         self.uploaded = end.index;
     }
 
@@ -191,17 +199,19 @@ impl Source {
     }
 
     fn break_object(&self, name: &str, error: ReadError) {
-        self.store.0.borrow_mut().insert(name.into(), Err(error));
+        self.store.0.borrow_mut().insert(FIRST.prefix() + name, Err(error));
     }
 
     fn count(&self, folder: &str) -> usize {
         let objects = self.store.0.borrow();
-        objects.keys().filter(|name| name.starts_with(folder)).count()
+        let prefix = FIRST.prefix() + folder;
+        objects.keys().filter(|name| name.starts_with(&prefix)).count()
     }
 
     fn expire(&self, oldest: u64) {
-        let mut expiry = Expiry::new(Some(ClusterTime(oldest)), Default::default());
-        self.repository.run(|response| expiry.step(response)).unwrap();
+        let mut expiry =
+            Expiry::new(Some(ClusterTime(oldest)), Default::default()).in_history(FIRST);
+        self.location.run(|response| expiry.step(response)).unwrap();
     }
 
     fn newest(&self) -> Catalog {
@@ -367,8 +377,8 @@ fn backup_5_expiry_keeps_the_copy_before_the_period() {
     assert_eq!(counts(), [2, 4, 4]);
     assert_eq!(source.revision_at(Time(UnixMs(249))), Some(24));
     let mut inherited = Expiry::new(Some(ClusterTime(u64::MAX)), Default::default());
-    inherited = inherited.distrust_newest(true);
-    (source.repository.run(|response| inherited.step(response))).unwrap();
+    inherited = inherited.distrust_newest(true).in_history(FIRST);
+    source.location.run(|response| inherited.step(response)).unwrap();
     assert_eq!(counts(), [2, 4, 4], "the newest copy may be damaged");
     source.expire(u64::MAX);
     assert_eq!(counts(), [1, 2, 2]);

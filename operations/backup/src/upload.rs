@@ -4,15 +4,14 @@
 //! after a failure, or when a check is due                                        otherwise
 //!    |                                                                               |
 //! Scanning --> Listing --> CatchingUp --> Comparing --> Naming ----------------> Uploading
-//!    |          |                                         |                       |  |  |
-//!    +-Proving--+                                         +--> PuttingOwner ------+ Heartbeat
+//!                                                                                  |  |
+//!                                                                                Heartbeat
 //! ```
 //!
-//! Most histories never take the lower paths. A check needs no successful write (BACKUP-13).
+//! A check needs no successful write to the store (BACKUP-13).
 //!
-//! Until a history is named, two leaders may derive different ids for it. So a leader first puts
-//! only `owner` into a new folder, and checks again. It uploads data if it still leads after that:
-//! every later leader then finds the folder (FOLDER-3).
+//! Until a history is named, two leaders may derive different ids for it. So a leader uploads
+//! nothing before it has applied the name: every later leader then has the same one (FOLDER-3).
 
 use std::mem;
 use std::time::Duration;
@@ -23,13 +22,12 @@ use crate::catalog::{Catalog, LogChunk, Point};
 use crate::config::WriterConfig;
 use crate::effect::{Effect, MemberRole, MemberView};
 use crate::error::BackupError;
-use crate::histories::{Histories, History, Placement};
+use crate::histories::{Histories, History};
 use crate::history::HistoryId;
 use crate::log::LogEntries;
 use crate::object::{Exchange, Request, Response, StoreResult};
-use crate::owner::{self, Owner};
 use crate::record::Heartbeat;
-use crate::resume::{Comparison, TailListing, matches_log};
+use crate::resume::{Comparison, TailListing};
 use crate::scan::Scan;
 use crate::sizes::Sizes;
 
@@ -44,12 +42,6 @@ pub(crate) struct Uploader {
     history: HistoryId,
     /// The history of the last upload.
     previous: Option<HistoryId>,
-    /// Its `owner` is missing or names other members.
-    is_owner_outdated: bool,
-    /// Its folder has neither a log nor a full copy.
-    is_empty: bool,
-    /// The last folder that this process has begun with `owner`.
-    claimed: Option<HistoryId>,
     /// Another history has replaced it, and knows its last upload (FOLDER-2).
     is_closed: bool,
     /// Describes an open history of the location that is not this cluster's.
@@ -59,8 +51,6 @@ pub(crate) struct Uploader {
     has_passed_check: bool,
     check_began: Duration,
     next_check: Duration,
-    /// The cluster when the last check began.
-    owner: Owner,
     /// Later writes may not be restorable from full copies up to this log index.
     damaged_index: u64,
     /// The end of the repository, if the last comparison has found writes that the cluster lacks.
@@ -90,13 +80,10 @@ enum Phase {
     #[default]
     Idle,
     Scanning(Scan),
-    /// Gets the last chunk of a numbered history without an owner.
-    Proving(LogChunk),
     Listing(TailListing),
     CatchingUp(Catalog),
     Comparing(Comparison),
     Naming,
-    PuttingOwner,
     Uploading(Upload),
     Heartbeat(Upload),
 }
@@ -150,27 +137,12 @@ impl Uploader {
         member: &MemberView<'_>,
     ) -> Result<Exchange<Upload, Effect>, BackupError> {
         let is_scanning = matches!(self.phase, Phase::Scanning(_));
-        let folder = if is_scanning { HistoryId::ROOT } else { self.history };
-        let is_numbered = self.history.is_numbered();
-        let response = folder.strip_prefix(response);
+        let response = if is_scanning { response } else { self.history.strip_prefix(response) };
         self.phase = match &mut self.phase {
             Phase::Idle => self.first_phase(member)?,
             Phase::Scanning(scan) => match scan.step(response)? {
                 Exchange::Send(request) => return Ok(Exchange::Send(Effect::Store(request))),
-                Exchange::Done(histories) => match self.end_scan(&histories, member)? {
-                    Some(chunk) => {
-                        self.phase = Phase::Proving(chunk);
-                        return self.send(Request::Get(chunk.name()));
-                    }
-                    None => {
-                        let record = histories.get(self.history).and_then(History::origin);
-                        Phase::Listing(TailListing::new(record.is_none()))
-                    }
-                },
-            },
-            Phase::Proving(chunk) => match matches_log(chunk, response, member.backlog)? {
-                Some(true) => Phase::Listing(TailListing::default()),
-                Some(false) | None => return Err(BackupError::OtherCluster),
+                Exchange::Done(histories) => self.end_scan(&histories, member)?,
             },
             Phase::Listing(listing) => match listing.step(response)? {
                 Exchange::Send(request) => return self.send(request),
@@ -201,35 +173,17 @@ impl Uploader {
                 }
                 self.phase = Phase::Naming;
                 // The command changes no origin, but its upload shows that the cluster still runs.
-                if (member.owner.origin.is_none() || self.is_closed) && !is_numbered {
+                if member.owner.origin.is_none() || self.is_closed {
                     return Ok(Exchange::Send(Effect::NameHistory(self.history)));
                 }
                 return self.step(Ok(Response::Done), member);
             }
-            // A refusal is harmless: a member is down or outdated. The next check tries again.
             Phase::Naming => match &member.owner.origin {
+                None => return Err(response.err().unwrap_or(BackupError::NotLeader)),
                 // An earlier leader has chosen another id, which this member had not applied yet.
-                Some(origin) if !is_numbered && origin.history != self.history.0 => {
-                    self.begin_scan(member)
-                }
-                // The next leader may have looked for a folder already, and found none.
-                None if self.is_empty && member.role != MemberRole::Leader => {
-                    return Err(BackupError::NotLeader);
-                }
-                origin if self.is_owner_outdated && (origin.is_none() || is_numbered) => {
-                    self.phase = Phase::PuttingOwner;
-                    return self.send(Request::Put(owner::NAME.into(), member.owner.encode()));
-                }
-                Some(_) | None => begin_upload(member)?,
+                Some(origin) if origin.history != self.history.0 => self.begin_scan(member),
+                Some(_) => begin_upload(member)?,
             },
-            Phase::PuttingOwner => {
-                response?;
-                if self.is_empty && self.claimed.replace(self.history) != Some(self.history) {
-                    self.begin_scan(member)
-                } else {
-                    begin_upload(member)?
-                }
-            }
             &mut Phase::Uploading(upload) => {
                 return response.and_then(|_| self.put(upload, member));
             }
@@ -247,12 +201,6 @@ impl Uploader {
     }
 
     fn first_phase(&mut self, member: &MemberView<'_>) -> Result<Phase, BackupError> {
-        // Without an origin, a cluster is recognized by its members. So a check must follow each
-        // change, before the last member that it knows is gone.
-        if self.owner != member.owner && self.next_check < Duration::MAX {
-            self.owner.clone_from(&member.owner);
-            self.check_soon();
-        }
         self.check_began = member.now;
         self.has_passed_check = self.position.is_some() && member.now < self.next_check;
         if self.has_passed_check { begin_upload(member) } else { Ok(self.begin_scan(member)) }
@@ -261,32 +209,26 @@ impl Uploader {
     fn begin_scan(&mut self, member: &MemberView<'_>) -> Phase {
         self.has_passed_check = false;
         // The next phase lists this cluster's own log.
-        let local = self.previous.filter(|id| !id.is_numbered());
-        let local = local.map(|id| (id, member.applied.index));
+        let local = self.previous.map(|id| (id, member.applied.index));
         Phase::Scanning(Scan::for_cluster(&member.owner, local))
     }
 
-    /// Returns a chunk that must still prove that the history is this cluster's.
+    /// Chooses the folder, and begins to list it.
     fn end_scan(
         &mut self,
         histories: &Histories,
         member: &MemberView<'_>,
-    ) -> Result<Option<LogChunk>, BackupError> {
+    ) -> Result<Phase, BackupError> {
         self.other_history = None;
-        let (history, proof) = match histories.place(&member.owner, self.previous)? {
-            Placement::Certain(history) => (history, None),
-            Placement::IfLogHas(history, chunk) => (history, Some(chunk)),
-        };
+        let history = histories.place(&member.owner, self.previous.is_some())?;
         if mem::replace(&mut self.history, history) != history {
             self.position = None;
         }
-        let stored = histories.get(history).and_then(|history| history.owner.as_deref());
-        self.is_owner_outdated = stored != Some(&member.owner.encode());
-        self.is_empty = histories.get(history).is_none_or(|history| history.last_index() == 0);
         self.other_history = histories.describe_rival(history, member.owner.origin.as_ref());
         self.is_closed =
             self.other_history.is_some() && histories.open().all(|open| open.id != history);
-        Ok(proof)
+        let has_record = histories.get(history).and_then(History::origin).is_some();
+        Ok(Phase::Listing(TailListing::new(!has_record)))
     }
 
     /// Continues the log after `end`.
@@ -312,7 +254,7 @@ impl Uploader {
         upload: Upload,
         member: &MemberView<'_>,
     ) -> Result<Exchange<Upload, Effect>, BackupError> {
-        if let Some(request) = self.heartbeat.request(self.history, member) {
+        if let Some(request) = self.heartbeat.request(member) {
             self.phase = Phase::Heartbeat(upload);
             return self.send(request);
         }

@@ -51,9 +51,8 @@ pub(crate) fn folder_id(location: &Histories, source: &Source) -> Option<History
     found.or(source.summary.origin.as_ref().map(|origin| HistoryId(origin.history)))
 }
 
-/// The ids of a source's history and of its predecessors, as far as they are unique.
+/// The ids of a source's history and of its predecessors.
 pub(crate) fn history_ids(location: &Histories, source: &Source) -> BTreeSet<u64> {
     let ancestors = source.summary.origin.iter().flat_map(Origin::histories);
-    let ancestors = ancestors.filter(|id| !HistoryId(*id).is_numbered());
     ancestors.chain(folder_id(location, source).map(|id| id.0)).collect()
 }

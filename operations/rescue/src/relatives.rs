@@ -194,7 +194,7 @@ pub(crate) fn replaced(survey: &Survey, relatives: &Relatives, chosen: &History)
     for source in chosen.sources.iter().map(|position| &survey.sources[*position]) {
         // The states know enough even if the location is not read. An upload of entries that the
         // new cluster has is no further write.
-        let ids = folder_id(location, source).map_or(source.owner().aliases(), |id| vec![id]);
+        let ids = folder_id(location, source).map_or(source.owner().ids(), |id| vec![id]);
         ids.into_iter().for_each(|id| raise(id.0, last_index));
         let earlier = source.summary.origin.iter().flat_map(|origin| &origin.replaced);
         earlier.for_each(|earlier| raise(earlier.history, earlier.last_index));

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_store::codec::OLDER_FORMAT_ADVICE;
 use quorate_store::{Origin, Replaced};
 
 use super::*;
@@ -11,15 +12,21 @@ struct Process {
     writer: BackupWriter,
     second: u64,
     role: MemberRole,
-    /// It loses the leadership while it puts an object whose name ends with this.
-    deposed_at: Option<&'static str>,
+    /// The cluster commits no command.
+    has_lost_quorum: bool,
     is_read_only: bool,
 }
 
 fn leader() -> Process {
     let config = WriterConfig { is_directory: true, ..WriterConfig::default() };
     let writer = BackupWriter::new(config);
-    Process { writer, second: 0, role: MemberRole::Leader, deposed_at: None, is_read_only: false }
+    Process {
+        writer,
+        second: 0,
+        role: MemberRole::Leader,
+        has_lost_quorum: false,
+        is_read_only: false,
+    }
 }
 
 fn cluster(cluster_id: u64, directories: &[u128]) -> Owner {
@@ -33,9 +40,8 @@ fn one_write() -> Source {
 }
 
 impl Process {
-    /// Runs a round, in which a check is due, and returns its error. `may_name`: all members can
-    /// read the command that names the history.
-    fn round(&mut self, source: &Source, owner: &mut Owner, may_name: bool) -> String {
+    /// Runs a round, in which a check is due, and returns its error.
+    fn round(&mut self, source: &Source, owner: &mut Owner) -> String {
         let backlog = Backlog::new(1);
         let location = Some(EntryAt { segment: 2, offset: 0 });
         backlog.add(&[Committed { index: 2, term: 1, data: source.log.0[2].clone(), location }]);
@@ -57,19 +63,14 @@ impl Process {
                 Effect::Store(Request::Put(..)) if self.is_read_only => {
                     Err(BackupError::Store("read-only".into()))
                 }
-                Effect::Store(request) => {
-                    if let Request::Put(name, _) = &request
-                        && self.deposed_at.is_some_and(|suffix| name.ends_with(suffix))
-                    {
-                        self.role = MemberRole::Follower;
-                    }
-                    source.store.execute(request)
+                Effect::Store(request) => source.store.execute(request),
+                Effect::NameHistory(_) if self.has_lost_quorum => {
+                    Err(BackupError::member("no quorum"))
                 }
-                Effect::NameHistory(HistoryId(history)) if may_name => {
-                    owner.origin = Some(Origin { history, ..Origin::default() });
+                Effect::NameHistory(HistoryId(history)) => {
+                    owner.origin.get_or_insert(Origin { history, ..Origin::default() });
                     Ok(Response::Done)
                 }
-                Effect::NameHistory(_) => Err(BackupError::NotLeader),
                 Effect::ReadIndex | Effect::CheckKey => Ok(Response::Done),
                 Effect::TakeFullCopy(..) | Effect::Expire(..) | Effect::Wait(_) | Effect::Exit => {
                     return self.writer.progress().error.clone();
@@ -80,7 +81,7 @@ impl Process {
 }
 
 fn folders(source: &Source) -> Vec<HistoryId> {
-    source.repository.histories().unwrap().iter().map(|history| history.id).collect()
+    source.location.histories().unwrap().iter().map(|history| history.id).collect()
 }
 
 fn delete(source: &Source, suffix: &str) {
@@ -89,9 +90,9 @@ fn delete(source: &Source, suffix: &str) {
 
 #[track_caller]
 fn assert_refused(source: &Source, mut owner: Owner) {
-    let error = leader().round(source, &mut owner, true);
+    let error = leader().round(source, &mut owner);
     assert!(error.contains("another cluster"), "{error}");
-    assert_eq!(owner.origin.filter(|origin| origin.replaced.is_empty()), None);
+    assert_eq!(owner.origin, None);
 }
 
 /// Neither the cluster id nor a directory is enough for a stranger (FOLDER-1, FOLDER-3).
@@ -99,41 +100,44 @@ fn assert_refused(source: &Source, mut owner: Owner) {
 fn a_cluster_keeps_its_folder_without_its_first_members_and_its_record() {
     let source = one_write();
     let mut owner = cluster(7, &[1, 2]);
-    assert_eq!(leader().round(&source, &mut owner, true), "");
+    assert_eq!(leader().round(&source, &mut owner), "");
     let expected = folders(&source);
     delete(&source, "record");
     assert_refused(&source, cluster(7, &[3]));
     assert_refused(&source, cluster(8, &[1]));
     owner.directories = vec![4, 5];
-    assert_eq!(leader().round(&source, &mut owner, true), "");
+    assert_eq!(leader().round(&source, &mut owner), "");
     assert_eq!(folders(&source), expected);
-    let histories = source.repository.histories().unwrap();
+    let histories = source.location.histories().unwrap();
     assert_eq!(histories.iter().next().unwrap().origin(), owner.origin.as_ref());
 }
 
+/// The next leader may choose another name (FOLDER-3).
 #[test]
-fn a_backup_begins_while_a_member_is_down_and_is_named_once_that_is_removed() {
+fn a_leader_uploads_nothing_until_the_history_is_named() {
     let source = one_write();
     let mut owner = cluster(7, &[1, 2, 3]);
-    assert_eq!(leader().round(&source, &mut owner, false), "");
-    let mut next_leader = leader();
-    assert_eq!(next_leader.round(&source, &mut owner, false), "");
+    let mut process = Process { has_lost_quorum: true, ..leader() };
+    assert_eq!(process.round(&source, &mut owner), "no quorum");
+    assert!(source.store.0.borrow().is_empty());
     owner.directories = vec![2, 3];
-    assert_eq!(next_leader.round(&source, &mut owner, true), "");
+    assert_eq!(leader().round(&source, &mut owner), "");
+    assert_eq!(process.round(&source, &mut owner), "");
     assert_eq!(folders(&source), [HistoryId(owner.origin.unwrap().history)]);
 }
 
-/// The next leader may have missed the folder, and chosen another one (FOLDER-3).
+/// A rescue with `--ignore-backup`, from a member that had not applied the name yet (FOLDER-1).
 #[test]
-fn a_deposed_leader_uploads_nothing_to_a_folder_that_it_has_just_begun() {
+fn a_successor_names_a_history_by_the_directories_of_its_cluster() {
     let source = one_write();
-    let mut process = Process { deposed_at: Some("owner"), ..leader() };
-    let error = process.round(&source, &mut cluster(7, &[2, 3]), false);
-    assert_eq!(error, BackupError::NotLeader.to_string());
-    assert_eq!(source.store.0.borrow().len(), 1);
-    let expected = folders(&source);
-    assert_eq!(leader().round(&source, &mut cluster(7, &[1, 2, 3]), false), "");
-    assert_eq!(folders(&source), expected);
+    assert_eq!(leader().round(&source, &mut cluster(7, &[1, 2])), "");
+    for (directories, is_successor) in [([2, 1], true), ([3, 4], false)] {
+        let ids = cluster(7, &directories).ids().into_iter();
+        let replaced = ids.map(|id| Replaced { history: id.0, last_index: 2 }).collect();
+        let origin = Origin { history: HistoryId::derive([1]).0, first_revision: 99, replaced };
+        let successor = Owner { origin: Some(origin), ..cluster(8, &[5]) };
+        assert_eq!(source.location.of_cluster(&successor).is_ok(), is_successor);
+    }
 }
 
 /// A stranger may take a location that was emptied, but does not lock its owner out (FOLDER-3).
@@ -142,52 +146,26 @@ fn a_leader_continues_after_all_its_objects_were_deleted() {
     let source = one_write();
     let mut owner = cluster(7, &[1]);
     let mut process = leader();
-    assert_eq!(process.round(&source, &mut owner, true), "");
+    assert_eq!(process.round(&source, &mut owner), "");
     delete(&source, "");
-    assert_eq!(leader().round(&source, &mut cluster(7, &[2]), true), "");
-    assert_eq!(process.round(&source, &mut owner, true), "");
+    assert_eq!(leader().round(&source, &mut cluster(7, &[2])), "");
+    assert_eq!(process.round(&source, &mut owner), "");
     assert_eq!(folders(&source).len(), 2);
 }
 
-/// A location as version 0.1.0 leaves it.
-fn numbered_history(owner: &Owner) -> Source {
-    let mut source = one_write();
-    source.upload();
-    source.repository.put("owner", owner.encode()).unwrap();
-    source
-}
-
-/// The owner of a numbered history follows its members (BACKUP-4).
+/// BACKUP-15
 #[test]
-fn a_cluster_of_an_earlier_version_continues_at_the_root() {
-    let source = numbered_history(&cluster(7, &[1, 2, 3]));
-    let mut process = leader();
-    for directories in [[1, 2, 4], [1, 5, 4], [6, 5, 4]] {
-        assert_eq!(process.round(&source, &mut cluster(7, &directories), true), "");
+fn no_member_writes_to_a_location_with_an_older_backup() {
+    let source = one_write();
+    let mut owner = cluster(7, &[1, 2, 3]);
+    assert_eq!(leader().round(&source, &mut owner), "");
+    source.break_object("record", |name| BackupError::Older(name.into()));
+    let objects = source.store.0.borrow().clone();
+    for role in [MemberRole::Leader, MemberRole::Follower] {
+        let error = Process { role, ..leader() }.round(&source, &mut owner);
+        assert!(error.ends_with(OLDER_FORMAT_ADVICE), "{role:?}: {error}");
+        assert!(*source.store.0.borrow() == objects);
     }
-    assert_eq!(leader().round(&source, &mut cluster(7, &[5]), true), "");
-    assert_eq!(folders(&source), [HistoryId::ROOT]);
-    assert_refused(&source, cluster(7, &[1, 2, 3]));
-    assert_refused(&source, cluster(8, &[5]));
-    // This one has replaced the number 1 of some other location.
-    let replaced = vec![Replaced { history: 1, last_index: 9 }];
-    let origin = Origin { history: HistoryId::derive([1]).0, first_revision: 1, replaced };
-    assert_refused(&source, Owner { origin: Some(origin), ..cluster(9, &[9]) });
-}
-
-/// Only the log can then tell the cluster from a stranger (FOLDER-3).
-#[test]
-fn a_deleted_owner_is_written_again_by_the_cluster_that_has_the_last_chunk() {
-    let mut owner = cluster(7, &[1]);
-    let source = numbered_history(&owner);
-    delete(&source, "owner");
-    let mut stranger = Source::new();
-    stranger.clock = 1;
-    stranger.write_up_to(2, 0);
-    stranger.store = source.store.clone();
-    assert_refused(&stranger, cluster(7, &[2]));
-    assert_eq!(leader().round(&source, &mut owner, true), "");
-    assert_eq!(source.repository.get("owner").unwrap(), owner.encode());
 }
 
 #[test]
@@ -200,9 +178,9 @@ fn a_follower_reports_a_directory_in_which_it_does_not_see_the_leader() {
         [leader(), leader()].map(|one| Process { role: MemberRole::Follower, ..one });
     let mut errors = Vec::new();
     for _ in 0..6 {
-        process.round(&shared, &mut owner, true);
-        assert_eq!(followers[0].round(&shared, &mut owner, true), "");
-        errors.push(followers[1].round(&separate, &mut owner, true));
+        process.round(&shared, &mut owner);
+        assert_eq!(followers[0].round(&shared, &mut owner), "");
+        errors.push(followers[1].round(&separate, &mut owner));
     }
     assert_eq!(errors[0], "");
     assert!(errors[5].contains("does not see the leader's uploads"), "{errors:?}");
@@ -217,7 +195,7 @@ fn an_idle_leader_reports_a_directory_that_it_cannot_write() {
     let mut process = leader();
     for is_read_only in [false, false, true, false] {
         process.is_read_only = is_read_only;
-        let error = process.round(&source, &mut owner, true);
+        let error = process.round(&source, &mut owner);
         assert_eq!(error == "read-only", is_read_only, "{error}");
     }
 }
@@ -230,9 +208,9 @@ fn a_follower_reports_a_location_that_it_cannot_write_and_leaves_nothing_in_one_
     let mut process = leader();
     let mut follower = Process { role: MemberRole::Follower, is_read_only: true, ..leader() };
     let mut round = |follower: &mut Process| {
-        process.round(&source, &mut owner, true);
+        process.round(&source, &mut owner);
         let objects = source.store.0.borrow().clone();
-        let error = follower.round(&source, &mut owner, true);
+        let error = follower.round(&source, &mut owner);
         assert!(*source.store.0.borrow() == objects);
         error
     };

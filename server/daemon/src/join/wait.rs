@@ -353,8 +353,8 @@ async fn report_if_slow<T>(
 
 /// Whether a restore has failed for a reason that no retry changes.
 fn is_lost(error: &(dyn Error + 'static)) -> bool {
-    use BackupError::{Corrupt, IndexNotCovered, NoCopy};
-    matches!(error.downcast_ref(), Some(Corrupt(..) | IndexNotCovered(_) | NoCopy))
+    use BackupError::{Corrupt, IndexNotCovered, NoCopy, Older};
+    matches!(error.downcast_ref(), Some(Corrupt(..) | IndexNotCovered(_) | NoCopy | Older(_)))
 }
 
 /// Not a blocking task of the runtime: a server that is asked to stop would wait for that.

@@ -1,4 +1,4 @@
-use std::fs;
+use std::process::Command;
 
 use quorate_backup::KeyFile;
 use quorate_log::Identity;
@@ -9,17 +9,12 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// A copy of a backup that version 0.1.0 has written. It ends with revision 30, at index 36.
+/// A copy of the sample backup, which ends with revision 30.
 fn sample_location(directory: &Path) -> Location {
     let sample =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../operations/backup-io/testdata/format-1");
-    for folder in quorate_backup::FOLDERS {
-        fs::create_dir(directory.join(folder)).unwrap();
-        for entry in fs::read_dir(sample.join(folder)).unwrap() {
-            let name = Path::new(folder).join(entry.unwrap().file_name());
-            fs::copy(sample.join(&name), directory.join(name)).unwrap();
-        }
-    }
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../operations/backup-io/testdata/format-3");
+    let copied = Command::new("cp").arg("-R").arg(sample.join(".")).arg(directory).status();
+    assert!(copied.unwrap().success());
     Location {
         url: directory.display().to_string(),
         key_file: Some(KeyFile::new(sample.join("key"))),
@@ -61,7 +56,6 @@ fn founders_agree_and_start_above_a_cluster_that_has_uploaded_nothing() {
     let directory = TempDir::new().unwrap();
     let location = sample_location(directory.path());
     let end = survey(&location).unwrap().unwrap();
-    assert_eq!((end.end.history, end.end.index), (1, 36));
     let (first_id, first_revision) = std::thread::scope(|scope| {
         let other = scope.spawn(|| found(&location, &end, 7, 2));
         let first_cluster = found(&location, &end, 7, 1);
@@ -71,7 +65,7 @@ fn founders_agree_and_start_above_a_cluster_that_has_uploaded_nothing() {
     assert!(first_revision >= 30 + REVISION_BUMP);
 
     let next = survey(&location).unwrap().unwrap();
-    assert_eq!((next.end.history, next.end.index), (1, 36));
+    assert_eq!((next.end.history, next.end.index), (end.end.history, end.end.index));
     let (second_id, second_revision) = found(&location, &next, 8, 1);
     assert!(second_revision >= first_revision + REVISION_BUMP);
     assert_ne!(first_id, second_id);

@@ -114,7 +114,7 @@ impl Server<'_> {
                 };
                 let timeout = if has_timeout { BACKUP_TIMEOUT } else { Duration::MAX };
                 let reading = has_writes(backup.location, timeout);
-                let reading = async { Ok(Event::ReadBackup(reading.await)) };
+                let reading = async { Ok(Event::ReadBackup(reading.await?)) };
                 return self.unless_interrupted(reading).await;
             }
             Step::Join(directory, obstacle) => {
@@ -284,7 +284,9 @@ impl Server<'_> {
 
 /// Whether a location has clients' writes; `None` if it cannot be read. Only its first response
 /// must arrive within `timeout`, because a long log takes long to list.
-async fn has_writes(location: Location, timeout: Duration) -> Option<bool> {
+///
+/// Fails for a backup in an older format, which this server could neither restore nor continue.
+async fn has_writes(location: Location, timeout: Duration) -> Result<Option<bool>, BackupError> {
     let probed = location.clone();
     let probe = blocking(move || probed.open()?.0.execute(Request::ListFolders(String::new())));
     let result = match tokio::time::timeout(timeout, probe).await {
@@ -293,11 +295,12 @@ async fn has_writes(location: Location, timeout: Duration) -> Option<bool> {
         Err(_) => Err(BackupError::Store("it does not respond".to_owned())),
     };
     match result {
-        Ok(has_writes) => Some(has_writes),
-        Err(BackupError::Newer { .. }) => Some(true),
+        Ok(has_writes) => Ok(Some(has_writes)),
+        Err(error @ BackupError::Older(_)) => Err(error),
+        Err(BackupError::Newer(_)) => Ok(Some(true)),
         Err(error) => {
             tracing::warn!(%error, "cannot check whether the backup location has data");
-            None
+            Ok(None)
         }
     }
 }

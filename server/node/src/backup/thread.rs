@@ -159,13 +159,9 @@ impl BackupDriver {
         writer.step(input, &member)
     }
 
-    fn open(&self) -> Result<Repository, BackupError> {
-        self.location.create_compressed(|| true)
-    }
-
     /// Opens the repository again after an error, because its directory may have been deleted.
     fn execute(&self, open: &mut Option<Repository>, request: Request) -> StoreResult {
-        let repository = open.take().map_or_else(|| self.open(), Ok)?;
+        let repository = open.take().map_or_else(|| self.location.create(), Ok)?;
         let response = repository.0.execute(request)?;
         *open = Some(repository);
         Ok(response)
@@ -206,7 +202,7 @@ impl BackupDriver {
         job: &BackupJob,
         run: impl FnOnce(Repository) -> Result<T, BackupError>,
     ) -> Result<T, BackupError> {
-        let result = catch_unwind(AssertUnwindSafe(|| run(job.attach(self.open()?))));
+        let result = catch_unwind(AssertUnwindSafe(|| run(job.attach(self.location.create()?))));
         result.unwrap_or_else(|_| Err(BackupError::member("see the panic in the log")))
     }
 }

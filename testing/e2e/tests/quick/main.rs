@@ -17,6 +17,7 @@ mod http;
 mod join;
 #[cfg(target_os = "linux")]
 mod no_fsync;
+mod older_backup;
 mod older_format;
 mod older_peer;
 mod prefix;

@@ -9,9 +9,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use quorate_backup::{
-    BackupError, FOLDERS, HistoryId, ObjectStore, Request, Response, StoreResult,
-};
+use quorate_backup::{BackupError, HistoryId, ObjectStore, Request, Response, StoreResult};
 
 use super::plan::{BackupPlan, StoreFaults};
 use crate::folders::folders_in;
@@ -203,19 +201,10 @@ impl Bucket {
 
     fn put(&mut self, name: String, content: Vec<u8>, sender: Sender) {
         let (folder, _) = name.split_once('/').unwrap_or_default();
-        let history = folder.parse().unwrap_or(HistoryId::ROOT);
-        let has_data = |history: HistoryId| {
-            let prefixes = FOLDERS.map(|folder| history.prefix() + folder);
-            self.objects.keys().any(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)))
-        };
-        match self.folders.get(&sender.cluster).copied() {
-            Some(known) if known == history => {}
-            // A leader may have been deposed before it had named the history.
-            Some(_) if name.ends_with("record") && !has_data(history) => {}
-            Some(known) if has_data(known) => {
-                panic!("FOLDER-3: {sender:?} leaves {known} for {name}")
-            }
-            _ => {
+        let history: HistoryId = folder.parse().expect("each object is in a history's folder");
+        match self.folders.get(&sender.cluster) {
+            Some(known) => assert_eq!(*known, history, "FOLDER-3: {sender:?} writes {name}"),
+            None => {
                 assert_eq!(sender.cluster, 0, "FOLDER-1: an unrelated cluster writes {name}");
                 self.folders.insert(0, history);
             }

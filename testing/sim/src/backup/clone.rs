@@ -12,7 +12,7 @@ use super::bucket::MAX_LATE_ROUNDS;
 use super::member::BackupMember;
 use super::plan::StoreFaults;
 use super::run::MAX_CATCH_UP_ROUNDS;
-use super::world::{BackupWorld, KEPT_OBJECT};
+use super::world::BackupWorld;
 use crate::tally::Fault;
 use crate::workload;
 
@@ -121,8 +121,7 @@ impl BackupWorld {
         let newest = |folder: &str| {
             let folder = &bucket.prefix(folder);
             let objects = bucket.objects.iter().rev();
-            let mut objects =
-                objects.filter(|(name, _)| name.starts_with(folder) && *name != KEPT_OBJECT);
+            let mut objects = objects.filter(|(name, _)| name.starts_with(folder));
             let found = objects.find(|(_, object)| object.sender.cluster != cluster);
             found.map(|(name, _)| name[folder.len()..][..20].parse::<u64>().expect("an index"))
         };

@@ -47,8 +47,8 @@ impl BackupWorld {
         }
         let (now, member) = (self.now, &mut self.members[id]);
         let history = &mut self.histories[member.cluster];
-        // A member may be down, so that nobody knows whether it can read the command.
-        if matches!(barrier, Barrier::NameHistory(_)) && self.rng.one_in(2) {
+        // The leader may be deposed before the command is committed.
+        if matches!(barrier, Barrier::NameHistory(_)) && self.rng.one_in(4) {
             return Some(false);
         }
         if let Some(operation) = barrier.operation()

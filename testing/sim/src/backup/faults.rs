@@ -6,7 +6,7 @@ use quorate_backup::{FOLDERS, Input};
 
 use super::member::{BackupMember, Call, JobStage, ORIGINAL_KEY, Process, WriterEvent};
 use super::plan::{BackupFault, STALL_ROUNDS, StoreFaults};
-use super::world::{BackupWorld, KEPT_OBJECT};
+use super::world::BackupWorld;
 use crate::tally::Fault;
 
 impl BackupWorld {
@@ -135,7 +135,7 @@ impl BackupWorld {
         let prefix = bucket.prefix(folder);
         bucket.objects.retain(|name, _| {
             let is_drawn = name.starts_with(&prefix) && self.rng.one_in(one_in);
-            name == KEPT_OBJECT || !(is_drawn || name.ends_with("record"))
+            !(is_drawn || name.ends_with("record"))
         });
         drop(bucket);
         (self.is_damaged, self.is_damage_recent) = (true, true);

@@ -50,8 +50,6 @@ pub(super) struct BackupPlan {
     /// Maximum number of versions and bytes in a frame of a full copy.
     pub(super) frame_limits: (usize, usize),
     pub(super) workload: Plan,
-    /// An earlier version has begun the backup, at the root of the location.
-    pub(super) is_numbered: bool,
     pub(super) store_faults: StoreFaults,
     pub(super) faults: Vec<BackupFault>,
     /// Whether there is one leader throughout, which loses no entries or objects (BACKUP-10).
@@ -78,7 +76,6 @@ impl BackupPlan {
             },
             frame_limits: (*rng.pick(&[3, 20, 512]), *rng.pick(&[200, 2_000, 1 << 19])),
             workload: Plan { longest_value: *rng.pick(&[40, 300]), ..Plan::default() },
-            is_numbered: rng.one_in(5),
             store_faults,
             faults: draw_faults(rng, is_lossless),
             is_lossless,

@@ -3,9 +3,6 @@
 //! The cluster's steps advance the time. After each, the history and the members of the run are
 //! updated from it, so that the driver and the audit are the same as without Raft.
 
-use quorate_store::MemberInfo;
-use sha2::{Digest as _, Sha256};
-
 use super::history::EPOCH_MS;
 use super::member::{BackupMember, Confirmation, JobStage};
 use super::plan::{BackupFault, BackupPlan, StoreFaults};
@@ -47,11 +44,10 @@ pub fn backup_on_raft(seed: u64, trace: Trace) -> BackupStats {
         }
     }
     world.bucket.borrow_mut().faults = StoreFaults::default();
-    if world.await_backup() {
-        world.audit(3);
-        if world.rng.one_in(2) {
-            world.hang_copy_on_raft();
-        }
+    world.await_backup();
+    world.audit(3);
+    if world.rng.one_in(2) {
+        world.hang_copy_on_raft();
     }
     // Only jobs that hang keep their holds.
     for member in &mut world.members {
@@ -79,7 +75,6 @@ impl BackupWorld {
         }
         plan.has_rival = false;
         plan.is_lossless = false;
-        plan.is_numbered = false;
         plan.faults = vec![BackupFault::StoreOutage, BackupFault::HungJob];
         // Its state is much larger than without Raft, and a request takes one of its steps.
         plan.backlog_entries = plan.backlog_entries.saturating_mul(64);
@@ -150,34 +145,18 @@ impl BackupWorld {
         nodes.any(|(other, node)| other == member_id(id) && node.disk.is_without_power())
     }
 
-    /// BACKUP-9. Returns false if the operator has to choose an empty location.
-    fn await_backup(&mut self) -> bool {
+    /// BACKUP-9.
+    fn await_backup(&mut self) {
         for round in 0..=MAX_CATCH_UP_ROUNDS {
             self.run_until(self.now + self.plan.round_ms);
             let history = &self.histories[0];
             let status = self.members[history.leader].status(self.now);
             if status.error.is_empty() && status.end.index == history.last_index() {
                 self.restore_latest();
-                return true;
+                return;
             }
-            let may_wait = round < MAX_CATCH_UP_ROUNDS || self.has_outlived_owner();
-            assert!(may_wait, "BACKUP-9: {status:?}");
+            assert!(round < MAX_CATCH_UP_ROUNDS, "BACKUP-9: {status:?}");
         }
-        false
-    }
-
-    /// Whether all members that the location knows were removed before a leader could log the id of
-    /// the history or update `owner`. The writer cannot tell that from another cluster.
-    fn has_outlived_owner(&self) -> bool {
-        let state = self.raft.as_ref().expect("the run has Raft").ledger().state();
-        let bucket = self.bucket.borrow();
-        let object = bucket.objects.get(&(bucket.history().prefix() + "owner"));
-        let content = object.and_then(|object| object.content.clone()).unwrap_or_default();
-        let is_named = |member: &MemberInfo| {
-            let hash = Sha256::digest(member.storage.directory.to_le_bytes());
-            content.chunks(hash.len()).any(|other| *other == hash[..])
-        };
-        state.membership().origin().is_none() && !state.members().values().any(is_named)
     }
 
     /// Stops the next full copy while it has its hold, and waits until a later one is listed.

@@ -5,19 +5,14 @@ use std::collections::BTreeMap;
 use std::fmt::Arguments;
 use std::rc::Rc;
 
-use quorate_backup::{ObjectStore as _, Owner, Request};
-
 use super::bucket::{Bucket, BucketClient, Sender};
 use super::history::History;
-use super::member::{BackupMember, ORIGINAL_KEY};
+use super::member::BackupMember;
 use super::plan::BackupPlan;
 use super::stats::BackupStats;
 use crate::cluster::Cluster;
 use crate::rng::Rng;
 use crate::trace::Trace;
-
-/// No fault deletes or damages it.
-pub(super) const KEPT_OBJECT: &str = "log/kept";
 
 pub(super) struct BackupWorld {
     pub(super) plan: BackupPlan,
@@ -80,20 +75,7 @@ impl BackupWorld {
             trace,
         };
         world.note(format_args!("{plan:?}"));
-        if plan.is_numbered {
-            world.begin_numbered_history(directories);
-        }
         world
-    }
-
-    /// Leaves what version 0.1.0 has written before its first upload, and an object that keeps a
-    /// folder in existence, as a directory would.
-    fn begin_numbered_history(&mut self, directories: Vec<u128>) {
-        let owner = Owner { cluster_id: 1, directories, origin: None };
-        let client = self.client(Sender { cluster: 0, key: ORIGINAL_KEY }, false);
-        for (name, content) in [("owner", owner.encode()), (KEPT_OBJECT, Vec::new())] {
-            client.execute(Request::Put(name.to_owned(), content)).expect("no faults");
-        }
     }
 
     pub(super) fn note(&mut self, line: Arguments<'_>) {

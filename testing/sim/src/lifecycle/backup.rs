@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_backup::{
-    Backlog, BackupWriter, CopyUpload, Effect, HistoryId, Input, MemberRole, MemberView,
-    ObjectStore, Owner, Point, Repository, Request, Response, StoreResult, WriterConfig,
+    Backlog, BackupError, BackupWriter, CopyUpload, Effect, HistoryId, Input, MemberRole,
+    MemberView, ObjectStore, Owner, Point, Repository, Request, Response, StoreResult,
+    WriterConfig,
 };
 use quorate_log::scan;
 use quorate_member::transfer::Sending;
 use quorate_member::{Committed, DiskValues, HoldPurpose, StateMachine};
-use quorate_store::{UnixMs, ValueAt, Values as _};
+use quorate_store::{Origin, UnixMs, ValueAt, Values as _};
 
 use super::promise::keys_of;
 use super::site::Site;
@@ -34,7 +35,7 @@ impl Site {
         let repository = self.promise().backup.get_or_insert_with(new_repository).clone();
         let membership = state_machine.membership();
         let owner = Owner::new(cluster_id, membership.members().values(), membership.origin());
-        let member = MemberView {
+        let mut member = MemberView {
             now: Duration::ZERO,
             role: MemberRole::Leader,
             applied: Point::of(&state_machine, UnixMs(self.now_ms)),
@@ -47,19 +48,19 @@ impl Site {
         };
         let config = WriterConfig { object_bytes: 2_048, ..WriterConfig::default() };
         let (mut writer, mut input) = (BackupWriter::new(config), Input::Tick);
-        let mut has_proposed_name = false;
         loop {
             input = match writer.step(input, &member) {
                 Effect::Store(request) => Input::Response(repository.0.execute(request)),
                 Effect::ReadIndex | Effect::CheckKey => Input::Response(Ok(Response::Done)),
-                // The writer repeats it, because its view of the member never shows the result.
-                Effect::NameHistory(_) if has_proposed_name => Input::Response(Ok(Response::Done)),
+                Effect::NameHistory(_) if !self.hosts[index].is_ready() => {
+                    Input::Response(Err(BackupError::NotLeader))
+                }
+                // The round does not wait for the commit, so the survivors of a disaster may lack
+                // the name, as a member that lags does.
                 Effect::NameHistory(HistoryId(history)) => {
-                    has_proposed_name = true;
                     let operation = Barrier::NameHistory(history).operation();
-                    if self.hosts[index].is_ready() && !self.rng.one_in(4) {
-                        self.submit(index, operation.expect("it is a command"));
-                    }
+                    self.submit(index, operation.expect("it is a command"));
+                    member.owner.origin.get_or_insert(Origin { history, ..Origin::default() });
                     Input::Response(Ok(Response::Done))
                 }
                 Effect::TakeFullCopy(_, history) => {

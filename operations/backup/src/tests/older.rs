@@ -1,0 +1,42 @@
+//! A backup in an older format is neither corrupt, nor absent, nor skipped (BACKUP-15).
+
+use super::*;
+
+fn older(name: &str) -> BackupError {
+    BackupError::Older(name.into())
+}
+
+#[track_caller]
+fn assert_refused<T>(result: Result<T, BackupError>) {
+    let error = result.map(drop).unwrap_err();
+    assert!(matches!(error, BackupError::Older(_)), "{error}");
+}
+
+#[test]
+fn the_older_layout_is_refused_also_beside_a_current_history() {
+    let catalog = Source::filled().catalog();
+    let copy = catalog.copies[0].name();
+    for name in [format!("restored/2/{copy}"), copy, catalog.log[0].name()] {
+        for source in [Source::new(), Source::filled()] {
+            source.location.put(&name, Vec::new()).unwrap();
+            assert_refused(source.location.survey());
+        }
+    }
+}
+
+#[test]
+fn an_older_history_is_refused_although_its_record_is_missing() {
+    let source = Source::filled();
+    source.break_object(&source.catalog().log[5].name(), older);
+    assert_refused(source.location.survey());
+}
+
+#[test]
+fn a_corrupt_object_does_not_hide_an_older_one() {
+    let source = Source::filled();
+    let copies = source.catalog().copies;
+    source.truncate(&copies[2].name());
+    source.break_object(&copies[1].name(), older);
+    assert_refused(source.restore(Latest));
+    assert_refused(verify(&source.repository, &mut journal()));
+}
