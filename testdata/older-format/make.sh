@@ -1,6 +1,6 @@
 #!/bin/sh
-# Writes files.tar.gz for testing/e2e/tests/quick/older_format.rs: a data directory, its backup and
-# a snapshot. PATH must have quorate and quoratectl of commit a7e519f6. Needs root.
+# Writes files.tar.gz for testing/e2e/tests/quick/older_directory.rs: a data directory and a
+# snapshot. PATH must have quorate and quoratectl of commit a7e519f6. Needs root.
 set -eu
 out=$(cd "$(dirname "$0")" && pwd)
 work=$(mktemp -d)
@@ -13,7 +13,7 @@ export ETCDCTL_ENDPOINTS=$url
 
 quorate --name=m0 --listen-client-urls=$url --advertise-client-urls=$url --bcrypt-cost=4 \
     --listen-peer-urls=$peer --initial-advertise-peer-urls=$peer \
-    --data-dir=data --backup-to="$work/backup" 2>log &
+    --data-dir=data 2>log &
 server=$!
 for _ in $(seq 100); do
     quoratectl endpoint health >/dev/null 2>&1 && break
@@ -29,15 +29,12 @@ quoratectl put leased value --lease="$lease"
 quoratectl user add root:secret
 quoratectl user add ann:secret
 quoratectl snapshot save snapshot.db
-
-# Writes are uploaded every second.
-sleep 3
 kill $server
 wait $server || true
 
 # Spare files are only preallocated space.
 rm -f data/*.spare
-tar --owner=0 --group=0 -czf "$out/files.tar.gz" data backup snapshot.db
+tar --owner=0 --group=0 -czf "$out/files.tar.gz" data snapshot.db
 
 cd /
 umount "$work"

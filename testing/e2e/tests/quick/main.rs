@@ -18,7 +18,7 @@ mod join;
 #[cfg(target_os = "linux")]
 mod no_fsync;
 mod older_backup;
-mod older_format;
+mod older_directory;
 mod older_peer;
 mod prefix;
 mod readme;

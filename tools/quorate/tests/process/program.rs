@@ -4,7 +4,6 @@ use std::fs::File;
 use std::io::{ErrorKind, PipeWriter, Write};
 use std::os::fd::AsFd;
 use std::os::unix::process::ExitStatusExt;
-use std::path::Path;
 use std::process::Command;
 
 use quorate_testkit::{Member, Output, Process, Signal, http, run, wait_until};

@@ -1,5 +1,5 @@
-//! A data directory and a backup of version 0.1.0 get one error, and no file changes. The way out
-//! that the error names works.
+//! A data directory of version 0.1.0 gets one error, and no file changes. The way out that the
+//! error names works.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -55,9 +55,9 @@ fn assert_refused(output: Output, case: &str) {
     assert!(is_refused, "{case}: {output:?}");
 }
 
-/// The contents of all files in one of the member's directories.
-fn files(member: &Member, directory: &str) -> BTreeMap<PathBuf, Vec<u8>> {
-    let paths = walk(&member.path(directory)).expect("a directory");
+/// The contents of all files in the member's data directory.
+fn files(member: &Member) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = walk(&member.data_dir()).expect("a directory");
     let read = |path: PathBuf| {
         let content = fs::read(&path).expect("a readable file");
         (path, content)
@@ -69,14 +69,14 @@ fn files(member: &Member, directory: &str) -> BTreeMap<PathBuf, Vec<u8>> {
 fn a_directory_of_an_older_format_is_refused_and_unchanged() {
     let mut member = unpack();
     member.name = "m0".to_owned();
-    let before = files(&member, "data");
+    let before = files(&member);
     let join = member.flags.clone();
     for flags in [vec![], vec!["--force-new-cluster".to_owned()], join] {
         let case = format!("{flags:?}");
         member.flags = flags;
         member.restart();
         assert_refused(member.process().wait(), &case);
-        assert!(files(&member, "data") == before, "{case} has changed a file");
+        assert!(files(&member) == before, "{case} has changed a file");
     }
     for line in [
         "rescue --data-dir=data",
@@ -87,39 +87,7 @@ fn a_directory_of_an_older_format_is_refused_and_unchanged() {
         "util move-aside --data-dir=data",
     ] {
         assert_refused(quorate(&member, line), line);
-        assert!(files(&member, "data") == before, "{line} has changed a file");
+        assert!(files(&member) == before, "{line} has changed a file");
     }
     assert!(!member.path("exported.db").exists());
-}
-
-#[test]
-fn a_backup_of_an_older_format_is_refused_and_unchanged() {
-    let member = unpack();
-    let before = files(&member, "backup");
-    fs::create_dir(member.path("empty")).unwrap();
-    for line in [
-        "restore --from=backup --data-dir=restored",
-        "restore --from=backup --data-dir=restored --continue-backup",
-        "rescue --data-dir=empty --from=backup --apply --lost=m0",
-    ] {
-        assert_refused(quorate(&member, line), line);
-        assert!(files(&member, "backup") == before, "{line} has changed a file");
-    }
-    assert!(!member.path("restored/identity").exists());
-    assert!(!member.path("empty/identity").exists());
-
-    let location = format!("--from-backup={}", member.path("backup").display());
-    assert_refused(member.ctl(&["get", "key", &location]), "get");
-}
-
-#[test]
-fn an_empty_server_does_not_restore_a_backup_of_an_older_format() {
-    let mut member = unpack();
-    fs::remove_dir_all(member.data_dir()).unwrap();
-    let before = files(&member, "backup");
-    let location = format!("--backup-to={}", member.path("backup").display());
-    member.flags.extend([location, "--restore-if-empty".to_owned()]);
-    member.restart();
-    assert_refused(member.process().wait(), "the start");
-    assert!(files(&member, "backup") == before, "the backup has changed");
 }
