@@ -286,8 +286,9 @@ fn one_of_two_interrupted_rescues_can_be_finished() {
     members.iter_mut().for_each(Member::kill);
     for (member, successor) in members[..2].iter_mut().zip([1_u64, 2]) {
         let name = member.name.as_bytes();
+        // It ends with the revision 0, and without the two optional fields.
         let fence =
-            [&successor.to_le_bytes(), &(name.len() as u32).to_le_bytes()[..], name, &[0; 8]];
+            [&successor.to_le_bytes(), &(name.len() as u32).to_le_bytes()[..], name, &[0; 10]];
         fs::write(member.data_dir().join("fenced"), fence.concat()).unwrap();
         member.restart();
         wait_for_reason(member, &format!("a rescue on {}", member.name));
