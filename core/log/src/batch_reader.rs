@@ -14,7 +14,7 @@ use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, if_readable};
 use crate::error::{Corrupt, LogError};
 use crate::format::FORMAT_VERSION;
-use crate::position::{BATCH_ALIGN, EntryAt, Link};
+use crate::position::{BATCH_ALIGN, EntryAt, Link, SEGMENT_HEAD};
 use crate::record::{BadRecord, Records};
 use crate::segment::{BLOCK_BYTES, segment_name};
 use crate::window::Window;
@@ -155,6 +155,35 @@ impl<D: Disk> BatchReader<D> {
         let bytes = self.window.get(u64::from(offset), batch_bytes(head.length))?;
         let good = self.checksum.verify(&bytes, offset, &head);
         Ok(good.then_some(Batch { offset, head, bytes }))
+    }
+
+    /// The first valid batch at or after `offset`. Does not check which batch it follows.
+    pub(crate) fn batch_from(&mut self, mut offset: u32) -> Result<Option<Batch>, DiskError> {
+        loop {
+            if let Some(batch) = if_readable(self.batch_at(offset))?.flatten() {
+                return Ok(Some(batch));
+            }
+            match self.scan(offset)?.batch {
+                // A block may be readable in one attempt, and not in the next.
+                Some(next) => offset = next.max(offset + BATCH_ALIGN as u32),
+                None => return Ok(None),
+            }
+        }
+    }
+
+    /// Reads the whole segment. Fails if it is an earlier version of one that reaches `expected`:
+    /// its last valid batch ends before that offset, and has the end mark after it (LOG-9).
+    pub(crate) fn check_reaches(&mut self, expected: u32) -> Result<(), LogError> {
+        let mut end = SEGMENT_HEAD;
+        while let Some(batch) = self.batch_from(end)? {
+            end = batch.offset + batch.bytes.len() as u32;
+        }
+        let mark = if_readable(self.window.get(end.into(), END_MARK))?.unwrap_or_default();
+        if end >= expected || !self.checksum.is_end_mark(&mark, end) {
+            return Ok(());
+        }
+        let what = format!("the segment ends here, but the checkpoint needs offset {expected}");
+        Err(Corrupt::new(&self.name, end.into(), what).into_stale().into())
     }
 
     /// Decides whether the journal ends here, has a torn batch, or is corrupt.

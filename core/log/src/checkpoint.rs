@@ -17,6 +17,7 @@ use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, TEMPORARY};
 use crate::error::LogError;
 use crate::format::FORMAT_VERSION;
+use crate::identity::read_incarnation;
 use crate::position::Position;
 use crate::reserve::with_reserve;
 
@@ -59,6 +60,8 @@ pub struct CheckpointHead {
     pub index: u64,
     /// That entry's term.
     pub term: u64,
+    /// The start of the member that wrote it (LOG-9).
+    pub(crate) incarnation: u64,
     /// Where replay of the journal starts.
     pub position: Position,
     /// Metadata of the caller, opaque to this crate.
@@ -149,6 +152,7 @@ impl<D: Disk> CheckpointWriter<D> {
             position.point.last_index <= index,
             "replay from the position would leave out entries after {index}"
         );
+        let incarnation = read_incarnation(&disk)?;
         // One spare segment is left: without it, the journal could not continue.
         with_reserve(&disk, 1, || disk.create(UNFINISHED))?;
         with_reserve(&disk, 1, || disk.write_at(UNFINISHED, 0, &file_head(directory, index)))?;
@@ -166,6 +170,7 @@ impl<D: Disk> CheckpointWriter<D> {
             piece_bytes: PIECE_BYTES,
         };
         writer.block.extend_from_slice(&term.to_le_bytes());
+        writer.block.extend_from_slice(&incarnation.to_le_bytes());
         position.encode(&mut writer.block);
         writer.block.extend_from_slice(meta);
         writer.write_block(BlockKind::Head)?;
@@ -300,6 +305,7 @@ pub(crate) fn remove_unfinished<D: Disk>(disk: &D) -> Result<(), DiskError> {
 pub(crate) fn decode_head(index: u64, block: &Bytes) -> Option<CheckpointHead> {
     let mut fields = Fields(block);
     let term = fields.u64()?;
+    let incarnation = fields.u64()?;
     let position = Position::decode(&mut fields)?;
-    Some(CheckpointHead { index, term, position, meta: block.slice_ref(fields.0) })
+    Some(CheckpointHead { index, term, incarnation, position, meta: block.slice_ref(fields.0) })
 }

@@ -17,11 +17,22 @@ pub struct Corrupt {
     pub offset: u64,
     /// What is wrong with it.
     pub what: String,
+    /// The file is intact, but older than another one in the directory (LOG-9).
+    pub is_stale: bool,
 }
 
 impl Corrupt {
-    pub(crate) fn new(file: impl Into<String>, offset: u64, what: impl Into<String>) -> Self {
-        Self { file: file.into(), offset, what: what.into() }
+    /// Describes invalid data at `offset` of a file.
+    pub fn new(file: impl Into<String>, offset: u64, what: impl Into<String>) -> Self {
+        Self { file: file.into(), offset, what: what.into(), is_stale: false }
+    }
+
+    /// Notes that the file is an earlier version of itself, and adds the advice for that.
+    pub(crate) fn into_stale(mut self) -> Self {
+        self.what += ". The files are from different moments. If a saved copy was written over \
+                      this directory, restore that copy into an empty directory instead";
+        self.is_stale = true;
+        self
     }
 
     pub(crate) fn unreadable(file: impl Into<String>, offset: u64) -> Self {

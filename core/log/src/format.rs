@@ -12,7 +12,7 @@ use crate::position::SEGMENT_HEAD;
 use crate::{checkpoint, identity, segment};
 
 /// The only version that this program writes and reads. Lower numbers are retired.
-pub const FORMAT_VERSION: u32 = 3;
+pub const FORMAT_VERSION: u32 = 4;
 
 /// Offset of the version in every header.
 const VERSION_AT: usize = 8;

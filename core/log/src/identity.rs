@@ -4,22 +4,25 @@
 //! IDENTITY-1: the file exists only if the first segment was created durably before it. A journal
 //!     without an identity, or an identity without a journal, is refused.
 //! IDENTITY-2: the incarnation is increased durably before anything else is done with the
-//! directory.
+//!     directory. So a file of a later incarnation shows that the identity is an old copy (LOG-9).
 
+use alloc::format;
 use alloc::vec::Vec;
+
+use quorate_planted::planted;
 
 use crate::batch::END_MARK;
 use crate::bytes::{Fields, crc32c};
-use crate::checkpoint::list_checkpoints;
-use crate::checkpoint::remove_unfinished;
+use crate::checkpoint::{checkpoint_name, list_checkpoints, remove_unfinished};
 use crate::directory_id::DirectoryId;
-use crate::disk::{Disk, DiskErrorKind, file_exists, read_file, replace_file};
+use crate::disk::{Disk, DiskError, DiskErrorKind, file_exists, read_file, replace_file};
+use crate::end_record::{END_RECORD_FILE, EndRecord};
 use crate::error::{Corrupt, LogError};
 use crate::format::{FORMAT_VERSION, check_version};
 use crate::position::SEGMENT_HEAD;
+use crate::read_checkpoint::CheckpointReader;
 use crate::reserve::{Batches, prepare_segment, with_reserve};
-use crate::segment::Config;
-use crate::segment::{list_segments, segment_name};
+use crate::segment::{Config, list_segments, read_header, segment_name};
 use crate::window::Window;
 
 pub(crate) const NAME: &str = "identity";
@@ -44,23 +47,63 @@ impl Identity {
     /// Reads the identity; `None` in a new directory.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] if it is corrupt, or missing although the journal was used.
+    /// [`LogError::Corrupt`] if it is corrupt, older than another file, or missing although the
+    /// journal was used.
     pub fn load<D: Disk>(disk: &D) -> Result<Option<Self>, LogError> {
+        let Some(identity) = Self::read(disk)? else {
+            // Treating a used directory as new would let the member vote twice in one term.
+            check_unused(disk)?;
+            return Ok(None);
+        };
+        identity.check_is_current(disk)?;
+        Ok(Some(identity))
+    }
+
+    fn read<D: Disk>(disk: &D) -> Result<Option<Self>, LogError> {
         match disk.len(NAME) {
             Ok(length) if length == FILE_BYTES as u64 => {}
             Ok(length) => {
-                let what = alloc::format!("the file is {length} bytes instead of {FILE_BYTES}");
+                let what = format!("the file is {length} bytes instead of {FILE_BYTES}");
                 return Err(Corrupt::new(NAME, length.min(FILE_BYTES as u64), what).into());
             }
-            Err(error) if error.kind == DiskErrorKind::NotFound => {
-                // Treating a used directory as new would let the member vote twice in one term.
-                check_unused(disk)?;
-                return Ok(None);
-            }
+            Err(error) if error.kind == DiskErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error.into()),
         }
         let bytes = read_file(disk, NAME).map_err(|error| LogError::of_read(error, 0))?;
         Self::decode(&bytes).map(Some)
+    }
+
+    /// Fails if a later start has written one of the other files (IDENTITY-2). Those that cannot be
+    /// read are left to the replay.
+    fn check_is_current<D: Disk>(&self, disk: &D) -> Result<(), LogError> {
+        if planted!(AcceptsMixedFiles) {
+            return Ok(());
+        }
+        for index in list_checkpoints(disk)? {
+            if let Ok(reader) = CheckpointReader::open(disk.clone(), self.directory, index) {
+                self.check_file(&checkpoint_name(index), reader.head().incarnation)?;
+            }
+        }
+        if let Some(name) = list_segments(disk)?.pop().map(segment_name)
+            && let Ok(header) = read_header(disk, &name, self.directory)
+        {
+            self.check_file(&name, header.incarnation)?;
+        }
+        if let Some(record) = EndRecord::load(disk, self.directory)? {
+            self.check_file(END_RECORD_FILE, record.incarnation)?;
+        }
+        Ok(())
+    }
+
+    fn check_file(&self, name: &str, incarnation: u64) -> Result<(), Corrupt> {
+        if incarnation <= self.incarnation {
+            return Ok(());
+        }
+        let what = format!(
+            "it is from start {} of this member, but {name} is from start {incarnation}",
+            self.incarnation
+        );
+        Err(Corrupt::new(NAME, 0, what).into_stale())
     }
 
     /// Initializes a new directory for a member: the first segment, then the identity, with
@@ -165,6 +208,15 @@ impl Identity {
             member: fields.u64()?,
             incarnation: fields.u64()?,
         })
+    }
+}
+
+/// The incarnation for a file that is written now; 0 if there is no valid identity.
+pub(crate) fn read_incarnation<D: Disk>(disk: &D) -> Result<u64, DiskError> {
+    match Identity::read(disk) {
+        Ok(Some(identity)) => Ok(identity.incarnation),
+        Err(LogError::Disk(error)) => Err(error),
+        Ok(None) | Err(_) => Ok(0),
     }
 }
 

@@ -4,14 +4,16 @@
 //! A batch is one write and one sync, and no batch is written before the sync of the previous one
 //! has finished.
 //!
-//! Owns the positions of batches, the change to the next segment, and the repair of an incomplete
-//! last batch. Never decides what to log or when to sync.
+//! Owns the positions of batches, the change to the next segment, the end record, and the repair
+//! of an incomplete last batch. Never decides what to log or when to sync.
 //!
 //! JOURNAL-1: everything before `link` is durable; the end mark is at `link` while no sync is
 //! running.
 //! JOURNAL-2: after a failed write or sync, nothing more is written. Only a write that finds the
 //!     disk full is retried first, with space from the reserve.
 //! JOURNAL-3: a segment always has space for the batch that seals it.
+
+mod open;
 
 use alloc::string::String;
 use alloc::vec;
@@ -20,24 +22,21 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_planted::planted;
 
+pub(crate) use self::open::start;
 use crate::batch::{BATCH_HEAD, BatchChecksum, batch_bytes};
-use crate::checkpoint::CheckpointHead;
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError};
+use crate::end_record::EndRecord;
 use crate::error::LogError;
-use crate::position::{EntryAt, Link, Position, ReplayPoint, ReplayPoints};
+use crate::position::{EntryAt, Link, Position, ReplayPoint, ReplayPoints, SEGMENT_HEAD, Segments};
 use crate::record::{
     CopiedValue, ENTRY_HEAD, Entry, HARD_STATE_BYTES, HardState, encode_entry, encode_hard_state,
     encode_moved, encode_sealed,
 };
-use crate::replay::{Committed, Recovered, Replayed, Tail, replay};
+use crate::replay::Tail;
 use crate::reserve::{Batches, check_overwrite, next_segment_bytes, prepare_segment, with_reserve};
 use crate::rewind::{self, SHORT_SEGMENT};
-use crate::salvage::salvage;
-use crate::segment::{
-    Config, check_segment, encode_header, end_write, fill_with_zeros, list_segments, longest_batch,
-    seal_bytes, segment_name,
-};
+use crate::segment::{Config, Header, end_write, longest_batch, seal_bytes, segment_name};
 
 /// A batch is written before it exceeds this size, unless a single record is longer. In bytes.
 const BATCH_TARGET: usize = 4 << 20;
@@ -60,8 +59,8 @@ pub struct Journal<D> {
     disk: D,
     directory: DirectoryId,
     config: Config,
-    /// The segments up to the one being written, in order.
-    segments: Vec<u32>,
+    /// The segments up to the one being written.
+    segments: Segments,
     /// The file name and length of the segment being written.
     name: String,
     segment_bytes: u32,
@@ -76,8 +75,8 @@ pub struct Journal<D> {
     commit: u64,
     /// Space for the batch's header, then the buffered records.
     batch: Vec<u8>,
-    /// Whether the last batch on disk has no records, or only seals its segment.
-    last_empty: bool,
+    /// The contents of the end record.
+    recorded: EndRecord,
     /// A moving average over about the last eight batches, in bytes.
     mean_batch: usize,
     /// Whether the next segment is ready for use.
@@ -92,108 +91,6 @@ pub struct Journal<D> {
 }
 
 impl<D: Disk> Journal<D> {
-    /// Opens the journal of `directory`, replays it from `checkpoint` on, and repairs its end. All
-    /// that is returned is durable.
-    ///
-    /// # Errors
-    /// [`LogError::Corrupt`], before anything is changed, if acknowledged data would be lost.
-    pub fn open(
-        disk: D,
-        directory: DirectoryId,
-        config: Config,
-        checkpoint: Option<&CheckpointHead>,
-    ) -> Result<(Self, Recovered), LogError> {
-        Self::open_with(disk, directory, config, checkpoint, None)
-    }
-
-    /// As [`Self::open`], but passes entries known to be committed to `committed`, if given, during
-    /// the replay, so that they need not all be in memory at once. If opening fails, they must be
-    /// ignored.
-    ///
-    /// # Errors
-    /// As [`Self::open`].
-    pub fn open_with(
-        disk: D,
-        directory: DirectoryId,
-        config: Config,
-        checkpoint: Option<&CheckpointHead>,
-        committed: Option<&mut Committed<'_>>,
-    ) -> Result<(Self, Recovered), LogError> {
-        assert!(config.min_segment_bytes >= 1024, "a segment holds at least a header and a batch");
-        // Replay only reads. Nothing on disk changes until the whole journal has been accepted.
-        let (from, applied) = start(checkpoint);
-        let replayed = replay(&disk, directory, &from, applied, committed)?;
-        Self::continue_after(disk, directory, config, replayed)
-    }
-
-    /// Opens a journal that is corrupt or cannot be applied, so that it can continue after a state
-    /// received from another member. Recovers only the member's term, vote and last entry; `None`
-    /// if these cannot be read. [`Self::install`] must be called before anything else.
-    ///
-    /// # Errors
-    /// As [`Self::open`], except for [`LogError::Corrupt`].
-    pub fn open_corrupt(
-        disk: D,
-        directory: DirectoryId,
-        config: Config,
-        checkpoint: Option<&CheckpointHead>,
-    ) -> Result<Option<(Self, Recovered)>, LogError> {
-        let (from, applied) = start(checkpoint);
-        let replayed = salvage(&disk, directory, from, applied)?;
-        let opened =
-            replayed.map(|replayed| Self::continue_after(disk, directory, config, replayed));
-        opened.transpose()
-    }
-
-    /// Repairs the end of the journal that replay found, and continues there.
-    fn continue_after(
-        disk: D,
-        directory: DirectoryId,
-        config: Config,
-        replayed: Replayed,
-    ) -> Result<(Self, Recovered), LogError> {
-        assert!(
-            replayed.segments.last() == Some(&replayed.link.at.segment),
-            "the last segment is the one to write to"
-        );
-        assert!(
-            replayed.recovered.hard.commit <= replayed.recovered.last_index,
-            "a committed entry is in the log"
-        );
-        let header = replayed.header;
-        let checksum = BatchChecksum::new(directory, header.number);
-        with_reserve(&disk, 0, || repair(&disk, &replayed, &checksum))?;
-        // A previous run may have prepared the next segment.
-        let next = replayed.link.at.segment + 1;
-        let next_prepared = adopt_next(&disk, directory, next, config)?;
-        let recovered = replayed.recovered;
-        let link = replayed.link;
-        let state = RaftState { last_index: recovered.last_index, hard: recovered.hard };
-        let journal = Self {
-            disk,
-            directory,
-            config,
-            segments: replayed.segments,
-            name: segment_name(link.at.segment),
-            segment_bytes: header.bytes,
-            checksum,
-            link,
-            durable: state,
-            buffered: state,
-            commit: recovered.hard.commit,
-            batch: vec![0; BATCH_HEAD],
-            last_empty: replayed.last_empty,
-            mean_batch: 0,
-            next_prepared,
-            is_low_on_space: false,
-            poisoned: false,
-            defers_syncs: false,
-            points: replayed.points,
-            tail: replayed.tail,
-        };
-        Ok((journal, recovered))
-    }
-
     /// Buffers a hard state and entries, in this order, for the next [`Journal::sync`].
     ///
     /// Adds the location of each entry's data to `locations`. Writes and syncs buffered records by
@@ -325,7 +222,8 @@ impl<D: Disk> Journal<D> {
         let Some(point) = self.points.first_in(first) else {
             return Ok(None);
         };
-        let (content, link) = self.short_segment(point.link);
+        let (content, link) = self.short_segment(point.link)?;
+        assert!(self.recorded.end <= point.link.at, "END-1: the recorded end stays in the journal");
         self.poisoned = true;
         if !rewind::begin(&self.disk, first, &content)? {
             self.poisoned = false;
@@ -333,33 +231,31 @@ impl<D: Disk> Journal<D> {
         }
         rewind::finish(&self.disk)?;
         self.poisoned = false;
-        self.segments.retain(|segment| *segment <= first);
+        self.segments.retain(|segment, _| *segment < first);
+        self.segments.insert(first, None);
         self.points.end_at(point);
         self.write_to(first, SHORT_SEGMENT);
         self.link = link;
-        self.last_empty = true;
         self.next_prepared = false;
         self.tail.last_received = 0;
         Ok(Some(first))
     }
 
-    /// The content of a segment that begins at `link` and has only the hard state and an idle mark,
-    /// and the end of these.
-    fn short_segment(&self, mut link: Link) -> (Vec<u8>, Link) {
+    /// The content of a segment that begins at `link` and has only the hard state, and the end of
+    /// that batch.
+    fn short_segment(&self, mut link: Link) -> Result<(Vec<u8>, Link), DiskError> {
         let segment = link.at.segment;
         let checksum = BatchChecksum::new(self.directory, segment);
-        let mut content = encode_header(self.directory, segment, SHORT_SEGMENT);
+        let mut content = Header::new(&self.disk, segment, SHORT_SEGMENT)?.encode(self.directory);
         let RaftState { last_index, hard } = self.durable;
-        let mut with_hard_state = vec![0; BATCH_HEAD];
-        encode_hard_state(hard, &mut with_hard_state);
-        for mut batch in [with_hard_state, vec![0; BATCH_HEAD]] {
-            let chain = checksum.close(&mut batch, link, self.commit.min(last_index));
-            content.extend_from_slice(&batch);
-            link.advance(batch.len(), chain);
-        }
+        let mut batch = vec![0; BATCH_HEAD];
+        encode_hard_state(hard, &mut batch);
+        let chain = checksum.close(&mut batch, link, self.commit.min(last_index));
+        content.extend_from_slice(&batch);
+        link.advance(batch.len(), chain);
         end_write(&mut content, 0, &checksum, SHORT_SEGMENT);
         content.resize(SHORT_SEGMENT as usize, 0);
-        (content, link)
+        Ok((content, link))
     }
 
     /// Where the last `bytes` bytes of the buffered batch will be written.
@@ -372,42 +268,69 @@ impl<D: Disk> Journal<D> {
     }
 
     /// Makes all appended records durable with one write and one sync. Does nothing if there are
-    /// none.
+    /// none. A new term or vote takes a second sync, for the end record (END-2).
     ///
     /// # Errors
     /// Any error poisons the journal.
     pub fn sync(&mut self) -> Result<(), LogError> {
         self.check_alive()?;
         // Each batch is synced when it is written, so only the buffered one can be missing.
-        if self.batch.len() > BATCH_HEAD {
-            self.write_batch(false)
-        } else {
+        if self.buffered_bytes() == 0 {
             assert!(
                 self.durable == self.buffered,
                 "without buffered records, everything is durable"
             );
-            Ok(())
+            return Ok(());
         }
+        self.write_batch(!self.defers_syncs)?;
+        let mut is_vote_recorded = self.is_vote_recorded();
+        if planted!(OmitsVoteFromRecord) {
+            is_vote_recorded = true;
+        }
+        if is_vote_recorded || self.defers_syncs { Ok(()) } else { self.save_record() }
     }
 
-    /// Makes all appended records durable, then writes an empty batch after them, the *idle mark*:
-    /// it distinguishes corruption of the last records from a torn write. Does nothing if the
-    /// journal already ends with one.
+    /// Makes all appended records durable, then writes the end record: from now on, damage to them
+    /// is corruption, and not a torn write. Does nothing if the record is up to date.
     ///
     /// # Errors
     /// Any error poisons the journal.
-    pub fn idle_mark(&mut self) -> Result<(), LogError> {
+    pub fn record_end(&mut self) -> Result<(), LogError> {
         self.sync()?;
-        if self.last_empty {
+        if self.defers_syncs {
+            self.disk.sync(&self.name).inspect_err(|_| self.poisoned = true)?;
+        }
+        if self.recorded.end == self.permanent_end() && self.is_vote_recorded() {
             return Ok(());
         }
-        if self.fits(0) {
-            // The header alone is the mark: replay needs only a valid batch after the records.
-            self.write_batch(true)
-        } else {
-            // The batch that seals the segment serves as the mark.
-            self.roll(0)
-        }
+        self.save_record()
+    }
+
+    fn is_vote_recorded(&self) -> bool {
+        let HardState { term, vote, .. } = self.durable.hard;
+        term == self.recorded.hard.term && vote == self.recorded.hard.vote
+    }
+
+    /// The durable end, without the segments that [`Self::discard_received`] may remove. So the
+    /// record never has to be lowered (END-1).
+    fn permanent_end(&self) -> EntryAt {
+        self.link.at.min(EntryAt { segment: self.tail.last_needed + 1, offset: SEGMENT_HEAD })
+    }
+
+    fn save_record(&mut self) -> Result<(), LogError> {
+        let commit = self.commit.min(self.durable.last_index);
+        self.recorded.end = self.permanent_end();
+        self.recorded.hard = HardState { commit, ..self.durable.hard };
+        // JOURNAL-2: an early return leaves the flag set.
+        self.poisoned = true;
+        self.recorded.save(&self.disk, self.directory).map_err(LogError::of_reserve)?;
+        self.poisoned = false;
+        Ok(())
+    }
+
+    /// Whether the journal's end was lost, and nothing was written since: see [`crate::salvage`].
+    fn is_before_gap(&self) -> bool {
+        self.segment_bytes == 0
     }
 
     /// Length of the buffered records, in bytes.
@@ -431,8 +354,8 @@ impl<D: Disk> Journal<D> {
     /// nothing for which [`Journal::may_roll`] returns true: the journal would prepare the same
     /// segment.
     pub fn wants_prepared(&self) -> Option<u32> {
-        (!self.next_prepared && self.link.at.offset >= self.segment_bytes / 4)
-            .then_some(self.link.at.segment + 1)
+        let is_due = !self.is_before_gap() && self.link.at.offset >= self.segment_bytes / 4;
+        (is_due && !self.next_prepared).then_some(self.link.at.segment + 1)
     }
 
     /// The size of the recent batches, for [`prepare_segment`].
@@ -441,7 +364,7 @@ impl<D: Disk> Journal<D> {
         if is_large { Batches::Large } else { Batches::Small }
     }
 
-    /// From now on, records are durable only after [`Self::idle_mark`], and a crash before that may
+    /// From now on, records are durable only after [`Self::record_end`], and a crash before that may
     /// corrupt the journal. So this is only for a directory that is discarded after a crash.
     pub fn defer_syncs(&mut self) {
         self.defers_syncs = true;
@@ -494,7 +417,7 @@ impl<D: Disk> Journal<D> {
         self.keep_received(point.link.at.segment);
         // Earlier segments may hold values. The caller removes the others: see `Position::retain`.
         let mut segments = self.segments.clone();
-        segments.retain(|segment| *segment <= point.link.at.segment);
+        segments.retain(|segment, _| *segment <= point.link.at.segment);
         Position { point, segments }
     }
 
@@ -513,8 +436,12 @@ impl<D: Disk> Journal<D> {
     /// # Errors
     /// Any error poisons the journal.
     pub fn install(&mut self, index: u64, hard: HardState) -> Result<Position, LogError> {
-        self.idle_mark()?;
-        assert!(self.buffered_bytes() == 0, "buffered records belong before the received state");
+        self.sync()?;
+        if self.is_before_gap() {
+            self.roll(0)?;
+        }
+        self.keep_received(self.link.at.segment);
+        self.record_end()?;
         let previous = self.durable.hard;
         assert!(hard.may_follow(previous), "{hard:?} after {previous:?}");
         // The log jumps to `index` without a record. Only the returned position, which the
@@ -525,7 +452,6 @@ impl<D: Disk> Journal<D> {
         let point = self.durable_point();
         // Replay from an earlier point would lead to the old state.
         self.points = ReplayPoints::new(point);
-        self.keep_received(point.link.at.segment);
         let segments = self.segments.clone();
         Ok(Position { point, segments })
     }
@@ -546,9 +472,10 @@ impl<D: Disk> Journal<D> {
         self.points.begin_at(oldest.point);
         let is_needed = |segment: &u32| {
             *segment >= oldest.segment()
-                || checkpoints.iter().any(|position| position.segments.contains(segment))
+                || checkpoints.iter().any(|position| position.segments.contains_key(segment))
         };
-        self.segments.extract_if(.., |segment| !is_needed(segment)).collect()
+        let freed = self.segments.extract_if(.., |segment, _| !is_needed(segment));
+        freed.map(|(segment, _)| segment).collect()
     }
 
     /// The replay point after the last durable batch.
@@ -586,15 +513,20 @@ impl<D: Disk> Journal<D> {
     /// `record_bytes` bytes (LOG-4).
     fn roll(&mut self, record_bytes: usize) -> Result<(), LogError> {
         assert!(self.buffered_bytes() == 0, "buffered records belong to the old segment");
-        assert!(self.segments.last() == Some(&self.link.at.segment), "segments are used in order");
         let next = self.link.at.segment + 1;
+        assert!(self.segments.range(next..).next().is_none(), "segments are used in order");
         // The seal must not refer to a missing segment.
         let segment_bytes =
             self.prepare_next(record_bytes).inspect_err(|_| self.poisoned = true)?;
-        encode_sealed(&mut self.batch);
-        self.write_batch(true)?;
+        if !self.is_before_gap() {
+            let seal = self.link.at;
+            encode_sealed(&mut self.batch);
+            // A seal is always synced, so only one segment is in flight.
+            self.write_batch(true)?;
+            self.segments.insert(seal.segment, Some(seal.offset));
+        }
         self.link.next_segment();
-        self.segments.push(next);
+        self.segments.insert(next, None);
         self.write_to(next, segment_bytes);
         self.next_prepared = false;
         Ok(())
@@ -646,8 +578,8 @@ impl<D: Disk> Journal<D> {
         with_reserve(&self.disk, 0, write)
     }
 
-    /// Writes and syncs the buffered batch; `empty` becomes `last_empty`.
-    fn write_batch(&mut self, empty: bool) -> Result<(), LogError> {
+    /// Writes the buffered batch.
+    fn write_batch(&mut self, must_sync: bool) -> Result<(), LogError> {
         assert!(!self.poisoned, "JOURNAL-2: nothing is written after a failure");
         // A replay point describes the journal before this batch, hence `durable`.
         self.points.offer(self.durable_point());
@@ -675,8 +607,7 @@ impl<D: Disk> Journal<D> {
         // the kernel may have dropped the pages and would then report success.
         self.poisoned = true;
         self.write_buffer()?;
-        // A seal is always synced, so only one segment is in flight.
-        if empty || !self.defers_syncs {
+        if must_sync {
             self.disk.sync(&self.name)?;
         } else if at.offset as usize % BATCH_TARGET + batch_bytes >= BATCH_TARGET {
             self.disk.start_sync(&self.name);
@@ -684,77 +615,11 @@ impl<D: Disk> Journal<D> {
         self.poisoned = false;
         self.link.advance(batch_bytes, chain);
         self.durable = self.buffered;
-        self.last_empty = empty;
         self.mean_batch = (self.mean_batch * 7 + batch_bytes) / 8;
         self.batch.truncate(BATCH_HEAD);
         // Release the memory of an unusually long record.
         self.batch.shrink_to(BATCH_TARGET);
         Ok(())
-    }
-}
-
-/// Where replay starts, and the index of the last entry in the state.
-pub(crate) fn start(checkpoint: Option<&CheckpointHead>) -> (Position, u64) {
-    let resume = checkpoint.map(|head| (head.position.clone(), head.index));
-    resume.unwrap_or((Position::beginning(), 0))
-}
-
-/// Makes the result of replay durable: writes the last batch again, and a clean end after it.
-/// Replay may have read that batch from the page cache only: after a failed sync, the kernel may
-/// treat unwritten pages as written.
-fn repair<D: Disk>(
-    disk: &D,
-    replayed: &Replayed,
-    checksum: &BatchChecksum,
-) -> Result<(), DiskError> {
-    let EntryAt { segment, offset } = replayed.link.at;
-    let name = segment_name(segment);
-    if let Some((at, bytes)) = &replayed.last {
-        let last_name = segment_name(at.segment);
-        disk.write_at(&last_name, u64::from(at.offset), bytes)?;
-        if at.segment != segment {
-            disk.sync(&last_name)?;
-        }
-    }
-    // A disk replaces a bad block when all of it is written. Appending to a part of it would fail.
-    // If this erases the header of the next segment, that is prepared again. This comes before the
-    // end marks are erased, which show that these blocks hide no batch.
-    for (segment, block) in &replayed.bad_blocks {
-        fill_with_zeros(disk, &segment_name(*segment), block.clone(), u32::MAX)?;
-    }
-    let mut torn_end = replayed.torn_end;
-    if planted!(KeepsTornEndMark) {
-        torn_end = None;
-    }
-    if let Some(end) = torn_end {
-        // Otherwise the next start would find the same traces, and report another torn batch.
-        fill_with_zeros(disk, &name, offset..end, u32::MAX)?;
-    }
-    disk.write_at(&name, u64::from(offset), &checksum.end_mark(offset))?;
-    disk.sync(&name)
-}
-
-/// Whether segment `next` is ready for use; makes it durable if so.
-fn adopt_next<D: Disk>(
-    disk: &D,
-    directory: DirectoryId,
-    next: u32,
-    config: Config,
-) -> Result<bool, LogError> {
-    if !list_segments(disk)?.contains(&next) {
-        return Ok(false);
-    }
-    // Replay found no batch in it. An unfinished segment is created again.
-    let lengths = config.min_segment_bytes..=config.segment_bytes;
-    match check_segment(disk, directory, next) {
-        Ok(header) if lengths.contains(&header.bytes) => {
-            // The previous run may have stopped before the file and its name were durable (LOG-4).
-            disk.sync(&segment_name(next))?;
-            disk.sync_dir()?;
-            Ok(true)
-        }
-        Ok(_) | Err(LogError::Corrupt(_)) => Ok(false),
-        Err(other) => Err(other),
     }
 }
 

@@ -10,6 +10,7 @@
 //!
 //! ```text
 //!   identity                          cluster, member, a random id, and the number of starts
+//!   log-end                           how far the journal reached when it was last idle
 //!   0000000007.segment                the journal: preallocated files, filled in order
 //!   0000000008.segment
 //!   00000000000000052000.checkpoint   the state after entry 52,000; the two newest are kept
@@ -39,9 +40,12 @@
 //!
 //! One rule tells them apart: a batch is written only after the previous one is durable. So a bad
 //! batch with a valid one anywhere after it is corruption, and only the very last batch can be
-//! torn. To protect that one, too, an idle member appends an empty batch ([`Journal::idle_mark`]).
-//! Each checksum has a secret key, and also covers the batch's location and the previous checksum,
-//! so stale, misplaced or forged data is never taken for a batch.
+//! torn. Each checksum has a secret key, and also covers the batch's location and the previous
+//! checksum, so stale, misplaced or forged data is never taken for a batch.
+//!
+//! That leaves the last batches, because one bad block can destroy them all. So an idle member
+//! records the journal's end in another file ([`Journal::record_end`]), and a journal that ends
+//! before that point is corrupt.
 //!
 //! A block that the disk cannot read is corruption, too, even in the last batch. Only after the end
 //! mark is it harmless. It is then overwritten, so that the disk replaces it.
@@ -94,14 +98,14 @@
 //!     disk.write_at(&segment_name(at.segment), at.offset.into(), b"?")
 //! };
 //!
-//! // A bad last batch looks like a write that a crash has interrupted. It is discarded.
+//! // Its end was not recorded, so a bad last batch looks like a torn write. It is discarded.
 //! damage(3)?;
 //! let (_, recovered) = open()?;
 //! assert!(recovered.torn.is_some());
 //! assert_eq!((recovered.last_index, recovered.hard.vote), (2, member));
 //!
-//! // A bad batch before a valid one was durable once. The journal does not open.
-//! damage(1)?;
+//! // That start has recorded the end. Now a bad last batch was durable once, and opening fails.
+//! damage(2)?;
 //! assert!(matches!(open(), Err(LogError::Corrupt(_))));
 //! # Ok::<(), LogError>(())
 //! ```
@@ -112,8 +116,8 @@
 //!     fails.
 //! LOG-2: an entry at index i replaces all entries with index ≥ i that were written before it. On
 //!     disk nothing is overwritten.
-//! LOG-3: only the last batch may be incomplete; it is then discarded. Any other bad batch is
-//!     corruption, and opening fails.
+//! LOG-3: only the last batch may be incomplete, and only after the recorded end; it is then
+//!     discarded. Any other bad batch is corruption, and opening fails.
 //! LOG-4: batches are written to a segment only after it is durable under its final name, and after
 //!     the previous segment ends with a durable `Sealed` record.
 //! LOG-5: a checkpoint gets its final name only after all its bytes are durable.
@@ -122,6 +126,8 @@
 //! LOG-7: the old contents of a reused file never pass for a batch, even if a client chose them.
 //! LOG-8: the journal ends cleanly where its only end mark is. Any other end is reported as torn,
 //!     and is clean after the next start.
+//! LOG-9: files from different moments are not one directory. Opening fails if a file is from a
+//!     later start than the identity, or if a segment ends before another file expects it to.
 //!
 //! Formats: docs/formats/log.md, docs/formats/data-dir.md.
 
@@ -137,6 +143,7 @@ mod bytes;
 mod checkpoint;
 mod directory_id;
 mod disk;
+mod end_record;
 mod error;
 mod files;
 mod format;
@@ -158,6 +165,7 @@ mod window;
 pub use checkpoint::{CheckpointHead, CheckpointWriter, remove_unfinished_checkpoint};
 pub use directory_id::DirectoryId;
 pub use disk::{Disk, DiskError, DiskErrorKind, file_exists, read_file, replace_file};
+pub use end_record::END_RECORD_FILE;
 pub use error::{Corrupt, LogError};
 pub use files::{Files, ReadFiles};
 pub use format::{FORMAT_VERSION, check_format};

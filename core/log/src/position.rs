@@ -1,5 +1,6 @@
 //! Locations in the journal.
 
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::bytes::Fields;
@@ -47,6 +48,13 @@ impl Link {
         let at = EntryAt { segment, offset };
         Self { at, chain: 0, synced: at }
     }
+
+    /// The link from which a journal continues in `segment`, if its previous end is lost. No batch
+    /// ends at offset 0.
+    pub(crate) fn before_gap_to(segment: u32) -> Self {
+        Self::first(segment - 1, 0)
+    }
+
     /// Moves past a batch of `bytes` bytes with the checksum `crc`.
     pub(crate) fn advance(&mut self, bytes: usize, crc: u32) {
         self.at.offset += u32::try_from(bytes).expect("a batch lies within its segment");
@@ -61,6 +69,9 @@ impl Link {
         self.at.offset = SEGMENT_HEAD;
     }
 }
+
+/// Segments by number, each with the offset of its seal if that is known.
+pub(crate) type Segments = BTreeMap<u32, Option<u32>>;
 
 /// The state of the journal at a [`Link`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -79,8 +90,8 @@ pub(crate) struct ReplayPoint {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Position {
     pub(crate) point: ReplayPoint,
-    /// The segments up to this location that are still needed, in order.
-    pub(crate) segments: Vec<u32>,
+    /// The segments up to this location that are still needed.
+    pub(crate) segments: Segments,
 }
 
 impl Position {
@@ -91,10 +102,12 @@ impl Position {
 
     /// The start of an empty journal whose first entry follows a state at `index`.
     pub fn after(index: u64, hard: HardState) -> Self {
-        Self {
-            point: ReplayPoint { link: Link::first(1, SEGMENT_HEAD), last_index: index, hard },
-            segments: Vec::new(),
-        }
+        Self::at(ReplayPoint { link: Link::first(1, SEGMENT_HEAD), last_index: index, hard })
+    }
+
+    /// A position that needs no earlier segment.
+    pub(crate) fn at(point: ReplayPoint) -> Self {
+        Self { point, segments: Segments::new() }
     }
 
     /// The number of the segment in which replay starts.
@@ -105,14 +118,14 @@ impl Position {
     /// The segments before [`Self::segment`] that are still needed for their values.
     pub fn value_segments(&self) -> impl Iterator<Item = u32> + '_ {
         let start = self.segment();
-        self.segments.iter().copied().filter(move |segment| *segment < start)
+        self.segments.keys().copied().filter(move |segment| *segment < start)
     }
 
     /// Removes earlier segments that are not `needed` for the checkpoint's values, so that
     /// [`crate::Journal::free`] may free them.
     pub fn retain(&mut self, mut needed: impl FnMut(u32) -> bool) {
         let start = self.segment();
-        self.segments.retain(|segment| *segment >= start || needed(*segment));
+        self.segments.retain(|segment, _| *segment >= start || needed(*segment));
     }
 
     pub(crate) fn encode(&self, into: &mut Vec<u8>) {
@@ -128,8 +141,9 @@ impl Position {
         }
         let count = u32::try_from(self.segments.len()).expect("segments are numbered in 32 bits");
         into.extend_from_slice(&count.to_le_bytes());
-        for number in &self.segments {
+        for (number, seal) in &self.segments {
             into.extend_from_slice(&number.to_le_bytes());
+            into.extend_from_slice(&seal.unwrap_or(0).to_le_bytes());
         }
     }
 
@@ -143,7 +157,12 @@ impl Position {
         let hard = HardState::decode(fields)?;
         let count = fields.u32()?;
         // `count` is not trusted: nothing is allocated in advance, and reading stops at the end.
-        let segments = (0..count).map(|_| fields.u32()).collect::<Option<Vec<_>>>()?;
+        let mut segments = Segments::new();
+        for _ in 0..count {
+            let number = fields.u32()?;
+            let seal = fields.u32()?;
+            segments.insert(number, (seal > 0).then_some(seal));
+        }
         let point = ReplayPoint { link, last_index, hard };
         // Replay asserts the alignment, and adds to these numbers without further checks.
         let is_good = is_batch_start(link.at)
@@ -154,7 +173,7 @@ impl Position {
 }
 
 /// A log that continues in a lower segment never exhausts the numbers of segments.
-const MAX_SEGMENT: u32 = 1 << 31;
+pub(crate) const MAX_SEGMENT: u32 = 1 << 31;
 
 /// Whether a batch may start there.
 fn is_batch_start(at: EntryAt) -> bool {

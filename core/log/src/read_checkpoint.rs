@@ -27,6 +27,8 @@ pub struct NewestCheckpoint<D> {
     pub reader: Option<CheckpointReader<D>>,
     /// Newer checkpoints that are corrupt. They were renamed; to be reported to the operator.
     pub rejected: Vec<Corrupt>,
+    /// There is an older checkpoint to fall back to.
+    pub has_older: bool,
 }
 
 /// Finds the newest valid checkpoint, and renames newer ones, which are corrupt. Reads each
@@ -74,7 +76,8 @@ pub fn newest_checkpoint<D: Disk>(
     }
     // A corrupt file must not count as one of the two checkpoints that are kept.
     set_aside(disk, &rejected)?;
-    Ok(NewestCheckpoint { reader, rejected })
+    let has_older = list_checkpoints(disk)?.len() > 1;
+    Ok(NewestCheckpoint { reader, rejected, has_older })
 }
 
 /// Removes the checkpoints before one with a received state. This must be done before anything is
@@ -137,7 +140,7 @@ impl<D: Disk> CheckpointReader<D> {
         let length = disk.len(&name)?;
         // A placeholder until the head is read.
         let position = Position::beginning();
-        let head = CheckpointHead { index, term: 0, position, meta: Bytes::new() };
+        let head = CheckpointHead { index, term: 0, incarnation: 0, position, meta: Bytes::new() };
         let mut reader = Self {
             window: Window::new(disk, &name, length),
             directory,

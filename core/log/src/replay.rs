@@ -13,14 +13,15 @@ use quorate_planted::planted;
 
 use crate::batch_reader::{Batch, BatchReader, NextBatch};
 use crate::directory_id::DirectoryId;
-use crate::disk::{Disk, DiskErrorKind};
+use crate::disk::{Disk, DiskErrorKind, if_readable};
+use crate::end_record::EndRecord;
 use crate::error::{Corrupt, LogError};
-use crate::position::{EntryAt, Link, Position, ReplayPoint, ReplayPoints, SEGMENT_HEAD};
+use crate::position::{EntryAt, Link, Position, ReplayPoint, ReplayPoints, SEGMENT_HEAD, Segments};
 use crate::record::{CopiedValue, Entry, HardState, Record};
-use crate::segment::{Header, check_segment, list_segments, segment_name};
+use crate::segment::{Header, check_segment, list_segments, seal_bytes, segment_name};
 
 /// The contents of the journal after a checkpoint.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Recovered {
     /// The last hard state. Its commit index is the highest known one, but at most the last entry.
     pub hard: HardState,
@@ -87,15 +88,14 @@ pub(crate) struct Replayed {
     /// The header of the last segment.
     pub(crate) header: Header,
     /// All segments up to the last one in use.
-    pub(crate) segments: Vec<u32>,
+    pub(crate) segments: Segments,
     /// Offset after the last trace of a torn batch.
     pub(crate) torn_end: Option<u32>,
     /// The bad blocks after the end, each with its segment. They hide no batch (LOG-6).
     pub(crate) bad_blocks: Vec<(u32, Range<u32>)>,
     /// The last batch and its location; `None` if there is none after the position.
     pub(crate) last: Option<(EntryAt, Bytes)>,
-    /// Whether the last batch has no records, or only seals its segment.
-    pub(crate) last_empty: bool,
+    pub(crate) record: Option<EndRecord>,
     pub(crate) points: ReplayPoints,
     pub(crate) tail: Tail,
 }
@@ -103,7 +103,8 @@ pub(crate) struct Replayed {
 /// Which segments at the end of the journal have only received values and hard states.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Tail {
-    /// The last segment with anything else, or in which a replay may start.
+    /// The last segment with anything else, in which a replay may start, or which the end record
+    /// covers.
     pub(crate) last_needed: u32,
     /// The last segment with a received value; 0 if there is none.
     pub(crate) last_received: u32,
@@ -117,7 +118,7 @@ pub(crate) type Committed<'a> = dyn FnMut(Vec<(Entry, EntryAt)>) + 'a;
 /// the entry is committed.
 ///
 /// # Errors
-/// [`LogError::Corrupt`] if anything but the last batch is invalid.
+/// [`LogError::Corrupt`] if anything is invalid, except a last batch after the recorded end.
 pub(crate) fn replay<D: Disk>(
     disk: &D,
     directory: DirectoryId,
@@ -125,18 +126,10 @@ pub(crate) fn replay<D: Disk>(
     applied: u64,
     mut committed: Option<&mut Committed<'_>>,
 ) -> Result<Replayed, LogError> {
-    let mut segments = list_segments(disk)?;
-    // Segments before the position are not replayed, but the state refers to values in them. Check
-    // now that they exist and are ours, not when a client reads a value.
-    for needed in &from.segments {
-        if segments.binary_search(needed).is_err() {
-            return Err(missing(*needed));
-        }
-    }
-    for earlier in segments.iter().filter(|earlier| **earlier < from.segment()) {
-        check_segment(disk, directory, *earlier)?;
-    }
-    let mut state = ReplayState::new(from.point, applied);
+    let record = EndRecord::load(disk, directory)?;
+    let files = list_segments(disk)?;
+    check_value_segments(disk, directory, from, &files)?;
+    let mut state = ReplayState::new(from, applied, record);
     let mut link = from.point.link;
     // Only a seal leads to the next segment. The first segment without one is the last.
     loop {
@@ -155,17 +148,65 @@ pub(crate) fn replay<D: Disk>(
             }
             SegmentEnd::Open { torn_end } => torn_end,
         };
+        // The position is beyond the end of an earlier version of its segment.
+        if link == from.point.link && torn_end.is_some() {
+            check_reaches(disk, directory, link.at)?;
+        }
         // A lost or corrupt seal looks like the end of the journal. The later files tell which it
         // is.
-        let later = check_no_later_batch(disk, directory, link, &segments, torn_end.is_some())?;
+        let later = check_no_later_batch(disk, directory, link, &files, torn_end.is_some())?;
         state.bad_blocks.extend(later);
         // A prepared segment after the end is not in use yet.
-        segments.retain(|segment| *segment <= link.at.segment);
+        for segment in files.into_iter().filter(|segment| *segment <= link.at.segment) {
+            state.segments.entry(segment).or_default();
+        }
         if committed.is_none() {
             state.entries.retain(|(entry, _)| entry.index > applied);
         }
-        return state.finish(link, header, segments, torn_end);
+        return state.finish(link, header, torn_end);
     }
+}
+
+/// Segments before the position are not replayed, but the state refers to values in them. Checks
+/// now that they exist, are ours and are complete, and not when a client reads a value.
+fn check_value_segments<D: Disk>(
+    disk: &D,
+    directory: DirectoryId,
+    from: &Position,
+    files: &[u32],
+) -> Result<(), LogError> {
+    for (&segment, &seal) in from.segments.range(..from.segment()) {
+        if files.binary_search(&segment).is_err() {
+            return Err(missing(segment));
+        }
+        check_segment(disk, directory, segment)?;
+        let Some(offset) = seal else {
+            continue;
+        };
+        let mut reader = BatchReader::open(disk, directory, Link::first(segment, offset))?;
+        if if_readable(reader.batch_at(offset))?.flatten().is_none() {
+            // A seal that is only corrupt does not matter: each value has its own checksum.
+            let end = EntryAt { segment, offset: offset.saturating_add(seal_bytes()) };
+            check_reaches(disk, directory, end)?;
+        }
+    }
+    Ok(())
+}
+
+/// See [`BatchReader::check_reaches`].
+fn check_reaches<D: Disk>(disk: &D, directory: DirectoryId, at: EntryAt) -> Result<(), LogError> {
+    if planted!(AcceptsMixedFiles) {
+        return Ok(());
+    }
+    let first = Link::first(at.segment, SEGMENT_HEAD);
+    BatchReader::open(disk, directory, first)?.check_reaches(at.offset)
+}
+
+/// The error for a journal that ends at `link`, although another file shows that it went on.
+fn ends_early(link: Link, is_torn: bool, what: String) -> LogError {
+    let corrupt = Corrupt::new(segment_name(link.at.segment), link.at.offset.into(), what);
+    // With the end mark in its place, the segment is as it was at an earlier moment.
+    if is_torn { corrupt.into() } else { corrupt.into_stale().into() }
 }
 
 pub(crate) fn missing(segment: u32) -> LogError {
@@ -184,12 +225,11 @@ fn check_no_later_batch<D: Disk>(
     let last = link.at.segment;
     let mut bad_blocks = Vec::new();
     for &later in segments.iter().filter(|segment| **segment > last) {
+        let name = segment_name(later);
         // Only the very next segment is ever prepared in advance.
         if later > last + 1 {
-            let what = format!("the log ends in segment {last}, before this one");
-            return Err(Corrupt::new(segment_name(later), 0, what).into());
+            return Err(ends_early(link, is_torn, format!("the log ends here, before {name}")));
         }
-        let name = segment_name(later);
         // Its header is not checked: the file may be unfinished.
         let next = Link::first(later, SEGMENT_HEAD);
         let mut scan = BatchReader::open(disk, directory, next)?.scan(SEGMENT_HEAD)?;
@@ -197,7 +237,7 @@ fn check_no_later_batch<D: Disk>(
             scan.batch = None;
         }
         if let Some(good) = scan.batch {
-            return Err(unsealed(link, later, good));
+            return Err(unsealed(link, is_torn, later, good));
         }
         // What looks like a torn batch may be a corrupt seal (LOG-6), unless the end mark shows
         // that this segment was never used.
@@ -215,11 +255,9 @@ fn check_no_later_batch<D: Disk>(
 
 /// The error for a segment that ends at `link` without a seal, although `later` has a batch at
 /// `good`.
-pub(crate) fn unsealed(link: Link, later: u32, good: u32) -> LogError {
-    let file = segment_name(link.at.segment);
+pub(crate) fn unsealed(link: Link, is_torn: bool, later: u32, good: u32) -> LogError {
     let later = segment_name(later);
-    let what = format!("no valid batch here, but {later} has one at offset {good}");
-    Corrupt::new(file, link.at.offset.into(), what).into()
+    ends_early(link, is_torn, format!("no valid batch here, but {later} has one at offset {good}"))
 }
 
 enum SegmentEnd {
@@ -240,13 +278,15 @@ struct ReplayState {
     moved: Vec<CopyLocation>,
     bad_blocks: Vec<(u32, Range<u32>)>,
     last: Option<(EntryAt, Bytes)>,
-    last_empty: bool,
+    segments: Segments,
+    record: Option<EndRecord>,
     points: ReplayPoints,
     tail: Tail,
 }
 
 impl ReplayState {
-    fn new(from: ReplayPoint, applied: u64) -> Self {
+    fn new(position: &Position, applied: u64, record: Option<EndRecord>) -> Self {
+        let from = position.point;
         Self {
             applied,
             last_delivered: 0,
@@ -257,8 +297,8 @@ impl ReplayState {
             moved: Vec::new(),
             bad_blocks: Vec::new(),
             last: None,
-            // The journal before a position is durable and covered by a checkpoint.
-            last_empty: true,
+            segments: position.segments.clone(),
+            record,
             points: ReplayPoints::new(from),
             tail: Tail { last_needed: from.link.at.segment, last_received: 0 },
         }
@@ -288,6 +328,7 @@ impl ReplayState {
                         self.deliver_committed(committed);
                     }
                     if sealed {
+                        self.segments.insert(segment, Some(batch.offset));
                         return Ok(SegmentEnd::Sealed);
                     }
                 }
@@ -303,8 +344,6 @@ impl ReplayState {
     /// Returns whether the batch seals its segment.
     fn read_batch(&mut self, batch: &Batch, segment: u32, file: &str) -> Result<bool, LogError> {
         self.commit = self.commit.max(batch.head.commit);
-        // True until a record shows otherwise.
-        self.last_empty = true;
         // The journal writes the last batch again, in case it was only in the page cache.
         let at = |offset| EntryAt { segment, offset };
         self.last = Some((at(batch.offset), batch.bytes.clone()));
@@ -338,7 +377,6 @@ impl ReplayState {
                 }
                 Record::Sealed => return Ok(true),
             }
-            self.last_empty = false;
         }
         Ok(false)
     }
@@ -375,7 +413,6 @@ impl ReplayState {
         mut self,
         link: Link,
         header: Header,
-        segments: Vec<u32>,
         torn_end: Option<u32>,
     ) -> Result<Replayed, LogError> {
         let file = segment_name(link.at.segment);
@@ -386,7 +423,15 @@ impl ReplayState {
                 "the journal ends at entry {}, before its checkpoint at entry {}",
                 self.last_index, self.applied
             );
-            return Err(Corrupt::new(file, offset, what).into());
+            return Err(ends_early(link, torn_end.is_some(), what));
+        }
+        if let Some(record) = self.record {
+            record.check(link.at)?;
+            self.commit = self.commit.max(record.hard.commit);
+            // END-1: no rewind may remove a batch before the recorded end.
+            let is_empty = record.end.offset == SEGMENT_HEAD;
+            let last_recorded = record.end.segment.saturating_sub(is_empty.into());
+            self.tail.last_needed = self.tail.last_needed.max(last_recorded);
         }
         header.check_journal_end(link.at.offset)?;
         // Applied entries are committed. The commit index of a batch may be ahead of its entries.
@@ -403,11 +448,11 @@ impl ReplayState {
             },
             link,
             header,
-            segments,
+            segments: self.segments,
             torn_end,
             bad_blocks: self.bad_blocks,
             last: self.last,
-            last_empty: self.last_empty,
+            record: self.record,
             points: self.points,
             tail: self.tail,
         })

@@ -503,10 +503,14 @@ fn checkpoint_bytes<D: Disk>(disk: &D) -> Result<u64, DiskError> {
 mod tests {
     use super::*;
     use crate::memory::MemoryDisk;
-    use crate::segment::encode_header;
+    use crate::segment::Header;
 
     const DIRECTORY: DirectoryId = DirectoryId([1; 16]);
     const BYTES: u32 = 1024;
+
+    fn encode_header(directory: DirectoryId, number: u32, bytes: u32) -> Vec<u8> {
+        Header { number, bytes, incarnation: 1 }.encode(directory)
+    }
 
     /// Whether segment 5 keeps the contents of a spare with this header.
     fn keeps_contents(mut header: Vec<u8>) -> bool {

@@ -14,6 +14,7 @@ use crate::bytes::crc32c;
 use crate::checkpoint::{CheckpointHead, checkpoint_name, is_received_state, list_checkpoints};
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, if_readable};
+use crate::end_record::EndRecord;
 use crate::error::{Corrupt, LogError};
 use crate::format::check_format;
 use crate::identity::Identity;
@@ -91,6 +92,7 @@ pub fn scan<D: Disk>(disk: &D) -> Result<Option<Remains>, LogError> {
     let Some(directory) = directory_id(disk)? else {
         return Ok(None);
     };
+    let record = EndRecord::load(disk, directory)?;
     let mut checkpoints = Vec::new();
     for index in list_checkpoints(disk)? {
         let verified = note(&mut damage, verify_checkpoint(disk, directory, index))?;
@@ -99,7 +101,7 @@ pub fn scan<D: Disk>(disk: &D) -> Result<Option<Remains>, LogError> {
     let from = checkpoints.last().map_or_else(Position::beginning, |head| head.position.clone());
     let runs = Vec::from([Run::default()]);
     let remains = Remains { directory, identity, checkpoints, runs, copies: Vec::new(), damage };
-    let mut scanner = Scanner { disk, remains, link: from.point.link };
+    let mut scanner = Scanner { disk, record, remains, link: from.point.link };
     let segments = list_segments(disk)?;
     for segment in segments.iter().filter(|segment| **segment >= from.segment()) {
         scanner.read_segment(*segment)?;
@@ -107,6 +109,8 @@ pub fn scan<D: Disk>(disk: &D) -> Result<Option<Remains>, LogError> {
     let Scanner { mut remains, link, .. } = scanner;
     if !segments.contains(&link.at.segment) {
         note::<()>(&mut remains.damage, Err(missing(link.at.segment)))?;
+    } else if let Some(record) = record {
+        remains.damage.extend(record.check(link.at).err());
     }
     remains.runs.retain(|run| !run.entries.is_empty());
     Ok(Some(remains))
@@ -123,17 +127,11 @@ pub fn has_entries<D: Disk>(disk: &D) -> Result<bool, LogError> {
     for segment in list_segments(disk)? {
         let mut offset = SEGMENT_HEAD;
         let mut reader = BatchReader::open(disk, directory, Link::first(segment, offset))?;
-        loop {
-            if let Some(batch) = if_readable(reader.batch_at(offset))?.flatten() {
-                if batch.records().any(|record| matches!(record, Ok(Record::Entry(..)))) {
-                    return Ok(true);
-                }
-                offset += batch.bytes.len() as u32;
-            } else if let Some(next) = reader.scan(offset)?.batch {
-                offset = next.max(offset + BATCH_ALIGN as u32);
-            } else {
-                break;
+        while let Some(batch) = reader.batch_from(offset)? {
+            if batch.records().any(|record| matches!(record, Ok(Record::Entry(..)))) {
+                return Ok(true);
             }
+            offset = batch.offset + batch.bytes.len() as u32;
         }
     }
     Ok(false)
@@ -177,6 +175,7 @@ fn note<T>(damage: &mut Vec<Corrupt>, result: Result<T, LogError>) -> Result<Opt
 
 struct Scanner<'a, D> {
     disk: &'a D,
+    record: Option<EndRecord>,
     /// Its last run may be empty.
     remains: Remains,
     /// The end of the last valid batch.
@@ -227,8 +226,8 @@ impl<D: Disk> Scanner<'_, D> {
         if (head.previous, head.synced) != (self.link.chain, self.link.synced) {
             let file = segment_name(end.segment);
             self.remains.damage.push(Corrupt::new(file, end.offset.into(), "an invalid batch"));
-            // A gap may hide entries, so it ends the run (REMAINS-1), unless it is as short as an
-            // idle mark or a seal.
+            // A gap may hide entries, so it ends the run (REMAINS-1), unless it is as short as a
+            // seal.
             let gap = head.synced.offset.checked_sub(end.offset);
             if head.synced.segment != end.segment || gap.is_none_or(|gap| gap > seal_bytes()) {
                 self.begin_run();
@@ -256,8 +255,14 @@ impl<D: Disk> Scanner<'_, D> {
                 }
             }
         }
+        let mut commit = head.commit;
+        if let Some(record) = self.record
+            && record.end == self.link.at
+        {
+            commit = commit.max(record.hard.commit);
+        }
         let run = self.run();
-        run.commit = run.commit.max(head.commit);
+        run.commit = run.commit.max(commit);
         Ok(())
     }
 

@@ -12,6 +12,7 @@ use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError};
 use crate::error::{Corrupt, LogError};
 use crate::format::{FORMAT_VERSION, check_version};
+use crate::identity::read_incarnation;
 use crate::position::SEGMENT_HEAD;
 use crate::record::{ENTRY_HEAD, SEALED_BYTES};
 
@@ -157,23 +158,11 @@ pub(crate) fn begin_segment<D: Disk>(
 ) -> Result<(), DiskError> {
     assert!(number > 0, "a segment 0 would not be listed");
     assert!(longest_batch(segment_bytes) > 0, "a segment has space for a batch");
-    let mut bytes = encode_header(directory, number, segment_bytes);
+    let mut bytes = Header::new(disk, number, segment_bytes)?.encode(directory);
     let checksum = BatchChecksum::new(directory, number);
     end_write(&mut bytes, 0, &checksum, segment_bytes);
     disk.write_at(name, 0, &bytes)?;
     disk.sync(name)
-}
-
-pub(crate) fn encode_header(directory: DirectoryId, number: u32, segment_bytes: u32) -> Vec<u8> {
-    let mut bytes = vec![0; SEGMENT_HEAD as usize];
-    bytes[..8].copy_from_slice(&MAGIC);
-    bytes[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
-    bytes[12..16].copy_from_slice(&number.to_le_bytes());
-    bytes[16..32].copy_from_slice(&directory.0);
-    bytes[32..36].copy_from_slice(&segment_bytes.to_le_bytes());
-    let crc = crc32c(&bytes[..CRC_AT]);
-    bytes[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
-    bytes
 }
 
 /// The intact header of a segment of this directory.
@@ -182,9 +171,29 @@ pub(crate) struct Header {
     pub(crate) number: u32,
     /// The length of the file, in bytes.
     pub(crate) bytes: u32,
+    /// The start of the member that created it (LOG-9).
+    pub(crate) incarnation: u64,
 }
 
 impl Header {
+    /// The header of a segment that is created now.
+    pub(crate) fn new<D: Disk>(disk: &D, number: u32, bytes: u32) -> Result<Self, DiskError> {
+        Ok(Self { number, bytes, incarnation: read_incarnation(disk)? })
+    }
+
+    pub(crate) fn encode(&self, directory: DirectoryId) -> Vec<u8> {
+        let mut bytes = vec![0; SEGMENT_HEAD as usize];
+        bytes[..8].copy_from_slice(&MAGIC);
+        bytes[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        bytes[12..16].copy_from_slice(&self.number.to_le_bytes());
+        bytes[16..32].copy_from_slice(&directory.0);
+        bytes[32..36].copy_from_slice(&self.bytes.to_le_bytes());
+        bytes[36..44].copy_from_slice(&self.incarnation.to_le_bytes());
+        let crc = crc32c(&bytes[..CRC_AT]);
+        bytes[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
+        bytes
+    }
+
     /// Checks that the journal can end at `offset` of this segment.
     ///
     /// # Errors
@@ -228,7 +237,9 @@ pub(crate) fn read_header<D: Disk>(
     if fields.array() != Some(directory.0) {
         return Err(bad(16, "the segment belongs to another data directory"));
     }
-    Ok(Header { number, bytes: fields.u32().unwrap_or_default() })
+    let bytes = fields.u32().unwrap_or_default();
+    let incarnation = fields.u64().unwrap_or_default();
+    Ok(Header { number, bytes, incarnation })
 }
 
 /// As [`read_header`], but `None` if the header is not one that this program can use.

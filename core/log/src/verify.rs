@@ -148,7 +148,7 @@ fn verify_segment<D: Disk>(
                 (Some((chain, synced)), None) => Link { at, chain, synced },
                 // This segment has batches, so the previous one has lost its seal.
                 (Some((chain, synced)), Some(end)) => {
-                    report.add_corruption(unsealed(end, segment, SEGMENT_HEAD))?;
+                    report.add_corruption(unsealed(end, true, segment, SEGMENT_HEAD))?;
                     Link { at, chain, synced }
                 }
             }
@@ -208,10 +208,17 @@ impl Report {
         }
     }
 
+    fn has_corruption_at(&self, new: &Corrupt) -> bool {
+        self.corrupt.iter().any(|error| {
+            matches!(error, LogError::Corrupt(old) if old.file == new.file && old.offset == new.offset)
+        })
+    }
+
     /// Records `error` if it is about the files' content, and returns any other.
     fn add_corruption(&mut self, error: LogError) -> Result<(), LogError> {
         match error {
             // Replay and the check of single segments may find the same corruption.
+            LogError::Corrupt(corrupt) if self.has_corruption_at(&corrupt) => {}
             _ if self.corrupt.contains(&error) => {}
             LogError::Corrupt(_) | LogError::Newer { .. } => self.corrupt.push(error),
             other => return Err(other),

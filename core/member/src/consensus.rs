@@ -631,7 +631,10 @@ impl Consensus {
             Frame::ReadIndexResponse(round, index) if self.raft.history.is_confirmed => {
                 self.reads.receive_response(now, from, round, index);
             }
-            Frame::ReadIndexRequest(_) | Frame::ReadIndexResponse(..) | Frame::Fingerprint(_) => {}
+            Frame::ReadIndexRequest(_)
+            | Frame::ReadIndexResponse(..)
+            | Frame::Fingerprint(_)
+            | Frame::LastEntry(..) => {}
             Frame::DigestRequest(index) => {
                 self.repair.agreement.note_request(from, index);
                 self.repair.send_digest(out);

@@ -47,6 +47,8 @@ pub(crate) enum Frame {
     Fingerprint(u64),
     /// The continuous backup has the log up to this index.
     BackedUp(u64),
+    /// Term and index of the leader's last entry, for a member that has lost the end of its log.
+    LastEntry(u64, u64),
 }
 
 wire! {
@@ -67,6 +69,7 @@ wire! {
         15 => Memory(bytes),
         16 => Fingerprint(fingerprint),
         17 => BackedUp(index),
+        18 => LastEntry(term, index),
     } else "kind of frame"
 }
 

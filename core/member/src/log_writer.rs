@@ -144,7 +144,7 @@ pub struct LogWriter<D: Disk, F> {
     requested: u32,
     /// A batch of this size is written even if more requests wait.
     batch_bytes: usize,
-    /// The log ends with an idle mark; see [`Journal::idle_mark`].
+    /// The end record is up to date; see [`Journal::record_end`].
     is_marked: bool,
     /// Segments may have been recycled since the log was last idle.
     has_recycled: bool,
@@ -205,7 +205,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
             request = if is_full { None } else { next() };
         }
         self.sync()?;
-        // New records follow the idle mark, if there was one.
+        // New records follow the recorded end.
         self.is_marked &= persisted.is_empty() && copied.is_empty() && !has_received;
         // Announce the segments before any response reveals a location in them.
         let entries = persisted.iter().flat_map(|done| &done.at).map(|(_, at)| at);
@@ -230,24 +230,21 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         Ok(persisted)
     }
 
-    /// Writes an idle mark, unless the log ends with one: an invalid batch before the mark is then
-    /// corruption, not a torn write.
+    /// Records the log's end, unless that was done: an invalid batch before it is then corruption,
+    /// not a torn write.
     ///
     /// # Errors
     /// As [`Self::run`].
     pub fn mark_idle(&mut self) -> Result<(), LogError> {
         if !self.is_marked {
-            if self.journal.may_roll(0, 0) {
-                self.await_prepared();
-            }
-            self.journal.idle_mark()?;
+            self.journal.record_end()?;
             self.is_marked = true;
         }
         self.prepare_ahead();
         Ok(())
     }
 
-    /// Whether the log ends with an idle mark.
+    /// Whether the log's end is recorded.
     pub fn is_marked(&self) -> bool {
         self.is_marked
     }
@@ -290,6 +287,8 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
                     let _ = response.send(self.journal.position_for(index, 0));
                     return Ok(());
                 }
+                // After a gap, the journal prepares its segment now.
+                self.await_prepared();
                 let _ = response.send(self.journal.install(index, hard)?);
             }
             LogRequest::Free(checkpoints) => {

@@ -447,7 +447,9 @@ impl Member {
         // Checkpoints would slow down the copy, and no client waits for a restart yet.
         let is_due =
             if self.is_incomplete { self.schedule.is_overdue() } else { self.schedule.is_due() };
-        let is_needed = is_due || self.forced_checkpoints > 0;
+        // If its only checkpoint is damaged, a member no longer knows whom to ask for a state.
+        let needs_fallback = !self.schedule.has_fallback && self.consensus.members().len() > 1;
+        let is_needed = is_due || needs_fallback || self.forced_checkpoints > 0;
         let quarantine = self.consensus.quarantine();
         let has_lost_log = matches!(quarantine, Some(Quarantine::Lost { .. }));
         let mut is_useful = match quarantine {

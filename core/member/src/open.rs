@@ -36,7 +36,7 @@ pub enum OpenError {
     /// The log cannot be applied, and other members cannot send their state.
     #[error(
         "{0}; it cannot be repaired, because there is no quorum without this member, or its vote \
-         and last entry are unreadable"
+         is unknown"
     )]
     Corrupt(Corrupt),
     /// Entries are missing between the state and the log.
@@ -74,6 +74,8 @@ pub struct Opened<D> {
     replayed_bytes: u64,
     /// Where the journal continues after the checkpoint; `None` if there is no checkpoint.
     position: Option<Position>,
+    /// There is a second checkpoint.
+    has_older_checkpoint: bool,
 }
 
 /// Whether a directory never held a state, not even a corrupt or a deleted one.
@@ -123,7 +125,7 @@ pub fn begin_restored<D: Disk>(
     let entry = Entry { index, term, kind: EntryKind::Normal, data: Bytes::new() };
     let hard = committed_up_to(index, term);
     journal.append(Some(hard), &[entry], index, &mut Vec::new())?;
-    journal.idle_mark()?;
+    journal.record_end()?;
     let position = journal.position_for(index, 0);
     let meta = StateMachine::meta(FIRST_FORMAT, time);
     let disk = journal.disk().clone();
@@ -256,6 +258,7 @@ impl<D: Disk> Opened<D> {
             state_machine,
             recovered,
             position: head.map(|head| head.position),
+            has_older_checkpoint: newest.has_older,
             rejected,
             quarantine,
             checkpoint,
@@ -271,7 +274,10 @@ impl<D> Opened<D> {
         // checkpoint.
         let newest = self.checkpoint;
         let replayed = self.replayed_bytes;
-        CheckpointSchedule::new(min_growth, newest, self.position.clone(), replayed)
+        let mut schedule =
+            CheckpointSchedule::new(min_growth, newest, self.position.clone(), replayed);
+        schedule.has_fallback = self.has_older_checkpoint;
+        schedule
     }
 
     /// The initial state for [`crate::Consensus::new`]. Moves the recovered entries out of `self`.
@@ -346,18 +352,14 @@ fn corruption<T>(
             let ValueError::Corrupt(value) = reason else {
                 return None;
             };
-            Some(Corrupt {
-                file: segment_name(value.at.segment),
-                offset: value.at.offset.into(),
-                what: format!("entry {index} needs {value}"),
-            })
+            let what = format!("entry {index} needs {value}");
+            Some(Corrupt::new(segment_name(value.at.segment), value.at.offset.into(), what))
         }
         _ => None,
     }
 }
 
-/// Opens a corrupt log, if its term, vote and last entry can be read and others can send their
-/// state.
+/// Opens a corrupt log, if its term and vote are known and others can send their state.
 fn open_lost<D: Disk>(
     disk: D,
     directory: DirectoryId,
@@ -372,14 +374,19 @@ fn open_lost<D: Disk>(
         return Ok(None);
     }
     let opened = Journal::open_corrupt(disk, directory, config, head)?;
-    Ok(opened.and_then(|(journal, mut recovered)| {
-        // The member may have acknowledged everything up to its last entry (REPAIR-2).
-        let (Entry { term, index, data, .. }, _) = recovered.entries.pop()?;
-        // The entries after the state are not used, so none of them counts as committed here.
-        recovered.hard.commit = state_machine.applied().0;
-        let fingerprint = fingerprint_of(&data);
-        Some((journal, recovered, Quarantine::Lost { term, index, fingerprint }))
-    }))
+    let Some((journal, mut recovered)) = opened else {
+        return Ok(None);
+    };
+    // The member may have acknowledged everything up to its last entry (REPAIR-2).
+    let reason = match recovered.entries.pop() {
+        Some((Entry { term, index, data, .. }, _)) => {
+            Quarantine::Lost { term, index, fingerprint: fingerprint_of(&data) }
+        }
+        None => Quarantine::lost_end(recovered.hard.term),
+    };
+    // The entries after the state are not used, so none of them counts as committed here.
+    recovered.hard.commit = state_machine.applied().0;
+    Ok(Some((journal, recovered, reason)))
 }
 
 /// Refuses entries that do not follow the state. An imported log does not begin with the first

@@ -12,7 +12,7 @@ pub enum Quarantine {
     Lost {
         /// Term of the last entry that the member may have acknowledged.
         term: u64,
-        /// Index of that entry.
+        /// Index of that entry, or [`Self::UNKNOWN_INDEX`].
         index: u64,
         /// Identifies that entry beyond its index and term; 0 if it is unknown.
         fingerprint: u64,
@@ -23,6 +23,17 @@ pub enum Quarantine {
         /// Index of the last entry that was applied before.
         until: u64,
     },
+}
+
+impl Quarantine {
+    /// The index of a last entry that is unknown. It is higher than any other, so the member has to
+    /// assume that it has acknowledged every entry of the term.
+    pub const UNKNOWN_INDEX: u64 = u64::MAX;
+
+    /// The end of the log is lost, and the member has seen no term after `term`.
+    pub(crate) fn lost_end(term: u64) -> Self {
+        Self::Lost { term, index: Self::UNKNOWN_INDEX, fingerprint: 0 }
+    }
 }
 
 /// How a state received from another member can be used.

@@ -25,6 +25,8 @@ pub struct CheckpointSchedule {
     newest: u64,
     /// Positions of the two newest checkpoints, older first.
     checkpoints: Vec<Position>,
+    /// There are two checkpoints on the disk, or a second one has begun.
+    pub(crate) has_fallback: bool,
 }
 
 impl CheckpointSchedule {
@@ -44,6 +46,7 @@ impl CheckpointSchedule {
             checkpoint_bytes: 0,
             newest,
             checkpoints: position.into_iter().collect(),
+            has_fallback: false,
         }
     }
 
@@ -53,6 +56,7 @@ impl CheckpointSchedule {
         self.checkpoint_bytes = bytes;
         self.newest = index;
         self.checkpoints = vec![position];
+        self.has_fallback = false;
     }
 
     /// Counts entries that are written to the log.
@@ -89,6 +93,7 @@ impl CheckpointSchedule {
             // Reset now, not when it is durable: a failed checkpoint is retried after a pause.
             self.grown = 0;
             self.newest = index;
+            self.has_fallback = true;
         }
         is_new
     }

@@ -70,6 +70,12 @@ bugs! {
     ChecksumWithoutKey,
     /// A spare with the header of an earlier segment is reused without a search for batches.
     TrustsHeaderOfSpare,
+    /// A log that ends before its end record is accepted.
+    IgnoresEndRecord,
+    /// A new term or vote is not written to the end record.
+    OmitsVoteFromRecord,
+    /// Files from different moments are taken for one directory.
+    AcceptsMixedFiles,
     /// No end mark follows a batch, so a clean end looks torn.
     OmitsEndMark,
     /// A start leaves the end mark of a torn batch, so the next start reports it again.

@@ -331,7 +331,7 @@ impl<'a, D: Disk> Import<'a, D> {
         let journal = &mut *self.keys.journal;
         journal.append(Some(hard), &[], 0, &mut Vec::new())?;
         journal.sync()?;
-        journal.idle_mark()?;
+        journal.record_end()?;
         Ok(())
     }
 }

@@ -175,7 +175,7 @@ impl Source {
             Err(BackupError::Corrupt(file, what)) => {
                 let error = BackupError::corrupt(&file, &what);
                 let end = catalog.before(&file).ok_or(error)?;
-                self.damage.push(Corrupt { file, offset: 0, what });
+                self.damage.push(Corrupt::new(file, 0, what));
                 restore_index(repository, end.index, &mut scratch)?
             }
             restored => restored?,

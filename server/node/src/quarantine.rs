@@ -78,6 +78,9 @@ pub fn describe(reason: Quarantine) -> String {
         Quarantine::Differs { index } => {
             format!("its state at entry {index} differs from the majority's")
         }
+        Quarantine::Lost { index: Quarantine::UNKNOWN_INDEX, .. } => {
+            "its log is corrupt, and its last entry is lost".to_owned()
+        }
         Quarantine::Lost { index, .. } => {
             format!("its log is corrupt, so replay cannot reach entry {index}")
         }

@@ -270,7 +270,7 @@ impl SimMember {
         self.requests.is_empty()
     }
 
-    /// The number of requests that wait for the log, and whether that ends with an idle mark.
+    /// The number of requests that wait for the log, and whether its end is recorded.
     pub(crate) fn log_queue(&self) -> (usize, bool) {
         (self.requests.len(), self.log.is_marked())
     }

@@ -18,7 +18,7 @@ use crate::rng::Rng;
 
 /// Each of the member's threads runs at least this often, in milliseconds.
 pub(crate) const THREAD_INTERVAL_MS: u64 = 50;
-/// The member writes the idle mark to its log after this time without requests, in milliseconds.
+/// The member records the end of its log after this time without requests, in milliseconds.
 const IDLE_MS: u64 = 100;
 /// What a correct wall clock shows when a run begins.
 const WALL_START: u64 = 1_700_000_000_000;
@@ -71,7 +71,7 @@ pub(crate) struct SimNode {
     pub(crate) role: (bool, u64),
     /// How long each write of the log takes, in milliseconds; 0 for the usual, random time.
     pub(crate) sync_ms: u64,
-    /// When the write in flight ends, and its number of requests: 0 for the idle mark.
+    /// When the write in flight ends, and its number of requests: 0 for the end record.
     slow_write: Option<(u64, usize)>,
     recent_syncs: RecentSyncs,
     clock: Clock,
@@ -285,7 +285,7 @@ impl SimNode {
         self.recent_syncs.record(Duration::from_millis(now_ms), Duration::from_millis(took_ms));
     }
 
-    /// Requests that arrive during a write wait for the next one, also during the idle mark.
+    /// Requests that arrive during a write wait for the next one, also for the end record.
     fn run_slow_disk(&mut self, now_ms: u64, rng: &mut Rng) -> Result<(), StopReason> {
         if let Some((_, count)) = self.slow_write.take_if(|(end_ms, _)| *end_ms <= now_ms) {
             self.last_busy_ms = now_ms;

@@ -4,7 +4,8 @@
 //!     log. The owner enforces the first part, with [`Consensus::quarantine`].
 //! REPAIR-2: If its log can be applied, it still votes and acknowledges. If not, it does neither
 //!     until it has installed a state at least as new as its last entry, by term and index: such a
-//!     state has every entry that it may have helped to commit.
+//!     state has every entry that it may have helped to commit. If its last entry is unknown, that
+//!     of the leader of its term takes its place, because a leader never shortens its log.
 //! REPAIR-3: A leader sends its state to such a member only if a majority of voters had the same
 //!     state at the last comparison in its term: a wrong state must not spread.
 //! REPAIR-4: A leader does not send its state to members that are only behind while at least as
@@ -258,6 +259,7 @@ impl Consensus {
                 // A peer sends this only once.
                 Ok(Frame::Memory(bytes)) => _ = self.memory.state_bytes.insert(*from, bytes),
                 Ok(Frame::Fingerprint(theirs)) => self.compare_last_entry(theirs)?,
+                Ok(Frame::LastEntry(term, index)) => self.adopt_last_entry(term, index),
                 _ => {}
             },
             _ => {}
@@ -278,6 +280,13 @@ impl Consensus {
         Ok(())
     }
 
+    /// Takes the last entry of a leader, if this member does not know its own (REPAIR-2).
+    fn adopt_last_entry(&mut self, term: u64, index: u64) {
+        if self.repair.quarantine == Some(Quarantine::lost_end(term)) {
+            self.repair.enter_quarantine(Quarantine::Lost { term, index, fingerprint: 0 });
+        }
+    }
+
     /// Asks all others for their state, about once per election timeout; only a leader answers.
     pub(super) fn request_state(&mut self, now: Now, out: &mut Vec<Effect>) {
         if let Some(request) = self.repair.take_state_request(now, self.election_ms) {
@@ -295,6 +304,10 @@ impl Consensus {
     ) {
         if self.leads() {
             out.push(Frame::Fingerprint(self.raft.fingerprint(index, term)).send_to(from));
+            // The state of a later leader is new enough without this.
+            if index == Quarantine::UNKNOWN_INDEX && term == self.raft.term() {
+                out.push(Frame::LastEntry(term, self.raft.last_index()).send_to(from));
+            }
         }
         // Only a state that a majority of voters has shared in this term may spread (REPAIR-3).
         let is_verified = self.leads() && self.repair.verified_term == self.raft.term();

@@ -94,10 +94,9 @@ impl Agreement {
             return Ok(None);
         }
         let decoded = Self::decode(&mut Read::new(Bytes::from(read_file(disk, AGREEMENT_FILE)?)));
-        let corrupt = |error| Corrupt {
-            file: AGREEMENT_FILE.to_owned(),
-            offset: 0,
-            what: format!("{error}; the file contains no client data and can be deleted"),
+        let corrupt = |error| {
+            let what = format!("{error}; the file contains no client data and can be deleted");
+            Corrupt::new(AGREEMENT_FILE, 0, what)
         };
         Ok(Some(decoded.map_err(corrupt)?))
     }

@@ -12,7 +12,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use quorate_log::Identity;
+use quorate_log::{END_RECORD_FILE, Identity};
 use quorate_member::join::AGREEMENT_FILE;
 
 use super::{IDENTITY, MOVED, UNFINISHED, is_auxiliary, is_data_file, put_in_place, sync};
@@ -162,9 +162,11 @@ fn move_files(path: &Path, moving: &Path) -> io::Result<()> {
 pub(crate) fn keep_copy(path: &Path) -> io::Result<PathBuf> {
     let copy = create_empty(path.join(COPY))?;
     let files = files(path)?;
-    let copied = files.iter().filter(|file| is_data_file(file)).try_for_each(|file| {
+    let record = path.join(END_RECORD_FILE);
+    let mut needed = files.iter().filter(|file| is_data_file(file) || **file == record);
+    let copied = needed.try_for_each(|file| {
         let target = copy.join(file.file_name().unwrap_or_default());
-        let may_change = open_segments(&files).any(|segment| segment == file);
+        let may_change = *file == record || open_segments(&files).any(|segment| segment == file);
         // Not every file system has links.
         let is_linked = !may_change && fs::hard_link(file, &target).is_ok();
         if is_linked { Ok(()) } else { copy_readable(file, &target) }

@@ -13,9 +13,9 @@ use super::files::{Files, ReserveOptions};
 use super::no_fsync::needs_syncs;
 use super::{FsDisk, Segments};
 
-/// Time without requests after which the idle mark is written at the end of the log. An invalid
-/// batch before the mark is corruption, not a torn write. Each mark writes a page, which wears
-/// flash as much as a request does.
+/// Time without requests after which the end of the log is recorded. An invalid batch before that
+/// point is corruption, not a torn write. Each record writes a page, which wears flash as much as a
+/// request does.
 const IDLE: Duration = Duration::from_secs(1);
 /// Size in bytes at which a batch is written even if more requests wait.
 const BATCH_BYTES: usize = 1 << 20;
@@ -81,7 +81,7 @@ impl LogThread {
         Self { queue, thread: Some(thread) }
     }
 
-    /// Makes all queued requests durable, writes the idle mark and ends the thread.
+    /// Makes all queued requests durable, records the log's end and ends the thread.
     ///
     /// # Errors
     /// The error that ended the thread, now or earlier.
@@ -113,7 +113,7 @@ fn run(
     let mut is_stopping = false;
     while !is_stopping {
         let retry = writer.files_mut().retry_if_low_on_space();
-        // Once the idle mark is written, only a disk that is low on space needs a timer.
+        // Once the end is recorded, only a disk that is low on space needs a timer.
         let idle = if writer.is_marked() { retry } else { IDLE };
         match requests.recv_timeout(idle) {
             Ok(Some(first)) => {

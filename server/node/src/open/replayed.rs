@@ -273,7 +273,11 @@ impl ReplayedMember {
 /// Logs the data that the replay could not use.
 fn log_discarded(opened: &Opened<FsDisk>) {
     for corrupt in &opened.rejected {
-        tracing::warn!(%corrupt, "ignored corrupt data that is not needed for startup");
+        if opened.quarantine.is_some() {
+            tracing::error!(%corrupt, "found corrupt data; waiting for the leader's state");
+        } else {
+            tracing::warn!(%corrupt, "ignored corrupt data that is not needed for startup");
+        }
     }
     if let Some(torn) = &opened.recovered.torn {
         tracing::warn!(

@@ -1,9 +1,11 @@
-//! Damages the log of a killed server, and checks that the next start detects it.
+//! Damages the files of a server, and checks that the next start detects it.
 //!
-//! Damage in a synced batch must be reported as corruption, with file and offset. The last batch
-//! may not have been synced, so a damaged one is discarded and logged.
+//! Damage in a synced batch must be reported as corruption, with file and offset. The last batch of
+//! a busy server may not have been synced, so a damaged one is discarded and logged.
 
-use std::fs::File;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 use fastrand::Rng;
@@ -28,6 +30,69 @@ fn a_flipped_bit_in_a_synced_batch_is_refused() -> Result<()> {
         is_refused(&damaged, Some(batch.offset))?;
     }
     Ok(())
+}
+
+/// END-1
+#[test]
+fn a_bad_last_block_after_a_clean_stop_is_refused() -> Result<()> {
+    let [mut member] = cluster(&[]);
+    (0..KEYS).for_each(|number| _ = member.put("key", &number.to_string()));
+    member.stop();
+    erase_last_block(&member)?;
+    names(&verify(&member).failure(), None)?;
+    let text = run(&mut member.command(&[])).failure();
+    ensure!(text.contains("quorate rescue"), "{text}");
+    names(&text, None)
+}
+
+/// REPAIR-2
+#[test]
+fn a_member_whose_last_block_is_bad_is_repaired() -> Result<()> {
+    let [first, _second, mut third] = cluster(&[]);
+    (0..KEYS).for_each(|number| _ = third.put("key", &number.to_string()));
+    third.stop();
+    erase_last_block(&third)?;
+    third.restart();
+    third.wait_ready();
+    third.process().wait_for_log("found corrupt data");
+    ensure!(third.get("key") == first.get("key"));
+    Ok(())
+}
+
+/// LOG-9
+#[test]
+fn a_saved_directory_that_is_copied_over_a_later_one_is_refused() -> Result<()> {
+    let [mut member] = cluster(&[]);
+    member.stop();
+    let saved = member.path("saved");
+    copy_data(&member.data_dir(), &saved)?;
+    member.restart();
+    member.wait_ready();
+    // A segment that is a quarter full gets a successor, which the copy does not replace.
+    while !member.data_dir().join("0000000002.segment").exists() {
+        member.put("key", &"x".repeat(500_000));
+    }
+    member.stop();
+    run(Command::new("cp").arg("-a").arg(saved.join(".")).arg(member.data_dir())).success();
+
+    let identity = fs::read(member.data_dir().join("identity"))?;
+    for output in [verify(&member), run(&mut member.command(&[]))] {
+        let text = output.failure();
+        ensure!(text.contains("restore that copy into an empty directory"), "{text}");
+    }
+    ensure!(fs::read(member.data_dir().join("identity"))? == identity);
+    Ok(())
+}
+
+/// Overwrites the batches in the last used block with zeros.
+fn erase_last_block(member: &Member) -> Result<()> {
+    let segment = member.data_dir().join(SEGMENT);
+    let batches = batches(&segment)?;
+    let last = batches.last().context("no batch")?;
+    let block = (last.offset + last.bytes() - 1) / 4096 * 4096;
+    let start = block.max(batches[0].offset);
+    let zeros = vec![0; (block + 4096 - start) as usize];
+    Ok(File::options().write(true).open(segment)?.write_all_at(&zeros, start)?)
 }
 
 /// A member of a larger cluster can open such a log, because the others repair it.
@@ -71,8 +136,8 @@ fn a_damaged_last_batch_is_discarded_and_logged() -> Result<()> {
     Ok(())
 }
 
-/// Returns a member whose last batch contains the last key: it was killed before it wrote an empty
-/// batch.
+/// Returns a member whose last batch contains the last key: it was killed before it recorded the
+/// log's end.
 fn killed_while_busy() -> Result<(Member, Vec<Batch>)> {
     for _ in 0..10 {
         let mut member = single(&server(), &[]);
@@ -84,11 +149,14 @@ fn killed_while_busy() -> Result<(Member, Vec<Batch>)> {
         member.kill();
         let batches = batches(&member.data_dir().join(SEGMENT))?;
         ensure!(batches.len() > KEYS, "{} batches for {KEYS} keys", batches.len());
-        if batches.last().is_some_and(|batch| batch.records > 0) {
+        // The offset in the end record, by docs/formats/log.md.
+        let record = fs::read(member.data_dir().join("log-end"))?;
+        let recorded = u32::from_le_bytes(record[40..44].try_into()?);
+        if batches.last().is_some_and(|batch| batch.offset >= recorded.into()) {
             return Ok((member, batches));
         }
     }
-    bail!("ten servers in a row wrote an empty batch before they could be killed");
+    bail!("ten servers in a row recorded the log's end before they could be killed");
 }
 
 /// Returns a member with a copy of the data, after `damage` to its first segment.

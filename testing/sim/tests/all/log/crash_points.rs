@@ -227,7 +227,7 @@ fn refuse_everywhere(kind: DiskErrorKind) -> (u64, u64) {
         survived += u64::from(!failed);
         if member.journal.sync() == Err(LogError::Poisoned) {
             closed += 1;
-            assert_eq!(member.journal.idle_mark(), Err(LogError::Poisoned));
+            assert_eq!(member.journal.record_end(), Err(LogError::Poisoned));
         }
         drop(member);
         for crash in crashes(effect) {

@@ -4,7 +4,7 @@ use quorate_log::{Config, CopiedValue, Identity, Journal};
 use quorate_sim::disk::{Crash, SimDisk};
 
 #[test]
-fn deferred_syncs_are_complete_after_the_idle_mark() {
+fn deferred_syncs_are_complete_once_the_end_is_recorded() {
     let (disk, config) = (SimDisk::new(), Config::fixed(4096));
     let directory = Identity::create(&disk, config, [1; 16], 1, 1).unwrap().directory;
     let (mut journal, _) = Journal::open(disk.clone(), directory, config, None).unwrap();
@@ -19,6 +19,6 @@ fn deferred_syncs_are_complete_after_the_idle_mark() {
         opened.unwrap().1.moved.len()
     };
     assert!(durable() < 500, "nothing was deferred");
-    journal.idle_mark().unwrap();
+    journal.record_end().unwrap();
     assert_eq!(durable(), 500);
 }

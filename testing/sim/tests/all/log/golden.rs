@@ -17,7 +17,7 @@ use super::member::{Member, Model, Step, entry};
 const CONFIG: Config = Config::fixed(2048);
 
 /// Writes every kind of file and record: a full segment, an overwritten entry, both kinds of
-/// entries, hard states, a moved value, a checkpoint, an idle mark, and an incomplete last batch.
+/// entries, hard states, a moved value, a checkpoint, an end record, and a torn last batch.
 fn write_present_version() -> SimDisk {
     let disk = SimDisk::new();
     let mut model = Model::default();

@@ -163,7 +163,7 @@ impl Member {
                 model.promise();
             }
             Step::Idle => {
-                self.journal.idle_mark()?;
+                self.journal.record_end()?;
                 model.promise();
             }
             Step::Checkpoint => self.checkpoint(model)?,
@@ -270,7 +270,7 @@ fn value(disk: &SimDisk, at: EntryAt, length: usize) -> Option<Vec<u8>> {
 }
 
 /// A random run of `length` steps: appends of several sizes, new terms that overwrite uncommitted
-/// entries, commits, idle marks, checkpoints and frees.
+/// entries, commits, end records, checkpoints and frees.
 pub(crate) fn script(seed: u64, length: usize, longest_value: u64) -> Vec<Step> {
     let mut rng = Rng::new(seed);
     let (mut term, mut last, mut commit) = (1, 0, 0);

@@ -123,7 +123,8 @@ fn a_repair_and_a_rescue_ignore_old_contents_even_without_the_header() {
     let disk = log.with_content(content);
     assert_eq!(remains(&disk), (entries - 1, 1));
     let salvaged = Journal::open_corrupt(disk, directory, CONFIG, None).expect("the disk works");
-    assert!(salvaged.is_none(), "the vote may have been in the lost part");
+    let (_, found) = salvaged.expect("the end record has the vote");
+    assert!(found.entries.is_empty(), "the last entry was in the lost part");
 }
 
 /// A torn write is never taken for corruption, and is reported once (LOG-3, LOG-8).

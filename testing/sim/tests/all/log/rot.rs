@@ -15,8 +15,8 @@ use super::member::{Member, Model, Step, check, entry};
 const CONFIG: Config = Config::fixed(2048);
 const SEGMENT_HEAD: usize = 64;
 
-/// Writes three segments with batches of several sizes. The last batch has entries or an idle mark.
-fn written(idle_mark: bool, checkpoints: bool) -> (SimDisk, Model) {
+/// Writes three segments with batches of several sizes. An idle member has recorded the log's end.
+fn written(is_idle: bool, checkpoints: bool) -> (SimDisk, Model) {
     let disk = SimDisk::new();
     let mut model = Model::default();
     let (mut member, _) = Member::open(&disk, CONFIG).expect("the disk works");
@@ -34,7 +34,7 @@ fn written(idle_mark: bool, checkpoints: bool) -> (SimDisk, Model) {
         }
     }
     step(Step::Append { hard: None, entries: vec![entry(25, 24, 300)], commit: 24 });
-    step(if idle_mark { Step::Idle } else { Step::Sync });
+    step(if is_idle { Step::Idle } else { Step::Sync });
     (disk.survivors(Crash::Lost), model)
 }
 
@@ -80,18 +80,14 @@ fn flipped(disk: &SimDisk, file: &str, offset: usize, bit: u64) -> SimDisk {
 
 /// LOG-3
 #[test]
-fn a_flipped_bit_before_the_last_batch_is_reported_with_file_and_offset() {
+fn a_flipped_bit_before_the_recorded_end_is_reported_with_file_and_offset() {
     let (disk, _) = written(true, false);
     let files = segments(&disk);
     assert!(files.len() >= 3);
     let mut rng = Rng::new(5);
     let mut flips = 0;
-    for (nth, (file, content)) in files.iter().enumerate() {
-        let mut batches = batches(content);
-        if nth + 1 == files.len() {
-            batches.pop();
-        }
-        for (start, end) in batches {
+    for (file, content) in &files {
+        for (start, end) in batches(content) {
             for offset in start..end {
                 let corrupted = flipped(&disk, file, offset, rng.below(8));
                 let Corrupt { file: named, offset: at, .. } = corrupt(&corrupted);
@@ -111,18 +107,17 @@ fn a_flipped_bit_before_the_last_batch_is_reported_with_file_and_offset() {
 
 /// SALVAGE-1
 #[test]
-fn salvage_recovers_the_correct_vote_and_last_entry_or_nothing() {
+fn salvage_recovers_the_vote_and_the_correct_last_entry_or_none() {
     let (disk, _) = written(true, false);
     let directory = Identity::load(&disk).expect("it is sound").expect("it is there");
     let promised = |disk: SimDisk| {
         let opened = Journal::open_corrupt(disk, directory.directory, CONFIG, None);
-        let (_, found) = opened.expect("the disk works")?;
-        let [(last, _)] = &found.entries[..] else {
-            panic!("more than the last entry: {:?}", found.entries);
-        };
-        Some((last.index, last.term, found.hard.term, found.hard.vote))
+        let (_, found) = opened.expect("the disk works").expect("the record has the vote");
+        assert_eq!((found.hard.term, found.hard.vote), (22, 1));
+        assert!(found.entries.len() <= 1, "more than the last entry: {:?}", found.entries);
+        found.entries.first().map(|(last, _)| (last.index, last.term))
     };
-    let truth = Some((25, 24, 22, 1));
+    let truth = Some((25, 24));
     assert_eq!(promised(disk.survivors(Crash::Lost)), truth);
     let mut salvaged = Vec::new();
     for (file, content) in segments(&disk) {
@@ -134,12 +129,10 @@ fn salvage_recovers_the_correct_vote_and_last_entry_or_nothing() {
             salvaged.push(found[0].is_some());
         }
     }
-    // Damage to the final idle mark loses nothing; damage to batches from the last hard state on
-    // does.
-    assert_eq!(salvaged.pop(), Some(true));
+    // Damage to batches from the last hard state on loses the last entry.
     let known = salvaged.partition_point(|salvaged| *salvaged);
     assert!(salvaged[known..].iter().all(|salvaged| !salvaged), "{salvaged:?}");
-    assert!((5..=7).contains(&(salvaged.len() - known)), "{salvaged:?}");
+    assert!((4..=6).contains(&(salvaged.len() - known)), "{salvaged:?}");
 }
 
 #[test]
@@ -161,7 +154,8 @@ fn a_flipped_bit_before_the_checkpoint_is_found_by_verify() {
 fn a_flipped_bit_in_a_header_and_a_shortened_segment_are_refused() {
     for checkpoints in [false, true] {
         let (disk, _) = written(true, checkpoints);
-        for (file, content) in segments(&disk) {
+        // The first segment contains no live value of the checkpoint.
+        for (file, content) in segments(&disk).into_iter().skip(checkpoints.into()) {
             for offset in 0..SEGMENT_HEAD {
                 let found = corrupt(&flipped(&disk, &file, offset, offset as u64 % 8));
                 assert_eq!(found.file, file, "flipped at {offset}");
@@ -173,12 +167,9 @@ fn a_flipped_bit_in_a_header_and_a_shortened_segment_are_refused() {
                 assert_eq!((found.file, found.offset), (file.clone(), length as u64));
                 assert!(!verify(&truncated).expect("the disk works").is_sound());
             }
-            // The first segment contains no live value of the checkpoint.
-            if !checkpoints || file != segment_name(1) {
-                let missing = disk.survivors(Crash::Lost);
-                missing.remove(&file).expect("it is there");
-                assert_eq!(corrupt(&missing).file, file);
-            }
+            let missing = disk.survivors(Crash::Lost);
+            missing.remove(&file).expect("it is there");
+            assert_eq!(corrupt(&missing).file, file);
         }
     }
 }
@@ -352,8 +343,8 @@ fn written_in_blocks(last: u64) -> (SimDisk, Model, u32) {
     let (mut member, _) = Member::open(&disk, EIGHT_BLOCKS).expect("the disk works");
     for index in 1..=last {
         let append = Step::Append {
-            hard: Some(HardState { term: index, vote: 1, commit: 0 }),
-            entries: vec![entry(index, index, 2_500)],
+            hard: Some(HardState { term: 1, vote: 1, commit: 0 }),
+            entries: vec![entry(index, 1, 2_500)],
             commit: index - 1,
         };
         for step in [append, Step::Sync] {
@@ -384,7 +375,7 @@ fn a_missing_identity_beside_an_unreadable_log_is_corruption() {
 
 #[test]
 fn an_unreadable_block_never_shortens_the_log() {
-    let (mut healed, mut salvaged, mut refused) = (0, 0, 0);
+    let (mut healed, mut salvaged, mut ends_lost) = (0, 0, 0);
     for last in 1..=20 {
         let (disk, model, last_segment) = written_in_blocks(last);
         let identity = Identity::load(&disk).expect("it is sound");
@@ -408,11 +399,13 @@ fn an_unreadable_block_never_shortens_the_log() {
                     Err(LogError::Corrupt(corrupt)) => {
                         assert!(offset < needed && corrupt.file == file, "{corrupt}");
                         let opened = Journal::open_corrupt(damaged, directory, EIGHT_BLOCKS, None);
-                        if let Some((_, found)) = opened.expect("the rest of the disk works") {
-                            assert_eq!((found.last_index, found.hard.term), (last, last));
-                            salvaged += 1;
+                        let (_, found) = opened.expect("the disk works").expect("a known vote");
+                        assert_eq!((found.hard.term, found.hard.vote), (1, 1));
+                        if found.entries.is_empty() {
+                            ends_lost += 1;
                         } else {
-                            refused += 1;
+                            assert_eq!(found.last_index, last);
+                            salvaged += 1;
                         }
                     }
                     Err(other) => panic!("another failure: {other}"),
@@ -420,7 +413,7 @@ fn an_unreadable_block_never_shortens_the_log() {
             }
         }
     }
-    let counts = [healed, salvaged, refused];
+    let counts = [healed, salvaged, ends_lost];
     assert!(counts.iter().all(|count| *count >= 20), "{counts:?}");
 }
 
