@@ -58,7 +58,12 @@ fn delayed_frames(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
 fn late_renewal(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     let mut cluster = calm(plan, trace);
     let is_alive = |cluster: &Cluster| cluster.ledger.model.leases.contains_key(&ABANDONED);
-    cluster.execute(&Operation::LeaseGrant { id: ABANDONED, ttl_s: 10 });
+    let grant = Operation::LeaseGrant { id: ABANDONED, ttl_s: 10 };
+    cluster.execute(&grant);
+    // The workload's last requests may have raised an alarm for a moment.
+    if !is_alive(&cluster) {
+        cluster.execute(&grant);
+    }
     cluster.rest_for(9_200);
     let hung = cluster.await_leader();
     cluster.stats.tally.add(Fault::Pause, 1);
