@@ -6,7 +6,9 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use quorate_log::{Disk, DiskError, DiskErrorKind, Files, ReadFiles, directory_id};
+use quorate_log::{
+    Disk, DiskError, DiskErrorKind, END_RECORD_FILE, Files, ReadFiles, directory_id,
+};
 use quorate_member::handshake::OUTDATED_MARKER;
 use quorate_member::{FENCE_FILE, Fence};
 use quorate_store::codec::{Read, Wire};
@@ -166,7 +168,7 @@ fn is_surveyed(name: &str) -> bool {
     let has_data = name.split_once('.').is_some_and(|(number, suffix)| {
         number.parse::<u64>().is_ok() && ["segment", "checkpoint", "alone"].contains(&suffix)
     });
-    has_data || ["identity", FENCE_FILE, OUTDATED_MARKER].contains(&name)
+    has_data || ["identity", END_RECORD_FILE, FENCE_FILE, OUTDATED_MARKER].contains(&name)
 }
 
 fn list(disk: &impl Disk) -> Result<Listing, DiskError> {

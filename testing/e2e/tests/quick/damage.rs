@@ -42,6 +42,9 @@ fn a_bad_last_block_after_a_clean_stop_is_refused() -> Result<()> {
     names(&verify(&member).failure(), None)?;
     let text = run(&mut member.command(&[])).failure();
     ensure!(text.contains("quorate rescue"), "{text}");
+    let directory = format!("--data-dir={}", member.data_dir().display());
+    let plan = run(program("quorate").args(["rescue", &directory])).text;
+    ensure!(plan.contains("any writes in the damaged part"), "{plan}");
     names(&text, None)
 }
 
