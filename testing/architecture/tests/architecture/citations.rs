@@ -16,7 +16,8 @@ use quorate_programs::workspace::{has_ending, walk};
 
 /// A path in the repository, or a document.
 const CITATION: &str = concat!(
-    r"(?:^|[^\w./-])(?P<path>(?:docs|testdata|core|base|operations|server|tools|testing)/[\w./-]*[\w/]",
+    r"(?:^|[^\w./-])",
+    r"(?P<path>(?:docs|testdata|core|base|operations|server|tools|testing)/[\w./-]+[\w/]",
     r"|[\w./-]+\.md)\b",
 );
 /// A link from a document to another file.
