@@ -2,6 +2,7 @@
 
 mod crash_points;
 mod deferred;
+mod end_record;
 mod full;
 mod golden;
 mod member;
