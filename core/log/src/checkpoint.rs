@@ -15,9 +15,8 @@ use bytes::Bytes;
 use crate::bytes::{Fields, crc32c, crc32c_of};
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, TEMPORARY};
-use crate::error::LogError;
-use crate::format::FORMAT_VERSION;
-use crate::identity::read_incarnation;
+use crate::error::{FORMAT_VERSION, LogError};
+use crate::identity_file::read_incarnation;
 use crate::position::Position;
 use crate::reserve::with_reserve;
 

@@ -5,7 +5,6 @@ use alloc::string::String;
 use quorate_store::codec::OLDER_FORMAT_ADVICE;
 
 use crate::disk::{DiskError, DiskErrorKind};
-use crate::format::FORMAT_VERSION;
 
 /// Data that is unreadable, or differs from what was written and is not an incomplete last write.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -115,5 +114,18 @@ impl LogError {
     /// Whether the cause is a full disk.
     pub fn is_full(&self) -> bool {
         matches!(self, Self::Disk(error) | Self::Full(error) if error.kind == DiskErrorKind::Full)
+    }
+}
+
+/// The only format version that this program writes and reads. Lower numbers are retired.
+pub const FORMAT_VERSION: u32 = 4;
+
+/// Checks the version in a header whose checksum is correct.
+pub(crate) fn check_version(file: &str, found: u32) -> Result<(), LogError> {
+    let file = String::from(file);
+    match found {
+        FORMAT_VERSION => Ok(()),
+        ..FORMAT_VERSION => Err(LogError::Older { file, found }),
+        _ => Err(LogError::Newer { file, found }),
     }
 }

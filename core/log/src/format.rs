@@ -1,18 +1,13 @@
-//! The format version of a data directory. All its files have the same one.
+//! Checks the format version of a data directory. All its files have the same one.
 //!
 //! Every version keeps the magic, the version and the checksum of a header at the same offsets, so
 //! that a file of another version is never taken for a corrupt one, and repaired.
 
-use alloc::string::String;
-
 use crate::bytes::{Fields, crc32c};
 use crate::disk::{Disk, DiskError, DiskErrorKind};
-use crate::error::LogError;
+use crate::error::{LogError, check_version};
 use crate::position::SEGMENT_HEAD;
-use crate::{checkpoint, identity, segment};
-
-/// The only version that this program writes and reads. Lower numbers are retired.
-pub const FORMAT_VERSION: u32 = 4;
+use crate::{checkpoint, identity_file, segment};
 
 /// Offset of the version in every header.
 const VERSION_AT: usize = 8;
@@ -35,20 +30,10 @@ pub fn check_format<D: Disk>(disk: &D) -> Result<(), LogError> {
     Ok(())
 }
 
-/// Checks the version in a header whose checksum is correct.
-pub(crate) fn check_version(file: &str, found: u32) -> Result<(), LogError> {
-    let file = String::from(file);
-    match found {
-        FORMAT_VERSION => Ok(()),
-        ..FORMAT_VERSION => Err(LogError::Older { file, found }),
-        _ => Err(LogError::Newer { file, found }),
-    }
-}
-
 /// Returns `None` unless the file has an intact header.
 fn read_version<D: Disk>(disk: &D, name: &str) -> Result<Option<u32>, DiskError> {
-    let crc_at = if name == identity::NAME {
-        identity::CRC_AT
+    let crc_at = if name == identity_file::NAME {
+        identity_file::CRC_AT
     } else if segment::segment_number(name).is_some() {
         segment::CRC_AT
     } else if checkpoint::checkpoint_index(name).is_some() {

@@ -328,7 +328,7 @@ impl<D: Disk> Journal<D> {
         Ok(())
     }
 
-    /// Whether the journal's end was lost, and nothing was written since: see [`crate::salvage`].
+    /// Whether the journal's end was lost, and nothing was written since. See [`crate::salvage`].
     fn is_before_gap(&self) -> bool {
         self.segment_bytes == 0
     }
@@ -364,8 +364,8 @@ impl<D: Disk> Journal<D> {
         if is_large { Batches::Large } else { Batches::Small }
     }
 
-    /// From now on, records are durable only after [`Self::record_end`], and a crash before that may
-    /// corrupt the journal. So this is only for a directory that is discarded after a crash.
+    /// From now on, records are durable only after [`Self::record_end`], and a crash before that
+    /// may corrupt the journal. So this is only for a directory that is discarded after a crash.
     pub fn defer_syncs(&mut self) {
         self.defers_syncs = true;
     }

@@ -13,8 +13,7 @@ use crate::checkpoint::{
 };
 use crate::directory_id::DirectoryId;
 use crate::disk::Disk;
-use crate::error::{Corrupt, LogError};
-use crate::format::check_version;
+use crate::error::{Corrupt, LogError, check_version};
 use crate::position::Position;
 use crate::segment::list_segments;
 use crate::window::Window;

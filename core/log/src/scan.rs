@@ -17,7 +17,7 @@ use crate::disk::{Disk, DiskError, if_readable};
 use crate::end_record::EndRecord;
 use crate::error::{Corrupt, LogError};
 use crate::format::check_format;
-use crate::identity::Identity;
+use crate::identity_file::Identity;
 use crate::position::{BATCH_ALIGN, EntryAt, Link, Position, SEGMENT_HEAD};
 use crate::read_checkpoint::verify_checkpoint;
 use crate::record::Record;

@@ -10,9 +10,8 @@ use crate::batch::{BATCH_HEAD, BatchChecksum, END_MARK, batch_bytes};
 use crate::bytes::{Fields, crc32c};
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError};
-use crate::error::{Corrupt, LogError};
-use crate::format::{FORMAT_VERSION, check_version};
-use crate::identity::read_incarnation;
+use crate::error::{Corrupt, FORMAT_VERSION, LogError, check_version};
+use crate::identity_file::read_incarnation;
 use crate::position::SEGMENT_HEAD;
 use crate::record::{ENTRY_HEAD, SEALED_BYTES};
 

@@ -10,7 +10,7 @@ use crate::checkpoint::{checkpoint_name, list_checkpoints};
 use crate::directory_id::DirectoryId;
 use crate::disk::Disk;
 use crate::error::{Corrupt, LogError};
-use crate::identity::Identity;
+use crate::identity_file::Identity;
 use crate::journal::start;
 use crate::position::{Link, Position, SEGMENT_HEAD};
 use crate::read_checkpoint::verify_checkpoint;

@@ -11,7 +11,7 @@ use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError};
 use crate::end_record::EndRecord;
 use crate::error::LogError;
-use crate::identity::read_incarnation;
+use crate::identity_file::read_incarnation;
 use crate::position::{EntryAt, Position, ReplayPoint, ReplayPoints, Segments};
 use crate::record::HardState;
 use crate::replay::{Committed, Recovered, Replayed, Tail, replay};
@@ -55,9 +55,9 @@ impl<D: Disk> Journal<D> {
     }
 
     /// Opens a journal that is corrupt or cannot be applied, so that it can continue after a state
-    /// received from another member. Recovers only the member's term and vote, and its last entry if
-    /// that is readable; `None` if term and vote are unknown. [`Self::install`] must be called before
-    /// an entry is appended.
+    /// received from another member. Recovers only the member's term and vote, and its last entry
+    /// if that is readable; `None` if term and vote are unknown. [`Self::install`] must be called
+    /// before an entry is appended.
     ///
     /// # Errors
     /// As [`Self::open`], except for [`LogError::Corrupt`].
