@@ -28,7 +28,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Cut the power of busy clusters, and of `quorate rescue`.
 #[derive(Parser)]
 struct Options {
-    /// Cuts of three members under load, over all file systems.
+    /// Cuts of three members, over all file systems. Four in five are under load.
     #[arg(long, default_value_t = 75)]
     cuts: u32,
     /// The file systems, separated by commas.
@@ -74,7 +74,7 @@ fn main() -> Result<()> {
         for _ in 0..CUTS_PER_CLUSTER.min(options.cuts - cuts) {
             cuts += 1;
             recycled_cuts += u32::from(site.members.iter().any(has_recycled_segment));
-            site.cut_under_load()
+            site.cut_and_restart()
                 .with_context(|| format!("cut {cuts} on {kind}\n{}", site.logs()))?;
         }
         writes += site.clients.iter().map(|client| client.acknowledged_count).sum::<u64>();
@@ -167,12 +167,7 @@ impl Site {
         Ok(())
     }
 
-    fn cut_under_load(&mut self) -> Result<()> {
-        // With unequal disks, some members answer before their own sync.
-        for device in &self.devices {
-            let time_ms = self.rng.choice([0, 0, 1, 5, 30]).expect("one of them");
-            device.set_flush_time(Duration::from_millis(time_ms));
-        }
+    fn cut_under_load(&mut self) {
         let (load_ms, flush) = (self.rng.u64(50..400), self.rng.u64(..20));
         let (members, power) = (&self.members, &self.power);
         scope(|scope| {
@@ -184,6 +179,28 @@ impl Site {
             members.iter().for_each(|member| member.signal(Signal::KILL));
             power.drain();
         });
+    }
+
+    /// Cuts the power at one of the flushes with which idle members record the end of their logs.
+    fn cut_when_idle(&mut self) {
+        for (client, member) in self.clients.iter_mut().zip(self.members.iter().cycle()) {
+            client.write(member);
+        }
+        sleep(Duration::from_millis(500));
+        cut(&self.power, self.rng.u64(1..=4));
+    }
+
+    fn cut_and_restart(&mut self) -> Result<()> {
+        // With unequal disks, some members answer before their own sync.
+        for device in &self.devices {
+            let time_ms = self.rng.choice([0, 0, 1, 5, 30]).expect("one of them");
+            device.set_flush_time(Duration::from_millis(time_ms));
+        }
+        if self.rng.u8(..5) == 0 {
+            self.cut_when_idle();
+        } else {
+            self.cut_under_load();
+        }
         let share = self.rng.choice([0.0, 0.5, 0.9, 1.0]).expect("one of them");
         self.reboot(share)?;
         if self.rng.u8(..8) == 0 {
