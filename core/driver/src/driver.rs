@@ -13,7 +13,7 @@ use quorate_store::{Alarm, AlarmBy, AlarmKind, LastWrites, Operation};
 
 use crate::connections::Connections;
 use crate::host::{Event, Host, Turn};
-use crate::job::{BackgroundJob, Finished, Kind, Outcome, ReclaimJob, SaveJob};
+use crate::job::{BackgroundJob, DefragJob, Finished, Kind, Outcome, ReclaimJob, SaveJob};
 use crate::joins::Joins;
 use crate::links::Links;
 use crate::network::{ConnectionId, NetworkInput, Peer, Purpose};
@@ -363,6 +363,7 @@ impl Driver {
             }
             Effect::Free(live_segments) => host.log(LogRequest::Free(live_segments)),
             Effect::Reserve(bytes) => host.log(LogRequest::Reserve(bytes)),
+            Effect::SaveDefrag(record) => host.log(LogRequest::SaveDefrag(record)),
             Effect::ProposeTick => host.report(Event::Propose(Operation::Tick)),
             Effect::ReplaceState => self.replace_state(host)?,
             Effect::DropState => {
@@ -556,6 +557,12 @@ impl Driver {
                     None => self.done.push(Done::Reclaim(Reclaimed::Nothing)),
                 }
             }
+            Task::Defrag { step, segment_bytes, margin_bytes } => {
+                test_assert!(self.reclaim.is_none(), "one reclaim runs at a time");
+                let handle = self.reclaim.insert(JobHandle::default());
+                let job = DefragJob::new(*settings, step, segment_bytes, margin_bytes);
+                host.spawn(BackgroundJob::new(handle, Kind::Defrag(Box::new(job))));
+            }
             Task::SaveState { hard } => {
                 test_assert!(
                     self.checkpoint.is_none() && self.reclaim.is_none(),
@@ -604,6 +611,10 @@ impl Driver {
                     host.report(Event::Reclaimed);
                 }
                 self.done.push(Done::Reclaim(reclaimed));
+            }
+            Outcome::Defrag(result) => {
+                self.reclaim = None;
+                self.done.push(Done::Defrag(result));
             }
             // The transfer ends with the receiver's response.
             Outcome::Send(_, Ok(())) => {}

@@ -1,5 +1,6 @@
 //! Background work as state machines. A step does a bounded amount of work.
 
+mod defrag;
 mod receive;
 mod reclaim;
 mod save;
@@ -10,12 +11,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_log::{Disk, LogError};
-use quorate_member::{Checkpoint, Reclaimed, StateMachine};
+use quorate_member::{Checkpoint, Defragged, Reclaimed, StateMachine};
 
 use crate::network::ConnectionId;
 use crate::pacer::Pacer;
 use crate::work::{JobHandle, Progress, Work};
 use crate::worker::{TransferError, Worker};
+pub(crate) use defrag::DefragJob;
 pub(crate) use receive::ReceiveJob;
 pub(crate) use reclaim::ReclaimJob;
 pub use reclaim::Relocation;
@@ -35,6 +37,7 @@ pub(crate) enum Kind<D: Disk> {
     /// The checkpoint of this received state. The job returns the state at its end.
     SaveState(SaveJob<D>, Box<StateMachine>),
     Reclaim(ReclaimJob),
+    Defrag(Box<DefragJob<D>>),
     Send(SendJob, ConnectionId),
     Receive(Box<ReceiveJob>, ConnectionId),
 }
@@ -61,6 +64,7 @@ pub(crate) enum Outcome {
     Checkpoint(Result<Checkpoint, LogError>),
     SaveState(Result<Checkpoint, LogError>, Box<StateMachine>),
     Reclaim(Reclaimed),
+    Defrag(Defragged),
     Send(ConnectionId, Result<(), TransferError>),
     /// The state, unless this member does not need it, and the bytes that were received.
     Receive(Result<Option<Box<StateMachine>>, TransferError>, u64),
@@ -75,7 +79,7 @@ impl<D: Disk> BackgroundJob<D> {
     pub fn work(&self) -> Work {
         match *self.kind {
             Kind::Checkpoint(_) => Work::Checkpoint,
-            Kind::Reclaim(_) => Work::Reclaim,
+            Kind::Reclaim(_) | Kind::Defrag(_) => Work::Reclaim,
             Kind::Send(..) => Work::SendState,
             Kind::Receive(..) | Kind::SaveState(..) => Work::ReceiveState,
         }
@@ -85,7 +89,7 @@ impl<D: Disk> BackgroundJob<D> {
     pub fn connection(&self) -> Option<ConnectionId> {
         match *self.kind {
             Kind::Send(_, connection) | Kind::Receive(_, connection) => Some(connection),
-            Kind::Checkpoint(_) | Kind::SaveState(..) | Kind::Reclaim(_) => None,
+            Kind::Checkpoint(_) | Kind::SaveState(..) | Kind::Reclaim(_) | Kind::Defrag(_) => None,
         }
     }
 
@@ -105,6 +109,7 @@ impl<D: Disk> BackgroundJob<D> {
         let pacer: &mut Pacer = match &mut *self.kind {
             Kind::Checkpoint(job) | Kind::SaveState(job, _) => &mut job.pacer,
             Kind::Reclaim(job) => &mut job.pacer,
+            Kind::Defrag(job) => job.pacer(),
             // A transfer has the pace of its connection.
             Kind::Send(..) | Kind::Receive(..) => return false,
         };
@@ -122,6 +127,7 @@ impl<D: Disk> BackgroundJob<D> {
                 .step(worker, Some(state), is_cancelled)
                 .map_break(|result| Outcome::SaveState(result, std::mem::take(state))),
             Kind::Reclaim(job) => job.step(worker, is_cancelled).map_break(Outcome::Reclaim),
+            Kind::Defrag(job) => job.step(worker, is_cancelled).map_break(Outcome::Defrag),
             Kind::Send(job, connection) => job
                 .step(worker, is_cancelled)
                 .map_break(|result| Outcome::Send(*connection, result)),

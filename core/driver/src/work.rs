@@ -21,7 +21,7 @@ pub enum Work {
     ReadLog,
     /// Writing a checkpoint.
     Checkpoint,
-    /// Copying live values out of sparse segments.
+    /// Copying live values out of sparse segments, or a step of a defragmentation.
     Reclaim,
     /// Removing compacted versions from memory.
     Purge,

@@ -378,6 +378,25 @@ impl<D: Disk> Journal<D> {
         self.next_prepared |= number == next;
     }
 
+    /// The number of the segment after the one being written.
+    pub fn next_segment(&self) -> u32 {
+        self.link.at.segment + 1
+    }
+
+    /// Continues in segment `number`, if that is the next one and is prepared. Returns whether all
+    /// earlier segments are sealed now. [`Self::discard_received`] will then not replace them.
+    ///
+    /// # Errors
+    /// Any error poisons the journal.
+    pub fn seal_before(&mut self, number: u32) -> Result<bool, LogError> {
+        self.sync()?;
+        if number == self.next_segment() && self.next_prepared {
+            self.roll(0)?;
+        }
+        self.keep_received(number - 1);
+        Ok(number < self.next_segment())
+    }
+
     /// Whether the last batch has found less than a segment free on a copy-on-write file system.
     pub fn is_low_on_space(&self) -> bool {
         self.is_low_on_space

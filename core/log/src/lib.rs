@@ -141,6 +141,7 @@ mod batch;
 mod batch_reader;
 mod bytes;
 mod checkpoint;
+mod defrag_record;
 mod directory_id;
 mod disk;
 mod end_record;
@@ -159,11 +160,13 @@ mod reserve;
 mod rewind;
 mod salvage;
 mod scan;
+mod sealed;
 mod segment;
 mod verify;
 mod window;
 
 pub use checkpoint::{CheckpointHead, CheckpointWriter, remove_unfinished_checkpoint};
+pub use defrag_record::DefragRecord;
 pub use directory_id::DirectoryId;
 pub use disk::{Disk, DiskError, DiskErrorKind, file_exists, read_file, replace_file};
 pub use end_record::END_RECORD_FILE;
@@ -181,5 +184,6 @@ pub use reserve::{
     Batches, RESERVE_SEGMENTS, Reserve, ReserveState, create_marker, prepare_segment,
 };
 pub use scan::{FoundEntry, Remains, Run, directory_id, has_entries, scan};
-pub use segment::{Config, segment_name, segment_number};
+pub use sealed::{Payload, SealedSegment};
+pub use segment::{Config, list_segments, segment_name, segment_number};
 pub use verify::{CheckpointReport, Report, SegmentReport, verify};

@@ -121,6 +121,11 @@ impl Position {
         self.segments.keys().copied().filter(move |segment| *segment < start)
     }
 
+    /// Whether a segment is needed, for replay or for its values.
+    pub fn needs(&self, segment: u32) -> bool {
+        segment >= self.segment() || self.value_segments().any(|needed| needed == segment)
+    }
+
     /// Removes earlier segments that are not `needed` for the checkpoint's values, so that
     /// [`crate::Journal::free`] may free them.
     pub fn retain(&mut self, mut needed: impl FnMut(u32) -> bool) {

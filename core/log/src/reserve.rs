@@ -29,6 +29,7 @@ use alloc::vec::Vec;
 use quorate_planted::planted;
 
 use crate::batch_reader::BatchReader;
+use crate::defrag_record::DefragRecord;
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, DiskErrorKind};
 use crate::position::{Link, SEGMENT_HEAD};
@@ -69,6 +70,8 @@ pub struct Reserve<D> {
     is_low_on_space: bool,
     /// Whether the files may still be those of an earlier start.
     has_old_files: bool,
+    /// The files of earlier segments never become spares.
+    first_reusable: u32,
 }
 
 /// The reserved space.
@@ -115,6 +118,7 @@ impl<D: Disk> Reserve<D> {
             checkpoint_bytes,
             is_low_on_space,
             has_old_files: true,
+            first_reusable: 0,
         }
     }
 
@@ -157,6 +161,32 @@ impl<D: Disk> Reserve<D> {
         prepared.map(drop)
     }
 
+    /// Prepares segment `number`, the next one, in a new file. No file that exists now will be
+    /// reused, so that its contents do not outlast it: the spares are replaced, and the files of
+    /// earlier segments are removed once they are freed.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub fn stop_reuse(&mut self, number: u32, batches: Batches) -> Result<(), DiskError> {
+        self.first_reusable = number;
+        let mut old_spares = self.disk.list()?;
+        old_spares.retain(|name| is_spare(name));
+        if planted!(DefragKeepsSpares) {
+            old_spares.clear();
+        }
+        old_spares.iter().try_for_each(|name| self.disk.remove(name))?;
+        self.fill()?;
+        self.prepare(number, batches)
+    }
+
+    /// Makes the record of defragmentation durable, also on a full disk.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub fn save_defrag(&self, record: DefragRecord) -> Result<(), DiskError> {
+        with_reserve(&self.disk, 1, || record.save(&self.disk, self.directory))
+    }
+
     /// Turns the files of segments that are no longer needed or read into spares, or removes them
     /// if there are enough spares.
     ///
@@ -175,7 +205,8 @@ impl<D: Disk> Reserve<D> {
             let is_shared = self.disk.is_linked(&segment)? || self.disk.is_copy_on_write(&segment);
             // A start cannot always tell whether such a block hides a batch (LOG-6).
             let is_bad = self.disk.has_bad_block(&segment);
-            if fits && spare_count < max_spares && !is_shared && !is_bad {
+            let is_reusable = *number >= self.first_reusable && !is_shared && !is_bad;
+            if fits && spare_count < max_spares && is_reusable {
                 self.disk.rename(&segment, &free_name(&self.disk)?)?;
                 spare_count += 1;
             } else {

@@ -96,7 +96,10 @@ pub fn segment_number(name: &str) -> Option<u32> {
 }
 
 /// The numbers of all segment files, in order.
-pub(crate) fn list_segments<D: Disk>(disk: &D) -> Result<Vec<u32>, DiskError> {
+///
+/// # Errors
+/// Those of the disk.
+pub fn list_segments<D: Disk>(disk: &D) -> Result<Vec<u32>, DiskError> {
     let names = disk.list()?;
     let mut numbers: Vec<_> = names.iter().filter_map(|name| segment_number(name)).collect();
     numbers.sort_unstable();

@@ -69,4 +69,6 @@ pub struct Boot {
     pub(crate) next_deadline: Option<ClusterTime>,
     /// Why another member's state must replace this one, if so.
     pub quarantine: Option<Quarantine>,
+    /// How far defragmentation had come.
+    pub(crate) defrag: quorate_log::DefragRecord,
 }

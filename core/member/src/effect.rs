@@ -1,7 +1,9 @@
 //! What the owner of a member (the server or `sim`) must do, and the answers to its clients.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
-use quorate_log::{Entry, EntryAt, Position};
+use quorate_log::{DefragRecord, Entry, EntryAt, Position};
 use quorate_store::{ValueAt, wire};
 
 use crate::log_writer::{OlderLog, Persist};
@@ -74,12 +76,14 @@ pub enum Effect {
     Quarantine(Option<Quarantine>),
     /// Start this work, then call [`crate::Member::done`].
     Start(Task),
-    /// Cancel [`Task::Checkpoint`] and [`Task::Reclaim`].
+    /// Cancel [`Task::Checkpoint`], [`Task::Reclaim`] and [`Task::Defrag`].
     CancelTasks,
     /// Free the segments that none of these checkpoints needs.
     Free(Vec<Position>),
     /// Reserve disk space for a checkpoint of this many bytes. Never shrinks the reserve.
     Reserve(u64),
+    /// Write the record of defragmentation.
+    SaveDefrag(DefragRecord),
     /// Propose a command that changes nothing: the next checkpoint needs a newer entry.
     ProposeTick,
     /// Replace this member's state with the received one, and call
@@ -102,6 +106,15 @@ pub enum Task {
         /// The minimum space that this must free, in bytes.
         min_bytes: u64,
     },
+    /// Run a step of a defragmentation. Never runs beside [`Task::Reclaim`].
+    Defrag {
+        /// The step.
+        step: DefragStep,
+        /// The current length of a segment, in bytes.
+        segment_bytes: u64,
+        /// The free disk space that it must leave, in bytes.
+        margin_bytes: u64,
+    },
     /// Purge up to this many compacted changes.
     Purge(usize),
     /// Make the log continue after the received state, and write a checkpoint of that state.
@@ -109,6 +122,25 @@ pub enum Task {
         /// Raft's hard state.
         hard: quorate_log::HardState,
     },
+}
+
+/// The work of a [`Task::Defrag`].
+#[derive(Debug)]
+pub enum DefragStep {
+    /// Find the dirty segments.
+    Inspect {
+        /// The compaction that must be purged before that.
+        revision: u64,
+    },
+    /// Copy the live values out of some of these segments.
+    Copy {
+        /// Dirty segments that are kept only for their values.
+        segments: Vec<u32>,
+        /// The limit for the copies, in bytes, unless a single segment has more.
+        max_bytes: u64,
+    },
+    /// Check that the files of these segments are removed.
+    Confirm(BTreeSet<u32>),
 }
 
 /// A committed entry.

@@ -176,6 +176,7 @@ mod frame;
 pub mod handshake;
 mod hold;
 mod input;
+mod inspection;
 pub mod join;
 mod lease_call;
 mod leases;
@@ -205,17 +206,20 @@ pub use boot::{Boot, Settings};
 pub use checkpoint::{Checkpoint, CheckpointJob, Walk};
 pub use clocks::{ClusterClock, Monotonic, Now};
 pub use consensus::Consensus;
-pub use effect::{Committed, Effect, LeaseRemaining, NotDone, ReadId, Renewal, Status, Task};
+pub use effect::{
+    Committed, DefragStep, Effect, LeaseRemaining, NotDone, ReadId, Renewal, Status, Task,
+};
 pub use fence::{EntryId, FENCE_FILE, Fence, RescuedDirectory};
 pub use hold::{Hold, HoldPurpose, Revoker};
 pub use input::Input;
+pub use inspection::Inspection;
 pub use lease_call::{LeaseCall, LeaseQuery, LeaseStep};
 pub use log_writer::{FileJob, LogRequest, LogWriter, OlderLog, Persist, Persisted, SegmentFiles};
 pub use maintenance::{
     AutoCompaction, DiskSize, EarlyCompaction, KindPolicy, KindSizes, Maintenance, MemoryUse,
     Resources, Shortage, Space, StateLimits,
 };
-pub use member::{Conditions, Done, Member, Reclaimed, Sizes};
+pub use member::{Conditions, DefragWait, Defragged, Done, Member, Reclaimed, Sizes};
 pub use open::{
     OpenError, Opened, begin_restored, has_no_state, load_checkpoint, write_genesis, write_rows,
 };

@@ -8,8 +8,8 @@ use std::sync::mpsc::Sender;
 
 use bytes::Bytes;
 use quorate_log::{
-    Batches, CopiedValue, Disk, DiskError, Entry, EntryAt, HardState, Journal, LogError, Position,
-    Reserve,
+    Batches, CopiedValue, DefragRecord, Disk, DiskError, Entry, EntryAt, HardState, Journal,
+    LogError, Position, Reserve,
 };
 use quorate_planted::planted;
 
@@ -41,6 +41,8 @@ pub struct Persisted {
 pub struct OlderLog {
     /// For other members, in bytes.
     pub peer_bytes: u64,
+    /// Other members need no entries up to this index, if that is known.
+    pub replicated: Option<u64>,
     /// The last entry in the continuous backup. The log is kept from that entry on.
     pub backed_up: u64,
     /// The limit for that, in bytes.
@@ -83,6 +85,12 @@ pub enum LogRequest {
     Free(Vec<Position>),
     /// Reserve disk space for a checkpoint of this many bytes. Never shrinks the reserve.
     Reserve(u64),
+    /// See [`Reserve::stop_reuse`]. The response is the number of the next segment.
+    StopReuse(Sender<u32>),
+    /// See [`Journal::seal_before`]. There is a response only if that succeeds.
+    SealBefore(u32, Sender<()>),
+    /// Write the record of defragmentation.
+    SaveDefrag(DefragRecord),
 }
 
 /// Prepares segment files while the log is written. Owned by [`LogWriter`].
@@ -110,6 +118,10 @@ pub enum FileJob {
     ReleaseSpares,
     /// Reserve disk space for a checkpoint of this many bytes. Never shrinks the reserve.
     Reserve(u64),
+    /// See [`Reserve::stop_reuse`]. If that succeeds, the response is the segment's number.
+    StopReuse(u32, Batches, Sender<u32>),
+    /// Write the record of defragmentation.
+    SaveDefrag(DefragRecord),
 }
 
 impl FileJob {
@@ -124,6 +136,13 @@ impl FileJob {
             }
             Self::Recycle(freed) => reserve.recycle(&freed).map(|()| None),
             Self::ReleaseSpares => reserve.release_spares().map(|()| None),
+            Self::StopReuse(number, batches, response) => {
+                reserve.stop_reuse(number, batches).map(|()| {
+                    let _ = response.send(number);
+                    Some(number)
+                })
+            }
+            Self::SaveDefrag(record) => reserve.save_defrag(record).map(|()| None),
             Self::Reserve(bytes) => {
                 reserve.raise_checkpoint_bytes(bytes);
                 Ok(None)
@@ -279,7 +298,11 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
             LogRequest::KeepReceived => self.journal.keep_received(u32::MAX),
             LogRequest::PositionFor { applied, older, response } => {
                 let for_backup = self.journal.bytes_since(older.backed_up).min(older.backup_bytes);
-                let recent_bytes = for_backup.max(older.peer_bytes);
+                let mut for_peers = older.peer_bytes;
+                if let Some(index) = older.replicated {
+                    for_peers = for_peers.min(self.journal.bytes_since(index + 1));
+                }
+                let recent_bytes = for_backup.max(for_peers);
                 let _ = response.send(self.journal.position_for(applied, recent_bytes));
             }
             LogRequest::Install { index, hard, response } => {
@@ -297,6 +320,20 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
                 self.files.send(FileJob::Recycle(freed));
             }
             LogRequest::Reserve(bytes) => self.files.send(FileJob::Reserve(bytes)),
+            LogRequest::StopReuse(response) => {
+                // The journal cannot enter this segment meanwhile: it waits for all jobs first.
+                self.requested = self.journal.next_segment();
+                let batches = self.journal.batches();
+                self.files.send(FileJob::StopReuse(self.requested, batches, response));
+            }
+            LogRequest::SealBefore(number, response) => {
+                self.await_prepared();
+                self.is_marked = false;
+                if self.journal.seal_before(number)? {
+                    let _ = response.send(());
+                }
+            }
+            LogRequest::SaveDefrag(record) => self.files.send(FileJob::SaveDefrag(record)),
         }
         Ok(())
     }

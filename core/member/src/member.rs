@@ -14,6 +14,7 @@
 //! MEMBER-4: short segments lose no log that the backup lacks sooner than full ones would, unless
 //!     the disk is low on space.
 
+mod defrag;
 mod install;
 
 use std::collections::BTreeSet;
@@ -22,6 +23,8 @@ use quorate_log::{LogError, ReserveState};
 use quorate_planted::{planted, test_assert};
 use quorate_store::MemberInfo;
 
+use self::defrag::Defrag;
+pub use self::defrag::DefragWait;
 use self::install::Install;
 use crate::Halt;
 use crate::boot::Boot;
@@ -69,6 +72,8 @@ pub enum Done {
     Checkpoint(Result<Checkpoint, LogError>),
     /// [`Task::Reclaim`].
     Reclaim(Reclaimed),
+    /// [`Task::Defrag`].
+    Defrag(Defragged),
     /// [`Task::Purge`].
     Purge(Purged),
     /// [`Task::SaveState`].
@@ -84,6 +89,21 @@ pub enum Reclaimed {
     Unreadable(u32),
     /// Nothing was worth copying, or the task was cancelled.
     Nothing,
+}
+
+/// The result of a [`Task::Defrag`].
+#[derive(Debug)]
+pub enum Defragged {
+    /// These segments are dirty.
+    Inspected(BTreeSet<u32>),
+    /// A round of copying has ended.
+    Copied(Reclaimed),
+    /// The files are removed.
+    Confirmed,
+    /// The disk has too little free space (DEFRAG-4).
+    NoSpace,
+    /// The step was cancelled, came too early, or has met an error of the disk.
+    Postponed,
 }
 
 /// Conditions outside the `Member`.
@@ -130,7 +150,9 @@ pub struct Member {
     retry_pause_ms: u64,
     /// What is left of that pause, in ticks.
     retry_ticks: u64,
+    /// A [`Task::Reclaim`] or a [`Task::Defrag`] is running.
     is_reclaiming: bool,
+    defrag: Defrag,
     /// Segments that hold a value that no member can read.
     unreadable: BTreeSet<u32>,
     is_purged: bool,
@@ -156,6 +178,7 @@ impl Member {
     pub fn new(boot: Boot, sizes: Sizes, schedule: CheckpointSchedule) -> Result<Self, Halt> {
         let applied = boot.applied;
         let settings = boot.settings;
+        let defrag = Defrag::new(boot.defrag);
         let consensus = Consensus::new(boot)?;
         Ok(Self {
             applied,
@@ -172,6 +195,7 @@ impl Member {
             retry_pause_ms: 0,
             retry_ticks: 0,
             is_reclaiming: false,
+            defrag,
             unreadable: BTreeSet::new(),
             is_purged: false,
             has_compacted: false,
@@ -330,11 +354,13 @@ impl Member {
                         );
                         self.retry_pause_ms = 0;
                         self.retry_ticks = 0;
+                        self.defrag.note_checkpoint(taken.index);
                         let checkpoints = self.schedule.taken(taken.position, taken.bytes);
                         // While other members need the log, its segments are kept until a later
                         // checkpoint.
                         if self.is_low_on_space || !self.consensus.needs_log() {
                             (self.consensus).forget_segment(last_freed_segment(&checkpoints));
+                            self.defrag.note_freed(&checkpoints);
                             out.push(Effect::Free(checkpoints));
                         }
                         self.checkpoint_reserve()
@@ -362,6 +388,7 @@ impl Member {
                     Reclaimed::Nothing => {}
                 }
             }
+            Done::Defrag(result) => self.defrag_done(result),
             Done::Purge(purged) => {
                 // Another compaction may have been applied since the purge ran.
                 self.is_purged = purged == Purged::All && !self.has_compacted;
@@ -412,10 +439,12 @@ impl Member {
         if has_ticked && let Some(uploaded) = conditions.uploaded {
             self.consensus.share_backed_up(uploaded, out);
         }
+        self.save_defrag(out);
         self.consensus.awaits_sync = false;
         // Checkpoints would free the values of a state that is being received (MEMBER-2).
         if self.install.is_none() && !conditions.is_receiving {
             if has_ticked {
+                self.maybe_defrag(conditions, out);
                 self.maybe_reclaim(conditions, out);
             }
             self.maybe_checkpoint(has_ticked, conditions, out);
@@ -507,6 +536,7 @@ impl Member {
         let divisor = self.schedule.divisor;
         if self.consensus.members().len() > 1 {
             older.peer_bytes = self.settings.replay_bytes / divisor;
+            older.replicated = self.defrag.replicated_index();
         }
         if conditions.uploaded.is_some() {
             // MEMBER-4: this costs nothing while the uploads keep up.
@@ -514,6 +544,11 @@ impl Member {
             older.backed_up = self.consensus.backed_up();
         }
         older
+    }
+
+    /// How many bytes a round of copying may write if the disk has space.
+    fn round_bytes(&self) -> u64 {
+        self.schedule.threshold().max(self.sizes.reclaim_bytes / self.schedule.divisor)
     }
 
     fn maybe_reclaim(&mut self, conditions: Conditions, out: &mut Vec<Effect>) {
@@ -530,7 +565,7 @@ impl Member {
         let min_bytes = match (self.is_low_on_space, conditions.reserve.segments) {
             (true, 0) => segment_bytes / 2,
             (true, _) => segment_bytes,
-            (false, _) => self.schedule.threshold().max(self.sizes.reclaim_bytes / divisor),
+            (false, _) => self.round_bytes(),
         };
         let value_segments = self.schedule.value_segments();
         // A segment with an unreadable value cannot be emptied, and would be chosen again and
@@ -566,6 +601,7 @@ impl Member {
         self.has_compacted = true;
         self.is_purged = false;
         self.unreadable.clear();
+        self.defrag.restart();
         match std::mem::take(&mut self.install) {
             Install::Saved(saved) => {
                 self.schedule.installed(saved.index, saved.position, saved.bytes);

@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 use quorate_log::{
-    CheckpointHead, CheckpointReader, CheckpointWriter, Config, Corrupt, DirectoryId, Disk, Entry,
-    EntryAt, EntryKind, HardState, Identity, Journal, LogError, Position, Recovered, has_entries,
-    newest_checkpoint, segment_name,
+    CheckpointHead, CheckpointReader, CheckpointWriter, Config, Corrupt, DefragRecord, DirectoryId,
+    Disk, Entry, EntryAt, EntryKind, HardState, Identity, Journal, LogError, Position, Recovered,
+    has_entries, newest_checkpoint, segment_name,
 };
 use quorate_store::{
     ClusterTime, Cursor, Head, Loader, MemberInfo, ReplicatedState, ValueError, Values,
@@ -266,7 +266,7 @@ impl<D: Disk> Opened<D> {
     }
 }
 
-impl<D> Opened<D> {
+impl<D: Disk> Opened<D> {
     /// Schedules checkpoints at least `min_growth` bytes of log apart. Call it before
     /// [`Self::boot`].
     pub fn schedule(&self, min_growth: u64) -> CheckpointSchedule {
@@ -284,6 +284,7 @@ impl<D> Opened<D> {
     pub fn boot(&mut self, settings: Settings) -> Boot {
         let mut boot = Boot::after(&self.state_machine, self.recovered.hard, settings);
         boot.quarantine = self.quarantine;
+        boot.defrag = DefragRecord::load(self.journal.disk(), self.journal.directory());
         // Use the storage that has the replayed entries, for members that are behind.
         std::mem::swap(&mut boot.storage, &mut self.storage);
         // These entries are not known to be committed. A leader will commit or replace them.
@@ -321,6 +322,7 @@ impl Boot {
             leases: LeaseClocks::new(&leases, state_machine.time()),
             next_deadline: state.store().next_deadline(),
             quarantine: None,
+            defrag: DefragRecord::default(),
         }
     }
 }

@@ -93,6 +93,22 @@ impl Reclaim {
         (freed >= min_bytes).then_some(Self { segments, after: None, left })
     }
 
+    /// Chooses the first of `candidates`, however much of them is live, while at most `max_bytes`
+    /// bytes are to be copied. The very first one is always chosen.
+    pub fn of(state: &ReplicatedState, candidates: &[u32], max_bytes: u64) -> Self {
+        let mut left = 0;
+        let mut segments = BTreeSet::new();
+        for segment in candidates {
+            let live = state.bytes_by_segment().get(segment).copied().unwrap_or(0);
+            if left + live > max_bytes && !segments.is_empty() {
+                break;
+            }
+            left += live;
+            segments.insert(*segment);
+        }
+        Self { segments, after: None, left }
+    }
+
     /// The segments to be emptied.
     pub fn segments(&self) -> impl Iterator<Item = u32> {
         self.segments.iter().copied()

@@ -82,6 +82,12 @@ bugs! {
     KeepsTornEndMark,
     /// A checkpoint does not list the segments with its values, so they are freed.
     CheckpointOmitsSegments,
+    /// A defragmentation keeps the spare files, with the contents of freed segments.
+    DefragKeepsSpares,
+    /// A defragmentation keeps segments in which only short values were compacted.
+    DefragIgnoresShortValues,
+    /// A defragmentation leaves the old contents of a reused file after its seal.
+    DefragKeepsOldContents,
     /// A checkpoint records the index after its last entry.
     CheckpointIndexTooHigh,
 

@@ -9,11 +9,13 @@ mod check;
 mod growth;
 pub mod mirror;
 pub mod tree;
+mod values;
 mod wire;
 mod writes;
 
 pub use blob::Blob;
 pub use check::RequestLimits;
+pub use values::CarriedValue;
 pub use wire::{DecodeError, FORMAT, Proposal};
 
 use alloc::boxed::Box;

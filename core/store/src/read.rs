@@ -230,16 +230,26 @@ impl Store {
         max: usize,
         out: &mut dyn FnMut(&Key, Revision, ValueAt) -> bool,
     ) -> bool {
+        // Inline values count, too: the limit is on the time of a call, not on its results.
+        self.visit_versions(after, max, &mut |key, version| {
+            version.location().is_none_or(|at| out(key, version.revision(), at))
+        })
+    }
+
+    /// As [`Self::logged_versions`], for all versions of keys that are not purged.
+    pub fn visit_versions(
+        &self,
+        after: &mut Option<(Key, Revision)>,
+        max: usize,
+        out: &mut dyn FnMut(&Key, &KeyVersion) -> bool,
+    ) -> bool {
         let (start, mut resume_after) = self.resume_walk(after.as_ref());
         let start = start.as_ref().map(|key| &key[..]);
         let mut left = max;
         for (key, chain) in self.keys.range((start, Bound::Unbounded)) {
             for version in chain.between(resume_after, self.revision) {
-                // Inline values count, too: the limit is on the time of a call, not on its results.
                 left = left.saturating_sub(1);
-                let continues =
-                    version.location().is_none_or(|at| out(key, version.revision(), at));
-                if !continues || left == 0 {
+                if !out(key, version) || left == 0 {
                     *after = Some((key.clone(), version.revision()));
                     return true;
                 }

@@ -612,6 +612,11 @@ impl Store {
         }
     }
 
+    /// No versions are left that a compaction at this revision removes.
+    pub fn purged(&self) -> Revision {
+        self.purged
+    }
+
     /// Whether no compacted versions are left.
     pub fn is_purged(&self) -> bool {
         self.purged == self.oldest()

@@ -103,6 +103,12 @@ impl Cluster {
         self.with_member(|member, _| handshake::has_never_had_leader(member.consensus()))
     }
 
+    /// See [`Member::request_defrag`]. The status shows the request when this returns.
+    pub fn request_defrag(&self, compacted: u64) {
+        self.member.with(|member| member.request_defrag(compacted));
+        self.inbox.wake();
+    }
+
     /// Waits until the quorum does not need this member. The caller limits the wait.
     pub async fn wait_until_dispensable(&self) {
         self.inbox.step(Input::Stopping);

@@ -12,9 +12,11 @@ use prost::Message as _;
 use quorate_diagnosis::{Names, Survey, work_problem};
 use quorate_driver::{Problem, Work};
 use quorate_log::ReserveState;
+use quorate_member::DefragWait;
 use quorate_member::handshake::Lineage;
 use quorate_proto::inspect::{
-    Certificate, DialFailure, LastWrite, MemberStatus, MembersResponse, MovedDirectory, Setting,
+    Certificate, DefragStatus, DialFailure, LastWrite, MemberStatus, MembersResponse,
+    MovedDirectory, Setting,
 };
 use quorate_store::Store;
 use tokio::time::timeout;
@@ -312,7 +314,17 @@ impl Inspector {
             corrupt_keys,
             settings: self.settings(),
             disconnected_voters,
+            defrag: self.defrag_status(),
         }
+    }
+
+    fn defrag_status(&self) -> Option<DefragStatus> {
+        let (record, wait) = self.base.cluster.member.with(|member| member.defrag_status());
+        (record.requested > 0).then(|| DefragStatus {
+            requested_revision: record.requested,
+            finished_revision: record.finished,
+            waits_for: wait.map(DefragWait::name).unwrap_or_default().to_owned(),
+        })
     }
 
     /// The flags that should be the same on all members.

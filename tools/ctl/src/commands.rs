@@ -74,7 +74,10 @@ pub(crate) enum Command {
     MoveLeader(move_leader::MoveLeader),
     #[command(subcommand)]
     Alarm(alarm::Alarm),
-    /// Reclaim unused disk space (Quorate does this automatically).
+    /// Remove compacted values from a member's files.
+    ///
+    /// Returns at once. The work continues in the background, and `status` shows when it is done.
+    /// You never need this to free disk space.
     Defrag(endpoint::Targets),
     // The abbreviation is unique in etcdctl.
     #[command(subcommand, alias = "s")]

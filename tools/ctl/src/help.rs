@@ -13,11 +13,11 @@ pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Get data back", &["undo", "recover"]),
     ("Back up", &["backup", "snapshot"]),
     ("Manage members", &["member", "cluster", "move-leader"]),
-    ("Maintain and upgrade", &["compaction", "upgrade"]),
+    ("Maintain and upgrade", &["compaction", "defrag", "upgrade"]),
     ("Control access", &["auth", "user", "role"]),
     ("Coordinate processes", &["lock", "elect", "reboot-lock"]),
     ("Other", &["version", "options", "completion"]),
-    ("Compatibility with etcd", &["defrag", "downgrade", "make-mirror"]),
+    ("Compatibility with etcd", &["downgrade", "make-mirror"]),
 ];
 
 /// clap cannot group subcommands, so `before-help` takes the place of its list.

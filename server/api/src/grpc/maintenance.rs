@@ -1,6 +1,7 @@
 //! The Maintenance service: status, alarms, checksums, snapshots, and leader transfer.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::convert;
@@ -28,6 +29,9 @@ use quorate_node::{Unavailable, describe};
 /// and clients divide by its size.
 pub(crate) const EMPTY_BYTES: u64 = 16 << 10;
 
+/// How long Defragment waits for a compaction that this member has not applied yet.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
+
 /// The handlers of the Maintenance service.
 pub(super) struct MaintenanceApi<'a> {
     pub(super) api: &'a Api,
@@ -45,8 +49,7 @@ impl MaintenanceApi<'_> {
         Ok(match method {
             MaintenanceMethod::Alarm => self.alarm(requester, decode(message)?).await?,
             MaintenanceMethod::Status => framed(&self.status().await),
-            // Space is reclaimed automatically.
-            MaintenanceMethod::Defragment => framed(&DefragmentResponse::default()),
+            MaintenanceMethod::Defragment => framed(&self.defragment().await),
             MaintenanceMethod::Hash => {
                 let hash = hash::state(&api.node).await?;
                 framed(&HashResponse { header: api.latest_header(), hash })
@@ -74,6 +77,16 @@ impl MaintenanceApi<'_> {
             }
             MaintenanceMethod::Downgrade => framed(&self.downgrade(&decode(message)?)?),
         })
+    }
+
+    /// Only starts the work: k3s and cron jobs give this call little time.
+    async fn defragment(&self) -> DefragmentResponse {
+        // The caller may just have compacted through another member. As in etcd, the call succeeds
+        // without a quorum, too.
+        let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, self.api.linearize()).await;
+        let compacted = self.api.view(Store::compacted).await;
+        self.api.node.cluster().request_defrag(compacted.try_into().unwrap_or(0));
+        DefragmentResponse::default()
     }
 
     async fn status(&self) -> StatusResponse {
@@ -111,7 +124,7 @@ impl MaintenanceApi<'_> {
             raft_term: raft.term,
             raft_applied_index: raft.applied,
             errors,
-            // There is never anything to defragment, so both sizes are the same.
+            // A defragmentation frees nothing that counts, so both sizes are the same.
             db_size_in_use: size,
             is_learner,
             storage_version: version::CLUSTER_VERSION.to_owned(),

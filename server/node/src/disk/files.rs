@@ -112,7 +112,10 @@ impl Files {
 impl SegmentFiles for Files {
     fn send(&mut self, job: FileJob) {
         match &job {
-            FileJob::Prepare(..) | FileJob::ReleaseSpares => {}
+            FileJob::Prepare(..)
+            | FileJob::ReleaseSpares
+            | FileJob::StopReuse(..)
+            | FileJob::SaveDefrag(_) => {}
             FileJob::Recycle(freed) if freed.is_empty() => return,
             // Recycling reuses the files, so unmap them first. That waits for current readers.
             FileJob::Recycle(freed) => self.segments.unmap(freed),

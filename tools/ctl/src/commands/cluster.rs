@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use quorate_client::Reason;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::note;
+use quorate_diagnosis::member_name;
 use quorate_proto::duration;
 use quorate_proto::inspect::{Diagnosis, Member, MembersRequest, MembersResponse, ResizeRequest};
 
@@ -171,6 +172,21 @@ fn voters(status: &MembersResponse) -> usize {
     status.members.iter().filter(|member| !member.is_learner).count()
 }
 
+/// The progress of `defrag`, if the member was ever asked for one.
+fn defrag_line(member: &Member) -> Option<String> {
+    let defrag = member.status.as_ref()?.defrag.as_ref()?;
+    let name = member_name(member);
+    let revision = defrag.requested_revision;
+    let progress = if defrag.finished_revision >= revision {
+        format!("is done up to revision {revision}")
+    } else if defrag.waits_for.is_empty() {
+        format!("up to revision {revision} is running")
+    } else {
+        format!("up to revision {revision} is waiting for {}", defrag.waits_for)
+    };
+    Some(format!("{name}: defrag {progress}"))
+}
+
 fn describe(report: &Report) -> String {
     let status = &report.cluster;
     let mut lines = vec![match status.size {
@@ -183,7 +199,8 @@ fn describe(report: &Report) -> String {
     }
     let mut members: Vec<_> = status.members.iter().collect();
     members.sort_by_key(|member| (member.name.len(), &member.name));
-    lines.extend(members.into_iter().map(line));
+    lines.extend(members.iter().copied().map(line));
+    lines.extend(members.iter().copied().filter_map(defrag_line));
     lines.extend(report.findings.iter().map(report::describe));
     lines.join("\n")
 }
