@@ -9,6 +9,7 @@ mod alarms;
 mod backups;
 mod clients;
 mod connections;
+mod defrag;
 mod failover;
 mod faults;
 mod findings;
@@ -40,6 +41,7 @@ pub use alarms::{
 };
 pub(crate) use backups::{Barrier, Ticket};
 pub use connections::{forgotten_connections, late_forward};
+pub(crate) use defrag::defrag;
 pub use failover::{
     flapping_links, hung_follower, lost_leader, read_in_minority, removal_at_hung_leader,
 };

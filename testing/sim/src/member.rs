@@ -15,11 +15,11 @@ use quorate_backup::Backlog;
 use quorate_driver::{
     BackgroundJob, Driver, Event, NetworkInput, Peer, Purpose, Relocation, Turn, Work,
 };
-use quorate_log::LogError;
+use quorate_log::{DefragRecord, LogError};
 use quorate_member::handshake::PeerUrls;
 use quorate_member::{
-    Committed, Consensus, DiskValues, Halt, Input, LogRequest, LogWriter, Member, Now, OpenError,
-    ReadId, Renewal, Resources, Space, StateLimits, StateMachine, Status,
+    Committed, Consensus, DefragWait, DiskValues, Halt, Input, LogRequest, LogWriter, Member, Now,
+    OpenError, ReadId, Renewal, Resources, Space, StateLimits, StateMachine, Status,
 };
 use quorate_store::command::{Proposal, RequestId};
 use quorate_store::{Operation, Outcome};
@@ -181,6 +181,14 @@ impl SimMember {
 
     pub(crate) fn is_purged(&self) -> bool {
         self.member.is_purged()
+    }
+
+    pub(crate) fn request_defrag(&mut self, compacted: u64) {
+        self.member.request_defrag(compacted);
+    }
+
+    pub(crate) fn defrag_status(&self) -> (DefragRecord, Option<DefragWait>) {
+        self.member.defrag_status()
     }
 
     /// Whether entries wait to be applied.

@@ -6,7 +6,7 @@ use clap::ValueEnum;
 use quorate_planted::Bug;
 
 use crate::backup::{backup, backup_on_raft};
-use crate::cluster::keep_alive_streams;
+use crate::cluster::{defrag, keep_alive_streams};
 use crate::lifecycle::{
     disaster, disaster_beside_other_cluster, join, peer_admission, rescue_with_other_history,
     return_after_rescue, write_admission,
@@ -45,6 +45,8 @@ pub enum Scenario {
     Backup,
     /// Slow disks on all members, priorities, changing addresses, and copy-on-write file systems.
     Sites,
+    /// Defragmentation, after which the disks are searched for compacted values.
+    Defrag,
 }
 
 impl Scenario {
@@ -73,6 +75,7 @@ impl Scenario {
             Self::KeepAlives => keep_alive_streams(seed, trace).tally,
             Self::Migration => migration::run(seed, trace).0,
             Self::Sites => runs::small_site(seed, trace),
+            Self::Defrag => defrag(seed, trace).1.tally,
             Self::Backup if seed % 8 == 2 => backup_on_raft(seed, trace).tally,
             Self::Backup => backup(seed, trace).tally,
         };
@@ -190,6 +193,11 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::TrustsAllocatedBlocks => (Sites, 9),
         Bug::TrustsHint => (Sites, 204),
         Bug::JudgesDiskSinceStart => (Sites, 7),
+
+        // Defragmentation.
+        Bug::DefragKeepsSpares => (Defrag, 15),
+        Bug::DefragKeepsOldContents => (Defrag, 1),
+        Bug::DefragIgnoresShortValues => (Defrag, 0),
 
         // Backup.
         Bug::GapAfterFirstCopy => (Backup, 1423),

@@ -5,6 +5,7 @@ mod backup;
 mod bad_input;
 mod conformance;
 mod damage;
+mod defrag;
 mod deletions;
 mod diagnosis;
 mod doctor;
