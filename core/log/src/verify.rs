@@ -95,7 +95,7 @@ pub fn verify<D: Disk>(disk: &D) -> Result<Report, LogError> {
         let entries = &replayed.recovered.entries;
         let first = entries.first().map_or(0, |(entry, _)| entry.index);
         // A start from an empty state would lack the entries before the first one.
-        if first > FIRST_INDEX && !has_checkpoint {
+        if first >= FIRST_INDEX && !has_checkpoint {
             let what = format!(
                 "the log begins at entry {first}, but there is no checkpoint covering the earlier \
                  entries"
