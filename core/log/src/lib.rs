@@ -177,7 +177,9 @@ pub use identity_file::Identity;
 pub use journal::Journal;
 pub use memory::MemoryDisk;
 pub use position::{EntryAt, Position};
-pub use read_checkpoint::{CheckpointReader, NewestCheckpoint, newest_checkpoint};
+pub use read_checkpoint::{
+    CheckpointReader, NewestCheckpoint, newest_checkpoint, retire_checkpoints,
+};
 pub use record::{CopiedValue, Entry, EntryKind, HardState, MAX_NUMBER};
 pub use replay::{CopyLocation, Recovered, Torn};
 pub use reserve::{

@@ -24,14 +24,12 @@ pub struct NewestCheckpoint<D> {
     /// The newest valid checkpoint, at its first row. `None`: start from an empty state and the
     /// journal's beginning.
     pub reader: Option<CheckpointReader<D>>,
-    /// Newer checkpoints that are corrupt. They were renamed; to be reported to the operator.
+    /// Newer checkpoints that are corrupt. To be reported to the operator.
     pub rejected: Vec<Corrupt>,
-    /// There is an older checkpoint to fall back to.
-    pub has_older: bool,
 }
 
-/// Finds the newest valid checkpoint, and renames newer ones, which are corrupt. Reads each
-/// completely to check it.
+/// Finds the newest valid checkpoint. Reads each completely to check it, and changes none: call
+/// [`retire_checkpoints`] once the start is certain.
 ///
 /// # Errors
 /// [`LogError::Corrupt`] if all are corrupt and the state cannot be rebuilt from the journal
@@ -51,10 +49,6 @@ pub fn newest_checkpoint<D: Disk>(
         // the older checkpoint.
         match verify_checkpoint(disk, directory, index) {
             Ok(_) => {
-                // A crash may have interrupted the removal of the older checkpoints.
-                if is_received_state(disk, index)? {
-                    remove_older(disk, index)?;
-                }
                 reader = Some(CheckpointReader::open(disk.clone(), directory, index)?);
                 break;
             }
@@ -66,17 +60,32 @@ pub fn newest_checkpoint<D: Disk>(
         }
     }
     // Without a checkpoint, the state can be rebuilt only by replaying the journal from its first
-    // segment. If that is impossible, fail before any file is renamed.
+    // segment.
     if reader.is_none()
         && let Some(corrupt) = rejected.first()
         && (list_segments(disk)?.first() != Some(&1) || was_received_state)
     {
         return Err(corrupt.clone().into());
     }
+    Ok(NewestCheckpoint { reader, rejected })
+}
+
+/// Renames the checkpoints that [`newest_checkpoint`] has `rejected`, and removes those that the
+/// newest valid one has made useless. Call it before anything is logged. Returns whether an older
+/// checkpoint is left to fall back to.
+///
+/// # Errors
+/// Those of the disk.
+pub fn retire_checkpoints<D: Disk>(disk: &D, rejected: &[Corrupt]) -> Result<bool, LogError> {
     // A corrupt file must not count as one of the two checkpoints that are kept.
-    set_aside(disk, &rejected)?;
-    let has_older = list_checkpoints(disk)?.len() > 1;
-    Ok(NewestCheckpoint { reader, rejected, has_older })
+    set_aside(disk, rejected)?;
+    // A crash may have interrupted the removal of the older checkpoints.
+    if let Some(&newest) = list_checkpoints(disk)?.first()
+        && is_received_state(disk, newest)?
+    {
+        remove_older(disk, newest)?;
+    }
+    Ok(list_checkpoints(disk)?.len() > 1)
 }
 
 /// Removes the checkpoints before one with a received state. This must be done before anything is

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_log::{
     CheckpointHead, CheckpointReader, CheckpointWriter, Config, Corrupt, DefragRecord, DirectoryId,
     Disk, Entry, EntryAt, EntryKind, HardState, Identity, Journal, LogError, Position, Recovered,
-    has_entries, newest_checkpoint, segment_name,
+    has_entries, newest_checkpoint, retire_checkpoints, segment_name,
 };
 use quorate_store::{
     ClusterTime, Cursor, Head, Loader, MemberInfo, ReplicatedState, ValueError, Values,
@@ -222,6 +222,7 @@ impl<D: Disk> Opened<D> {
             (journal, recovered)
         });
         let mut quarantine = None;
+        let mut log_corruption = None;
         // Corruption need not be fatal: the member can start in quarantine, and get another's
         // state.
         let (mut journal, recovered) = match corruption(&replayed, &applied) {
@@ -235,7 +236,7 @@ impl<D: Disk> Opened<D> {
                 let Some((journal, recovered, reason)) = opened else {
                     return Err(OpenError::Corrupt(corrupt));
                 };
-                rejected.push(corrupt);
+                log_corruption = Some(corrupt);
                 quarantine = Some(reason);
                 // The entries after the state are not used.
                 storage = RaftStorage::after(state_machine.applied(), recent_bytes);
@@ -243,6 +244,9 @@ impl<D: Disk> Opened<D> {
             }
         };
         check_no_gap(&state_machine, &recovered.entries, &rejected)?;
+        // Not earlier: a start that is refused leaves the checkpoints as they are.
+        let has_older_checkpoint = retire_checkpoints(journal.disk(), &rejected)?;
+        rejected.extend(log_corruption);
         // The last run may have ended while it received a state.
         journal.keep_received(last_value_segment.unwrap_or(0));
         journal.discard_received()?;
@@ -258,7 +262,7 @@ impl<D: Disk> Opened<D> {
             state_machine,
             recovered,
             position: head.map(|head| head.position),
-            has_older_checkpoint: newest.has_older,
+            has_older_checkpoint,
             rejected,
             quarantine,
             checkpoint,

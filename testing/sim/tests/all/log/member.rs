@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_log::{
     CheckpointWriter, Config, CopiedValue, Corrupt, Disk, Entry, EntryAt, EntryKind, HardState,
-    Identity, Journal, LogError, Position, Recovered, Reserve, newest_checkpoint, segment_name,
+    Identity, Journal, LogError, Position, Recovered, Reserve, newest_checkpoint,
+    retire_checkpoints, segment_name,
 };
 use quorate_sim::Rng;
 use quorate_sim::disk::SimDisk;
@@ -138,6 +139,7 @@ impl Member {
         }
         let (journal, recovered) =
             Journal::open(disk.clone(), identity.directory, config, head.as_ref())?;
+        retire_checkpoints(disk, &newest.rejected)?;
         let reserve = Reserve::new(disk.clone(), identity.directory, config, 700, false);
         let checkpoints = head.into_iter().map(|head| head.position).collect();
         let member = Self { disk: disk.clone(), identity, journal, reserve, checkpoints };
