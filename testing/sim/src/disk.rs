@@ -236,6 +236,11 @@ impl SimDisk {
         state.file(name).map(|file| file.content.clone())
     }
 
+    /// A number that identifies an existing file, also after a rename or a crash.
+    pub(crate) fn inode(&self, name: &str) -> usize {
+        self.0.borrow().names[name]
+    }
+
     /// Adds a durable file, to inject corruption or to load a recorded file.
     pub fn put_file(&self, name: &str, content: Vec<u8>) {
         let mut state = self.0.borrow_mut();

@@ -39,8 +39,9 @@ mod world;
 pub use backup::{BackupStats, backup, backup_on_raft};
 pub use cluster::{ClusterPlan, ClusterStats, KeepAliveStats, cluster, keep_alive_streams};
 pub use lifecycle::{
-    LifecycleStats, disaster, disaster_beside_other_cluster, join, loss_during_promotion,
-    peer_admission, return_after_rescue, write_admission,
+    Excuse, LifecycleStats, Sweep, SweepOutcome, SweepStats, disaster,
+    disaster_beside_other_cluster, join, loss_during_promotion, peer_admission,
+    return_after_rescue, write_admission,
 };
 pub use plan::Plan;
 pub use rng::Rng;

@@ -4,7 +4,8 @@
 //! All run real members on the hosts of one [`site`]. Unlike in [`mod@crate::cluster`], the hosts
 //! may belong to several clusters, a connection carries frames only after its handshake, and a
 //! write is proposed only after its admission. [`peers`], [`writes`] and [`mod@join`] act as the
-//! operator. In [`mod@disaster`], the [`operator`] knows only what the product tells it.
+//! operator. In [`mod@disaster`], the [`operator`] knows only what the product tells it. The
+//! [`sweep`] damages each place of a directory in turn.
 
 mod audit;
 mod backup;
@@ -26,6 +27,7 @@ mod returns;
 mod servers;
 mod site;
 mod startup;
+mod sweep;
 mod writes;
 
 pub use bystander::disaster_beside_other_cluster;
@@ -36,4 +38,6 @@ pub(crate) use moves::{moved_hosts, reused_addresses};
 pub use peers::peer_admission;
 pub use returns::return_after_rescue;
 pub use site::LifecycleStats;
+pub(crate) use sweep::sweep_case;
+pub use sweep::{Excuse, Sweep, SweepOutcome, SweepStats};
 pub use writes::write_admission;

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum as _};
 use quorate_planted::{Bug, plant};
-use quorate_sim::{Fault, Scenario, Tally, Trace, regression_seeds, seeds_for};
+use quorate_sim::{Fault, Scenario, Sweep, Tally, Trace, regression_seeds, seeds_for};
 
 /// Interval between progress lines.
 const PROGRESS: Duration = Duration::from_secs(10);
@@ -50,6 +50,9 @@ struct Arguments {
     /// Plant each bug in turn, and print which seed detects it.
     #[arg(long)]
     bugs: bool,
+    /// Run the first CASES cases of the sweep, or all, and print their outcomes.
+    #[arg(long, value_name = "CASES")]
+    sweep: Option<Option<usize>>,
 }
 
 fn seeds(text: &str) -> Result<Range<u64>, String> {
@@ -87,6 +90,9 @@ fn main() -> ExitCode {
     }
     if arguments.bugs {
         return find_bugs();
+    }
+    if let Some(max_cases) = arguments.sweep {
+        return sweep(max_cases.unwrap_or(usize::MAX), arguments.bug);
     }
     let (without, bug) = (&arguments.without, arguments.bug);
     let mut seeds = match arguments.seed {
@@ -141,6 +147,20 @@ fn main() -> ExitCode {
     );
     println!("then add it to testing/sim/seeds.txt");
     ExitCode::FAILURE
+}
+
+/// Runs cases of the sweep on one core, also after a failure.
+fn sweep(max_cases: usize, bug: Option<Bug>) -> ExitCode {
+    plant(bug);
+    let Ok(sweep) = catch_unwind(Sweep::record) else {
+        println!("{}", PANIC.take());
+        return ExitCode::FAILURE;
+    };
+    let count = max_cases.min(sweep.case_count());
+    println!("{count} of {} cases, in {} groups", sweep.case_count(), sweep.group_count());
+    let stats = sweep.run(0..count);
+    println!("{stats}");
+    if stats.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Whether this program contains the planted bugs. The builds of `cargo test` do, too.

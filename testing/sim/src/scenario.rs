@@ -9,7 +9,7 @@ use crate::backup::{backup, backup_on_raft};
 use crate::cluster::{defrag, keep_alive_streams};
 use crate::lifecycle::{
     disaster, disaster_beside_other_cluster, join, peer_admission, rescue_with_other_history,
-    return_after_rescue, write_admission,
+    return_after_rescue, sweep_case, write_admission,
 };
 use crate::migration;
 use crate::runs::{self, KINDS};
@@ -47,6 +47,8 @@ pub enum Scenario {
     Sites,
     /// Defragmentation, after which the disks are searched for compacted values.
     Defrag,
+    /// One case of the sweep over all damage to a data directory. The seed is its number.
+    Sweep,
 }
 
 impl Scenario {
@@ -76,6 +78,7 @@ impl Scenario {
             Self::Migration => migration::run(seed, trace).0,
             Self::Sites => runs::small_site(seed, trace),
             Self::Defrag => defrag(seed, trace).1.tally,
+            Self::Sweep => sweep_case(seed, trace),
             Self::Backup if seed % 8 == 2 => backup_on_raft(seed, trace).tally,
             Self::Backup => backup(seed, trace).tally,
         };
@@ -198,6 +201,10 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::DefragKeepsSpares => (Defrag, 15),
         Bug::DefragKeepsOldContents => (Defrag, 1),
         Bug::DefragIgnoresShortValues => (Defrag, 0),
+        // Damaged directories.
+        Bug::IgnoresEndRecord => (Sweep, 8),
+        Bug::OmitsVoteFromRecord => (Sweep, 279),
+        Bug::AcceptsMixedFiles => (Sweep, 28),
 
         // Backup.
         Bug::GapAfterFirstCopy => (Backup, 1423),
@@ -238,9 +245,6 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::AcceptsOldBatches => (Members, 329),
         Bug::ChecksumWithoutKey => (Members, 80),
         Bug::TrustsHeaderOfSpare => (Members, 144),
-        Bug::IgnoresEndRecord => (Members, 0),
-        Bug::OmitsVoteFromRecord => (Members, 0),
-        Bug::AcceptsMixedFiles => (Members, 0),
         Bug::OmitsEndMark => (Members, 0),
         Bug::KeepsTornEndMark => (Members, 656),
         Bug::CheckpointsLostLog => (Members, 904),

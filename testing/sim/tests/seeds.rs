@@ -8,7 +8,7 @@ use std::panic::catch_unwind;
 use std::process::Command;
 
 use quorate_planted::{Bug, for_each_bug, plant};
-use quorate_sim::{Scenario, Trace, seeds_for};
+use quorate_sim::{Excuse, Scenario, Sweep, SweepOutcome, Trace, seeds_for};
 
 /// The search for one planted bug fails after this number of seeds.
 const MAX_ATTEMPTS: usize = 5_000;
@@ -83,6 +83,16 @@ seed_tests! {
     seeds_from_750_break_no_promise: 750..1_000,
     seeds_from_1000_break_no_promise: 1_000..1_250,
     seeds_from_1250_break_no_promise: 1_250..1_500,
+}
+
+#[test]
+fn all_cases_of_the_sweep_break_no_promise() {
+    let sweep = Sweep::record();
+    let stats = sweep.run(0..sweep.case_count());
+    assert!(stats.failures.is_empty(), "{stats}");
+    for excuse in [Excuse::BusyEnd, Excuse::EarlierState] {
+        assert!(stats.count(SweepOutcome::Excused(excuse)) > 0, "{excuse:?} is unused:\n{stats}");
+    }
 }
 
 /// A run must depend only on its seed, not on addresses or the order of a hash map.

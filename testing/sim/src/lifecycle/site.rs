@@ -61,7 +61,7 @@ pub(super) struct Deployment {
 
 pub(super) struct Site {
     pub(super) rng: Rng,
-    trace: Trace,
+    pub(super) trace: Trace,
     pub(super) now_ms: u64,
     pub(super) plan: Plan,
     /// Number of initial members. They run on the first hosts.

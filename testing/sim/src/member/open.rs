@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use quorate_backup::Backlog;
 use quorate_driver::{Chunks, Driver, Turn};
-use quorate_log::{Config, DirectoryId, Identity, Reserve};
+use quorate_log::{Config, Corrupt, DirectoryId, HardState, Identity, Reserve};
 use quorate_member::{
     AutoCompaction, Committed, DiskValues, LogWriter, Maintenance, Member, Now, Opened, Settings,
     Sizes, Space, StateLimits, has_no_state, write_genesis,
@@ -58,6 +58,10 @@ pub(crate) struct RecoveredState {
     pub(crate) entries: Vec<Committed>,
     pub(crate) applied: u64,
     pub(crate) torn: bool,
+    pub(crate) last_index: u64,
+    pub(crate) hard: HardState,
+    /// The corruption that the server logs.
+    pub(crate) rejected: Vec<Corrupt>,
 }
 
 fn driver_settings(plan: &Plan, directory: DirectoryId) -> quorate_driver::Settings {
@@ -123,6 +127,9 @@ impl SimMember {
             entries,
             applied: opened.state_machine.applied().0,
             torn: opened.recovered.torn.is_some(),
+            last_index: opened.recovered.last_index,
+            hard: opened.recovered.hard,
+            rejected: opened.rejected.clone(),
         };
         let schedule = opened.schedule(plan.checkpoint_growth);
         let settings = Settings {

@@ -10,6 +10,7 @@ mod member;
 mod migration;
 mod seeds;
 mod streams;
+mod sweep;
 
 /// Whether tests have their long form, as in `full.rs`.
 const IS_FULL: bool = false;
