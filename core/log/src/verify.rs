@@ -114,8 +114,29 @@ pub fn verify<D: Disk>(disk: &D) -> Result<Report, LogError> {
         let is_there = |link: &Link| segments.contains(&link.at.segment);
         previous = previous.filter(is_there);
         previous = verify_segment(disk, directory, segment, previous, &mut report)?;
+        if let Some(end) = previous {
+            report.collect_corruption(check_reaches_checkpoint(&from, segment, end))?;
+        }
     }
     Ok(report)
+}
+
+/// Checks that the valid batches of `segment`, which end at `end`, include all that the checkpoint
+/// relies on. Replay skips these, and the loss of the last ones looks like a torn write.
+fn check_reaches_checkpoint(from: &Position, segment: u32, end: Link) -> Result<(), LogError> {
+    let expected = if segment == from.segment() {
+        Some(from.point.link.at.offset)
+    } else {
+        from.segments.get(&segment).copied().flatten()
+    };
+    if let Some(expected) = expected
+        && end.at.segment == segment
+        && end.at.offset < expected
+    {
+        let what = format!("no valid batch here, but the checkpoint needs offset {expected}");
+        return Err(Corrupt::new(segment_name(segment), end.at.offset.into(), what).into());
+    }
+    Ok(())
 }
 
 /// Reads one segment. `previous` is the end of the one before, if known; returns the end of this
