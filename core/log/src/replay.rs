@@ -135,6 +135,11 @@ pub(crate) fn replay<D: Disk>(
     loop {
         let header = match check_segment(disk, directory, link.at.segment) {
             Err(LogError::Disk(error)) if error.kind == DiskErrorKind::NotFound => {
+                if applied == 0 && link.at.segment == 1 {
+                    // The segment may have been freed long ago, and the checkpoint be the file that is lost.
+                    let what = "the segment is missing, and so is a checkpoint that replaces it";
+                    return Err(Corrupt::new(segment_name(1), 0, what).into());
+                }
                 return Err(missing(link.at.segment));
             }
             other => other?,
