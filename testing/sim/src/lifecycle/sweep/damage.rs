@@ -118,6 +118,19 @@ impl Damage {
         bytes.iter().all(|byte| byte.is_ascii_graphic() || *byte == b' ')
     }
 
+    /// Whether each file that it changes is exactly as it was at an earlier moment.
+    pub(super) fn is_from_earlier_moment(&self, state: &SavedState) -> bool {
+        match self {
+            Self::EarlierFile { .. } | Self::EarlierDirectory { .. } => true,
+            Self::Block { file, fault: BlockFault::Previous(_), .. } => {
+                let damaged = self.apply(state).content(file).expect("the file exists");
+                let mut versions = state.versions_of(state.image().0[file].inode);
+                versions.any(|(name, content)| name == file && *content == damaged)
+            }
+            Self::None | Self::Block { .. } | Self::Deleted { .. } | Self::Cut { .. } => false,
+        }
+    }
+
     /// Whether it damages a checkpoint, and there is no other one.
     pub(super) fn hits_only_checkpoint(&self, state: &SavedState) -> bool {
         let mut checkpoints = state.image().0.keys().filter(|name| name.ends_with(".checkpoint"));

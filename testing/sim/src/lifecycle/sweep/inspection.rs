@@ -155,7 +155,7 @@ fn check_refused(state: &SavedState, damage: &Damage, error: &str) {
     if matches!(damage, Damage::EarlierDirectory { .. }) {
         assert!(error.contains("an empty directory"), "LOG-9: no advice for a mixture: {error}");
     }
-    let is_earlier = matches!(damage, Damage::EarlierFile { .. } | Damage::EarlierDirectory { .. });
+    let is_earlier = damage.is_from_earlier_moment(state);
     assert!(
         state.size() == 1
             || is_earlier
