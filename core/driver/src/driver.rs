@@ -250,8 +250,7 @@ impl Driver {
         self.throttle.state_bytes = resources.state_bytes;
         let (compaction, mut operations) = host.view(|state_machine, member, now| {
             // The alarm depends on what the check of the resources has measured.
-            let compaction =
-                maintenance.check_resources(now, state_machine.state(), member, resources);
+            let compaction = maintenance.check_resources(now, state_machine, member, resources);
             let operations = maintenance.decide(now, state_machine, member, space);
             (compaction, operations)
         });
@@ -530,14 +529,7 @@ impl Driver {
             Task::Checkpoint(older) => {
                 test_assert!(self.checkpoint.is_none(), "one checkpoint runs at a time");
                 test_assert!(self.incoming.is_none(), "MEMBER-2: no state is being received");
-                let keeps_ages = self.maintenance.compacts_by_age();
-                let walk = host.write(|state| {
-                    let mut walk = Walk::begin(state, HoldPurpose::Checkpoint);
-                    if keeps_ages {
-                        walk.keep_ages(state);
-                    }
-                    walk
-                });
+                let walk = host.write(|state| Walk::begin(state, HoldPurpose::Checkpoint));
                 let (response, position) = channel();
                 host.log(LogRequest::PositionFor { applied: walk.index(), older, response });
                 let handle = self.checkpoint.insert(JobHandle::with_hold(walk.revoker()));

@@ -1,10 +1,11 @@
 //! Remembers when revisions were written, so that history can be compacted by its age.
 //!
 //! Times are cluster times, which stop while the cluster is down and follow no wall clock. They
-//! come from the applied entries, and a checkpoint keeps them, so a restart does not reset an age.
+//! come from the applied entries. Checkpoints and state transfers include them, so neither a
+//! restart nor a repair resets an age. Both the retention and the quota use this record.
 //!
 //! AGES-1: a revision never counts as older than it is. One whose time is unknown, as in a state
-//!     that was received or restored, counts as written when that state was made.
+//!     that was imported or restored, counts as written when that state was made.
 
 use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::{ClusterTime, Revision};
@@ -58,10 +59,13 @@ impl Ages {
         self.samples = thinned;
     }
 
-    /// A revision that was written at or before `time`; zero if none is known. It lags by at most a
-    /// tenth of its age, or 100 ms.
-    pub(crate) fn revision_at(&self, time: ClusterTime) -> Revision {
-        let count = self.samples.partition_point(|sample| sample.time <= time);
+    /// A revision that is at least `age_ms` old at `time`; zero if none is known. It lags by at
+    /// most a tenth of its age, or 100 ms.
+    pub(crate) fn revision_aged(&self, age_ms: u64, time: ClusterTime) -> Revision {
+        let Some(written_ms) = time.0.checked_sub(age_ms) else {
+            return Revision::ZERO;
+        };
+        let count = self.samples.partition_point(|sample| sample.time.0 <= written_ms);
         self.samples[..count].last().map_or(Revision::ZERO, |sample| sample.revision)
     }
 
@@ -107,10 +111,10 @@ mod tests {
             assert!(ages.samples.len() <= MAX_SAMPLES);
         }
         for age_ms in [0, 500, 60_000, 3_600_000, 24 * 3_600_000, YEAR_MS, 9 * YEAR_MS] {
-            let found_age_ms = now - ages.revision_at(ClusterTime(now - age_ms)).get();
+            let found_age_ms = now - ages.revision_aged(age_ms, ClusterTime(now)).get();
             assert!((age_ms..=age_ms + age_ms / 10 + MIN_GAP_MS).contains(&found_age_ms));
         }
-        assert_eq!(ages.revision_at(ClusterTime(0)), Revision::ZERO);
+        assert_eq!(ages.revision_aged(now, ClusterTime(now)), Revision::ZERO);
 
         let mut bytes = Vec::new();
         ages.encode(&mut bytes);

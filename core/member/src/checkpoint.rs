@@ -26,19 +26,18 @@ impl Walk {
     pub fn begin(state_machine: &mut StateMachine, purpose: HoldPurpose) -> Self {
         assert!(purpose.blocks_purge(), "a walk reads old versions");
         let (index, term) = state_machine.applied();
+        let mut meta = StateMachine::meta(state_machine.format(), state_machine.time());
+        state_machine.ages.encode(&mut meta);
+        if planted!(ForgetsAges) {
+            meta = StateMachine::meta(state_machine.format(), state_machine.time());
+        }
         Self {
             index,
             term,
-            meta: StateMachine::meta(state_machine.format(), state_machine.time()),
+            meta,
             cursor: state_machine.state().begin_walk(),
             hold: state_machine.hold(purpose),
         }
-    }
-
-    /// Adds the ages of the revisions, for a checkpoint. Other members and backups do not get them.
-    pub fn keep_ages(&mut self, state_machine: &StateMachine) {
-        assert_eq!(self.index, state_machine.applied().0, "the walk has just begun");
-        state_machine.ages.encode(&mut self.meta);
     }
 
     /// Index of the last entry in the state.

@@ -38,6 +38,7 @@ pub use self::quota::{KindPolicy, KindSizes};
 use self::quota::{Quota, QuotaMaintenance};
 pub use self::shortage::{DiskSize, EarlyCompaction, Resources, Shortage};
 use self::shortage::{can_compact, revision_for};
+use crate::ages::Ages;
 use crate::clocks::{Monotonic, Now};
 use crate::consensus::Consensus;
 use crate::member::Member;
@@ -256,20 +257,22 @@ impl Maintenance {
     pub fn check_resources(
         &mut self,
         now: Now,
-        state: &ReplicatedState,
+        state_machine: &StateMachine,
         local_member: &Member,
         resources: Resources,
     ) -> Option<EarlyCompaction> {
+        let consensus = local_member.consensus();
+        let time = consensus.time(now);
         let now = now.monotonic;
+        let state = state_machine.state();
         let store = state.store();
         if let Some(state_bytes) = resources.state_bytes {
             self.memory.update(store, state_bytes);
         }
-        let for_quota = self.check_quota(now, store);
+        let for_quota = self.check_quota(now, store, &state_machine.ages, time);
         if !self.limits_cluster(state) || !self.compactor.is_ready(now, store) {
             return None;
         }
-        let consensus = local_member.consensus();
         let leads = consensus.leads();
         let peer_bytes = if leads { consensus.min_peer_state_bytes() } else { None };
         let state_bytes = resources.state_bytes.into_iter().chain(peer_bytes).min();
@@ -282,10 +285,15 @@ impl Maintenance {
     }
 
     /// Also finds out whether the store may use the reserve beyond its quota.
-    fn check_quota(&mut self, now: Monotonic, store: &Store) -> Option<Demand> {
+    fn check_quota(
+        &mut self,
+        now: Monotonic,
+        store: &Store,
+        ages: &Ages,
+        time: ClusterTime,
+    ) -> Option<Demand> {
         let quota = self.limits.quota()?;
         self.quota.scan(now, quota, store);
-        self.quota.sample(now, store);
         // An alarm lasts until there is a margin, and room for the refused write.
         let is_raised = store.alarms().contains_key(&self.local_alarm);
         let margin = if is_raised { self.refused_bytes.max(quota.bytes / 10) } else { 0 };
@@ -294,7 +302,7 @@ impl Maintenance {
         if self.reserve_bytes == 0 {
             return None;
         }
-        self.quota.demand(now, quota, store)
+        quota.demand(store, ages, time)
     }
 
     /// The sizes of the kinds at the last [`Self::check_resources`].
@@ -312,11 +320,6 @@ impl Maintenance {
     /// The result of the last [`Self::check_resources`].
     pub fn memory_use(&self) -> MemoryUse {
         self.memory
-    }
-
-    /// Whether it needs the ages of revisions after a restart: see [`crate::Walk::keep_ages`].
-    pub fn compacts_by_age(&self) -> bool {
-        matches!(self.limits.compaction, AutoCompaction::Periodic { .. })
     }
 
     /// The commands to propose now. `local_member` has applied the entries of `state_machine`.
@@ -339,6 +342,7 @@ impl Maintenance {
         }
         let consensus = local_member.consensus();
         let is_out_of_step = |member| consensus.is_out_of_step(now, member);
+        let time = consensus.time(now);
         let now = now.monotonic;
         let exhausted = self.find_exhausted(now, state, consensus, space);
         let orphaned = self.clear_orphaned_alarms(now, store, is_out_of_step);
@@ -349,9 +353,13 @@ impl Maintenance {
         } else {
             self.alarm(now, store, exhausted, space, state.members().len() > 1)
         };
-        let compaction =
-            if consensus.leads() { self.scheduled_compaction(now, state_machine) } else { None };
-        let commands: Vec<_> = alarm.into_iter().chain(orphaned).chain(compaction).collect();
+        let mut commands: Vec<_> = alarm.into_iter().chain(orphaned).collect();
+        if consensus.leads() {
+            commands.extend(self.scheduled_compaction(now, state_machine));
+            if let Some(quota) = self.limits.quota() {
+                commands.extend(self.quota.stamp(now, quota, state_machine, time));
+            }
+        }
         self.check_commands(store, &commands);
         commands
     }
@@ -545,8 +553,11 @@ impl Maintenance {
         let last_revision = self.oldest_cheap_revision(store).min(store.revision().get());
         // No history is waiting to become old enough.
         compaction_at(store, last_revision)?;
-        let time = state_machine.time().0.checked_sub(ms(retention)).map(ClusterTime);
-        let old_revision = time.map_or(0, |time| state_machine.ages.revision_at(time).get());
+        let mut age_ms = ms(retention);
+        if planted!(CompactsYoungHistory) {
+            age_ms /= 2;
+        }
+        let old_revision = state_machine.ages.revision_aged(age_ms, state_machine.time()).get();
         let Some(compaction) = compaction_at(store, old_revision.min(last_revision)) else {
             // Only logged time counts, because only that outlasts a restart of all members.
             return Some(Operation::Tick);

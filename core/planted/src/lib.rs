@@ -287,6 +287,12 @@ bugs! {
     FloodTakesReserve,
     /// A full quota compacts the history of the last minute, too.
     CompactsLastMinute,
+    /// History is compacted at half of its retention.
+    CompactsYoungHistory,
+    /// Checkpoints and state transfers omit the ages of revisions.
+    ForgetsAges,
+    /// An idle leader with a nearly full quota logs no time, so a restart makes history younger.
+    IdleTimeNotLogged,
     /// A write is refused for space before the alarm is raised.
     RefusesBeforeAlarm,
     /// A member with short segments queues more writes than its reserve can take.

@@ -7,6 +7,7 @@
 //! operator. In [`mod@disaster`], the [`operator`] knows only what the product tells it. The
 //! [`sweep`] damages each place of a directory in turn.
 
+mod ages;
 mod audit;
 mod backup;
 mod bystander;
@@ -30,6 +31,7 @@ mod startup;
 mod sweep;
 mod writes;
 
+pub(crate) use ages::{full_quota_after_restarts, retention_with_restarts};
 pub use bystander::disaster_beside_other_cluster;
 pub use disaster::{disaster, loss_during_promotion};
 pub(crate) use forks::rescue_with_other_history;

@@ -1,6 +1,7 @@
 //! Parameters of a run, all derived from one seed.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use crate::rng::Rng;
 
@@ -41,6 +42,8 @@ pub struct Plan {
     pub history_bytes: u64,
     /// Whether history gives way when that is full.
     pub compacts_for_quota: bool,
+    /// The age at which the leader compacts history; `None` for no such compaction.
+    pub retention: Option<Duration>,
     /// Whether some requests have extreme values in their integer fields.
     pub has_extremes: bool,
     /// `--leader-priority` by member id; 1 for the others.
@@ -72,6 +75,7 @@ impl Plan {
             quota_bytes: None,
             history_bytes: u64::MAX,
             compacts_for_quota: false,
+            retention: None,
             has_extremes: seed % 13 == 2,
             priorities: BTreeMap::new(),
             backlog_entries: None,

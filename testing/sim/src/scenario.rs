@@ -8,8 +8,9 @@ use quorate_planted::Bug;
 use crate::backup::{backup, backup_on_raft};
 use crate::cluster::{defrag, keep_alive_streams};
 use crate::lifecycle::{
-    disaster, disaster_beside_other_cluster, join, peer_admission, rescue_with_other_history,
-    return_after_rescue, sweep_case, write_admission,
+    disaster, disaster_beside_other_cluster, full_quota_after_restarts, join, peer_admission,
+    rescue_with_other_history, retention_with_restarts, return_after_rescue, sweep_case,
+    write_admission,
 };
 use crate::migration;
 use crate::runs::{self, KINDS};
@@ -35,6 +36,8 @@ pub enum Scenario {
     Returns,
     /// Writes that fill the quota or a disk.
     Space,
+    /// Compaction by age with restarts.
+    Maintenance,
     /// Watch streams of both APIs, while the state changes.
     Watches,
     /// Keep-alive streams at a single member, or at any member of a cluster with faults.
@@ -73,6 +76,7 @@ impl Scenario {
             Self::TwoClusters => disaster_beside_other_cluster(seed, trace).tally,
             Self::Returns => return_after_rescue(seed, trace).tally,
             Self::Space => write_admission(seed, trace).tally,
+            Self::Maintenance => maintenance(seed, trace),
             Self::Watches => crate::watch::run(seed, trace),
             Self::KeepAlives => keep_alive_streams(seed, trace).tally,
             Self::Migration => migration::run(seed, trace).0,
@@ -84,6 +88,13 @@ impl Scenario {
         };
         tally.runs = 1;
         tally
+    }
+}
+
+fn maintenance(seed: u64, trace: Trace) -> Tally {
+    match seed % 4 {
+        0 => retention_with_restarts(seed, trace).tally,
+        _ => full_quota_after_restarts(seed, trace).tally,
     }
 }
 
@@ -147,6 +158,10 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::RefusesBeforePurge => (Space, 12),
         Bug::RefusesBeforeAlarm => (Space, 6),
         Bug::QueueExceedsReserve => (Space, 295),
+
+        // Maintenance.
+        Bug::CompactsYoungHistory | Bug::ForgetsAges => (Maintenance, 0),
+        Bug::IdleTimeNotLogged => (Maintenance, 1),
 
         // Forming and healing.
         Bug::TakesSilenceForEmptiness => (Join, 79),

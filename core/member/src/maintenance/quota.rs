@@ -27,17 +27,21 @@
 //!
 //! Source: docs/decisions/006-full-disk.md.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_planted::{planted, test_assert};
 use quorate_store::command::Put;
-use quorate_store::{Key, KeyEnd, KeyRange, KeyVersion, Operation, Refusal, Revision, Store};
+use quorate_store::{
+    ClusterTime, Key, KeyEnd, KeyRange, KeyVersion, Operation, Refusal, Revision, Store,
+};
 
 use super::compactor::Demand;
 use super::shortage::{EarlyCompaction, Shortage, revision_for};
+use crate::ages::Ages;
 use crate::clocks::Monotonic;
+use crate::state_machine::StateMachine;
 
 /// The maximum growth of a value in a small update, in bytes. Marking an object as deleted adds up
 /// to 319 in Kubernetes 1.34.
@@ -51,8 +55,8 @@ const SCAN_INTERVAL_MS: u64 = 50;
 const UNSCANNED_CHANGES: usize = 1_024;
 /// The history that is never compacted for the quota, in milliseconds.
 const RECENT_MS: u64 = 60_000;
-/// Time between two samples of the revision, in milliseconds.
-const SAMPLE_INTERVAL_MS: u64 = 1_000;
+/// How often an idle leader logs the cluster time while such history ages, in milliseconds.
+const STAMP_INTERVAL_MS: u64 = 10_000;
 
 /// The settings of the quota.
 #[derive(Clone, Copy, Debug)]
@@ -60,6 +64,28 @@ pub(crate) struct Quota {
     pub(crate) bytes: u64,
     /// Whether history is compacted when the quota is full.
     pub(crate) compacts: bool,
+}
+
+impl Quota {
+    fn is_nearly_full(self, store: &Store) -> bool {
+        store.live_bytes() >= self.bytes / 5 * 4
+    }
+
+    /// The oldest revision that a full quota can afford at `time`, if a compaction makes room
+    /// (QUOTA-2).
+    pub(super) fn demand(self, store: &Store, ages: &Ages, time: ClusterTime) -> Option<Demand> {
+        if !self.compacts || store.live_bytes_after_purge() <= self.bytes {
+            return None;
+        }
+        let mut last_old_revision = ages.revision_aged(RECENT_MS, time).min(store.revision());
+        if planted!(CompactsLastMinute) {
+            last_old_revision = store.revision();
+        }
+        // With a margin, so that this is not repeated every second.
+        let revision = revision_for(store, last_old_revision, self.bytes / 8 * 7);
+        let compaction = EarlyCompaction { revision, shortage: Shortage::Quota };
+        (revision > store.oldest()).then_some(Demand { compaction, is_urgent: false })
+    }
 }
 
 /// Where Kubernetes keeps its objects.
@@ -220,8 +246,7 @@ pub(super) struct QuotaMaintenance {
     pub(super) kinds: Arc<KindSizes>,
     scan: Option<Scan>,
     next_scan_ms: u64,
-    /// The revision at earlier times. Only the first may be older than [`RECENT_MS`].
-    samples: VecDeque<(Monotonic, Revision)>,
+    next_stamp_ms: u64,
 }
 
 /// One pass over all versions.
@@ -235,14 +260,14 @@ struct Scan {
 impl QuotaMaintenance {
     pub(super) fn new(policy: KindPolicy) -> Self {
         let kinds = Arc::new(KindSizes::new(policy));
-        Self { kinds, scan: None, next_scan_ms: 0, samples: VecDeque::new() }
+        Self { kinds, scan: None, next_scan_ms: 0, next_stamp_ms: 0 }
     }
 
     /// Continues to add up the kinds, if the quota is nearly full.
     pub(super) fn scan(&mut self, now: Monotonic, quota: Quota, store: &Store) {
         let policy = &self.kinds.policy;
         let empty = || KindSizes::new(policy.clone());
-        if store.live_bytes() < quota.bytes / 5 * 4 || !policy.has_objects(store) {
+        if !quota.is_nearly_full(store) || !policy.has_objects(store) {
             self.scan = None;
             if !self.kinds.sizes.is_empty() || self.kinds.other_bytes > 0 {
                 self.kinds = Arc::new(empty());
@@ -258,32 +283,33 @@ impl QuotaMaintenance {
         }
     }
 
-    /// Notes the revision now and then, so that the age of history is known.
-    pub(super) fn sample(&mut self, now: Monotonic, store: &Store) {
-        let age_ms = |(taken, _): &(Monotonic, Revision)| now.0 - taken.0;
-        if self.samples.back().is_none_or(|last| age_ms(last) >= SAMPLE_INTERVAL_MS) {
-            self.samples.push_back((now, store.revision()));
-        }
-        while self.samples.get(1).is_some_and(|second| age_ms(second) >= RECENT_MS) {
-            self.samples.pop_front();
-        }
-    }
-
-    /// The oldest revision that a full quota can afford, if a compaction makes room (QUOTA-2).
-    pub(super) fn demand(&self, now: Monotonic, quota: Quota, store: &Store) -> Option<Demand> {
-        if !quota.compacts || store.live_bytes_after_purge() <= quota.bytes {
+    /// The command with which an idle leader logs `time`, if it is due. After a restart of all
+    /// members, the cluster time continues from the last entry. Without this command, the history
+    /// in a nearly full quota would then be as young as it was at the last write.
+    pub(super) fn stamp(
+        &mut self,
+        now: Monotonic,
+        quota: Quota,
+        state_machine: &StateMachine,
+        time: ClusterTime,
+    ) -> Option<Operation> {
+        if planted!(IdleTimeNotLogged) {
             return None;
         }
-        let oldest_sample = self.samples.front().filter(|(taken, _)| now.0 - taken.0 >= RECENT_MS);
-        let mut last_old_revision = oldest_sample.map(|(_, revision)| *revision);
-        if planted!(CompactsLastMinute) {
-            last_old_revision = Some(store.revision());
+        let store = state_machine.store();
+        if !quota.compacts || !quota.is_nearly_full(store) {
+            return None;
         }
-        // With a margin, so that this is not repeated every second.
-        let max_bytes = quota.bytes / 8 * 7;
-        let revision = revision_for(store, store.revision().min(last_old_revision?), max_bytes);
-        let compaction = EarlyCompaction { revision, shortage: Shortage::Quota };
-        (revision > store.oldest()).then_some(Demand { compaction, is_urgent: false })
+        let logged_time = state_machine.time();
+        let is_idle = time.0.saturating_sub(logged_time.0) >= STAMP_INTERVAL_MS;
+        if !is_idle || now.0 < self.next_stamp_ms {
+            return None;
+        }
+        if state_machine.ages.revision_aged(RECENT_MS, logged_time) >= store.revision() {
+            return None;
+        }
+        self.next_stamp_ms = now.0 + STAMP_INTERVAL_MS;
+        Some(Operation::Tick)
     }
 }
 

@@ -5,6 +5,7 @@ use quorate_store::{ClusterTime, Command, KeyRange, Loader, LogPosition, Request
 use super::*;
 use crate::admission::{Admission, Host, Queue, QueueLimits, Rejection, Step, Write};
 use crate::member::DiskUse;
+use crate::transfer::{Receiving, Sending};
 use crate::{Committed, HoldPurpose, Walk};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -81,7 +82,6 @@ impl Periodic {
     /// Restarts from a checkpoint.
     fn restart(&mut self) {
         let mut walk = Walk::begin(&mut self.state_machine, HoldPurpose::Checkpoint);
-        walk.keep_ages(&self.state_machine);
         let mut loader = Loader::default();
         let mut load = |row: &[u8]| loader.row(row.to_vec().into()).unwrap();
         while self.state_machine.state().walk(&mut walk.cursor, 100, &mut load) {}
@@ -114,6 +114,21 @@ fn a_restart_does_not_reset_the_age_of_history() {
         member.restart();
     }
     assert_eq!(member.compactions, [(61, 1), (81, 21)]);
+}
+
+#[test]
+fn a_received_state_has_the_ages_of_the_sender() {
+    let mut member = Periodic::new(60 * MINUTE);
+    member.run(20, true);
+    let sender = &mut member.state_machine;
+    let mut sending = Sending::begin(sender, HoldPurpose::Transfer);
+    let mut receiving = Receiving::begin(sending.head().into()).unwrap();
+    let values = crate::DiskValues(quorate_log::MemoryDisk::default());
+    let mut frame = Vec::new();
+    while sending.frame(sender, &values, 100, usize::MAX, &mut frame).unwrap() {}
+    frame.extend(sending.end().unwrap());
+    receiving.take(frame.into(), &[]).unwrap();
+    assert_eq!(receiving.finish().unwrap().ages, sender.ages);
 }
 
 #[test]
@@ -312,6 +327,7 @@ const QUOTA_BYTES: u64 = 16 << 20;
 /// The only member of a cluster, whose writes pass its admission.
 struct Kubernetes {
     state: ReplicatedState,
+    ages: Ages,
     maintenance: Maintenance,
     now: Monotonic,
 }
@@ -323,14 +339,18 @@ impl Kubernetes {
             StateLimits { quota_bytes: Some(QUOTA_BYTES), compacts_for_quota: true, ..limits };
         let state = ReplicatedState::default();
         let now = Monotonic(0);
-        Self { state, maintenance: Maintenance::new(1, limits, kubernetes(), now), now }
+        let maintenance = Maintenance::new(1, limits, kubernetes(), now);
+        Self { state, ages: Ages::default(), maintenance, now }
     }
 
     /// Lets a few ticks pass.
     fn rest(&mut self, ms: u64) {
         for _ in 0..ms / 100 {
             self.now = after(self.now, 100);
-            if let Some(demand) = self.maintenance.check_quota(self.now, self.state.store()) {
+            let time = ClusterTime(self.now.0);
+            let store = self.state.store();
+            self.ages.note(time, store.revision());
+            if let Some(demand) = self.maintenance.check_quota(self.now, store, &self.ages, time) {
                 apply(&mut self.state, Some(demand.compaction.operation()));
             }
         }

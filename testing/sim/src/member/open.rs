@@ -156,11 +156,15 @@ impl SimMember {
         };
         let boot = opened.boot(settings);
         let local_member = Member::new(boot, sizes, schedule)?;
+        let compaction = match plan.retention {
+            Some(retention) => AutoCompaction::Periodic { retention, keeps_cheap_history: false },
+            None => AutoCompaction::Off,
+        };
         let limits = StateLimits {
             quota_bytes: plan.quota_bytes,
             compacts_for_quota: plan.compacts_for_quota,
             history_bytes: plan.history_bytes,
-            compaction: AutoCompaction::Off,
+            compaction,
         };
         let growth = plan.checkpoint_growth;
         let reserve = Reserve::new(disk.clone(), directory, config, growth, false);
