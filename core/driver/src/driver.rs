@@ -172,7 +172,7 @@ impl Driver {
             (self.throttle.state_bytes).is_some_and(|bytes| self.applied_bytes > bytes / 8);
         if turn.is_tick || has_grown || host.has_refusals() {
             self.applied_bytes = 0;
-            self.propose_maintenance(host);
+            self.propose_maintenance(host)?;
         }
         let is_due = self.schedule(host, turn.finished)?;
         // Entries that the throttle delayed may be applied now, and then need a purge.
@@ -231,9 +231,9 @@ impl Driver {
     }
 
     /// Proposes changes of this member's alarm, and compaction.
-    fn propose_maintenance(&mut self, host: &mut impl Host) {
+    fn propose_maintenance(&mut self, host: &mut impl Host) -> Result<(), Halt> {
         let Some(mut space) = host.take_refusals() else {
-            return;
+            return Ok(());
         };
         space.is_stuck = self.problems.iter().any(|problem| match problem.work {
             Work::Checkpoint => problem.failures == 0 || !self.lacked_space,
@@ -248,11 +248,11 @@ impl Driver {
         let maintenance = &mut self.maintenance;
         let resources = host.resources();
         self.throttle.state_bytes = resources.state_bytes;
-        let (compaction, mut operations) = host.view(|state_machine, member, now| {
+        let (compaction, mut operations, exceeded) = host.view(|state_machine, member, now| {
             // The alarm depends on what the check of the resources has measured.
             let compaction = maintenance.check_resources(now, state_machine, member, resources);
             let operations = maintenance.decide(now, state_machine, member, space);
-            (compaction, operations)
+            (compaction, operations, maintenance.exceeded_limits(state_machine.store(), space))
         });
         operations.extend(compaction.iter().map(EarlyCompaction::operation));
         let memory = maintenance.memory_use();
@@ -261,6 +261,7 @@ impl Driver {
         for operation in operations {
             host.report(Event::Propose(operation));
         }
+        self.step(host, Input::ExceededLimits(exceeded))
     }
 
     /// Passes the results of tasks to the `Member`, and starts the tasks that are due.
@@ -706,7 +707,7 @@ impl Driver {
                 peer,
                 stuck_ms: idle_ticks * settings.tick_ms,
                 failures: 0,
-                cause: self.cause(host, work),
+                cause: self.cause(host, work, peer),
             };
             let is_same = |old: &Problem| (old.work, old.peer, old.failures) == (work, peer, 0);
             if !known.iter().any(is_same) {
@@ -718,7 +719,7 @@ impl Driver {
     }
 
     /// What stuck work waits for.
-    fn cause(&self, host: &mut impl Host, work: Work) -> String {
+    fn cause(&self, host: &mut impl Host, work: Work, peer: u64) -> String {
         let is_installing = self.incoming.as_ref().is_some_and(|state| state.is_complete);
         match work {
             Work::Purge => {
@@ -736,7 +737,9 @@ impl Driver {
             Work::ReceiveState if is_installing => "waiting for the disk".into(),
             Work::ReceiveState => "waiting for the sender, the network or the disk".into(),
             Work::SendState => "waiting for the receiver, the network or the disk".into(),
-            Work::Join => "waiting for the new member to start and catch up".into(),
+            Work::Join => {
+                Joins::cause(host.member(|member, _| member.consensus().insufficient_limit(peer)))
+            }
         }
     }
 }

@@ -15,7 +15,8 @@ use crate::work::Idle;
 pub(crate) struct Joins(BTreeMap<u64, Idle>);
 
 impl Joins {
-    /// Each joining member with the last index that it has acknowledged.
+    /// Each joining member with the last index that it has acknowledged. That is 0 while its limits
+    /// delay its promotion, so that further entries do not count as progress.
     pub(crate) fn positions(consensus: &Consensus) -> Vec<(u64, u64)> {
         let is_joining = |id| {
             let mut members = consensus.members().iter();
@@ -23,7 +24,19 @@ impl Joins {
         };
         let peers = consensus.progress().into_iter();
         let joining = peers.filter(|peer| is_joining(peer.member));
-        joining.map(|peer| (peer.member, peer.matched)).collect()
+        let positions = joining.map(|peer| match consensus.insufficient_limit(peer.member) {
+            Some(_) => (peer.member, 0),
+            None => (peer.member, peer.matched),
+        });
+        positions.collect()
+    }
+
+    /// What a join waits for. `limit` is the result of [`Consensus::insufficient_limit`].
+    pub(crate) fn cause(limit: Option<&str>) -> String {
+        match limit {
+            Some(limit) => format!("the new member's {limit} is too small for the data"),
+            None => "waiting for the new member to start and catch up".into(),
+        }
     }
 
     /// Call this once per tick. A state transfer is supervised by itself, so it counts as progress.

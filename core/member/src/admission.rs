@@ -30,8 +30,8 @@
 //! ADMISSION-3: a refusal for space is linearizable, and does not count compacted versions.
 //! ADMISSION-4: as in etcd, the alarm is raised before the client learns of the refusal.
 //! ADMISSION-5: once space is freed, writes are admitted again without an operator.
-//! ADMISSION-6: the quota and the disk of a replica do not count. The voters raise the alarm once
-//!     its clients have overrun theirs.
+//! ADMISSION-6: the quota, disk and memory of a member without a vote do not count. The voters
+//!     raise the alarm once its clients have overrun theirs.
 //! ADMISSION-7: a write is refused for a full queue only after its timeout, or if the writes that
 //!     wait have used up their memory. They are admitted in the order of their arrival.
 //!
@@ -48,7 +48,7 @@ use quorate_store::{
     UnixMs,
 };
 
-use crate::maintenance::{KindSizes, Space, StateLimits};
+use crate::maintenance::{KindSizes, Space, StateLimits, limits_cluster};
 
 /// How long a refused write waits for its alarm. A member proposes at most one alarm per second.
 const ALARM_TIMEOUT: Duration = Duration::from_secs(3);
@@ -239,8 +239,8 @@ impl Admission {
         if has_alarm(store) {
             return Some(NoSpace::Alarm);
         }
-        // The limits of a replica do not count (ADMISSION-6).
-        if state.membership().is_replica(host.member_id()) {
+        // The limits of a member without a vote do not count (ADMISSION-6).
+        if !limits_cluster(state, host.member_id()) {
             return None;
         }
         if host.is_low_on_space() {

@@ -20,6 +20,7 @@ mod leadership;
 mod membership;
 mod memory;
 mod priority;
+mod promotion;
 mod reads;
 mod repair;
 mod stall;
@@ -41,6 +42,7 @@ use self::lag::Lag;
 use self::leadership::LeaderState;
 use self::memory::PeerMemory;
 use self::priority::Preferred;
+use self::promotion::Promotion;
 use self::reads::Reads;
 use self::repair::RepairState;
 use self::stall::Stall;
@@ -97,6 +99,7 @@ pub struct Consensus {
     stall: Stall,
     lag: Lag,
     memory: PeerMemory,
+    promotion: Promotion,
     backup: BackupProgress,
     stop: Option<Stop>,
     members: Vec<MemberInfo>,
@@ -148,6 +151,7 @@ impl Consensus {
             stall: Stall::default(),
             lag: Lag::default(),
             memory: PeerMemory::default(),
+            promotion: Promotion::default(),
             backup: BackupProgress::default(),
             stop: None,
             members: boot.members.clone(),
@@ -409,6 +413,7 @@ impl Consensus {
             // It may return with another version of the program.
             self.formats.remove(&member);
             self.memory.informed_peers.remove(&member);
+            self.promotion.forget(member);
         } else if let Input::Reachable { member, format } = input {
             self.down.remove(&member);
             self.formats.insert(member, format);
@@ -462,6 +467,7 @@ impl Consensus {
             }
             Input::Installing(installing) => self.raft.set_installing(installing),
             Input::Memory(state_bytes) => self.exchange_memory(state_bytes, out),
+            Input::ExceededLimits(exceeded) => self.report_limits(exceeded, out),
             Input::Stuck => self.apply_failed(),
             Input::Forget { counter } => {
                 self.attempts.forget(counter);
@@ -647,6 +653,7 @@ impl Consensus {
             Frame::Differs(..) => {}
             Frame::StateRequest(term, index) => self.handle_state_request(from, term, index, out),
             Frame::BackedUp(index) => self.backup.index = self.backup.index.max(index),
+            Frame::ExceededLimits(index, exceeded) => self.promotion.note(from, index, exceeded),
             Frame::StopRequest(index) => self.handle_stop_request(now, from, index, out),
             Frame::StopResponse(presence) => self.handle_stop_response(now, from, presence),
         }

@@ -8,6 +8,7 @@ use quorate_store::codec::{DecodeError, Encoding, Read, Wire, Write as _};
 use quorate_store::{ClusterTime, wire};
 
 use crate::effect::{Effect, NotDone};
+use crate::exceeded_limits::ExceededLimits;
 
 /// Bytes before a Raft message: kind and cluster time.
 pub(crate) const HEAD: usize = 9;
@@ -49,6 +50,8 @@ pub(crate) enum Frame {
     BackedUp(u64),
     /// Term and index of the leader's last entry, for a member that has lost the end of its log.
     LastEntry(u64, u64),
+    /// The sender's last applied index, and the limits that it exceeds with that state.
+    ExceededLimits(u64, ExceededLimits),
 }
 
 wire! {
@@ -70,6 +73,7 @@ wire! {
         16 => Fingerprint(fingerprint),
         17 => BackedUp(index),
         18 => LastEntry(term, index),
+        19 => ExceededLimits(index, exceeded),
     } else "kind of frame"
 }
 

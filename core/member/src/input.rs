@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_store::command::Proposal;
 
 use crate::effect::ReadId;
+use crate::exceeded_limits::ExceededLimits;
 use crate::log_writer::Persisted;
 use crate::state_machine::Notice;
 
@@ -70,6 +71,8 @@ pub enum Input {
     AwaitsPeers(bool),
     /// This member's memory for its state, in bytes. Repeat it at each tick.
     Memory(u64),
+    /// The limits that this member exceeds with its current state. Repeat it at each tick.
+    ExceededLimits(ExceededLimits),
     /// Whether the log must take no new commands, because the state would outgrow the memory.
     Throttle(bool),
     /// The result of a [`crate::Effect::Fetch`].

@@ -171,6 +171,7 @@ mod clocks;
 mod conf;
 mod consensus;
 mod effect;
+mod exceeded_limits;
 mod fence;
 mod frame;
 pub mod handshake;
@@ -209,6 +210,7 @@ pub use consensus::Consensus;
 pub use effect::{
     Committed, DefragStep, Effect, LeaseRemaining, NotDone, ReadId, Renewal, Status, Task,
 };
+pub use exceeded_limits::ExceededLimits;
 pub use fence::{EntryId, FENCE_FILE, Fence, RescuedDirectory};
 pub use hold::{Hold, HoldPurpose, Revoker};
 pub use input::Input;

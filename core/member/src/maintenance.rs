@@ -10,8 +10,8 @@
 //!     that alarm. It proposes none while it is behind. The leader clears the alarm of a member
 //!     that is silent or misses the comparisons of states, once the quota has space. A member that
 //!     catches up and still has no space raises its alarm again.
-//! MAINTENANCE-3: a replica raises no alarm and compacts nothing, so that it can only fail alone.
-//!     The disk or memory of any other member without a vote raises no alarm either.
+//! MAINTENANCE-3: a member without a vote can only fail alone. Its disk, memory and quota cause no
+//!     alarm, no compaction and no refused write. The leader clears an alarm that it still has.
 //! MAINTENANCE-5: compacted versions raise no alarm, although this member has not purged them yet.
 //! MAINTENANCE-8: a member that is stuck on a full disk clears its alarm again, unless the quorum
 //!     needs it or another member is short of space, too.
@@ -41,6 +41,7 @@ use self::shortage::{can_compact, revision_for};
 use crate::ages::Ages;
 use crate::clocks::{Monotonic, Now};
 use crate::consensus::Consensus;
+use crate::exceeded_limits::ExceededLimits;
 use crate::member::Member;
 use crate::state_machine::StateMachine;
 
@@ -212,7 +213,7 @@ pub struct Maintenance {
     /// Whether the alarm shall be raised; `None` once that is applied.
     should_raise: Option<bool>,
     next_alarm: Monotonic,
-    /// Alarms of members that are out of step, and when this leader may clear each.
+    /// Alarms of members that are out of step or have no vote, and when this leader may clear each.
     orphaned_alarms: BTreeMap<Alarm, Monotonic>,
     next_compaction: Monotonic,
     disk: DiskMaintenance,
@@ -270,7 +271,7 @@ impl Maintenance {
             self.memory.update(store, state_bytes);
         }
         let for_quota = self.check_quota(now, store, &state_machine.ages, time);
-        if !self.limits_cluster(state) || !self.compactor.is_ready(now, store) {
+        if !limits_cluster(state, self.local_alarm.member) || !self.compactor.is_ready(now, store) {
             return None;
         }
         let leads = consensus.leads();
@@ -310,11 +311,13 @@ impl Maintenance {
         self.quota.kinds.clone()
     }
 
-    /// Whether this member's shortages may restrict the cluster (MAINTENANCE-3). A member that does
-    /// not vote only reports them. That includes learners, because a replica joins as one, and
-    /// members that have not received a state yet.
-    fn limits_cluster(&self, state: &ReplicatedState) -> bool {
-        (state.membership().voters()).any(|id| id == self.local_alarm.member)
+    /// The limits that this member exceeds, as of the last [`Self::check_resources`].
+    pub fn exceeded_limits(&self, store: &Store, space: Space) -> ExceededLimits {
+        ExceededLimits {
+            disk: space.is_low_on_space,
+            memory: self.memory.is_full,
+            quota: self.limits.raised_by(self.reserve_bytes).is_over_quota(store, 0),
+        }
     }
 
     /// The result of the last [`Self::check_resources`].
@@ -332,20 +335,17 @@ impl Maintenance {
     ) -> Vec<Operation> {
         let state = state_machine.state();
         let store = state.store();
-        if state.membership().is_replica(self.local_alarm.member) {
-            let commands = self.clear_alarm_of_replica(now.monotonic, store);
-            let clears =
-                |command: &Operation| matches!(command, Operation::Alarm { raise: false, .. });
-            test_assert!(commands.iter().all(clears), "MAINTENANCE-3: a replica restricts nobody");
-            self.check_commands(store, &commands);
-            return commands;
+        if !limits_cluster(state, self.local_alarm.member) {
+            return Vec::new();
         }
         let consensus = local_member.consensus();
-        let is_out_of_step = |member| consensus.is_out_of_step(now, member);
+        let orphaned = self.clear_orphaned_alarms(now.monotonic, state, |member| {
+            let has_no_vote = consensus.leads() && !limits_cluster(state, member);
+            has_no_vote || consensus.is_out_of_step(now, member)
+        });
         let time = consensus.time(now);
         let now = now.monotonic;
-        let exhausted = self.find_exhausted(now, state, consensus, space);
-        let orphaned = self.clear_orphaned_alarms(now, store, is_out_of_step);
+        let exhausted = self.find_exhausted(now, store, consensus, space);
         // A member that is behind proposes no alarm (MAINTENANCE-2). If it has refused a write, it
         // has caught up before.
         let alarm = if consensus.is_behind() && !space.has_refused() {
@@ -389,15 +389,11 @@ impl Maintenance {
     fn find_exhausted(
         &mut self,
         now: Monotonic,
-        state: &ReplicatedState,
+        store: &Store,
         consensus: &Consensus,
         space: Space,
     ) -> Option<Shortage> {
-        let is_disk_full = self.check_disk(now, state.store(), consensus, space);
-        if !self.limits_cluster(state) {
-            return None;
-        }
-        if is_disk_full {
+        if self.check_disk(now, store, consensus, space) {
             return Some(Shortage::Disk);
         }
         self.memory.is_full.then_some(Shortage::Memory)
@@ -427,35 +423,31 @@ impl Maintenance {
         !fails_alone
     }
 
-    /// Clears an alarm that this replica raised while it was still an ordinary learner
-    /// (MAINTENANCE-3).
-    fn clear_alarm_of_replica(&mut self, now: Monotonic, store: &Store) -> Vec<Operation> {
-        let alarm = self.local_alarm;
-        if !is_automatic(store.alarms().get(&alarm)) || now < self.next_alarm {
-            return Vec::new();
-        }
-        self.next_alarm = after(now, INTERVAL_MS);
-        vec![Operation::Alarm { alarm, raise: false, by: AlarmBy::Member }]
-    }
-
-    /// Clears the alarms of members that are out of step (MAINTENANCE-2). This includes an alarm
-    /// that was logged after its member's removal.
+    /// Clears the alarms of members that are out of step (MAINTENANCE-2) or have no vote
+    /// (MAINTENANCE-3). This includes an alarm that was logged after its member's removal.
     fn clear_orphaned_alarms(
         &mut self,
         now: Monotonic,
-        store: &Store,
-        is_out_of_step: impl Fn(u64) -> bool,
+        state: &ReplicatedState,
+        is_orphaned: impl Fn(u64) -> bool,
     ) -> Vec<Operation> {
+        let store = state.store();
+        let limits = self.limits.raised_by(self.reserve_bytes);
         // Alarms that are not inserted again below, because their member is back, lose their timer.
         let mut previous = std::mem::take(&mut self.orphaned_alarms);
         let mut commands = Vec::new();
         for (&alarm, raised_by) in store.alarms() {
             let may_clear = alarm.kind == AlarmKind::NoSpace && is_automatic(Some(raised_by));
-            if !may_clear || alarm == self.local_alarm || !is_out_of_step(alarm.member) {
+            if !may_clear || alarm == self.local_alarm || !is_orphaned(alarm.member) {
                 continue;
             }
             let mut due = previous.remove(&alarm).unwrap_or(after(now, SILENCE_MS));
-            let has_space = self.limits.raised_by(self.reserve_bytes).has_space(store, 0);
+            let has_space = if limits_cluster(state, alarm.member) {
+                limits.has_space(store, 0)
+            } else {
+                // No margin is needed, because that member does not raise the alarm again.
+                !limits.is_over_quota(store, 0)
+            };
             let mut clears = now >= due && has_space;
             if planted!(KeepsOrphanedAlarm) {
                 clears = false;
@@ -587,6 +579,16 @@ impl Maintenance {
             for_memory.unwrap_or(store.oldest()).max(revision_for(store, latest, max_bytes));
         revision.get().min(latest.get().saturating_sub(CHEAP_REVISIONS))
     }
+}
+
+/// Whether the limits of `member` may restrict the cluster (MAINTENANCE-3). Those of a learner, a
+/// joining member, a replica, and a member that has not received a state yet may not.
+#[inline]
+pub(crate) fn limits_cluster(state: &ReplicatedState, member: u64) -> bool {
+    if planted!(LearnerLimitsCluster) {
+        return !state.membership().is_replica(member);
+    }
+    state.membership().is_voter(member)
 }
 
 /// The compaction at `revision`, unless it would remove nothing.

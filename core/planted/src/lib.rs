@@ -279,6 +279,10 @@ bugs! {
     ForcesAtEveryStart,
     /// The NOSPACE alarm of a member that is down is never cleared.
     KeepsOrphanedAlarm,
+    /// The limits of a learner or a joining member restrict the cluster.
+    LearnerLimitsCluster,
+    /// A joining member is promoted although it has no room for the state.
+    PromotesSmallMember,
     /// A write is refused for space by a member that has not caught up with the leader.
     RefusesOnStaleState,
     /// A write is refused for the quota although compacted versions are about to be purged.

@@ -30,6 +30,12 @@ impl Membership {
         (self.members.get(&id)).is_some_and(|member| member.role == Role::Replica)
     }
 
+    /// Whether the member with this id has a vote.
+    #[inline]
+    pub fn is_voter(&self, id: u64) -> bool {
+        self.members.get(&id).is_some_and(|member| member.role == Role::Voter)
+    }
+
     /// Ids of the voting members.
     pub fn voters(&self) -> impl Iterator<Item = u64> + '_ {
         let voting = self.members.values().filter(|member| member.role == Role::Voter);

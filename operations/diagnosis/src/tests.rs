@@ -379,6 +379,16 @@ fn a_wrong_number_of_voters_has_one_finding() {
             Warning,
             "is a learner, so it rejects writes",
         ),
+        (
+            |site| {
+                let learner = Member { id: 4, is_learner: true, ..site.member(3).clone() };
+                site.report.members.push(learner);
+                site.status(4).db_size_in_use = 101;
+            },
+            Check::Members,
+            Warning,
+            "the quota (--quota-backend-bytes) of the learner",
+        ),
     ]);
 }
 

@@ -9,8 +9,8 @@ use crate::backup::{backup, backup_on_raft};
 use crate::cluster::{defrag, keep_alive_streams};
 use crate::lifecycle::{
     disaster, disaster_beside_other_cluster, full_quota_after_restarts, join, peer_admission,
-    rescue_with_other_history, retention_with_restarts, return_after_rescue, sweep_case,
-    write_admission,
+    rescue_with_other_history, retention_with_restarts, return_after_rescue, small_newcomer,
+    sweep_case, write_admission,
 };
 use crate::migration;
 use crate::runs::{self, KINDS};
@@ -36,7 +36,7 @@ pub enum Scenario {
     Returns,
     /// Writes that fill the quota or a disk.
     Space,
-    /// Compaction by age with restarts.
+    /// Compaction by age with restarts, and new members with small limits.
     Maintenance,
     /// Watch streams of both APIs, while the state changes.
     Watches,
@@ -94,7 +94,8 @@ impl Scenario {
 fn maintenance(seed: u64, trace: Trace) -> Tally {
     match seed % 4 {
         0 => retention_with_restarts(seed, trace).tally,
-        _ => full_quota_after_restarts(seed, trace).tally,
+        1 => full_quota_after_restarts(seed, trace).tally,
+        _ => small_newcomer(seed, trace).tally,
     }
 }
 
@@ -162,6 +163,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         // Maintenance.
         Bug::CompactsYoungHistory | Bug::ForgetsAges => (Maintenance, 0),
         Bug::IdleTimeNotLogged => (Maintenance, 1),
+        Bug::LearnerLimitsCluster | Bug::PromotesSmallMember => (Maintenance, 2),
 
         // Forming and healing.
         Bug::TakesSilenceForEmptiness => (Join, 79),

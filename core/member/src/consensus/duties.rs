@@ -1,7 +1,4 @@
-//! What the consensus layer does at each tick, and how the leader promotes learners.
-
-use quorate_store::command::Operation;
-use quorate_store::{MemberChange, MemberInfo, Role};
+//! What the consensus layer does at each tick.
 
 use super::{Consensus, Effect};
 use crate::Halt;
@@ -51,27 +48,5 @@ impl Consensus {
         // tick's.
         self.leadership.committed_before = self.raft.committed();
         Ok(())
-    }
-
-    /// Promotes a joining learner once it has everything that was committed at the last tick.
-    fn promote(&mut self, now: Now) {
-        let is_joining = |member: &MemberInfo| member.role == Role::Joining;
-        // One membership change at a time.
-        if !self.members.iter().any(is_joining) || self.leadership.is_change_in_flight(self.applied)
-        {
-            return;
-        }
-        let ready = self.raft.progress().into_iter().find(|peer| {
-            let mut members = self.members.iter();
-            let member = members.find(|member| member.id == peer.member);
-            member.is_some_and(|member| is_joining(member) && member.has_started())
-                && self.heard_from(now, peer.member)
-                && peer.matched >= self.leadership.committed_before
-        });
-        if let Some(peer) = ready {
-            let id = peer.member;
-            let change = MemberChange::Promote;
-            self.leadership.propose_internal(now, &Operation::Member { id, change });
-        }
     }
 }

@@ -1,7 +1,7 @@
 //! Members tell each other how much memory they have.
 //!
 //! A member that is down cannot ask for a compaction, but must later apply the log, or receive the
-//! state with its history. So the history must fit into the smallest member at all times. The
+//! state with its history. So the history must fit into the smallest voter at all times. The
 //! leader also limits the entries that are in flight to a small member.
 //!
 //! The sizes are not replicated: a member that restarts knows only those of the running members.
@@ -27,10 +27,9 @@ pub(super) struct PeerMemory {
 }
 
 impl Consensus {
-    /// The smallest memory for the state among the peers that vote or soon will, in bytes.
+    /// The smallest memory for the state among the peers that vote (MAINTENANCE-3), in bytes.
     pub(crate) fn min_peer_state_bytes(&self) -> Option<u64> {
-        let voting = self.members.iter().filter(|member| member.role.is_voting());
-        let sizes = voting.filter_map(|member| self.memory.state_bytes.get(&member.id));
+        let sizes = self.voters().filter_map(|id| self.memory.state_bytes.get(&id));
         sizes.copied().min()
     }
 

@@ -206,7 +206,7 @@ fn no_space(member: u64, raise: bool, by: AlarmBy) -> Option<Operation> {
 #[test]
 fn leader_clears_only_automatic_alarms_of_silent_members_and_only_with_space() {
     let mut maintenance = maintenance(MINUTE);
-    let mut state = ReplicatedState::default();
+    let mut state = with_voters(4);
     apply(&mut state, Some(Operation::LeaseGrant { id: 1, ttl_s: 9 }));
     for member in 1..=3 {
         apply(&mut state, no_space(member, true, AlarmBy::Member));
@@ -214,7 +214,7 @@ fn leader_clears_only_automatic_alarms_of_silent_members_and_only_with_space() {
     apply(&mut state, no_space(4, true, AlarmBy::Client));
     let mut cleared = |minute, quota_bytes| {
         maintenance.limits.quota_bytes = Some(quota_bytes);
-        maintenance.clear_orphaned_alarms(at(minute), state.store(), |member| member != 2)
+        maintenance.clear_orphaned_alarms(at(minute), &state, |member| member != 2)
     };
     assert_eq!(cleared(0, 1_000), [], "a new leader has heard nobody yet");
     assert_eq!(cleared(1, 29), [], "the quota is almost full");
@@ -223,12 +223,33 @@ fn leader_clears_only_automatic_alarms_of_silent_members_and_only_with_space() {
     assert_eq!(cleared(2, 1_000), [], "it is proposed");
 }
 
+// MAINTENANCE-3.
+#[test]
+fn the_alarm_of_a_former_voter_stays_only_while_the_leaders_quota_is_exceeded() {
+    let mut maintenance = maintenance(MINUTE);
+    let mut state = with_voters(1);
+    apply(&mut state, put("key", 1_000));
+    apply(&mut state, no_space(2, true, AlarmBy::Member));
+    let bytes = state.store().live_bytes();
+    maintenance.limits.quota_bytes = Some(bytes - 1);
+    for minute in 0..2 {
+        assert_eq!(maintenance.clear_orphaned_alarms(at(minute), &state, |_| true), []);
+    }
+    maintenance.limits.quota_bytes = Some(bytes);
+    let commands = maintenance.clear_orphaned_alarms(at(2), &state, |_| true);
+    assert_eq!(commands, no_space(2, false, AlarmBy::Member).as_slice());
+}
+
+fn with_voters(count: u64) -> ReplicatedState {
+    let members = (1..=count).map(|id| quorate_store::MemberInfo { id, ..Default::default() });
+    ReplicatedState::with_members(members)
+}
+
 // MAINTENANCE-2.
 #[test]
 fn member_with_a_full_disk_raises_its_alarm_again_when_others_write() {
-    let member = |id| quorate_store::MemberInfo { id, ..Default::default() };
     let mut maintenance = maintenance(MINUTE);
-    let mut state = ReplicatedState::with_members([1, 2].map(member));
+    let mut state = with_voters(2);
     let full = Some(Shortage::Disk);
     let idle = Space::default();
     let raise = no_space(1, true, AlarmBy::Member);
@@ -287,7 +308,7 @@ fn write(operation: &Operation) -> Write<'_> {
 #[test]
 fn a_member_that_cannot_purge_raises_no_alarm_and_admits_writes() {
     let mut maintenance = maintenance(MINUTE);
-    let mut state = ReplicatedState::default();
+    let mut state = with_voters(1);
     maintenance.limits.quota_bytes = Some(100_000);
     let admit = |state: &ReplicatedState, limits: &StateLimits| {
         let mut admission = Admission::default();
@@ -337,7 +358,7 @@ impl Kubernetes {
         let limits = maintenance(MINUTE).limits;
         let limits =
             StateLimits { quota_bytes: Some(QUOTA_BYTES), compacts_for_quota: true, ..limits };
-        let state = ReplicatedState::default();
+        let state = with_voters(1);
         let now = Monotonic(0);
         let maintenance = Maintenance::new(1, limits, kubernetes(), now);
         Self { state, ages: Ages::default(), maintenance, now }

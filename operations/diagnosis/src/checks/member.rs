@@ -186,9 +186,11 @@ impl Report<'_> {
     }
 }
 
-/// All members have the same data, so only the fullest one is reported.
+/// All members have the same data, so only the fullest voter is reported. The quota of a member
+/// without a vote rejects no write.
 fn quota(cluster: &Cluster<'_>) -> Option<Finding> {
-    let usage = cluster.statuses().filter_map(|(member, status)| {
+    let voters = cluster.statuses().filter(|(member, _)| !member.is_learner);
+    let usage = voters.filter_map(|(member, status)| {
         Some((percent(status.db_size_in_use, status.quota)?, member, status))
     });
     let (percent, member, status) = usage.max_by_key(|(percent, ..)| *percent)?;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_proto::inspect::{Finding, Member, Severity};
+use quorate_proto::inspect::{Finding, Member, MemberStatus, Severity};
 
 use crate::cluster::Cluster;
 use crate::finding::Check;
@@ -186,6 +186,9 @@ fn learners<'a>(cluster: &'a Cluster<'_>) -> impl Iterator<Item = Finding> + 'a 
     let is_waiting =
         |member: &&Member| member.is_learner && !member.is_replica && member.is_reachable;
     cluster.members().filter(is_waiting).map(|member| {
+        if let Some(finding) = small_learner(cluster, member) {
+            return finding;
+        }
         let member_id = member.id;
         let problem = format!("{} is a learner, so it rejects writes", cluster.name(member_id));
         let action = if cluster.report.size > 0 {
@@ -195,6 +198,34 @@ fn learners<'a>(cluster: &'a Cluster<'_>) -> impl Iterator<Item = Finding> + 'a 
         };
         Finding { member_id, ..Check::Members.warning(problem, &action) }
     })
+}
+
+/// A learner that exceeds a limit that no voter exceeds.
+fn small_learner(cluster: &Cluster<'_>, member: &Member) -> Option<Finding> {
+    let statuses = cluster.voters().flat_map(|voter| &voter.status);
+    let limits_of_voters: Vec<_> = statuses.flat_map(exceeded_limits).collect();
+    let mut limits = exceeded_limits(member.status.as_ref()?).into_iter();
+    let limit = limits.find(|limit| !limits_of_voters.contains(limit))?;
+    let name = cluster.name(member.id);
+    let problem = format!("the {limit} of the learner {name} is too small for the data");
+    let action = "raise it to that of the voters, and do not promote this member before: as a \
+                  voter, it could stop all writes. If it is joining, the leader promotes it once \
+                  the data fits";
+    Some(Finding { member_id: member.id, ..Check::Members.warning(problem, action) })
+}
+
+fn exceeded_limits(status: &MemberStatus) -> Vec<&'static str> {
+    let mut limits = Vec::new();
+    if status.is_disk_short {
+        limits.push("disk space");
+    }
+    if status.is_memory_short {
+        limits.push("memory (--memory-limit-bytes)");
+    }
+    if status.quota > 0 && status.db_size_in_use > status.quota {
+        limits.push("quota (--quota-backend-bytes)");
+    }
+    limits
 }
 
 /// Only `--join` finds members by their names.

@@ -53,8 +53,9 @@ pub(super) fn explain(name: &str, peer: &str, problem: &WorkProblem) -> Finding 
         ),
         "join" => (
             format!("adding {peer} to the cluster"),
-            "start that server, and check its log and its connections to the leader. If it is no \
-             longer needed, run `quoratectl member remove`",
+            "make sure that this server runs with the same limits as the voters, and check its log \
+             and its connections to the leader. If it is no longer needed, run `quoratectl member \
+             remove`",
         ),
         work => (
             format!("the {work} on {name}"),
