@@ -126,6 +126,8 @@ bugs! {
     InstallKeepsLog,
     /// A snapshot is treated as complete when its connection breaks.
     InstallsIncomplete,
+    /// If an entry fails during a transfer, the log is replaced although its files were not kept.
+    ReplacesOnlyCopy,
     /// The walk for the checkpoint of a received snapshot never ends, so nothing is purged again.
     KeepsWalkOfReceivedState,
     /// The values of a snapshot that was not installed stay in the log.

@@ -61,6 +61,7 @@ pub use stalls::{
     hung_checkpoint, hung_checkpoint_with_little_memory, slow_disk, slow_disks,
     state_during_checkpoint, stopped_leader, unsynced_term,
 };
+pub(crate) use transfers::failure_during_transfer;
 pub use transfers::{broken_transfers, hung_receiver, late_newcomer, lost_sender};
 
 use crate::disk::Crash;

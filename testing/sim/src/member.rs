@@ -204,6 +204,11 @@ impl SimMember {
         is_logged && is_applied && self.reads.is_empty() && has_read
     }
 
+    /// Whether values of a peer's state are on their way to the log.
+    pub(crate) fn has_received_values(&self) -> bool {
+        self.requests.iter().any(|request| matches!(request, LogRequest::Receive(..)))
+    }
+
     pub(crate) fn driver(&self) -> &Driver {
         self.driver.as_ref().expect("no turn is running")
     }

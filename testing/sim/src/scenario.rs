@@ -6,7 +6,7 @@ use clap::ValueEnum;
 use quorate_planted::Bug;
 
 use crate::backup::{backup, backup_on_raft};
-use crate::cluster::{defrag, keep_alive_streams};
+use crate::cluster::{ClusterPlan, defrag, failure_during_transfer, keep_alive_streams};
 use crate::lifecycle::{
     disaster, disaster_beside_other_cluster, full_quota_after_restarts, join, peer_admission,
     rescue_with_other_history, retention_with_restarts, return_after_rescue, small_newcomer,
@@ -36,7 +36,7 @@ pub enum Scenario {
     Returns,
     /// Writes that fill the quota or a disk.
     Space,
-    /// Compaction by age with restarts, and new members with small limits.
+    /// Compaction by age with restarts, new members with small limits, and failures in transfers.
     Maintenance,
     /// Watch streams of both APIs, while the state changes.
     Watches,
@@ -95,7 +95,8 @@ fn maintenance(seed: u64, trace: Trace) -> Tally {
     match seed % 4 {
         0 => retention_with_restarts(seed, trace).tally,
         1 => full_quota_after_restarts(seed, trace).tally,
-        _ => small_newcomer(seed, trace).tally,
+        2 => small_newcomer(seed, trace).tally,
+        _ => failure_during_transfer(ClusterPlan::draw(seed), trace).1.tally,
     }
 }
 
@@ -164,6 +165,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::CompactsYoungHistory | Bug::ForgetsAges => (Maintenance, 0),
         Bug::IdleTimeNotLogged => (Maintenance, 1),
         Bug::LearnerLimitsCluster | Bug::PromotesSmallMember => (Maintenance, 2),
+        Bug::ReplacesOnlyCopy => (Maintenance, 3),
 
         // Forming and healing.
         Bug::TakesSilenceForEmptiness => (Join, 79),

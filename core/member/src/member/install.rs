@@ -80,7 +80,13 @@ impl Member {
         // Decide again at every turn: meanwhile the member may have caught up, or won an election.
         let used = self.consensus.use_of(index, term);
         let leads = self.consensus.status().leader == Some(self.settings.member);
-        if used == StateUse::None || leads {
+        // An entry has failed since the transfer began (REPAIR-5). This member asks for the state
+        // again, and the next transfer begins by keeping the files.
+        let mut must_keep_files = self.consensus.must_keep_files();
+        if planted!(ReplacesOnlyCopy) {
+            must_keep_files = false;
+        }
+        if used == StateUse::None || leads || must_keep_files {
             self.install = Install::None;
             out.push(Effect::DropState);
             return self.step(now, Input::Installing(false), out);

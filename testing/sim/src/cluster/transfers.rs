@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quorate_driver::Work;
+use quorate_member::Input;
 use quorate_store::Role;
 use quorate_store::command::{Blob, Operation};
 
@@ -85,6 +86,35 @@ pub fn hung_receiver(mut plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStat
     }
     cluster.wait("a purge", |cluster| cluster.member(leader).is_some_and(SimMember::is_purged));
     cluster.running(NEWCOMER).hung_work = None;
+    cluster.settle_and_end()
+}
+
+/// An entry cannot be applied while the member receives a state.
+///
+/// # Panics
+/// If the member replaces its log without keeping its files (REPAIR-5).
+pub(crate) fn failure_during_transfer(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
+    let mut plan = plan.quiet();
+    plan.sizes.recent_bytes = 0;
+    plan.sizes.segment_bytes = 8 << 10;
+    plan.sizes.checkpoint_growth = 2 << 10;
+    let mut cluster = Cluster::new(plan, trace);
+    cluster.rest_for(3_000);
+    cluster.crash_until(1, u64::MAX);
+    cluster.write_large_state();
+    // The others then no longer know the member's last entry, so they cannot compare it.
+    for id in [2, 3] {
+        cluster.crash(id);
+    }
+    cluster.execute(&Operation::Tick);
+    cluster.node(1).starts_ms = 0;
+    cluster.wait("a transfer", |cluster| {
+        cluster.member(1).is_some_and(SimMember::has_received_values)
+    });
+    let installed = cluster.stats.installed;
+    cluster.input(1, Input::Stuck);
+    cluster.wait("an installation", |cluster| cluster.stats.installed > installed);
+    assert!(!cluster.running(1).kept_disks.is_empty(), "REPAIR-5: the files are not kept");
     cluster.settle_and_end()
 }
 
