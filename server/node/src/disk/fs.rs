@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use quorate_log::{Disk, DiskError, DiskErrorKind};
-use rustix::fs::{AtFlags, Dir, Mode, OFlags, openat, renameat, unlinkat};
+use rustix::fs::{AtFlags, Dir, Mode, OFlags, Stat, openat, renameat, statat, unlinkat};
 use rustix::io::Errno;
 
 use super::WriteStats;
@@ -103,9 +103,8 @@ impl FsDisk {
     /// If a system call fails.
     pub fn used_bytes(&self) -> Result<u64, DiskError> {
         let size = |name: &String| {
-            let found = rustix::fs::statat(&self.shared.directory, &**name, AtFlags::empty());
             // A file that is removed meanwhile does not count.
-            found.map_or(0, |found| u64::try_from(found.st_size).unwrap_or(0))
+            self.stat(name).map_or(0, |found| u64::try_from(found.st_size).unwrap_or(0))
         };
         Ok(self.list()?.iter().map(size).sum())
     }
@@ -147,6 +146,11 @@ impl FsDisk {
         let mode = Mode::RUSR | Mode::WUSR;
         let opened = openat(&self.shared.directory, name, flags | OFlags::CLOEXEC, mode);
         Ok(opened?.into())
+    }
+
+    /// The metadata of a file of the directory. Needs no descriptor.
+    pub(super) fn stat(&self, name: &str) -> io::Result<Stat> {
+        Ok(statat(&self.shared.directory, name, AtFlags::empty())?)
     }
 
     fn file(&self, name: &str, usage: Use) -> io::Result<Arc<File>> {
@@ -352,8 +356,7 @@ impl Disk for FsDisk {
     }
 
     fn is_linked(&self, name: &str) -> Result<bool, DiskError> {
-        let stat = rustix::fs::statat(&self.shared.directory, name, AtFlags::empty());
-        Ok(stat.map_err(|error| refused("inspect", name, &error.into()))?.st_nlink > 1)
+        Ok(self.stat(name).map_err(|error| refused("inspect", name, &error))?.st_nlink > 1)
     }
 
     fn has_bad_block(&self, name: &str) -> bool {

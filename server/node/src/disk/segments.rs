@@ -9,6 +9,9 @@
 //! reports such bytes, so that another thread can load them. A blocking reader loads them itself.
 //! Both use a system call, so a bad block is an error, and its value is repaired like corrupt data.
 //!
+//! A segment that cannot be mapped, as on some network file systems, is never in memory. So all its
+//! values are read with system calls.
+//!
 //! A load reads only the pages of the spans that a reader has announced: the next value that it
 //! needs is rarely the next one in the log.
 //!
@@ -16,7 +19,7 @@
 //! log thread still writes to.
 //!
 //! SEGMENTS-1: a span (segment, offset and length) that the log thread has reported lies in a
-//!     mapped segment, until that segment is freed.
+//!     segment of the table, until that segment is freed.
 //! SEGMENTS-2: while a reader exists, nothing is mapped or unmapped, so its slices stay valid.
 //!
 //! The state machine is locked before a reader is created (LOCKS-1). A value must be read under the
@@ -27,12 +30,11 @@ use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::os::unix::fs::MetadataExt;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Once, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Instant;
 
 use memmap2::{Advice, MmapOptions, MmapRaw};
-use quorate_log::{Disk, DiskError, segment_name, segment_number};
+use quorate_log::{Disk, DiskError, DiskErrorKind, segment_name, segment_number};
 use quorate_planted::test_assert;
 use quorate_store::{BytesError, CorruptValue, ValueAt};
 use rustix::fs::OFlags;
@@ -56,19 +58,27 @@ pub struct Segments {
     /// The origin of the times for [`Residency`].
     opened: Instant,
     table: RwLock<Table>,
+    unmapped_warning: Once,
 }
 
 #[derive(Debug, Default)]
 struct Table {
     /// Ordered by number.
-    mappings: Vec<Mapping>,
+    segments: Vec<Segment>,
+}
+
+#[derive(Debug)]
+struct Segment {
+    number: u32,
+    /// The inode of the file, since another file may have its name by now.
+    inode: u64,
+    bytes: u64,
+    /// `None` if the file could not be mapped.
+    mapping: Option<Mapping>,
 }
 
 #[derive(Debug)]
 struct Mapping {
-    number: u32,
-    /// The inode of the mapped file, since another file may have its name by now.
-    inode: u64,
     /// Shared with threads that load its pages, which must not lock the table meanwhile.
     map: Arc<MmapRaw>,
     residency: Residency,
@@ -85,8 +95,12 @@ impl Segments {
     /// If a system call fails.
     pub fn open(disk: &FsDisk) -> Result<Arc<Self>, DiskError> {
         sigbus::install();
-        let segments =
-            Self { disk: disk.untimed(), opened: Instant::now(), table: RwLock::default() };
+        let segments = Self {
+            disk: disk.untimed(),
+            opened: Instant::now(),
+            table: RwLock::default(),
+            unmapped_warning: Once::new(),
+        };
         for number in disk.list()?.iter().filter_map(|name| segment_number(name)) {
             segments.map(number);
         }
@@ -98,10 +112,9 @@ impl Segments {
         &self.disk
     }
 
-    /// The length of a segment, in bytes; 0 if it is not mapped.
+    /// The length of a segment, in bytes; 0 if there is none with this number.
     pub(crate) fn segment_bytes(&self, number: u32) -> u64 {
-        let table = self.table();
-        table.find(number).map_or(0, |at| table.mappings[at].map.len() as u64)
+        self.table().get(number).map_or(0, |segment| segment.bytes)
     }
 
     /// A blocking reader, for bounded work: the log thread waits until it is dropped (SEGMENTS-2).
@@ -149,7 +162,7 @@ impl Segments {
                     let _ = map.advise_range(Advice::WillNeed, offset, read.len as usize);
                 }
             }
-            let bytes = self.read(*span);
+            let bytes = or_empty(*span, self.read_unless_freed(*span));
             if bytes.len() == span.len as usize {
                 // After an error, the next reader only has to fetch the span again.
                 let _ = self.populate(*span);
@@ -170,7 +183,7 @@ impl Segments {
     /// The mapping of a span that is not in memory.
     fn mapping_if_cold(&self, span: ValueAt) -> Option<Arc<MmapRaw>> {
         let table = self.table();
-        let Mapping { map, residency, .. } = &table.mappings[table.find(span.segment).ok()?];
+        let Mapping { map, residency, .. } = table.get(span.segment)?.mapping.as_ref()?;
         let offset = span.offset as usize;
         let len = span.len as usize;
         let now_ms = self.opened.elapsed().as_millis() as u64;
@@ -184,64 +197,76 @@ impl Segments {
         // The reader is a temporary, so the table is unlocked again after this statement.
         let resident = self.reader(thread).bytes(span).map(<[u8]>::to_vec);
         match resident {
-            Err(BytesError::NotResident) => Ok(self.read(span)),
+            Err(BytesError::NotResident) => Ok(or_empty(span, self.read_unless_freed(span))),
             result => result,
         }
     }
 
-    fn read(&self, cold: ValueAt) -> Vec<u8> {
+    fn read(&self, cold: ValueAt) -> Result<Vec<u8>, DiskError> {
         let mut bytes = vec![0; cold.len as usize];
-        let read = self.disk.read_at(&segment_name(cold.segment), cold.offset.into(), &mut bytes);
-        let count = read.unwrap_or_else(|error| {
-            tracing::error!(%error, offset = cold.offset, "cannot read a value");
-            0
-        });
+        let count =
+            self.disk.read_at(&segment_name(cold.segment), cold.offset.into(), &mut bytes)?;
         bytes.truncate(count);
-        bytes
+        Ok(bytes)
     }
 
-    /// Maps the file of a segment, in place of an older file with the same number.
+    /// Reads a span without a lock on the table, so its segment may have been freed. The result is
+    /// then empty, and the reader's next attempt finds the value at its new location.
+    fn read_unless_freed(&self, cold: ValueAt) -> Result<Vec<u8>, DiskError> {
+        let error = match self.read(cold) {
+            Err(error) if error.kind == DiskErrorKind::NotFound => error,
+            result => return result,
+        };
+        if self.table().get(cold.segment).is_some() { Err(error) } else { Ok(Vec::new()) }
+    }
+
+    /// Adds the file of a segment, in place of an older file with the same number, and maps it if
+    /// possible.
     pub(super) fn map(&self, number: u32) {
-        let name = segment_name(number);
-        let mapped = self.disk.open_file(&name, OFlags::RDONLY).and_then(|file| {
-            let map = MmapOptions::new().map_raw_read_only(&file)?;
-            Ok((file.metadata()?.ino(), map))
-        });
-        let (inode, map) = match mapped {
-            Ok(mapped) => mapped,
+        let file = segment_name(number);
+        let stat = match self.disk.stat(&file) {
+            Ok(stat) => stat,
             Err(error) => {
-                tracing::error!(file = name, %error, "cannot map a segment");
+                tracing::error!(file, %error, "cannot find a segment");
                 return;
             }
         };
-        let mapping = Mapping {
-            number,
-            inode,
-            _watched: sigbus::watch(map.as_ptr().addr(), map.len(), number),
-            residency: Residency::new(map.len()),
-            map: Arc::new(map),
-        };
+        let mapping = self.try_map(number);
+        if let Err(error) = &mapping {
+            self.unmapped_warning.call_once(|| {
+                tracing::warn!(file, %error, "cannot map a segment, so reads will be slower");
+            });
+        }
+        let bytes = u64::try_from(stat.st_size).unwrap_or(0);
+        let segment = Segment { number, inode: stat.st_ino, bytes, mapping: mapping.ok() };
         let mut table = self.table_mut();
         match table.find(number) {
             // The segment was mapped when `Segments` was opened, but its file was created again.
-            Ok(at) => table.mappings[at] = mapping,
-            Err(at) => table.mappings.insert(at, mapping),
+            Ok(at) => table.segments[at] = segment,
+            Err(at) => table.segments.insert(at, segment),
         }
         test_assert!(
-            table.mappings.is_sorted_by(|a, b| a.number < b.number),
-            "SEGMENTS-1: `find` needs one mapping for each segment, in order"
+            table.segments.is_sorted_by(|a, b| a.number < b.number),
+            "SEGMENTS-1: `find` needs each segment once, in order"
         );
+    }
+
+    fn try_map(&self, number: u32) -> io::Result<Mapping> {
+        let file = self.disk.open_file(&segment_name(number), OFlags::RDONLY)?;
+        let map = MmapOptions::new().map_raw_read_only(&file)?;
+        Ok(Mapping {
+            _watched: sigbus::watch(map.as_ptr().addr(), map.len(), number),
+            residency: Residency::new(map.len()),
+            map: Arc::new(map),
+        })
     }
 
     /// Maps a segment unless this very file is mapped. The journal creates segments, and replaces
     /// those of an earlier run that are incomplete or have another length.
     pub(super) fn ensure_mapped(&self, number: u32) {
         let inode = self.inode(number).ok();
-        let is_mapped = {
-            let table = self.table();
-            let at = table.find(number);
-            at.is_ok_and(|at| Some(table.mappings[at].inode) == inode)
-        };
+        let is_mapped =
+            self.table().get(number).is_some_and(|segment| Some(segment.inode) == inode);
         if !is_mapped {
             self.map(number);
         }
@@ -249,9 +274,9 @@ impl Segments {
 
     /// Unmaps the files that the journal has removed or replaced, which frees their disk space.
     pub(crate) fn unmap_removed(&self) {
-        let identify = |mapping: &Mapping| (mapping.number, mapping.inode);
+        let identify = |segment: &Segment| (segment.number, segment.inode);
         // Copy the list, so that the table is not locked during the system calls below.
-        let mapped: Vec<(u32, u64)> = self.table().mappings.iter().map(identify).collect();
+        let mapped: Vec<(u32, u64)> = self.table().segments.iter().map(identify).collect();
         let is_removed = |(number, inode): &(u32, u64)| match self.inode(*number) {
             Ok(current) => current != *inode,
             // After any other error the file may still exist, and readers may need it.
@@ -262,15 +287,14 @@ impl Segments {
     }
 
     fn inode(&self, number: u32) -> io::Result<u64> {
-        let file = self.disk.open_file(&segment_name(number), OFlags::RDONLY)?;
-        Ok(file.metadata()?.ino())
+        Ok(self.disk.stat(&segment_name(number))?.st_ino)
     }
 
     /// Unmaps freed segments, once no reader may hold a slice of them.
     pub(super) fn unmap(&self, freed: &[u32]) {
         let mut table = self.table_mut();
-        let is_freed = |mapping: &mut Mapping| freed.contains(&mapping.number);
-        let gone: Vec<Mapping> = table.mappings.extract_if(.., is_freed).collect();
+        let is_freed = |segment: &mut Segment| freed.contains(&segment.number);
+        let gone: Vec<Segment> = table.segments.extract_if(.., is_freed).collect();
         // Unmap without the lock, so that readers do not wait for the system call.
         drop(table);
         drop(gone);
@@ -284,6 +308,14 @@ impl Segments {
         // The table is consistent at every moment, even after a panic.
         self.table.write().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Logs a failed read. The empty result fails the value's checksum.
+fn or_empty(span: ValueAt, read: Result<Vec<u8>, DiskError>) -> Vec<u8> {
+    read.unwrap_or_else(|error| {
+        tracing::error!(%error, offset = span.offset, "cannot read a value");
+        Vec::new()
+    })
 }
 
 /// The reads for these spans, in their order. Spans that follow each other without a whole page in
@@ -315,7 +347,11 @@ fn covers(read: &ValueAt, span: &ValueAt) -> bool {
 
 impl Table {
     fn find(&self, number: u32) -> Result<usize, usize> {
-        self.mappings.binary_search_by_key(&number, |mapping| mapping.number)
+        self.segments.binary_search_by_key(&number, |segment| segment.number)
+    }
+
+    fn get(&self, number: u32) -> Option<&Segment> {
+        self.find(number).ok().map(|at| &self.segments[at])
     }
 }
 
@@ -339,7 +375,7 @@ impl Reader<'_> {
     pub(crate) fn value(&self, span: ValueAt) -> Result<Cow<'_, [u8]>, BytesError> {
         match self.bytes(span) {
             Err(BytesError::NotResident) if self.fetched.is_none() => {
-                Ok(Cow::Owned(self.segments.read(span)))
+                Ok(Cow::Owned(or_empty(span, self.segments.read(span))))
             }
             result => result.map(Cow::Borrowed),
         }
@@ -354,23 +390,22 @@ impl Reader<'_> {
     /// [`BytesError`].
     #[inline]
     pub(crate) fn bytes(&self, span: ValueAt) -> Result<&[u8], BytesError> {
-        let at = self.table.find(span.segment);
-        let Mapping { map, residency, .. } =
-            &self.table.mappings[at.or(Err(BytesError::Missing))?];
+        let segment = self.table.get(span.segment).ok_or(BytesError::Missing)?;
         let offset = span.offset as usize;
         let len = span.len as usize;
-        if offset + len > map.len() {
+        if (offset + len) as u64 > segment.bytes {
             return Err(BytesError::Missing);
         }
         // Prefer a fetched copy. Its pages may already be evicted again, and the read must finish.
         if let Some(bytes) = self.fetched.and_then(|fetched| fetched.get(&span)) {
             return Ok(bytes);
         }
-        if !residency.contains(map, offset, len, self.recent_time_ms()) {
-            if self.fetched.is_some() {
-                self.cold.borrow_mut().insert(span);
-            }
-            return Err(BytesError::NotResident);
+        let Some(Mapping { map, residency, .. }) = &segment.mapping else {
+            return Err(self.note_cold(span));
+        };
+        if offset + len > map.len() || !residency.contains(map, offset, len, self.recent_time_ms())
+        {
+            return Err(self.note_cold(span));
         }
         #[allow(unsafe_code)]
         // SAFETY: The range lies within the mapping, which lives as long as `self` locks the table:
@@ -384,6 +419,13 @@ impl Reader<'_> {
         // tail and rewrites the last batch (with the same bytes) before there is a reader. The
         // directory's lock keeps other processes out.
         Ok(unsafe { std::slice::from_raw_parts(map.as_ptr().add(offset), len) })
+    }
+
+    fn note_cold(&self, span: ValueAt) -> BytesError {
+        if self.fetched.is_some() {
+            self.cold.borrow_mut().insert(span);
+        }
+        BytesError::NotResident
     }
 
     /// The time, as of a few spans ago. It must advance, because this reader may have been blocked.
@@ -484,6 +526,15 @@ mod tests {
         assert_eq!(segments.reader(Unlocked::for_test()).bytes(span(3, 0, 1)), Ok(&[0][..]));
         segments.ensure_mapped(3);
         assert_eq!(segments.reader(Unlocked::for_test()).bytes(span(3, 16_383, 1)), Ok(&[7][..]));
+    }
+
+    #[test]
+    fn a_load_from_a_segment_that_was_freed_meanwhile_is_no_error() {
+        let (_directory, _, segments) = directory_with(3);
+        segments.disk.remove(&segment_name(3)).unwrap();
+        assert!(segments.read_unless_freed(span(3, 0, 1)).is_err(), "it is still needed");
+        segments.unmap(&[3]);
+        assert_eq!(segments.read_unless_freed(span(3, 0, 1)), Ok(Vec::new()));
     }
 
     fn segment_bytes() -> u64 {

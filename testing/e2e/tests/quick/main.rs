@@ -32,4 +32,6 @@ mod shutdown;
 mod small_site;
 mod startup;
 mod undo;
+#[cfg(target_os = "linux")]
+mod unmappable;
 mod websocket;

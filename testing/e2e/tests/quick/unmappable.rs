@@ -1,0 +1,38 @@
+//! A member that cannot map its files, because a preloaded library refuses that.
+
+use std::fs;
+use std::process::Command;
+
+use quorate_testkit::{Member, base64, run, start_all};
+use serde_json::json;
+
+fn refuse_mappings(member: &mut Member) {
+    fs::write(member.path("map.c"), include_str!("unmappable.c")).expect("a writable directory");
+    let mut cc = Command::new("cc");
+    cc.args(["-shared", "-fPIC", "-o", "map.so", "map.c"]);
+    run(cc.current_dir(member.path(""))).success();
+    let library = member.path("map.so").display().to_string();
+    member.variables.insert("LD_PRELOAD", library);
+}
+
+#[test]
+fn values_are_read_without_a_mapping() {
+    let [mut member] = Member::group();
+    refuse_mappings(&mut member);
+    let [mut member] = start_all([member], &[]);
+    member.process().wait_for_log("cannot map a segment");
+    let old = "o".repeat(100);
+    let new = "n".repeat(100);
+    member.put("key", &old);
+    // Applying and replaying this transaction read the old value.
+    let compare = json!({"key": base64("key"), "target": "VALUE", "value": base64(&old)});
+    let put = json!({"request_put": {"key": base64("key"), "value": base64(&new)}});
+    member.call("kv/txn", json!({"compare": [compare], "success": [put]}));
+    assert_eq!(member.get("key").as_ref(), Some(&new));
+    member.kill();
+    member.restart();
+    member.wait_ready();
+    assert_eq!(member.get("key"), Some(new));
+    let snapshot = member.path("snapshot").display().to_string();
+    member.ctl(&["snapshot", "save", &snapshot]).success();
+}
