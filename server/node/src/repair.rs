@@ -5,6 +5,7 @@
 //! to the log. The corrupt bytes are never read again.
 //!
 //! VALUE-1: a replacement is byte for byte the value that was written (P6).
+//! VALUE-2: a read repairs each value at most once. It fails if the replacement is corrupt, too.
 
 use std::sync::Arc;
 use std::time::Instant;

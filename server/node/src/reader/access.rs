@@ -203,23 +203,26 @@ impl Reader {
         mut attempt: impl FnMut(&StateMachine, &dyn Values) -> Result<T, E>,
     ) -> Poll<Result<T, E>> {
         loop {
-            let mut may_repair = true;
             if let Some(repairing) = &mut waits.repairing {
-                may_repair = ready!(Pin::new(repairing).poll(context)).unwrap_or(false);
+                // The next attempt shows whether the repair has helped.
+                let _ = ready!(Pin::new(repairing).poll(context));
                 waits.repairing = None;
             }
             if self.base.state.gate.must_wait(context) {
                 return Poll::Pending;
             }
-            match ready!(waits.poll(context, &self.base.state, &mut attempt)) {
-                // After a failed repair, read once more and return that result instead of looping.
-                (Err(_), Some(corrupt)) if may_repair => {
-                    let repairer = self.repairer.clone();
-                    waits.repairing =
-                        Some(tokio::spawn(async move { repairer.repair_value(&corrupt).await }));
-                }
-                (result, _) => return Poll::Ready(result),
+            let (result, corrupt) = ready!(waits.poll(context, &self.base.state, &mut attempt));
+            if result.is_err()
+                && let Some(corrupt) = corrupt
+                && waits.repairs.insert((corrupt.key.clone(), corrupt.revision))
+            {
+                let repairer = self.repairer.clone();
+                waits.repairing =
+                    Some(tokio::spawn(async move { repairer.repair_value(&corrupt).await }));
+                continue;
             }
+            waits.repairs.clear();
+            return Poll::Ready(result);
         }
     }
 

@@ -1,13 +1,14 @@
 //! Reads values from the mapped log without blocking connection tasks on the disk.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use quorate_member::StateMachine;
-use quorate_store::{BytesError, CorruptValue, ValueAt, Values};
+use quorate_store::{BytesError, CorruptValue, Key, Revision, ValueAt, Values};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -47,6 +48,8 @@ pub struct Waits {
     fetching: Option<Load>,
     /// Fetches a corrupt value from other members.
     pub(super) repairing: Option<JoinHandle<bool>>,
+    /// The key and revision of each value whose repair this read has started (VALUE-2).
+    pub(super) repairs: BTreeSet<(Key, Revision)>,
 }
 
 /// The result of a read, and the corrupt value that made it fail, if any.
