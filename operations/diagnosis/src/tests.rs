@@ -160,6 +160,12 @@ fn a_member_that_rejects_writes_has_one_finding() {
             "m2 is using 101%",
         ),
         (
+            |site| site.status(2).is_out_of_inodes = true,
+            Check::FreeDiskSpace,
+            Error,
+            "no free inodes",
+        ),
+        (
             |site| {
                 site.status(2).is_disk_short = true;
                 site.report.alarms.push(Alarm {
@@ -206,6 +212,7 @@ fn a_member_at_risk_has_one_warning() {
         (|site| site.status(2).keys_memory_bytes = 81, Check::Memory, Warning, "m2 is using 81%"),
         (|site| site.status(2).db_size_in_use = 81, Check::Quota, Warning, "81% of its 100 B"),
         (|site| site.status(2).evicted_connections = 3, Check::Connections, Warning, "closed 3"),
+        (|site| site.status(2).repaired_values = 2, Check::Corruption, Warning, "values 2 times"),
         (|site| site.member(2).clock_ahead_ms = -1_500, Check::Clocks, Warning, "1.5 s behind"),
         (
             |site| site.status(2).certificates[0].days_left = 29,

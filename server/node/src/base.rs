@@ -1,6 +1,7 @@
 //! The lowest parts of a member, which all the others share.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use quorate_member::Member;
 use quorate_net::tls::Tls;
@@ -10,6 +11,7 @@ use crate::inbox::Inbox;
 use crate::leader::Leadership;
 use crate::links::Links;
 use crate::member::SharedMember;
+use crate::mutex::Mutex;
 use crate::process::Process;
 use crate::published::Published;
 use crate::space::Space;
@@ -30,6 +32,8 @@ pub(crate) struct Base {
     pub(crate) links: Arc<Links>,
     pub(crate) tls: Arc<Tls>,
     pub(crate) unrepaired: Arc<Unrepaired>,
+    /// When a corrupt value was last repaired.
+    pub(crate) last_repair: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Base {
@@ -62,6 +66,7 @@ impl Base {
             links: Arc::default(),
             tls,
             unrepaired: Arc::default(),
+            last_repair: Arc::default(),
         })
     }
 }

@@ -4,6 +4,7 @@
 //! The message is that of the API, so members of different versions can read it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -69,6 +70,7 @@ struct DiskUsage {
     measuring: Arc<tokio::sync::Mutex<()>>,
     directory_bytes: Mutex<Option<u64>>,
     free_bytes: Mutex<Option<u64>>,
+    is_out_of_inodes: AtomicBool,
     moved: Mutex<Vec<MovedDirectory>>,
 }
 
@@ -129,6 +131,7 @@ impl Inspector {
                 .map(|(path, bytes)| MovedDirectory { path: path.display().to_string(), bytes });
             let moved = moved.collect();
             *usage.moved.lock() = moved;
+            usage.is_out_of_inodes.store(space.is_out_of_inodes(), Relaxed);
             (space.directory_bytes(), space.free_bytes())
         };
         self.disk_usage.clone().update(measure).await;
@@ -315,6 +318,8 @@ impl Inspector {
             settings: self.settings(),
             disconnected_voters,
             defrag: self.defrag_status(),
+            repaired_values: self.repaired_values(),
+            is_out_of_inodes: self.disk_usage.is_out_of_inodes.load(Relaxed),
         }
     }
 
@@ -340,6 +345,12 @@ impl Inspector {
         let network = &self.base.process.metrics().network;
         let is_recent = network.eviction_age().is_some_and(|age| age < Duration::from_hours(1));
         if is_recent { network.connections_evicted.get() } else { 0 }
+    }
+
+    fn repaired_values(&self) -> u64 {
+        let last_repair = *self.base.last_repair.lock();
+        let is_recent = last_repair.is_some_and(|time| time.elapsed() < Duration::from_hours(1));
+        if is_recent { self.base.process.metrics().values_repaired.get() } else { 0 }
     }
 
     fn certificates(&self, now_ms: u64) -> Vec<Certificate> {

@@ -69,6 +69,7 @@ impl Repairer {
         let is_repaired = put.is_ok_and(|put| put.is_some());
         if is_repaired {
             self.base.process.metrics().values_repaired.increment();
+            *self.base.last_repair.lock() = Some(Instant::now());
             tracing::warn!(
                 key,
                 revision,

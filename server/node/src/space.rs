@@ -76,6 +76,10 @@ impl Space {
         self.disk.free_bytes()
     }
 
+    pub(crate) fn is_out_of_inodes(&self) -> bool {
+        self.disk.is_out_of_inodes()
+    }
+
     /// Whether the disk ran out of space and has not recovered since.
     pub(super) fn is_low_on_space(&self) -> bool {
         self.reserve().is_some_and(|reserve| reserve.is_low_on_space)

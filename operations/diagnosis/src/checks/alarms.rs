@@ -59,12 +59,19 @@ const CORRUPT_BY_CLIENT: (&str, &str) = (
      agree, run `quoratectl alarm disarm` to allow writes again",
 );
 
+pub(super) const FREE_INODES: &str = "delete unneeded files of other programs on the data volume \
+    (`df -i` shows its inodes), or expand it; the member then recovers automatically";
+
 fn no_space(by: AlarmBy, status: Option<&MemberStatus>) -> (&'static str, &'static str) {
     // The alarm does not record which resource ran out, but the member's status does.
     match (by, status) {
         (AlarmBy::Client, _) => (
             "a client raised this alarm, so writes that need space are rejected",
             "run `quoratectl alarm disarm` to allow writes again",
+        ),
+        (AlarmBy::Member, Some(status)) if status.is_disk_short && status.is_out_of_inodes => (
+            "the file system has no free inodes, so writes that need space are rejected",
+            FREE_INODES,
         ),
         (AlarmBy::Member, Some(status)) if status.is_disk_short => (
             "the disk is full, so writes that need space are rejected",

@@ -3,6 +3,7 @@
 use quorate_proto::inspect::{Certificate, Finding, Member, MemberStatus, Severity};
 use quorate_proto::size::size;
 
+use super::alarms::FREE_INODES;
 use super::work;
 use crate::cluster::Cluster;
 use crate::finding::Check;
@@ -38,6 +39,7 @@ impl Report<'_> {
             self.quarantine(),
             self.cut_off(),
             self.corrupt_values(),
+            self.repeated_repairs(),
             self.slow_disk(),
             self.free_disk_space(),
             self.memory(),
@@ -104,6 +106,20 @@ impl Report<'_> {
         Some(Check::Corruption.finding(Severity::Error, problem, action))
     }
 
+    /// A single repair may be bad luck.
+    fn repeated_repairs(&self) -> Option<Finding> {
+        let count = self.status.repaired_values;
+        (count > 1).then(|| {
+            let problem = format!(
+                "{} has repaired corrupt values {count} times, most recently within the last hour",
+                self.name
+            );
+            let action = "check this member's disk, file system and memory. Its log names the \
+                          files and offsets";
+            Check::Corruption.warning(problem, action)
+        })
+    }
+
     fn slow_disk(&self) -> Option<Finding> {
         let syncs = self.status.slow_syncs?;
         let problem = format!(
@@ -122,6 +138,11 @@ impl Report<'_> {
 
     fn free_disk_space(&self) -> Option<Finding> {
         let status = self.status;
+        if status.is_out_of_inodes {
+            let problem = format!("the file system on {} has no free inodes", self.name);
+            let finding = Check::FreeDiskSpace.finding(Severity::Error, problem, FREE_INODES);
+            return (!self.has_space_alarm()).then_some(finding);
+        }
         let action = "delete keys and compact, free up space on the data volume, or expand the \
                       volume. When the disk is full, history is compacted early; if that is not \
                       enough, writes are rejected";

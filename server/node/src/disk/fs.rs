@@ -109,6 +109,18 @@ impl FsDisk {
         Ok(self.list()?.iter().map(size).sum())
     }
 
+    /// Whether the file system has free space, but too few inodes for the next files.
+    pub(crate) fn is_out_of_inodes(&self) -> bool {
+        const MIN_INODES: u64 = 4;
+        const MIN_BYTES: u64 = 1 << 20;
+        let Ok(stats) = rustix::fs::fstatvfs(&self.shared.directory) else {
+            return false;
+        };
+        // btrfs reports no inodes at all, and XFS derives the free ones from the free space.
+        let has_space = stats.f_bavail * stats.f_frsize >= MIN_BYTES;
+        stats.f_files > 0 && stats.f_favail < MIN_INODES && has_space
+    }
+
     /// Logs once if its path no longer leads to the directory: the operator needs to know before
     /// the next start.
     pub fn note_if_moved(&self) {

@@ -36,3 +36,21 @@ fn values_are_read_without_a_mapping() {
     let snapshot = member.path("snapshot").display().to_string();
     member.ctl(&["snapshot", "save", &snapshot]).success();
 }
+
+/// VALUE-2
+#[test]
+fn a_read_repairs_a_value_once_and_repeated_repairs_are_a_finding() {
+    /// As in the library.
+    const BAD_READ_BYTES: usize = 12_345;
+    let mut members = Member::group::<2>();
+    refuse_mappings(&mut members[1]);
+    let [intact, faulty] = start_all(members, &[]);
+    intact.put("key", &"v".repeat(BAD_READ_BYTES));
+    for reads in 1..=2 {
+        let error = faulty.try_call("kv/range", json!({"key": base64("key")})).unwrap_err();
+        assert!(error.contains("corrupt"), "{error}");
+        assert_eq!(faulty.metric("quorate_values_repaired_total"), Some(reads.into()));
+        let report = intact.ctl(&["doctor"]).text;
+        assert_eq!(report.contains("m1 has repaired corrupt values"), reads > 1, "{report}");
+    }
+}

@@ -69,6 +69,27 @@ fn fill_and_recover(kind: &str, is_copied: bool) -> Result<()> {
 }
 
 #[test]
+fn doctor_names_missing_inodes_as_the_cause_of_the_alarm() -> Result<()> {
+    use_own_mounts();
+    let [mut member] = Member::group();
+    let volume = member.path("volume");
+    fs::create_dir(&volume)?;
+    let _mount = Mount::new(&volume, &["-t", "tmpfs", "-o", "size=400m,nr_inodes=99", "tmpfs"])?;
+    member.start(&[&format!("--data-dir={}/data", volume.display())]);
+    member.wait_ready();
+    let mut files = 0;
+    wait_until("the finding", || {
+        while File::create(volume.join(files.to_string())).is_ok() {
+            files += 1;
+        }
+        let put = json!({"key": base64(files.to_string()), "value": base64("x".repeat(900_000))});
+        let _ = member.try_call("kv/put", put);
+        member.ctl(&["doctor"]).text.contains("alarm on m0: the file system has no free inodes")
+    });
+    Ok(())
+}
+
+#[test]
 fn deleting_keys_frees_a_full_xfs() -> Result<()> {
     fill_and_recover("xfs", false)
 }
