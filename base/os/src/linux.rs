@@ -29,10 +29,20 @@ pub use usage::{anonymous_bytes, usage};
 /// # Errors
 /// If the disk is full or fails.
 pub fn allocate(file: &File, len: u64) -> io::Result<()> {
+    if len == 0 {
+        return Ok(());
+    }
     match fallocate(file, FallocateFlags::empty(), 0, len) {
+        // XFS asks for free space even if the file has all its blocks.
+        Err(Errno::NOSPC | Errno::DQUOT) if is_allocated(file, len)? => Ok(()),
         Err(Errno::OPNOTSUPP) => extend_with_zeros(file, len),
         other => Ok(other?),
     }
+}
+
+fn is_allocated(file: &File, len: u64) -> io::Result<bool> {
+    let metadata = file.metadata()?;
+    Ok(metadata.len() >= len && metadata.blocks() * 512 >= metadata.len())
 }
 
 /// Makes reads of a file bypass the page cache. Their offsets, lengths and buffers must then be

@@ -33,7 +33,7 @@ pub trait Disk: Clone {
 
     /// Extends the file with zeros to `bytes` bytes, if it is shorter, and allocates the disk
     /// blocks: later writes to this range need no more space, except on a copy-on-write file
-    /// system.
+    /// system. Also fills holes, and succeeds on a full disk if there are none.
     fn allocate(&self, name: &str, bytes: u64) -> Result<(), DiskError>;
 
     /// Frees the space of a file beyond `bytes`, which is less than its length. A disk that cannot

@@ -21,6 +21,8 @@
 //! durable.
 //! RESERVE-2: the reserve is used only after the disk had no free space, until it is complete
 //! again.
+//! RESERVE-3: a file counts as reserved space only after this process has allocated its blocks. A
+//! copy of the directory may have holes instead.
 
 use alloc::format;
 use alloc::string::String;
@@ -72,6 +74,8 @@ pub struct Reserve<D> {
     has_old_files: bool,
     /// The files of earlier segments never become spares.
     first_reusable: u32,
+    /// Until the reserve is complete for the first time (RESERVE-3).
+    may_have_holes: bool,
 }
 
 /// The reserved space.
@@ -119,6 +123,7 @@ impl<D: Disk> Reserve<D> {
             is_low_on_space,
             has_old_files: true,
             first_reusable: 0,
+            may_have_holes: true,
         }
     }
 
@@ -206,7 +211,8 @@ impl<D: Disk> Reserve<D> {
             // A start cannot always tell whether such a block hides a batch (LOG-6).
             let is_bad = self.disk.has_bad_block(&segment);
             let is_reusable = *number >= self.first_reusable && !is_shared && !is_bad;
-            if fits && spare_count < max_spares && is_reusable {
+            let is_wanted = fits && spare_count < max_spares && is_reusable;
+            if is_wanted && fill_holes(&self.disk, &segment)? {
                 self.disk.rename(&segment, &free_name(&self.disk)?)?;
                 spare_count += 1;
             } else {
@@ -258,6 +264,9 @@ impl<D: Disk> Reserve<D> {
 
     fn try_fill(&mut self) -> Result<(), DiskError> {
         self.remove_others()?;
+        if self.may_have_holes {
+            self.allocate_spares()?;
+        }
         if !self.has_room() {
             self.release_spares()?;
         }
@@ -281,7 +290,30 @@ impl<D: Disk> Reserve<D> {
             check_overwrite(&self.disk, 2 * segment_bytes)?;
             spare_files.push(add_spare(&self.disk, self.segment_bytes)?);
         }
+        // Segments come last: unlike a spare, they cannot release their space for another write.
+        if self.may_have_holes {
+            self.allocate_last_segments()?;
+            self.may_have_holes = false;
+        }
         check_overwrite(&self.disk, segment_bytes)
+    }
+
+    /// Fills the holes of the spares, or removes those for which there is no space.
+    fn allocate_spares(&self) -> Result<(), DiskError> {
+        for name in self.disk.list()? {
+            if name.ends_with(SPARE) && !fill_holes(&self.disk, &name)? {
+                self.disk.remove(&name)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fills the holes of the segments that the journal may still write to.
+    fn allocate_last_segments(&self) -> Result<(), DiskError> {
+        for number in list_segments(&self.disk)?.into_iter().rev().take(2) {
+            allocate_all(&self.disk, &segment_name(number))?;
+        }
+        Ok(())
     }
 
     fn fill_checkpoint(&self) -> Result<(), DiskError> {
@@ -496,6 +528,22 @@ fn add_spare<D: Disk>(disk: &D, segment_bytes: u32) -> Result<String, DiskError>
         let _ = disk.remove(&name);
     }
     added.map(|()| name)
+}
+
+/// Allocates the blocks that a file lacks, without changing its length or contents.
+fn allocate_all<D: Disk>(disk: &D, name: &str) -> Result<(), DiskError> {
+    if planted!(TrustsLengthOfFile) {
+        return Ok(());
+    }
+    disk.allocate(name, disk.len(name)?)
+}
+
+/// As [`allocate_all`], but returns false if the disk is full.
+fn fill_holes<D: Disk>(disk: &D, name: &str) -> Result<bool, DiskError> {
+    match allocate_all(disk, name) {
+        Err(error) if error.kind == DiskErrorKind::Full => Ok(false),
+        result => result.map(|()| true),
+    }
 }
 
 fn is_spare(name: &str) -> bool {

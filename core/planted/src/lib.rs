@@ -164,6 +164,8 @@ bugs! {
     JudgesDiskSinceStart,
     /// A member assumes that overwriting needs no free space, even with copy-on-write.
     TrustsAllocatedBlocks,
+    /// A member assumes that a file has blocks for its whole length, even in a copied directory.
+    TrustsLengthOfFile,
     /// The closed connections of a link that keeps returning count as a dead process.
     TrustsFlappingLink,
     /// A leader answers reads before it has committed an entry of its own term.

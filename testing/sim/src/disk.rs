@@ -24,6 +24,9 @@ use crate::rng::Rng;
 /// The unit in which data becomes unreadable, in bytes.
 pub const BLOCK_BYTES: usize = 4096;
 
+/// The unit of a hole, in bytes. It is short, as the simulator's segments are.
+const HOLE_BYTES: usize = 512;
+
 /// Which unsynced writes survive a power failure.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Crash {
@@ -86,6 +89,8 @@ struct File {
     /// The parts that cannot be read.
     bad_blocks: Vec<Range<usize>>,
     has_failed_read: Cell<bool>,
+    /// The offsets of the parts that take no space.
+    holes: BTreeSet<usize>,
 }
 
 /// A file that was created, renamed or removed.
@@ -144,14 +149,35 @@ impl SimDisk {
         self.0.borrow_mut().overstated_bytes = bytes;
     }
 
-    /// Total size of all files that have a name.
+    /// Turns the zeros in all files into holes, as a sparse copy of the directory does.
+    pub fn punch_holes(&self) {
+        for file in &mut self.0.borrow_mut().files {
+            for (index, part) in file.content.chunks(HOLE_BYTES).enumerate() {
+                if part == [0; HOLE_BYTES] {
+                    file.holes.insert(index * HOLE_BYTES);
+                }
+            }
+        }
+    }
+
+    /// Whether a part of this file takes no space.
+    pub fn has_holes(&self, name: &str) -> bool {
+        self.0.borrow().file(name).is_some_and(|file| !file.holes.is_empty())
+    }
+
+    /// Total size of all files that have a name, without their holes.
     pub fn used_bytes(&self) -> u64 {
         self.0.borrow().used_bytes()
     }
 
-    fn full_unless_fits(&self, name: &str, bytes: u64) -> Result<(), DiskError> {
-        let length = self.0.borrow().file(name).map_or(0, |file| file.content.len());
-        self.require_free(name, bytes.saturating_sub(length as u64))
+    /// The space that a file needs to have blocks for this range, in bytes.
+    fn missing_bytes(&self, name: &str, range: Range<u64>) -> u64 {
+        let state = self.0.borrow();
+        let Some(file) = state.file(name) else {
+            return range.end;
+        };
+        let holes = file.holes.iter().filter(|hole| overlaps_hole(&range, **hole)).count();
+        range.end.saturating_sub(file.content.len() as u64) + (holes * HOLE_BYTES) as u64
     }
 
     fn require_free(&self, name: &str, more: u64) -> Result<(), DiskError> {
@@ -226,6 +252,7 @@ impl SimDisk {
         }
         for (file, before) in after.files.iter_mut().zip(&state.files) {
             file.bad_blocks.clone_from(&before.bad_blocks);
+            file.holes.clone_from(&before.holes);
         }
         Self(Rc::new(RefCell::new(after)))
     }
@@ -368,7 +395,8 @@ impl Disk for SimDisk {
     }
 
     fn write_at(&self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        self.full_unless_fits(name, offset + bytes.len() as u64)?;
+        let range = offset..offset + bytes.len() as u64;
+        self.require_free(name, self.missing_bytes(name, range.clone()))?;
         if self.is_copy_on_write(name) {
             self.require_free(name, bytes.len() as u64)?;
         }
@@ -378,15 +406,21 @@ impl Disk for SimDisk {
             overwrite(&mut file.content, offset, bytes);
             let end = offset + bytes.len();
             (file.bad_blocks).retain(|block| block.start < offset || end < block.end);
+            file.holes.retain(|hole| !overlaps_hole(&range, *hole));
             file.unsynced.push((offset, bytes.to_vec()));
             Some(())
         })
     }
 
     fn allocate(&self, name: &str, bytes: u64) -> Result<(), DiskError> {
-        self.full_unless_fits(name, bytes)?;
+        let missing_bytes = self.missing_bytes(name, 0..bytes);
+        if missing_bytes == 0 {
+            return self.look("allocate", name, |_| ());
+        }
+        self.require_free(name, missing_bytes)?;
         self.effect("allocate", name, |state, _| {
             let file = &mut state.files[*state.names.get(name)?];
+            file.holes.retain(|hole| !overlaps_hole(&(0..bytes), *hole));
             let len = file.content.len();
             let bytes = usize::try_from(bytes).expect("simulated files are small");
             if len < bytes {
@@ -402,7 +436,9 @@ impl Disk for SimDisk {
         self.effect("truncate", name, |state, _| {
             let file = &mut state.files[*state.names.get(name)?];
             file.content.truncate(usize::try_from(bytes).expect("simulated files are small"));
-            *file = File::new(std::mem::take(&mut file.content));
+            let mut holes = std::mem::take(&mut file.holes);
+            holes.retain(|hole| hole + HOLE_BYTES <= file.content.len());
+            *file = File { holes, ..File::new(std::mem::take(&mut file.content)) };
             Some(())
         })
     }
@@ -475,7 +511,7 @@ impl State {
 
     fn used_bytes(&self) -> u64 {
         let files = self.names.values().map(|file| &self.files[*file]);
-        files.map(|file| file.content.len() as u64).sum()
+        files.map(File::used_bytes).sum()
     }
 
     fn change(&mut self, file: usize, from: Option<&str>, to: Option<&str>) {
@@ -504,6 +540,10 @@ impl File {
         Self { durable: content.clone(), content, ..Self::default() }
     }
 
+    fn used_bytes(&self) -> u64 {
+        self.content.len().saturating_sub(self.holes.len() * HOLE_BYTES) as u64
+    }
+
     /// DISK-1: each sector contains a prefix of the writes to it.
     fn torn(&self, sector_bytes: usize, rng: &mut Rng) -> Vec<u8> {
         let mut torn = self.durable.clone();
@@ -522,6 +562,10 @@ impl File {
         }
         torn
     }
+}
+
+fn overlaps_hole(range: &Range<u64>, hole: usize) -> bool {
+    range.start < (hole + HOLE_BYTES) as u64 && (hole as u64) < range.end
 }
 
 /// The part of a write that is within a sector.

@@ -80,7 +80,7 @@ pub(crate) fn small_site(seed: u64, trace: Trace) -> Tally {
     match (seed % KINDS) as usize {
         kind @ 0..8 => SITE_SCRIPTS[kind](ClusterPlan::draw(seed), trace).1.tally,
         8 => SITE_SCRIPTS[0](ClusterPlan::draw(seed), trace).1.tally,
-        9 => copy_on_write(plan).tally,
+        9 => sudden_full_disk(plan, VOLUMES[(seed / KINDS) as usize % VOLUMES.len()]).tally,
         10 | 11 => {
             // Some values do not fit into the first segments.
             plan.min_segment_bytes = Some(1 << 10);
@@ -216,15 +216,32 @@ pub fn reserve_used_up(plan: Plan) -> MemberStats {
     world.stats
 }
 
-/// Another program takes all free space of a copy-on-write file system at once.
+/// Why the length of a file does not guarantee that it can be overwritten.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Volume {
+    CopyOnWrite,
+    /// The member continues with a copy of its directory, which has holes (RESERVE-3).
+    SparseCopy,
+}
+
+const VOLUMES: [Volume; 2] = [Volume::CopyOnWrite, Volume::SparseCopy];
+
+/// Another program takes all free space at once.
 ///
 /// # Panics
 /// If the member stops instead of raising the alarm.
-fn copy_on_write(plan: Plan) -> MemberStats {
+fn sudden_full_disk(plan: Plan, volume: Volume) -> MemberStats {
     let sizes = Plan { segment_bytes: 64 << 10, checkpoint_growth: 32 << 10, ..plan.clone() };
     let mut world = World::new(sizes, Trace::Silent);
-    world.node.disk.copy_on_write();
+    if volume != Volume::SparseCopy {
+        world.node.disk.copy_on_write();
+    }
     assert!(world.start() && world.run(plan.steps) && world.settle());
+    if volume == Volume::SparseCopy {
+        world.kill(Crash::Clean);
+        world.node.disk.punch_holes();
+        assert!(world.start() && world.settle());
+    }
     world.node.disk.set_capacity(world.node.disk.used_bytes());
     let is_low = (0..10_000).any(|_| {
         assert!(world.run(1), "ADMISSION-1: it stops before it is low on space");

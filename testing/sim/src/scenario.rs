@@ -213,6 +213,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::FollowsCrashLoop => (Sites, 3),
         Bug::PriorityUndoesTransfer => (Sites, 4),
         Bug::TrustsAllocatedBlocks => (Sites, 9),
+        Bug::TrustsLengthOfFile => (Sites, 25),
         Bug::TrustsHint => (Sites, 204),
         Bug::JudgesDiskSinceStart => (Sites, 7),
 

@@ -117,10 +117,7 @@ fn end_of_hole(file: &File, offset: u64) -> io::Result<u64> {
 fn fill_holes(disk: &FsDisk, name: &str) -> Result<bool, DiskError> {
     let allocate = || -> io::Result<()> {
         let file = disk.open_file(name, OFlags::RDWR)?;
-        match file.metadata()?.len() {
-            0 => Ok(()),
-            bytes => quorate_os::allocate(&file, bytes),
-        }
+        quorate_os::allocate(&file, file.metadata()?.len())
     };
     match allocate().map_err(|error| refused("allocate", name, &error)) {
         Err(error) if error.kind == DiskErrorKind::Full => Ok(false),

@@ -1,6 +1,6 @@
-//! A journal on a full copy-on-write file system.
+//! A journal on a full disk, where the length of a file guarantees no space.
 
-use quorate_log::{Config, CopiedValue, LogError};
+use quorate_log::{Batches, Config, CopiedValue, Disk as _, LogError, segment_name};
 use quorate_sim::disk::{Crash, SimDisk};
 
 use super::member::Member;
@@ -29,4 +29,57 @@ fn writes_use_up_the_reserve_although_the_disk_reports_free_space() {
     assert_eq!(journal.sync(), Err(LogError::Poisoned));
     let (_, state) = Member::open(&disk.survivors(Crash::Lost), config).unwrap();
     assert_eq!(state.recovered.moved.len(), written);
+}
+
+const CONFIG: Config = Config::fixed(16 << 10);
+
+/// A sparse copy of a directory that has a reserve, and has prepared segments up to `last`.
+fn sparse_copy(last: u32) -> SimDisk {
+    let disk = SimDisk::new();
+    let (Member { mut reserve, .. }, _) = Member::open(&disk, CONFIG).expect("the disk works");
+    for number in 2..=last {
+        reserve.prepare(number, Batches::Small).expect("the disk works");
+    }
+    reserve.fill().expect("the disk works");
+    let copy = disk.survivors(Crash::Lost);
+    copy.punch_holes();
+    copy
+}
+
+/// RESERVE-3
+#[test]
+fn a_start_allocates_the_spares_and_the_last_two_segments() {
+    let disk = sparse_copy(2);
+    let (Member { mut reserve, .. }, _) = Member::open(&disk, CONFIG).unwrap();
+    reserve.fill().unwrap();
+    for name in disk.list().unwrap() {
+        assert!(!disk.has_holes(&name), "{name}");
+    }
+}
+
+/// RESERVE-3
+#[test]
+fn a_freed_segment_is_allocated_before_it_becomes_a_spare() {
+    let disk = sparse_copy(3);
+    let (Member { mut reserve, .. }, _) = Member::open(&disk, CONFIG).unwrap();
+    reserve.fill().unwrap();
+    assert!(disk.has_holes(&segment_name(1)));
+    reserve.recycle(&[1]).unwrap();
+    assert!(disk.len("2.spare").is_ok() && !disk.has_holes("2.spare"));
+}
+
+/// RESERVE-3
+#[test]
+fn a_sparse_copy_starts_without_space_for_its_holes_and_reports_no_spare() {
+    let disk = sparse_copy(2);
+    disk.set_capacity(disk.used_bytes() + 4_096);
+    let (Member { mut reserve, .. }, _) = Member::open(&disk, CONFIG).unwrap();
+    reserve.fill().unwrap();
+    let state = reserve.state().unwrap();
+    assert!(state.is_low_on_space && state.segments == 0, "{state:?}");
+
+    disk.set_capacity(1 << 30);
+    reserve.fill().unwrap();
+    assert!(!reserve.state().unwrap().is_low_on_space);
+    assert!(!disk.has_holes(&segment_name(2)));
 }
