@@ -24,6 +24,10 @@ use crate::shared::{extend_with_zeros, set_open_file_limit};
 pub use memory::memory_limit_bytes;
 pub use usage::{anonymous_bytes, usage};
 
+const BTRFS: u32 = 0x9123_683e;
+/// The magic numbers of btrfs, ZFS and bcachefs.
+const COPY_ON_WRITE_FILE_SYSTEMS: [u32; 3] = [BTRFS, 0x2fc1_2fc1, 0xca45_1a4e];
+
 /// Allocates disk space for a file, and extends it with zeros to at least `len` bytes.
 ///
 /// # Errors
@@ -91,9 +95,8 @@ pub fn is_copy_on_write(file: &File) -> bool {
     }
     const FS_IOC_FIEMAP: u32 = 0xc020_660b;
     const FIEMAP_EXTENT_SHARED: u32 = 0x2000;
-    const FILE_SYSTEMS: [u32; 3] = [0x9123_683e, 0x2fc1_2fc1, 0xca45_1a4e];
 
-    if fstatfs(file).is_ok_and(|stats| FILE_SYSTEMS.contains(&(stats.f_type as u32))) {
+    if is_on(file, &COPY_ON_WRITE_FILE_SYSTEMS) {
         return true;
     }
     let mut map = Map { range: [0, u64::MAX], counts: [0, 0, 1024, 0], extents: [[0; 14]; 1024] };
@@ -101,6 +104,19 @@ pub fn is_copy_on_write(file: &File) -> bool {
     // SAFETY: The kernel writes only the header, and at most as many extents as that announces.
     let status = unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FIEMAP as _, &raw mut map) };
     status == 0 && map.extents.iter().any(|extent| extent[10] & FIEMAP_EXTENT_SHARED != 0)
+}
+
+/// Frees the space of removed files now. A copy-on-write file system would do that only at its next
+/// commit, which syncing the directory does not cause.
+pub fn commit_removals(directory: &File) {
+    if is_on(directory, &COPY_ON_WRITE_FILE_SYSTEMS) {
+        // The sync of each file still reports its own write errors.
+        let _ = rustix::fs::syncfs(directory);
+    }
+}
+
+fn is_on(file: &File, file_systems: &[u32]) -> bool {
+    fstatfs(file).is_ok_and(|stats| file_systems.contains(&(stats.f_type as u32)))
 }
 
 /// Whether an open file has no name any more.

@@ -188,3 +188,6 @@ pub fn evict(_file: &File) {}
 pub fn is_copy_on_write(_file: &File) -> bool {
     true
 }
+
+/// Does nothing: the file system frees the space of removed files in its own time.
+pub fn commit_removals(_directory: &File) {}

@@ -27,6 +27,7 @@ macro_rules! test_implementation {
                 os::allocate(file.as_file(), 2).unwrap();
                 os::start_writeback(file.as_file());
                 os::evict(file.as_file());
+                os::commit_removals(file.as_file());
                 let mut expected = b"abc".to_vec();
                 expected.resize(200_000, 0);
                 assert!(fs::read(file.path()).unwrap() == expected);

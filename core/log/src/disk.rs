@@ -76,6 +76,10 @@ pub trait Disk: Clone {
         None
     }
 
+    /// Waits briefly, and until the space of removed files can be used: some file systems free it
+    /// only with their next commit. Makes nothing durable.
+    fn wait_for_freed_space(&self) {}
+
     /// Whether overwriting a part of this file may take free space. May be slow.
     fn is_copy_on_write(&self, _name: &str) -> bool {
         false
@@ -107,6 +111,11 @@ pub struct DiskError {
     pub file: String,
     /// The system's error message.
     pub reason: String,
+}
+
+impl DiskError {
+    /// The operation of [`Disk::sync`] and [`Disk::sync_dir`], which must not be retried.
+    pub const SYNC: &'static str = "sync";
 }
 
 /// Returns `None` for a read that has failed because of a bad block.

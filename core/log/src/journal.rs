@@ -34,7 +34,10 @@ use crate::record::{
     encode_moved, encode_sealed,
 };
 use crate::replay::Tail;
-use crate::reserve::{Batches, check_overwrite, next_segment_bytes, prepare_segment, with_reserve};
+use crate::reserve::{
+    Batches, check_overwrite, next_segment_bytes, prepare_segment, release_for_overwrite,
+    with_reserve,
+};
 use crate::rewind::{self, SHORT_SEGMENT};
 use crate::segment::{Config, Header, end_write, longest_batch, seal_bytes, segment_name};
 
@@ -620,7 +623,7 @@ impl<D: Disk> Journal<D> {
         if self.is_low_on_space {
             // The margin is for the file system's metadata. The write may succeed even without it.
             let bytes = self.batch.len() as u64 + segment_bytes / 8;
-            let _ = with_reserve(&self.disk, 0, || check_overwrite(&self.disk, bytes));
+            release_for_overwrite(&self.disk, bytes);
         }
         // JOURNAL-2: an early return leaves the flag set. A failed sync is never retried, because
         // the kernel may have dropped the pages and would then report success.

@@ -23,6 +23,8 @@
 //! again.
 //! RESERVE-3: a file counts as reserved space only after this process has allocated its blocks. A
 //! copy of the directory may have holes instead.
+//! RESERVE-4: a write that finds the disk full is retried a limited number of times, even if nothing
+//! is left to release. A failed sync is never retried.
 
 use alloc::format;
 use alloc::string::String;
@@ -55,6 +57,10 @@ const ZEROS_PIECE: u32 = 256 << 10;
 /// The space for a checkpoint is released in this many steps. Another program that keeps filling
 /// the disk takes whatever is released but not used.
 const RELEASE_STEPS: u64 = 16;
+
+/// Retries of a write after the last release. btrfs may refuse a write although it has space, while
+/// another allocation is failing.
+const MAX_RETRIES: u32 = 10;
 
 const SPARE: &str = ".spare";
 const CHECKPOINT_SPARE: &str = "checkpoint.spare";
@@ -377,7 +383,10 @@ pub fn prepare_segment<D: Disk>(
     segment_bytes: u32,
     batches: Batches,
 ) -> Result<bool, DiskError> {
-    prepare(disk, directory, number, segment_bytes, batches, RESERVE_SEGMENTS, segment_bytes)
+    let act = || {
+        prepare(disk, directory, number, segment_bytes, batches, RESERVE_SEGMENTS, segment_bytes)
+    };
+    retry(disk, MAX_RETRIES, act(), &act)
 }
 
 /// As [`prepare_segment`], but allocates no space while there are more than `min_spares` spares,
@@ -452,26 +461,45 @@ fn is_reusable<D: Disk>(
 
 /// Runs an operation that needs space. While the disk is full, first releases the space reserved
 /// for a checkpoint, then spare segments, except `leave_segments` of them, and tries again. On XFS,
-/// even an empty file needs space.
+/// even an empty file needs space. After a failed sync, it never tries again (RESERVE-4).
 pub(crate) fn with_reserve<D: Disk, T>(
     disk: &D,
     leave_segments: usize,
     act: impl Fn() -> Result<T, DiskError>,
 ) -> Result<T, DiskError> {
-    let is_full = |done: &Result<T, DiskError>| matches!(done, Err(error) if error.kind == DiskErrorKind::Full);
+    let done = release_until_done(disk, leave_segments, &act);
+    let done = retry(disk, MAX_RETRIES, done, &act);
+    if let Err(DiskError { kind: DiskErrorKind::Full, operation: DiskError::SYNC, .. }) = done {
+        // NFS reports a full disk at the sync. This leaves space for the next attempt or start.
+        let _ = disk.remove(CHECKPOINT_SPARE);
+    }
+    done
+}
+
+/// Releases the reserve until `bytes` are free, if overwriting takes space. The caller writes even
+/// if that fails.
+pub(crate) fn release_for_overwrite<D: Disk>(disk: &D, bytes: u64) {
+    let _ = release_until_done(disk, 0, &|| check_overwrite(disk, bytes));
+}
+
+fn release_until_done<D: Disk, T>(
+    disk: &D,
+    leave_segments: usize,
+    act: &impl Fn() -> Result<T, DiskError>,
+) -> Result<T, DiskError> {
     let mut done = act();
-    if !is_full(&done) {
+    if !may_retry(&done) {
         return done;
     }
     // The spares of a busy member are not part of the reserve.
     for name in disk.list()?.into_iter().filter(|name| is_spare(name)).skip(IDLE_SPARES) {
-        if is_full(&done) && disk.remove(&name).is_ok() {
-            done = act();
+        if may_retry(&done) && disk.remove(&name).is_ok() {
+            done = retry(disk, 1, act(), act);
         }
     }
     let step_bytes = checkpoint_bytes(disk)? / RELEASE_STEPS;
     for steps in (1..RELEASE_STEPS).rev() {
-        if is_full(&done) && disk.truncate(CHECKPOINT_SPARE, steps * step_bytes).is_ok() {
+        if may_retry(&done) && disk.truncate(CHECKPOINT_SPARE, steps * step_bytes).is_ok() {
             done = act();
         }
     }
@@ -479,13 +507,40 @@ pub(crate) fn with_reserve<D: Disk, T>(
     releasable.retain(|name| is_spare(name));
     releasable.drain(..leave_segments.min(releasable.len()));
     releasable.insert(0, String::from(CHECKPOINT_SPARE));
-    // Release one file at a time, so that no more of the reserve is lost than necessary.
+    // Release one file at a time and wait for its space, so that no more of the reserve is lost
+    // than necessary.
     for name in releasable {
-        if is_full(&done) && disk.remove(&name).is_ok() {
-            done = act();
+        if may_retry(&done) && disk.remove(&name).is_ok() {
+            done = retry(disk, 1, act(), act);
         }
     }
     done
+}
+
+/// While the last result is a write that found the disk full, waits for freed space and runs `act`
+/// again, at most `max_retries` times.
+fn retry<D: Disk, T>(
+    disk: &D,
+    max_retries: u32,
+    mut done: Result<T, DiskError>,
+    act: &impl Fn() -> Result<T, DiskError>,
+) -> Result<T, DiskError> {
+    if planted!(GivesUpBeforeSpaceIsFreed) {
+        return done;
+    }
+    for _ in 0..max_retries {
+        if !may_retry(&done) {
+            break;
+        }
+        disk.wait_for_freed_space();
+        done = act();
+    }
+    done
+}
+
+/// A second sync could report success for pages that the kernel has dropped (RESERVE-4).
+fn may_retry<T>(done: &Result<T, DiskError>) -> bool {
+    matches!(done, Err(error) if error.kind == DiskErrorKind::Full && error.operation != DiskError::SYNC)
 }
 
 /// Fails with [`DiskErrorKind::Full`] if less than `bytes` is free, and the journal or the spares

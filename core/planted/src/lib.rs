@@ -166,6 +166,8 @@ bugs! {
     TrustsAllocatedBlocks,
     /// A member assumes that a file has blocks for its whole length, even in a copied directory.
     TrustsLengthOfFile,
+    /// A write fails for good although the space of the released reserve is about to be freed.
+    GivesUpBeforeSpaceIsFreed,
     /// The closed connections of a link that keeps returning count as a dead process.
     TrustsFlappingLink,
     /// A leader answers reads before it has committed an entry of its own term.

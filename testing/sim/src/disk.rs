@@ -74,6 +74,10 @@ struct State {
     needs_space_to_create: bool,
     is_copy_on_write: bool,
     overstated_bytes: u64,
+    /// The space of removed data that cannot be used yet; `None` if it is freed at once.
+    unfreed_bytes: Option<u64>,
+    /// The number of writes that will still find the disk full, although it has space.
+    spurious_refusals: u32,
     lies: bool,
     without_power: bool,
     /// A write was torn, or a file was damaged, since [`SimDisk::take_damage`].
@@ -147,6 +151,17 @@ impl SimDisk {
     /// Reports `bytes` more free space than writes can use, as btrfs does. Lasts until a crash.
     pub fn overstate_free_space(&self, bytes: u64) {
         self.0.borrow_mut().overstated_bytes = bytes;
+    }
+
+    /// Frees the space of removed data only in [`Disk::wait_for_freed_space`], as btrfs does. Lasts
+    /// until a crash.
+    pub fn free_space_late(&self) {
+        self.0.borrow_mut().unfreed_bytes = Some(0);
+    }
+
+    /// Reports a full disk for the next `count` writes.
+    pub fn refuse_writes(&self, count: u32) {
+        self.0.borrow_mut().spurious_refusals = count;
     }
 
     /// Turns the zeros in all files into holes, as a sparse copy of the directory does.
@@ -395,6 +410,10 @@ impl Disk for SimDisk {
     }
 
     fn write_at(&self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        if self.0.borrow().spurious_refusals > 0 {
+            self.0.borrow_mut().spurious_refusals -= 1;
+            return Err(error(DiskErrorKind::Full, "write", name, "no space is left"));
+        }
         let range = offset..offset + bytes.len() as u64;
         self.require_free(name, self.missing_bytes(name, range.clone()))?;
         if self.is_copy_on_write(name) {
@@ -435,6 +454,9 @@ impl Disk for SimDisk {
     fn truncate(&self, name: &str, bytes: u64) -> Result<(), DiskError> {
         self.effect("truncate", name, |state, _| {
             let file = &mut state.files[*state.names.get(name)?];
+            if let Some(unfreed_bytes) = &mut state.unfreed_bytes {
+                *unfreed_bytes += file.used_bytes().saturating_sub(bytes);
+            }
             file.content.truncate(usize::try_from(bytes).expect("simulated files are small"));
             let mut holes = std::mem::take(&mut file.holes);
             holes.retain(|hole| hole + HOLE_BYTES <= file.content.len());
@@ -444,7 +466,7 @@ impl Disk for SimDisk {
     }
 
     fn sync(&self, name: &str) -> Result<(), DiskError> {
-        self.effect("sync", name, |state, power_fails| {
+        self.effect(DiskError::SYNC, name, |state, power_fails| {
             let lies = state.lies;
             let file = &mut state.files[*state.names.get(name)?];
             if !power_fails && !lies {
@@ -467,6 +489,9 @@ impl Disk for SimDisk {
     fn remove(&self, name: &str) -> Result<(), DiskError> {
         self.effect("remove", name, |state, _| {
             let file = *state.names.get(name)?;
+            if let Some(unfreed_bytes) = &mut state.unfreed_bytes {
+                *unfreed_bytes += state.files[file].used_bytes();
+            }
             state.change(file, Some(name), None);
             Some(())
         })
@@ -481,12 +506,18 @@ impl Disk for SimDisk {
         Some(state.capacity?.saturating_sub(state.used_bytes()) + state.overstated_bytes)
     }
 
+    fn wait_for_freed_space(&self) {
+        if let Some(unfreed_bytes) = &mut self.0.borrow_mut().unfreed_bytes {
+            *unfreed_bytes = 0;
+        }
+    }
+
     fn is_copy_on_write(&self, _: &str) -> bool {
         self.0.borrow().is_copy_on_write
     }
 
     fn sync_dir(&self) -> Result<(), DiskError> {
-        self.effect("sync", "the directory", |state, power_fails| {
+        self.effect(DiskError::SYNC, "the directory", |state, power_fails| {
             if !power_fails {
                 state.unsynced_names.clear();
                 state.durable_names = state.names.clone();
@@ -511,7 +542,7 @@ impl State {
 
     fn used_bytes(&self) -> u64 {
         let files = self.names.values().map(|file| &self.files[*file]);
-        files.map(File::used_bytes).sum()
+        files.map(File::used_bytes).sum::<u64>() + self.unfreed_bytes.unwrap_or(0)
     }
 
     fn change(&mut self, file: usize, from: Option<&str>, to: Option<&str>) {

@@ -222,9 +222,11 @@ enum Volume {
     CopyOnWrite,
     /// The member continues with a copy of its directory, which has holes (RESERVE-3).
     SparseCopy,
+    /// Copy-on-write, and the space of the released reserve is not free at once (RESERVE-4).
+    FreesLate,
 }
 
-const VOLUMES: [Volume; 2] = [Volume::CopyOnWrite, Volume::SparseCopy];
+const VOLUMES: [Volume; 3] = [Volume::CopyOnWrite, Volume::SparseCopy, Volume::FreesLate];
 
 /// Another program takes all free space at once.
 ///
@@ -241,6 +243,9 @@ fn sudden_full_disk(plan: Plan, volume: Volume) -> MemberStats {
         world.kill(Crash::Clean);
         world.node.disk.punch_holes();
         assert!(world.start() && world.settle());
+    }
+    if volume == Volume::FreesLate {
+        world.node.disk.free_space_late();
     }
     world.node.disk.set_capacity(world.node.disk.used_bytes());
     let is_low = (0..10_000).any(|_| {

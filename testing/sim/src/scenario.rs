@@ -214,6 +214,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::PriorityUndoesTransfer => (Sites, 4),
         Bug::TrustsAllocatedBlocks => (Sites, 9),
         Bug::TrustsLengthOfFile => (Sites, 25),
+        Bug::GivesUpBeforeSpaceIsFreed => (Sites, 41),
         Bug::TrustsHint => (Sites, 204),
         Bug::JudgesDiskSinceStart => (Sites, 7),
 

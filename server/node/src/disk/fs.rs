@@ -14,7 +14,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quorate_log::{Disk, DiskError, DiskErrorKind};
 use rustix::fs::{AtFlags, Dir, Mode, OFlags, Stat, openat, renameat, statat, unlinkat};
@@ -29,6 +29,9 @@ const MAX_OPEN_FILES: usize = 8;
 
 /// Alignment of reads that bypass the page cache, in bytes.
 const BLOCK_BYTES: usize = 4096;
+
+/// Pause before a write that found the disk full is retried.
+const FULL_DISK_PAUSE: Duration = Duration::from_millis(10);
 
 /// A data directory. Clones share its descriptors.
 #[derive(Clone, Debug)]
@@ -345,7 +348,7 @@ impl Disk for FsDisk {
             }
             file.sync_data()
         };
-        sync().map_err(|error| refused("sync", name, &error))?;
+        sync().map_err(|error| refused(DiskError::SYNC, name, &error))?;
         if let Some(stats) = &self.stats {
             let took = start.elapsed();
             stats.syncs.record(took);
@@ -381,6 +384,12 @@ impl Disk for FsDisk {
         (stats.f_blocks > 0).then_some(stats.f_bavail * stats.f_frsize)
     }
 
+    fn wait_for_freed_space(&self) {
+        // The pause comes first, so that another program has less time to take the space.
+        std::thread::sleep(FULL_DISK_PAUSE);
+        quorate_os::commit_removals(&self.shared.directory);
+    }
+
     fn is_copy_on_write(&self, name: &str) -> bool {
         self.open_file(name, OFlags::RDONLY).is_ok_and(|file| quorate_os::is_copy_on_write(&file))
     }
@@ -412,7 +421,7 @@ impl Disk for FsDisk {
             return Ok(());
         }
         let synced = self.shared.directory.sync_all();
-        synced.map_err(|error| refused("sync", ".", &error))
+        synced.map_err(|error| refused(DiskError::SYNC, ".", &error))
     }
 }
 

@@ -1,6 +1,9 @@
 //! A journal on a full disk, where the length of a file guarantees no space.
 
-use quorate_log::{Batches, Config, CopiedValue, Disk as _, LogError, segment_name};
+use quorate_log::{
+    Batches, Config, CopiedValue, Disk as _, DiskError, DiskErrorKind, Identity, Journal, LogError,
+    prepare_segment, segment_name,
+};
 use quorate_sim::disk::{Crash, SimDisk};
 
 use super::member::Member;
@@ -82,4 +85,60 @@ fn a_sparse_copy_starts_without_space_for_its_holes_and_reports_no_spare() {
     reserve.fill().unwrap();
     assert!(!reserve.state().unwrap().is_low_on_space);
     assert!(!disk.has_holes(&segment_name(2)));
+}
+
+fn write(journal: &mut Journal<SimDisk>) -> Result<(), LogError> {
+    let value = CopiedValue { key: "k".into(), revision: 1, data: vec![7; 99].into() };
+    journal.append_copies(&[value], &mut Vec::new())?;
+    journal.sync()
+}
+
+/// RESERVE-4
+#[test]
+fn a_refused_write_is_retried_a_few_times_even_without_a_reserve() {
+    let disk = SimDisk::new();
+    let (Member { mut journal, .. }, _) = Member::open(&disk, CONFIG).unwrap();
+    disk.refuse_writes(3);
+    write(&mut journal).unwrap();
+    disk.refuse_writes(3);
+    prepare_segment(&disk, journal.directory(), 2, CONFIG.segment_bytes, Batches::Small).unwrap();
+    disk.refuse_writes(20);
+    assert!(write(&mut journal).unwrap_err().is_full());
+}
+
+#[test]
+fn a_write_waits_for_the_space_of_one_file_before_it_releases_the_next() {
+    let disk = SimDisk::new();
+    let (Member { mut journal, mut reserve, .. }, _) = Member::open(&disk, CONFIG).unwrap();
+    reserve.raise_checkpoint_bytes(16 << 10);
+    reserve.fill().unwrap();
+    disk.copy_on_write();
+    disk.free_space_late();
+    disk.set_capacity(disk.used_bytes());
+    write(&mut journal).unwrap();
+    assert_eq!(reserve.state().unwrap().segments, 1);
+}
+
+/// RESERVE-4
+#[test]
+fn a_start_retries_each_refused_operation_except_a_sync() {
+    let stopped = SimDisk::new();
+    Member::open(&stopped, CONFIG).unwrap().0.reserve.fill().unwrap();
+    let mut failures = 0;
+    for effect in 0.. {
+        let disk = stopped.survivors(Crash::Lost);
+        let mut identity = Identity::load(&disk).unwrap().unwrap();
+        disk.refuse_at(effect, DiskErrorKind::Full);
+        let started = identity
+            .increase_incarnation(&disk)
+            .and_then(|()| Journal::open(disk.clone(), identity.directory, CONFIG, None).map(drop));
+        if !disk.has_refused() {
+            break;
+        }
+        if let Err(LogError::Disk(error) | LogError::Full(error)) = started {
+            assert_eq!(error.operation, DiskError::SYNC);
+            failures += 1;
+        }
+    }
+    assert!(failures >= 3, "the identity, its name and the segment are synced: {failures}");
 }
