@@ -13,7 +13,8 @@ use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{
-    AtFlags, FallocateFlags, OFlags, StatxFlags, fallocate, fcntl_setfl, fstatfs, statx,
+    AtFlags, FallocateFlags, IFlags, OFlags, StatxFlags, fallocate, fcntl_setfl, fstatfs,
+    ioctl_getflags, ioctl_setflags, statx,
 };
 use rustix::io::Errno;
 use rustix::process::{Resource, Signal, getrlimit, set_parent_process_death_signal};
@@ -83,8 +84,18 @@ pub fn evict(file: &File) {
     let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
 }
 
-/// Whether overwriting a part of a file may take free space: on btrfs, ZFS and bcachefs, or if it
-/// shares blocks with a copy.
+/// Makes btrfs overwrite an empty file in place, as `chattr +C` does. The file then has neither
+/// checksums nor compression. A failure is ignored: [`is_copy_on_write`] reports the outcome.
+pub fn disable_copy_on_write(file: &File) {
+    if is_on(file, &[BTRFS])
+        && let Ok(flags) = ioctl_getflags(file)
+    {
+        let _ = ioctl_setflags(file, (flags - IFlags::COMPRESSED) | IFlags::NOCOW);
+    }
+}
+
+/// Whether overwriting a part of a file may take free space: on btrfs, ZFS and bcachefs, unless
+/// that is disabled for the file, or if it shares blocks with a copy or a snapshot.
 pub fn is_copy_on_write(file: &File) -> bool {
     /// `struct fiemap`, and its extents as words, of which the eleventh has the flags.
     #[repr(C)]
@@ -96,7 +107,8 @@ pub fn is_copy_on_write(file: &File) -> bool {
     const FS_IOC_FIEMAP: u32 = 0xc020_660b;
     const FIEMAP_EXTENT_SHARED: u32 = 0x2000;
 
-    if is_on(file, &COPY_ON_WRITE_FILE_SYSTEMS) {
+    let is_disabled = ioctl_getflags(file).is_ok_and(|flags| flags.contains(IFlags::NOCOW));
+    if is_on(file, &COPY_ON_WRITE_FILE_SYSTEMS) && !is_disabled {
         return true;
     }
     let mut map = Map { range: [0, u64::MAX], counts: [0, 0, 1024, 0], extents: [[0; 14]; 1024] };

@@ -184,6 +184,9 @@ pub fn start_writeback(_file: &File) {}
 /// Does nothing: the pages stay cached.
 pub fn evict(_file: &File) {}
 
+/// Does nothing: only btrfs has such a setting.
+pub fn disable_copy_on_write(_file: &File) {}
+
 /// Assumes the worst, because APFS and ZFS never overwrite shared blocks in place.
 pub fn is_copy_on_write(_file: &File) -> bool {
     true

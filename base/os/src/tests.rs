@@ -38,6 +38,7 @@ macro_rules! test_implementation {
             #[test]
             fn only_linux_can_tell_that_a_file_is_not_copy_on_write() {
                 let file = File::open("/dev/null").unwrap();
+                os::disable_copy_on_write(&file);
                 assert_eq!(os::is_copy_on_write(&file), stringify!($name) == "portable");
             }
 

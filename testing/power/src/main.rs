@@ -67,10 +67,7 @@ fn main() -> Result<()> {
     let mut writes = 0;
     for &kind in kinds.iter().cycle().take(options.cuts.div_ceil(CUTS_PER_CLUSTER) as usize) {
         let mut site = Site::new(kind, 3, &[], rng.fork())?;
-        // On a copy-on-write file system, members do not recycle segments.
-        if kind != "btrfs" {
-            site.write_until_recycled()?;
-        }
+        site.write_until_recycled()?;
         for _ in 0..CUTS_PER_CLUSTER.min(options.cuts - cuts) {
             cuts += 1;
             recycled_cuts += u32::from(site.members.iter().any(has_recycled_segment));

@@ -302,6 +302,7 @@ impl Disk for FsDisk {
             self.open_file(name, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)
         };
         let file = create().map_err(|error| refused("create", name, &error))?;
+        quorate_os::disable_copy_on_write(&file);
         // A cached descriptor would still refer to the unlinked file.
         take(&mut files, name);
         keep(&mut files, OpenFile::new(name, file));

@@ -140,3 +140,20 @@ fn a_full_xfs_with_shared_blocks_raises_the_alarm() -> Result<()> {
 fn a_full_btrfs_raises_the_alarm() -> Result<()> {
     fill_and_recover("btrfs", false)
 }
+
+#[test]
+fn new_files_on_btrfs_are_not_copy_on_write_even_if_their_directory_is() -> Result<()> {
+    use_own_mounts();
+    let [mut member] = Member::group();
+    let (volume, _mount) = mount(&member, "btrfs")?;
+    fs::create_dir(volume.join("data"))?;
+    start_on(&mut member, &volume);
+    member.stop();
+    let listing = run(Command::new("lsattr").arg(volume.join("data"))).success();
+    assert!(listing.contains(".segment"), "{listing}");
+    for line in listing.lines().filter(|line| !line.ends_with("/lock")) {
+        let (attributes, _) = line.split_once(' ').expect("attributes and a path");
+        assert!(attributes.contains('C'), "{listing}");
+    }
+    Ok(())
+}
