@@ -95,6 +95,8 @@ pub struct ReserveState {
     pub checkpoint_bytes: u64,
     /// The disk was full, and has not had enough space since.
     pub is_low_on_space: bool,
+    /// The free space beside the reserve, in bytes; 0 if it is not known.
+    pub free_bytes: u64,
 }
 
 /// The expected size of the batches in a segment that needs a new file.
@@ -143,6 +145,7 @@ impl<D: Disk> Reserve<D> {
             segment_bytes: self.segment_bytes,
             checkpoint_bytes: checkpoint_bytes(&self.disk)?,
             is_low_on_space: self.is_low_on_space,
+            free_bytes: self.disk.free_bytes().unwrap_or(0),
         })
     }
 

@@ -50,6 +50,9 @@ const REMOVED_STOPS_AFTER_MS: u64 = 1000;
 const FIRST_RETRY_MS: u64 = 1_000;
 const MAX_RETRY_MS: u64 = 60_000;
 
+/// The log that is kept for the backup, if the disk has twice as much free space.
+const MAX_BACKUP_LOG_BYTES: u64 = 128 << 20;
+
 /// Sizes that decide how often work is done. While segments are shorter than their full length, the
 /// sizes in bytes shrink in proportion.
 #[derive(Clone, Copy, Debug)]
@@ -540,7 +543,8 @@ impl Member {
         }
         if conditions.uploaded.is_some() {
             // MEMBER-4: this costs nothing while the uploads keep up.
-            older.backup_bytes = 2 * u64::from(self.sizes.segment_bytes);
+            let spare_bytes = MAX_BACKUP_LOG_BYTES.min(conditions.reserve.free_bytes / 2);
+            older.backup_bytes = spare_bytes.max(2 * u64::from(self.sizes.segment_bytes));
             older.backed_up = self.consensus.backed_up();
         }
         older

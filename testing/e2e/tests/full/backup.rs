@@ -148,6 +148,38 @@ fn an_outage_of_many_short_segments_leaves_no_gap_even_if_all_members_die() {
     assert!(restored.get("39") == Some(value));
 }
 
+mod root {
+    use quorate_testkit::os::{Mount, use_own_mounts};
+
+    use super::*;
+
+    /// The segments of such a volume grow to only 16 MiB (MEMBER-4).
+    #[test]
+    fn an_outage_of_80_mb_leaves_no_gap_on_a_volume_of_400_mib() -> anyhow::Result<()> {
+        use_own_mounts();
+        let [mut member] = Member::group();
+        let _volume = Mount::tmpfs(&member.data_dir(), 400)?;
+        let store = S3::start(Bucket::default());
+        start(&mut member, &store, &[], &[]);
+        member.put("key", "value");
+        wait_for_backup(&member);
+        store.bucket().stalls = Some("/log/");
+        let value = fill(&member);
+        let revision = member.revision();
+        for _ in 0..3 {
+            purge_all(&member);
+            fill(&member);
+        }
+        member.kill();
+        store.bucket().stalls = None;
+        start(&mut member, &store, &[], &[]);
+        wait_for_backup(&member);
+        let restored = restore(&store, &[&format!("--at={revision}")]);
+        assert!(restored.get("39") == Some(value));
+        Ok(())
+    }
+}
+
 #[test]
 fn a_stalled_store_does_not_block_purging() {
     let ([mut member], store) = (cluster(&[]), S3::start(Bucket::default()));
