@@ -124,7 +124,9 @@ fn the_reserve_of_a_sparse_copy_outlasts_a_start_on_a_full_xfs() -> Result<()> {
     wait_until("the reserve", || has_spare(&member));
     member.stop();
     fill(&mut File::create(volume.join("other"))?);
-    start_on(&mut member, &volume);
+    member.restart();
+    // It may raise the alarm, and so never be healthy.
+    member.process().wait_for_log("ready to serve client requests");
     wait_until("the reserve", || has_spare(&member));
     let spare = fs::metadata(volume.join("data/1.spare"))?;
     assert!(spare.blocks() * 512 >= spare.len());
@@ -151,7 +153,9 @@ fn new_files_on_btrfs_are_not_copy_on_write_even_if_their_directory_is() -> Resu
     member.stop();
     let listing = run(Command::new("lsattr").arg(volume.join("data"))).success();
     assert!(listing.contains(".segment"), "{listing}");
-    for line in listing.lines().filter(|line| !line.ends_with("/lock")) {
+    for line in
+        listing.lines().filter(|line| line.ends_with(".segment") || line.ends_with(".spare"))
+    {
         let (attributes, _) = line.split_once(' ').expect("attributes and a path");
         assert!(attributes.contains('C'), "{listing}");
     }

@@ -2,7 +2,7 @@
 
 use quorate_log::{
     Batches, Config, CopiedValue, Disk as _, DiskError, DiskErrorKind, Identity, Journal, LogError,
-    prepare_segment, segment_name,
+    Reserve, prepare_segment, segment_name,
 };
 use quorate_sim::disk::{Crash, SimDisk};
 
@@ -64,7 +64,8 @@ fn a_start_allocates_the_spares_and_the_last_two_segments() {
 #[test]
 fn a_freed_segment_is_allocated_before_it_becomes_a_spare() {
     let disk = sparse_copy(3);
-    let (Member { mut reserve, .. }, _) = Member::open(&disk, CONFIG).unwrap();
+    let directory = Identity::load(&disk).unwrap().unwrap().directory;
+    let mut reserve = Reserve::new(disk.clone(), directory, CONFIG, 0, false);
     reserve.fill().unwrap();
     assert!(disk.has_holes(&segment_name(1)));
     reserve.recycle(&[1]).unwrap();
