@@ -17,6 +17,7 @@ mod sigbus;
 pub use crate::metrics::WriteStats;
 pub use files::ReserveOptions;
 pub use fs::FsDisk;
+pub(crate) use fs::is_out_of_inodes;
 pub(crate) use fs::refused;
 pub(crate) use load::spawn_load;
 pub use lock::{DirLock, LockError};

@@ -9,7 +9,7 @@ use quorate_member::admission::QueueLimits;
 use quorate_store::Store;
 use tokio::sync::{Semaphore, watch};
 
-use crate::disk::FsDisk;
+use crate::disk::{FsDisk, is_out_of_inodes};
 use crate::inbox::MAX_WAITING;
 use crate::mutex::Mutex;
 use crate::shortage::Shortages;
@@ -77,7 +77,7 @@ impl Space {
     }
 
     pub(crate) fn is_out_of_inodes(&self) -> bool {
-        self.disk.is_out_of_inodes()
+        is_out_of_inodes(&self.disk)
     }
 
     /// Whether the disk ran out of space and has not recovered since.

@@ -107,21 +107,9 @@ impl FsDisk {
     pub fn used_bytes(&self) -> Result<u64, DiskError> {
         let size = |name: &String| {
             // A file that is removed meanwhile does not count.
-            self.stat(name).map_or(0, |found| u64::try_from(found.st_size).unwrap_or(0))
+            stat(self, name).map_or(0, |found| u64::try_from(found.st_size).unwrap_or(0))
         };
         Ok(self.list()?.iter().map(size).sum())
-    }
-
-    /// Whether the file system has free space, but too few inodes for the next files.
-    pub(crate) fn is_out_of_inodes(&self) -> bool {
-        const MIN_INODES: u64 = 4;
-        const MIN_BYTES: u64 = 1 << 20;
-        let Ok(stats) = rustix::fs::fstatvfs(&self.shared.directory) else {
-            return false;
-        };
-        // btrfs reports no inodes at all, and XFS derives the free ones from the free space.
-        let has_space = stats.f_bavail * stats.f_frsize >= MIN_BYTES;
-        stats.f_files > 0 && stats.f_favail < MIN_INODES && has_space
     }
 
     /// Logs once if its path no longer leads to the directory: the operator needs to know before
@@ -163,11 +151,6 @@ impl FsDisk {
         Ok(opened?.into())
     }
 
-    /// The metadata of a file of the directory. Needs no descriptor.
-    pub(super) fn stat(&self, name: &str) -> io::Result<Stat> {
-        Ok(statat(&self.shared.directory, name, AtFlags::empty())?)
-    }
-
     fn file(&self, name: &str, usage: Use) -> io::Result<Arc<File>> {
         let mut files = self.shared.files.lock();
         let mut open = match take(&mut files, name) {
@@ -191,6 +174,23 @@ impl FsDisk {
         keep(&mut files, open);
         Ok(file)
     }
+}
+
+/// The metadata of a file of the directory. Needs no descriptor.
+pub(super) fn stat(disk: &FsDisk, name: &str) -> io::Result<Stat> {
+    Ok(statat(&disk.shared.directory, name, AtFlags::empty())?)
+}
+
+/// Whether the file system has free space, but too few inodes for the next files.
+pub(crate) fn is_out_of_inodes(disk: &FsDisk) -> bool {
+    const MIN_INODES: u64 = 4;
+    const MIN_BYTES: u64 = 1 << 20;
+    let Ok(stats) = rustix::fs::fstatvfs(&disk.shared.directory) else {
+        return false;
+    };
+    // btrfs reports no inodes at all, and XFS derives the free ones from the free space.
+    let has_space = stats.f_bavail * stats.f_frsize >= MIN_BYTES;
+    stats.f_files > 0 && stats.f_favail < MIN_INODES && has_space
 }
 
 /// Why a file is opened.
@@ -310,7 +310,7 @@ impl Disk for FsDisk {
     }
 
     fn write_at(&self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        if self.is_redundant(name, offset, bytes) {
+        if unsynced::is_redundant(self, name, offset, bytes) {
             return Ok(());
         }
         let start = Instant::now();
@@ -372,7 +372,7 @@ impl Disk for FsDisk {
     }
 
     fn is_linked(&self, name: &str) -> Result<bool, DiskError> {
-        Ok(self.stat(name).map_err(|error| refused("inspect", name, &error))?.st_nlink > 1)
+        Ok(stat(self, name).map_err(|error| refused("inspect", name, &error))?.st_nlink > 1)
     }
 
     fn has_bad_block(&self, name: &str) -> bool {

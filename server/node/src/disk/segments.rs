@@ -40,6 +40,7 @@ use quorate_store::{BytesError, CorruptValue, ValueAt};
 use rustix::fs::OFlags;
 use rustix::param::page_size;
 
+use super::fs::stat;
 use super::residency::Residency;
 use super::{FsDisk, sigbus};
 use crate::unlocked::Unlocked;
@@ -224,7 +225,7 @@ impl Segments {
     /// possible.
     pub(super) fn map(&self, number: u32) {
         let file = segment_name(number);
-        let stat = match self.disk.stat(&file) {
+        let stat = match stat(&self.disk, &file) {
             Ok(stat) => stat,
             Err(error) => {
                 tracing::error!(file, %error, "cannot find a segment");
@@ -287,7 +288,7 @@ impl Segments {
     }
 
     fn inode(&self, number: u32) -> io::Result<u64> {
-        Ok(self.disk.stat(&segment_name(number))?.st_ino)
+        Ok(stat(&self.disk, &segment_name(number))?.st_ino)
     }
 
     /// Unmaps freed segments, once no reader may hold a slice of them.

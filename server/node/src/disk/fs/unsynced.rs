@@ -75,17 +75,17 @@ impl FsDisk {
         }
         file.set_len(bytes.max(file.metadata()?.len()))
     }
+}
 
-    /// Whether this write would only replace a part of a hole by zeros.
-    pub(super) fn is_redundant(&self, name: &str, offset: u64, bytes: &[u8]) -> bool {
-        static ZEROS: [u8; 4096] = [0; 4096];
-        if !self.skips_syncs() || !bytes.chunks(ZEROS.len()).all(|chunk| ZEROS.starts_with(chunk)) {
-            return false;
-        }
-        let end = offset + bytes.len() as u64;
-        let hole_end = self.file(name, Use::Reading).and_then(|file| end_of_hole(&file, offset));
-        hole_end.is_ok_and(|hole_end| end <= hole_end)
+/// Whether this write would only replace a part of a hole by zeros.
+pub(super) fn is_redundant(disk: &FsDisk, name: &str, offset: u64, bytes: &[u8]) -> bool {
+    static ZEROS: [u8; 4096] = [0; 4096];
+    if !disk.skips_syncs() || !bytes.chunks(ZEROS.len()).all(|chunk| ZEROS.starts_with(chunk)) {
+        return false;
     }
+    let end = offset + bytes.len() as u64;
+    let hole_end = disk.file(name, Use::Reading).and_then(|file| end_of_hole(&file, offset));
+    hole_end.is_ok_and(|hole_end| end <= hole_end)
 }
 
 /// Ignores entries that [`FsDisk`] cannot have written, such as `lost+found`.
