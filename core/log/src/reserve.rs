@@ -23,8 +23,8 @@
 //! again.
 //! RESERVE-3: a file counts as reserved space only after this process has allocated its blocks. A
 //! copy of the directory may have holes instead.
-//! RESERVE-4: a write that finds the disk full is retried a limited number of times, even if nothing
-//! is left to release. A failed sync is never retried.
+//! RESERVE-4: a write that finds the disk full is retried a limited number of times, even if
+//! nothing is left to release. A failed sync is never retried.
 
 use alloc::format;
 use alloc::string::String;
