@@ -609,7 +609,8 @@ impl Member {
         match std::mem::take(&mut self.install) {
             Install::Saved(saved) => {
                 self.schedule.installed(saved.index, saved.position, saved.bytes);
-                self.forced_checkpoints = 0;
+                // It is the only one now, and an idle cluster would not cause another.
+                self.forced_checkpoints = 1;
                 self.retry_pause_ms = 0;
                 self.retry_ticks = 0;
             }

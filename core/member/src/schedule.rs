@@ -56,7 +56,6 @@ impl CheckpointSchedule {
         self.checkpoint_bytes = bytes;
         self.newest = index;
         self.checkpoints = vec![position];
-        self.has_fallback = false;
     }
 
     /// Counts entries that are written to the log.
