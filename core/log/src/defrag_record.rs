@@ -8,7 +8,8 @@ use crate::bytes::{Fields, crc32c_of};
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, read_file, replace_file};
 
-const RECORD_FILE: &str = "defrag";
+/// The name of the file with the [`DefragRecord`].
+pub const DEFRAG_FILE: &str = "defrag";
 
 /// How far defragmentation has come. Both fields are revisions of compactions, or 0.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -22,7 +23,7 @@ pub struct DefragRecord {
 impl DefragRecord {
     /// Reads the record. A missing or damaged one claims nothing: the work is only done again.
     pub fn load<D: Disk>(disk: &D, directory: DirectoryId) -> Self {
-        let bytes = read_file(disk, RECORD_FILE).unwrap_or_default();
+        let bytes = read_file(disk, DEFRAG_FILE).unwrap_or_default();
         let mut fields = Fields(&bytes);
         let requested = fields.u64().unwrap_or(0);
         let finished = fields.u64().unwrap_or(0);
@@ -31,7 +32,7 @@ impl DefragRecord {
     }
 
     pub(crate) fn save<D: Disk>(self, disk: &D, directory: DirectoryId) -> Result<(), DiskError> {
-        replace_file(disk, RECORD_FILE, &self.encode(directory))
+        replace_file(disk, DEFRAG_FILE, &self.encode(directory))
     }
 
     fn encode(self, directory: DirectoryId) -> Vec<u8> {

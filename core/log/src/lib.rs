@@ -166,7 +166,7 @@ mod verify;
 mod window;
 
 pub use checkpoint::{CheckpointHead, CheckpointWriter, remove_unfinished_checkpoint};
-pub use defrag_record::DefragRecord;
+pub use defrag_record::{DEFRAG_FILE, DefragRecord};
 pub use directory_id::DirectoryId;
 pub use disk::{Disk, DiskError, DiskErrorKind, file_exists, read_file, replace_file};
 pub use end_record::END_RECORD_FILE;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use quorate_log::END_RECORD_FILE;
+use quorate_log::{DEFRAG_FILE, END_RECORD_FILE};
 use quorate_node::data_dir::{self, NESTED};
 
 use super::error::Cause;
@@ -94,7 +94,7 @@ fn logs_in(wal_dir: &Path) -> io::Result<Vec<PathBuf>> {
 /// The files of a member, without the flags above. The directory may also have an operator's files.
 pub(super) fn member_files(files: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = list(files)?;
-    let names = ["lock", "forced", "forming", "outdated", "unsynced", END_RECORD_FILE];
+    let names = ["lock", "forced", "forming", "outdated", "unsynced", DEFRAG_FILE, END_RECORD_FILE];
     paths.retain(|path| {
         data_dir::is_data_file(path)
             || has_extension(path, &["spare", "alone", "bad", "tmp"])
