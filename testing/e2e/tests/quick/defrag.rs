@@ -3,9 +3,9 @@
 use quorate_testkit::{Member, cluster};
 
 fn files_with(member: &Member, text: &str) -> usize {
-    let entries = member.data_dir().read_dir().unwrap();
+    let entries = member.data_dir().read_dir().expect("a directory");
     // A file may be removed meanwhile.
-    let contents = entries.filter_map(|entry| std::fs::read(entry.unwrap().path()).ok());
+    let contents = entries.filter_map(|entry| std::fs::read(entry.ok()?.path()).ok());
     contents.filter(|content| String::from_utf8_lossy(content).contains(text)).count()
 }
 

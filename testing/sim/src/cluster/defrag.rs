@@ -54,7 +54,7 @@ pub(crate) fn defrag(seed: u64, trace: Trace) -> (Trace, ClusterStats) {
     let disturbance = disturbances[(seed % 7) as usize];
     let mut plan = ClusterPlan::draw(seed).quiet();
     match disturbance {
-        None | Crashes | SmallDisk if seed % 3 > 0 => plan.members = 1,
+        None | Crashes | SmallDisk if !seed.is_multiple_of(3) => plan.members = 1,
         // Otherwise ordinary checkpoints might free the log.
         FollowerDown => plan.sizes.recent_bytes = 16 << 20,
         BackupBehind => plan.sizes.backlog_entries = Some(1 << 20),
