@@ -239,7 +239,7 @@ pub struct Import {
 /// history in the backup, with its history compacted. Watches then fail, so that clients reload
 /// their keys.
 ///
-/// For the new cluster's backups, either pass --continue-backup or use an empty location.
+/// For the new cluster's backups, pass --continue-backup, also if the location is new and empty.
 #[derive(Clone, Debug, Eq, Parser, PartialEq)]
 #[command(name = "quorate restore", bin_name = "quorate restore", disable_version_flag = true)]
 #[command(mut_arg("bump_revision", |arg| arg.requires(Resettable::<Id>::Reset).help(EXACT_BUMP)))]

@@ -25,9 +25,10 @@ use crate::owner::act_as_owner;
 use crate::rescue::perform;
 use crate::{certificates, secret};
 
-const ABANDONS_BACKUP: &str = "ETCD_BACKUP_TO points to the old cluster's backup. The new cluster \
-    would be unable to write there, and --restore-if-empty could later bring back the old data. \
-    Pass --continue-backup, or unset ETCD_BACKUP_TO if this is a test";
+const ABANDONS_BACKUP: &str = "ETCD_BACKUP_TO is set. If the old cluster's backup is there, the new \
+    cluster would be unable to write to it, and --restore-if-empty could later bring back the old \
+    data. Pass --continue-backup to back up there, even if the location is new and empty, or unset \
+    ETCD_BACKUP_TO if this is a test";
 
 /// Executes a command and prints its result. `command_line` describes the whole program, for the
 /// completion scripts.
