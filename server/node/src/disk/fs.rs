@@ -17,7 +17,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_log::{Disk, DiskError, DiskErrorKind};
-use rustix::fs::{AtFlags, Dir, Mode, OFlags, Stat, openat, renameat, statat, unlinkat};
+use rustix::fs::{
+    AtFlags, Dir, Mode, OFlags, SeekFrom, Stat, openat, renameat, seek, statat, unlinkat,
+};
 use rustix::io::Errno;
 
 use super::WriteStats;
@@ -245,6 +247,26 @@ fn read_aligned(file: &File, offset: u64, into: &mut [u8]) -> Option<usize> {
     Some(count)
 }
 
+/// Whether this write would only replace a part of a hole by zeros.
+fn is_redundant(disk: &FsDisk, name: &str, offset: u64, bytes: &[u8]) -> bool {
+    static ZEROS: [u8; 4096] = [0; 4096];
+    if !disk.skips_syncs() || !bytes.chunks(ZEROS.len()).all(|chunk| ZEROS.starts_with(chunk)) {
+        return false;
+    }
+    let end = offset + bytes.len() as u64;
+    let hole_end = disk.file(name, Use::Reading).and_then(|file| end_of_hole(&file, offset));
+    hole_end.is_ok_and(|hole_end| end <= hole_end)
+}
+
+/// The offset of the first data at or after `offset`, or the file's length if there is none.
+fn end_of_hole(file: &File, offset: u64) -> io::Result<u64> {
+    // This moves the descriptor's position, which no read or write of ours uses.
+    match seek(file, SeekFrom::Data(offset)) {
+        Err(Errno::NXIO) => Ok(file.metadata()?.len()),
+        other => Ok(other?),
+    }
+}
+
 fn is_read_only(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem)
 }
@@ -310,7 +332,7 @@ impl Disk for FsDisk {
     }
 
     fn write_at(&self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        if unsynced::is_redundant(self, name, offset, bytes) {
+        if is_redundant(self, name, offset, bytes) {
             return Ok(());
         }
         let start = Instant::now();

@@ -131,14 +131,14 @@ mod tests {
             "# A\n\n## 1. One\n\n### 1.2 Two\n\n[b](b.md) [c](../src/c.rs#x) docs/d.md\n",
         );
         // The slash is escaped because this file is checked, too.
-        let code = "/\x2f docs/a.md §1 (one), §1.3; a.md §1.2, spec/a.md §1, testdata/x.\n\"docs/none.md\"";
+        let code = "/\x2f docs/a.md §1 (one), §1.3; a.md §1.2, spec/a.md §1, testdata/xy.\n\"docs/none.md\"";
         write("src/c.rs", code);
         let expected = [
             "docs/a.md:7: there is no b.md",
             "docs/a.md:7: there is no docs/d.md",
             "src/c.rs:1: there is no docs/a.md §1.3",
             "src/c.rs:1: there is no spec/a.md",
-            "src/c.rs:1: there is no testdata/x",
+            "src/c.rs:1: there is no testdata/xy",
         ];
         let broken = broken(root).expect("readable");
         assert_eq!(broken.into_iter().collect::<Vec<_>>(), expected);

@@ -31,29 +31,13 @@ use quorate_planted::Bug;
 use self::damage::Damage;
 use self::history::SavedState;
 pub use self::inspection::Excuse;
+pub use self::trial::SweepOutcome;
 use self::trial::{Order, Trial};
 use crate::tally::{Fault, Tally};
 use crate::trace::Trace;
 
 /// A prime above the size of any group of cases. Its multiples visit each case of a group once.
 const STRIDE: usize = 1_000_003;
-
-/// How a case has ended.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub enum SweepOutcome {
-    /// The member has started, and has served all writes.
-    Intact,
-    /// It has refused to start. Other members have served all writes.
-    Refused,
-    /// The same in a cluster, because its only checkpoint is damaged (SWEEP-5).
-    RefusedWithoutCheckpoint,
-    /// It has started in quarantine, and has received another member's state.
-    Quarantined,
-    /// Some values were unreadable. In a cluster, they were repaired.
-    FailedRead,
-    /// Writes were lost without an error, or the cluster has refused the member for that loss.
-    Excused(Excuse),
-}
 
 /// The results of some cases.
 #[derive(Clone, Debug, Default)]

@@ -3,12 +3,11 @@
 //! NOFSYNC-2: the marker exists from before the first skipped sync until all files are synced. So a
 //!     later process knows that it must sync them.
 
-use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::sync::atomic::Ordering::SeqCst;
 
 use quorate_log::{Disk as _, DiskError, DiskErrorKind, file_exists};
-use rustix::fs::{AtFlags, FileType, OFlags, SeekFrom, seek, statat, unlinkat};
+use rustix::fs::{AtFlags, FileType, OFlags, statat, unlinkat};
 use rustix::io::Errno;
 
 use super::{FsDisk, Use, refused, take};
@@ -77,17 +76,6 @@ impl FsDisk {
     }
 }
 
-/// Whether this write would only replace a part of a hole by zeros.
-pub(super) fn is_redundant(disk: &FsDisk, name: &str, offset: u64, bytes: &[u8]) -> bool {
-    static ZEROS: [u8; 4096] = [0; 4096];
-    if !disk.skips_syncs() || !bytes.chunks(ZEROS.len()).all(|chunk| ZEROS.starts_with(chunk)) {
-        return false;
-    }
-    let end = offset + bytes.len() as u64;
-    let hole_end = disk.file(name, Use::Reading).and_then(|file| end_of_hole(&file, offset));
-    hole_end.is_ok_and(|hole_end| end <= hole_end)
-}
-
 /// Ignores entries that [`FsDisk`] cannot have written, such as `lost+found`.
 fn sync_if_ours(disk: &FsDisk, name: &str) -> io::Result<()> {
     let open = || -> io::Result<_> {
@@ -101,15 +89,6 @@ fn sync_if_ours(disk: &FsDisk, name: &str) -> io::Result<()> {
             ErrorKind::NotFound | ErrorKind::PermissionDenied => Ok(()),
             _ => Err(error),
         },
-    }
-}
-
-/// The offset of the first data at or after `offset`, or the file's length if there is none.
-fn end_of_hole(file: &File, offset: u64) -> io::Result<u64> {
-    // This moves the descriptor's position, which no read or write of ours uses.
-    match seek(file, SeekFrom::Data(offset)) {
-        Err(Errno::NXIO) => Ok(file.metadata()?.len()),
-        other => Ok(other?),
     }
 }
 

@@ -4,7 +4,6 @@ use std::fmt;
 
 use quorate_log::HardState;
 
-use super::SweepOutcome;
 use super::damage::Damage;
 use super::history::{AcknowledgedWrite, BEHIND, DAMAGED, INTACT, SavedState, Writes};
 use super::inspection::{Excuse, SilentLoss, Start, check_vote};
@@ -14,6 +13,23 @@ use crate::lifecycle::promise::Promise;
 use crate::lifecycle::site::Site;
 use crate::member::SimMember;
 use crate::trace::Trace;
+
+/// How a case has ended.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum SweepOutcome {
+    /// The member has started, and has served all writes.
+    Intact,
+    /// It has refused to start. Other members have served all writes.
+    Refused,
+    /// The same in a cluster, because its only checkpoint is damaged (SWEEP-5).
+    RefusedWithoutCheckpoint,
+    /// It has started in quarantine, and has received another member's state.
+    Quarantined,
+    /// Some values were unreadable. In a cluster, they were repaired.
+    FailedRead,
+    /// Writes were lost without an error, or the cluster has refused the member for that loss.
+    Excused(Excuse),
+}
 
 /// How long one of three servers runs alone, in milliseconds.
 const ALONE_MS: u64 = 300;
