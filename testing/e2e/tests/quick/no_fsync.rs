@@ -54,8 +54,10 @@ fn start_unsynced() -> Member {
 fn assert_all_synced(member: &Member) {
     let synced = take_syncs(member);
     assert!(synced.contains(&member.data_dir().metadata().expect("it exists").ino()));
-    // Spares are created in the background. The marker for etcd is checked at each start.
-    let has_data = |name: &str| !name.ends_with(".spare") && name != "member";
+    // Spares and checkpoints are created in the background. The marker for etcd is checked at each
+    // start.
+    let has_data =
+        |name: &str| !name.ends_with(".spare") && !name.ends_with(".tmp") && name != "member";
     for (name, file) in files(member).filter(|(name, _)| has_data(name)) {
         assert!(synced.contains(&file.ino()), "{name} was not synced");
         assert_ne!(name, "unsynced");
