@@ -281,7 +281,12 @@ impl Script {
         start(&mut self.site, BEHIND);
         self.wait("three members", |script| script.site.hosts[BEHIND].is_ready());
         self.stop();
-        (0..9).for_each(|_| self.write_ballast());
+        // A checkpoint keeps some log from before its index.
+        (0..3).for_each(|_| self.write_ballast());
+        let index = self.site.hosts[INTACT].member().state_machine.applied().0;
+        while self.newest_checkpoint(INTACT) <= index {
+            self.write_ballast();
+        }
         let revision = self.site.hosts[INTACT].state().store().revision().get() as i64;
         self.site.submit(self.leader(), Operation::Compact { revision });
         self.write_values(1);
@@ -313,6 +318,13 @@ impl Script {
 
     fn disk(&self) -> &SimDisk {
         &self.site.hosts[DAMAGED].node.disk
+    }
+
+    fn newest_checkpoint(&self, host: usize) -> u64 {
+        let names = self.site.hosts[host].node.disk.list().expect("an intact disk");
+        let indexes =
+            names.iter().filter_map(|name| name.strip_suffix(".checkpoint")?.parse().ok());
+        indexes.max().expect("a member has a checkpoint")
     }
 
     fn runs(&self, work: Work) -> bool {
