@@ -243,17 +243,13 @@ fn sudden_full_disk(plan: Plan, volume: Volume) -> MemberStats {
         world.kill(Crash::Clean);
         world.node.disk.punch_holes();
         assert!(world.start() && world.settle());
+        // A server does this in the background, as soon as it has started.
+        world.node.running_mut().work_on_files();
     }
     if volume == Volume::FreesLate {
         world.node.disk.free_space_late();
     }
     world.node.disk.set_capacity(world.node.disk.used_bytes());
-    if volume == Volume::SparseCopy {
-        // From here on, this is the disk of `full_disk`, whose reserve a run may use up.
-        assert!(world.put_something(), "RESERVE-3: the first write finds no allocated block");
-        go_on_with_room(&mut world);
-        return world.stats;
-    }
     let is_low = (0..10_000).any(|_| {
         assert!(world.run(1), "ADMISSION-1: it stops before it is low on space");
         world.is_low_on_space()
