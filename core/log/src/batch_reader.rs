@@ -14,7 +14,7 @@ use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, if_readable};
 use crate::error::{Corrupt, FORMAT_VERSION, LogError};
 use crate::position::{BATCH_ALIGN, EntryAt, Link, SEGMENT_HEAD};
-use crate::record::{BadRecord, Records};
+use crate::record::{BadRecord, Record, Records};
 use crate::segment::{BLOCK_BYTES, segment_name};
 use crate::window::Window;
 
@@ -170,18 +170,21 @@ impl<D: Disk> BatchReader<D> {
         }
     }
 
-    /// Reads the whole segment. Fails if it is an earlier version of one that reaches `expected`:
-    /// its last valid batch ends before that offset, and has the end mark after it (LOG-9).
+    /// Reads the whole segment. Fails if it is an earlier version of one that reaches `expected`
+    /// or is sealed: its last valid batch comes before that, and has the end mark after it (LOG-9).
     pub(crate) fn check_reaches(&mut self, expected: u32) -> Result<(), LogError> {
         let mut end = SEGMENT_HEAD;
         while let Some(batch) = self.batch_from(end)? {
+            if batch.records().any(|record| matches!(record, Ok(Record::Sealed))) {
+                return Ok(());
+            }
             end = batch.offset + batch.bytes.len() as u32;
         }
         let mark = if_readable(self.window.get(end.into(), END_MARK))?.unwrap_or_default();
         if end >= expected || !self.checksum.is_end_mark(&mark, end) {
             return Ok(());
         }
-        let what = format!("the segment ends here, but the checkpoint needs offset {expected}");
+        let what = "the segment ends here, but a checkpoint shows that it went on";
         Err(Corrupt::new(&self.name, end.into(), what).into_stale().into())
     }
 

@@ -145,6 +145,9 @@ fn check_unused<D: Disk>(disk: &D) -> Result<(), LogError> {
     if !list_checkpoints(disk)?.is_empty() {
         return missing("the file is missing, but there is a checkpoint");
     }
+    if file_exists(disk, END_RECORD_FILE)? {
+        return missing("the file is missing, but there is a record of a log");
+    }
     for segment in list_segments(disk)? {
         if segment > 1 || !is_unused(disk, &segment_name(segment))? {
             return missing("the file is missing, but there is a log");

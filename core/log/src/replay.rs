@@ -18,7 +18,7 @@ use crate::end_record::EndRecord;
 use crate::error::{Corrupt, LogError};
 use crate::position::{EntryAt, Link, Position, ReplayPoint, ReplayPoints, SEGMENT_HEAD, Segments};
 use crate::record::{CopiedValue, Entry, HardState, Record};
-use crate::segment::{Header, check_segment, list_segments, seal_bytes, segment_name};
+use crate::segment::{Header, check_segment, list_segments, segment_name};
 
 /// The contents of the journal after a checkpoint.
 #[derive(Clone, Debug, Default)]
@@ -129,6 +129,13 @@ pub(crate) fn replay<D: Disk>(
     let record = EndRecord::load(disk, directory)?;
     let files = list_segments(disk)?;
     check_value_segments(disk, directory, from, &files)?;
+    // A copy of a running member may have brought back a freed segment, together with its record.
+    if let Some(EndRecord { end: EntryAt { segment, .. }, .. }) = record
+        && segment < from.segment()
+        && files.contains(&segment)
+    {
+        check_reaches(disk, directory, EntryAt { segment, offset: u32::MAX })?;
+    }
     let mut state = ReplayState::new(from, applied, record);
     let mut link = from.point.link;
     // Only a seal leads to the next segment. The first segment without one is the last.
@@ -136,7 +143,7 @@ pub(crate) fn replay<D: Disk>(
         let header = match check_segment(disk, directory, link.at.segment) {
             Err(LogError::Disk(error)) if error.kind == DiskErrorKind::NotFound => {
                 if applied == 0 && link.at.segment == 1 {
-                    // The segment may have been freed long ago, and the checkpoint be the file that is lost.
+                    // The segment may have been freed long ago, so the lost file is the checkpoint.
                     let what = "the segment is missing, and so is a checkpoint that replaces it";
                     return Err(Corrupt::new(segment_name(1), 0, what).into());
                 }
@@ -191,8 +198,7 @@ fn check_value_segments<D: Disk>(
         let mut reader = BatchReader::open(disk, directory, Link::first(segment, offset))?;
         if if_readable(reader.batch_at(offset))?.flatten().is_none() {
             // A seal that is only corrupt does not matter: each value has its own checksum.
-            let end = EntryAt { segment, offset: offset.saturating_add(seal_bytes()) };
-            check_reaches(disk, directory, end)?;
+            check_reaches(disk, directory, EntryAt { segment, offset: u32::MAX })?;
         }
     }
     Ok(())

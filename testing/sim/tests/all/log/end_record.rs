@@ -118,6 +118,33 @@ fn a_record_that_is_as_old_as_a_stale_segment_is_not_believed() {
     assert!(open_corrupt(&disk).is_none());
 }
 
+/// LOG-9
+#[test]
+fn a_freed_segment_that_returns_with_its_record_is_refused() {
+    let mut log = Log::new();
+    let saved = log.copy();
+    for _ in 0..2 {
+        (0..30).for_each(|_| log.append(None, 1));
+        log.step(&Step::Checkpoint);
+    }
+    log.step(&Step::Free);
+    let disk = log.copy();
+    assert_eq!(disk.content(&segment_name(1)), None);
+    for name in saved.list().expect("the disk works") {
+        disk.put_file(&name, saved.content(&name).expect("it is listed"));
+    }
+    let error = Member::open(&disk, CONFIG).err();
+    assert!(matches!(error, Some(LogError::Corrupt(corrupt)) if corrupt.is_stale));
+}
+
+/// IDENTITY-1
+#[test]
+fn a_directory_with_only_a_record_is_not_new() {
+    let disk = SimDisk::new();
+    disk.put_file(END_RECORD_FILE, Log::new().copy().content(END_RECORD_FILE).expect("it exists"));
+    assert!(matches!(Identity::load(&disk), Err(LogError::Corrupt(_))));
+}
+
 /// An operator may still put a missing file back.
 #[test]
 fn a_journal_whose_end_is_lost_changes_nothing_until_it_receives_values() {
