@@ -233,13 +233,24 @@ impl Member {
             self.defrag.wait = Some(DefragWait::Backup);
             return;
         }
-        let followers = self.consensus.progress();
-        if self.consensus.needs_log() || followers.iter().any(|peer| peer.matched <= index) {
+        if self.consensus.needs_log() || self.has_follower_before(index) {
             self.defrag.wait = Some(DefragWait::Follower);
             return;
         }
         self.defrag.run.as_mut().expect("the inspection has ended").is_replicated = true;
         self.forced_checkpoints = 1;
+    }
+
+    /// Whether a follower lacks entries up to `index`. One without a vote does not count while it
+    /// is down (MAINTENANCE-3).
+    fn has_follower_before(&self, index: u64) -> bool {
+        for peer in self.consensus.progress() {
+            let is_voter = self.consensus.voters().any(|id| id == peer.member);
+            if peer.matched <= index && (is_voter || !self.consensus.is_down(peer.member)) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Takes the result of a step.
