@@ -651,7 +651,10 @@ impl Consensus {
                 self.accept_difference(index, majority);
             }
             Frame::Differs(..) => {}
-            Frame::StateRequest(term, index) => self.handle_state_request(from, term, index, out),
+            Frame::FingerprintRequest(term, index) => self.send_fingerprint(from, term, index, out),
+            Frame::StateRequest(term, index) => {
+                self.handle_state_request(now, from, term, index, out);
+            }
             Frame::BackedUp(index) => self.backup.index = self.backup.index.max(index),
             Frame::ExceededLimits(index, exceeded) => self.promotion.note(from, index, exceeded),
             Frame::StopRequest(index) => self.handle_stop_request(now, from, index, out),

@@ -43,8 +43,9 @@ pub(crate) enum Frame {
     StopResponse(Presence),
     /// The sender's memory for its state, in bytes.
     Memory(u64),
-    /// The fingerprint of the leader's entry that a [`Self::StateRequest`] has named; 0 if it has
-    /// no such entry, or no longer knows it.
+    /// Asks the leader for the fingerprint of its entry of this term and index.
+    FingerprintRequest(u64, u64),
+    /// That fingerprint; 0 if the leader has no such entry, or no longer knows it.
     Fingerprint(u64),
     /// The continuous backup has the log up to this index.
     BackedUp(u64),
@@ -74,6 +75,7 @@ wire! {
         17 => BackedUp(index),
         18 => LastEntry(term, index),
         19 => ExceededLimits(index, exceeded),
+        20 => FingerprintRequest(term, index),
     } else "kind of frame"
 }
 

@@ -226,7 +226,7 @@ pub use open::{
     OpenError, Opened, begin_restored, has_no_state, load_checkpoint, write_genesis, write_rows,
 };
 pub use progress::PeerProgress;
-pub use quarantine::{Quarantine, StateUse};
+pub use quarantine::{Quarantine, ReadableEntry, StateUse};
 pub use reclaim::{LiveValue, Reclaim};
 pub use schedule::{CheckpointSchedule, last_freed_segment};
 pub use state_machine::{Applied, LeaseEvent, Notice, Purged, Recipients, StateMachine};

@@ -6,11 +6,11 @@
 use bytes::Bytes;
 use quorate_log::{
     CheckpointHead, CheckpointReader, CheckpointWriter, Config, Corrupt, DefragRecord, DirectoryId,
-    Disk, Entry, EntryAt, EntryKind, HardState, Identity, Journal, LogError, Position, Recovered,
-    has_entries, newest_checkpoint, retire_checkpoints, segment_name,
+    Disk, Entry, EntryAt, EntryKind, FoundEntry, HardState, Identity, Journal, LogError, Position,
+    Recovered, has_entries, newest_checkpoint, retire_checkpoints, scan, segment_name,
 };
 use quorate_store::{
-    ClusterTime, Cursor, Head, Loader, MemberInfo, ReplicatedState, ValueError, Values,
+    ClusterTime, Cursor, Head, Loader, MemberInfo, ReplicatedState, ValueAt, ValueError, Values,
 };
 
 use crate::Halt;
@@ -19,10 +19,10 @@ use crate::boot::Settings;
 use crate::effect::Committed;
 use crate::leases::LeaseClocks;
 use crate::progress::others_are_quorum;
-use crate::quarantine::Quarantine;
+use crate::quarantine::{Quarantine, ReadableEntry};
 use crate::schedule::{CheckpointSchedule, log_bytes};
 use crate::state_machine::{FIRST_FORMAT, Purged, Recipients, StateMachine};
-use crate::storage::{RaftStorage, fingerprint_of};
+use crate::storage::{RaftStorage, fingerprint_at, fingerprint_of};
 
 /// Why a data directory cannot be opened.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -386,13 +386,30 @@ fn open_lost<D: Disk>(
     // The member may have acknowledged everything up to its last entry (REPAIR-2).
     let reason = match recovered.entries.pop() {
         Some((Entry { term, index, data, .. }, _)) => {
-            Quarantine::Lost { term, index, fingerprint: fingerprint_of(&data) }
+            let readable = ReadableEntry { term, index, fingerprint: fingerprint_of(&data) };
+            Quarantine::Lost { term, index, readable }
         }
-        None => Quarantine::lost_end(recovered.hard.term),
+        None => Quarantine::Lost {
+            term: recovered.hard.term,
+            index: Quarantine::UNKNOWN_INDEX,
+            readable: last_readable_command(journal.disk())?,
+        },
     };
     // The entries after the state are not used, so none of them counts as committed here.
     recovered.hard.commit = state_machine.applied().0;
     Ok(Some((journal, recovered, reason)))
+}
+
+/// The newest entry with a command that is left of a log whose end is lost.
+fn last_readable_command<D: Disk>(disk: &D) -> Result<ReadableEntry, LogError> {
+    let runs = scan(disk)?.map_or(Vec::new(), |remains| remains.runs);
+    let mut entries = runs.iter().flat_map(|run| &run.entries);
+    let Some(&FoundEntry { index, term, at, len, crc }) = entries.rfind(|entry| entry.len > 0)
+    else {
+        return Ok(ReadableEntry::default());
+    };
+    let data = ValueAt { segment: at.segment, offset: at.offset, len, crc };
+    Ok(ReadableEntry { term, index, fingerprint: fingerprint_at(data) })
 }
 
 /// Refuses entries that do not follow the state. An imported log does not begin with the first

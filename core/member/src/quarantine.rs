@@ -14,8 +14,8 @@ pub enum Quarantine {
         term: u64,
         /// Index of that entry, or [`Self::UNKNOWN_INDEX`].
         index: u64,
-        /// Identifies that entry beyond its index and term; 0 if it is unknown.
-        fingerprint: u64,
+        /// The newest entry that can be read.
+        readable: ReadableEntry,
     },
     /// Another member's state has replaced it, and some entries that were already applied must
     /// still be applied again.
@@ -29,11 +29,18 @@ impl Quarantine {
     /// The index of a last entry that is unknown. It is higher than any other, so the member has to
     /// assume that it has acknowledged every entry of the term.
     pub const UNKNOWN_INDEX: u64 = u64::MAX;
+}
 
-    /// The end of the log is lost, and the member has seen no term after `term`.
-    pub(crate) fn lost_end(term: u64) -> Self {
-        Self::Lost { term, index: Self::UNKNOWN_INDEX, fingerprint: 0 }
-    }
+/// An entry of a corrupt log. If a leader has it, too, the log is not the only copy of any write
+/// that can be read from it (REPAIR-5).
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct ReadableEntry {
+    /// Its term.
+    pub term: u64,
+    /// Its index.
+    pub index: u64,
+    /// Identifies it beyond its index and term; 0 if that is unknown.
+    pub fingerprint: u64,
 }
 
 /// How a state received from another member can be used.

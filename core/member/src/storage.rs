@@ -226,7 +226,7 @@ pub(crate) fn fingerprint_of(data: &[u8]) -> u64 {
     fingerprint_at(ValueAt::of(0, 0, data))
 }
 
-fn fingerprint_at(at: ValueAt) -> u64 {
+pub(crate) fn fingerprint_at(at: ValueAt) -> u64 {
     u64::from(at.len) << 32 | u64::from(at.crc)
 }
 

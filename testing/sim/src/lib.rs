@@ -40,7 +40,7 @@ pub use backup::{BackupStats, backup, backup_on_raft};
 pub use cluster::{ClusterPlan, ClusterStats, KeepAliveStats, cluster, keep_alive_streams};
 pub use lifecycle::{
     Excuse, LifecycleStats, Sweep, SweepOutcome, SweepStats, disaster,
-    disaster_beside_other_cluster, join, loss_during_promotion, peer_admission,
+    disaster_beside_other_cluster, join, loss_during_promotion, lost_end_of_log, peer_admission,
     return_after_rescue, write_admission,
 };
 pub use plan::Plan;

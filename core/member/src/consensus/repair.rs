@@ -13,7 +13,8 @@
 //!     of them. Before the first comparison of its term, it does send its state: otherwise, with
 //!     one of three members wrong and one behind, there would never be a majority.
 //! REPAIR-5: A log that cannot be applied is replaced only if a leader has shown that it has the
-//!     same last entry, or else after its files were kept. They may have the only copy of a write.
+//!     last entry that can be read, or else after its files were kept. They may have the only copy
+//!     of a write.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +27,7 @@ use crate::boot::Boot;
 use crate::boot::Settings;
 use crate::clocks::Now;
 use crate::frame::Frame;
-use crate::quarantine::{Quarantine, StateUse};
+use crate::quarantine::{Quarantine, ReadableEntry, StateUse};
 use crate::raw_raft::TransferReason;
 use crate::state_machine::StateMachine;
 
@@ -240,7 +241,8 @@ impl Consensus {
         let index = self.raft.last_index();
         let term = self.raft.term_of(index);
         let fingerprint = self.raft.fingerprint(index, term);
-        self.enter_quarantine(Quarantine::Lost { term, index, fingerprint }, &[]);
+        let readable = ReadableEntry { term, index, fingerprint };
+        self.enter_quarantine(Quarantine::Lost { term, index, readable }, &[]);
     }
 
     /// A step of a member whose log cannot be applied (REPAIR-2). It ignores Raft messages: the
@@ -267,13 +269,13 @@ impl Consensus {
         Ok(())
     }
 
-    /// Takes the leader's fingerprint of this member's last entry (REPAIR-5).
+    /// Takes the leader's fingerprint of this member's last readable entry (REPAIR-5).
     fn compare_last_entry(&mut self, theirs: u64) -> Result<(), Halt> {
-        if let Some(Quarantine::Lost { term, index, fingerprint }) = self.repair.quarantine
-            && fingerprint.min(theirs) > 0
+        if let Some(Quarantine::Lost { readable, .. }) = self.repair.quarantine
+            && readable.fingerprint.min(theirs) > 0
         {
-            if fingerprint != theirs {
-                return Err(Halt::Contradiction { index, term });
+            if readable.fingerprint != theirs {
+                return Err(Halt::Contradiction { index: readable.index, term: readable.term });
             }
             self.repair.has_copy = true;
         }
@@ -282,32 +284,58 @@ impl Consensus {
 
     /// Takes the last entry of a leader, if this member does not know its own (REPAIR-2).
     fn adopt_last_entry(&mut self, term: u64, index: u64) {
-        if self.repair.quarantine == Some(Quarantine::lost_end(term)) {
-            self.repair.enter_quarantine(Quarantine::Lost { term, index, fingerprint: 0 });
+        if let Some(Quarantine::Lost { term: own_term, index: Quarantine::UNKNOWN_INDEX, readable }) =
+            self.repair.quarantine
+            && own_term == term
+        {
+            self.repair.enter_quarantine(Quarantine::Lost { term, index, readable });
         }
     }
 
     /// Asks all others for their state, about once per election timeout; only a leader answers.
     pub(super) fn request_state(&mut self, now: Now, out: &mut Vec<Effect>) {
-        if let Some(request) = self.repair.take_state_request(now, self.election_ms) {
-            self.send_to_others(&request, out);
+        let Some(request) = self.repair.take_state_request(now, self.election_ms) else {
+            return;
+        };
+        if let Some(Quarantine::Lost { readable, .. }) = self.repair.quarantine {
+            self.send_to_others(&Frame::FingerprintRequest(readable.term, readable.index), out);
+        }
+        self.send_to_others(&request, out);
+    }
+
+    pub(super) fn send_fingerprint(&self, to: u64, term: u64, index: u64, out: &mut Vec<Effect>) {
+        if self.leads() {
+            out.push(Frame::Fingerprint(self.raft.fingerprint(index, term)).send_to(to));
+        }
+    }
+
+    /// Helps a member that has lost the end of its log in `term` (REPAIR-2). The state of a leader
+    /// of a later term is new enough as it is.
+    fn help_with_lost_end(&mut self, now: Now, member: u64, term: u64, out: &mut Vec<Effect>) {
+        if term == self.raft.term() {
+            out.push(Frame::LastEntry(term, self.raft.last_index()).send_to(member));
+            return;
+        }
+        // It was a candidate that nobody heard. Its Raft messages would have caused an election,
+        // too.
+        if term > self.raft.term()
+            && let Some(successor) = self.successors(now).into_iter().find(|id| *id != member)
+        {
+            self.raft.transfer(successor, TransferReason::Departure);
         }
     }
 
     /// Handles a member's request for a state at least as new as this entry.
     pub(super) fn handle_state_request(
         &mut self,
+        now: Now,
         from: u64,
         term: u64,
         index: u64,
         out: &mut Vec<Effect>,
     ) {
-        if self.leads() {
-            out.push(Frame::Fingerprint(self.raft.fingerprint(index, term)).send_to(from));
-            // The state of a later leader is new enough without this.
-            if index == Quarantine::UNKNOWN_INDEX && term == self.raft.term() {
-                out.push(Frame::LastEntry(term, self.raft.last_index()).send_to(from));
-            }
+        if self.leads() && index == Quarantine::UNKNOWN_INDEX {
+            self.help_with_lost_end(now, from, term, out);
         }
         // Only a state that a majority of voters has shared in this term may spread (REPAIR-3).
         let is_verified = self.leads() && self.repair.verified_term == self.raft.term();

@@ -52,7 +52,8 @@ fn a_bad_last_block_after_a_clean_stop_is_refused() -> Result<()> {
 #[test]
 fn a_member_whose_last_block_is_bad_is_repaired() -> Result<()> {
     let [first, _second, mut third] = cluster(&[]);
-    (0..KEYS).for_each(|number| _ = third.put("key", &number.to_string()));
+    // Several blocks, so that some entries stay readable.
+    (0..KEYS).for_each(|number| _ = third.put("key", &format!("{number:2000}")));
     third.stop();
     erase_last_block(&third)?;
     third.restart();

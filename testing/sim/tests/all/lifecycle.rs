@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_sim::{
     LifecycleStats, Trace, disaster, disaster_beside_other_cluster, join, loss_during_promotion,
-    peer_admission, return_after_rescue, write_admission,
+    lost_end_of_log, peer_admission, return_after_rescue, write_admission,
 };
 
 fn assert_reached(run: fn(u64, Trace) -> LifecycleStats, seeds: u64, decisions: &[&str]) {
@@ -113,6 +113,13 @@ fn a_member_keeps_its_files_unless_the_leader_has_its_last_entry() {
     let mut seeds = (0..20_000).filter(|seed| [4, 5, 7].contains(&(seed / 5 % 8)));
     let decision = "keeps its files before a repair";
     assert!(seeds.any(|seed| disaster(seed, Trace::Silent).decisions.contains_key(decision)));
+}
+
+#[test]
+fn a_member_that_has_lost_the_end_of_its_log_heals_without_keeping_its_files() {
+    for seed in 0..8 {
+        lost_end_of_log(seed, Trace::Silent);
+    }
 }
 
 #[test]
