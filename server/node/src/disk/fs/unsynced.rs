@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use quorate_log::{Disk as _, DiskError, DiskErrorKind, file_exists};
 use rustix::fs::{AtFlags, FileType, OFlags, statat, unlinkat};
-use rustix::io::Errno;
 
 use super::{FsDisk, Use, refused, take};
 
