@@ -392,7 +392,7 @@ fn open_lost<D: Disk>(
         None => Quarantine::Lost {
             term: recovered.hard.term,
             index: Quarantine::UNKNOWN_INDEX,
-            readable: last_readable_command(journal.disk())?,
+            readable: last_readable_command(journal.disk(), head.map_or(0, |head| head.index))?,
         },
     };
     // The entries after the state are not used, so none of them counts as committed here.
@@ -400,11 +400,17 @@ fn open_lost<D: Disk>(
     Ok(Some((journal, recovered, reason)))
 }
 
-/// The newest entry with a command that is left of a log whose end is lost.
-fn last_readable_command<D: Disk>(disk: &D) -> Result<ReadableEntry, LogError> {
+/// The newest entry with a command that is left of a log whose end is lost. It is unknown if the
+/// checkpoint at `checkpoint_index` may have later writes.
+fn last_readable_command<D: Disk>(
+    disk: &D,
+    checkpoint_index: u64,
+) -> Result<ReadableEntry, LogError> {
     let runs = scan(disk)?.map_or(Vec::new(), |remains| remains.runs);
     let mut entries = runs.iter().flat_map(|run| &run.entries);
-    let Some(&FoundEntry { index, term, at, len, crc }) = entries.rfind(|entry| entry.len > 0)
+    let command = entries.rfind(|entry| entry.len > 0);
+    let Some(&FoundEntry { index, term, at, len, crc }) =
+        command.filter(|entry| entry.index >= checkpoint_index)
     else {
         return Ok(ReadableEntry::default());
     };

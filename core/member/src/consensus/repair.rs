@@ -31,6 +31,10 @@ use crate::quarantine::{Quarantine, ReadableEntry, StateUse};
 use crate::raw_raft::TransferReason;
 use crate::state_machine::StateMachine;
 
+/// A leader hands over for a member that is at most this many terms ahead. A term grows only after
+/// a successful pre-vote, so a larger gap needs an operator.
+const MAX_UNHEARD_TERMS: u64 = 3;
+
 /// Whether this member's state can be trusted, and who gets it.
 pub(super) struct RepairState {
     pub(super) quarantine: Option<Quarantine>,
@@ -316,9 +320,10 @@ impl Consensus {
             out.push(Frame::LastEntry(term, self.raft.last_index()).send_to(member));
             return;
         }
-        // It was a candidate that nobody heard. Its Raft messages would have caused an election,
-        // too.
-        if term > self.raft.term()
+        // It was a candidate that nobody heard. Each election raises this term by one.
+        let gap = term.saturating_sub(self.raft.term());
+        if (1..=MAX_UNHEARD_TERMS).contains(&gap)
+            && self.voters().any(|id| id == member)
             && let Some(successor) = self.successors(now).into_iter().find(|id| *id != member)
         {
             self.raft.transfer(successor, TransferReason::Departure);
