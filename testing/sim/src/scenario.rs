@@ -187,7 +187,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::ComparesOnlyIndexes => (Rescue, 46),
         Bug::MergesForks => (Rescue, 163),
         Bug::GuessesCluster => (Rescue, 40),
-        Bug::ForgetsOtherLog => (Rescue, 311),
+        Bug::ForgetsOtherLog => (Rescue, 431),
         Bug::IgnoresMovedFiles => (Rescue, 9400016),
         Bug::TakesFailedHandshakeForLoss => (Rescue, 5290),
         Bug::RescueKeepsRevisions => (Rescue, 40),
