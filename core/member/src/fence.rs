@@ -72,7 +72,7 @@ impl Fence {
     /// # Errors
     /// Those of the disk.
     pub fn load(disk: &impl Disk) -> Result<Option<Self>, LogError> {
-        Ok(read(disk, FENCE_FILE)?.map(Option::unwrap_or_default))
+        read(disk, FENCE_FILE)
     }
 
     /// Writes this fence durably, if the directory has it already, or has the `expected` one
@@ -137,7 +137,7 @@ impl RescuedDirectory {
         moved: impl IntoIterator<Item = D>,
     ) -> BTreeSet<Self> {
         let load = |disk: &D| -> BTreeSet<Self> {
-            read(disk, RESCUED_FILE).ok().flatten().flatten().unwrap_or_default()
+            read(disk, RESCUED_FILE).ok().flatten().unwrap_or_default()
         };
         let mut rescued = load(disk);
         let count = rescued.len();
@@ -155,13 +155,13 @@ impl RescuedDirectory {
     }
 }
 
-/// `None` if the file does not exist, and `Some(None)` if it is corrupt.
-fn read<T: Wire>(disk: &impl Disk, name: &str) -> Result<Option<Option<T>>, LogError> {
+/// Returns `None` if the file does not exist, and the default value if it is corrupt.
+fn read<T: Wire + Default>(disk: &impl Disk, name: &str) -> Result<Option<T>, LogError> {
     if !file_exists(disk, name)? {
         return Ok(None);
     }
     let bytes = read_file(disk, name)?;
-    Ok(Some(T::decode(&mut Read::new(bytes.into())).ok()))
+    Ok(Some(T::decode(&mut Read::new(bytes.into())).unwrap_or_default()))
 }
 
 fn write(disk: &impl Disk, name: &str, content: &impl Wire) -> Result<(), LogError> {
