@@ -43,7 +43,7 @@ pub(crate) struct Keeper(ChildStdin);
 impl Keeper {
     /// Starts a keeper. The command starts with the first call of [`Self::extend`].
     pub(crate) fn start(launch: &Launch, output: &File) -> io::Result<(Self, Child, ChildStdout)> {
-        let mut child = Command::new(crate::os::own_program()?)
+        let mut child = Command::new(crate::os::executable_path()?)
             .arg0("quorate-fleet")
             .arg("keep")
             .env_clear()

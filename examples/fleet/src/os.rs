@@ -20,7 +20,7 @@ pub(crate) fn hide_memory() -> io::Result<bool> {
 
 /// Returns a path that starts this program. On Linux, it starts the running version even if the
 /// file was replaced.
-pub(crate) fn own_program() -> io::Result<PathBuf> {
+pub(crate) fn executable_path() -> io::Result<PathBuf> {
     if cfg!(target_os = "linux") {
         return Ok("/proc/self/exe".into());
     }
@@ -30,8 +30,8 @@ pub(crate) fn own_program() -> io::Result<PathBuf> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn own_program_returns_the_running_executable() {
-        let program = super::own_program().unwrap().canonicalize().unwrap();
+    fn executable_path_names_the_running_program() {
+        let program = super::executable_path().unwrap().canonicalize().unwrap();
         let running = std::env::current_exe().unwrap();
         assert_eq!(program, running.canonicalize().unwrap());
     }

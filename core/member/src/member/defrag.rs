@@ -196,8 +196,8 @@ impl Member {
         }
         // The space of one round is freed before the next one takes more.
         if has_two_checkpoints || !run.has_copied {
-            let kept = self.schedule.value_segments();
-            let mut segments: Vec<u32> = kept.filter(|kept| run.remaining.contains(kept)).collect();
+            let mut segments: Vec<u32> = self.schedule.value_segments().collect();
+            segments.retain(|segment| run.remaining.contains(segment));
             let count = segments.len();
             segments.retain(|segment| !self.unreadable.contains(segment));
             if !segments.is_empty() {
