@@ -543,7 +543,8 @@ fn retry<D: Disk, T>(
 
 /// A second sync could report success for pages that the kernel has dropped (RESERVE-4).
 fn may_retry<T>(done: &Result<T, DiskError>) -> bool {
-    matches!(done, Err(error) if error.kind == DiskErrorKind::Full && error.operation != DiskError::SYNC)
+    let Err(error) = done else { return false };
+    error.kind == DiskErrorKind::Full && error.operation != DiskError::SYNC
 }
 
 /// Fails with [`DiskErrorKind::Full`] if less than `bytes` is free, and the journal or the spares

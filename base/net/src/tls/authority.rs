@@ -232,7 +232,7 @@ impl ClientCertVerifier for SecretHandshake {
 mod tests {
     use super::*;
 
-    /// JOINSECRET-5.
+    /// A wrong clock must not keep a server from joining (JOINSECRET-5).
     #[test]
     fn a_certificate_is_accepted_whatever_its_dates() {
         let authorities = Arc::new(vec![Authority::derive("a secret")]);

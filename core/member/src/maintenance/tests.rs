@@ -223,7 +223,7 @@ fn leader_clears_only_automatic_alarms_of_silent_members_and_only_with_space() {
     assert_eq!(cleared(2, 1_000), [], "it is proposed");
 }
 
-// MAINTENANCE-3.
+// A member without a vote must not restrict the cluster (MAINTENANCE-3).
 #[test]
 fn the_alarm_of_a_former_voter_stays_only_while_the_leaders_quota_is_exceeded() {
     let mut maintenance = maintenance(MINUTE);

@@ -43,7 +43,7 @@ fn round(server: &mut Joiner, now_ms: u64, statuses: &[&ServerStatus]) -> JoinSt
     step
 }
 
-/// HANDSHAKE-7
+/// An older build speaks another peer protocol (HANDSHAKE-7).
 #[test]
 fn no_cluster_forms_until_a_server_of_an_older_build_is_replaced() {
     let mut founder = server_with("q-0", 1, 1, 0);

@@ -153,7 +153,7 @@ fn a_leader_continues_after_all_its_objects_were_deleted() {
     assert_eq!(folders(&source).len(), 2);
 }
 
-/// BACKUP-15
+/// The build that wrote the backup must still be able to restore it (BACKUP-15).
 #[test]
 fn no_member_writes_to_a_location_with_an_older_backup() {
     let source = one_write();

@@ -32,7 +32,7 @@ fn a_flipped_bit_in_a_synced_batch_is_refused() -> Result<()> {
     Ok(())
 }
 
-/// END-1
+/// Without the end record, this damage looks like a torn write (END-1).
 #[test]
 fn a_bad_last_block_after_a_clean_stop_is_refused() -> Result<()> {
     let [mut member] = cluster(&[]);
@@ -48,7 +48,7 @@ fn a_bad_last_block_after_a_clean_stop_is_refused() -> Result<()> {
     names(&text, None)
 }
 
-/// REPAIR-2
+/// The member gets the lost entries from the leader (REPAIR-2).
 #[test]
 fn a_member_whose_last_block_is_bad_is_repaired() -> Result<()> {
     let [first, _second, mut third] = cluster(&[]);
@@ -63,7 +63,7 @@ fn a_member_whose_last_block_is_bad_is_repaired() -> Result<()> {
     Ok(())
 }
 
-/// LOG-9
+/// The copy leaves files from two different moments (LOG-9).
 #[test]
 fn a_saved_directory_that_is_copied_over_a_later_one_is_refused() -> Result<()> {
     let [mut member] = cluster(&[]);

@@ -313,7 +313,7 @@ fn a_format_that_cannot_hide_a_secret_needs_the_flag() {
     }
 }
 
-/// CHANGES-1.
+/// A list without the deletion would look complete (CHANGES-1).
 #[test]
 fn a_member_that_lags_never_misses_a_deletion_silently() {
     let members: [Member; 3] = cluster(&[]);
@@ -334,7 +334,7 @@ fn a_member_that_lags_never_misses_a_deletion_silently() {
     }
 }
 
-/// CHANGES-1.
+/// The member cannot confirm that its history is current (CHANGES-1).
 #[test]
 fn a_member_without_a_quorum_answers_and_says_that_writes_may_be_missing() {
     let [member, mut second, mut third] = cluster(&[]);

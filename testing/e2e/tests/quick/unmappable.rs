@@ -37,7 +37,7 @@ fn values_are_read_without_a_mapping() {
     member.ctl(&["snapshot", "save", &snapshot]).success();
 }
 
-/// VALUE-2
+/// A repair that does not help must not be repeated without end (VALUE-2).
 #[test]
 fn a_read_repairs_a_value_once_and_repeated_repairs_are_a_finding() {
     /// As in the library.

@@ -145,7 +145,7 @@ impl BackupWorld {
         nodes.any(|(other, node)| other == member_id(id) && node.disk.is_without_power())
     }
 
-    /// BACKUP-9.
+    /// Waits until the backup has the leader's last entry, and then restores it (BACKUP-9).
     fn await_backup(&mut self) {
         for round in 0..=MAX_CATCH_UP_ROUNDS {
             self.run_until(self.now + self.plan.round_ms);

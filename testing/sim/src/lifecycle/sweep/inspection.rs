@@ -73,7 +73,7 @@ pub(super) fn inspect(state: &SavedState, damage: &Damage, trace: &mut Trace) ->
     start
 }
 
-/// SWEEP-2.
+/// Checks that a member has neither lowered its term, nor changed its vote in that term (SWEEP-2).
 pub(super) fn check_vote(host: usize, before: HardState, after: HardState) {
     let keeps_vote = after.term == before.term && (before.vote == 0 || after.vote == before.vote);
     assert!(

@@ -65,7 +65,7 @@ fn a_busy_journal_has_one_write_and_one_sync_for_each_batch() {
     assert_eq!(log.member.disk.effects() - before, 2);
 }
 
-/// END-2
+/// A member that forgot its vote could vote twice in one term (END-2).
 #[test]
 fn the_vote_outlasts_the_batch_that_has_it() {
     let mut log = Log::new();
@@ -76,7 +76,7 @@ fn the_vote_outlasts_the_batch_that_has_it() {
     assert_eq!(recovered.hard, VOTE);
 }
 
-/// END-3
+/// Damage to the record must not stop a member whose log is intact (END-3).
 #[test]
 fn a_record_that_is_damaged_or_old_is_written_again() {
     let mut log = Log::new();
@@ -102,7 +102,7 @@ fn a_record_that_is_damaged_or_old_is_written_again() {
     }
 }
 
-/// SALVAGE-2
+/// Such a record may lack a later vote (SALVAGE-2).
 #[test]
 fn a_record_that_is_as_old_as_a_stale_segment_is_not_believed() {
     let mut log = Log::new();
@@ -118,7 +118,7 @@ fn a_record_that_is_as_old_as_a_stale_segment_is_not_believed() {
     assert!(open_corrupt(&disk).is_none());
 }
 
-/// LOG-9
+/// The files are from different moments (LOG-9).
 #[test]
 fn a_freed_segment_that_returns_with_its_record_is_refused() {
     let mut log = Log::new();
@@ -137,7 +137,7 @@ fn a_freed_segment_that_returns_with_its_record_is_refused() {
     assert!(matches!(error, Some(LogError::Corrupt(corrupt)) if corrupt.is_stale));
 }
 
-/// IDENTITY-1
+/// The record shows that a member has used the directory (IDENTITY-1).
 #[test]
 fn a_directory_with_only_a_record_is_not_new() {
     let disk = SimDisk::new();

@@ -49,7 +49,7 @@ fn sparse_copy(last: u32) -> SimDisk {
     copy
 }
 
-/// RESERVE-3
+/// A file's length does not prove that it has blocks (RESERVE-3).
 #[test]
 fn a_start_allocates_the_spares_and_the_last_two_segments() {
     let disk = sparse_copy(2);
@@ -60,7 +60,7 @@ fn a_start_allocates_the_spares_and_the_last_two_segments() {
     }
 }
 
-/// RESERVE-3
+/// A spare with holes would reserve no space (RESERVE-3).
 #[test]
 fn a_freed_segment_is_allocated_before_it_becomes_a_spare() {
     let disk = sparse_copy(3);
@@ -72,7 +72,7 @@ fn a_freed_segment_is_allocated_before_it_becomes_a_spare() {
     assert!(disk.len("2.spare").is_ok() && !disk.has_holes("2.spare"));
 }
 
-/// RESERVE-3
+/// A start on a full disk must still work (RESERVE-3).
 #[test]
 fn a_sparse_copy_starts_without_space_for_its_holes_and_reports_no_spare() {
     let disk = sparse_copy(2);
@@ -94,7 +94,7 @@ fn write(journal: &mut Journal<SimDisk>) -> Result<(), LogError> {
     journal.sync()
 }
 
-/// RESERVE-4
+/// Some file systems free space only with their next commit (RESERVE-4).
 #[test]
 fn a_refused_write_is_retried_a_few_times_even_without_a_reserve() {
     let disk = SimDisk::new();
@@ -120,7 +120,7 @@ fn a_write_waits_for_the_space_of_one_file_before_it_releases_the_next() {
     assert_eq!(reserve.state().unwrap().segments, 1);
 }
 
-/// RESERVE-4
+/// After a failed sync, the contents of the disk are unknown (RESERVE-4).
 #[test]
 fn a_start_retries_each_refused_operation_except_a_sync() {
     let stopped = SimDisk::new();

@@ -375,7 +375,9 @@ fn a_missing_identity_beside_an_unreadable_log_is_corruption() {
 
 #[test]
 fn an_unreadable_block_never_shortens_the_log() {
-    let (mut healed, mut salvaged, mut ends_lost) = (0, 0, 0);
+    let mut healed = 0;
+    let mut salvaged = 0;
+    let mut ends_lost = 0;
     for last in 1..=20 {
         let (disk, model, last_segment) = written_in_blocks(last);
         let identity = Identity::load(&disk).expect("it is sound");
