@@ -69,6 +69,11 @@ impl Site {
     fn delete(&mut self, index: usize) {
         self.install(index, SimDisk::new(), 0);
         self.hosts[index].node.starts_ms = NEVER;
+        // A founder that has only agreed has no data. If the others are wiped before it becomes a
+        // member, all disks of the cluster are lost, and the servers may form another one.
+        if self.hosts.iter().all(|host| Some(host.history) != self.deployment.cluster) {
+            self.deployment.cluster = None;
+        }
     }
 
     /// Starts an empty server for a seat, on a free host.
