@@ -26,15 +26,10 @@ impl Walk {
     pub fn begin(state_machine: &mut StateMachine, purpose: HoldPurpose) -> Self {
         assert!(purpose.blocks_purge(), "a walk reads old versions");
         let (index, term) = state_machine.applied();
-        let mut meta = StateMachine::meta(state_machine.format(), state_machine.time());
-        state_machine.ages.encode(&mut meta);
-        if planted!(ForgetsAges) {
-            meta = StateMachine::meta(state_machine.format(), state_machine.time());
-        }
         Self {
             index,
             term,
-            meta,
+            meta: state_machine.checkpoint_meta(),
             cursor: state_machine.state().begin_walk(),
             hold: state_machine.hold(purpose),
         }

@@ -24,10 +24,26 @@ const ENTRY_OVERHEAD_BYTES: usize = 256;
 /// A shorter list takes less than 100 KiB, and is not trimmed when segments are freed.
 const MIN_TRIMMED_ENTRIES: usize = 4_096;
 
+/// The entry before the first available one.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LogStart {
+    pub(crate) index: u64,
+    pub(crate) term: u64,
+    /// That of the last command up to this entry; 0 if it is not known (FORK-1).
+    pub(crate) fingerprint: u64,
+}
+
+impl LogStart {
+    /// The start after one more entry. An empty one has the fingerprint 0.
+    pub(crate) fn next(self, term: u64, fingerprint: u64) -> Self {
+        let fingerprint = if fingerprint == 0 { self.fingerprint } else { fingerprint };
+        Self { index: self.index + 1, term, fingerprint }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct LoggedEntries {
-    /// Index and term of the entry before the first.
-    start: (u64, u64),
+    pub(crate) start: LogStart,
     /// Term and location of each entry.
     entries: VecDeque<(u64, ValueAt)>,
     bytes: usize,
@@ -45,8 +61,8 @@ struct FetchRequest {
 }
 
 impl LoggedEntries {
-    /// Starts without entries, after the entry of this index and term.
-    pub(crate) fn after(start: (u64, u64)) -> Self {
+    /// Starts without entries.
+    pub(crate) fn after(start: LogStart) -> Self {
         Self {
             start,
             entries: VecDeque::new(),
@@ -56,14 +72,9 @@ impl LoggedEntries {
         }
     }
 
-    /// Index of the entry before the first.
-    pub(crate) fn start(&self) -> u64 {
-        self.start.0
-    }
-
     /// Index of the last entry.
     pub(crate) fn end(&self) -> u64 {
-        self.start.0 + self.entries.len() as u64
+        self.start.index + self.entries.len() as u64
     }
 
     /// Adds the next entry.
@@ -89,15 +100,15 @@ impl LoggedEntries {
 
     fn pop(&mut self) -> Option<ValueAt> {
         let (term, at) = self.entries.pop_front()?;
-        self.start = (self.start.0 + 1, term);
+        self.start = self.start.next(term, fingerprint_at(at));
         self.bytes -= ENTRY_OVERHEAD_BYTES + at.len as usize;
         assert!(!self.entries.is_empty() || self.bytes == 0, "`bytes` is the size of the entries");
         Some(at)
     }
 
     pub(crate) fn term(&self, index: u64) -> raft::Result<u64> {
-        if index == self.start.0 {
-            return Ok(self.start.1);
+        if index == self.start.index {
+            return Ok(self.start.term);
         }
         let found = self.slot(index).and_then(|at| self.entries.get(at));
         Ok(found.ok_or(StorageError::Compacted)?.0)
@@ -109,7 +120,7 @@ impl LoggedEntries {
     }
 
     fn slot(&self, index: u64) -> Option<usize> {
-        usize::try_from(index.checked_sub(self.start.0 + 1)?).ok()
+        usize::try_from(index.checked_sub(self.start.index + 1)?).ok()
     }
 
     /// Returns the fetched entries. If they must still be read, returns an error: the library then
@@ -120,7 +131,7 @@ impl LoggedEntries {
         context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
         // `Compacted` makes the library send the state instead.
-        if first <= self.start.0 || !context.can_async() {
+        if first <= self.start.index || !context.can_async() {
             return Err(StorageError::Compacted.into());
         }
         // This is the library's second call, from within `on_entries_fetched`.
@@ -175,7 +186,7 @@ impl LoggedEntries {
         self.fetched = entries.collect();
         if self.fetched.is_empty() {
             // The library then finds these entries compacted, and sends the state.
-            while self.start.0 < first && self.pop().is_some() {}
+            while self.start.index < first && self.pop().is_some() {}
         }
         Some(request.context)
     }
@@ -186,13 +197,22 @@ impl LoggedEntries {
     }
 }
 
+/// The length and checksum of an entry's data as one number; 0 for an empty entry.
+pub(crate) fn fingerprint_of(data: &[u8]) -> u64 {
+    fingerprint_at(ValueAt::of(0, 0, data))
+}
+
+pub(crate) fn fingerprint_at(at: ValueAt) -> u64 {
+    u64::from(at.len) << 32 | u64::from(at.crc)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn entries_are_forgotten_with_their_segment() {
-        let mut logged = LoggedEntries::after((0, 0));
+        let mut logged = LoggedEntries::after(LogStart::default());
         for index in 1..=100_000 {
             let segment = 1 + (index as u32 - 1) / 1_000;
             let offset = 0;
@@ -200,14 +220,14 @@ mod tests {
             logged.push(&entry, EntryAt { segment, offset });
         }
         logged.forget_segment(0);
-        assert_eq!(logged.start(), 0);
+        assert_eq!(logged.start.index, 0);
         logged.forget_segment(98);
-        assert_eq!((logged.start(), logged.end()), (98_000, 100_000));
+        assert_eq!((logged.start.index, logged.end()), (98_000, 100_000));
     }
 
     #[test]
     fn oldest_entries_are_forgotten_beyond_the_limit() {
-        let mut logged = LoggedEntries::after((0, 0));
+        let mut logged = LoggedEntries::after(LogStart::default());
         let last = 25_600;
         let mut entry = Entry {
             term: 1,
@@ -218,7 +238,7 @@ mod tests {
             entry.index = index;
             logged.push(&entry, EntryAt::default());
         }
-        assert_eq!((logged.start(), logged.end()), (last - 256, last));
+        assert_eq!((logged.start.index, logged.end()), (last - 256, last));
         assert!(logged.term(last - 257).is_err());
     }
 }

@@ -18,11 +18,12 @@ use crate::boot::Boot;
 use crate::boot::Settings;
 use crate::effect::Committed;
 use crate::leases::LeaseClocks;
+use crate::logged::{fingerprint_at, fingerprint_of};
 use crate::progress::others_are_quorum;
 use crate::quarantine::{Quarantine, ReadableEntry};
 use crate::schedule::{CheckpointSchedule, log_bytes};
 use crate::state_machine::{FIRST_FORMAT, Purged, Recipients, StateMachine};
-use crate::storage::{RaftStorage, fingerprint_at, fingerprint_of};
+use crate::storage::RaftStorage;
 
 /// Why a data directory cannot be opened.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -181,7 +182,7 @@ impl<D: Disk> Opened<D> {
             newest.reader.map_or(Ok(StateMachine::default()), load_checkpoint)?;
         let checkpoint = state_machine.applied().0;
         let last_value_segment = state_machine.state().bytes_by_segment().keys().max().copied();
-        let mut storage = RaftStorage::after(state_machine.applied(), recent_bytes);
+        let mut storage = RaftStorage::after(state_machine.log_start(), recent_bytes);
         let mut replayed_bytes = 0;
         // The callback cannot fail the replay. It keeps its first error here, and then applies
         // nothing.
@@ -239,7 +240,7 @@ impl<D: Disk> Opened<D> {
                 log_corruption = Some(corrupt);
                 quarantine = Some(reason);
                 // The entries after the state are not used.
-                storage = RaftStorage::after(state_machine.applied(), recent_bytes);
+                storage = RaftStorage::after(state_machine.log_start(), recent_bytes);
                 (journal, recovered)
             }
         };
@@ -318,7 +319,7 @@ impl Boot {
             members: state_machine.members(),
             size: state.membership().cluster_size().map(|size| size.voters),
             hard,
-            storage: RaftStorage::after((applied, term), settings.recent_bytes),
+            storage: RaftStorage::after(state_machine.log_start(), settings.recent_bytes),
             applied,
             digest: state.digest(),
             time: state_machine.time(),

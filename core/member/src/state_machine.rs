@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use quorate_log::{CopyLocation, EntryAt};
-use quorate_planted::test_assert;
+use quorate_planted::{planted, test_assert};
 use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::command::{FORMAT, Operation, RequestId};
 use quorate_store::mirror::Change;
@@ -29,6 +29,7 @@ use crate::Halt;
 use crate::ages::Ages;
 use crate::effect::Committed;
 use crate::hold::{Hold, HoldPurpose, Holds};
+use crate::logged::{LogStart, fingerprint_of};
 use crate::reclaim::LiveValue;
 use crate::values::Blocking;
 
@@ -42,6 +43,8 @@ pub struct StateMachine {
     state: ReplicatedState,
     /// Index and term of the last entry applied.
     applied: (u64, u64),
+    /// That of the last command applied; 0 in a new, imported or restored state.
+    fingerprint: u64,
     /// The highest cluster time in an applied entry.
     time: ClusterTime,
     /// Newest command format applied. Versions of the program that do not know it cannot read the
@@ -403,6 +406,9 @@ impl StateMachine {
             self.paused.is_none() || !self.queue.is_empty(),
             "the entry of a paused command stays in the queue"
         );
+        if let Some(command) = applied.entries.iter().rfind(|entry| !entry.data.is_empty()) {
+            self.fingerprint = fingerprint_of(&command.data);
+        }
         self.locate(&applied.located);
         let notice = &mut applied.notice;
         (notice.index, notice.term) = self.applied;
@@ -566,12 +572,24 @@ impl StateMachine {
         std::mem::replace(self, new)
     }
 
-    /// The metadata of a checkpoint whose state has this format and time.
+    /// Where the log continues after this state.
+    pub(crate) fn log_start(&self) -> LogStart {
+        let (index, term) = self.applied;
+        LogStart { index, term, fingerprint: self.fingerprint }
+    }
+
+    /// The metadata of the first checkpoint of a log, whose state has this format and time.
     pub fn meta(format: u8, time: ClusterTime) -> Vec<u8> {
-        let mut meta = Vec::new();
-        meta.u8(format);
-        meta.u64(time.0);
-        meta
+        Meta { format, time, fingerprint: 0, ages: Ages::default() }.encode()
+    }
+
+    /// The metadata of a checkpoint of this state.
+    pub(crate) fn checkpoint_meta(&self) -> Vec<u8> {
+        let mut ages = self.ages.clone();
+        if planted!(ForgetsAges) {
+            ages = Ages::default();
+        }
+        Meta { format: self.format, time: self.time, fingerprint: self.fingerprint, ages }.encode()
     }
 
     /// Rebuilds the state from the rows of a walk.
@@ -579,11 +597,12 @@ impl StateMachine {
     /// # Errors
     /// [`Halt::State`].
     pub fn load(applied: (u64, u64), meta: &[u8], loader: Loader) -> Result<Self, Halt> {
-        let (format, time, mut ages) = decode_meta(meta).map_err(Halt::State)?;
+        let Meta { format, time, fingerprint, mut ages } =
+            Meta::decode(meta).map_err(Halt::State)?;
         let state = loader.finish().map_err(Halt::State)?;
         // The metadata may have no ages (AGES-1).
         ages.note(time, state.store().revision());
-        Ok(Self { state, applied, time, format, ages, ..Self::default() })
+        Ok(Self { state, applied, fingerprint, time, format, ages, ..Self::default() })
     }
 }
 
@@ -595,12 +614,32 @@ fn position_of(entry: &Committed) -> LogPosition {
     }
 }
 
-pub(crate) fn decode_meta(meta: &[u8]) -> Result<(u8, ClusterTime, Ages), DecodeError> {
-    let mut read = Read::new(Bytes::copy_from_slice(meta));
-    let format = read.u8()?;
-    if format > FORMAT {
-        return Err(DecodeError::Newer(format));
+/// What a checkpoint has beside its rows. Format: docs/formats/state.md.
+pub(crate) struct Meta {
+    format: u8,
+    pub(crate) time: ClusterTime,
+    fingerprint: u64,
+    ages: Ages,
+}
+
+impl Meta {
+    fn encode(&self) -> Vec<u8> {
+        let mut meta = Vec::new();
+        meta.u8(self.format);
+        meta.u64(self.time.0);
+        meta.u64(self.fingerprint);
+        self.ages.encode(&mut meta);
+        meta
     }
-    let time = ClusterTime(read.u64()?);
-    Ok((format, time, Ages::decode(&mut read, time)?))
+
+    pub(crate) fn decode(meta: &[u8]) -> Result<Self, DecodeError> {
+        let mut read = Read::new(Bytes::copy_from_slice(meta));
+        let format = read.u8()?;
+        if format > FORMAT {
+            return Err(DecodeError::Newer(format));
+        }
+        let time = ClusterTime(read.u64()?);
+        let fingerprint = read.u64()?;
+        Ok(Self { format, time, fingerprint, ages: Ages::decode(&mut read, time)? })
+    }
 }

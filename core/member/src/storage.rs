@@ -8,11 +8,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use quorate_log::EntryAt;
-use quorate_store::ValueAt;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
-use crate::logged::LoggedEntries;
+use crate::logged::{LogStart, LoggedEntries, fingerprint_at, fingerprint_of};
 
 /// Entries to keep in memory until another state is received, in bytes. If more entries follow that
 /// state, it cannot be used.
@@ -43,8 +42,8 @@ pub(crate) struct RaftStorage {
 }
 
 impl RaftStorage {
-    /// An empty log after the entry of this index and term.
-    pub(crate) fn after(start: (u64, u64), recent_bytes: usize) -> Self {
+    /// An empty log.
+    pub(crate) fn after(start: LogStart, recent_bytes: usize) -> Self {
         Self {
             hard: HardState::default(),
             conf: ConfState::default(),
@@ -52,7 +51,7 @@ impl RaftStorage {
             slots: VecDeque::new(),
             bytes: 0,
             recent_bytes,
-            applied: start.0,
+            applied: start.index,
             pins: BTreeMap::new(),
         }
     }
@@ -73,7 +72,12 @@ impl RaftStorage {
         // can be sent to members that are behind.
         if entry.index <= self.start() {
             assert!(self.slots.is_empty(), "entries are recovered in order");
-            self.logged = LoggedEntries::after((entry.index, entry.term));
+            // An empty entry would lose the fingerprint of the state.
+            if !entry.data.is_empty() {
+                let fingerprint = fingerprint_of(&entry.data);
+                let start = LogStart { index: entry.index, term: entry.term, fingerprint };
+                self.logged = LoggedEntries::after(start);
+            }
             return;
         }
         let entry =
@@ -102,7 +106,7 @@ impl RaftStorage {
 
     /// Index of the entry before the first available one.
     pub(crate) fn start(&self) -> u64 {
-        self.logged.start()
+        self.logged.start.index
     }
 
     /// Appends an entry, and removes those at its index and after it.
@@ -178,7 +182,9 @@ impl RaftStorage {
                 // From now on, the entry is read back from the disk if a member needs it.
                 self.logged.push(&entry, location);
             } else {
-                self.logged = LoggedEntries::after((entry.index, entry.term));
+                // Nobody compares the log of a single member, so its fingerprint is not computed.
+                let start = LogStart { index: entry.index, term: entry.term, fingerprint: 0 };
+                self.logged = LoggedEntries::after(start);
             }
         }
         assert!(
@@ -190,9 +196,13 @@ impl RaftStorage {
     /// Identifies the log up to `index` by its last command: commands have unique ids and times,
     /// while the empty entry that begins a term has neither. 0 if that command is not available.
     pub(crate) fn fingerprint(&self, index: u64) -> u64 {
-        let newest_first = (1..=index).rev();
-        let mut available = newest_first.map_while(|index| self.data_fingerprint(index));
-        available.find(|fingerprint| *fingerprint != 0).unwrap_or(0)
+        let start = self.logged.start;
+        if !(start.index..=self.last()).contains(&index) {
+            return 0;
+        }
+        let newest_first = (start.index + 1..=index).rev();
+        let mut fingerprints = newest_first.filter_map(|index| self.data_fingerprint(index));
+        fingerprints.find(|fingerprint| *fingerprint != 0).unwrap_or(start.fingerprint)
     }
 
     /// Whether the log has an entry of the same index and term, but with other data.
@@ -219,15 +229,6 @@ impl RaftStorage {
     pub(crate) fn last(&self) -> u64 {
         self.logged.end() + self.slots.len() as u64
     }
-}
-
-/// The length and checksum of an entry's data as one number; 0 for an empty entry.
-pub(crate) fn fingerprint_of(data: &[u8]) -> u64 {
-    fingerprint_at(ValueAt::of(0, 0, data))
-}
-
-pub(crate) fn fingerprint_at(at: ValueAt) -> u64 {
-    u64::from(at.len) << 32 | u64::from(at.crc)
 }
 
 impl Storage for RaftStorage {
@@ -296,7 +297,7 @@ mod tests {
 
     #[test]
     fn quarantined_member_keeps_a_bounded_number_of_applied_entries() {
-        let mut storage = RaftStorage::after((0, 1), 0);
+        let mut storage = RaftStorage::after(LogStart { term: 1, ..LogStart::default() }, 0);
         let data = Bytes::from(vec![0; 1 << 20]);
         let limit = QUARANTINE_BYTES / data.len();
         storage.keep_more_entries();

@@ -22,7 +22,7 @@ use quorate_store::{
 use crate::Halt;
 use crate::checkpoint::Walk;
 use crate::hold::{HoldPurpose, Revoker};
-use crate::state_machine::{StateMachine, decode_meta};
+use crate::state_machine::{Meta, StateMachine};
 
 const FORMAT: u8 = 1;
 const VALUE: u8 = 1;
@@ -233,7 +233,7 @@ impl Receiving {
     /// # Errors
     /// [`DecodeError`].
     pub fn time(&self) -> Result<ClusterTime, DecodeError> {
-        decode_meta(&self.meta).map(|(_, time, _)| time)
+        Meta::decode(&self.meta).map(|meta| meta.time)
     }
 
     /// Whether the end was received.
