@@ -13,7 +13,9 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName
 use rustls::server::ParsedCertificate;
 use x509_parser::error::X509Error;
 use x509_parser::nom;
-use x509_parser::prelude::{CertificateRevocationList, FromDer as _, GeneralName, X509Certificate};
+use x509_parser::prelude::{
+    CertificateRevocationList, FromDer as _, GeneralName, X509Certificate, X509Name,
+};
 
 /// The common name; the last one if there are several, as in Go. Empty if there is none.
 pub(super) fn common_name(der: &CertificateDer<'_>) -> String {
@@ -116,25 +118,51 @@ pub(super) fn first_authority_expires_at(certificates: &[CertificateDer<'_>]) ->
     latest.into_values().min()
 }
 
-/// The serial number without leading zeros; `None` if the certificate is invalid.
-pub(super) fn serial(der: &CertificateDer<'_>) -> Option<Vec<u8>> {
-    Some(significant(read(der)?.raw_serial()).to_vec())
+/// Identifies a certificate: a serial number is unique only for its issuer (RFC 5280 §4.1.2.2).
+#[derive(Debug, Eq, Hash, PartialEq)]
+pub(super) struct CertificateId {
+    /// From [`comparable_name`].
+    issuer: Arc<[u8]>,
+    /// Without leading zeros.
+    serial: Vec<u8>,
 }
 
-/// The serial numbers in several revocation lists in PEM, or in one in DER.
-pub(super) fn revoked_serials(file: &[u8]) -> Result<Vec<Vec<u8>>, nom::Err<X509Error>> {
+/// Returns `None` if the certificate is invalid.
+pub(super) fn id(der: &CertificateDer<'_>) -> Option<CertificateId> {
+    let certificate = read(der)?;
+    let serial = significant(certificate.raw_serial()).to_vec();
+    Some(CertificateId { issuer: comparable_name(certificate.issuer()), serial })
+}
+
+/// A name without the order, the case and the string types of its attributes. Some tools encode
+/// the issuer's name again when they sign a list, which must still match its certificates.
+fn comparable_name(name: &X509Name<'_>) -> Arc<[u8]> {
+    let mut attributes = Vec::new();
+    for attribute in name.iter_attributes() {
+        let value = attribute.as_slice().to_ascii_lowercase();
+        attributes.push([attribute.attr_type().as_bytes(), b"=", &value].concat());
+    }
+    attributes.sort();
+    attributes.join(&0).into()
+}
+
+/// The certificates in several revocation lists in PEM, or in one in DER.
+pub(super) fn revoked_ids(file: &[u8]) -> Result<Vec<CertificateId>, nom::Err<X509Error>> {
     let in_pem: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(file).collect();
     let lists = match in_pem {
         Ok(lists) if !lists.is_empty() => lists,
         _ => vec![CertificateRevocationListDer::from(file)],
     };
-    let mut serials = Vec::new();
+    let mut ids = Vec::new();
     for list in &lists {
         let (_, list) = CertificateRevocationList::from_der(list)?;
-        let revoked = list.iter_revoked_certificates();
-        serials.extend(revoked.map(|revoked| significant(revoked.raw_serial()).to_vec()));
+        let issuer = comparable_name(list.issuer());
+        for revoked in list.iter_revoked_certificates() {
+            let serial = significant(revoked.raw_serial()).to_vec();
+            ids.push(CertificateId { issuer: issuer.clone(), serial });
+        }
     }
-    Ok(serials)
+    Ok(ids)
 }
 
 pub(super) fn read<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
@@ -169,7 +197,7 @@ pub fn fingerprint(content: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rcgen::{CertificateParams, DnType, KeyPair, SerialNumber};
+    use rcgen::{CertificateParams, DnType, DnValue, KeyPair, SerialNumber};
 
     fn certificate(names: &[&str], common_name: Option<&str>) -> CertificateDer<'static> {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
@@ -199,8 +227,26 @@ mod tests {
         for host in ["b.example", "x.y.b.example", "10.1.2.4", "", "root"] {
             assert!(!is_for(&der, host), "{host}");
         }
-        assert_eq!(serial(&der), Some(vec![0x80, 1]), "without a sign's zero");
+        assert_eq!(id(&der).unwrap().serial, [0x80, 1], "without a sign's zero");
         assert_eq!(common_name(&certificate(&["a"], None)), "");
+    }
+
+    #[test]
+    fn the_encoding_of_the_issuer_does_not_change_the_id() {
+        let id_for = |attributes: [(DnType, DnValue); 2]| {
+            let mut params = CertificateParams::default();
+            params.distinguished_name = rcgen::DistinguishedName::new();
+            for (kind, value) in attributes {
+                params.distinguished_name.push(kind, value);
+            }
+            params.serial_number = Some(SerialNumber::from(1));
+            id(params.self_signed(&KeyPair::generate().unwrap()).unwrap().der()).unwrap()
+        };
+        let organization = (DnType::OrganizationName, DnValue::from("example"));
+        let printable = DnValue::PrintableString("CA".try_into().unwrap());
+        let original = id_for([(DnType::CommonName, "ca".into()), organization.clone()]);
+        assert_eq!(original, id_for([organization.clone(), (DnType::CommonName, printable)]));
+        assert_ne!(original, id_for([(DnType::CommonName, "cb".into()), organization]));
     }
 
     #[test]
@@ -220,12 +266,12 @@ mod tests {
     #[test]
     fn an_invalid_certificate_has_no_names() {
         let junk = CertificateDer::from(vec![0x30, 3, 1, 2, 3]);
-        assert_eq!((common_name(&junk), serial(&junk)), (String::new(), None));
+        assert_eq!((common_name(&junk), id(&junk)), (String::new(), None));
         assert_eq!(subjects(&junk), Subjects::default());
         assert!(!is_for(&junk, "a"));
         assert!(
-            revoked_serials(b"-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----").is_err()
+            revoked_ids(b"-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----").is_err()
         );
-        assert!(revoked_serials(b"").is_err());
+        assert!(revoked_ids(b"").is_err());
     }
 }

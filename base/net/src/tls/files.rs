@@ -1,5 +1,4 @@
-//! Files of certificates, keys and revoked serial numbers: read at start and again when they
-//! change.
+//! Files of certificates, keys and revocation lists: read at start and again when they change.
 //!
 //! A change is noticed by the file's inode, size and times; `reloader` decides when to look. This
 //! module verifies no certificate.
@@ -21,7 +20,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, TrustAnchor};
 use rustls::sign::CertifiedKey;
 
 use super::TlsError;
-use super::certificate::{self, Validity};
+use super::certificate::{self, CertificateId, Validity};
 
 /// A file that a flag names.
 #[derive(Clone, Debug)]
@@ -276,20 +275,19 @@ pub(super) fn system_file() -> Option<PathBuf> {
     paths.find(|path| path.is_file())
 }
 
-/// Reads the serial numbers of revoked certificates. A file may have several lists.
+/// Reads which certificates are revoked. A file may have several lists.
 pub(super) fn revoked(files: &[FlagFile]) -> Result<Revoked, TlsError> {
     let mut all = Revoked::new();
     for file in files {
-        let serials = certificate::revoked_serials(&file.bytes()?);
-        all.extend(serials.map_err(|error| {
+        let ids = certificate::revoked_ids(&file.bytes()?);
+        all.extend(ids.map_err(|error| {
             file.invalid(format!("not a certificate revocation list: {error}"))
         })?);
     }
     Ok(all)
 }
 
-/// Serial numbers without leading zeros.
-pub(super) type Revoked = std::collections::HashSet<Vec<u8>>;
+pub(super) type Revoked = std::collections::HashSet<CertificateId>;
 
 pub(super) fn certificates(file: &FlagFile) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let bytes = file.bytes()?;

@@ -356,6 +356,22 @@ async fn a_revocation_takes_effect_at_the_next_handshake() {
     assert_eq!(handshake(&server, &client).await.0, Ok("m2".to_owned()));
 }
 
+#[tokio::test]
+async fn a_revocation_list_applies_only_to_its_own_issuer() {
+    let ours = Authority::new("ours");
+    let other = Authority::new("other");
+    let both = ours.path("both.pem");
+    std::fs::write(&both, format!("{}{}", ours.pem, other.pem)).unwrap();
+    let trusting_both = |transport| Transport { trusted_ca_file: Some(both.clone()), ..transport };
+    let server = member(trusting_both(Transport {
+        crl_file: Some(ours.revoke(&[2])),
+        ..ours.sign("m1", &["127.0.0.1"], 1)
+    }));
+    assert_refused(&server, &member(ours.sign("m2", &["127.0.0.1"], 2)), "Revoked").await;
+    let same_serial = member(trusting_both(other.sign("m3", &["127.0.0.1"], 2)));
+    assert_eq!(handshake(&server, &same_serial).await.0, Ok("m3".to_owned()));
+}
+
 /// CERTFILE-3
 #[tokio::test]
 async fn a_revocation_takes_effect_while_the_certificate_file_hangs() {

@@ -1,9 +1,9 @@
 //! Verification of the other side's certificate.
 //!
 //! webpki checks the chain and the host name. The other rules are etcd's: a certificate that is
-//! itself in the file of authorities is trusted; a revoked serial number anywhere in the presented
-//! chain is refused, regardless of its issuer; and the certificate can be required to have one of
-//! several common names or host names.
+//! itself in the file of authorities is trusted; a revoked certificate anywhere in the presented
+//! chain is refused; and the certificate can be required to have one of several common names or
+//! host names. Unlike in etcd, a revocation list applies only to its own issuer.
 //!
 //! TLS-3: an authority is trusted only during its own validity period, as in Go.
 
@@ -73,8 +73,8 @@ impl Rules {
     fn check(&self, cert: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
         if let Some(revoked) = &self.revoked {
             for cert in std::iter::once(cert).chain(chain) {
-                let serial = certificate::serial(cert).ok_or(CertificateError::BadEncoding)?;
-                if revoked.contains(&serial) {
+                let id = certificate::id(cert).ok_or(CertificateError::BadEncoding)?;
+                if revoked.contains(&id) {
                     return Err(CertificateError::Revoked.into());
                 }
             }
