@@ -19,6 +19,7 @@ mod files;
 mod handshake;
 mod issue;
 mod reloader;
+mod revocation;
 mod secret;
 mod self_signed;
 mod settings;

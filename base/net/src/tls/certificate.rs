@@ -269,9 +269,7 @@ mod tests {
         assert_eq!((common_name(&junk), id(&junk)), (String::new(), None));
         assert_eq!(subjects(&junk), Subjects::default());
         assert!(!is_for(&junk, "a"));
-        assert!(
-            revoked_ids(b"-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----").is_err()
-        );
+        assert!(revoked_ids(b"-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----").is_err());
         assert!(revoked_ids(b"").is_err());
     }
 }

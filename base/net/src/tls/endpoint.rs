@@ -1,6 +1,6 @@
 //! rustls' configurations for one [`Transport`]: one to accept connections, one to connect.
 //!
-//! Each is rebuilt when a file has changed. Open connections are not affected.
+//! Each is rebuilt when a file has changed. Only a revocation affects open connections.
 //!
 //! TLS-2: where clients present certificates, no session is resumed, so that each handshake uses
 //!     the newest authorities and revocations.
@@ -11,12 +11,14 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::pki_types::CertificateDer;
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 
 use super::files::{self, Authorities, FlagFile, Read, Reloading, Revoked};
 use super::reloader::Reloader;
+use super::revocation::{Connections, PresentedChain};
 use super::verify::{ClientVerifier, Rules, ServerVerifier};
 use super::{CertificateFile, Settings, TlsError, TlsVersion, Transport, certificate};
 use crate::Url;
@@ -40,8 +42,23 @@ struct State {
     other_identity: Option<Reloading<CertifiedKey>>,
     authorities: Option<Reloading<Authorities>>,
     revoked: Option<Reloading<Revoked>>,
+    /// Empty without a revocation list.
+    connections: Connections,
     server: Option<Arc<ServerConfig>>,
     client: Option<Arc<ClientConfig>>,
+}
+
+impl State {
+    fn close_revoked_connections(&mut self) {
+        let Some(revoked) = &self.revoked else {
+            return;
+        };
+        let connections = self.connections.close_revoked(revoked.value());
+        if connections > 0 {
+            let file = revoked.names();
+            tracing::warn!(connections, file, "closed connections with revoked certificates");
+        }
+    }
 }
 
 /// Selects files that are read together.
@@ -83,6 +100,7 @@ impl Endpoint {
             other_identity: load(other_identity, files::identity)?,
             authorities: load(authorities, files::authorities)?,
             revoked: load([(crl_flag, &transport.crl_file)], files::revoked)?,
+            connections: Connections::default(),
             server: None,
             client: None,
         };
@@ -125,6 +143,26 @@ impl Endpoint {
         Ok(state.client.clone().expect("it was made just now"))
     }
 
+    /// Registers a connection whose other side has presented `chain`, so that a revocation ends it.
+    /// Returns `None` without a revocation list.
+    ///
+    /// # Errors
+    /// If a certificate was revoked during the handshake.
+    pub(super) fn register(
+        &self,
+        chain: &[CertificateDer<'_>],
+    ) -> Result<Option<Arc<PresentedChain>>, rustls::Error> {
+        let State { revoked: Some(revoked), connections, .. } = &mut *self.state() else {
+            return Ok(None);
+        };
+        connections.register(chain, revoked.value()).map(Some)
+    }
+
+    /// Whether this member verifies the certificates of the servers that it connects to.
+    pub(super) fn verifies_servers(&self) -> bool {
+        !self.self_signed && !self.transport.skip_verify
+    }
+
     /// The certificates that this member presents or trusts, from the last valid files.
     pub(super) fn certificates(&self) -> Vec<CertificateFile> {
         let state = self.state();
@@ -154,9 +192,7 @@ impl Endpoint {
         let state = self.state();
         let identity = state.identity.as_ref()?;
         let cert = identity.value().cert.first()?;
-        let is_checked = !self.self_signed
-            && !self.transport.skip_verify
-            && self.transport.allowed_hostnames.is_empty();
+        let is_checked = self.verifies_servers() && self.transport.allowed_hostnames.is_empty();
         if !is_checked {
             return None;
         }
@@ -234,6 +270,7 @@ impl Endpoint {
         if has_changed {
             state.server = None;
             state.client = None;
+            state.close_revoked_connections();
         }
     }
 
@@ -264,10 +301,10 @@ impl Endpoint {
     }
 
     fn make_client(&self, state: &mut State) -> Result<ClientConfig, TlsError> {
-        let verifier = if self.self_signed || self.transport.skip_verify {
-            ServerVerifier::any(&self.provider)
-        } else {
+        let verifier = if self.verifies_servers() {
             ServerVerifier::new(self.rules(state)?, &self.provider)?
+        } else {
+            ServerVerifier::any(&self.provider)
         };
         let builder = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&self.versions)?

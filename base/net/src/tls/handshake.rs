@@ -249,7 +249,7 @@ pub(super) async fn accept(
             turn.await;
         }
         let mut stream = start.into_stream(endpoint.server()?).await?;
-        let client = check_client(&stream, from, role, endpoint.checks_address()).await?;
+        let client = check_client(&mut stream, from, role, endpoint).await?;
         let socket = stream.get_mut().0.leave()?;
         Ok((stream, socket, client))
     };
@@ -282,28 +282,29 @@ async fn accept_with_secret(
         return Err(SecretError::NotPresented.into());
     };
     let mut stream = start.into_stream(endpoint.server()?).await?;
-    let client = check_client(&stream, from, Role::Peer, endpoint.checks_address()).await?;
+    let client = check_client(&mut stream, from, Role::Peer, endpoint).await?;
     let socket = stream.get_mut().0.leave()?;
     Ok((stream, socket, client))
 }
 
 /// Returns the client's certificate. A member's certificate must be valid for its address (TLS-1).
 async fn check_client(
-    stream: &server::TlsStream<Socket>,
+    stream: &mut server::TlsStream<Socket>,
     from: SocketAddr,
     role: Role,
-    checks_address: bool,
+    endpoint: &Endpoint,
 ) -> Result<Option<ClientCertificate>, HandshakeError> {
-    let (_, session) = stream.get_ref();
-    let Some(cert) = session.peer_certificates().and_then(<[_]>::first) else {
+    let (socket, session) = stream.get_mut();
+    let Some(chain @ [cert, ..]) = session.peer_certificates() else {
         // If a certificate were required, rustls would already have failed the handshake.
         return Ok(None);
     };
-    if role == Role::Peer && checks_address {
+    if role == Role::Peer && endpoint.checks_address() {
         let subjects = certificate::subjects(cert);
         let checked = address::check(&subjects, from.ip()).await;
         checked.map_err(|error| HandshakeError::Failed(error.to_string()))?;
     }
+    socket.chain = endpoint.register(chain)?;
     Ok(Some(ClientCertificate::of(cert)))
 }
 
@@ -318,6 +319,10 @@ pub(super) async fn connect(
         let connector = TlsConnector::from(endpoint.client()?);
         let connected = connector.connect(name, Socket::new(stream)).await;
         let mut stream = connected.map_err(HandshakeError::with_certificates)?;
+        if endpoint.verifies_servers() {
+            let (socket, session) = stream.get_mut();
+            socket.chain = endpoint.register(session.peer_certificates().unwrap_or_default())?;
+        }
         let socket = stream.get_mut().0.leave()?;
         Ok((stream, socket))
     };

@@ -14,6 +14,7 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio_rustls::TlsStream;
 use tokio_util::either::Either;
 
+use super::revocation::{Direction, PresentedChain};
 use super::secret::Proof;
 
 /// A TCP connection that can be moved to another Tokio runtime.
@@ -22,11 +23,13 @@ pub struct Socket {
     stream: Option<TcpStream>,
     /// Set if the peer has proved a join secret.
     pub(super) proof: Option<Arc<Proof>>,
+    /// Set if a revocation list applies to the other side's certificates.
+    pub(super) chain: Option<Arc<PresentedChain>>,
 }
 
 impl Socket {
     pub(super) fn new(stream: TcpStream) -> Self {
-        Self { stream: Some(stream), proof: None }
+        Self { stream: Some(stream), proof: None, chain: None }
     }
 
     /// Leaves this thread's reactor.
@@ -44,7 +47,23 @@ impl Socket {
         if let Some(proof) = &self.proof {
             proof.check()?;
         }
+        if let Some(chain) = &self.chain {
+            chain.check()?;
+        }
         self.stream.as_mut().map(Pin::new).ok_or_else(not_connected)
+    }
+
+    /// Lets a revocation end a read or a write that waits for the other side.
+    fn or_revoked<T>(
+        &self,
+        result: Poll<io::Result<T>>,
+        direction: Direction,
+        context: &Context<'_>,
+    ) -> Poll<io::Result<T>> {
+        match &self.chain {
+            Some(chain) if result.is_pending() => chain.poll_revoked(direction, context),
+            _ => result,
+        }
     }
 }
 
@@ -58,7 +77,8 @@ impl AsyncRead for Socket {
         context: &mut Context<'_>,
         to: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.here()?.poll_read(context, to)
+        let result = self.here()?.poll_read(context, to);
+        self.or_revoked(result, Direction::Read, context)
     }
 }
 
@@ -68,7 +88,8 @@ impl AsyncWrite for Socket {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.here()?.poll_write(context, bytes)
+        let result = self.here()?.poll_write(context, bytes);
+        self.or_revoked(result, Direction::Write, context)
     }
 
     fn poll_write_vectored(
@@ -76,7 +97,8 @@ impl AsyncWrite for Socket {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.here()?.poll_write_vectored(context, slices)
+        let result = self.here()?.poll_write_vectored(context, slices);
+        self.or_revoked(result, Direction::Write, context)
     }
 
     fn is_write_vectored(&self) -> bool {

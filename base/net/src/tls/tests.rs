@@ -356,6 +356,54 @@ async fn a_revocation_takes_effect_at_the_next_handshake() {
     assert_eq!(handshake(&server, &client).await.0, Ok("m2".to_owned()));
 }
 
+/// Returns the server's and the client's end of a new connection.
+async fn connect(server: &Arc<Tls>, client: &Arc<Tls>) -> (Stream, Stream) {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let url = Url::parse(&format!("https://{}", listener.local_addr().unwrap())).unwrap();
+    let accept = async {
+        let (stream, from) = listener.accept().await.unwrap();
+        server.accept(stream, from, Role::Peer, false, (), async {}).await.unwrap().stream
+    };
+    let (accepted, connected) = tokio::join!(accept, client.connect(&url));
+    (accepted, connected.unwrap())
+}
+
+/// Both a read and a write fail that are already waiting, in either direction (TLS-4).
+#[tokio::test]
+async fn a_revocation_ends_the_open_connections_of_its_certificate_and_no_others() {
+    let ours = Authority::new("ours");
+    let strict = member(Transport {
+        crl_file: Some(ours.revoke(&[])),
+        ..ours.sign("m1", &["127.0.0.1"], 1)
+    });
+    let stolen = member(ours.sign("m2", &["127.0.0.1"], 2));
+    let innocent = member(ours.sign("m3", &["127.0.0.1"], 3));
+    let (mut incoming, _silent) = connect(&strict, &stolen).await;
+    let (_unread, mut outgoing) = connect(&stolen, &strict).await;
+    let others = [connect(&strict, &innocent).await, connect(&innocent, &strict).await];
+    // Closed connections make room in the registry, and must not displace open ones.
+    for _ in 0..10 {
+        connect(&strict, &innocent).await;
+    }
+
+    let read = tokio::spawn(async move { incoming.read_u8().await.unwrap_err() });
+    let write = tokio::spawn(async move {
+        tokio::io::copy(&mut tokio::io::repeat(0), &mut outgoing).await.unwrap_err()
+    });
+    tokio::task::yield_now().await;
+    ours.revoke(&[2]);
+    for task in [read, write] {
+        let ended = tokio::time::timeout(std::time::Duration::from_secs(90), task).await;
+        let error = ended.expect("the connection ends").unwrap();
+        assert!(error.to_string().contains("was revoked"), "{error}");
+    }
+    for (mut server, mut client) in others {
+        client.write_u8(7).await.unwrap();
+        client.flush().await.unwrap();
+        assert_eq!(server.read_u8().await.unwrap(), 7);
+    }
+}
+
 #[tokio::test]
 async fn a_revocation_list_applies_only_to_its_own_issuer() {
     let ours = Authority::new("ours");

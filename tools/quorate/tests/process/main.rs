@@ -6,6 +6,7 @@
 mod crowd;
 mod init;
 mod program;
+mod revocation;
 mod systemd;
 mod test_server;
 mod traces;
