@@ -70,14 +70,17 @@ impl Envelope {
         let refusal = match (&self.0, is_encrypted) {
             (None, false) => return Ok(body),
             (None, true) => "the backup is encrypted: set --backup-key-file",
+            // Writing a plain object needs no key, so never advise a restore without the key.
             (Some(_), false) => {
-                "the backup is not encrypted: omit --backup-key-file, or use an empty location"
+                "--backup-key-file is set, but an object of the backup is not encrypted: the \
+                 backup may have been tampered with. Check the location, and who can write to it. \
+                 To start encrypting, set --backup-to to an empty location"
             }
             (Some(key), true) => match decrypt(key, name, &body) {
                 Some(content) => return Ok(content),
                 None => {
-                    "the backup was encrypted with a different key than the one in \
-                     --backup-key-file"
+                    "cannot decrypt an object of the backup: it was encrypted with a different \
+                     key than the one in --backup-key-file, or it has been tampered with"
                 }
             },
         };

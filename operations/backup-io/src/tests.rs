@@ -39,6 +39,25 @@ fn get(repository: &Repository, name: &str) -> Result<Bytes, BackupError> {
 }
 
 #[test]
+fn an_object_that_was_forged_without_the_key_is_reported_as_tampering() {
+    let directory = TempDir::new().unwrap();
+    let repository = open(&directory, Some("a"));
+    put(&open(&directory, None), "plain", b"forged");
+    put(&repository, "altered", b"secret");
+    let path = directory.path().join("altered");
+    let mut stored = fs::read(&path).unwrap();
+    // Change the last byte before the checksum, which anyone can compute again.
+    stored.truncate(stored.len() - 4);
+    *stored.last_mut().unwrap() ^= 1;
+    stored.extend(crate::envelope::checksum(&[b"altered", &stored]));
+    fs::write(&path, stored).unwrap();
+    for name in ["plain", "altered"] {
+        let error = get(&repository, name).unwrap_err().to_string();
+        assert!(error.contains("tampered with") && !error.contains("omit"), "{error}");
+    }
+}
+
+#[test]
 fn backup_1_a_changed_object_is_refused() {
     for key in [None, Some("a")] {
         let directory = TempDir::new().unwrap();
