@@ -11,6 +11,8 @@
 //!     disconnects before the response.
 //! AUDITLOG-4: the files have only complete lines, and exceed their size limit only for a single
 //!     longer line.
+//! AUDITLOG-5: a transaction that may have taken effect, such as an undo, lists all its keys. They
+//!     continue in further lines.
 //!
 //! Format: docs/logging.md.
 
@@ -122,9 +124,7 @@ impl AuditLog {
     }
 
     fn push(&self, write: &Write, outcome: Option<&Outcome>, verdict: Verdict<'_>) {
-        if let Some(line) = write.line(&self.prefixes, outcome, verdict) {
-            self.queue.push(&line);
-        }
+        write.format(&self.prefixes, outcome, verdict, |line| self.queue.push(line));
     }
 }
 

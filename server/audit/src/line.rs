@@ -106,6 +106,12 @@ impl Line {
         self.0.len()
     }
 
+    /// Returns this line, and replaces it by one with only its first `head_bytes`.
+    pub(super) fn restart(&mut self, head_bytes: usize) -> Self {
+        let head = Self(self.0[..head_bytes].to_vec());
+        std::mem::replace(self, head)
+    }
+
     /// Appends JSON.
     #[inline(always)]
     pub(super) fn raw(&mut self, json: &str) {

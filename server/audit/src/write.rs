@@ -7,7 +7,7 @@ use quorate_store::{
 
 use super::line::{Client, Line, Verdict};
 
-/// Length of a line after which further keys are only counted, in bytes.
+/// Length of a line after which further keys go to the next line or are only counted, in bytes.
 const MAX_LINE_BYTES: usize = 256 << 10;
 /// Maximum number of a lease's keys that are copied under the store's lock.
 const MAX_LEASE_KEYS: usize = 1_000;
@@ -42,17 +42,28 @@ impl Write {
         Self { client, operation, lease_keys: LeaseKeys::default() }
     }
 
-    /// Returns the line, unless the write has none or `prefixes` exclude all its keys. `outcome` is
+    /// Passes the write's lines to `push`; none if `prefixes` exclude all its keys. `outcome` is
     /// present if the write was applied.
-    pub(super) fn line(
+    pub(super) fn format(
         &self,
         prefixes: &[String],
         outcome: Option<&Outcome>,
         mut verdict: Verdict<'_>,
-    ) -> Option<Vec<u8>> {
+        mut push: impl FnMut(&[u8]),
+    ) {
+        let Some(call) = call(&self.operation) else {
+            return;
+        };
+        let revision = outcome.map_or(Revision::ZERO, |outcome| outcome.revision);
         let reply = outcome.and_then(|outcome| outcome.result.as_ref().ok());
-        let mut line = Line::begin(&self.client, call(&self.operation)?);
+        let mut line = Line::begin(&self.client, call);
         let mut keys = Keys::new(&mut line, prefixes);
+        let txn_verdict = verdict;
+        let mut push_full_line = |line: Line| push(&line.end(revision, txn_verdict));
+        // A refusal gets only one line, because anyone can cause refusals.
+        if matches!(self.operation, Operation::Txn(_)) && !matches!(verdict, Verdict::Refused(_)) {
+            keys.push_full_line = Some(&mut push_full_line);
+        }
         match (&self.operation, reply) {
             (Operation::Put(put), _) => keys.put(put),
             (Operation::DeleteRange(delete), _) => keys.delete(delete, reply),
@@ -61,6 +72,7 @@ impl Write {
                 // A failed compare-and-swap wrote nothing. Log the keys that it tried to write.
                 if keys.examined == 0 {
                     verdict = Verdict::Refused("the executed branch contains no writes");
+                    keys.push_full_line = None;
                     keys.requested(txn);
                 }
             }
@@ -73,11 +85,10 @@ impl Write {
         // Keys may be attached to a lease until it is revoked, so no prefix excludes a revocation.
         let is_revocation = matches!(self.operation, Operation::LeaseRevoke { .. });
         if !is_selected && !is_revocation {
-            return None;
+            return;
         }
         describe(&mut line, &self.operation);
-        let revision = outcome.map_or(Revision::ZERO, |outcome| outcome.revision);
-        Some(line.end(revision, verdict))
+        push(&line.end(revision, verdict));
     }
 }
 
@@ -145,10 +156,15 @@ fn describe(line: &mut Line, operation: &Operation) {
 /// Appends the field `keys` to a line: the written keys that have one of the prefixes.
 struct Keys<'a> {
     line: &'a mut Line,
+    /// Length of the fields before `keys`, which a further line repeats.
+    head_bytes: usize,
+    /// Set if the keys continue in further lines (AUDITLOG-5).
+    push_full_line: Option<&'a mut dyn FnMut(Line)>,
     /// Empty for all keys.
     prefixes: &'a [String],
     /// Number of keys and ranges, including those that the prefixes exclude.
     examined: usize,
+    /// Number of keys and ranges in the current line.
     listed: usize,
     /// Number of keys and ranges for which the line has no room.
     omitted: usize,
@@ -156,7 +172,16 @@ struct Keys<'a> {
 
 impl<'a> Keys<'a> {
     fn new(line: &'a mut Line, prefixes: &'a [String]) -> Self {
-        Self { line, prefixes, examined: 0, listed: 0, omitted: 0 }
+        let head_bytes = line.len();
+        Self {
+            line,
+            head_bytes,
+            push_full_line: None,
+            prefixes,
+            examined: 0,
+            listed: 0,
+            omitted: 0,
+        }
     }
 
     fn put(&mut self, put: &Put) {
@@ -256,8 +281,13 @@ impl<'a> Keys<'a> {
             return false;
         }
         if self.line.len() >= MAX_LINE_BYTES {
-            self.omitted += 1;
-            return false;
+            let Some(push_full_line) = &mut self.push_full_line else {
+                self.omitted += 1;
+                return false;
+            };
+            self.line.raw("],\"continued\":true");
+            push_full_line(self.line.restart(self.head_bytes));
+            self.listed = 0;
         }
         let separator = if self.listed == 0 { ",\"keys\":[" } else { "," };
         self.line.raw(separator);
@@ -317,15 +347,30 @@ mod tests {
 
     /// The line of a write that was applied with `reply`, or has timed out.
     fn line(prefixes: &[&str], operation: Operation, reply: Option<Reply>) -> Option<Value> {
+        let verdict = (reply.as_ref()).map_or(Verdict::Unknown("timeout"), |_| Verdict::Done);
+        let mut lines = lines(prefixes, operation, reply, verdict);
+        assert!(lines.len() <= 1);
+        lines.pop()
+    }
+
+    fn lines(
+        prefixes: &[&str],
+        operation: Operation,
+        reply: Option<Reply>,
+        verdict: Verdict<'_>,
+    ) -> Vec<Value> {
         let write = Write::new(Client::new("grpc", &Requester::Anonymous), operation);
         let prefixes: Vec<_> = prefixes.iter().map(ToString::to_string).collect();
-        let verdict = (reply.as_ref()).map_or(Verdict::Unknown("timeout"), |_| Verdict::Done);
         let outcome = reply.map(|reply| Outcome { revision: Revision::new(7), result: Ok(reply) });
-        let line = String::from_utf8(write.line(&prefixes, outcome.as_ref(), verdict)?).unwrap();
-        assert!(!line.contains("secret"), "AUDITLOG-1: {line}");
-        assert!(line.len() < MAX_LINE_BYTES + 13 * MAX_FIELD_BYTES);
-        assert_eq!(line.find('\n'), Some(line.len() - 1));
-        Some(serde_json::from_str(&line).unwrap())
+        let mut lines = Vec::new();
+        write.format(&prefixes, outcome.as_ref(), verdict, |line| {
+            let line = str::from_utf8(line).unwrap();
+            assert!(!line.contains("secret"), "AUDITLOG-1: {line}");
+            assert!(line.len() < MAX_LINE_BYTES + 13 * MAX_FIELD_BYTES);
+            assert_eq!(line.find('\n'), Some(line.len() - 1));
+            lines.push(serde_json::from_str(line).unwrap());
+        });
+        lines
     }
 
     fn names(line: &Value) -> Vec<&str> {
@@ -350,15 +395,27 @@ mod tests {
         assert_eq!(listed(&vec![0xff; 1 << 20])[0]["key_bytes"], 1 << 20);
     }
 
+    fn huge() -> Operation {
+        let puts = (0..250_000).map(|number| Op::Put(put(format!("/many/{number}"))));
+        Operation::Txn(Box::new(txn(puts, [Op::Put(put("/last"))])))
+    }
+
     #[test]
-    fn auditlog_1_keys_beyond_the_length_of_a_line_are_counted() {
-        let huge = || {
-            let puts = (0..250_000).map(|number| Op::Put(put(format!("/many/{number}"))));
-            Operation::Txn(Box::new(txn(puts, [Op::Put(put("/last"))])))
-        };
-        let all = line(&[], huge(), None).unwrap();
+    fn auditlog_5_the_keys_of_a_txn_continue_in_further_lines() {
+        let lines = lines(&[], huge(), None, Verdict::Unknown("timeout"));
+        assert_eq!(lines.iter().flat_map(names).count(), 250_001);
+        for (index, line) in lines.iter().enumerate() {
+            assert_eq!(line["continued"] == true, index + 1 < lines.len());
+            assert_eq!(line["ts"], lines[0]["ts"]);
+            assert_eq!(line["outcome"], "unknown");
+        }
+    }
+
+    #[test]
+    fn auditlog_1_the_keys_of_a_refusal_beyond_one_line_are_counted() {
+        let [all] = &lines(&[], huge(), None, Verdict::Refused("denied"))[..] else { panic!() };
         let omitted = all["omitted_keys"].as_u64().unwrap() as usize;
-        assert_eq!(names(&all).len() + omitted, 250_001);
+        assert_eq!(names(all).len() + omitted, 250_001);
         // Other keys cannot push those with a prefix out of the line.
         assert_eq!(names(&line(&["/last"], huge(), None).unwrap()), ["/last"]);
     }

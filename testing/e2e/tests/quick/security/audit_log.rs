@@ -1,5 +1,6 @@
 //! The audit log.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write as _;
 use std::net::TcpStream;
@@ -256,6 +257,26 @@ fn the_revocation_of_a_lease_names_its_first_keys() {
     let revoke = stop(member, &path).pop().unwrap();
     assert_eq!(revoke["keys"].as_array().unwrap().len(), 1_000);
     assert_eq!(revoke["omitted_keys"], 9_000);
+}
+
+/// The keys need several lines (AUDITLOG-5).
+#[test]
+fn an_undo_names_every_key() {
+    let dir = scratch();
+    let path = dir.path().join("audit.log");
+    let [member] = cluster(&[&flag(&path), "--max-txn-ops=10000"]);
+    for prefix in ["/app/a/", "/app/b/"] {
+        member.call("kv/txn", puts(prefix, 10_000, 0));
+    }
+    member.ctl(&["del", "--prefix", "/app/"]).success();
+    let deletion = member.revision();
+    member.ctl(&["undo", &format!("--revision={deletion}"), "--yes"]).success();
+    let mut lines = stop(member, &path);
+    lines.retain(|line| line["call"] == "Txn" && line["revision"] == deletion + 1);
+    let keys = lines.iter().flat_map(|line| line["keys"].as_array().unwrap());
+    let names: BTreeSet<_> = keys.map(|key| key["key"].as_str().unwrap()).collect();
+    assert_eq!(names.len(), 20_000);
+    assert!(lines.len() > 1 && lines.iter().all(|line| line["outcome"] == "ok"));
 }
 
 #[test]
