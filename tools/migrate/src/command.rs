@@ -111,9 +111,15 @@ pub struct Migrate {
     /// Do not copy v2 keys.
     #[arg(long)]
     pub without_v2: bool,
-    /// etcd user with the root role, as NAME:PASSWORD.
+    /// etcd user with the root role.
+    ///
+    /// Prompts for the password unless --from-password-file is set. NAME:PASSWORD also works, but
+    /// other local users can read it in the process list.
     #[arg(long, value_name = "USER")]
     pub(crate) from_user: Option<String>,
+    /// File with the password of --from-user.
+    #[arg(long, value_name = "FILE", requires = "from_user")]
+    pub(crate) from_password_file: Option<PathBuf>,
     /// CA bundle for etcd.
     #[arg(long, value_name = "FILE")]
     pub(crate) from_cacert: Option<PathBuf>,
@@ -123,9 +129,15 @@ pub struct Migrate {
     /// Private key for --from-cert.
     #[arg(long, value_name = "FILE", requires = "from_cert")]
     pub(crate) from_key: Option<PathBuf>,
-    /// User for the new cluster [default: --from-user].
+    /// User for the new cluster [default: $ETCDCTL_USER].
+    ///
+    /// If users are copied, --from-user takes precedence over that variable. Prompts for the
+    /// password unless --to-password-file is set. An empty name means no login.
     #[arg(long, value_name = "USER")]
     pub(crate) to_user: Option<String>,
+    /// File with the password of --to-user.
+    #[arg(long, value_name = "FILE", requires = "to_user")]
+    pub(crate) to_password_file: Option<PathBuf>,
     /// CA bundle for the new cluster.
     #[arg(long, value_name = "FILE")]
     pub(crate) to_cacert: Option<PathBuf>,
@@ -145,7 +157,7 @@ fn timeout(text: &str) -> Result<Duration, &'static str> {
 
 impl Migrate {
     /// A command for the same clusters and keys with another action, for messages. It has no
-    /// passwords, so it prompts for them.
+    /// passwords, so it reads them from the same files or variables, or prompts for them.
     pub fn with_flags(&self, flags: &str) -> String {
         format!("`{}`", self.line(flags))
     }
@@ -172,10 +184,12 @@ impl Migrate {
             ("prefix", self.prefix.clone()),
             ("v2-hidden", hidden),
             ("from-user", name(&self.from_user)),
+            ("from-password-file", path(&self.from_password_file)),
             ("from-cacert", path(&self.from_cacert)),
             ("from-cert", path(&self.from_cert)),
             ("from-key", path(&self.from_key)),
             ("to-user", name(&self.to_user)),
+            ("to-password-file", path(&self.to_password_file)),
             ("to-cacert", path(&self.to_cacert)),
             ("to-cert", path(&self.to_cert)),
             ("to-key", path(&self.to_key)),
@@ -211,12 +225,13 @@ mod tests {
     #[test]
     fn a_suggested_command_keeps_all_settings_but_no_password() {
         let line = "migrate --from root:secret@a --to b --cut-over --with-v2 --v2-hidden=/_a,/_b \
-                    --without-auth --from-user=root:secret --to-cacert=ca.crt";
+                    --without-auth --from-user=root:secret --to-cacert=ca.crt --to-user=ann \
+                    --to-password-file=file";
         let command = Migrate::parse_from(line.split(' '));
         assert_eq!(
             command.with_flags("--abort"),
             "`quorate migrate --from a --to b --with-v2 --without-auth --v2-hidden='/_a,/_b' \
-             --from-user=root --to-cacert=ca.crt --abort`"
+             --from-user=root --to-user=ann --to-password-file=file --to-cacert=ca.crt --abort`"
         );
         let back = command.with_flags("--back");
         assert!(Migrate::try_parse_from(back.trim_matches('`').split(' ').skip(1)).is_ok());

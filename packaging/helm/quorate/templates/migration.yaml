@@ -17,13 +17,11 @@
         - {{ . }}
         {{- end }}
         {{- if $migration.existingSecret }}
-        - --from-user=root:$(FROM_PASSWORD)
+        - --from-user=root
+        - --from-password-file=/etc/quorate/from-login/password
         {{- end }}
         {{- if not $migration.copyUsers }}
         - --without-auth
-        {{- end }}
-        {{- if include "quorate.rootPassword" . }}
-        - --to-user=$(ETCDCTL_USER)
         {{- end }}
         {{- if $tls.ca }}
         - --to-cacert=$(ETCDCTL_CACERT)
@@ -39,11 +37,6 @@
         - configMapRef: {name: "{{ include "quorate.fullname" . }}-members"}
       env:
         - {name: TMPDIR, value: /tmp}
-        {{- with $migration.existingSecret }}
-        - name: FROM_PASSWORD
-          valueFrom:
-            secretKeyRef: {name: {{ quote . }}, key: {{ quote $migration.existingSecretPasswordKey }}}
-        {{- end }}
         {{- include "quorate.clientEnv" . | indent 8 }}
       volumeMounts:
         - {name: tmp, mountPath: /tmp}
@@ -53,6 +46,9 @@
         {{- if $migration.tlsSecret }}
         - {name: from, mountPath: /etc/quorate/from, readOnly: true}
         {{- end }}
+        {{- if $migration.existingSecret }}
+        - {name: from-login, mountPath: /etc/quorate/from-login, readOnly: true}
+        {{- end }}
   volumes:
     - {name: tmp, emptyDir: {}}
     {{- with $tls }}
@@ -60,6 +56,12 @@
     {{- end }}
     {{- with $migration.tlsSecret }}
     - {name: from, secret: {secretName: {{ quote . }}}}
+    {{- end }}
+    {{- with $migration.existingSecret }}
+    - name: from-login
+      secret:
+        secretName: {{ quote . }}
+        items: [{key: {{ quote $migration.existingSecretPasswordKey }}, path: password}]
     {{- end }}
 {{- end }}
 

@@ -1,42 +1,84 @@
 //! Converts the arguments of the command to the settings of a client.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{env, fs};
 
 use quorate_client::Settings;
 
 use super::errors::note_notice;
 use crate::command::Migrate;
 
+/// Has no `Debug`, because both fields may contain a password.
+struct Login {
+    /// NAME or NAME:PASSWORD; empty for none.
+    user: String,
+    /// Empty if it is in `user`, or needs a prompt.
+    password: String,
+}
+
+impl Login {
+    fn from_flags(user: Option<&str>, password_file: Option<&Path>) -> Result<Self, String> {
+        let password = password_file.map(read_password).transpose()?.unwrap_or_default();
+        Ok(Self { user: user.unwrap_or_default().to_owned(), password })
+    }
+
+    /// The login that `quoratectl` would use.
+    fn from_variables() -> Self {
+        Self {
+            user: env::var("ETCDCTL_USER").unwrap_or_default(),
+            password: env::var("ETCDCTL_PASSWORD").unwrap_or_default(),
+        }
+    }
+}
+
+fn read_password(file: &Path) -> Result<String, String> {
+    let name = file.display();
+    let text = fs::read_to_string(file).map_err(|error| format!("cannot read {name}: {error}"))?;
+    match text.trim_end_matches(['\r', '\n']) {
+        "" => Err(format!("the password file {name} is empty")),
+        password => Ok(password.to_owned()),
+    }
+}
+
 impl Migrate {
-    /// How to connect to etcd.
-    pub(super) fn source(&self) -> Settings {
+    /// How to connect to etcd. Fails if the password file is unreadable or empty.
+    pub(super) fn source(&self) -> Result<Settings, String> {
         let files = [&self.from_cacert, &self.from_cert, &self.from_key];
-        self.settings(self.source_urls(), self.from_user.as_ref(), files)
+        Ok(self.settings(self.source_urls(), self.source_login()?, files))
     }
 
-    /// How to connect to the new cluster.
-    pub(super) fn target(&self) -> Settings {
+    /// How to connect to the new cluster. Fails like [`Self::source`].
+    pub(super) fn target(&self) -> Result<Settings, String> {
         let files = [&self.to_cacert, &self.to_cert, &self.to_key];
-        let has_same_users = !self.without_auth && self.prefix.is_none();
-        let copied = if has_same_users { self.from_user.as_ref() } else { None };
-        self.settings(&self.to, self.to_user.as_ref().or(copied), files)
+        Ok(self.settings(&self.to, self.target_login()?, files))
     }
 
-    /// The settings of a client. `user` may contain the password.
-    fn settings(
-        &self,
-        urls: &str,
-        user: Option<&String>,
-        files: [&Option<PathBuf>; 3],
-    ) -> Settings {
+    fn source_login(&self) -> Result<Login, String> {
+        Login::from_flags(self.from_user.as_deref(), self.from_password_file.as_deref())
+    }
+
+    fn target_login(&self) -> Result<Login, String> {
+        if self.to_user.is_some() {
+            return Login::from_flags(self.to_user.as_deref(), self.to_password_file.as_deref());
+        }
+        // Once the users are copied, only etcd's password works, whatever the variable says.
+        let has_same_users = !self.without_auth && self.prefix.is_none();
+        if has_same_users && self.from_user.is_some() {
+            return self.source_login();
+        }
+        Ok(Login::from_variables())
+    }
+
+    fn settings(&self, urls: &str, login: Login, files: [&Option<PathBuf>; 3]) -> Settings {
         let [cacert, cert, key] = files.map(Clone::clone);
         Settings {
             endpoints: urls.split(',').map(str::to_owned).collect(),
             // Checksums of large databases take a while.
             request_timeout: self.stall_timeout.max(Duration::from_secs(30)),
-            user: user.cloned().unwrap_or_default(),
+            user: login.user,
+            password: login.password,
             cacert,
             cert,
             key,

@@ -5,6 +5,7 @@
 
 mod crowd;
 mod init;
+mod migrate;
 mod program;
 mod revocation;
 mod systemd;
