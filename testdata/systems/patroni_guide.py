@@ -105,6 +105,7 @@ def follow(old, members, nodes):
     remove = leave.splitlines()[1]
     primary = settled("on etcd")
     shell(primary, login)
+    section["etcd3"]["password"] = pathlib.Path("patroni-password").read_text().strip()
     for node in NODES:
         shell(node, copy)
         write_json(f"etc{node}/quorate.yml", json.loads(pathlib.Path(f"etc{node}/quorate.yml").read_text()) | section)

@@ -11,6 +11,7 @@ mod citations;
 mod invariants;
 mod modules;
 mod packing;
+mod secrets;
 mod size;
 mod syntax;
 mod width;

@@ -13,6 +13,8 @@ const ENABLE_AUTH: [&str; 3] = [
     r#"curl localhost:2379/v3/auth/user/grant -d '{"user":"root","role":"root"}'"#,
     "curl localhost:2379/v3/auth/enable -d '{}'",
 ];
+/// The content of the file that the page calls `login.json`.
+const LOGIN: &str = r#"{"name":"root","password":"pw"}"#;
 const DISABLE_AUTH: &str = "curl localhost:2379/v3/auth/disable -H 'Authorization: TOKEN' -d '{}'";
 
 #[test]
@@ -90,7 +92,10 @@ impl Curl {
                     let (name, value) = argument().split_once(": ").expect("a header");
                     request.header(name, value.replace("TOKEN", &self.token))
                 }
-                "-d" => return request.body(argument().to_owned().into()).expect("a request"),
+                "-d" => {
+                    let body = argument().replace("@login.json", LOGIN);
+                    return request.body(body.into()).expect("a request");
+                }
                 url => request.uri(url.strip_prefix("localhost:2379").expect("a known option")),
             };
         }
