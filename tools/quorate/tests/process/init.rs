@@ -195,7 +195,8 @@ fn an_existing_authority_signs_the_certificates() {
 
 /// Other systems have only one loopback address by default.
 #[cfg(target_os = "linux")]
-mod loopback {
+pub(crate) mod loopback {
+    use std::ffi::OsString;
     use std::fs;
     use std::path::Path;
     use std::process::Command;
@@ -204,14 +205,19 @@ mod loopback {
 
     use super::{init, read};
 
-    /// A shell in `dir` that finds our programs.
-    fn shell(dir: &Path, script: &str) -> Command {
+    /// A value for `PATH` that has our programs.
+    pub(crate) fn search_path() -> OsString {
         let programs = ["quorate", "quoratectl"].map(|name| program_path(name).with_file_name(""));
         let inherited = std::env::var_os("PATH").expect("a PATH");
         let path = programs.into_iter().chain(std::env::split_paths(&inherited));
+        std::env::join_paths(path).expect("no colon in a directory")
+    }
+
+    /// A shell in `dir` that finds our programs.
+    pub(crate) fn shell(dir: &Path, script: &str) -> Command {
         let mut shell = Command::new("sh");
         shell.args(["-ec", script]).current_dir(dir);
-        shell.env("PATH", std::env::join_paths(path).expect("no colon in a directory"));
+        shell.env("PATH", search_path());
         shell
     }
 
@@ -220,7 +226,7 @@ mod loopback {
     }
 
     /// Replaces etcd's ports, which another program on this machine may use.
-    fn use_ports(dir: &Path, client: &Port, peer: &Port) {
+    pub(crate) fn use_ports(dir: &Path, client: &Port, peer: &Port) {
         // A script can't be executed while another test's child has inherited it for writing.
         for path in super::files(dir).keys().filter(|path| !path.ends_with("run.sh")) {
             let text = fs::read_to_string(path).expect("a text file");

@@ -8,6 +8,8 @@ mod init;
 mod migrate;
 mod program;
 mod revocation;
+#[cfg(target_os = "linux")]
+mod stolen_machine;
 mod systemd;
 mod test_server;
 mod traces;
