@@ -314,7 +314,8 @@ fn removed_member_names_the_directory_to_move_aside() {
     let remove = |via: &Member, id: &str| {
         let count = member_count(via);
         wait_until("a removal", || {
-            via.ctl(&["member", "remove", id]);
+            let output = via.ctl(&["member", "remove", id]).text;
+            assert!(!output.contains("join secret"), "a static cluster has none: {output}");
             member_count(via) < count
         });
     };

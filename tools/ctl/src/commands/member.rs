@@ -1,9 +1,11 @@
 use quorate_client::Client;
 use quorate_client::cli::failure::Failure;
+use quorate_client::note;
 use quorate_proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberRemoveRequest, MemberUpdateRequest, ResponseHeader,
 };
+use quorate_proto::inspect::MembersRequest;
 
 use crate::arguments::{is_serializable, member_id, required};
 use crate::context::Context;
@@ -11,6 +13,8 @@ use crate::message::quoted;
 use crate::print::Format;
 
 const NO_MEMBER: &str = "member ID is not provided";
+const ROTATE_SECRET: &str = "note: the removed machine can rejoin with its join secret. If you no \
+    longer trust it, rotate the secret: see \"A machine was stolen\" in the guide";
 
 /// List, add and remove members.
 #[derive(clap::Subcommand)]
@@ -66,9 +70,7 @@ impl Member {
             Self::List { consistency } => list(context, is_serializable(&consistency)?).await,
             Self::Remove { member } => {
                 let id = find(client, &required(member, NO_MEMBER)?, parse).await?;
-                let response = client.write(MemberRemoveRequest { id }).await?;
-                let text = summary(id, "removed from", response.header);
-                print.response(&response, |out| out.line(text))
+                remove(context, id).await
             }
             Self::Update { member, peer_urls } => {
                 let member = required(member, NO_MEMBER)?;
@@ -181,6 +183,20 @@ async fn add(context: &Context, name: &str, request: MemberAddRequest) -> Result
         }
         out.line("ETCD_INITIAL_CLUSTER_STATE=\"existing\"");
     })
+}
+
+async fn remove(Context { client, print }: &Context, id: u64) -> Result<(), Failure> {
+    // Ask first, because the only endpoint may be the removed member. Only a `--join` cluster has
+    // a size, and it always has a secret. etcd refuses the request.
+    let cluster = client.read(MembersRequest {}).await;
+    let has_join_secret = cluster.is_ok_and(|cluster| cluster.size > 0);
+    let response = client.write(MemberRemoveRequest { id }).await?;
+    let text = summary(id, "removed from", response.header);
+    print.response(&response, |out| out.line(text))?;
+    if has_join_secret {
+        note!("{ROTATE_SECRET}");
+    }
+    Ok(())
 }
 
 async fn list(Context { client, print }: &Context, is_serializable: bool) -> Result<(), Failure> {

@@ -271,9 +271,12 @@ pub(crate) mod loopback {
         // The added machine takes the place of a member, and serves the same clients.
         servers[2].kill();
         let _added = start(dir, "127.0.0.4");
-        let remove = "quoratectl member remove 127.0.0.3 || true";
+        let remove = "quoratectl member remove 127.0.0.3 2> notes";
+        wait_until("the removal", || succeeds(remove));
+        let notes = fs::read_to_string(dir.join("notes")).unwrap();
+        assert!(notes.contains("rotate the secret") && notes.lines().count() == 1, "{notes}");
         let get =
             format!("quoratectl --endpoints=https://127.0.0.4:{} get greeting", client.number);
-        wait_until("the added member", || succeeds(&format!("{remove}; {get} | grep hello")));
+        wait_until("the added member", || succeeds(&format!("{get} | grep hello")));
     }
 }
