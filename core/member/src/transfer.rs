@@ -164,6 +164,29 @@ impl Item {
     }
 }
 
+/// Splits a frame from [`Sending::frame`] into several. Each ends with the value or row with which
+/// it reaches `min_bytes`.
+///
+/// # Errors
+/// [`DecodeError`] for any other bytes.
+pub fn split_frame(frame: &Bytes, min_bytes: usize) -> Result<Vec<Bytes>, DecodeError> {
+    let mut frames = Vec::new();
+    let mut start = 0;
+    let mut read = Read::new(frame.clone());
+    while !read.is_empty() {
+        match read.u8()? {
+            VALUE => drop(read_value(&mut read)?),
+            ROW => drop(read.bytes()?),
+            _ => return Err(DecodeError::Bad("item of a state")),
+        }
+        if read.offset() - start >= min_bytes || read.is_empty() {
+            frames.push(frame.slice(start..read.offset()));
+            start = read.offset();
+        }
+    }
+    Ok(frames)
+}
+
 /// Reads a value and its checksum, after its tag.
 fn read_value(read: &mut Read) -> Result<(CopiedValue, u32), DecodeError> {
     let revision = read.u64()?;

@@ -17,15 +17,19 @@ use object_store::path::Path;
 use object_store::{
     Error, GetResult, GetResultPayload, ObjectStore, ObjectStoreExt as _, PutPayload,
 };
-use quorate_backup::{BackupError, Request, Response, StoreResult};
+use quorate_backup::{BackupError, PAGE_NAMES, Request, Response, SizeLimit, StoreResult};
 use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, mpsc};
 
+use crate::buffer::{Buffer, ReserveMemory};
 use crate::envelope::Envelope;
+use crate::listing::{EntryKind, Listing};
 use crate::secrets::store_error;
 
 /// Number of objects whose contents are downloaded at the same time.
 pub(crate) const DOWNLOADS: usize = 8;
+/// Maximum stored bytes of those objects together. A larger object is downloaded alone.
+const DOWNLOAD_BYTES: u64 = 32 << 20;
 /// Maximum number of requests in flight. A day has up to 86,400 small objects, and a store responds
 /// after about 30 ms.
 pub(crate) const REQUESTS: usize = 100;
@@ -33,16 +37,20 @@ pub(crate) const REQUESTS: usize = 100;
 /// connection waiting until that times out.
 const REQUEST_BYTES: usize = 64 << 10;
 
+/// A response whose content has not been read yet; `None` if the object does not exist.
+type PendingObject = Result<Option<GetResult>, BackupError>;
+
 /// A blocking client of one location.
 pub(crate) struct StoreClient {
     pub(crate) connection: Arc<Connection>,
-    /// The store's directory, if it is local.
-    pub(crate) directory: Option<PathBuf>,
 }
 
 /// The part of a client that the thread of a long download shares.
 pub(crate) struct Connection {
     pub(crate) store: Box<dyn ObjectStore>,
+    /// The store's directory, if it is local.
+    pub(crate) directory: Option<PathBuf>,
+    pub(crate) reserve: Option<ReserveMemory>,
     pub(crate) envelope: Envelope,
     pub(crate) runtime: Runtime,
 }
@@ -57,10 +65,16 @@ impl quorate_backup::ObjectStore for StoreClient {
         connection.runtime.block_on(async {
             match request {
                 Request::Put(name, content) => self.put(name, content).await,
-                Request::Get(name) => {
-                    connection.open(&name, read(connection.request(&name).await).await)
+                Request::Get(name) => connection.get(&name, SizeLimit::of(&name)).await,
+                Request::GetAtMost(name, max_bytes) => {
+                    connection.get(&name, SizeLimit::of(&name).at_most(max_bytes)).await
                 }
-                Request::List(folder, after) => self.list(&folder, after, on_progress).await,
+                Request::List(folder, after) => {
+                    self.list(&folder, after, usize::MAX, on_progress).await
+                }
+                Request::ListPage(folder, after) => {
+                    self.list(&folder, after, PAGE_NAMES, on_progress).await
+                }
                 Request::ListFolders(folder) => self.list_folders(&folder).await,
                 Request::Delete(names) => self.delete(names, on_progress).await,
             }
@@ -86,22 +100,32 @@ impl Connection {
         // The next objects are probably about as large as the last one.
         let requests = Semaphore::new(REQUESTS);
         let weight = Cell::new(REQUESTS / DOWNLOADS);
+        let memory = Semaphore::new(DOWNLOAD_BYTES as usize);
         let admit = async |name| (name, requests.acquire_many(weight.get() as u32).await);
-        let request = async |(name, permit): (String, _)| (self.request(&name).await, name, permit);
-        let receive = async |(object, name, _permit): (Result<Option<GetResult>, _>, String, _)| {
+        let request = async |(name, permit): (String, _)| {
+            (self.request(&name, SizeLimit::of(&name)).await, name, permit)
+        };
+        let admit_content = async |(object, name, permit): (PendingObject, String, _)| {
             let bytes = object.iter().flatten().map(|object| object.meta.size).sum::<u64>();
             weight.set((bytes as usize / REQUEST_BYTES).clamp(1, REQUESTS / DOWNLOADS));
-            (read(object).await, name)
+            (object, name, permit, memory.acquire_many(bytes.min(DOWNLOAD_BYTES) as u32).await)
         };
+        let receive = async |(object, name, _request_permit, memory_permit): (
+            PendingObject,
+            String,
+            _,
+            _,
+        )| { (self.read(&name, object).await, name, memory_permit) };
         let responses = stream::iter(names).then(admit).map(request).buffered(REQUESTS);
-        let mut objects = pin!(responses.map(receive).buffered(DOWNLOADS));
-        // So that this thread frees them.
+        let mut objects = pin!(responses.then(admit_content).map(receive).buffered(DOWNLOADS));
+        // So that this thread frees them. But a reservation must end as soon as the caller is done.
         let mut in_use = Vec::<Bytes>::new();
-        while let Some((stored, name)) = objects.next().await {
+        while let Some((stored, name, _memory_permit)) = objects.next().await {
             in_use.retain(|content| !content.is_unique());
-            let response = self.open(&name, stored);
+            let response = self.open(&name, stored, SizeLimit::of(&name));
             if let Ok(Response::Object(Some(content))) = &response
                 && content.len() >= REQUEST_BYTES
+                && self.reserve.is_none()
             {
                 in_use.push(content.clone());
             }
@@ -111,16 +135,63 @@ impl Connection {
         }
     }
 
-    /// Returns once the response has begun; `None` if the object does not exist.
-    async fn request(&self, name: &str) -> Result<Option<GetResult>, BackupError> {
-        match self.store.get(&name.into()).await {
-            Err(Error::NotFound { .. }) => Ok(None),
-            object => object.map(Some).map_err(store_error),
+    async fn get(&self, name: &str, limit: SizeLimit) -> StoreResult {
+        let object = self.request(name, limit).await;
+        self.open(name, self.read(name, object).await, limit)
+    }
+
+    /// Returns once the response has begun, and has announced a size within `limit`.
+    async fn request(&self, name: &str, limit: SizeLimit) -> PendingObject {
+        if let Some(directory) = &self.directory {
+            let path = directory.join(name);
+            let is_special = tokio::task::spawn_blocking(move || is_special_file(&path)).await;
+            if is_special.map_err(BackupError::member)? {
+                return Err(BackupError::corrupt(name, "it is not a regular file"));
+            }
+        }
+        let object = match self.store.get(&name.into()).await {
+            Err(Error::NotFound { .. }) => return Ok(None),
+            object => object.map_err(store_error)?,
+        };
+        limit.check_stored(name, object.meta.size)?;
+        Ok(Some(object))
+    }
+
+    /// Never reads more than the announced size: a file may grow, and a server may lie.
+    async fn read(&self, name: &str, object: PendingObject) -> Result<Option<Buffer>, BackupError> {
+        let Some(object) = object? else { return Ok(None) };
+        let bytes = object.meta.size;
+        let mut stored = Buffer::allocate(name, bytes, self.reserve.as_ref())?;
+        match object.payload {
+            GetResultPayload::File(file, path) => {
+                let read = tokio::task::spawn_blocking(move || -> io::Result<Buffer> {
+                    file.take(bytes).read_to_end(&mut stored.data)?;
+                    Ok(stored)
+                });
+                read.await.map_err(io::Error::from).flatten().map(Some).map_err(|error| {
+                    BackupError::Store(format!("cannot read {}: {error}", path.display()))
+                })
+            }
+            GetResultPayload::Stream(mut pieces) => {
+                while let Some(piece) = pieces.try_next().await.map_err(store_error)? {
+                    if (stored.data.len() + piece.len()) as u64 > bytes {
+                        return Err(BackupError::corrupt(name, "it exceeds its announced size"));
+                    }
+                    stored.data.extend_from_slice(&piece);
+                }
+                Ok(Some(stored))
+            }
         }
     }
 
-    fn open(&self, name: &str, stored: Result<Option<Bytes>, BackupError>) -> StoreResult {
-        let content = stored?.map(|stored| self.envelope.open(name, &stored));
+    fn open(
+        &self,
+        name: &str,
+        stored: Result<Option<Buffer>, BackupError>,
+        limit: SizeLimit,
+    ) -> StoreResult {
+        let reserve = self.reserve.as_ref();
+        let content = stored?.map(|stored| self.envelope.open(name, stored, limit, reserve));
         content.transpose().map(Response::Object)
     }
 }
@@ -128,7 +199,7 @@ impl Connection {
 impl StoreClient {
     async fn put(&self, name: String, content: Vec<u8>) -> StoreResult {
         // Otherwise the write would create directories that everybody could read.
-        if let Some(directory) = &self.directory {
+        if let Some(directory) = &self.connection.directory {
             let (folder, _) = name.split_once('/').unwrap_or_default();
             create_private(&directory.join(folder))?;
         }
@@ -138,18 +209,36 @@ impl StoreClient {
     }
 
     async fn list_folders(&self, folder: &str) -> StoreResult {
-        let listing = self.connection.store.list_with_delimiter(Some(&folder.into())).await;
-        let folders = listing.map_err(store_error)?.common_prefixes;
-        Ok(Response::Names(folders.into_iter().map(String::from).collect()))
+        let mut listing = Listing::new(String::new(), PAGE_NAMES, &|| {});
+        if let Some(directory) = &self.connection.directory {
+            listing.add_local(directory, folder, EntryKind::Folder)?;
+            return Ok(listing.finish());
+        }
+        let entries = self.connection.store.list_with_delimiter(Some(&folder.into())).await;
+        for prefix in entries.map_err(store_error)?.common_prefixes {
+            listing.add(prefix.into());
+        }
+        Ok(listing.finish())
     }
 
-    async fn list(&self, folder: &str, after: String, on_progress: &dyn Fn()) -> StoreResult {
-        let prefix = folder.into();
-        let offset = after.into();
-        let objects = self.connection.store.list_with_offset(Some(&prefix), &offset);
-        let objects = objects.inspect_ok(|_| on_progress());
-        let names = objects.map_ok(|object| String::from(object.location));
-        Ok(Response::Names(names.try_collect().await.map_err(store_error)?))
+    async fn list(
+        &self,
+        folder: &str,
+        after: String,
+        max_names: usize,
+        on_progress: &dyn Fn(),
+    ) -> StoreResult {
+        let offset = after.as_str().into();
+        let mut listing = Listing::new(after, max_names, on_progress);
+        if let Some(directory) = &self.connection.directory {
+            listing.add_local(directory, folder, EntryKind::Object)?;
+            return Ok(listing.finish());
+        }
+        let mut objects = self.connection.store.list_with_offset(Some(&folder.into()), &offset);
+        while let Some(object) = objects.try_next().await.map_err(store_error)? {
+            listing.add(object.location.into());
+        }
+        Ok(listing.finish())
     }
 
     async fn delete(&self, names: Vec<String>, on_progress: &dyn Fn()) -> StoreResult {
@@ -165,22 +254,12 @@ impl StoreClient {
     }
 }
 
-async fn read(
-    object: Result<Option<GetResult>, BackupError>,
-) -> Result<Option<Bytes>, BackupError> {
-    let Some(object) = object? else { return Ok(None) };
-    let GetResultPayload::File(mut file, path) = object.payload else {
-        return object.bytes().await.map(Some).map_err(store_error);
-    };
-    let mut stored = Vec::new();
-    let reserved = stored.try_reserve_exact(object.meta.size as usize);
-    let read = tokio::task::spawn_blocking(move || -> io::Result<Bytes> {
-        reserved?;
-        file.read_to_end(&mut stored)?;
-        Ok(stored.into())
-    });
-    let stored = read.await.map_err(io::Error::from).flatten().map(Some);
-    stored.map_err(|error| BackupError::Store(format!("cannot read {}: {error}", path.display())))
+/// Whether a path is a FIFO, whose opening would block, a device, or a link that leads nowhere.
+fn is_special_file(path: &std::path::Path) -> bool {
+    match path.metadata() {
+        Ok(metadata) => !metadata.is_file() && !metadata.is_dir(),
+        Err(_) => path.is_symlink(),
+    }
 }
 
 /// Creates a directory of a local backup, if it is missing. Only its owner can read it.
@@ -199,28 +278,50 @@ mod tests {
 
     use super::*;
 
-    /// The simulated time to download an object this often, if each request takes 30 ms.
-    fn download_time(bytes: usize, count: usize) -> Duration {
+    /// A connection to a store in memory, in which each request takes 30 ms of simulated time.
+    fn connection() -> Connection {
         let wait_get_per_call = Duration::from_millis(30);
         let config = ThrottleConfig { wait_get_per_call, ..ThrottleConfig::default() };
         let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let connection = Connection {
+        Connection {
             store: Box::new(ThrottledStore::new(InMemory::new(), config)),
+            directory: None,
+            reserve: None,
             envelope: Envelope::default(),
             runtime: runtime.enable_time().start_paused(true).build().unwrap(),
-        };
+        }
+    }
+
+    /// The simulated time to download an object this often.
+    fn download_time(bytes: usize, count: usize) -> Duration {
+        let connection = connection();
         connection.runtime.block_on(async {
             // Random, so that compression leaves its size.
             let mut content = vec![0; bytes];
             aws_lc_rs::rand::fill(&mut content).unwrap();
-            let stored = connection.envelope.seal("a", content);
-            connection.store.put(&"a".into(), PutPayload::from_iter(stored)).await.unwrap();
+            let stored = connection.envelope.seal("log/1", content);
+            connection.store.put(&"log/1".into(), PutPayload::from_iter(stored)).await.unwrap();
             let began = Instant::now();
             let (sender, receiver) = mpsc::channel(count);
-            connection.download(vec!["a".to_owned(); count], sender).await;
+            connection.download(vec!["log/1".to_owned(); count], sender).await;
             assert_eq!(receiver.len(), count);
             began.elapsed()
         })
+    }
+
+    #[test]
+    fn a_response_is_refused_beyond_its_limit_or_its_announced_size() {
+        let connection = connection();
+        connection.runtime.block_on(async {
+            connection.store.put(&"probe".into(), vec![0; 100].into()).await.unwrap();
+            let error = connection.get("probe", SizeLimit::of("probe")).await.unwrap_err();
+            assert!(error.to_string().contains("its size of 100 bytes exceeds"), "{error}");
+
+            let mut object = connection.store.get(&"probe".into()).await.unwrap();
+            object.meta.size = 10;
+            let error = connection.read("probe", Ok(Some(object))).await.err().unwrap();
+            assert!(error.to_string().contains("exceeds its announced size"), "{error}");
+        });
     }
 
     #[test]

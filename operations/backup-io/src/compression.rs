@@ -38,13 +38,25 @@ pub fn is_compressed(bytes: &[u8]) -> bool {
 /// # Errors
 /// If the frame is invalid, or its content is longer than `max_bytes` or 4 GiB.
 pub fn decompress(frame: &[u8], max_bytes: u64) -> io::Result<Vec<u8>> {
-    // Unlike a stream, a single call needs no window beside the content.
-    let bytes = get_frame_content_size(frame).ok().flatten();
-    let bytes = bytes.filter(|bytes| *bytes <= max_bytes.min(MAX_BYTES));
+    let bytes = content_bytes(frame)?;
+    if bytes > max_bytes.min(MAX_BYTES) {
+        return Err(io::Error::other("invalid length"));
+    }
     let mut content = Vec::new();
-    content.try_reserve_exact(bytes.ok_or_else(|| io::Error::other("invalid length"))? as usize)?;
-    Decompressor::new()?.decompress_to_buffer(frame, &mut content)?;
+    content.try_reserve_exact(bytes as usize)?;
+    decompress_into(frame, &mut content)?;
     Ok(content)
+}
+
+/// The size that a frame announces for its content.
+pub(crate) fn content_bytes(frame: &[u8]) -> io::Result<u64> {
+    get_frame_content_size(frame).ok().flatten().ok_or_else(|| io::Error::other("invalid length"))
+}
+
+/// Fails if the content exceeds the capacity of `content`.
+pub(crate) fn decompress_into(frame: &[u8], content: &mut Vec<u8>) -> io::Result<()> {
+    // Unlike a stream, a single call needs no window beside the content, whatever the frame says.
+    Decompressor::new()?.decompress_to_buffer(frame, content).map(drop)
 }
 
 #[cfg(test)]

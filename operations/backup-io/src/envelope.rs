@@ -1,11 +1,14 @@
 //! The header, compression, encryption and checksum that all objects have (BACKUP-1).
 
+use std::ops::Range;
+
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use aws_lc_rs::hmac;
 use bytes::Bytes;
-use quorate_backup::BackupError;
+use quorate_backup::{BackupError, SizeLimit};
 
-use crate::compression::{compress, decompress};
+use crate::buffer::{Buffer, ReserveMemory};
+use crate::compression::{compress, content_bytes, decompress_into};
 
 const MAGIC: &[u8] = b"QRTBACK\0";
 /// Formats 1 and 2 are retired, and never reused (BACKUP-15).
@@ -45,9 +48,15 @@ impl Envelope {
         [header, content, trailer].map(Bytes::from)
     }
 
-    /// Returns the content of an object.
-    pub(crate) fn open(&self, name: &str, stored: &Bytes) -> Result<Bytes, BackupError> {
-        let checked = stored.split_last_chunk();
+    /// Returns the content of an object, if that is within `limit` (BACKUP-16).
+    pub(crate) fn open(
+        &self,
+        name: &str,
+        mut stored: Buffer,
+        limit: SizeLimit,
+        reserve: Option<&ReserveMemory>,
+    ) -> Result<Bytes, BackupError> {
+        let checked = stored.data.split_last_chunk();
         let checked = checked.filter(|(rest, sum)| checksum(&[name.as_bytes(), rest]) == **sum);
         let parts = checked.and_then(|(rest, _)| rest.split_first_chunk::<HEADER_BYTES>());
         let wrong = || BackupError::corrupt(name, "it is incomplete or has a checksum mismatch");
@@ -58,17 +67,31 @@ impl Envelope {
         if format > FORMAT || flags & !(ENCRYPTED | COMPRESSED) != 0 {
             return Err(BackupError::Newer(name.to_owned()));
         }
-        let content = self.decrypted(name, flags & ENCRYPTED != 0, stored.slice_ref(body))?;
+        let body_bytes = body.len();
+        let body = &mut stored.data[HEADER_BYTES..][..body_bytes];
+        let range = self.decrypted(name, flags & ENCRYPTED != 0, body)?;
+        let payload = stored.into_bytes().slice(HEADER_BYTES..).slice(range);
         if flags & COMPRESSED == 0 {
-            return Ok(content);
+            limit.check_content(name, payload.len() as u64)?;
+            return Ok(payload);
         }
-        let content = decompress(&content, u64::MAX);
-        content.map(Bytes::from).map_err(|error| BackupError::corrupt(name, error))
+        let corrupt = |error| BackupError::corrupt(name, error);
+        let bytes = content_bytes(&payload).map_err(corrupt)?;
+        limit.check_content(name, bytes)?;
+        let mut content = Buffer::allocate(name, bytes, reserve)?;
+        decompress_into(&payload, &mut content.data).map_err(corrupt)?;
+        Ok(content.into_bytes())
     }
 
-    fn decrypted(&self, name: &str, is_encrypted: bool, body: Bytes) -> Result<Bytes, BackupError> {
+    /// Decrypts in place, and returns where the plaintext is in `body`.
+    fn decrypted(
+        &self,
+        name: &str,
+        is_encrypted: bool,
+        body: &mut [u8],
+    ) -> Result<Range<usize>, BackupError> {
         let refusal = match (&self.0, is_encrypted) {
-            (None, false) => return Ok(body),
+            (None, false) => return Ok(0..body.len()),
             (None, true) => "the backup is encrypted: set --backup-key-file",
             // Writing a plain object needs no key, so never advise a restore without the key.
             (Some(_), false) => {
@@ -76,7 +99,7 @@ impl Envelope {
                  backup may have been tampered with. Check the location, and who can write to it. \
                  To start encrypting, set --backup-to to an empty location"
             }
-            (Some(key), true) => match decrypt(key, name, &body) {
+            (Some(key), true) => match decrypt(key, name, body) {
                 Some(content) => return Ok(content),
                 None => {
                     "cannot decrypt an object of the backup: it was encrypted with a different \
@@ -88,12 +111,10 @@ impl Envelope {
     }
 }
 
-fn decrypt(key: &RandomizedNonceKey, name: &str, body: &[u8]) -> Option<Bytes> {
-    let (nonce, sealed) = body.split_first_chunk::<NONCE_LEN>()?;
-    let mut content = sealed.to_vec();
-    let opened = key.open_in_place(Nonce::from(nonce), Aad::from(name), &mut content);
-    let length = opened.ok()?.len();
-    Some(Bytes::from(content).slice(..length))
+fn decrypt(key: &RandomizedNonceKey, name: &str, body: &mut [u8]) -> Option<Range<usize>> {
+    let (nonce, sealed) = body.split_first_chunk_mut::<NONCE_LEN>()?;
+    let content = key.open_in_place(Nonce::from(&*nonce), Aad::from(name), sealed).ok()?;
+    Some(NONCE_LEN..NONCE_LEN + content.len())
 }
 
 pub(crate) fn checksum(parts: &[&[u8]]) -> [u8; 4] {

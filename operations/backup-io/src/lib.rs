@@ -3,15 +3,18 @@
 //! [`Location`] opens one as a [`quorate_backup::Repository`]. This crate sends the requests, and
 //! adds checksums and encryption (BACKUP-1). It decides nothing about what is written.
 
+mod buffer;
 mod client;
 pub mod compression;
 mod envelope;
 mod key_check;
+mod listing;
 mod location;
 mod provider;
 mod scratch;
 mod secrets;
 
+pub use buffer::ReserveMemory;
 pub use key_check::KeyCheck;
 pub use location::Location;
 pub use scratch::ScratchDisk;

@@ -11,6 +11,7 @@ use object_store::prefix::PrefixStore;
 use quorate_backup::{BackupError, KeyFile, Repository};
 use tokio::runtime::Builder;
 
+use crate::buffer::ReserveMemory;
 use crate::client::{Connection, DOWNLOADS, StoreClient, create_private};
 use crate::envelope::Envelope;
 use crate::provider::Provider;
@@ -60,6 +61,20 @@ impl Location {
     /// # Errors
     /// As [`Self::check`]; [`BackupError::Store`] if a variable is missing.
     pub fn open(&self) -> Result<Repository, BackupError> {
+        self.connect(None)
+    }
+
+    /// As [`Self::open`], but calls `reserve` before it allocates the stored bytes of an object,
+    /// and again before it decompresses them. A read that it refuses fails with
+    /// [`BackupError::NoMemory`].
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn open_reserving(&self, reserve: ReserveMemory) -> Result<Repository, BackupError> {
+        self.connect(Some(reserve))
+    }
+
+    fn connect(&self, reserve: Option<ReserveMemory>) -> Result<Repository, BackupError> {
         // Idle threads take turns, so with tokio's 10 s, the uploads would keep many alive.
         let runtime = Builder::new_current_thread()
             .enable_all()
@@ -70,10 +85,12 @@ impl Location {
         let directory = self.directory()?.map(Path::to_owned);
         let connection = Arc::new(Connection {
             store,
+            directory,
+            reserve,
             envelope: self.envelope()?,
             runtime: runtime.map_err(|error| BackupError::File((&self.url).into(), error))?,
         });
-        Ok(Repository(Rc::new(StoreClient { connection, directory })))
+        Ok(Repository(Rc::new(StoreClient { connection })))
     }
 
     /// As [`Self::open`], but creates a missing directory.

@@ -13,6 +13,8 @@ use crate::client::REQUESTS;
 use crate::envelope::checksum;
 use crate::{KeyCheck, Location};
 
+mod sizes;
+
 fn location(directory: &TempDir, key: Option<&str>) -> Location {
     let path = directory.path().join("key");
     fs::write(&path, key.unwrap_or_default().repeat(32)).unwrap();
@@ -62,23 +64,23 @@ fn backup_1_a_changed_object_is_refused() {
     for key in [None, Some("a")] {
         let directory = TempDir::new().unwrap();
         let repository = open(&directory, key);
-        let path = directory.path().join("a");
-        put(&repository, "a", b"secret");
-        assert_eq!(get(&repository, "a").unwrap(), "secret");
+        let path = directory.path().join("record");
+        put(&repository, "record", b"secret");
+        assert_eq!(get(&repository, "record").unwrap(), "secret");
         let stored = fs::read(&path).unwrap();
         assert_eq!(stored.windows(6).any(|bytes| bytes == b"secret"), key.is_none());
         for other in [None, Some("a"), Some("b")] {
-            let read = get(&open(&directory, other), "a");
+            let read = get(&open(&directory, other), "record");
             assert_eq!(matches!(read, Err(BackupError::Key(_))), other != key);
         }
-        fs::rename(&path, directory.path().join("b")).unwrap();
-        assert!(matches!(get(&repository, "b"), Err(BackupError::Corrupt(..))));
+        fs::rename(&path, directory.path().join("parent")).unwrap();
+        assert!(matches!(get(&repository, "parent"), Err(BackupError::Corrupt(..))));
         for at in 0..stored.len() {
             let mut flipped = stored.clone();
             flipped[at] ^= 1;
             for changed in [&flipped[..], &stored[..at]] {
                 fs::write(&path, changed).unwrap();
-                assert!(matches!(get(&repository, "a"), Err(BackupError::Corrupt(..))));
+                assert!(matches!(get(&repository, "record"), Err(BackupError::Corrupt(..))));
             }
         }
     }
@@ -90,9 +92,9 @@ fn a_long_object_is_compressed() {
         let directory = TempDir::new().unwrap();
         let repository = open(&directory, key);
         let content = b"a pod ".repeat(1_000);
-        put(&repository, "a", &content);
-        assert!(fs::read(directory.path().join("a")).unwrap().len() < 200);
-        assert_eq!(get(&repository, "a").unwrap(), content);
+        put(&repository, "record", &content);
+        assert!(fs::read(directory.path().join("record")).unwrap().len() < 200);
+        assert_eq!(get(&repository, "record").unwrap(), content);
     }
 }
 
@@ -103,9 +105,9 @@ fn an_object_in_another_format_is_not_taken_for_corrupt() {
     let repository = open(&directory, Some("a"));
     for (format, flags, is_older) in [(1, 0, true), (2, 1, true), (3, 4, false), (4, 0, false)] {
         let mut stored = [&b"QRTBACK\0"[..], &[format, flags]].concat();
-        stored.extend(checksum(&[b"a", &stored]));
-        fs::write(directory.path().join("a"), stored).unwrap();
-        match get(&repository, "a") {
+        stored.extend(checksum(&[b"record", &stored]));
+        fs::write(directory.path().join("record"), stored).unwrap();
+        match get(&repository, "record") {
             Err(BackupError::Older(_)) if is_older => {}
             Err(BackupError::Newer(_)) if !is_older => {}
             other => panic!("format {format}, flags {flags}: {other:?}"),
@@ -118,11 +120,11 @@ fn backup_7_a_replaced_key_file_is_reported_and_not_used() {
     let directory = TempDir::new().unwrap();
     let location = location(&directory, Some("a"));
     let path = directory.path().join("key");
-    put(&location.open().unwrap(), "a", b"secret");
+    put(&location.open().unwrap(), "record", b"secret");
     fs::write(&path, "b".repeat(32)).unwrap();
     let error = location.clone().check_key().unwrap_err();
     assert!(error.to_string().contains("has changed"), "{error}");
-    assert_eq!(get(&location.open().unwrap(), "a").unwrap(), "secret");
+    assert_eq!(get(&location.open().unwrap(), "record").unwrap(), "secret");
     fs::remove_file(&path).unwrap();
     location.check_key().unwrap_err();
     fs::write(&path, "a".repeat(32) + "\n").unwrap();
@@ -133,7 +135,7 @@ fn backup_7_a_replaced_key_file_is_reported_and_not_used() {
 fn a_hung_key_file_is_reported_and_its_key_stays_in_use() {
     let directory = TempDir::new().unwrap();
     let location = location(&directory, Some("a"));
-    put(&location.open().unwrap(), "a", b"secret");
+    put(&location.open().unwrap(), "record", b"secret");
     // Opening a FIFO for reading blocks until it has a writer.
     let path = directory.path().join("key");
     fs::remove_file(&path).unwrap();
@@ -144,7 +146,7 @@ fn a_hung_key_file_is_reported_and_its_key_stays_in_use() {
         let error = check.run(&location).unwrap_err().to_string();
         assert!(error.contains("cannot be read (timed out)"), "{error}");
     }
-    assert_eq!(get(&location.open().unwrap(), "a").unwrap(), "secret");
+    assert_eq!(get(&location.open().unwrap(), "record").unwrap(), "secret");
 
     // Only one thread reads the FIFO, so it gets the whole key.
     fs::write(&path, "a".repeat(32)).unwrap();
@@ -171,7 +173,7 @@ fn a_directory_supports_listing_and_deleting() {
 fn parallel_downloads_keep_their_order() {
     let directory = TempDir::new().unwrap();
     let repository = open(&directory, None);
-    let names: Vec<_> = (0..7).map(|number| number.to_string()).collect();
+    let names: Vec<_> = (0..7).map(|number| format!("log/{number}")).collect();
     for name in &names {
         put(&repository, name, name.as_bytes());
     }

@@ -141,6 +141,19 @@ impl Catalog {
         periods
     }
 
+    /// Replaces the log by at most three chunks that have the same end, the same highest revision,
+    /// and the same period after the newest copy. Only the last one is sure to name an object.
+    pub(crate) fn summarize(&mut self) {
+        let period = self.copies.last().and_then(|copy| {
+            let end = self.log_after(copy.point.index).last()?.end;
+            Some(LogChunk { first: copy.point.index, end })
+        });
+        let highest = self.log.iter().max_by_key(|chunk| chunk.end.revision).copied();
+        let last = self.log.last().copied();
+        self.log = [period, highest, last].into_iter().flatten().collect();
+        self.log.sort_by_key(|chunk| chunk.end.index);
+    }
+
     /// The last state that can be restored without the log chunk of this name.
     pub fn before(&self, name: &str) -> Option<Point> {
         let at = self.log.iter().position(|chunk| chunk.name() == name)?;

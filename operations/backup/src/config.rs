@@ -34,7 +34,8 @@ pub struct WriterConfig {
     pub stall_timeout: Duration,
     /// Minimum and maximum pause before an expiry is repeated. The maximum also applies to a copy.
     pub retry_pause: (Duration, Duration),
-    /// Approximate size of an object. One with a single long value is larger.
+    /// Approximate size of an object. One with a single long value is larger. Must be well
+    /// below 8 MiB (BACKUP-16).
     pub object_bytes: usize,
 }
 

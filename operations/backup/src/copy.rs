@@ -4,14 +4,18 @@
 use bytes::Bytes;
 use quorate_log::{CopiedValue, EntryAt};
 use quorate_member::StateMachine;
-use quorate_member::transfer::Receiving;
+use quorate_member::transfer::{Receiving, split_frame};
 use quorate_store::codec::{DecodeError, Read, Write as _};
 use quorate_store::{ClusterTime, Loader};
 
+use crate::limits::{MAX_ENTRY_BYTES, SizeLimit};
 use crate::{BackupError, FullCopy, Point, Repository};
 
 /// The location of a value that was not written, and is never read.
 const NOWHERE: EntryAt = EntryAt { segment: 1, offset: 0 };
+
+/// Number of parts that are requested together. The name of a copy may claim any number of parts.
+const BATCH_PARTS: usize = 1_024;
 
 /// Writes values somewhere, and returns their locations.
 type StoreValues<'a> = &'a mut dyn FnMut(&[CopiedValue]) -> Result<Vec<EntryAt>, BackupError>;
@@ -24,6 +28,8 @@ pub struct CopyUpload {
     digest: u64,
     part: Vec<u8>,
     part_bytes: usize,
+    /// The size of the largest part so far.
+    max_part_bytes: u64,
 }
 
 impl CopyUpload {
@@ -35,14 +41,24 @@ impl CopyUpload {
             digest,
             part: Vec::new(),
             part_bytes,
+            max_part_bytes: 0,
         }
     }
 
     /// Adds the head, a frame or the end from [`quorate_member::transfer::Sending`].
     ///
     /// # Errors
-    /// [`BackupError::Store`].
+    /// [`BackupError::Store`]; [`BackupError::Corrupt`] if a single row is too long for a part.
     pub fn add(&mut self, frame: &[u8]) -> Result<(), BackupError> {
+        if frame.len() as u64 <= MAX_ENTRY_BYTES {
+            return self.append(frame);
+        }
+        // Nothing bounds a frame with many long keys, or the one with all leases and users.
+        let frames = split_frame(&Bytes::copy_from_slice(frame), self.part_bytes);
+        frames.map_err(BackupError::member)?.iter().try_for_each(|frame| self.append(frame))
+    }
+
+    fn append(&mut self, frame: &[u8]) -> Result<(), BackupError> {
         if self.part.len() + frame.len() > self.part_bytes && !self.part.is_empty() {
             self.flush()?;
         }
@@ -59,7 +75,9 @@ impl CopyUpload {
         self.flush()?;
         self.part = Vec::new();
         let copy = self.copy;
-        self.repository.try_copy(&copy, self.digest, pause)?;
+        let parts = copy.part_names();
+        let parts = parts.map(|name| self.repository.get_at_most(&name, self.max_part_bytes));
+        try_copy(&copy, parts, self.digest, pause)?;
         // Keep the parts: even a put that fails may have taken effect.
         self.copy.parts = 0;
         let manifest = self.digest.to_le_bytes().to_vec();
@@ -70,8 +88,12 @@ impl CopyUpload {
     fn flush(&mut self) -> Result<(), BackupError> {
         let part = std::mem::replace(&mut self.part, Vec::with_capacity(self.part_bytes));
         let name = self.copy.part_name(self.copy.parts);
+        let bytes = part.len() as u64;
+        // A role may have any number of permissions, all in one row.
+        SizeLimit::of(&name).check_content(&name, bytes)?;
         self.copy.parts += 1;
-        self.copy.bytes += part.len() as u64;
+        self.copy.bytes += bytes;
+        self.max_part_bytes = self.max_part_bytes.max(bytes);
         self.repository.put(&name, part)
     }
 }
@@ -90,19 +112,15 @@ impl Repository {
         digest.map_err(|error| BackupError::corrupt(&copy.name(), error))
     }
 
-    /// As [`Self::load_copy`], but discards each key and value after checking it, so that it needs
-    /// no disk space, and little memory.
-    pub(crate) fn try_copy(
+    /// Downloads the parts of a copy.
+    pub(crate) fn parts_of(
         &self,
         copy: &FullCopy,
-        digest: u64,
-        pause: &dyn Fn(),
-    ) -> Result<(), BackupError> {
-        let mut discard = |values: &[CopiedValue]| {
-            pause();
-            Ok(vec![NOWHERE; values.len()])
-        };
-        self.read_copy(copy, digest, Loader::digest_only, &mut discard).map(drop)
+    ) -> impl Iterator<Item = Result<Bytes, BackupError>> {
+        (0..copy.parts).step_by(BATCH_PARTS).flat_map(move |first| {
+            let numbers = (first..copy.parts).take(BATCH_PARTS);
+            self.get_all(numbers.map(move |number| copy.part_name(number)))
+        })
     }
 
     /// Rebuilds the state of a copy, and compares its digest.
@@ -111,40 +129,55 @@ impl Repository {
         copy: &FullCopy,
         store_values: StoreValues<'_>,
     ) -> Result<StateMachine, BackupError> {
-        self.read_copy(copy, self.digest_of(copy)?, Loader::default, store_values)
+        read_copy(copy, self.parts_of(copy), self.digest_of(copy)?, Loader::default, store_values)
     }
+}
 
-    fn read_copy(
-        &self,
-        copy: &FullCopy,
-        digest: u64,
-        loader: fn() -> Loader,
-        store_values: StoreValues<'_>,
-    ) -> Result<StateMachine, BackupError> {
-        let name = copy.name();
-        let invalid = |error: DecodeError| BackupError::corrupt(&name, error);
-        let mut state: Option<Receiving> = None;
-        for part in self.get_all(copy.part_names()) {
-            let mut part = Read::new(part?);
-            while !part.is_empty() {
-                // Copied, because the state keeps some rows, and with them their buffer.
-                let frame = Bytes::copy_from_slice(&part.bytes().map_err(invalid)?);
-                let Some(state) = &mut state else {
-                    let receiving = Receiving::begin(frame).map_err(invalid)?;
-                    state = Some(receiving.with_loader(loader()));
-                    continue;
-                };
-                let (values, _) = Receiving::values(&frame).map_err(invalid)?;
-                let positions = store_values(&values)?;
-                state.take(frame, &positions).map_err(invalid)?;
-            }
+/// As [`Repository::load_copy`], but discards each key and value after checking it, so that it
+/// needs no disk space, and little memory.
+pub(crate) fn try_copy(
+    copy: &FullCopy,
+    parts: impl Iterator<Item = Result<Bytes, BackupError>>,
+    digest: u64,
+    pause: &dyn Fn(),
+) -> Result<(), BackupError> {
+    let mut discard = |values: &[CopiedValue]| {
+        pause();
+        Ok(vec![NOWHERE; values.len()])
+    };
+    read_copy(copy, parts, digest, Loader::digest_only, &mut discard).map(drop)
+}
+
+fn read_copy(
+    copy: &FullCopy,
+    parts: impl Iterator<Item = Result<Bytes, BackupError>>,
+    digest: u64,
+    loader: fn() -> Loader,
+    store_values: StoreValues<'_>,
+) -> Result<StateMachine, BackupError> {
+    let name = copy.name();
+    let invalid = |error: DecodeError| BackupError::corrupt(&name, error);
+    let mut state: Option<Receiving> = None;
+    for part in parts {
+        let mut part = Read::new(part?);
+        while !part.is_empty() {
+            // Copied, because the state keeps some rows, and with them their buffer.
+            let frame = Bytes::copy_from_slice(&part.bytes().map_err(invalid)?);
+            let Some(state) = &mut state else {
+                let receiving = Receiving::begin(frame).map_err(invalid)?;
+                state = Some(receiving.with_loader(loader()));
+                continue;
+            };
+            let (values, _) = Receiving::values(&frame).map_err(invalid)?;
+            let positions = store_values(&values)?;
+            state.take(frame, &positions).map_err(invalid)?;
         }
-        let state = state.ok_or(DecodeError::Truncated).map_err(invalid)?;
-        let loaded = state.finish();
-        let state_machine = loaded.map_err(|error| BackupError::corrupt(&name, error))?;
-        check_digest(&state_machine, digest, &name)?;
-        Ok(state_machine)
     }
+    let state = state.ok_or(DecodeError::Truncated).map_err(invalid)?;
+    let loaded = state.finish();
+    let state_machine = loaded.map_err(|error| BackupError::corrupt(&name, error))?;
+    check_digest(&state_machine, digest, &name)?;
+    Ok(state_machine)
 }
 
 /// The cluster time of the last entry in a copy, from its first part.

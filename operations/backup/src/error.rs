@@ -38,6 +38,15 @@ pub enum BackupError {
     /// An object, named first, is missing or invalid.
     #[error("object {0} is corrupt: {1}")]
     Corrupt(String, String),
+    /// A buffer of this size was refused for the named object, which may be intact.
+    #[error("not enough memory to read object {0}, which needs {1} bytes")]
+    NoMemory(String, u64),
+    /// The location has more histories than this, or more folders than a scan reads.
+    #[error(
+        "the backup location has more than {0} histories, or too many other folders: \
+         move those that you do not need out of it"
+    )]
+    TooManyFolders(usize),
     /// A later version of Quorate wrote this object.
     #[error("object {0} was written by a newer version of Quorate: upgrade this binary")]
     Newer(String),

@@ -29,8 +29,8 @@ use crate::target::RecoveryTarget;
 pub struct History {
     /// Its id.
     pub id: HistoryId,
-    /// Its newest full copy, and the log from there on.
-    pub tail: Catalog,
+    /// Its newest full copy, and a summary of the log from there on ([`Catalog::summarize`]).
+    pub(crate) tail: Catalog,
     /// `None` if the object is missing or unreadable.
     pub(crate) record: Option<Record>,
     /// Why the key cannot read its objects.
@@ -39,7 +39,11 @@ pub struct History {
 
 /// All histories of a location, by their first revisions.
 #[derive(Clone, Debug, Default)]
-pub struct Histories(Vec<History>);
+pub struct Histories {
+    histories: Vec<History>,
+    /// Describes the first invalid object that the scan has skipped.
+    pub(crate) invalid_object: Option<String>,
+}
 
 impl History {
     /// The log index of its last upload; 0 if there is none.
@@ -89,14 +93,14 @@ impl History {
 }
 
 impl Histories {
-    pub(crate) fn new(mut histories: Vec<History>) -> Self {
+    pub(crate) fn new(mut histories: Vec<History>, invalid_object: Option<String>) -> Self {
         histories.sort_by_key(|one| (one.origin().map(|origin| origin.first_revision), one.id));
-        Self(histories)
+        Self { histories, invalid_object }
     }
 
     /// All of them, also those without data.
     pub fn iter(&self) -> impl Iterator<Item = &History> + Clone {
-        self.0.iter()
+        self.histories.iter()
     }
 
     /// The one with this id.
@@ -189,7 +193,7 @@ impl Histories {
         if planted!(SharesLocationWithStranger) {
             is_welcome = true;
         }
-        if is_welcome || self.0.is_empty() || has_uploaded {
+        if is_welcome || self.histories.is_empty() || has_uploaded {
             return Ok(id);
         }
         self.check_key()?;
@@ -229,7 +233,7 @@ impl Repository {
     /// # Errors
     /// [`BackupError::OtherCluster`], and those of the store.
     pub fn of_cluster(&self, owner: &Owner) -> Result<Self, BackupError> {
-        Ok(self.history(self.histories()?.place(owner, false)?))
+        Ok(self.history(self.histories_for(owner)?.place(owner, false)?))
     }
 
     /// Chooses a history that has a full copy, to restore `at`. The default is the latest one,

@@ -48,6 +48,8 @@ impl HistoryId {
         match request {
             Request::Put(name, content) => Request::Put(add(name), content),
             Request::Get(name) => Request::Get(add(name)),
+            Request::GetAtMost(name, max_bytes) => Request::GetAtMost(add(name), max_bytes),
+            Request::ListPage(folder, after) => Request::ListPage(add(folder), add(after)),
             Request::List(folder, after) => Request::List(add(folder), add(after)),
             Request::ListFolders(folder) => Request::ListFolders(add(folder)),
             Request::Delete(names) => Request::Delete(names.into_iter().map(add).collect()),

@@ -17,7 +17,8 @@
 //! BACKUP-6: no decision rests on a single reading of a wall clock.
 //! BACKUP-7: a process encrypts all objects with the same key.
 //! BACKUP-15: a location with a backup in an older format is refused as a whole. Nothing in it is
-//!     restored, written or deleted.
+//!     restored, written or deleted. Only a cluster that already has its own history there
+//!     continues that (BACKUP-17).
 //!
 //! Format: docs/formats/backup.md. Source: docs/decisions/014-backups.md.
 
@@ -32,6 +33,7 @@ mod histories;
 mod history;
 mod job;
 mod key;
+mod limits;
 mod log;
 mod object;
 mod observer;
@@ -65,6 +67,7 @@ pub use histories::{Histories, History};
 pub use history::HistoryId;
 pub use job::BackupJob;
 pub use key::KeyFile;
+pub use limits::{PAGE_NAMES, SizeLimit, is_plausible_name};
 pub use object::{Exchange, FOLDERS, ObjectStore, Request, Response, StoreResult};
 pub use observer::Download;
 pub use owner::Owner;

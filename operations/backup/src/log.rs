@@ -5,6 +5,7 @@ use quorate_store::codec::{DecodeError, Read, Wire as _, Write as _};
 
 use crate::catalog::LogChunk;
 use crate::error::BackupError;
+use crate::limits::MAX_CHUNK_ENTRIES;
 use crate::object::Request;
 
 /// The content of a [`LogChunk`].
@@ -26,10 +27,13 @@ impl LogEntries {
     /// The request that writes a chunk.
     pub(crate) fn put(chunk: &LogChunk, mut content: Vec<u8>, digest: Option<u64>) -> Request {
         digest.encode(&mut content);
-        Request::Put(chunk.name(), content)
+        Request::put(&chunk.name(), content)
     }
 
     pub(crate) fn decode(chunk: &LogChunk, content: Bytes) -> Result<Self, BackupError> {
+        if chunk.end.index.saturating_sub(chunk.first) >= MAX_CHUNK_ENTRIES {
+            return Err(BackupError::corrupt(&chunk.name(), "it has too many entries"));
+        }
         let mut read = Read::new(content);
         let decode = || {
             let entries =

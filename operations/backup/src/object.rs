@@ -4,6 +4,9 @@ use bytes::Bytes;
 
 use crate::error::BackupError;
 
+pub(crate) const RECORD: &str = "record";
+pub(crate) const PARENT: &str = "parent";
+pub(crate) const CONFLICT: &str = "conflict";
 pub(crate) const FULL: &str = "full";
 pub(crate) const LOG: &str = "log";
 pub(crate) const PARTS: &str = "parts";
@@ -15,11 +18,16 @@ pub const FOLDERS: [&str; 3] = [FULL, LOG, PARTS];
 pub enum Request {
     /// Writes the named object atomically and durably.
     Put(String, Vec<u8>),
-    /// Reads an object.
+    /// Reads an object. One that exceeds its [`crate::SizeLimit`] is corrupt.
     Get(String),
+    /// As `Get`, but the object is also corrupt if its content has more bytes than this.
+    GetAtMost(String, u64),
     /// Lists the objects of a folder whose names sort after the given one.
     List(String, String),
-    /// Lists the folders directly in a folder, or at the root for an empty name.
+    /// As `List`, but only the first [`crate::PAGE_NAMES`] names.
+    ListPage(String, String),
+    /// Lists the first [`crate::PAGE_NAMES`] folders directly in a folder, or at the root for an
+    /// empty name.
     ListFolders(String),
     /// Deletes objects, if they exist. Not atomic.
     Delete(Vec<String>),
@@ -32,7 +40,7 @@ pub enum Response {
     Done,
     /// The result of `Get`; `None` if the object does not exist.
     Object(Option<Bytes>),
-    /// The result of `List` or `ListFolders`, in any order.
+    /// The result of a listing, in any order.
     Names(Vec<String>),
 }
 
@@ -45,7 +53,7 @@ pub trait ObjectStore {
     ///
     /// # Errors
     /// [`BackupError::Store`]. For `Get` also [`BackupError::Corrupt`], [`BackupError::Key`],
-    /// [`BackupError::Older`] and [`BackupError::Newer`].
+    /// [`BackupError::Older`], [`BackupError::Newer`] and [`BackupError::NoMemory`].
     fn execute(&self, request: Request) -> StoreResult;
 
     /// As [`Self::execute`]. May call `on_progress` during a long `List` or `Delete`.
@@ -76,6 +84,11 @@ pub enum Exchange<T, R = Request> {
 }
 
 impl Request {
+    /// The first page of [`Self::list`].
+    pub(crate) fn list_page(folder: &str, from: u64) -> Self {
+        Self::ListPage(folder.into(), name(folder, &[from]))
+    }
+
     /// Lists the objects whose first number is at least `from`.
     pub(crate) fn list(folder: &str, from: u64) -> Self {
         Self::List(folder.into(), name(folder, &[from]))

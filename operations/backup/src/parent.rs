@@ -10,11 +10,9 @@ use quorate_store::{Revision, wire};
 
 use crate::error::BackupError;
 use crate::history::HistoryId;
-use crate::object::{Request, Response, if_readable};
+use crate::object::{PARENT, Request, Response, if_readable};
 use crate::owner::Owner;
 use crate::repository::Repository;
-
-const NAME: &str = "parent";
 
 struct Parent {
     /// The restored cluster. An attempt that was given up may have used the same folder.
@@ -51,7 +49,7 @@ impl Repository {
     ) -> Result<(), BackupError> {
         let mut content = Vec::new();
         Parent { cluster_id, history: parent.0, revision: revision.get() }.encode(&mut content);
-        self.history(id).put(NAME, content)
+        self.history(id).put(PARENT, content)
     }
 
     /// The history that a cluster writes, followed by the one from which it was restored, and so on
@@ -60,7 +58,7 @@ impl Repository {
     /// # Errors
     /// As [`Self::of_cluster`].
     pub fn ancestors(&self, owner: &Owner) -> Result<Vec<Ancestor>, BackupError> {
-        let histories = self.histories()?;
+        let histories = self.histories_for(owner)?;
         let mut history = histories.place(owner, false)?;
         let mut cluster_id = Some(owner.cluster_id);
         let mut origin = owner.origin.as_ref();
@@ -84,7 +82,7 @@ impl Repository {
     }
 
     fn parent_of(&self, id: HistoryId) -> Result<Option<Parent>, BackupError> {
-        let response = if_readable(self.history(id).0.execute(Request::Get(NAME.into())))?;
+        let response = if_readable(self.history(id).0.execute(Request::Get(PARENT.into())))?;
         let content = response.and_then(Response::object);
         Ok(content.and_then(|content| Parent::decode(&mut Read::new(content)).ok()))
     }

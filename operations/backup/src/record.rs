@@ -18,10 +18,9 @@ use crate::config::WriterConfig;
 use crate::effect::{MemberRole, MemberView};
 use crate::error::BackupError;
 use crate::history::HistoryId;
-use crate::object::{Request, StoreResult};
+use crate::limits::MAX_HISTORIES;
+use crate::object::{RECORD, Request, StoreResult};
 use crate::repository::Repository;
-
-pub(crate) const NAME: &str = "record";
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Record {
@@ -53,9 +52,13 @@ impl Record {
         self.wall_ms != 0 || self.uptime_us != 0
     }
 
+    /// Omits replaced histories beyond [`MAX_HISTORIES`], which only rescues can accumulate. Those
+    /// stay open, so a restore asks for a choice (FOLDER-2).
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        let mut record = self.clone();
+        record.origin.replaced.truncate(MAX_HISTORIES);
         let mut content = Vec::new();
-        self.encode(&mut content);
+        record.encode(&mut content);
         content
     }
 }
@@ -67,7 +70,7 @@ impl Repository {
     /// Those of the store.
     pub fn announce(&self, cluster_id: u64, origin: Origin) -> Result<(), BackupError> {
         let history = self.history(HistoryId(origin.history));
-        history.put(NAME, Record { cluster_id, origin, ..Record::default() }.to_bytes())
+        history.put(RECORD, Record { cluster_id, origin, ..Record::default() }.to_bytes())
     }
 }
 
@@ -83,7 +86,7 @@ impl Heartbeat {
             wall_ms: member.applied.time.0,
             uptime_us: member.now.as_micros() as u64,
         };
-        Some(Request::Put(NAME.into(), record.to_bytes()))
+        Some(Request::put(RECORD, record.to_bytes()))
     }
 
     /// Takes the outcome of that request. A failure must not stop the backup, because a store with

@@ -57,12 +57,17 @@ impl Repository {
     }
 
     pub(crate) fn put(&self, name: &str, content: Vec<u8>) -> Result<(), BackupError> {
-        self.0.execute(Request::Put(name.into(), content)).map(drop)
+        self.0.execute(Request::put(name, content)).map(drop)
     }
 
     /// The content of an object that must exist.
     pub(crate) fn get(&self, name: &str) -> Result<Bytes, BackupError> {
         self.0.execute(Request::Get(name.into()))?.content(name)
+    }
+
+    /// As [`Self::get`], if the content has at most `max_bytes`.
+    pub(crate) fn get_at_most(&self, name: &str, max_bytes: u64) -> Result<Bytes, BackupError> {
+        self.0.execute(Request::GetAtMost(name.into(), max_bytes))?.content(name)
     }
 
     /// As [`Self::get`] for each name, in order. Downloads ahead.

@@ -23,10 +23,9 @@ use quorate_store::Value;
 use crate::backlog::Backlog;
 use crate::catalog::{Catalog, FullCopy, LogChunk, Point};
 use crate::error::BackupError;
+use crate::limits::ROUTINE_BYTES;
 use crate::log::LogEntries;
-use crate::object::{Exchange, FULL, LOG, PARTS, Request, StoreResult, if_readable};
-
-const CONFLICT: &str = "conflict";
+use crate::object::{CONFLICT, Exchange, FULL, LOG, PARTS, Request, StoreResult, if_readable};
 
 /// Lists only the newest full copy, unless it is incomplete or has another key, and the end of the
 /// log, at least from that copy on.
@@ -169,7 +168,7 @@ impl Comparison {
                 }
                 if is_proven {
                     self.state = ComparisonState::PutConflict;
-                    return Ok(Exchange::Send(Request::Put(CONFLICT.into(), content)));
+                    return Ok(Exchange::Send(Request::put(CONFLICT, content)));
                 }
                 let after_revision = self.catalog.log.last().map(|chunk| chunk.end.revision);
                 tracing::warn!(after_revision, "cannot resume backup log: taking a full copy");
@@ -188,9 +187,11 @@ impl Comparison {
 
     fn get_next_chunk(&mut self, backlog: &Backlog) -> ComparisonStep {
         while let Some(chunk) = self.pending.pop() {
-            if backlog.get(chunk.end.index).is_some() {
+            if let Some((_, last_entry)) = backlog.get(chunk.end.index) {
+                // Only its last entry can make a chunk long, and this member knows that length.
+                let max_bytes = ROUTINE_BYTES + u64::from(last_entry.len);
                 self.state = ComparisonState::GetChunk(chunk);
-                return Ok(Exchange::Send(Request::Get(chunk.name())));
+                return Ok(Exchange::Send(Request::GetAtMost(chunk.name(), max_bytes)));
             }
         }
         // The last chunk could not be compared.

@@ -27,6 +27,8 @@ pub struct Progress {
     pub(crate) newer_write: Option<Point>,
     /// See [`WriterStatus::other_history`].
     pub(crate) other_history: Option<String>,
+    /// See [`WriterStatus::invalid_object`].
+    pub(crate) invalid_object: Option<String>,
     pub(crate) sizes: Sizes,
 }
 
@@ -44,6 +46,8 @@ pub struct WriterStatus {
     pub newer_write: Option<Point>,
     /// Describes another history in the location that a restore may take. Uploads continue.
     pub other_history: Option<String>,
+    /// Describes an invalid object that the leader's last check has skipped (BACKUP-17).
+    pub invalid_object: Option<String>,
     /// Estimates of the bytes that a restore of `end` writes, and of its duration.
     pub restore: (u64, Duration),
 }
@@ -73,7 +77,14 @@ impl Progress {
             Some(_) => self.sizes.estimate(end.index.saturating_sub(copy.index)),
             None => (0, Duration::ZERO),
         };
-        let other_history = self.other_history.clone();
-        WriterStatus { copy, end, error, newer_write: self.newer_write, other_history, restore }
+        WriterStatus {
+            copy,
+            end,
+            error,
+            newer_write: self.newer_write,
+            other_history: self.other_history.clone(),
+            invalid_object: self.invalid_object.clone(),
+            restore,
+        }
     }
 }

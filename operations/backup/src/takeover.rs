@@ -172,7 +172,7 @@ impl TakeoverCheck {
             return Ok(Step::Passed);
         }
         self.phase = Phase::PuttingProbe(history.id);
-        Ok(Step::Send(history.id.add_prefix(Request::Put(PROBE.into(), Vec::new()))))
+        Ok(Step::Send(history.id.add_prefix(Request::put(PROBE, Vec::new()))))
     }
 
     fn miss_leader(&mut self, member: &MemberView<'_>) -> Result<Step, BackupError> {

@@ -1,6 +1,7 @@
 use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -21,6 +22,7 @@ mod histories;
 mod limits;
 mod members;
 mod older;
+mod sizes;
 
 /// The history that a [`Source`] writes by itself.
 const FIRST: HistoryId = HistoryId(0xc000_0000_0000_0001);
@@ -76,6 +78,19 @@ impl ObjectStore for MemoryStore {
             Request::Get(name) => {
                 let object = objects.get(&name).cloned().transpose();
                 return object.map(Response::Object).map_err(|error| error(&name));
+            }
+            Request::GetAtMost(name, max_bytes) => {
+                let object =
+                    objects.get(&name).cloned().transpose().map_err(|error| error(&name))?;
+                let bytes = object.as_ref().map_or(0, Bytes::len) as u64;
+                SizeLimit::of(&name).at_most(max_bytes).check_content(&name, bytes)?;
+                return Ok(Response::Object(object));
+            }
+            Request::ListPage(folder, after) => {
+                let names =
+                    objects.range((Excluded(after), Unbounded)).map(|(name, _)| name.clone());
+                let names = names.take_while(|name| name.starts_with(&folder));
+                return Ok(Response::Names(names.take(PAGE_NAMES).collect()));
             }
             Request::List(folder, after) => {
                 let names = objects.range(after..).map(|(name, _)| name.clone());

@@ -24,6 +24,7 @@ use crate::effect::{Effect, MemberRole, MemberView};
 use crate::error::BackupError;
 use crate::histories::{Histories, History};
 use crate::history::HistoryId;
+use crate::limits::MAX_CHUNK_ENTRIES;
 use crate::log::LogEntries;
 use crate::object::{Exchange, Request, Response, StoreResult};
 use crate::record::Heartbeat;
@@ -46,6 +47,8 @@ pub(crate) struct Uploader {
     is_closed: bool,
     /// Describes an open history of the location that is not this cluster's.
     pub(crate) other_history: Option<String>,
+    /// Describes an invalid object that the last check has skipped.
+    pub(crate) invalid_object: Option<String>,
     pub(crate) heartbeat: Heartbeat,
     /// Whether the last check has shown that the repository has this cluster's history.
     has_passed_check: bool,
@@ -137,6 +140,9 @@ impl Uploader {
         member: &MemberView<'_>,
     ) -> Result<Exchange<Upload, Effect>, BackupError> {
         let is_scanning = matches!(self.phase, Phase::Scanning(_));
+        if !is_scanning && let Err(error @ BackupError::Corrupt(..)) = &response {
+            self.invalid_object = Some(error.to_string());
+        }
         let response = if is_scanning { response } else { self.history.strip_prefix(response) };
         self.phase = match &mut self.phase {
             Phase::Idle => self.first_phase(member)?,
@@ -220,6 +226,7 @@ impl Uploader {
         member: &MemberView<'_>,
     ) -> Result<Phase, BackupError> {
         self.other_history = None;
+        self.invalid_object.clone_from(&histories.invalid_object);
         let history = histories.place(&member.owner, self.previous.is_some())?;
         if mem::replace(&mut self.history, history) != history {
             self.position = None;
@@ -267,7 +274,8 @@ impl Uploader {
         let first = position.end.index + 1;
         let mut end = position.end;
         let mut content = Vec::new();
-        while end.index < upload.end.index && content.len() < self.config.object_bytes {
+        let last_index = upload.end.index.min(end.index + MAX_CHUNK_ENTRIES);
+        while end.index < last_index && content.len() < self.config.object_bytes {
             end.index += 1;
             // If the entry is gone, the next check finds that it cannot continue the log.
             let entry = member.backlog.read(end.index, member.log);

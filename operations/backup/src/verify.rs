@@ -2,6 +2,7 @@
 
 use quorate_log::{Disk, Journal};
 
+use crate::copy::try_copy;
 use crate::log::LogEntries;
 use crate::{BackupError, Catalog, LogChunk, RecoveryTarget, Repository, restore};
 
@@ -30,7 +31,8 @@ pub fn verify<D: Disk>(
     let revision = restored.map(|restored| restored.head.revision.get());
     let copies = catalog.copies.iter().map(|copy| {
         let digest = repository.digest_of(copy);
-        let tried = digest.and_then(|digest| repository.try_copy(copy, digest, &|| {}));
+        let tried =
+            digest.and_then(|digest| try_copy(copy, repository.parts_of(copy), digest, &|| {}));
         (copy.point, tried.err())
     });
     let chunks = repository.get_all(catalog.log.iter().map(LogChunk::name));

@@ -148,6 +148,7 @@ impl BackupWriter {
         self.progress.error = self.takeover.error().unwrap_or_default().to_owned();
         self.progress.newer_write = None;
         self.progress.other_history = None;
+        self.progress.invalid_object = None;
         self.progress.busy_since = None;
         let Some(effect) = self.takeover.begin(member) else {
             return Effect::Wait(self.config.follower_interval);
@@ -255,6 +256,12 @@ impl BackupWriter {
             tracing::warn!("{other}");
         }
         self.progress.other_history.clone_from(&self.uploader.other_history);
+        if self.progress.invalid_object.is_none()
+            && let Some(error) = &self.uploader.invalid_object
+        {
+            tracing::warn!(%error, "skipping invalid object in backup location");
+        }
+        self.progress.invalid_object.clone_from(&self.uploader.invalid_object);
         self.progress.busy_since = None;
     }
 }

@@ -64,7 +64,7 @@ impl Backups {
         let location = &self.base.process.config().backup.as_ref()?.location;
         let now = self.started.elapsed();
         let wall = wall_clock();
-        let WriterStatus { copy, end, error, newer_write, other_history, restore } =
+        let WriterStatus { copy, end, error, newer_write, other_history, restore, .. } =
             self.progress.lock().status(now, wall);
         let (restore_bytes, restore_time) = restore;
         Some(BackupStatus {

@@ -8,16 +8,16 @@ use quorate_store::{Origin, Replaced};
 use super::*;
 
 /// A member's process, which has the entry at index 2. Full copies never end.
-struct Process {
-    writer: BackupWriter,
+pub(super) struct Process {
+    pub(super) writer: BackupWriter,
     second: u64,
-    role: MemberRole,
+    pub(super) role: MemberRole,
     /// The cluster commits no command.
     has_lost_quorum: bool,
     is_read_only: bool,
 }
 
-fn leader() -> Process {
+pub(super) fn leader() -> Process {
     let config = WriterConfig { is_directory: true, ..WriterConfig::default() };
     let writer = BackupWriter::new(config);
     Process {
@@ -29,11 +29,11 @@ fn leader() -> Process {
     }
 }
 
-fn cluster(cluster_id: u64, directories: &[u128]) -> Owner {
+pub(super) fn cluster(cluster_id: u64, directories: &[u128]) -> Owner {
     Owner { cluster_id, directories: directories.to_vec(), origin: None }
 }
 
-fn one_write() -> Source {
+pub(super) fn one_write() -> Source {
     let mut source = Source::new();
     source.write_up_to(2, 0);
     source
@@ -41,7 +41,7 @@ fn one_write() -> Source {
 
 impl Process {
     /// Runs a round, in which a check is due, and returns its error.
-    fn round(&mut self, source: &Source, owner: &mut Owner) -> String {
+    pub(super) fn round(&mut self, source: &Source, owner: &mut Owner) -> String {
         let backlog = Backlog::new(1);
         let location = Some(EntryAt { segment: 2, offset: 0 });
         backlog.add(&[Committed { index: 2, term: 1, data: source.log.0[2].clone(), location }]);
@@ -159,12 +159,15 @@ fn no_member_writes_to_a_location_with_an_older_backup() {
     let source = one_write();
     let mut owner = cluster(7, &[1, 2, 3]);
     assert_eq!(leader().round(&source, &mut owner), "");
-    source.break_object("record", |name| BackupError::Older(name.into()));
+    let record = owner.ids()[0].prefix() + "record";
+    source.store.0.borrow_mut().insert(record, Err(|name| BackupError::Older(name.into())));
     let objects = source.store.0.borrow().clone();
-    for role in [MemberRole::Leader, MemberRole::Follower] {
-        let error = Process { role, ..leader() }.round(&source, &mut owner);
-        assert!(error.ends_with(OLDER_FORMAT_ADVICE), "{role:?}: {error}");
-        assert!(*source.store.0.borrow() == objects);
+    for mut owner in [owner, cluster(8, &[4])] {
+        for role in [MemberRole::Leader, MemberRole::Follower] {
+            let error = Process { role, ..leader() }.round(&source, &mut owner);
+            assert!(error.ends_with(OLDER_FORMAT_ADVICE), "{role:?}: {error}");
+            assert!(*source.store.0.borrow() == objects);
+        }
     }
 }
 

@@ -183,8 +183,8 @@ impl Bucket {
             Request::ListFolders(folder) => {
                 return Ok(Response::Names(folders_in(&folder, self.objects.keys())));
             }
-            Request::Get(name) => return self.get(&name, sender),
-            Request::List(folder, after) => {
+            Request::Get(name) | Request::GetAtMost(name, _) => return self.get(&name, sender),
+            Request::List(folder, after) | Request::ListPage(folder, after) => {
                 let names = self.objects.range((Excluded(after), Unbounded));
                 let names = names.map(|(name, _)| name.clone());
                 let names = names.take_while(|name| name.starts_with(&folder));

@@ -130,7 +130,11 @@ impl BackupWorld {
                 self.stats.expired_copies += copies.count() as u64;
                 self.note(format_args!("member {id}: delete {names:?}"));
             }
-            Request::Get(_) | Request::List(..) | Request::ListFolders(_) => {
+            Request::Get(_)
+            | Request::GetAtMost(..)
+            | Request::List(..)
+            | Request::ListPage(..)
+            | Request::ListFolders(_) => {
                 self.note(format_args!("member {id}: {request:?}"));
             }
         }

@@ -123,8 +123,10 @@ impl ObjectStore for MemoryStore {
             Request::ListFolders(folder) => {
                 return Ok(Response::Names(folders_in(&folder, objects.keys())));
             }
-            Request::Get(name) => return Ok(Response::Object(objects.get(&name).cloned())),
-            Request::List(folder, after) => {
+            Request::Get(name) | Request::GetAtMost(name, _) => {
+                return Ok(Response::Object(objects.get(&name).cloned()));
+            }
+            Request::List(folder, after) | Request::ListPage(folder, after) => {
                 let names = objects.range(after..).map(|(name, _)| name.clone());
                 return Ok(Response::Names(
                     names.filter(|name| name.starts_with(&folder)).collect(),
