@@ -341,6 +341,12 @@ fn a_failing_backup_has_one_finding() {
             "the backup to s3://b is failing on m1: denied",
         ),
         (
+            |site| site.backup(1).invalid_object = "object f1/record is corrupt".into(),
+            Check::Backups,
+            Warning,
+            "unexpected data in the backup at s3://b: object f1/record is corrupt",
+        ),
+        (
             |site| {
                 site.backup(1).error = "newer writes".into();
                 site.backup(1).newer_write = Some(LastWrite { revision: 9, ..Default::default() });

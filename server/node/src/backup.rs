@@ -64,7 +64,7 @@ impl Backups {
         let location = &self.base.process.config().backup.as_ref()?.location;
         let now = self.started.elapsed();
         let wall = wall_clock();
-        let WriterStatus { copy, end, error, newer_write, other_history, restore, .. } =
+        let WriterStatus { copy, end, error, newer_write, other_history, invalid_object, restore } =
             self.progress.lock().status(now, wall);
         let (restore_bytes, restore_time) = restore;
         Some(BackupStatus {
@@ -77,6 +77,7 @@ impl Backups {
             restore_ms: restore_time.as_millis() as u64,
             error: redact(&error).into_owned(),
             other_history: other_history.unwrap_or_default(),
+            invalid_object: invalid_object.unwrap_or_default(),
             newer_write: newer_write.map(|end| LastWrite {
                 revision: end.revision,
                 written_at: end.time.0,

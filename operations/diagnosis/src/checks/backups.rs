@@ -12,9 +12,14 @@ const SUSPECT_LEADER_ADVICE: &str = "the leader may be the one that differs. Che
     Keep the leader's key file: the backup so far needs it. To change the key, restart all members \
     with an empty --backup-to location";
 
+const INVALID_OBJECT_ADVICE: &str = "the backup continues without it. Check this cluster's history \
+    with `quoratectl backup verify`, and find out who else can write to the location. If no \
+    cluster needs the object, move it out of the location";
+
 pub(super) fn check(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut findings = failures(cluster);
     findings.extend(leader_without_backup(cluster));
+    findings.extend(invalid_object(cluster));
     findings.extend(difference(cluster, Check::Backups, "--backup-to", |member| {
         let Some(backup) = &member.status.as_ref()?.backup else {
             return Some("not set".to_owned());
@@ -61,6 +66,14 @@ fn suspect_leader(
         errors.collect::<Vec<_>>().join("; ")
     );
     Finding { member_id: leader.id, ..Check::Backups.warning(problem, SUSPECT_LEADER_ADVICE) }
+}
+
+fn invalid_object(cluster: &Cluster<'_>) -> Option<Finding> {
+    let mut backups = cluster.statuses().flat_map(|(_, status)| &status.backup);
+    let backup = backups.find(|backup| !backup.invalid_object.is_empty())?;
+    let problem =
+        format!("unexpected data in the backup at {}: {}", backup.url, backup.invalid_object);
+    Some(Check::Backups.warning(problem, INVALID_OBJECT_ADVICE))
 }
 
 /// Only the leader writes the backup.

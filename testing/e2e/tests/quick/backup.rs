@@ -234,6 +234,26 @@ fn a_directory_that_the_members_do_not_share_is_reported() {
     assert!(text.contains(problem), "{text}");
 }
 
+/// BACKUP-17.
+#[test]
+fn a_huge_object_in_another_folder_is_a_finding_and_the_backup_continues() -> Result<()> {
+    let (mut member, backup) = start();
+    wait_for_output(&member, "status", "verified by a trial restore");
+    let folder = backup.join("f000000000000001");
+    fs::create_dir(&folder)?;
+    fs::File::create(folder.join("record"))?.set_len(1 << 30)?;
+    member.restart();
+    member.wait_ready();
+    let finding = "f000000000000001/record is corrupt: its size of 1073741824 bytes exceeds";
+    wait_until("the finding", || member.ctl(&["doctor"]).text.contains(finding));
+    member.ctl(&["put", "a", "b"]).success();
+    wait_for_backup(&member);
+
+    fs::remove_dir_all(folder)?;
+    wait_until("no finding", || !member.ctl(&["doctor"]).text.contains(finding));
+    Ok(())
+}
+
 #[test]
 fn the_leader_replaces_damaged_copies_unless_it_has_lost_writes() -> Result<()> {
     let ((mut member, backup), mut rng) = (start(), Rng::with_seed(seed()));
