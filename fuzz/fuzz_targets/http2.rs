@@ -16,6 +16,7 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
         stream_window: 1 << 12,
         connection_window: 1 << 16,
         header_bytes: 1 << 10,
+        long_data_bytes: 100,
     });
     let (mut buffered, mut sent) = (PREFACE.to_vec(), Vec::new());
     for piece in input.chunks(usize::from(how % 64) * 8 + 1) {

@@ -37,6 +37,8 @@ pub struct ConnectionLimits {
     /// Maximum size of a request's headers, by HTTP/2's definition. Larger ones are answered
     /// with 431.
     pub header_bytes: u32,
+    /// Data of at least this length does not count in [`Connection::short_bytes`].
+    pub long_data_bytes: usize,
 }
 
 /// A client's action.
@@ -199,6 +201,7 @@ impl Connection {
                     self.streams.clear();
                     self.sending.being_read.clear();
                     self.sending.waiting = 0;
+                    self.sending.short_bytes = 0;
                     return Err(fault);
                 }
             }
@@ -446,6 +449,7 @@ impl Connection {
         if stream.is_counted {
             self.sending.waiting -= stream.body.len();
         }
+        self.sending.short_bytes -= stream.short_bytes;
         if stream.is_being_read {
             self.sending.being_read.remove(&id);
         }

@@ -24,6 +24,8 @@ pub(crate) struct Stream {
     pub(crate) body: Bytes,
     /// Whether `body` counts in [`crate::Connection::buffered`].
     pub(crate) is_counted: bool,
+    /// What `body` counts in [`crate::Connection::short_bytes`].
+    pub(crate) short_bytes: usize,
     pub(crate) end: BodyEnd,
     /// Whether it is in the queue of streams that can send.
     pub(crate) queued: bool,

@@ -61,7 +61,8 @@ pub async fn accept<H: Handler>(
         let served = port.clone();
         let scheme = listener.scheme();
         let stopping = stopping.clone();
-        let connection = port.connections.add(from, listener.is_loopback);
+        let pool = port.counters.memory.clone();
+        let connection = port.connections.add(from, listener.is_loopback, pool);
         // The task owns this guard, so the slot is released even if the task is aborted.
         let open = Registered {
             connection: connection.clone(),

@@ -2,9 +2,10 @@
 //! bodies.
 //!
 //! ARRIVING-1: a buffer grows with the bytes that have arrived, never by an announced length, and
-//!     these bytes count against [`Counters::max_arriving_bytes`] until the request is complete.
+//!     is reserved before it grows.
 
 use std::error::Error;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,21 +16,13 @@ use futures_util::FutureExt;
 use http_body_util::BodyExt;
 use hyper::body::Frame;
 
-use crate::Counters;
+use crate::memory::{self, Purpose, Refusal, Reservation};
 
 /// Maximum time between two pieces of a body.
 pub const PAUSE_TIMEOUT: Duration = Duration::from_secs(20);
-/// A body of up to this many bytes is never refused: it needs less memory than its stream does, and
-/// lease keepalives must continue while long requests use up the limit.
-const ALWAYS_ACCEPTED_BYTES: u64 = 1 << 10;
 /// The sender of a longer message must be logged in before it is read, if authentication is
 /// enabled.
 pub const MAX_ANONYMOUS_BYTES: usize = 16 << 10;
-
-/// All incomplete bodies together would exceed [`Counters::max_arriving_bytes`].
-#[derive(Debug, thiserror::Error)]
-#[error("too many requests")]
-pub struct OverBudget;
 
 /// Why the next piece of a body was not received.
 #[derive(Debug, thiserror::Error)]
@@ -37,9 +30,9 @@ pub enum BodyError {
     /// The client paused for too long.
     #[error("the rest of the request did not arrive within {} seconds", PAUSE_TIMEOUT.as_secs())]
     TimedOut,
-    /// See [`OverBudget`].
-    #[error("{}", OverBudget)]
-    OverBudget,
+    /// There is no memory for it.
+    #[error(transparent)]
+    NoMemory(#[from] Refusal),
     /// The connection broke, or the body is malformed.
     #[error("{0}")]
     Broken(BoxError),
@@ -52,10 +45,9 @@ impl BodyError {
         let first: &(dyn Error + 'static) = &*error;
         // The body wraps the original error, so search the whole chain.
         let mut causes = std::iter::successors(Some(first), |&cause| cause.source());
-        if causes.any(|cause| cause.is::<OverBudget>()) {
-            Self::OverBudget
-        } else {
-            Self::Broken(error)
+        match causes.find_map(|cause| cause.downcast_ref::<Refusal>()) {
+            Some(refusal) => Self::NoMemory(*refusal),
+            None => Self::Broken(error),
         }
     }
 }
@@ -73,83 +65,97 @@ pub async fn next_frame(body: &mut Body) -> Option<Result<Frame<Bytes>, BodyErro
     frame.map(|frame| frame.map_err(BodyError::new))
 }
 
-/// The bytes of an incomplete body, counted until this is dropped.
-pub struct ArrivingBytes {
-    counters: Arc<Counters>,
-    bytes: u64,
+/// The bytes of a body that have arrived, and their reservation (ARRIVING-1).
+#[derive(Debug)]
+pub struct InputBuffer {
+    bytes: Vec<u8>,
+    /// The bytes before this position were taken.
+    start: usize,
+    reservation: Reservation,
 }
 
-impl ArrivingBytes {
-    /// Starts to count the bytes of a new body.
-    pub fn new(counters: &Arc<Counters>) -> Self {
-        Self { counters: counters.clone(), bytes: 0 }
+impl Default for InputBuffer {
+    fn default() -> Self {
+        Self::new(Purpose::Input)
+    }
+}
+
+impl InputBuffer {
+    /// An empty buffer for [`Purpose::Input`] or [`Purpose::Renewal`].
+    pub fn new(purpose: Purpose) -> Self {
+        Self { bytes: Vec::new(), start: 0, reservation: Reservation::new(purpose) }
     }
 
-    /// Sets the number of bytes that are buffered for the body.
+    /// Drops all bytes.
+    pub fn clear(&mut self) {
+        *self = Self::new(self.reservation.purpose());
+    }
+
+    /// Appends a piece. The buffer doubles, but only up to `expected_len` if the piece fits that.
     ///
     /// # Errors
-    /// [`OverBudget`], only if the number grows. It is then unchanged.
-    pub fn set(&mut self, bytes: usize) -> Result<(), OverBudget> {
-        let bytes = bytes as u64;
-        let total = &self.counters.arriving_bytes;
-        if bytes > self.bytes {
-            let growth = bytes - self.bytes;
-            let is_over = total.get().saturating_add(growth) > self.counters.max_arriving_bytes();
-            if is_over && bytes > ALWAYS_ACCEPTED_BYTES {
-                self.counters.requests_refused.increment();
-                return Err(OverBudget);
+    /// If there is no memory for it. The buffer is then unchanged.
+    pub fn push(&mut self, piece: &[u8], expected_len: usize) -> Result<(), Refusal> {
+        if self.start > 0 {
+            self.bytes.drain(..std::mem::take(&mut self.start));
+            // The client has completed a message, so its time begins again.
+            if self.reservation.bytes() > 0 {
+                self.reservation.await_client(true);
             }
-            total.add(growth);
-        } else {
-            self.shrink(bytes as usize);
         }
-        self.bytes = bytes;
+        let len = self.bytes.len() + piece.len();
+        if len > self.bytes.capacity() {
+            let capacity = (2 * self.bytes.len()).min(expected_len).max(len);
+            // The allocator may copy the bytes, and needs both buffers meanwhile.
+            self.reservation.try_resize((self.bytes.capacity() + capacity) as u64)?;
+            self.bytes.reserve_exact(capacity - self.bytes.len());
+            self.reservation.shrink(capacity as u64);
+        }
+        self.bytes.extend_from_slice(piece);
         Ok(())
     }
 
-    /// Lowers the number of buffered bytes to at most `bytes`.
-    pub fn shrink(&mut self, bytes: usize) {
-        let freed = self.bytes.saturating_sub(bytes as u64);
-        if freed > 0 {
-            self.bytes -= freed;
-            self.counters.arriving_bytes.take(freed);
+    /// Drops the first `len` bytes. An empty buffer holds no memory.
+    pub fn advance(&mut self, len: usize) {
+        self.start += len;
+        if self.is_empty() {
+            self.clear();
         }
     }
-}
 
-impl Drop for ArrivingBytes {
-    fn drop(&mut self) {
-        self.shrink(0);
+    /// Removes the first `len` bytes. If they are many, they take the reservation along, and count
+    /// as held by this call.
+    pub fn take(&mut self, len: usize) -> Bytes {
+        let rest = &self[len..];
+        if len <= MAX_ANONYMOUS_BYTES || len < rest.len() {
+            let first = Bytes::copy_from_slice(&self[..len]);
+            self.advance(len);
+            return first;
+        }
+        let mut next = Self { bytes: rest.to_vec(), ..Self::new(self.reservation.purpose()) };
+        if !rest.is_empty() {
+            next.reservation.charge(rest.len() as u64);
+            next.reservation.await_client(true);
+        }
+        let Self { bytes, start, mut reservation } = std::mem::replace(self, next);
+        reservation.await_client(false);
+        let reservation = Arc::new(reservation);
+        memory::note_held(&reservation);
+        Reservation::attach(reservation, Bytes::from(bytes).slice(start..start + len))
+    }
+
+    /// Removes all bytes, which then wait until the client has read them.
+    pub(crate) fn take_for_client(&mut self) -> Bytes {
+        let Self { bytes, start, mut reservation } = std::mem::take(self);
+        reservation.await_client(true);
+        Reservation::attach(reservation, Bytes::from(bytes).slice(start..))
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::counters::MAX_ARRIVING_BYTES;
+impl Deref for InputBuffer {
+    type Target = [u8];
 
-    #[test]
-    fn a_small_memory_budget_lowers_the_limit() {
-        let counters = Arc::<Counters>::default();
-        counters.limit_buffers(5_000, 5_000);
-        assert!(ArrivingBytes::new(&counters).set(5_000).is_ok());
-        assert!(ArrivingBytes::new(&counters).set(5_001).is_err());
-    }
-
-    #[test]
-    fn request_bodies_share_one_memory_limit() {
-        let counters = Arc::<Counters>::default();
-        let mut first = ArrivingBytes::new(&counters);
-        first.set(MAX_ARRIVING_BYTES as usize - 5_000).unwrap();
-        let mut second = ArrivingBytes::new(&counters);
-        assert!(second.set(5_001).is_err());
-        assert!(second.set(100 * MAX_ARRIVING_BYTES as usize).is_err());
-        second.set(5_000).unwrap();
-        let mut small = ArrivingBytes::new(&counters);
-        small.set(ALWAYS_ACCEPTED_BYTES as usize).unwrap();
-        assert!(small.set(ALWAYS_ACCEPTED_BYTES as usize + 1).is_err());
-        second.set(4_000).unwrap();
-        drop((first, small));
-        assert_eq!(counters.arriving_bytes.get(), 4_000);
+    fn deref(&self) -> &[u8] {
+        &self.bytes[self.start..]
     }
 }

@@ -25,15 +25,15 @@ use tokio::sync::watch;
 
 use crate::http2::Serving;
 use crate::limits::Role;
+use crate::memory::{ConnectionCharge, Scope};
 use crate::open::{Counted, OpenConnection};
 use crate::output::{self, Buffered, Paced};
 use crate::port::{Handler, Port, shutdown};
 use crate::protocol::{self, Protocol, Rewind};
 use crate::timeouts::{CLOSE_TIMEOUT, HeadTimeout, Stage, Streaming, close_with};
 use crate::tls::{Accepted, ClientCertificate, Stream, TLS_TO_HTTP_PORT, has_proved_secret};
-use crate::unread::Unread;
 use crate::websocket::{self, Session};
-use crate::{fast_path, memory, panics};
+use crate::{fast_path, guard, panics};
 
 /// The response to a request whose head did not arrive in time.
 const HEAD_TIMEOUT: &[u8] = b"HTTP/1.1 408 Request Timeout\r\n\
@@ -136,11 +136,13 @@ impl<H: Handler> Connection<H> {
             let stage = stage.clone();
             stage.request_received();
             async move {
+                let mut memory = Scope::default();
                 let response = {
                     let response = pin!(port.handler.respond(request.map(Body::new)));
-                    panics::catch_future(&port.counters, response).await
+                    memory.run(pin!(panics::catch_future(&port.counters, response))).await
                 };
                 let response = response.unwrap_or_else(|| panics::response(false));
+                let response = response.map(|body| memory.into_body(body));
                 // A body of known size is treated as complete. A stream, such as a watch, keeps the
                 // request open until the body is dropped.
                 if response.body().size_hint().exact().is_some() {
@@ -159,10 +161,10 @@ impl<H: Handler> Connection<H> {
     }
 
     async fn serve_http1(mut self) {
-        let mut unread = Unread::new(&self.port.counters);
-        if self.port.role == Role::Client && !Box::pin(self.serve_fast(&mut unread)).await {
+        if self.port.role == Role::Client && !Box::pin(self.serve_fast()).await {
             return;
         }
+        let mut charge = ConnectionCharge::default();
         let service = self.service();
         let from = self.stream.open.address;
         let open = self.stream.open.clone();
@@ -202,7 +204,7 @@ impl<H: Handler> Connection<H> {
                 let served = serving.as_mut().poll(context);
                 // hyper's buffer doubles as a head arrives, so it takes up to twice the input.
                 let input_bytes = open.received_bytes.get() - start_bytes;
-                memory::note_growth(&self.port.counters, 2 * input_bytes);
+                guard::note_growth(&self.port.counters, 2 * input_bytes);
                 if served.is_pending() && self.head_timeout.poll(&self.stage, context).is_ready() {
                     // Send a 408 only if a request is pending. An idle connection is closed
                     // silently.
@@ -214,15 +216,12 @@ impl<H: Handler> Connection<H> {
                 }
                 // PACING-2: so far, hyper has only filled the buffer.
                 output.write_out(context);
-                unread.set(output.len());
-                match (served, unread.poll_stalled(context)) {
-                    (Poll::Ready(served), _) => Poll::Ready(served.map_err(io::Error::other)),
-                    (Poll::Pending, stalled) => stalled.map(Err),
-                }
+                charge.update(0, output.len() as u64, open.sent_bytes.get());
+                served.map_err(io::Error::other)
             });
             served.await
         };
-        drop(pace);
+        drop((pace, charge));
         if let Some(call) = upgrade.into_inner()
             && served.is_ok()
         {
@@ -230,7 +229,7 @@ impl<H: Handler> Connection<H> {
             if write.write_all(&head).await.and(write.flush().await).is_ok() {
                 self.stage.request_received();
                 let stream = tokio::io::join(read, write);
-                let session = Session { open, unread, stopping: self.stopping };
+                let session = Session { open, stopping: self.stopping };
                 Box::pin(session.serve(stream, *call, &*self.port.handler)).await;
             }
             return;
@@ -246,14 +245,15 @@ impl<H: Handler> Connection<H> {
 
     /// Serves requests on the [`fast_path`] until another kind of request arrives. Returns whether
     /// the connection is still open.
-    async fn serve_fast(&mut self, unread: &mut Unread) -> bool {
+    async fn serve_fast(&mut self) -> bool {
         let handler = &*self.port.handler;
         let stream = &mut self.stream;
         let first = &mut self.first;
         let client = self.client.as_ref();
         let stage = &self.stage;
         let stopping = &self.stopping;
-        let served = fast_path::serve(stream, first, handler, client, stage, unread, stopping);
+        let counters = &self.port.counters;
+        let served = fast_path::serve(stream, first, handler, client, stage, counters, stopping);
         let served = served.await.inspect_err(|error| {
             tracing::debug!(%error, from = %self.stream.open.address, "connection closed");
         });

@@ -4,15 +4,10 @@ use std::time::{Duration, Instant};
 use quorate_metrics::Counter;
 
 use crate::eviction::Guard;
+use crate::pool::Pool;
 use crate::{OpenConnection, OpenConnections, RecentErrors};
 
-/// Maximum total size of all incomplete bodies, in bytes.
-pub(crate) const MAX_ARRIVING_BYTES: u64 = 256 << 20;
-/// Total number of unread bytes at which each HTTP/2 connection is limited to one response at a
-/// time, and stalled connections are closed.
-pub(crate) const MAX_UNREAD_BYTES: u64 = 256 << 20;
-
-/// Counters of connections and of the bytes that they buffer.
+/// Counters of connections and the memory of their requests.
 #[derive(Debug, Default)]
 pub struct Counters {
     /// Open connections of clients.
@@ -32,19 +27,10 @@ pub struct Counters {
     pub handshakes: Arc<Counter>,
     /// Results of TLS handshakes.
     pub tls: TlsResults,
-    /// Bytes of incomplete requests.
-    pub arriving_bytes: Counter,
-    /// Requests refused because too many bytes were arriving.
-    pub requests_refused: Counter,
-    /// Bytes of responses that clients have not read yet; over HTTP/1.1 only long ones.
-    pub buffered_response_bytes: Counter,
+    /// The memory that requests reserve.
+    pub memory: Arc<Pool<OpenConnection>>,
     /// Requests that failed because their handler panicked.
     pub panics: Counter,
-    /// Lower limits on arriving and on unread bytes.
-    limits: OnceLock<BufferLimits>,
-    /// Bytes that each of these two buffers, and the write queue, may borrow from the memory that
-    /// was last measured as free.
-    pub spare_bytes: Counter,
 }
 
 #[derive(Debug, Default)]
@@ -55,18 +41,7 @@ struct Evictions {
     warnings: RecentErrors<&'static str>,
 }
 
-#[derive(Debug)]
-struct BufferLimits {
-    arriving_bytes: u64,
-    unread_bytes: u64,
-}
-
 impl Counters {
-    /// Lowers the limits on the bytes of incomplete requests and of unread responses, once.
-    pub fn limit_buffers(&self, arriving_bytes: u64, unread_bytes: u64) {
-        self.limits.get_or_init(|| BufferLimits { arriving_bytes, unread_bytes });
-    }
-
     /// The open connections of all ports, oldest first on each.
     pub(crate) fn all_connections(&self) -> Vec<Arc<OpenConnection>> {
         let ports = [&self.peer_connections, &self.metrics_connections, &self.connections];
@@ -89,24 +64,23 @@ impl Counters {
         }
     }
 
+    /// Lets the pool close connections from now on.
+    pub(crate) fn evict_for_pool(self: &Arc<Self>) {
+        let counters = Arc::downgrade(self);
+        let disconnect = move |open: &OpenConnection| {
+            if !open.is_aborted()
+                && let Some(counters) = counters.upgrade()
+            {
+                counters.evict(open, "memory");
+            }
+        };
+        self.memory.disconnect.get_or_init(|| Box::new(disconnect));
+    }
+
     /// The time since `connections_evicted` last grew.
     pub fn eviction_age(&self) -> Option<Duration> {
         let evictions = self.evictions.lock().unwrap_or_else(PoisonError::into_inner);
         evictions.last_at.map(|time| time.elapsed())
-    }
-
-    /// The limit on `arriving_bytes`.
-    pub fn max_arriving_bytes(&self) -> u64 {
-        self.limit(|limits| limits.arriving_bytes).min(MAX_ARRIVING_BYTES)
-    }
-
-    /// The limit on `buffered_response_bytes`.
-    pub fn max_unread_bytes(&self) -> u64 {
-        self.limit(|limits| limits.unread_bytes).min(MAX_UNREAD_BYTES)
-    }
-
-    fn limit(&self, select: impl Fn(&BufferLimits) -> u64) -> u64 {
-        self.limits.get().map_or(u64::MAX, select).saturating_add(self.spare_bytes.get())
     }
 }
 

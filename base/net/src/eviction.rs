@@ -124,6 +124,8 @@ pub(crate) struct Guard {
     pub(crate) limit_bytes: u64,
     /// The lowest use since connections were last closed.
     pub(crate) floor_bytes: u64,
+    /// Whether the last use was above the threshold.
+    pub(crate) was_full: bool,
 }
 
 impl Guard {
@@ -299,7 +301,7 @@ mod tests {
 
     #[test]
     fn pressure_1_connections_are_closed_only_while_the_memory_grows_near_its_limit() {
-        let mut guard = Guard { limit_bytes: 256 << 20, floor_bytes: 0 };
+        let mut guard = Guard { limit_bytes: 256 << 20, floor_bytes: 0, was_full: false };
         let used_mib = [100, 223, 226, 226, 227, 230, 225, 228, 100, 224];
         let freed_mib = used_mib.map(|mib| guard.excess(mib << 20).unwrap_or(0) >> 20);
         assert_eq!(freed_mib, [0, 0, 6, 0, 0, 10, 0, 8, 0, 4]);

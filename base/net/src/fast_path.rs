@@ -17,11 +17,11 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::panics;
+use crate::memory::Scope;
 use crate::port::{Handler, Parsed, shutdown};
 use crate::timeouts::Stage;
 use crate::tls::ClientCertificate;
-use crate::unread::{LONG_BYTES, Unread};
+use crate::{Counters, panics};
 
 /// Maximum length of a request, in bytes.
 pub const MAX_BYTES: usize = 16 << 10;
@@ -41,7 +41,7 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin, H: Handler>(
     handler: &H,
     client: Option<&ClientCertificate>,
     stage: &Stage,
-    unread: &mut Unread,
+    counters: &Counters,
     stopping: &watch::Receiver<bool>,
 ) -> io::Result<bool> {
     let mut stopped = stopping.clone();
@@ -55,15 +55,16 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin, H: Handler>(
                 Parsed::Complete(request, length) => {
                     stage.request_received();
                     input.advance(length);
+                    let mut memory = Scope::default();
                     let response = {
                         let response = pin!(handler.respond_fast(request, client, is_last));
-                        panics::catch_future(unread.counters(), response).await
+                        memory.run(pin!(panics::catch_future(counters, response))).await
                     };
                     let Some((head, body)) = response else {
-                        send(stream, panics::raw_response(), None, unread).await?;
+                        send(stream, panics::raw_response(), None, memory).await?;
                         return Ok(false);
                     };
-                    send(stream, head, body, unread).await?;
+                    send(stream, head, body, memory).await?;
                     stage.response_sent();
                     deadline = None;
                     if is_last() {
@@ -116,40 +117,24 @@ async fn send<S: AsyncWrite + Unpin>(
     stream: &mut S,
     mut output: Vec<u8>,
     body: Option<Body>,
-    unread: &mut Unread,
+    mut memory: Scope,
 ) -> io::Result<()> {
-    if let Some(mut body) = body {
-        while let Some(frame) = body.frame().await {
-            let piece = frame.map_err(io::Error::other)?.into_data();
-            let piece = piece.unwrap_or_default();
-            output.extend_from_slice(format!("{:X}\r\n", piece.len()).as_bytes());
-            // The piece is not copied: it may be a long value, and the client may not read it.
-            let chunk = (&output[..]).chain(&piece[..]).chain(&b"\r\n"[..]);
-            write(stream, chunk, unread).await?;
-            output.clear();
-        }
-        // The empty chunk terminates the body.
-        output.extend_from_slice(b"0\r\n\r\n");
+    let Some(body) = body else {
+        stream.write_all(&memory.hand_over(output.into())).await?;
+        return stream.flush().await;
+    };
+    let mut body = memory.into_body(body);
+    while let Some(frame) = body.frame().await {
+        let piece = frame.map_err(io::Error::other)?.into_data();
+        let piece = piece.unwrap_or_default();
+        output.extend_from_slice(format!("{:X}\r\n", piece.len()).as_bytes());
+        // The piece is not copied: it may be a long value, and the client may not read it.
+        let mut chunk = (&output[..]).chain(&piece[..]).chain(&b"\r\n"[..]);
+        stream.write_all_buf(&mut chunk).await?;
+        output.clear();
     }
-    write(stream, &output[..], unread).await?;
+    // The empty chunk terminates the body.
+    output.extend_from_slice(b"0\r\n\r\n");
+    stream.write_all(&output).await?;
     stream.flush().await
-}
-
-/// Writes `bytes`, and counts them while they are many.
-async fn write<S: AsyncWrite + Unpin>(
-    stream: &mut S,
-    mut bytes: impl Buf,
-    unread: &mut Unread,
-) -> io::Result<()> {
-    // Short writes skip the accounting and the stall timer.
-    while bytes.remaining() >= LONG_BYTES {
-        unread.set(bytes.remaining());
-        tokio::select! {
-            biased;
-            written = stream.write_buf(&mut bytes) => written?,
-            error = poll_fn(|context| unread.poll_stalled(context)) => return Err(error),
-        };
-    }
-    unread.set(0);
-    stream.write_all_buf(&mut bytes).await
 }

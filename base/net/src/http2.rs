@@ -36,16 +36,15 @@ use quorate_http2::{Connection, ConnectionLimits, Event, Reason, Request};
 use quorate_planted::test_assert;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::charge::MemoryCharge;
 use crate::limits::Role;
-use crate::open::{Counted, STREAM_BYTES};
+use crate::memory::{ALLOWANCE_BYTES, ConnectionCharge};
+use crate::open::Counted;
 use crate::port::{CallResponse, Handler, Port};
 use crate::tls::{ClientCertificate, Stream};
 use crate::turns::without_long_reads;
-use crate::unread::Unread;
-use crate::{memory, panics};
+use crate::{guard, panics};
 use body::BodySender;
-use buffered::{LONG_READ_BYTES, Reserve, Writes};
+use buffered::{LONG_READ_BYTES, Reserve};
 use call::{Call, Encoded, ResponseFuture};
 pub use call::{Continuous, WakesItself};
 use wakers::{CallWaker, Wakers};
@@ -56,6 +55,10 @@ const CONNECTION_WINDOW: u32 = 4 << 20;
 /// Maximum size of a request's headers, in bytes as defined by HTTP/2. Requests with larger headers
 /// get status 431.
 const MAX_HEADER_BYTES: u32 = 64 << 10;
+/// The approximate memory of a call whose message has arrived with its head, and of any other call,
+/// such as a watch, in bytes.
+const UNARY_BYTES: u64 = 2 << 10;
+const STREAM_BYTES: u64 = 6 << 10;
 /// The memory of a header beside its name and value, in bytes.
 const FIELD_BYTES: usize = 100;
 /// Maximum number of calls that wait until the client reads responses. Further calls are refused,
@@ -91,8 +94,9 @@ pub(crate) struct Serving<H: Handler> {
     /// Long reads that wait for the same (CALLS-2).
     paused: BTreeSet<u32>,
     reserve: Reserve,
-    unread: Unread,
-    writes: Arc<Writes>,
+    /// The sum of [`Call::bytes`].
+    call_bytes: u64,
+    charge: ConnectionCharge,
     wakers: Wakers,
     /// Calls that are to be polled.
     woken: Vec<u32>,
@@ -133,6 +137,7 @@ impl<H: Handler> Serving<H> {
             stream_window: STREAM_WINDOW,
             connection_window: CONNECTION_WINDOW,
             header_bytes: MAX_HEADER_BYTES,
+            long_data_bytes: ALLOWANCE_BYTES as usize,
         };
         Self {
             http2: Connection::new(limits),
@@ -146,8 +151,8 @@ impl<H: Handler> Serving<H> {
             delayed: BTreeSet::new(),
             paused: BTreeSet::new(),
             reserve: Reserve::default(),
-            unread: Unread::new(&port.counters),
-            writes: Writes::new(),
+            call_bytes: 0,
+            charge: ConnectionCharge::default(),
             shutdown: Some((shutdown, wakers.get(0))),
             wakers,
             woken: vec![0],
@@ -186,23 +191,22 @@ impl<H: Handler> Serving<H> {
         let ended = self.turn(context, &mut buffers.input);
         self.http2.output().give_back(&mut buffers.output);
         BUFFERS.set(buffers);
-        self.unread.set(self.http2.buffered());
+        self.update_charge();
         if self.calls.is_empty() && self.http2.buffered() == 0 {
             self.stream.open.stage.response_sent();
         }
-        let stalled = self.unread.poll_stalled(context);
-        if ended.is_pending()
-            && let Poll::Ready(error) = stalled
-        {
-            return Poll::Ready(Err(error));
-        }
         ended
+    }
+
+    fn update_charge(&mut self) {
+        let unsent_bytes = self.http2.short_bytes() as u64;
+        self.charge.update(self.call_bytes, unsent_bytes, self.stream.open.sent_bytes.get());
     }
 
     /// Whether calls must wait until the client has read responses.
     fn is_full(&self) -> bool {
         self.exceeds(self.reserve.max_bytes())
-            || self.http2.buffered() > 0 && self.unread.is_limited()
+            || self.http2.buffered() > 0 && self.stream.open.pool.is_overdrawn()
     }
 
     /// Whether the client has left at least `max_bytes` unread.
@@ -381,6 +385,8 @@ impl<H: Handler> Serving<H> {
     fn call(&mut self, stream: u32, method: H::Method, request: &Request, message: &[u8]) {
         // `message` points into the thread's shared read buffer, which the call will outlive.
         let message = Bytes::copy_from_slice(message);
+        // A write keeps its request and its proposal.
+        let bytes = UNARY_BYTES + 2 * message.len() as u64;
         let handler = &self.port.handler;
         let call = || -> ResponseFuture {
             let called = handler.call(method, request, self.client.as_ref(), message);
@@ -392,10 +398,9 @@ impl<H: Handler> Serving<H> {
         };
         let Ok(handling) = panics::catch(&self.port.counters, call) else {
             let failed = Encoded::new(panics::response(true), true, false);
-            return self.start(stream, Box::pin(std::future::ready(failed)), true, None);
+            return self.start(stream, Box::pin(std::future::ready(failed)), true, None, bytes);
         };
-        let handling = self.in_turn(Some(method), handling);
-        self.start(stream, handling, true, None);
+        self.start(stream, handling, true, None, bytes);
     }
 
     /// Starts any other request.
@@ -403,7 +408,7 @@ impl<H: Handler> Serving<H> {
         let (sender, body) = if ended {
             (None, Body::empty())
         } else {
-            let (sender, body) = body::channel(&self.port.counters);
+            let (sender, body) = body::channel(H::input_purpose(head.path()));
             (Some(sender), Body::new(body))
         };
         let handler = self.port.handler.clone();
@@ -416,12 +421,14 @@ impl<H: Handler> Serving<H> {
             self.stream.open.add_extensions(request.extensions_mut());
         }
         // A few compressed bytes can expand to a long head, and the call may not be polled yet.
-        let mut charge = MemoryCharge::current();
         let fields = head.fields().map(|(name, value)| FIELD_BYTES + name.len() + value.len());
-        charge.set((head.path().len() + fields.sum::<usize>()) as u64);
-        memory::note_growth(&self.port.counters, STREAM_BYTES + charge.bytes());
+        let bytes = STREAM_BYTES + (head.path().len() + fields.sum::<usize>()) as u64;
+        if self.call_bytes >= ALLOWANCE_BYTES {
+            // The guard must know whom to close before this poll ends.
+            self.update_charge();
+        }
+        guard::note_growth(&self.port.counters, bytes);
         let handling = async move {
-            let _charge = charge;
             let Some(request) = request else {
                 let mut bad = Response::new(Body::empty());
                 *bad.status_mut() = StatusCode::BAD_REQUEST;
@@ -430,25 +437,17 @@ impl<H: Handler> Serving<H> {
             let is_head = request.method() == Method::HEAD;
             Encoded::new(handler.respond(request).await, is_grpc, is_head)
         };
-        let handling = self.in_turn(H::method(head.path()), Box::pin(handling));
-        self.start(stream, handling, is_grpc, sender);
+        self.start(stream, Box::pin(handling), is_grpc, sender, bytes);
     }
 
-    /// Delays a write until there is room for its response.
-    fn in_turn(&self, method: Option<H::Method>, handling: ResponseFuture) -> ResponseFuture {
-        if !method.is_some_and(H::is_write) {
-            return handling;
-        }
-        let writes = self.writes.clone();
-        Box::pin(async move { writes.admit(handling).await })
-    }
-
+    /// The call keeps about `bytes` of memory.
     fn start(
         &mut self,
         stream: u32,
         handling: ResponseFuture,
         is_grpc: bool,
         body: Option<BodySender>,
+        bytes: u64,
     ) {
         test_assert!(!self.calls.contains_key(&stream), "a stream has only one call");
         let is_backlogged = self.is_full() || self.http2.buffered() >= LONG_READ_BYTES;
@@ -456,9 +455,9 @@ impl<H: Handler> Serving<H> {
             // REFUSED_STREAM tells the client that nothing was processed, so it can safely retry.
             return self.http2.reset(stream, Reason::Refused);
         }
-        let call = Call::new(handling, is_grpc, self.wakers.get(stream), body);
+        let call = Call::new(handling, is_grpc, self.wakers.get(stream), body, bytes);
         self.calls.insert(stream, call);
-        self.stream.open.streams.set(self.calls.len() as u64);
+        self.call_bytes += bytes;
         // Poll immediately: many reads complete without ever waiting.
         self.poll_call(stream);
     }
@@ -526,7 +525,7 @@ impl<H: Handler> Serving<H> {
     /// Removes a call.
     fn end(&mut self, stream: u32) {
         if let Some(call) = self.calls.remove(&stream) {
-            self.stream.open.streams.set(self.calls.len() as u64);
+            self.call_bytes -= call.bytes;
             self.wakers.put_back(call.waker);
             self.delayed.remove(&stream);
             self.paused.remove(&stream);

@@ -2,24 +2,26 @@
 //!
 //! Independent of the APIs and of the member. [`accept()`] serves the connections of a
 //! [`Listener`]; the [`Handler`] of their [`Port`] answers the requests. [`turns`] keeps long reads
-//! from delaying other requests, and [`guard_memory`] closes connections when memory runs out.
+//! from delaying other requests, and [`memory`] from taking more than there is. If memory runs out
+//! nevertheless, [`guard_memory`] closes connections.
 
 mod accept;
 pub mod body;
-mod charge;
 mod connection;
 mod counters;
 pub mod dns;
 mod eviction;
 pub mod fast_path;
+mod guard;
 mod http2;
 pub mod limits;
 mod listener;
-mod memory;
+pub mod memory;
 mod open;
 mod output;
 mod pacer;
 mod panics;
+mod pool;
 mod port;
 mod protocol;
 mod recent;
@@ -30,17 +32,15 @@ pub mod timeouts;
 pub mod tls;
 pub mod turns;
 mod unix;
-mod unread;
 mod url;
 pub mod websocket;
 
 pub use accept::accept;
-pub use charge::MemoryCharge;
 pub use connection::http1_builder;
 pub use counters::{Counters, TlsResults};
+pub use guard::guard_memory;
 pub use http2::{Continuous, WakesItself};
 pub use listener::{ListenError, Listener};
-pub use memory::{guard_memory, measure_spare_bytes};
 pub use open::{
     CONNECTION, OpenConnection, OpenConnections, connection_id, note_user, spawn_for_client,
 };
@@ -49,5 +49,4 @@ pub use port::{CallResponse, Handler, Parsed, Port};
 pub use recent::RecentErrors;
 pub use redact::{redact, redact_arguments};
 pub use threads::{ClientThreads, runtime};
-pub use unread::Unread;
 pub use url::{ListenUrl, Scheme, Url, UrlError};

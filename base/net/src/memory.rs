@@ -1,91 +1,43 @@
-//! Closes connections when the memory of the process nears its limit.
+//! Reserves memory before it is allocated. [`quorate_memory`] decides who gets it, and explains
+//! how.
 //!
-//! The guard measures the memory, so it also notices what nobody has charged. Estimates only decide
-//! which connections are closed ([`eviction::choose_for_memory`]).
+//! Each call has a [`Scope`], which its connection enters whenever it polls the handler or the
+//! body. So a handler needs no argument to reserve memory, and a new route is counted without any
+//! code of its own:
+//!
+//! | a handler that | calls |
+//! |---|---|
+//! | knows what its next step needs | [`reserve`] |
+//! | finds that out while it has the store locked | [`cover`]; the reader waits, and repeats it |
+//! | keeps memory for longer | [`Reservation`] |
+//! | starts a thread that finds out what it needs | [`blocking_reserve`] |
+//!
+//! What a call has reserved ends with the next piece of its response. A long piece then takes a
+//! reservation of its own length along, until it is sent or dropped. Short ones count for their
+//! connection, as do the calls themselves.
+//!
+//! A task without a connection, such as one of the member itself, never waits and is never refused.
 
-use std::cell::Cell;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+mod connection;
+mod reservation;
+mod scope;
 
-use crate::Counters;
-use crate::eviction::{self, Candidate, Guard};
+pub use crate::pool::Usage;
+pub(crate) use connection::ConnectionCharge;
+pub use quorate_memory::{Purpose, Refusal};
+pub use reservation::{Reservation, Room, blocking_reserve};
+pub(crate) use scope::{Scope, note_held};
+pub use scope::{
+    adopt, charge, conversion_bytes, cover, cover_loaded, expect_conversion, is_short, keep,
+    last_refusal, poll_cover, reserve, reserve_apart, scoped, share_bytes, try_reserve,
+};
 
-/// The kernel's memory for an idle socket, which a control group counts, too.
-const SOCKET_BYTES: u64 = 4 << 10;
-/// The guard measures often enough for memory that grows at this rate.
-const GROWTH_BYTES_PER_MS: u64 = 1 << 20;
-const MIN_PAUSE: Duration = Duration::from_millis(5);
-/// The longest pause, and the half-life of a connection's recent input.
-const MAX_PAUSE: Duration = Duration::from_secs(1);
+/// The memory of a member that its state leaves to the requests.
+pub type Pool = crate::pool::Pool<crate::open::OpenConnection>;
 
-thread_local!(static UNMEASURED_BYTES: Cell<u64> = const { Cell::new(0) });
+/// A step of a call may allocate this many bytes without a reservation. It is on its thread alone,
+/// and what it leaves counts for its connection.
+pub const ALLOWANCE_BYTES: u64 = 64 << 10;
 
-/// Measures the memory, and closes connections if necessary. Returns the free memory in bytes, or
-/// `None` without a guard.
-fn check(counters: &Counters) -> Option<u64> {
-    let (guard, release) = counters.guard.get()?;
-    let mut guard = guard.lock().unwrap_or_else(PoisonError::into_inner);
-    // Otherwise the allocator may keep what closed connections have freed, and take new pages.
-    if counters.spare_bytes.get() == 0 {
-        release();
-    }
-    let sockets_bytes = SOCKET_BYTES * counters.connections.count() as u64;
-    let used_bytes = quorate_os::anonymous_bytes()? + sockets_bytes;
-    if let Some(bytes) = guard.excess(used_bytes) {
-        let all = counters.all_connections();
-        let candidates: Vec<_> = all.iter().map(|open| Candidate::of(open)).collect();
-        for index in eviction::choose_for_memory(&candidates, bytes, guard.limit_bytes) {
-            counters.evict(&all[index], "memory");
-        }
-    }
-    let free_bytes = guard.threshold_bytes().saturating_sub(used_bytes);
-    counters.spare_bytes.set(free_bytes / 4);
-    Some(free_bytes)
-}
-
-/// Measures the memory, and returns how much of it a buffer may borrow now, in bytes. That is 0
-/// without [`guard_memory`].
-pub fn measure_spare_bytes(counters: &Counters) -> u64 {
-    check(counters);
-    counters.spare_bytes.get()
-}
-
-/// For input that takes more memory than its length. That can outrun the guard's thread, so the
-/// calling thread measures, too.
-pub(crate) fn note_growth(counters: &Counters, bytes: u64) {
-    let total_bytes = UNMEASURED_BYTES.get() + bytes;
-    UNMEASURED_BYTES.set(total_bytes % GROWTH_BYTES_PER_MS);
-    if total_bytes >= GROWTH_BYTES_PER_MS {
-        check(counters);
-    }
-}
-
-/// Keeps the connections of `counters` from taking the anonymous memory of this process beyond
-/// `limit_bytes()`, until `counters` is dropped. Only Linux reports that memory. `release` returns
-/// the allocator's unused memory to the system.
-pub fn guard_memory(
-    counters: &Arc<Counters>,
-    limit_bytes: impl Fn() -> u64 + Send + 'static,
-    release: fn(),
-) {
-    let guard = Guard { limit_bytes: limit_bytes(), floor_bytes: 0 };
-    counters.guard.get_or_init(|| (Mutex::new(guard), release));
-    let counters = Arc::downgrade(counters);
-    let mut aged = Instant::now();
-    // Not a task: the connections that fill the memory also keep their threads busy.
-    std::thread::spawn(move || {
-        while let Some(counters) = counters.upgrade()
-            && let Some(free_bytes) = check(&counters)
-        {
-            if aged.elapsed() >= MAX_PAUSE {
-                aged = Instant::now();
-                let limit_bytes = limit_bytes();
-                let (guard, _) = counters.guard.get().expect("it was set above");
-                guard.lock().unwrap_or_else(PoisonError::into_inner).limit_bytes = limit_bytes;
-                counters.all_connections().iter().for_each(|open| open.age_input());
-            }
-            let pause = Duration::from_millis(free_bytes / GROWTH_BYTES_PER_MS);
-            std::thread::sleep(pause.clamp(MIN_PAUSE, MAX_PAUSE));
-        }
-    });
-}
+#[cfg(test)]
+pub(crate) mod tests;

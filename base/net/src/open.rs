@@ -17,12 +17,14 @@ use quorate_metrics::Counter;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::AbortHandle;
 
+use crate::pool::Pool;
 use crate::timeouts::Stage;
 use crate::tls::{ProvedSecret, Secured, Stream, split};
 
-/// The approximate memory of a connection with one watch, and of each further stream, in bytes.
+/// The approximate memory of a connection with one watch, in bytes.
 pub(crate) const BASE_BYTES: u64 = 16 << 10;
-pub(crate) const STREAM_BYTES: u64 = 6 << 10;
+/// The kernel's memory for an idle socket, which a control group counts, too.
+pub(crate) const SOCKET_BYTES: u64 = 4 << 10;
 /// How much of its recent input a connection is assumed to hold, at most, in bytes.
 const MAX_INPUT_BYTES: u64 = 1 << 20;
 
@@ -59,14 +61,13 @@ pub struct OpenConnection {
     pub sent_bytes: Counter,
     /// The part of [`Self::received_bytes`] that is no longer recent.
     old_input_bytes: Counter,
-    /// Open HTTP/2 streams.
-    pub(crate) streams: Counter,
     /// The user of the last request that had one.
     user: Mutex<Option<Arc<str>>>,
     /// The common name of the client's certificate.
     pub common_name: OnceLock<Arc<str>>,
-    /// The sum of its [`crate::MemoryCharge`]s.
-    pub(crate) charged_bytes: AtomicU64,
+    /// Where its calls reserve memory, and how many bytes they have.
+    pub(crate) pool: Arc<Pool<OpenConnection>>,
+    pub(crate) reserved_bytes: AtomicU64,
     /// HTTP/1.1 or HTTP/2, once that is known.
     pub protocol: OnceLock<&'static str>,
     pub(crate) is_tls: AtomicBool,
@@ -79,7 +80,12 @@ pub struct OpenConnection {
 
 impl OpenConnection {
     /// A connection that is not among [`OpenConnections`].
-    pub(crate) fn new(id: u64, address: SocketAddr, has_loopback_listener: bool) -> Arc<Self> {
+    pub(crate) fn new(
+        id: u64,
+        address: SocketAddr,
+        has_loopback_listener: bool,
+        pool: Arc<Pool<OpenConnection>>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             id,
             address,
@@ -89,10 +95,10 @@ impl OpenConnection {
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
             old_input_bytes: Counter::default(),
-            streams: Counter::default(),
             user: Mutex::default(),
             common_name: OnceLock::new(),
-            charged_bytes: AtomicU64::new(0),
+            pool,
+            reserved_bytes: AtomicU64::new(0),
             protocol: OnceLock::new(),
             is_tls: AtomicBool::new(false),
             has_proved_secret: AtomicBool::new(false),
@@ -116,6 +122,11 @@ impl OpenConnection {
             IpAddr::V6(address) => IpAddr::from((address.to_bits() >> 64 << 64).to_be_bytes()),
             address @ IpAddr::V4(_) => address,
         }
+    }
+
+    /// Those with whom it shares memory.
+    pub(crate) fn memory_owner(&self) -> quorate_memory::Owner {
+        self.pool.owner_of(|| self.user())
     }
 
     /// Number of requests that have begun.
@@ -149,10 +160,9 @@ impl OpenConnection {
         self.is_aborted.load(Relaxed)
     }
 
-    /// Its estimated memory use, in bytes. Recent input approximates uncharged allocations.
+    /// Its estimated memory use, in bytes. Recent input approximates unreserved allocations.
     pub(crate) fn estimated_bytes(&self) -> u64 {
-        let streams_bytes = STREAM_BYTES * self.streams.get().saturating_sub(1);
-        BASE_BYTES + streams_bytes + self.charged_bytes.load(Relaxed) + self.recent_input_bytes()
+        BASE_BYTES + self.reserved_bytes.load(Relaxed) + self.recent_input_bytes()
     }
 
     fn recent_input_bytes(&self) -> u64 {
@@ -182,10 +192,11 @@ impl OpenConnections {
         &self,
         address: SocketAddr,
         has_loopback_listener: bool,
+        pool: Arc<Pool<OpenConnection>>,
     ) -> Arc<OpenConnection> {
         let mut state = self.state();
         state.last_id += 1;
-        let connection = OpenConnection::new(state.last_id, address, has_loopback_listener);
+        let connection = OpenConnection::new(state.last_id, address, has_loopback_listener, pool);
         state.open.insert(connection.id, connection.clone());
         connection
     }
@@ -197,6 +208,11 @@ impl OpenConnections {
     /// The number of connections.
     pub fn count(&self) -> usize {
         self.state().open.len()
+    }
+
+    /// The approximate memory of the connections while they are idle, in bytes.
+    pub fn idle_bytes(&self) -> u64 {
+        (BASE_BYTES + SOCKET_BYTES) * self.count() as u64
     }
 
     /// All connections, by id.

@@ -3,7 +3,7 @@
 //! hyper writes and flushes each response separately. Here, that only fills the buffer. After each
 //! poll of the connection, its task calls [`Output::write_out`].
 //!
-//! PACING-1: the buffer holds at most [`MAX_BYTES`] plus one write. When it is full, the connection
+//! PACING-1: the buffer holds at most [`MAX_BYTES`]. When it is full, the connection
 //!     waits. A full buffer is written at once, as far as the socket takes it.
 //! PACING-2: after every poll of the connection either everything is written and flushed, or the
 //!     task will be woken when the socket has room.
@@ -39,8 +39,8 @@ struct OutputState<W> {
     buffer: BytesMut,
     /// Whether the connection must be flushed: TLS may still buffer written bytes.
     unflushed: bool,
-    /// Length of a write that waits for room, or 0.
-    refused: usize,
+    /// Whether a write waits for room.
+    has_refused: bool,
     /// A body waits until the buffer is empty.
     awaited: bool,
     failed: Option<io::Error>,
@@ -52,7 +52,7 @@ pub(crate) fn buffer_output<W>(write: W) -> (Buffered<W>, Arc<Output<W>>) {
         write,
         buffer: BytesMut::new(),
         unflushed: false,
-        refused: 0,
+        has_refused: false,
         awaited: false,
         failed: None,
     };
@@ -74,8 +74,8 @@ impl<W: AsyncWrite + Unpin> Output<W> {
             context.waker().wake_by_ref();
         }
         // A blocked writer or body registers no waker, so both are woken from here.
-        if state.refused > 0 && state.buffer.len() < MAX_BYTES {
-            state.refused = 0;
+        if state.has_refused && state.buffer.len() < MAX_BYTES {
+            state.has_refused = false;
             context.waker().wake_by_ref();
         }
         if state.awaited && state.is_empty() {
@@ -84,10 +84,9 @@ impl<W: AsyncWrite + Unpin> Output<W> {
         }
     }
 
-    /// Bytes that were not sent yet.
+    /// Bytes in the buffer.
     pub(crate) fn len(&self) -> usize {
-        let state = self.state();
-        state.buffer.len() + state.refused
+        self.state().buffer.len()
     }
 
     /// The connection's writing half, and the bytes that were not sent yet.
@@ -209,16 +208,20 @@ impl<W: AsyncWrite + Unpin> OutputState<W> {
         // A full buffer takes no more bytes (PACING-1).
         if self.buffer.len() >= MAX_BYTES {
             // The task is woken by `write_out`, which follows.
-            self.refused = len;
+            self.has_refused = true;
             return Poll::Pending;
         }
+        // The rest of a long response stays with hyper, and so keeps its reservation.
+        let len = len.min(MAX_BYTES - self.buffer.len());
         if len >= LARGE_BYTES && self.buffer.capacity() < MAX_BYTES {
             self.buffer.reserve(MAX_BYTES - self.buffer.len());
         } else {
             self.buffer.reserve(len);
         }
-        slices.iter().for_each(|slice| self.buffer.extend_from_slice(slice));
-        test_assert!(self.buffer.len() < MAX_BYTES + len, "PACING-1: the buffer is bounded");
+        for slice in slices {
+            self.buffer.extend_from_slice(&slice[..slice.len().min(MAX_BYTES - self.buffer.len())]);
+        }
+        test_assert!(self.buffer.len() <= MAX_BYTES, "PACING-1: the buffer is bounded");
         Poll::Ready(Ok(len))
     }
 

@@ -10,6 +10,7 @@ use http::{Request, Response};
 use tokio::sync::{Semaphore, watch};
 
 use crate::limits::{self, Role};
+use crate::memory::Purpose;
 use crate::tls::{ClientCertificate, SecretError, Tls};
 use crate::{Counters, OpenConnections, RecentErrors};
 
@@ -35,9 +36,10 @@ pub trait Handler: Send + Sync + 'static {
     /// The method that a path names, if [`Self::call`] answers it.
     fn method(path: &[u8]) -> Option<Self::Method>;
 
-    /// Whether a method writes. The response to a write is created when the write is applied, so
-    /// the call must wait until there is room for the response.
-    fn is_write(method: Self::Method) -> bool;
+    /// What the memory for the body of a request to this path counts as.
+    fn input_purpose(_path: &[u8]) -> Purpose {
+        Purpose::Input
+    }
 
     /// Answers a gRPC call. `message` includes the header of its gRPC frame.
     fn call(
@@ -105,6 +107,7 @@ impl<H: Handler> Port<H> {
         max_streams: u32,
     ) -> Arc<Self> {
         let limit = limits::max_connections(role, limits::max_open_files());
+        counters.evict_for_pool();
         // Only client connections are listed for operators.
         let connections = match role {
             Role::Client => {

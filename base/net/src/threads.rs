@@ -57,12 +57,17 @@ thread_local! {
 /// # Errors
 /// If the system cannot create an event queue.
 pub fn runtime() -> io::Result<Runtime> {
-    Builder::new_current_thread()
+    builder().build()
+}
+
+fn builder() -> Builder {
+    let mut builder = Builder::new_current_thread();
+    builder
         .enable_all()
         .global_queue_interval(1)
         // Idle threads take turns, so with tokio's 10 s, one task per second would keep ten alive.
-        .thread_keep_alive(Duration::from_secs(2))
-        .build()
+        .thread_keep_alive(Duration::from_secs(2));
+    builder
 }
 
 impl ClientThreads {
@@ -110,7 +115,7 @@ impl ClientThread {
         number: usize,
         background: impl Future<Output = ()> + Send + 'static,
     ) -> io::Result<Self> {
-        let runtime = runtime()?;
+        let runtime = builder().thread_name("clients-pool").build()?;
         let handle = runtime.handle().clone();
         let wake_ups = Arc::<WakeUps>::default();
         let (stop, stopped) = oneshot::channel::<()>();

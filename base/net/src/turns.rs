@@ -63,7 +63,7 @@ pub(crate) fn without_long_reads<T>(poll: impl FnOnce() -> T) -> (T, bool) {
 
 /// Whether the call that is being polled has stopped at [`long_read_turn`].
 #[inline]
-pub(crate) fn is_paused() -> bool {
+fn is_paused() -> bool {
     GATE.get() == Gate::Reached
 }
 

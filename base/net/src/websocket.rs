@@ -7,6 +7,7 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -19,16 +20,17 @@ use bytes::Bytes;
 use futures_util::{Sink, SinkExt as _, Stream, StreamExt as _, stream};
 use http::{Method, Request, Response, StatusCode, Version, header};
 use http_body_util::BodyExt as _;
+use hyper::body::Body as _;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tokio_websockets::{CloseCode, Config, Error, Limits, Message, ServerBuilder};
 
-use crate::body::{ArrivingBytes, OverBudget};
-use crate::charge::MemoryCharge;
+use crate::OpenConnection;
+use crate::body::InputBuffer;
+use crate::memory::{ALLOWANCE_BYTES, Purpose, Reservation, Scope};
 use crate::port::{Handler, shutdown};
 use crate::timeouts::{CLOSE_TIMEOUT, HeadTimeout, close_with};
-use crate::{OpenConnection, Unread};
 
 /// Hashed together with the client's key.
 const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
@@ -81,7 +83,6 @@ pub fn accept(mut call: Call) -> Response<Body> {
 /// A connection after its handshake.
 pub(crate) struct Session {
     pub(crate) open: Arc<OpenConnection>,
-    pub(crate) unread: Unread,
     pub(crate) stopping: watch::Receiver<bool>,
 }
 
@@ -99,11 +100,12 @@ impl Session {
         let (sender, mut lines) = mpsc::channel(1);
         let body = stream::poll_fn(move |context| lines.poll_recv(context));
         let request = call.head.map(|()| Body::from_stream(body.map(Ok::<Bytes, Infallible>)));
-        let arriving = ArrivingBytes::new(self.unread.counters());
         let close = tokio::select! {
-            close = receive(&mut source, sender, call.has_many_messages, &self.open, arriving) => close,
+            close = receive(&mut source, sender, call.has_many_messages, &self.open) => close,
             close = async {
-                send(handler.respond(request).await.into_body(), &mut sink, &mut self.unread).await
+                let mut memory = Scope::default();
+                let response = memory.run(pin!(handler.respond(request))).await;
+                send(memory.into_body(response.into_body()), &mut sink).await
             } => close,
             // A watch has this long to send its last error.
             () = async { shutdown(&mut self.stopping).await; sleep(CLOSE_TIMEOUT).await } => {
@@ -125,21 +127,22 @@ async fn receive(
     sender: mpsc::Sender<Bytes>,
     has_many_messages: bool,
     open: &OpenConnection,
-    mut arriving: ArrivingBytes,
 ) -> Message {
     let mut sender = Some(sender);
     let mut pause = HeadTimeout::default();
-    let mut buffer = MemoryCharge::current();
+    let mut arriving = Reservation::new(Purpose::Input);
+    let mut buffer = Reservation::new(Purpose::Resident);
     // What `sent_bytes` reaches at least once the last pong is sent.
     let mut pongs_end = 0;
     loop {
-        // The library buffers a message until it is complete, so its bytes are counted here.
+        // The library buffers a message until it is complete, so its bytes are counted here. Its
+        // buffer doubles, and the message is copied for the handler.
         let start_bytes = open.received_bytes.get();
         let next = poll_fn(|context| {
             let next = messages.poll_next_unpin(context);
             let end_bytes = open.received_bytes.get();
-            if arriving.set((end_bytes - start_bytes) as usize).is_err() {
-                return Poll::Ready(Err(OverBudget.to_string()));
+            if let Err(refusal) = arriving.try_resize(2 * (end_bytes - start_bytes)) {
+                return Poll::Ready(Err(refusal.to_string()));
             }
             let is_waiting = next.is_pending() && end_bytes > start_bytes;
             match pause.poll_while(is_waiting, end_bytes, context) {
@@ -157,7 +160,9 @@ async fn receive(
         let len = message.as_payload().len() as u64;
         let sent_bytes = open.sent_bytes.get();
         // The library keeps the buffer of the longest message, and queues a pong for every ping.
-        buffer.set(len.max(buffer.bytes()));
+        if len > buffer.bytes().max(ALLOWANCE_BYTES) {
+            buffer.charge(len);
+        }
         pongs_end = pongs_end.max(sent_bytes);
         if message.is_ping() {
             // A pong repeats the payload after a header of 2 bytes.
@@ -169,8 +174,16 @@ async fn receive(
         if let Some(lines) = &sender
             && (message.is_text() || message.is_binary())
         {
+            let mut line = Bytes::from([&message.as_payload()[..], b"\n"].concat());
+            if len > ALLOWANCE_BYTES {
+                // The copy takes its part of the reservation along.
+                let mut copy = Reservation::new(Purpose::Input);
+                copy.charge(len);
+                arriving.shrink(len);
+                line = Reservation::attach(copy, line);
+            }
             // If the handler has dropped the body, its response ends the connection.
-            let _ = lines.send([&message.as_payload()[..], b"\n"].concat().into()).await;
+            let _ = lines.send(line).await;
             if !has_many_messages {
                 sender = None;
             }
@@ -180,33 +193,36 @@ async fn receive(
 }
 
 /// Sends each line of `body` as a message. Returns the close frame that ends the connection.
-async fn send(
-    mut body: Body,
-    sink: &mut (impl Sink<Message> + Unpin),
-    unread: &mut Unread,
-) -> Message {
-    let mut line = Vec::new();
+async fn send(mut body: Body, sink: &mut (impl Sink<Message> + Unpin)) -> Message {
+    // The pieces of a line that has several.
+    let mut pieces = InputBuffer::default();
     let mut has_ended = false;
     while !has_ended {
-        match body.frame().await {
-            Some(Ok(frame)) => line.extend_from_slice(&frame.into_data().unwrap_or_default()),
+        let mut line = match body.frame().await {
+            Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
             Some(Err(error)) => return close(CloseCode::INTERNAL_SERVER_ERROR, &error.to_string()),
-            None => has_ended = true,
-        }
-        unread.set(line.len());
-        if line.pop_if(|last| *last == b'\n').is_some() || has_ended && !line.is_empty() {
-            let message = Message::text(Bytes::from(std::mem::take(&mut line)));
-            tokio::select! {
-                biased;
-                sent = sink.send(message) => has_ended |= sent.is_err(),
-                error = poll_fn(|context| unread.poll_stalled(context)) => {
-                    return close(CloseCode::POLICY_VIOLATION, &error.to_string());
-                }
+            None => {
+                has_ended = true;
+                Bytes::new()
             }
-            unread.set(0);
-        } else if !line.is_empty() && unread.is_limited() {
-            return close(CloseCode::MESSAGE_TOO_BIG, "the response does not fit: use HTTP POST");
+        };
+        let is_complete = has_ended || line.ends_with(b"\n") || body.is_end_stream();
+        if !is_complete || !pieces.is_empty() {
+            if pieces.push(&line, usize::MAX).is_err() {
+                let reason = "the response does not fit: use HTTP POST";
+                return close(CloseCode::MESSAGE_TOO_BIG, reason);
+            }
+            if !is_complete {
+                continue;
+            }
+            line = pieces.take_for_client();
         }
+        if line.ends_with(b"\n") {
+            line.truncate(line.len() - 1);
+        } else if line.is_empty() {
+            continue;
+        }
+        has_ended |= sink.send(Message::text(line)).await.is_err();
     }
     close(CloseCode::NORMAL_CLOSURE, "")
 }

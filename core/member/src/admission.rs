@@ -69,7 +69,7 @@ pub struct Write<'a> {
     pub requester: &'a Requester,
     /// Its command.
     pub operation: &'a Operation,
-    /// The limits on its work and its response. They depend on the member's memory.
+    /// The limits on its work and its response.
     pub cost_limits: CostLimits,
     /// How long it may wait in line.
     pub timeout: Duration,
@@ -110,8 +110,8 @@ pub enum Step {
 pub enum Event {
     /// A linearizable read. If that fails, so does the write.
     ReadIndex,
-    /// Memory for a response of this many bytes. If there is none in time, the write fails.
-    ResponseMemory(u64),
+    /// Memory for its response. If there is none in time, the write fails.
+    ResponseMemory(Cost),
     /// The purge of all compacted versions.
     Purge,
     /// A NOSPACE alarm. First pass the refusal to [`crate::Maintenance::decide`].
@@ -177,7 +177,7 @@ impl Admission {
         // `apply` cannot refuse a long response, so its memory is reserved first (APPLY-2).
         let is_long = cost.response_bytes > SHORT_RESPONSE_BYTES;
         if is_long && !std::mem::replace(&mut self.has_response_memory, true) {
-            return Step::Wait(Event::ResponseMemory(cost.response_bytes), write.timeout);
+            return Step::Wait(Event::ResponseMemory(cost), write.timeout);
         }
         if let Some(step) = self.check_space(write, state, host) {
             return step;

@@ -54,6 +54,18 @@ macro_rules! bugs {
 }
 
 bugs! {
+    // The account of the memory.
+    /// Work is granted without regard to what others hold.
+    GrantsBeyondCapacity,
+    /// Each user may hold the whole capacity.
+    UserTakesAllMemory,
+    /// Calls that wait for each other's memory wait until their deadline.
+    HoldersWaitForEachOther,
+    /// A client that does not read keeps its memory while others wait.
+    ToleratesStalledClients,
+    /// A slow client is disconnected although nobody needs its memory.
+    RevokesWithoutShortage,
+
     // Log and disk thread.
     /// The disk reports a successful sync without doing it.
     LyingDisk,
@@ -237,6 +249,8 @@ bugs! {
     HeaderRunsAhead,
     /// A watcher continues one change too late in a revision that it reads in several steps.
     SkipsChangeOfLongRevision,
+    /// A stream sends other responses between the fragments of one.
+    InterleavesFragments,
     /// Watchers are not woken when a mirror skips revisions in a second copy.
     IgnoresHistoryGap,
     /// Watchers are not woken when another member's state replaces this member's.

@@ -225,7 +225,7 @@ impl Auth {
     }
 
     /// Bytes that count against the quota.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.bytes
     }
 

@@ -11,6 +11,11 @@ use crate::{KeyEnd, KeyRange, Operation, Refusal, Revision, Row, Store};
 
 /// Approximate overhead of each key in a response, in bytes.
 const ROW_BYTES: u64 = 64;
+/// Memory of each key in a response that is being built, beside its encoded bytes.
+const ROW_MEMORY_BYTES: u64 = 320;
+/// A v2 response has the previous value as JSON, in which a byte may take six. Twice this factor
+/// covers that, and the store's copy.
+const JSON_FACTOR: u64 = 4;
 /// The steps of a txn with up to this many scans are not counted, to keep ordinary ones fast.
 const UNMEASURED_SCANS: usize = 4;
 /// Reading this many bytes of a value counts as one step.
@@ -33,23 +38,41 @@ impl CostLimits {
 /// What a command may need at most. Both branches of a txn count, but only the longer response.
 ///
 /// The walk ends at the first limit that it exceeds, so the size may then be too low.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Cost {
-    /// The approximate size of the response, in bytes. A single value does not count.
+    /// The approximate size of the response, in bytes.
     pub response_bytes: u64,
+    /// The number of keys in it, at most.
+    pub rows: u64,
     /// Whether it exceeds [`CostLimits::steps`].
     pub is_too_much_work: bool,
 }
 
+impl Cost {
+    /// The memory for the store's reply and its encoding together, in bytes.
+    pub fn memory_bytes(&self) -> u64 {
+        2 * self.response_bytes + ROW_MEMORY_BYTES * self.rows
+    }
+}
+
 impl Store {
     /// The cost of a command in the current state.
+    #[inline]
     pub fn cost(&self, operation: &Operation, limits: CostLimits) -> Cost {
         match operation {
             Operation::Txn(txn) => self.txn_cost(txn, limits),
-            Operation::DeleteRange(delete) => Cost {
-                response_bytes: Walk::new(self, limits).delete(delete),
-                is_too_much_work: false,
-            },
+            Operation::DeleteRange(delete) => {
+                Walk::new(self, limits).run(|walk| walk.delete(delete))
+            }
+            Operation::Put(put) if put.prev_kv => Walk::new(self, limits).run(|walk| walk.put(put)),
+            Operation::Tree(request) => {
+                let previous = self.live_version(request.path.as_bytes());
+                let value_bytes = previous.map_or(0, |version| version.value_len() as u64);
+                // A refresh should not wait for memory. Its response is rendered once there is
+                // some.
+                let factor = if request.is_refresh() { 1 } else { JSON_FACTOR };
+                Cost { response_bytes: factor * value_bytes, ..Cost::default() }
+            }
             _ => Cost::default(),
         }
     }
@@ -58,8 +81,7 @@ impl Store {
     pub fn txn_cost(&self, txn: &Txn, limits: CostLimits) -> Cost {
         let mut walk = Walk::new(self, limits);
         walk.writes = Writes::of(txn);
-        let response_bytes = walk.txn(txn);
-        Cost { response_bytes, is_too_much_work: walk.is_too_much_work }
+        walk.run(|walk| walk.txn(txn))
     }
 }
 
@@ -98,6 +120,8 @@ struct Walk<'a> {
     limits: CostLimits,
     writes: Writes<'a>,
     steps: u64,
+    /// The keys that were measured for any response.
+    rows: u64,
     is_too_much_work: bool,
     is_response_too_long: bool,
 }
@@ -109,9 +133,17 @@ impl<'a> Walk<'a> {
             limits,
             writes: Writes::default(),
             steps: 0,
+            rows: 0,
             is_too_much_work: false,
             is_response_too_long: false,
         }
+    }
+
+    /// `measure` returns the size of the response.
+    fn run(mut self, measure: impl FnOnce(&mut Self) -> u64) -> Cost {
+        let response_bytes = measure(&mut self);
+        let rows = self.rows.min(response_bytes / ROW_BYTES);
+        Cost { response_bytes, rows, is_too_much_work: self.is_too_much_work }
     }
 
     /// Whether the command will be refused. Its exact cost would take too long to compute.
@@ -189,11 +221,13 @@ impl<'a> Walk<'a> {
             let all_bytes = self.rows_bytes(range, revision, usize::MAX, keys_only);
             all_bytes.min(largest.unwrap_or(0).saturating_mul(limit as u64))
         };
-        stored_bytes + self.writes.bytes_in(range)
+        let put_bytes = self.writes.bytes_in(range);
+        self.rows += (put_bytes / ROW_BYTES).min(self.writes.puts.len() as u64);
+        stored_bytes + put_bytes
     }
 
     fn rows_bytes(
-        &self,
+        &mut self,
         range: &KeyRange,
         revision: Revision,
         limit: usize,
@@ -202,6 +236,7 @@ impl<'a> Walk<'a> {
         let mut bytes = 0;
         for row in self.store.scan(range, revision).take(limit) {
             bytes += row_bytes(&row, keys_only);
+            self.rows += 1;
             if bytes > self.limits.response_bytes {
                 break;
             }

@@ -236,4 +236,7 @@ pub enum ValueError {
     /// See [`BytesError::NotResident`].
     #[error("the value at offset {} of segment {} is not in memory", .0.offset, .0.segment)]
     NotResident(ValueAt),
+    /// The reader has no memory for a copy. The store itself never returns this.
+    #[error("not enough memory for the response")]
+    NoMemory,
 }

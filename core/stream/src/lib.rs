@@ -28,7 +28,8 @@
 //! 2. **Reading.** A [`WatchStream`] has many watchers, and queues those that were notified or
 //!    start in the past. A step serves them in turn, until a chunk of output is full or it has
 //!    examined enough changes ([`WatchLimits`]). It sends only complete revisions, so the events of
-//!    a transaction arrive together.
+//!    a transaction arrive together. A long one is sent in fragments if the client accepts them,
+//!    and otherwise once there is memory for all of it.
 //! 3. **Headers.** A client resumes after the revision in the last header that it received. So a
 //!    header is a promise that all events up to it were sent, and a long replay must not put the
 //!    store's revision there before its end.
@@ -61,9 +62,9 @@
 //!         });
 //!     }
 //!     // The other methods encode an event as its key, and never report a full buffer.
-//! #   fn encode(&self, source: quorate_stream::EventSource<'_>)
+//! #   fn encode(&mut self, source: quorate_stream::EventSource<'_>, _: u64)
 //! #       -> Result<Event, ValueError> {
-//! #       Ok(Event { bytes: source.change.key.to_vec().into() })
+//! #       Ok(Event { bytes: source.change.key.to_vec().into(), memory_bytes: 0 })
 //! #   }
 //! #   fn response_bytes(&self, _: Response<'_>) -> usize { 0 }
 //! #   fn buffered_bytes(&self) -> usize { 0 }
@@ -130,6 +131,7 @@ pub use keep_alive::{KeepAliveLimits, KeepAliveStream, RenewalBatch};
 pub use limits::{Next, WatchLimits};
 pub use messages::{
     Content, Create, CreateError, Event, EventSource, NO_WATCHER, Output, Request, Response,
+    Shortage,
 };
 pub use tree_hub::TreeHub;
 pub use tree_watch::{TreeEnd, TreeMode, TreeOutput, TreeRequest, TreeTask, TreeWatch};

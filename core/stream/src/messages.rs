@@ -93,6 +93,12 @@ pub enum Content<'a> {
     Denied,
     /// The watcher was cancelled because the history before this revision is gone.
     Compacted(i64),
+    /// The watcher was cancelled because its next response can never fit into the memory. The
+    /// server ends the stream with an error, because etcd's Go client drops a cancel reason.
+    TooLarge {
+        /// The revision of that response.
+        revision: Revision,
+    },
 }
 
 /// Why a watcher was not created.
@@ -108,6 +114,17 @@ pub enum CreateError {
     EmptyRange,
     /// Another watcher of the stream has the id.
     DuplicateId,
+    /// There is no memory for another watcher.
+    NoMemory,
+}
+
+/// Why there is no memory for events.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Shortage {
+    /// Others hold it now.
+    Temporary,
+    /// The client may never have that much.
+    Permanent,
 }
 
 /// An encoded event.
@@ -115,6 +132,8 @@ pub enum CreateError {
 pub struct Event {
     /// What it adds to a response.
     pub bytes: Bytes,
+    /// See [`Output::memory_bytes`].
+    pub memory_bytes: u64,
 }
 
 /// A change of a key, and where its versions and values are.
@@ -135,14 +154,33 @@ pub trait Output {
     /// Identifies the client; `None` if its token is invalid or has expired.
     fn identify(&self, auth: &Auth) -> Option<Requester>;
 
-    /// Encodes the change of a key.
+    /// Whether there is memory for watchers of `bytes` in all. It stays reserved until the next
+    /// call.
+    fn reserve_watchers(&mut self, _bytes: usize) -> bool {
+        true
+    }
+
+    /// The memory that the event of a change takes until it is sent, in bytes. Reads no value.
+    fn memory_bytes(&self, _source: EventSource<'_>) -> u64 {
+        0
+    }
+
+    /// Makes sure that there are `bytes` of memory for the events that were not passed to
+    /// [`Self::send`] yet. If that fails, the step fails with [`ValueError::NoMemory`]. The owner
+    /// then waits for the memory, and repeats the step.
     ///
     /// # Errors
-    /// If a value cannot be read from the log.
-    fn encode(&self, source: EventSource<'_>) -> Result<Event, ValueError>;
+    /// See [`Shortage`].
+    fn reserve(&mut self, _bytes: u64) -> Result<(), Shortage> {
+        Ok(())
+    }
 
-    /// Reports that the stream keeps `bytes` of encoded events that it has not sent yet.
-    fn set_unsent_bytes(&mut self, _bytes: usize) {}
+    /// Encodes the change of a key. Unless the event is short, first calls [`Self::reserve`] with
+    /// its memory and `batch_bytes`, which the earlier events of its response take.
+    ///
+    /// # Errors
+    /// If a value cannot be read from the log, or there is no memory.
+    fn encode(&mut self, source: EventSource<'_>, batch_bytes: u64) -> Result<Event, ValueError>;
 
     /// The encoded length of a response.
     fn response_bytes(&self, response: Response<'_>) -> usize;

@@ -12,6 +12,7 @@
 //!     checked again after every change to users or roles.
 //! WATCH-2: progress is reported at a revision only after all events up to it were sent.
 //! WATCH-3: a stream that waits and has not been woken has nothing to send.
+//! WATCH-4: no other response comes between the fragments of one. etcd's Go client would drop them.
 //!
 //! Source: docs/spec/v3-api.md §2.7.
 
@@ -43,7 +44,7 @@ pub struct WatchStream {
     /// Always empty between calls; reused to save an allocation.
     notifications: Vec<Notification>,
     watchers: BTreeMap<i64, Watcher>,
-    /// See [`Self::memory_bytes`].
+    /// The approximate memory of its watchers, without their events, in bytes.
     memory_bytes: usize,
     queue: Queue,
     /// Where the search for a free watch id continues.
@@ -125,14 +126,24 @@ impl WatchStream {
         self.needs_ticks
     }
 
-    /// Whether a watcher is behind, and may hold events that it has not sent.
-    pub fn is_reading(&self) -> bool {
-        !self.queue.ids.is_empty()
+    /// The memory of the events that it keeps for its next step, in bytes.
+    pub fn event_bytes(&self) -> u64 {
+        self.first_watcher().map_or(0, |(_, watcher)| watcher.event_bytes())
     }
 
-    /// The approximate memory of its watchers, without their events, in bytes.
-    pub fn memory_bytes(&self) -> usize {
-        self.memory_bytes
+    /// The watcher that is served next.
+    fn first_watcher(&self) -> Option<(i64, &Watcher)> {
+        let (_, id) = self.queue.ids.first_key_value()?;
+        Some((*id, &self.watchers[id]))
+    }
+
+    /// The watcher whose further fragments the client awaits (WATCH-4).
+    fn fragmenting_watcher(&self) -> Option<i64> {
+        if planted!(InterleavesFragments) {
+            return None;
+        }
+        let (id, watcher) = self.first_watcher()?;
+        watcher.is_within_response().then_some(id)
     }
 
     /// Starts a round of progress notifications.
@@ -175,8 +186,11 @@ impl WatchStream {
         if may_report_progress {
             self.take_notifications(waker);
         }
-        self.notify_progress(store.revision(), output);
-        let had_request = self.handle_request(store, output);
+        let mut had_request = false;
+        if self.fragmenting_watcher().is_none() {
+            self.notify_progress(store.revision(), output);
+            had_request = self.handle_request(store, output);
+        }
         let budget = self.deliver(store, values, output)?;
         // WATCH-2: last, because the events above may have emptied the queue.
         self.respond_to_progress_request(store.revision(), output);
@@ -201,7 +215,7 @@ impl WatchStream {
         waker: &Waker,
         output: &mut impl Output,
     ) {
-        if !self.hubs.has_published_all() {
+        if !self.hubs.has_published_all() || self.fragmenting_watcher().is_some() {
             return;
         }
         // Afterwards, every watcher with unsent events is queued (HUBS-1, WATCH-2).
@@ -268,7 +282,7 @@ impl WatchStream {
         &mut self,
         options: &Create,
         store: &Store,
-        output: &impl Output,
+        output: &mut impl Output,
     ) -> Result<i64, CreateError> {
         if options.start_revision < 0 {
             return Err(CreateError::NegativeRevision);
@@ -288,6 +302,9 @@ impl WatchStream {
         // The store is locked, so no change falls between the registration and its revision.
         let registration = self.inbox.register(&options.range, id);
         let mut watcher = Watcher::new(options, registration, store.revision());
+        if !output.reserve_watchers(self.memory_bytes + watcher.memory_bytes()) {
+            return Err(CreateError::NoMemory);
+        }
         // An incomplete copy cancels the watcher when it first reads.
         if watcher.is_replaying || store.is_incomplete() {
             self.queue.push(id, &mut watcher);
@@ -316,6 +333,7 @@ impl WatchStream {
                 !self.watchers.is_empty() || self.memory_bytes == 0,
                 "only watchers count towards the memory"
             );
+            output.reserve_watchers(self.memory_bytes);
             send(output, id, header, reason);
         }
     }
@@ -327,16 +345,20 @@ impl WatchStream {
         values: &dyn Values,
         output: &mut impl Output,
     ) -> Result<usize, ValueError> {
-        // WATCH-1: a change of rights notifies all watchers, so the queue is not empty after one.
-        if !self.queue.ids.is_empty() && self.checked_rights != store.auth().rights_version() {
-            self.check_rights(store, output);
-        }
         let mut reading =
             Reading { store, values, output, limits: self.limits, budget: self.budget };
         // An error is returned only from a step that has sent no events, so that it can be
         // repeated.
         let mut has_served = false;
         while reading.budget > 0 && !self.is_full(reading.output) {
+            // WATCH-1: a change of rights notifies all watchers, so the queue is not empty after
+            //     one.
+            if !self.queue.ids.is_empty() && self.checked_rights != store.auth().rights_version() {
+                self.check_rights(store, reading.output);
+                if self.is_full(reading.output) {
+                    break;
+                }
+            }
             let Some((_, &id)) = self.queue.ids.first_key_value() else {
                 break;
             };
@@ -351,6 +373,10 @@ impl WatchStream {
                     let reason = Content::Compacted(revision);
                     self.cancel(id, Revision::ZERO, reason, reading.output);
                 }
+                Ok(Position::TooLarge) => {
+                    let reason = Content::TooLarge { revision: watcher.next };
+                    self.cancel(id, Revision::ZERO, reason, reading.output);
+                }
                 // Send the events of the other watchers. This one is the first next time.
                 Err(_) if has_served => break,
                 Err(error) => return Err(error),
@@ -362,18 +388,22 @@ impl WatchStream {
 
     /// Cancels the watchers whose range the client may no longer read (WATCH-1).
     fn check_rights(&mut self, store: &Store, output: &mut impl Output) {
-        self.checked_rights = store.auth().rights_version();
-        if !store.auth().is_enabled() {
-            return;
-        }
         // A watch outlives its token, but not the permissions of its user.
-        let requester = output.identify(store.auth());
-        let requester = requester.as_ref().unwrap_or(&self.requester);
-        let denied = self.watchers.iter().filter_map(|(id, watcher)| {
-            let permission = store.permit_read(requester, &watcher.registration.range().to_range());
-            permission.is_err().then_some(*id)
-        });
-        for id in denied.collect::<Vec<_>>() {
+        let requester = output.identify(store.auth()).unwrap_or_else(|| self.requester.clone());
+        let is_denied = |watcher: &Watcher| {
+            let range = watcher.registration.range().to_range();
+            store.auth().is_enabled() && store.permit_read(&requester, &range).is_err()
+        };
+        if let Some(id) = self.fragmenting_watcher() {
+            // The others are checked after its last fragment (WATCH-4).
+            if !is_denied(&self.watchers[&id]) {
+                return;
+            }
+            self.cancel(id, store.revision(), Content::Denied, output);
+        }
+        self.checked_rights = store.auth().rights_version();
+        let denied = self.watchers.iter().filter(|(_, watcher)| is_denied(watcher));
+        for id in denied.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.cancel(id, store.revision(), Content::Denied, output);
         }
     }

@@ -3,6 +3,8 @@
 //! WATCHER-1: every matching event before `next` was sent, once and in order; none from `next` on.
 //! WATCHER-2: a client that resumes after the revision in the header of a response with events
 //!     misses no event. The fragments of a response count as one response.
+//! WATCHER-3: a watcher that accepts fragments holds about one of them. Any other holds the events
+//!     of a long revision only while there is memory for all of them.
 //!
 //! Source: docs/spec/v3-api.md §2.7.
 
@@ -13,7 +15,7 @@ use quorate_store::{Change, KeyKind, Revision, Store, ValueError, Values, prefet
 
 use crate::hub::Registration;
 use crate::limits::WatchLimits;
-use crate::messages::{Content, Create, Event, EventSource, Output, Response};
+use crate::messages::{Content, Create, Event, EventSource, Output, Response, Shortage};
 
 /// The approximate memory of a watcher without its keys, in bytes.
 const WATCHER_BYTES: usize = 512;
@@ -50,6 +52,8 @@ pub(crate) enum Position {
     Behind,
     /// It has read a part of a long revision, and holds its events.
     WithinRevision,
+    /// Its next response can never fit into the memory, so it must be cancelled.
+    TooLarge,
     /// Its next revision is gone, so it must be cancelled with this compact revision.
     Compacted(i64),
 }
@@ -69,6 +73,7 @@ pub(crate) struct Reading<'a, O> {
 struct EventBatch {
     events: Vec<Event>,
     bytes: usize,
+    memory_bytes: u64,
     /// Number of events whose revision was read completely.
     complete: usize,
     revisions: usize,
@@ -84,6 +89,12 @@ struct LongRevision {
     sub: u32,
     /// Whether the events in `batch` have their previous pairs.
     with_previous: bool,
+    /// The first change that was not sent in a fragment.
+    unsent_sub: u32,
+    /// Present after its events did not fit. They are then measured, and not kept.
+    measured_bytes: Option<u64>,
+    /// The memory that it needs at once, if that is known. It waits for all of it (WATCHER-3).
+    needed_bytes: u64,
 }
 
 impl Watcher {
@@ -114,7 +125,22 @@ impl Watcher {
         &mut self,
         reading: &mut Reading<'_, impl Output>,
     ) -> Result<Position, ValueError> {
-        self.send_events(reading).inspect_err(|_| self.prefetch(reading))
+        let position = self.send_events(reading);
+        if position.as_ref().is_err_and(|error| *error != ValueError::NoMemory) {
+            self.prefetch(reading);
+        }
+        position
+    }
+
+    /// The memory of the events that it holds, or has waited for, in bytes.
+    pub(crate) fn event_bytes(&self) -> u64 {
+        let long = self.long_revision.as_ref();
+        long.map_or(0, |long| long.needed_bytes.max(long.batch.memory_bytes))
+    }
+
+    /// Whether the client waits for further fragments of a response.
+    pub(crate) fn is_within_response(&self) -> bool {
+        self.long_revision.as_ref().is_some_and(|long| long.unsent_sub > 0)
     }
 
     /// Announces the values of the next events, so that they are loaded together.
@@ -127,9 +153,8 @@ impl Watcher {
             }
             None => &mut store.changes_for(self.registration.range().bounds(), self.next, &mut 0).0,
         };
-        let is_sent =
-            |change: &Change<'_>| self.watches(*change) && self.passes_filter(*change, store);
-        let changes = changes.take(reading.limits.changes).filter(is_sent);
+        let changes = changes.take(reading.limits.changes);
+        let changes = changes.filter(|change| self.sends(*change, store));
         let versions = |change: Change<'_>| {
             store.event_versions(change, self.sends_previous(change.revision, store))
         };
@@ -181,15 +206,23 @@ impl Watcher {
         reading: &mut Reading<'_, impl Output>,
     ) -> Result<Position, ValueError> {
         // After a compaction at this revision, some events would have previous pairs and some not.
+        // That cannot be helped if some were sent, and etcd also decides it for each event.
         let with_previous = self.sends_previous(self.next, reading.store);
-        if long.with_previous != with_previous {
+        if long.with_previous != with_previous && long.unsent_sub == 0 {
             *long = LongRevision { with_previous, ..LongRevision::default() };
         }
+        if long.measured_bytes.is_some() {
+            return Ok(self.measure(long, reading));
+        }
+        match reading.output.reserve(long.needed_bytes.max(long.batch.memory_bytes)) {
+            Ok(()) => {}
+            Err(Shortage::Temporary) => return Err(ValueError::NoMemory),
+            Err(Shortage::Permanent) => return Ok(Position::TooLarge),
+        }
         let revision = self.next;
-        let sub = long.sub;
         let earlier_events = long.batch.events.len();
-        let from = quorate_store::Position { revision, sub };
-        let changes = reading.store.changes_from(from);
+        let changes =
+            reading.store.changes_from(quorate_store::Position { revision, sub: long.sub });
         for change in changes.take_while(|change| change.revision == revision) {
             long.sub = change.sub;
             if reading.budget == 0 {
@@ -199,18 +232,93 @@ impl Watcher {
                 return Ok(Position::WithinRevision);
             }
             reading.budget = reading.budget.saturating_sub(1);
-            match self.event(change, reading) {
-                Ok(event) => long.batch.extend(event),
+            let event = match self.event(change, &long.batch, reading) {
+                Ok(Some(event)) => event,
+                Ok(None) => continue,
+                Err(ValueError::NoMemory) => return Ok(self.give_up_memory(long, change, reading)),
                 Err(error) if long.batch.events.len() == earlier_events => return Err(error),
                 // A step that succeeds frees its loaded values. The next one reports the error.
                 Err(_) => return Ok(Position::WithinRevision),
+            };
+            // Only this event shows that the earlier ones are not the last fragment.
+            let has_sent = self.fragment && self.send_full_fragment(long, &event, reading);
+            long.batch.extend(Some(event));
+            if has_sent {
+                long.sub += 1;
+                return Ok(Position::WithinRevision);
             }
-            reading.output.set_unsent_bytes(long.batch.bytes);
         }
         long.batch.end_revision(revision);
         self.send(&mut long.batch, reading);
         self.next = revision.next();
         Ok(Position::Behind)
+    }
+
+    /// Sends the events that were read as a fragment, if `next` does not fit into it. Returns
+    /// whether it has.
+    fn send_full_fragment(
+        &self,
+        long: &mut LongRevision,
+        next: &Event,
+        reading: &mut Reading<'_, impl Output>,
+    ) -> bool {
+        let response = |events| Response {
+            watch_id: self.registration.watcher(),
+            revision: self.next,
+            content: Content::Events { events, is_fragment: true },
+        };
+        let bytes = reading.output.response_bytes(response(&[])) + long.batch.bytes;
+        if long.batch.events.is_empty() || bytes + next.bytes.len() < reading.limits.fragment_bytes
+        {
+            return false;
+        }
+        reading.output.send(response(&long.batch.events));
+        long.batch = EventBatch::default();
+        long.unsent_sub = long.sub;
+        long.needed_bytes = 0;
+        true
+    }
+
+    /// Drops the unsent events of a long revision, after that of `change` did not fit. A watcher
+    /// that waited with them could keep others from finishing, and they could keep it.
+    fn give_up_memory(
+        &self,
+        long: &mut LongRevision,
+        change: Change<'_>,
+        reading: &Reading<'_, impl Output>,
+    ) -> Position {
+        let batch = std::mem::take(&mut long.batch);
+        if self.fragment {
+            let event_bytes = reading.output.memory_bytes(self.source(change, reading));
+            // With room to spare, so that it need not begin again for each further event.
+            long.needed_bytes = batch.memory_bytes + batch.memory_bytes / 2 + event_bytes;
+            long.sub = long.unsent_sub;
+        } else {
+            long.measured_bytes = Some(batch.memory_bytes);
+        }
+        Position::WithinRevision
+    }
+
+    /// Adds up the memory for the rest of a long revision. At its end, the revision begins again.
+    fn measure(&self, long: &mut LongRevision, reading: &mut Reading<'_, impl Output>) -> Position {
+        let revision = self.next;
+        let mut bytes = long.measured_bytes.take().unwrap_or(0);
+        let changes =
+            reading.store.changes_from(quorate_store::Position { revision, sub: long.sub });
+        for change in changes.take_while(|change| change.revision == revision) {
+            if reading.budget == 0 {
+                long.sub = change.sub;
+                long.measured_bytes = Some(bytes);
+                return Position::WithinRevision;
+            }
+            reading.budget -= 1;
+            if self.sends(change, reading.store) {
+                bytes += reading.output.memory_bytes(self.source(change, reading));
+            }
+        }
+        long.sub = 0;
+        long.needed_bytes = bytes;
+        Position::WithinRevision
     }
 
     /// Adds the events of complete revisions to `batch`. Returns the first revision that it left
@@ -241,17 +349,22 @@ impl Watcher {
             if must_yield || (is_full && self.watches(change)) {
                 return Ok(Some(revision));
             }
-            if examined == reading.limits.changes {
+            // A revision that needs fragments is not held whole (WATCHER-3).
+            let is_long = batch.bytes / 2 >= reading.limits.fragment_bytes;
+            let needs_fragments = self.fragment && is_long && batch.events.len() > batch.complete;
+            if examined == reading.limits.changes || needs_fragments {
                 batch.events.truncate(batch.complete);
                 self.long_revision = Some(Box::default());
                 return Ok(Some(revision));
             }
             examined += 1;
             reading.budget = reading.budget.saturating_sub(1);
-            match self.event(change, reading) {
+            match self.event(change, batch, reading) {
                 Ok(event) => batch.extend(event),
                 // Otherwise, each attempt would need all earlier values of the revision again.
-                Err(_) if batch.events.len() > batch.complete => {
+                Err(error)
+                    if error == ValueError::NoMemory || batch.events.len() > batch.complete =>
+                {
                     batch.events.truncate(batch.complete);
                     self.long_revision = Some(Box::default());
                     return Ok(Some(revision));
@@ -260,7 +373,6 @@ impl Watcher {
                 // Send the earlier revisions first. The next attempt reports the error.
                 Err(_) => return Ok(Some(revision)),
             }
-            reading.output.set_unsent_bytes(batch.bytes);
         }
         batch.end_revision(revision);
         Ok(None)
@@ -296,23 +408,32 @@ impl Watcher {
         self.prev_kv && revision.previous() >= store.oldest()
     }
 
-    /// Returns the event of a change, or `None` if the client does not want it.
+    fn sends(&self, change: Change<'_>, store: &Store) -> bool {
+        self.watches(change) && self.passes_filter(change, store)
+    }
+
+    fn source<'a>(
+        &self,
+        change: Change<'a>,
+        reading: &Reading<'a, impl Output>,
+    ) -> EventSource<'a> {
+        let with_previous = self.sends_previous(change.revision, reading.store);
+        EventSource { change, with_previous, store: reading.store, values: reading.values }
+    }
+
+    /// Returns the event of a change, or `None` if the client does not want it. It is for `batch`.
     fn event(
         &self,
         change: Change<'_>,
-        reading: &Reading<'_, impl Output>,
+        batch: &EventBatch,
+        reading: &mut Reading<'_, impl Output>,
     ) -> Result<Option<Event>, ValueError> {
         // Before it is encoded: no limit counts the bytes of an event that is not sent.
-        if !self.watches(change) || !self.passes_filter(change, reading.store) {
+        if !self.sends(change, reading.store) {
             return Ok(None);
         }
-        let event = reading.output.encode(EventSource {
-            change,
-            with_previous: self.sends_previous(change.revision, reading.store),
-            store: reading.store,
-            values: reading.values,
-        })?;
-        Ok(Some(event))
+        let source = self.source(change, reading);
+        reading.output.encode(source, batch.memory_bytes).map(Some)
     }
 
     /// Sends the events of `batch` as one response, in fragments if requested and necessary.
@@ -346,6 +467,7 @@ impl Watcher {
         batch.events.clear();
         // The header stays: `collect` sees from it that earlier revisions had events.
         batch.bytes = 0;
+        batch.memory_bytes = 0;
         batch.complete = 0;
         batch.revisions = 0;
     }
@@ -358,8 +480,11 @@ impl Watcher {
 
 impl EventBatch {
     fn extend(&mut self, event: Option<Event>) {
-        self.bytes += event.as_ref().map_or(0, |event| event.bytes.len());
-        self.events.extend(event);
+        if let Some(event) = event {
+            self.bytes += event.bytes.len();
+            self.memory_bytes += event.memory_bytes;
+            self.events.push(event);
+        }
     }
 
     fn end_revision(&mut self, revision: Revision) {

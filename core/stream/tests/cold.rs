@@ -55,12 +55,12 @@ impl Output for Counter {
         Some(Requester::Anonymous)
     }
 
-    fn encode(&self, source: EventSource<'_>) -> Result<Event, ValueError> {
+    fn encode(&mut self, source: EventSource<'_>, _: u64) -> Result<Event, ValueError> {
         self.encoded.set(self.encoded.get() + 1);
         for version in source.store.event_versions(source.change, source.with_previous) {
             version.read(source.change.key, source.values)?;
         }
-        Ok(Event { bytes: "event".into() })
+        Ok(Event { bytes: "event".into(), memory_bytes: 0 })
     }
 
     fn response_bytes(&self, _: Response<'_>) -> usize {

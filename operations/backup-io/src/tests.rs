@@ -44,16 +44,16 @@ fn get(repository: &Repository, name: &str) -> Result<Bytes, BackupError> {
 fn an_object_that_was_forged_without_the_key_is_reported_as_tampering() {
     let directory = TempDir::new().unwrap();
     let repository = open(&directory, Some("a"));
-    put(&open(&directory, None), "plain", b"forged");
-    put(&repository, "altered", b"secret");
-    let path = directory.path().join("altered");
+    put(&open(&directory, None), "log/1", b"forged");
+    put(&repository, "log/2", b"secret");
+    let path = directory.path().join("log/2");
     let mut stored = fs::read(&path).unwrap();
     // Change the last byte before the checksum, which anyone can compute again.
     stored.truncate(stored.len() - 4);
     *stored.last_mut().unwrap() ^= 1;
-    stored.extend(crate::envelope::checksum(&[b"altered", &stored]));
+    stored.extend(crate::envelope::checksum(&[b"log/2", &stored]));
     fs::write(&path, stored).unwrap();
-    for name in ["plain", "altered"] {
+    for name in ["log/1", "log/2"] {
         let error = get(&repository, name).unwrap_err().to_string();
         assert!(error.contains("tampered with") && !error.contains("omit"), "{error}");
     }

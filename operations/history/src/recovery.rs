@@ -27,6 +27,8 @@ use crate::source::{Moment, Source};
 
 /// Maximum size of the collected keys and values, and of the manifests, in bytes.
 const MAX_BYTES: usize = 64 << 20;
+/// The memory for each of those bytes: the values, and the manifests while their buffer doubles.
+const MEMORY_FACTOR: usize = 4;
 /// The number of versions that are searched for one that is not terminating.
 pub const MAX_VERSIONS: usize = 64;
 /// The start of a scan that reports the compacted revisions as a gap.
@@ -34,8 +36,13 @@ const ALL_HISTORY: Moment = Moment::Revision(Revision::ZERO);
 
 /// The selected objects exceed 64 MiB.
 #[derive(Debug, Eq, PartialEq, thiserror::Error)]
-#[error("the selected objects exceed 64 MiB: narrow the selection by namespace, prefix or --since")]
-pub struct TooLarge;
+#[error(
+    "the selected objects exceed {} MiB: narrow the selection by namespace, prefix or --since",
+    .max_bytes >> 20
+)]
+pub struct TooLarge {
+    max_bytes: usize,
+}
 
 /// The version of an object that would be printed.
 #[derive(Debug)]
@@ -86,6 +93,8 @@ pub struct Recovery {
     terminating: BTreeMap<Bytes, Revision>,
     gaps: Vec<Gap>,
     bytes: usize,
+    /// A lower limit than [`MAX_BYTES`].
+    memory_limit: Option<usize>,
 }
 
 impl Recovery {
@@ -97,7 +106,20 @@ impl Recovery {
         Self::with_query(request, Query::default())
     }
 
-    /// The same, with a selection in kubectl's words.
+    /// Lowers its limits so that it takes at most about `bytes`, with its encoded response.
+    #[must_use]
+    pub fn with_memory(mut self, bytes: u64) -> Self {
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        self.memory_limit = Some(bytes / MEMORY_FACTOR);
+        self
+    }
+
+    fn check_size(&self, bytes: usize) -> Result<(), TooLarge> {
+        let max_bytes = MAX_BYTES.min(self.memory_limit.unwrap_or(MAX_BYTES));
+        if bytes > max_bytes { Err(TooLarge { max_bytes }) } else { Ok(()) }
+    }
+
+    /// As [`Self::new`], with a selection in kubectl's words.
     ///
     /// # Errors
     /// [`InvalidSelection`].
@@ -256,9 +278,7 @@ impl Recovery {
             self.gaps.extend(batch.gap);
             batch.writes.iter().for_each(|write| self.follow(write));
         }
-        if self.bytes + self.cascade.bytes > MAX_BYTES {
-            return Err(TooLarge);
-        }
+        self.check_size(self.bytes + self.cascade.bytes)?;
         Ok(batch.has_more)
     }
 

@@ -381,7 +381,8 @@ fn a_recovery_spans_many_steps_and_is_refused_beyond_its_limit() {
     let large = format!("k8s:enc:{}", "a".repeat(1 << 20));
     (0..200).for_each(|number| _ = cluster.put(&key(number), &large));
     cluster.delete("/registry/");
-    assert_eq!(cluster.try_recover(&shop()), Err(TooLarge));
+    let error = cluster.try_recover(&shop()).expect_err("too large");
+    assert!(error.to_string().contains("narrow the selection"), "{error}");
 }
 
 #[test]

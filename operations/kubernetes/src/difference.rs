@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde_json::Value;
 
-use crate::error::{Error, MAX_TEXT_BYTES};
+use crate::error::{Error, max_text_bytes};
 use crate::yaml;
 
 /// The fields that identify an item of a list, as Kubernetes' merge keys do. The first one that is
@@ -61,7 +61,7 @@ impl Comparison {
         let [before, after] = pair.map(|value| value.filter(is_leaf).map(yaml::scalar));
         if before != after {
             self.bytes += self.path.len();
-            if self.bytes > MAX_TEXT_BYTES {
+            if self.bytes > max_text_bytes() {
                 return Err(Error::TooLarge);
             }
             let path = self.path.trim_start_matches('.').to_owned();

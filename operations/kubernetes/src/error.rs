@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 /// Maximum number of items in a value. Each takes about 200 bytes, from as little as one stored.
-pub(crate) const MAX_ITEMS: usize = 1 << 18;
+const MAX_ITEMS: usize = 1 << 18;
 /// An object or a list counts as this many further items.
 const CONTAINER_ITEMS: usize = 2;
 /// Maximum size of a value, in bytes. Kubernetes writes at most 1.5 MiB by default.
@@ -11,7 +11,30 @@ pub(crate) const MAX_VALUE_BYTES: usize = 4 << 20;
 /// Maximum number of nested objects and lists. JSON's parser has the same limit.
 pub(crate) const MAX_DEPTH: usize = 127;
 /// Maximum size of the text for one object, in bytes. Indentation and paths multiply the input.
-pub(crate) const MAX_TEXT_BYTES: usize = 32 << 20;
+const MAX_TEXT_BYTES: usize = 32 << 20;
+/// The memory for each item and for each byte of text, in bytes. A comparison has two objects and a
+/// copy of each, and a text doubles as it grows.
+const ITEM_MEMORY_BYTES: usize = 1_200;
+const TEXT_MEMORY_BYTES: usize = 10;
+
+thread_local!(static MEMORY_BYTES: Cell<usize> = const { Cell::new(usize::MAX) });
+
+/// Runs `work` with limits under which showing or comparing objects takes at most about `bytes`.
+/// Beyond them, an object is [`Error::TooLarge`].
+pub fn with_memory<T>(bytes: u64, work: impl FnOnce() -> T) -> T {
+    let previous = MEMORY_BYTES.replace(usize::try_from(bytes).unwrap_or(usize::MAX));
+    let result = work();
+    MEMORY_BYTES.set(previous);
+    result
+}
+
+pub(crate) fn max_items() -> usize {
+    MAX_ITEMS.min(MEMORY_BYTES.get() / ITEM_MEMORY_BYTES)
+}
+
+pub(crate) fn max_text_bytes() -> usize {
+    MAX_TEXT_BYTES.min(MEMORY_BYTES.get() / TEXT_MEMORY_BYTES)
+}
 
 /// A value is from Kubernetes, but cannot be shown.
 #[derive(Debug, Eq, PartialEq, thiserror::Error)]
@@ -35,7 +58,8 @@ pub enum Error {
     /// It has more than 127 levels.
     #[error("nested more than {MAX_DEPTH} levels deep")]
     TooDeep,
-    /// It has over 4 MiB or about 260,000 items, or its text would have over 32 MiB.
+    /// It has over 4 MiB or about 260,000 items, or its text would have over 32 MiB. These limits
+    /// are lower within [`with_memory`].
     #[error("too large to decode")]
     TooLarge,
 }
@@ -56,7 +80,7 @@ pub(crate) struct Depth<'a> {
 impl Depth<'_> {
     /// Runs `decode` for one value.
     pub(crate) fn top<T>(decode: impl FnOnce(Depth<'_>) -> T) -> T {
-        decode(Depth { level: 0, left: &Cell::new(MAX_ITEMS) })
+        decode(Depth { level: 0, left: &Cell::new(max_items()) })
     }
 
     /// Counts an object or list, and returns the depth of its children.

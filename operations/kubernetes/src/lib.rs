@@ -40,7 +40,7 @@ mod yaml;
 
 pub use apply::{ApiError, ApiErrorKind, ApiRequest, ApiServer, Blueprint, Plan, is_other_cluster};
 pub use difference::Change;
-pub use error::Error;
+pub use error::{Error, with_memory};
 pub use key::{DEFAULT_ROOT, ObjectKey};
 pub use labels::{InvalidSelector, LabelSelector};
 pub use manifest::{Manifest, Omission};

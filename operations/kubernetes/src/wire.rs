@@ -2,7 +2,7 @@
 //!
 //! Source: protobuf's encoding guide. Kubernetes has no groups, so they count as damage.
 
-use crate::error::{Error, MAX_ITEMS};
+use crate::error::{Error, max_items};
 
 /// The content of one field.
 #[derive(Clone, Copy)]
@@ -17,7 +17,7 @@ pub(crate) enum Content<'a> {
 pub(crate) fn fields(mut rest: &[u8]) -> Result<Vec<(u64, Content<'_>)>, Error> {
     let mut fields = Vec::new();
     while !rest.is_empty() {
-        if fields.len() == MAX_ITEMS {
+        if fields.len() >= max_items() {
             return Err(Error::TooLarge);
         }
         let tag = varint(&mut rest)?;

@@ -5,7 +5,7 @@
 
 use serde_json::Value;
 
-use crate::error::{Error, MAX_TEXT_BYTES};
+use crate::error::{Error, max_text_bytes};
 
 /// A longer key must follow `? `, and parsers refuse it otherwise beyond 1,024 characters.
 const MAX_SIMPLE_KEY_BYTES: usize = 128;
@@ -62,7 +62,7 @@ fn write_entry(out: &mut String, key: &str, value: &Value, indent: usize) -> Res
 
 /// Indents, unless the line has begun with the dash of a list.
 fn begin_line(out: &mut String, indent: usize) -> Result<(), Error> {
-    if out.len() > MAX_TEXT_BYTES {
+    if out.len() > max_text_bytes() {
         return Err(Error::TooLarge);
     }
     if out.ends_with('\n') {

@@ -6,9 +6,13 @@ mod health;
 mod metrics;
 mod process;
 
+use std::sync::Arc;
+
 use axum_core::body::Body;
 use http::{Method, Request, Response, StatusCode};
 use quorate_node::Node;
+
+pub(crate) use metrics::Renderer;
 
 use crate::Config;
 use crate::version::{API_VERSION, CLUSTER_VERSION};
@@ -19,6 +23,7 @@ use crate::web::{RequestLine, method_not_allowed, not_found};
 pub(crate) async fn respond(
     node: &Node,
     config: &Config,
+    renderer: &Arc<Renderer>,
     path: &[u8],
     request: &mut Request<Body>,
 ) -> Response<Body> {
@@ -27,14 +32,18 @@ pub(crate) async fn respond(
         b"/diagnosis" => diagnosis::respond(node, request.method()).await,
         b"/debug/vars" => debug::vars(node, request).await,
         b"/config/local/log" => debug::log_level(node, config.set_log_level, request).await,
-        _ => monitor(node, RequestLine::of(request, path)).await,
+        _ => monitor(node, renderer, RequestLine::of(request, path)).await,
     }
 }
 
 /// Serves the monitoring endpoints, which are all that a metrics port serves.
-pub(crate) async fn monitor(node: &Node, line: RequestLine<'_>) -> Response<Body> {
+pub(crate) async fn monitor(
+    node: &Node,
+    renderer: &Arc<Renderer>,
+    line: RequestLine<'_>,
+) -> Response<Body> {
     match line.path {
-        b"/metrics" => metrics::respond(node).await,
+        b"/metrics" => metrics::respond(node, renderer).await,
         b"/health" => health::health(node, line).await,
         path if path.starts_with(b"/livez") || path.starts_with(b"/readyz") => {
             health::probe(node, line).await

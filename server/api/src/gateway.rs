@@ -30,8 +30,6 @@ use futures_util::{Stream, StreamExt, stream};
 use http::header::{HeaderName, HeaderValue};
 use http::{HeaderMap, Request, Response, StatusCode};
 #[cfg(fuzzing)]
-use prost::Message;
-#[cfg(fuzzing)]
 use prost_reflect::DynamicMessage;
 use prost_reflect::MessageDescriptor;
 use quorate_proto::Reason;
@@ -45,6 +43,7 @@ use crate::web::response::json_only;
 use crate::web::with_reason;
 use call::Replies;
 use encode::{encode, error, line};
+use quorate_net::memory;
 use quorate_net::tls::ClientCertificate;
 use requests::Requests;
 #[cfg(fuzzing)]
@@ -90,6 +89,11 @@ pub(crate) fn serves(path: &[u8]) -> bool {
     strip_prefix(path).is_some()
 }
 
+/// The method at a path.
+pub(crate) fn method(path: &[u8]) -> Option<Method> {
+    route(path).map(|route| route.method)
+}
+
 /// Whether a path names a method that only reads.
 pub(crate) fn only_reads(path: &str) -> bool {
     route(path.as_bytes()).is_some_and(|route| Policy::of(route.method).effect == Effect::Read)
@@ -107,13 +111,13 @@ pub(crate) fn fuzz(pick: u8, piece: u8, text: &[u8]) {
         match reader.next(ended) {
             Err(_) | Ok(Next::End) => return,
             Ok(Next::More) => match pieces.next() {
-                Some(piece) => reader.push(piece),
+                Some(piece) => reader.push(piece, usize::MAX).expect("there is no pool"),
                 None => ended = true,
             },
             Ok(Next::Value(value)) => {
-                if let Ok(message) = decode::message(&value, method.input()) {
-                    DynamicMessage::decode(method.input(), &*message.encode_to_vec())
-                        .expect("a message");
+                if let Ok(message) = decode::message(&value, &method.input(), usize::MAX) {
+                    let message = &message[crate::grpc::PREFIX_BYTES..];
+                    DynamicMessage::decode(method.input(), message).expect("a message");
                 }
             }
         }
@@ -145,6 +149,7 @@ impl Gateway {
         if *request.method() != http::Method::POST {
             return refused(&Status::unimplemented("Method Not Allowed"));
         }
+        memory::expect_conversion();
         let is_change = source == Source::ConsoleChange;
         // As in etcd, a certificate names no user in the gateway, but it does in the console.
         let certificate = if source == Source::Gateway { None } else { request.extensions().get() };
@@ -183,8 +188,8 @@ impl Call<'_> {
         let first = replies.part().await?.ok_or_else(empty)?;
         // The call's status follows its message, and determines the HTTP status.
         let body = match replies.part().await? {
-            None => Body::from(encode(self.route.output.clone(), first)?),
-            Some(second) => long::body([first, second], replies, self.route.output.clone()),
+            None => Body::from(encode(&self.route.output, &first)),
+            Some(second) => long::body([first, second], replies, &self.route.output),
         };
         Ok(json_only(StatusCode::OK, body))
     }
@@ -221,7 +226,7 @@ impl Call<'_> {
         };
         let replies = stream::iter(first).chain(replies);
         let output = self.route.output.clone();
-        let lines = replies.map(move |reply| Ok::<_, Infallible>(line(&output, reply)));
+        let lines = replies.map(move |reply| Ok::<_, Infallible>(line(&output, reply.as_deref())));
         let response = json_only(status, Body::from_stream(lines));
         Ok(with_reason(response, reason))
     }
@@ -242,7 +247,7 @@ impl Call<'_> {
         let caller = caller(header, self.certificate.as_ref());
         let body = std::mem::take(self.request.body_mut());
         let Route { method, input, .. } = self.route;
-        Requests::new(self.api.clone(), *method, input.clone(), caller, body)
+        Requests::new(self.api.clone(), *method, input, caller, body)
     }
 
     /// The single message of a request, framed for gRPC.

@@ -11,6 +11,8 @@ mod access;
 mod admission;
 mod audit;
 mod cluster;
+mod decoder;
+mod descriptors;
 pub(crate) mod encode;
 mod event;
 mod hash;
@@ -33,46 +35,34 @@ mod service;
 mod snapshot;
 pub mod status;
 pub(crate) mod unary;
-mod users;
+pub(crate) mod users;
 mod watch;
+pub(crate) mod wire;
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use prost_reflect::{DescriptorPool, MethodDescriptor};
 use quorate_proto::etcdserverpb::ResponseHeader;
-use quorate_proto::method::{InspectMethod, Method};
+use quorate_proto::method::InspectMethod;
 use quorate_store::{Operation, Outcome, Reply, Requester, Revision, Store};
-use tokio::sync::Semaphore;
 use tonic::Status;
 
 use crate::audit::Source;
-use crate::decoder::Decoder;
 use quorate_node::{Node, RangeLimits, Unavailable};
 
 pub(crate) use admission::caller;
+pub use decoder::Decoder;
+pub(crate) use descriptors::descriptor;
 pub use encode::count;
 pub(crate) use maintenance::EMPTY_BYTES;
+pub(crate) use messages::input_purpose;
 pub(crate) use policy::Effect;
 pub use policy::{Permission, Policy};
 pub(crate) use service::Payload;
 pub(crate) use unary::PREFIX_BYTES;
 pub use unary::{decode, framed};
-
-/// The descriptors of all services and messages.
-static DESCRIPTOR_POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
-    DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("the build wrote these descriptors")
-});
-
-/// Returns the descriptor of a method, which has those of its request and response.
-pub(crate) fn descriptor(method: Method) -> MethodDescriptor {
-    let service = DESCRIPTOR_POOL.get_service_by_name(method.service());
-    let service = service.expect("the services are generated from these descriptors");
-    let found = service.methods().find(|candidate| candidate.name() == method.name());
-    found.expect("the methods are generated from these descriptors")
-}
 
 /// Executes a call of the Inspect service, which has passed the checks of its [`Policy`]. Gets the
 /// request without its prefix, and returns the [`framed`] response.
@@ -101,11 +91,6 @@ pub struct Api {
 }
 
 impl Api {
-    /// The permits of the calls that collect their response in several steps.
-    pub fn collecting(&self) -> &Semaphore {
-        &self.resources.collecting
-    }
-
     /// The queue of the calls that decode values.
     pub fn decoder(&self) -> &Decoder {
         &self.resources.decoder

@@ -13,7 +13,6 @@ mod admin;
 mod audit;
 mod config;
 mod console;
-pub mod decoder;
 #[cfg(fuzzing)]
 pub mod fuzz;
 mod gateway;

@@ -28,6 +28,7 @@ use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_TYPE, ORIGIN};
 use http::{Request, Response, StatusCode, Version};
 use quorate_net::limits::Role;
+use quorate_net::memory::Purpose;
 use quorate_net::tls::ClientCertificate;
 use quorate_net::websocket;
 use quorate_net::{CallResponse, ClientThreads, Handler, Listener, Parsed, Port};
@@ -39,7 +40,7 @@ use tonic::Status;
 
 use crate::audit::Source;
 use crate::gateway::Gateway;
-use crate::grpc::{Effect, Payload, Policy};
+use crate::grpc::Payload;
 use crate::web::{self, RequestLine, path};
 use crate::{Config, admin, console, gateway, grpc, origin, v2};
 use fast_path::FastRequest;
@@ -51,12 +52,13 @@ pub struct Router {
     config: Config,
     grpc: grpc::Api,
     gateway: Gateway,
+    metrics: Arc<admin::Renderer>,
 }
 
 impl Router {
     /// Creates the router of a port with this role.
     pub fn new(role: Role, config: Config, grpc: grpc::Api) -> Self {
-        Self { role, config, gateway: Gateway::new(grpc.clone()), grpc }
+        Self { role, config, gateway: Gateway::new(grpc.clone()), grpc, metrics: Arc::default() }
     }
 
     /// Whether a request is a gRPC call that no web page has sent, and so skips [`origin::check`].
@@ -99,7 +101,7 @@ impl Router {
             Role::Metrics if is_grpc(&request) => wrong_port("metrics"),
             Role::Metrics => {
                 let line = RequestLine::of(&request, request.uri().path().as_bytes());
-                admin::monitor(node, line).await
+                admin::monitor(node, &self.metrics, line).await
             }
         };
         if let Some(allowed_origin) = allowed_origin {
@@ -136,7 +138,7 @@ impl Router {
                 self.gateway.upgrade(path, request, &self.config.cors).await
             }
             Route::Gateway => self.gateway.respond(path, request, Source::Gateway).await,
-            Route::Admin => admin::respond(node, &self.config, path, request).await,
+            Route::Admin => admin::respond(node, &self.config, &self.metrics, path, request).await,
         }
     }
 }
@@ -177,8 +179,9 @@ impl Handler for Router {
         }
     }
 
-    fn is_write(method: UnaryMethod) -> bool {
-        Policy::of(Method::Unary(method)).effect == Effect::Write
+    fn input_purpose(path: &[u8]) -> Purpose {
+        let method = std::str::from_utf8(path).ok().and_then(Method::find);
+        method.or_else(|| gateway::method(path)).map_or(Purpose::Input, grpc::input_purpose)
     }
 
     fn call(

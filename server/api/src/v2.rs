@@ -23,6 +23,7 @@ pub(crate) mod response;
 mod stats;
 pub(crate) mod trace;
 mod users;
+mod values;
 mod watch;
 
 use axum_core::body::Body;

@@ -13,13 +13,14 @@
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::grpc::Api;
 use quorate_backup::{Ancestor, BackupError, FullCopy, KeyFile, Owner, RecoveryTarget, Repository};
-use quorate_backup_io::{Location, ScratchDisk};
+use quorate_backup_io::{Location, ReserveMemory, ScratchDisk};
 use quorate_history::{Archive, ArchivedState, Moment, Visitor, backup_flags};
-use quorate_net::redact;
+use quorate_net::{memory, redact};
 use quorate_node::MemoryBudget;
 use quorate_node::disk::{Disk as _, FsDisk};
 use quorate_proto::shell::quote;
@@ -126,12 +127,13 @@ impl BackupAccess {
         let turn = timeout(STALL_TIMEOUT, TURN.acquire()).await.map_err(|_| SearchError::Busy)?;
         // `None` only shows that the thread makes progress.
         let (sender, mut receiver) = mpsc::channel(1);
+        let reserve = object_memory();
         // Not a thread of the runtime, which would delay a shutdown.
         std::thread::spawn(move || {
             let progress = sender.clone();
             // A full channel only means that the call is busy.
             let is_needed = move || progress.try_send(None).is_ok() || !progress.is_closed();
-            let result = self.open(command, is_needed).and_then(work);
+            let result = self.open(command, reserve, is_needed).and_then(work);
             // Release the turn first: the final send blocks until the call reads it.
             drop(turn);
             let _ = sender.blocking_send(Some(result));
@@ -149,6 +151,7 @@ impl BackupAccess {
     fn open(
         self,
         command: &str,
+        reserve: ReserveMemory,
         is_needed: impl Fn() -> bool + 'static,
     ) -> Result<BackupReader, BackupError> {
         let flags = self.flags().iter().map(|flag| format!(" {}", quote(flag))).collect::<String>();
@@ -159,7 +162,7 @@ impl BackupAccess {
         let is_needed = Rc::new(is_needed);
         let is_download_needed = is_needed.clone();
         // Abort the replay before it exhausts memory or disk space (LOOKBACK-1).
-        let location = self.location.open()?.observed(move |download| {
+        let location = self.location.open_reserving(reserve)?.observed(move |download| {
             if !is_download_needed() {
                 Err(BackupError::Abandoned)
             } else if download.bytes > 0 && quorate_os::anonymous_bytes() > Some(max_bytes) {
@@ -192,6 +195,12 @@ impl ScratchSpace {
     pub(crate) fn is_used_up(&self) -> bool {
         self.disk.free_bytes().is_some_and(|free| free < self.min_free_bytes)
     }
+}
+
+/// Reserves the objects that a thread reads for the client of this task.
+pub(crate) fn object_memory() -> ReserveMemory {
+    let reserve = memory::blocking_reserve();
+    Arc::new(move |bytes| Some(Box::new(reserve(bytes).ok()?)))
 }
 
 fn has_reached(archive: &Archive<ScratchDisk>, moment: Moment) -> bool {

@@ -1,16 +1,19 @@
 //! Lists and verifies the backups for clients, which need neither the credentials of the repository
 //! nor its key.
 
+use quorate_api::grpc::status;
 use quorate_backup::{BackupError, Owner, Point};
-use quorate_backup_io::Location;
-use quorate_net::redact;
+use quorate_backup_io::{Location, ReserveMemory};
+use quorate_net::{memory, redact};
 use quorate_node::Node;
 use quorate_proto::inspect::{
     BackupCopy, BackupPeriod, BackupPeriodsResponse, BackupsRequest, BackupsResponse,
 };
+use quorate_store::Store;
 use tokio::sync::Semaphore;
 use tonic::Status;
 
+use crate::backup_search::object_memory;
 use crate::handlers::InspectApi;
 
 /// A trial restore needs as much memory as the member's own state, so requests take turns.
@@ -37,13 +40,19 @@ impl InspectApi<'_> {
         let turn = TURN.acquire().await;
         let node = self.api.node.clone();
         let owner = node.backups().owner().await;
+        if request.verify {
+            let state_bytes = self.api.view(Store::memory_bytes).await;
+            memory::reserve(state_bytes).await.map_err(status::no_memory)?;
+        }
+        let reservations = memory::keep();
+        let reserve = object_memory();
         let (sender, receiver) = tokio::sync::oneshot::channel();
         // Not a thread of the runtime, which would delay a shutdown.
         std::thread::spawn(move || {
             // The client may have disconnected.
-            let _ = sender.send(read(&node, &config.location, &owner, request.verify));
-            // The thread holds the permit, because it keeps running if the call is canceled.
-            drop(turn);
+            let _ = sender.send(read(&node, &config.location, &owner, request.verify, reserve));
+            // The thread holds these, because it keeps running if the call is canceled.
+            drop((turn, reservations));
         });
         let response = receiver.await;
         let response = response.map_err(|_| Status::internal("the backup thread panicked"))?;
@@ -58,12 +67,13 @@ fn read(
     location: &Location,
     owner: &Owner,
     verify: bool,
+    reserve: ReserveMemory,
 ) -> Result<BackupsResponse, BackupError> {
     let (catalog, restored_revision, problems) = if verify {
-        let verified = node.backups().verify_backup(location, owner)?;
+        let verified = node.backups().verify_backup(location, owner, reserve)?;
         (verified.catalog, verified.revision, verified.problems)
     } else {
-        (location.open()?.of_cluster(owner)?.catalog()?, 0, Vec::new())
+        (location.open_reserving(reserve)?.of_cluster(owner)?.catalog()?, 0, Vec::new())
     };
     let copies = catalog.copies.iter().map(|copy| BackupCopy {
         revision: copy.point.revision,

@@ -10,7 +10,6 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_api::decoder::Permit;
 use quorate_api::grpc::{framed, status};
 use quorate_backup::BackupError;
 use quorate_history::{Changes, Deletions, Moment, Recovery, Scan, Source};
@@ -119,7 +118,6 @@ impl InspectApi<'_> {
     ) -> Result<Bytes, Status> {
         let is_stale = !self.try_linearize().await?;
         self.api.permit_read(requester, &below(&request.prefix)).await?;
-        let permit = self.api.decoder().admit()?;
         let mut changes = Changes::new(&request);
         let mut has_more = true;
         while has_more {
@@ -127,7 +125,7 @@ impl InspectApi<'_> {
                 |store: &Store, values: &dyn Values| Ok(changes.read(Source::of(store, values))?);
             let batch = self.api.node.reader().read_in_turn(read).await;
             let batch = batch.map_err(status::read)?;
-            (has_more, changes) = permit.run(move || (changes.add(batch), changes)).await?;
+            (has_more, changes) = self.run_decoder(move || (changes.add(batch), changes)).await?;
         }
         let header = self.api.latest_header();
         Ok(framed(&ChangesResponse { header, is_stale, ..changes.take_page() }))
@@ -141,7 +139,6 @@ impl InspectApi<'_> {
     ) -> Result<Bytes, Status> {
         let is_stale = !self.try_linearize().await?;
         self.api.permit_read(requester, &Deletions::new(&request).range()).await?;
-        let permit = self.api.decoder().admit_recovery().await;
         let revision = self.api.revision();
         let begin = || {
             let mut deletions = Deletions::new(&request);
@@ -162,7 +159,8 @@ impl InspectApi<'_> {
             let read =
                 |store: &Store, values: &dyn Values| Ok(deletions.read(Source::of(store, values))?);
             let batch = self.api.node.reader().read_in_turn(read).await.map_err(status::read)?;
-            (has_more, deletions) = permit.run(move || (deletions.add(batch), deletions)).await?;
+            (has_more, deletions) =
+                self.run_decoder(move || (deletions.add(batch), deletions)).await?;
         }
         let is_failing = self.backup.as_ref().is_some_and(|backup| backup.is_failing);
         if is_failing || report.as_ref().is_some_and(|report| !report.problems.is_empty()) {
@@ -172,7 +170,8 @@ impl InspectApi<'_> {
         // one that is unreachable would not help.
         let flags =
             if is_unreachable { None } else { self.backup.as_ref().map(BackupAccess::flags) };
-        let response = permit.run(move || deletions.finish(&flags.unwrap_or_default())).await?;
+        let response =
+            self.run_decoder(move || deletions.finish(&flags.unwrap_or_default())).await?;
         Ok(framed(&DeletionsResponse {
             header: Some(self.api.header(revision)),
             is_stale,
@@ -188,10 +187,10 @@ impl InspectApi<'_> {
         request: RecoverRequest,
     ) -> Result<Bytes, Status> {
         let recovery = Recovery::new(&request);
-        let mut recovery = recovery.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let recovery = recovery.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let mut recovery = recovery.with_memory(self.memory_bytes);
         let is_stale = !self.try_linearize().await?;
         self.api.permit_read(requester, &recovery.range()).await?;
-        let permit = self.api.decoder().admit_recovery().await;
         let at = Moment::from_wire(request.at);
         let access = if request.with_backup { self.backup.clone() } else { None };
         let (recovery, revision, report) = match (at, access) {
@@ -211,16 +210,19 @@ impl InspectApi<'_> {
                 (recovery, self.api.revision(), Some(BackupSearch::default()))
             }
             _ => {
-                let begin = || Recovery::new(&request).expect("it was accepted above");
+                let begin = || {
+                    let recovery = Recovery::new(&request).expect("it was accepted above");
+                    recovery.with_memory(self.memory_bytes)
+                };
                 let with_backup = request.with_backup && at.is_none();
                 let Searched { search, report, .. } = self
                     .search_backup("recover", with_backup, begin, Recovery::scan, add_all)
                     .await?;
-                let (recovery, revision) = self.recover_from_store(search, at, &permit).await?;
+                let (recovery, revision) = self.recover_from_store(search, at).await?;
                 (recovery, revision, report)
             }
         };
-        let response = permit.run(move || recovery.finish()).await?;
+        let response = self.run_decoder(move || recovery.finish()).await?;
         Ok(framed(&RecoverResponse {
             header: Some(self.api.header(revision)),
             is_stale,
@@ -242,7 +244,6 @@ impl InspectApi<'_> {
         &self,
         mut recovery: Recovery,
         at: Option<Moment>,
-        permit: &Permit<'_>,
     ) -> Result<(Recovery, Revision), Status> {
         let reader = self.api.node.reader();
         // Resolve and pin under one lock, so that no compaction comes in between.
@@ -262,7 +263,8 @@ impl InspectApi<'_> {
                 |store: &Store, values: &dyn Values| recovery.read(Source::of(store, values));
             let batch = pinned.read_in_turn(read).await.map_err(unreadable)?;
             let has_more;
-            (has_more, recovery) = permit.run(move || (recovery.add(batch), recovery)).await?;
+            (has_more, recovery) =
+                self.run_decoder(move || (recovery.add(batch), recovery)).await?;
             if !has_more.map_err(too_large)? {
                 return Ok((recovery, pinned.revision()));
             }
@@ -292,43 +294,5 @@ fn unreadable(error: ReadError) -> Status {
         )),
         ReadError::Refused(refusal) => status::refused(refusal),
         ReadError::Value(error) => status::value(error),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use futures_util::stream::FuturesUnordered;
-    use futures_util::{FutureExt as _, StreamExt as _};
-    use quorate_api::decoder::MAX_CALLS;
-    use quorate_api::grpc::Api;
-    use quorate_embedded::{Member, block_on};
-    use tonic::Code;
-
-    use super::*;
-
-    /// DECODER-1.
-    #[test]
-    fn calls_of_changes_far_beyond_the_limit_are_refused_and_the_others_wait() {
-        block_on(async {
-            let member = Member::start().await;
-            let api = Api::new(member.node.clone(), Duration::from_secs(600));
-            let (release, released) = std::sync::mpsc::channel::<()>();
-            let permit = api.decoder().admit().unwrap();
-            assert!(permit.run(move || released.recv()).now_or_never().is_none());
-            drop(permit);
-
-            let inspect = InspectApi { api: &api, backup: None };
-            let call = |_| inspect.changes(&Requester::Anonymous, ChangesRequest::default());
-            let mut calls: FuturesUnordered<_> = (0..100 * MAX_CALLS).map(call).collect();
-            while calls.len() > MAX_CALLS {
-                let result = tokio::time::timeout(Duration::from_secs(60), calls.next()).await;
-                let status = result.expect("too many calls wait").unwrap().unwrap_err();
-                assert_eq!(status.code(), Code::ResourceExhausted);
-            }
-            drop(release);
-            assert!(calls.all(async |result| result.is_ok()).await);
-            drop(api);
-            member.stop().await;
-        });
     }
 }

@@ -16,7 +16,7 @@ const MAX_TEXT_BYTES: usize = 1 << 20;
 impl InspectApi<'_> {
     /// Answers `Decode`.
     pub(crate) async fn decode(&self, request: DecodeRequest) -> Result<Bytes, Status> {
-        let response = self.api.decoder().admit()?.run(move || respond(&request)).await?;
+        let response = self.run_decoder(move || respond(&request)).await?;
         Ok(framed(&DecodeResponse { header: self.api.latest_header(), ..response }))
     }
 }

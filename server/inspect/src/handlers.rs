@@ -1,6 +1,7 @@
 //! The type to which the other modules add their handlers.
 
 use quorate_api::grpc::Api;
+use tonic::Status;
 
 use crate::backup_search::BackupAccess;
 
@@ -9,4 +10,17 @@ pub(crate) struct InspectApi<'a> {
     pub(crate) api: &'a Api,
     /// Present if the call may read the continuous backup.
     pub(crate) backup: Option<BackupAccess>,
+    /// What the call has reserved for all that it collects, in bytes.
+    pub(crate) memory_bytes: u64,
+}
+
+impl InspectApi<'_> {
+    /// Runs work that decodes objects on the decoder's thread, within the memory that it gets
+    /// there.
+    pub(crate) async fn run_decoder<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        self.api.decoder().run(|bytes| quorate_kubernetes::with_memory(bytes, work)).await
+    }
 }

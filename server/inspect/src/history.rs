@@ -35,15 +35,12 @@ impl InspectApi<'_> {
         } else {
             self.versions_in_store(&request).await?
         };
-        // Labels are not worth a refusal while the decoder is busy.
-        if request.with_summaries
-            && let Ok(permit) = self.api.decoder().admit()
-        {
+        if request.with_summaries {
             let label = move || {
                 summarize(&mut response.versions);
                 response
             };
-            response = permit.run(label).await?;
+            response = self.run_decoder(label).await?;
         }
         Ok(framed(&response))
     }

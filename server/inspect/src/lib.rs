@@ -27,9 +27,10 @@ mod undo;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use quorate_api::grpc::{Api, decode, framed};
+use quorate_api::grpc::{Api, decode, framed, status};
+use quorate_net::memory;
 use quorate_proto::method::InspectMethod;
-use quorate_store::Requester;
+use quorate_store::{Requester, Store};
 use tonic::Status;
 
 use backup_search::BackupAccess;
@@ -51,23 +52,18 @@ async fn execute(
     requester: &Requester,
     message: Bytes,
 ) -> Result<Bytes, Status> {
-    use InspectMethod::{
-        BulkWrite, Deletions, History, Names, Recover, Revisions, Undo, Usage, Writes,
-    };
-    // These calls build their responses in memory, so their concurrency is limited.
-    let _permit = match method {
-        Names | Usage | Writes | History | Undo | BulkWrite => {
-            // A refusal waits for the leader, and would keep the permit meanwhile.
-            api.permit(requester, |_, _| true).await?;
-            Some(api.collecting().acquire().await)
-        }
-        _ => None,
-    };
+    use InspectMethod::{Deletions, History, Recover, Revisions, Undo};
+    let memory_bytes = memory_bytes(api, method).await;
+    if memory_bytes > 0 {
+        // A refusal waits for the leader, and would keep the memory meanwhile.
+        api.permit(requester, |_, _| true).await?;
+        memory::reserve(memory_bytes).await.map_err(status::no_memory)?;
+    }
     let backup = match method {
         History | Revisions | Deletions | Recover | Undo => BackupAccess::of(api, requester).await,
         _ => None,
     };
-    let inspect = InspectApi { api, backup };
+    let inspect = InspectApi { api, backup, memory_bytes };
     Ok(match method {
         InspectMethod::Names => inspect.names(requester, decode(message)?).await?,
         InspectMethod::Usage => inspect.usage(requester, decode(message)?).await?,
@@ -89,4 +85,26 @@ async fn execute(
         InspectMethod::Watches => framed(&inspect.watches(&decode(message)?)),
         InspectMethod::CloseClient => inspect.close_client(decode(message)?).await?,
     })
+}
+
+/// The memory that a call reserves for what it collects, and for its response, in bytes. Decoding
+/// objects and writing reserve more.
+async fn memory_bytes(api: &Api, method: InspectMethod) -> u64 {
+    use InspectMethod as M;
+    const MIB: u64 = 1 << 20;
+    // A page ends after the key or the value that fills it.
+    let page_bytes = 2 * MIB + 2 * api.node.config().max_request_bytes;
+    let bytes = match method {
+        // Operators must be able to find and close the client that holds the memory.
+        M::Members | M::Resize | M::CloseClient | M::Clients | M::Activity => return 0,
+        M::Backups | M::BackupPeriods => return 0,
+        M::Watches | M::Names | M::Usage | M::Writes | M::Decode => 3 * page_bytes,
+        M::History | M::Changes | M::Revisions => 3 * page_bytes,
+        M::Deletions => 32 * MIB + 2 * page_bytes,
+        M::Recover => 256 * MIB,
+        // The plan lists the keys that differ, which may be all.
+        M::Undo | M::BulkWrite => 4 * page_bytes + 32 * api.view(Store::version_count).await as u64,
+    };
+    // Few calls need that much, so a small member still serves them.
+    bytes.min(memory::share_bytes() / 5 * 2)
 }

@@ -11,6 +11,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use quorate_api::grpc::{self, framed};
 use quorate_kubernetes::{DEFAULT_ROOT, ObjectKey};
+use quorate_net::memory;
 use quorate_net::turns::long_read_turn;
 use quorate_node::Pace;
 use quorate_node::list::{Largest, truncate_list};
@@ -34,6 +35,8 @@ const MAX_CHANGES: usize = 100_000;
 const MAX_GROUPS: usize = 100_000;
 /// Maximum total length of their names, in bytes.
 const MAX_GROUP_BYTES: usize = 16 << 20;
+/// Groups of this many bytes fit into what each call reserves. Further ones reserve more.
+const RESERVATION_STEP_BYTES: usize = 1 << 20;
 /// Longest delimiter, in bytes. A search takes the product of its length and the key's.
 const MAX_DELIMITER_BYTES: usize = 64;
 /// Maximum number of segments in the name of a group.
@@ -140,7 +143,9 @@ struct Sums<T> {
     by_name: HashMap<Bytes, T>,
     /// Total length of the names.
     name_bytes: usize,
-    /// There were more than [`MAX_GROUPS`] or [`MAX_GROUP_BYTES`].
+    /// The memory that the call has reserved for them, in bytes.
+    reserved_bytes: usize,
+    /// There were more than [`MAX_GROUPS`] or [`MAX_GROUP_BYTES`], or than fit into the memory.
     has_overflowed: bool,
 }
 
@@ -149,13 +154,30 @@ impl<T: Default> Sums<T> {
     fn update(&mut self, name: &[u8], add: impl FnOnce(&mut T)) {
         if let Some(sum) = self.by_name.get_mut(name) {
             add(sum);
-        } else if self.by_name.len() < MAX_GROUPS && self.name_bytes < MAX_GROUP_BYTES {
+        } else if !self.has_overflowed && self.make_room(name) {
             self.name_bytes += name.len();
             let name = Bytes::copy_from_slice(name);
             add(self.by_name.entry(name).or_default());
         } else {
             self.has_overflowed = true;
         }
+    }
+
+    /// Whether another group fits.
+    fn make_room(&mut self, name: &[u8]) -> bool {
+        let count = self.by_name.len();
+        if count == MAX_GROUPS || self.name_bytes >= MAX_GROUP_BYTES {
+            return false;
+        }
+        // The table doubles, and is then copied to a list.
+        let bytes = self.name_bytes + name.len() + 4 * count * size_of::<(Bytes, T)>();
+        if bytes > self.reserved_bytes + RESERVATION_STEP_BYTES {
+            if memory::try_reserve((bytes - self.reserved_bytes) as u64).is_err() {
+                return false;
+            }
+            self.reserved_bytes = bytes;
+        }
+        true
     }
 
     /// Returns the sums, sorted by name.

@@ -48,7 +48,6 @@ impl InspectApi<'_> {
         requester: &Requester,
         mut revisions: Revisions,
     ) -> Result<Revisions, Status> {
-        let permit = self.api.decoder().admit()?;
         let mut has_more = true;
         while has_more {
             let read = |store: &Store, values: &dyn Values| {
@@ -56,7 +55,8 @@ impl InspectApi<'_> {
                 Ok(revisions.read(Source::of(store, values), rights)?)
             };
             let batch = self.api.node.reader().read_in_turn(read).await.map_err(status::read)?;
-            (has_more, revisions) = permit.run(move || (revisions.add(batch), revisions)).await?;
+            (has_more, revisions) =
+                self.run_decoder(move || (revisions.add(batch), revisions)).await?;
         }
         Ok(revisions)
     }

@@ -27,6 +27,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_api::grpc::{framed, status};
+use quorate_net::memory;
 use quorate_node::common_command_bytes;
 use quorate_proto::Reason;
 use quorate_proto::inspect::{BulkWriteRequest, UndoRequest, UndoResponse};
@@ -103,7 +104,7 @@ impl InspectApi<'_> {
             return Ok(response);
         }
         if needs_steps || plan.summary.is_from_backup {
-            cache::keep(&self.api.node, &plan, !is_preview);
+            cache::keep(&self.api.node, &plan);
         }
         if is_preview {
             return Ok(response);
@@ -128,6 +129,7 @@ impl InspectApi<'_> {
         let first = plan.step_at(next_key).expect("the plan was made or chosen for this key");
         let end = if response.needs_steps { first + 1 } else { plan.step_count() };
         self.check_quota(plan, first).await?;
+        memory::reserve(plan.write_memory_bytes(first..end)).await.map_err(status::no_memory)?;
         let step = plan.clone().load(first..end).await?;
         if response.needs_steps {
             let writes = &step.txn.success;
@@ -142,6 +144,7 @@ impl InspectApi<'_> {
         match plan.first_key_of(end) {
             Some(key) => {
                 response.next_key = key;
+                cache::note_running(plan);
                 // Other clients get at least half of the log's time.
                 tokio::time::sleep(began.elapsed().min(MAX_PAUSE)).await;
             }
@@ -211,9 +214,14 @@ impl InspectApi<'_> {
         ))))
     }
 
-    /// Whether every member can log the plan as one command now.
+    /// Whether this member has the memory for the plan as one command, and every member can log it.
     async fn fits_one_command(&self, plan: &Plan) -> bool {
         let bytes = plan.command_bytes;
+        // A single step is never divided, however little memory there is.
+        let memory_bytes = plan.write_memory_bytes(0..plan.step_count());
+        if plan.step_count() > 1 && memory_bytes > memory::share_bytes() / 2 {
+            return false;
+        }
         // Ask the other members only if the common limit is not enough.
         bytes <= common_command_bytes(self.api.node.config())
             || bytes <= MAX_COMMAND_BYTES

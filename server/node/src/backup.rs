@@ -16,7 +16,7 @@ use std::time::Instant;
 use quorate_backup::{
     Backlog, BackupError, Input, MemberRole, Owner, Progress, Verified, WriterStatus,
 };
-use quorate_backup_io::{Location, ScratchDisk};
+use quorate_backup_io::{Location, ReserveMemory, ScratchDisk};
 use quorate_net::redact;
 use quorate_proto::inspect::{BackupStatus, LastWrite};
 use quorate_store::Membership;
@@ -111,12 +111,13 @@ impl Backups {
         &self,
         location: &Location,
         owner: &Owner,
+        reserve: ReserveMemory,
     ) -> Result<Verified, BackupError> {
         location.check_key()?;
         let mut journal = ScratchDisk::journal()?;
         // Read this before listing the backup, or a concurrent upload would look like missing data.
         let uploaded = self.progress.lock().uploaded();
-        let repository = location.open()?.of_cluster(owner)?;
+        let repository = location.open_reserving(reserve)?.of_cluster(owner)?;
         let mut verified = quorate_backup::verify(&repository, &mut journal)?;
         if !verified.problems.is_empty() {
             self.notify(Input::Damaged);

@@ -1,12 +1,10 @@
-//! Divides a member's anonymous memory among its state, its queues and its buffers.
+//! Divides a member's anonymous memory among its state, its queues and its requests.
 //!
 //! A member that receives another member's state has two states for a while, and a deletion of all
-//! keys nearly doubles one. So the state gets half of what the process and the queues leave. The
-//! queues are rarely full at once: their limits add up to more than their quarter, and they can
-//! borrow from the unused half. Connections and their watches have no share: they use what is free,
-//! and `quorate_net::guard_memory` closes some when nothing is.
+//! keys nearly doubles one. So the state may grow to half of what the process and the queues leave.
+//! Requests share all that the state does not use at the moment (`quorate_net::memory`).
 //!
-//! Source: docs/decisions/006-full-disk.md.
+//! Source: docs/decisions/006-full-disk.md, docs/decisions/030-memory-account.md.
 
 use quorate_member::MemoryUse;
 use quorate_member::admission::REQUEST_BYTES;
@@ -15,6 +13,8 @@ use crate::config::Config;
 
 /// The memory of an empty member, in bytes.
 const PROCESS_BYTES: u64 = 16 << 20;
+/// The pool has at least this multiple of the longest request.
+const MIN_POOL_REQUESTS: u64 = 12;
 /// The memory of an entry in the backlog of the backup, with unused capacity, in bytes.
 const BACKLOG_ENTRY_BYTES: u64 = 48;
 
@@ -39,8 +39,8 @@ impl MemoryBudget {
         }
     }
 
-    /// The budget with the present limit of the control group. Only the state's share follows
-    /// that: the queues keep the sizes of the start.
+    /// The budget with the present limit of the control group. Only the state and the pool
+    /// follow that: the queues keep the sizes of the start.
     #[must_use]
     pub fn current(self) -> Self {
         if self.is_fixed {
@@ -78,10 +78,18 @@ impl MemoryBudget {
         count((self.bytes / 8).clamp(16 << 20, 64 << 20))
     }
 
-    /// For responses that clients have not read, again for those that are being built, and again
-    /// for the writes that wait for room, in bytes.
-    pub(crate) fn unread_bytes(self) -> u64 {
-        2 * self.queue_bytes() as u64
+    /// For all requests and responses, while the state and the idle connections have `used_bytes`.
+    pub(crate) fn pool_bytes(self, used_bytes: u64) -> u64 {
+        // The guard begins to close connections at seven eighths. A sixteenth is for Raft's queues.
+        let rest = (self.bytes / 16 * 13).saturating_sub(PROCESS_BYTES + used_bytes);
+        // The longest request must fit, or a full member could not be told to delete anything.
+        rest.max(self.bytes / 16).max(MIN_POOL_REQUESTS * self.max_request_bytes)
+    }
+
+    /// For the writes that wait for room among those in flight, in bytes. The pool counts them,
+    /// too.
+    pub(crate) fn line_bytes(self) -> u64 {
+        4 * self.queue_bytes() as u64
     }
 
     pub(crate) fn waiting_requests(self) -> usize {

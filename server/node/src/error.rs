@@ -1,6 +1,7 @@
 //! Why a member cannot process a request now.
 
 use quorate_member::NotDone;
+use quorate_net::memory;
 
 /// A timeout whose likely cause has not been determined yet.
 pub(crate) const TIMED_OUT: Unavailable = Unavailable::TimedOut(TimeoutCause::Unknown);
@@ -21,6 +22,9 @@ pub enum Unavailable {
     /// Not done: the answer would be longer than this many bytes.
     #[error("the response would exceed {} MiB: request fewer keys", .0 >> 20)]
     ResponseTooLong(u64),
+    /// Not done: there is no memory for the request or its response.
+    #[error(transparent)]
+    NoMemory(#[from] memory::Refusal),
     /// Not done: it would block other requests for too long; see [`quorate_store::CostLimits`].
     #[error(
         "the txn is too expensive (overlapping ranges, or too many values or leases): split it or \

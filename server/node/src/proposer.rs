@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 use quorate_audit::{Client, LeaseKeys, PendingWrite, Verdict};
 use quorate_member::admission::{self, Admission, Event, Rejection, Step, Write};
 use quorate_member::{KindSizes, StateLimits};
+use quorate_net::memory;
 use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{Outcome, Requester};
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::base::Base;
@@ -60,8 +61,8 @@ struct UnadmittedWrite<'a> {
     /// When it first had to wait.
     began: Option<Instant>,
     ticket: Option<Ticket<'a>>,
-    /// The memory of its response, if that is long.
-    response_room: Option<OwnedSemaphorePermit>,
+    /// Whether its call has reserved memory for a long response.
+    has_long_response: bool,
 }
 
 impl UnadmittedWrite<'_> {
@@ -110,10 +111,8 @@ impl admission::Host for UnadmittedWrite<'_> {
 fn queue_of(base: &Base, inbox: &Queue) -> admission::Queue {
     let full = base.space.queue;
     let reserve = base.space.reserve();
-    let mut limits = reserve.map_or(full, |reserve| full.within(reserve));
-    limits.max_line_bytes += base.process.metrics().network.spare_bytes.get();
     admission::Queue {
-        limits,
+        limits: reserve.map_or(full, |reserve| full.within(reserve)),
         peers: inbox.peer_count,
         requests: inbox.waiters.len(),
         bytes: inbox.waiters.bytes(),
@@ -240,7 +239,7 @@ impl Proposer {
             timeout: base.process.request_timeout(),
         };
         let mut unadmitted =
-            UnadmittedWrite { base, began: None, ticket: None, response_room: None };
+            UnadmittedWrite { base, began: None, ticket: None, has_long_response: false };
         let mut admission = Admission::default();
         loop {
             base.state.admit()?;
@@ -249,7 +248,7 @@ impl Proposer {
                 .view(|state_machine| admission.step(&write, state_machine.state(), &unadmitted));
             let (event, limit) = match step.await {
                 // ADMISSION-1: nothing waits between the decision and the queue.
-                Step::Admit => match self.queue(&write, &mut unadmitted, &client)? {
+                Step::Admit => match self.queue(&write, &unadmitted, &client)? {
                     Some(submitted) => return Ok(submitted),
                     None => continue,
                 },
@@ -275,11 +274,10 @@ impl Proposer {
         }
         match event {
             Event::ReadIndex => self.reader.read_index().await?,
-            Event::ResponseMemory(bytes) => {
-                let kib = u32::try_from(bytes >> 10).expect("the admission has limited it");
-                let room = timeout(limit, base.space.response_room.clone().acquire_many_owned(kib));
-                let room = room.await.map_err(|_| self.too_many_requests())?;
-                unadmitted.response_room = Some(room.expect("it is never closed"));
+            Event::ResponseMemory(cost) => {
+                let conversion_bytes = memory::conversion_bytes(cost.response_bytes);
+                memory::reserve(cost.memory_bytes() + conversion_bytes).await?;
+                unadmitted.has_long_response = true;
             }
             Event::Purge => {
                 base.space.delayed_writes.fetch_add(1, Relaxed);
@@ -319,7 +317,7 @@ impl Proposer {
     fn queue(
         &self,
         &Write { requester, operation, .. }: &Write<'_>,
-        unadmitted: &mut UnadmittedWrite<'_>,
+        unadmitted: &UnadmittedWrite<'_>,
         client: &Option<Weak<()>>,
     ) -> Result<Option<Submitted>, Unavailable> {
         let deadline = unadmitted.deadline();
@@ -332,8 +330,8 @@ impl Proposer {
         }
         let proposal = self.proposal(&inbox, requester, operation)?;
         inbox.waiters.add(responder, proposal.len(), deadline);
-        if let Some(room) = unadmitted.response_room.take() {
-            inbox.waiters.reserve_for_last(room);
+        if unadmitted.has_long_response {
+            inbox.waiters.keep_for_last(memory::keep());
         }
         // Only the first request of a turn needs to wake the driver.
         let is_first = !inbox.arrived.has_requests();

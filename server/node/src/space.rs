@@ -1,13 +1,12 @@
 //! The disk's reserve and the limits on writes, for [`quorate_member::admission`].
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use quorate_log::{Config, Disk as _, ReserveState};
 use quorate_member::StateLimits;
 use quorate_member::admission::QueueLimits;
 use quorate_store::Store;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use crate::disk::{FsDisk, is_out_of_inodes};
 use crate::inbox::MAX_WAITING;
@@ -25,10 +24,6 @@ pub(super) struct Space {
     /// The disk's reserve, once it is known.
     pub(super) reserve: watch::Receiver<Option<ReserveState>>,
     pub(super) shortages: Shortages,
-    /// A permit for each KiB that the long responses of waiting writes may have together.
-    pub(super) response_room: Arc<Semaphore>,
-    /// One permit, for the response that is being built with borrowed memory.
-    pub(super) borrowing: Arc<Semaphore>,
     refusals: Mutex<Option<quorate_member::Space>>,
     /// Number of writes that had to wait for purging since the start.
     pub(super) delayed_writes: AtomicU64,
@@ -45,17 +40,14 @@ impl Space {
         let budget = shortages.budget;
         let max_requests = MAX_WAITING.min(budget.waiting_requests());
         let max_bytes = budget.queue_bytes().min(log.segment_bytes as usize);
-        let response_kib = (budget.unread_bytes() >> 10).min(u32::MAX.into());
         Self {
             disk,
             limits,
-            queue: QueueLimits::new(max_requests, max_bytes, budget.unread_bytes())
+            queue: QueueLimits::new(max_requests, max_bytes, budget.line_bytes())
                 .for_quota(&limits),
             longest_entry: log.longest_entry(),
             reserve,
             shortages,
-            response_room: Arc::new(Semaphore::new(response_kib as usize)),
-            borrowing: Arc::new(Semaphore::new(1)),
             refusals: Mutex::default(),
             delayed_writes: AtomicU64::new(0),
         }

@@ -7,9 +7,10 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use quorate_net::memory::Reservation;
 use quorate_planted::test_assert;
 use quorate_store::Outcome;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 
 use super::trace::WriteTimes;
 use crate::error::{TIMED_OUT, Unavailable};
@@ -45,8 +46,8 @@ impl Responder {
 struct Slot {
     responder: Option<Responder>,
     bytes: usize,
-    /// The memory of its response, if that is long.
-    response_room: Option<OwnedSemaphorePermit>,
+    /// The memory of its response, if that is long. Apply builds that even if the client has left.
+    memory: Vec<Arc<Reservation>>,
     deadline: Instant,
 }
 
@@ -87,20 +88,15 @@ impl Waiters {
     }
 
     pub(super) fn add(&mut self, responder: Responder, bytes: usize, deadline: Instant) {
-        self.slots.push_back(Slot {
-            responder: Some(responder),
-            bytes,
-            response_room: None,
-            deadline,
-        });
+        let responder = Some(responder);
+        self.slots.push_back(Slot { responder, bytes, memory: Vec::new(), deadline });
         self.bytes += bytes;
         self.open += 1;
     }
 
-    /// Keeps the room for the response of the last write, until that write is complete.
-    pub(super) fn reserve_for_last(&mut self, room: OwnedSemaphorePermit) {
-        let slot = self.slots.back_mut().expect("a write was added");
-        slot.response_room = Some(room);
+    /// Keeps the memory for the response of the last write, until that write is complete.
+    pub(super) fn keep_for_last(&mut self, memory: Vec<Arc<Reservation>>) {
+        self.slots.back_mut().expect("a write was added").memory = memory;
     }
 
     pub(super) fn complete(&mut self, counter: u64, result: ProposalResult) {
@@ -113,7 +109,7 @@ impl Waiters {
         {
             self.bytes -= slot.bytes;
             self.open -= 1;
-            slot.response_room = None;
+            slot.memory.clear();
             responder.send(result);
         }
         self.forget_completed();

@@ -18,6 +18,7 @@ pub mod forgery;
 mod ledger;
 mod lifecycle;
 mod member;
+mod memory;
 pub mod migration;
 mod network;
 mod node;

@@ -38,6 +38,8 @@ pub enum Scenario {
     Space,
     /// Compaction by age with restarts, new members with small limits, and failures in transfers.
     Maintenance,
+    /// Calls that share a member's memory, beside clients that take all they can and read nothing.
+    Memory,
     /// Watch streams of both APIs, while the state changes.
     Watches,
     /// Keep-alive streams at a single member, or at any member of a cluster with faults.
@@ -77,6 +79,7 @@ impl Scenario {
             Self::Returns => return_after_rescue(seed, trace).tally,
             Self::Space => write_admission(seed, trace).tally,
             Self::Maintenance => maintenance(seed, trace),
+            Self::Memory => crate::memory::run(seed, trace),
             Self::Watches => crate::watch::run(seed, trace),
             Self::KeepAlives => keep_alive_streams(seed, trace).tally,
             Self::Migration => migration::run(seed, trace).0,
@@ -132,6 +135,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::PublishesAfterUnlock => (Watches, 79),
         Bug::IgnoresReplacedState | Bug::ReadsUnpublishedState => (Watches, 247),
         Bug::SkipsChangeOfLongRevision => (Watches, 5290),
+        Bug::InterleavesFragments => (Watches, 1),
         Bug::IgnoresHistoryGap => (Watches, 63),
         Bug::IgnoresRightsChange => (Watches, 156921),
         Bug::RespondsBeforeLeaseTable => (Members, 15),
@@ -139,6 +143,12 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::FormerLeaderRenews => (KeepAlives, 820010275),
         Bug::TrustsUnknownLease => (KeepAlives, 119),
         Bug::SilentInQuarantine => (Watches, 247),
+
+        // The account of the memory.
+        Bug::UserTakesAllMemory => (Memory, 0),
+        Bug::ToleratesStalledClients => (Memory, 1),
+        Bug::GrantsBeyondCapacity | Bug::HoldersWaitForEachOther => (Memory, 2),
+        Bug::RevokesWithoutShortage => (Memory, 3),
 
         // Admission of peers and of writes.
         Bug::RestoreKeepsClusterId => (Peers, 156921),

@@ -120,7 +120,7 @@ impl Output for Received {
         Some(Requester::Member)
     }
 
-    fn encode(&self, source: EventSource<'_>) -> Result<Event, ValueError> {
+    fn encode(&mut self, source: EventSource<'_>, _: u64) -> Result<Event, ValueError> {
         store_event(source)
     }
 
@@ -236,7 +236,8 @@ pub(crate) fn store_event(source: EventSource<'_>) -> Result<Event, ValueError> 
     let previous = previous.flatten().map(|version| version.read(key, values));
     let (value, previous) = (value.transpose()?, previous.transpose()?);
     let values = [value.as_deref(), previous.as_deref()];
-    Ok(Event { bytes: encode(change.revision.get(), key, values) })
+    let bytes = encode(change.revision.get(), key, values);
+    Ok(Event { bytes, memory_bytes: 1 })
 }
 
 /// Encodes the event of the change at `index` in the model's log.

@@ -38,6 +38,8 @@ pub(crate) struct Sending {
     changes: u32,
     /// Buffered data of all streams that count, in bytes.
     pub(crate) waiting: usize,
+    /// The sum of the streams' `short_bytes`.
+    pub(crate) short_bytes: usize,
     /// Streams with data and an open window.
     queue: VecDeque<u32>,
     /// Streams whose callers wait until the output has room.
@@ -54,6 +56,7 @@ impl Default for Sending {
             initial_window: 65_535,
             changes: 0,
             waiting: 0,
+            short_bytes: 0,
             queue: VecDeque::new(),
             awaiting_room: VecDeque::new(),
             being_read: BTreeSet::new(),
@@ -85,6 +88,10 @@ impl Connection {
         if state.is_counted {
             self.sending.waiting += data.len();
         }
+        if data.len() < self.limits.long_data_bytes {
+            state.short_bytes = data.len();
+            self.sending.short_bytes += data.len();
+        }
         state.body = data;
         if ended {
             state.end = BodyEnd::End;
@@ -107,6 +114,10 @@ impl Connection {
             return;
         };
         self.sending.waiting += data.len();
+        if data.len() < self.limits.long_data_bytes {
+            state.short_bytes = data.len();
+            self.sending.short_bytes += data.len();
+        }
         state.body = data;
         state.end = BodyEnd::Trailers(trailers);
         self.count_response();
@@ -185,6 +196,12 @@ impl Connection {
         self.sending.waiting + self.sending.output.len()
     }
 
+    /// Size of the output, and of all short data that waits for it, in bytes. Data keeps its whole
+    /// buffer until its last byte is sent.
+    pub fn short_bytes(&self) -> usize {
+        self.sending.short_bytes + self.sending.output.len()
+    }
+
     /// Whether the client has enlarged this stream's window, which shows that it reads the data.
     pub fn is_being_read(&self, stream: u32) -> bool {
         let state = self.streams.get(&stream);
@@ -242,6 +259,9 @@ impl Connection {
             );
             left -= len;
         }
+        sending.short_bytes -= std::mem::take(&mut stream.short_bytes);
+        // An empty body would keep the buffer of the last data.
+        stream.body = Bytes::new();
         let buffer = &mut sending.output.buffer;
         match &stream.end {
             BodyEnd::Open => {

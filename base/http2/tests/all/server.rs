@@ -10,6 +10,7 @@ pub(crate) const LIMITS: ConnectionLimits = ConnectionLimits {
     stream_window: 1 << 20,
     connection_window: 2 << 20,
     header_bytes: 16 << 10,
+    long_data_bytes: 64 << 10,
 };
 pub(crate) const RESPONSE_BODY: &[u8] = b"answer";
 

@@ -40,10 +40,6 @@ impl Handler for Server {
         None
     }
 
-    fn is_write(method: Infallible) -> bool {
-        match method {}
-    }
-
     fn call(
         self: &Arc<Self>,
         _: Infallible,

@@ -2,7 +2,7 @@
 //! handler.
 //!
 //! The stream's flow-control window grows only as the handler reads, so it limits how many bytes
-//! are buffered here. They count as arriving bytes (ARRIVING-1), since the number of connections is
+//! are buffered here. They are reserved (ARRIVING-1), since the number of connections is
 //! not small.
 
 use std::collections::VecDeque;
@@ -14,8 +14,7 @@ use axum_core::BoxError;
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 
-use crate::Counters;
-use crate::body::{ArrivingBytes, OverBudget};
+use crate::memory::{Purpose, Refusal, Reservation};
 
 /// Data is appended to an unread piece below this length, so that tiny frames need no more memory
 /// than their bytes.
@@ -31,7 +30,7 @@ struct Pipe {
     pieces: VecDeque<Vec<u8>>,
     /// Total length of `pieces`.
     unread: usize,
-    arriving: ArrivingBytes,
+    reservation: Reservation,
     end: End,
     /// Bytes that were read since [`BodySender::take_read`].
     read: usize,
@@ -43,18 +42,18 @@ enum End {
     Pending,
     Complete,
     Cancelled,
-    OverBudget,
+    Refused(Refusal),
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error("the client cancelled the request")]
 struct Cancelled;
 
-pub(super) fn channel(counters: &Arc<Counters>) -> (BodySender, BodyReceiver) {
+pub(super) fn channel(purpose: Purpose) -> (BodySender, BodyReceiver) {
     let pipe = Arc::new(Mutex::new(Pipe {
         pieces: VecDeque::new(),
         unread: 0,
-        arriving: ArrivingBytes::new(counters),
+        reservation: Reservation::new(purpose),
         end: End::Pending,
         read: 0,
         reader: None,
@@ -66,11 +65,11 @@ impl BodySender {
     pub(super) fn send(&self, data: &[u8], ended: bool) {
         let mut pipe = lock(&self.0);
         // Some data was already dropped, so accepting more would leave a hole in the body.
-        if pipe.end == End::OverBudget {
+        if let End::Refused(_) = pipe.end {
             return;
         }
-        if pipe.push(data).is_err() {
-            pipe.end = End::OverBudget;
+        if let Err(refusal) = pipe.push(data) {
+            pipe.end = End::Refused(refusal);
         } else if ended {
             pipe.end = End::Complete;
         }
@@ -95,8 +94,8 @@ impl Drop for BodySender {
 }
 
 impl Pipe {
-    fn push(&mut self, data: &[u8]) -> Result<(), OverBudget> {
-        self.arriving.set(self.unread + data.len())?;
+    fn push(&mut self, data: &[u8]) -> Result<(), Refusal> {
+        self.reservation.try_resize((self.unread + data.len()) as u64)?;
         self.unread += data.len();
         match self.pieces.back_mut() {
             Some(last) if last.len() < MIN_PIECE_BYTES => last.extend_from_slice(data),
@@ -130,13 +129,13 @@ impl HttpBody for BodyReceiver {
             pipe.read += piece.len();
             pipe.unread -= piece.len();
             let unread = pipe.unread;
-            pipe.arriving.shrink(unread);
+            pipe.reservation.shrink(unread as u64);
             return Poll::Ready(Some(Ok(Frame::data(piece.into()))));
         }
         match pipe.end {
             End::Complete => Poll::Ready(None),
             End::Cancelled => Poll::Ready(Some(Err(Cancelled.into()))),
-            End::OverBudget => Poll::Ready(Some(Err(OverBudget.into()))),
+            End::Refused(refusal) => Poll::Ready(Some(Err(refusal.into()))),
             End::Pending => {
                 let waker = context.waker();
                 if !pipe.reader.as_ref().is_some_and(|reader| reader.will_wake(waker)) {
@@ -158,7 +157,7 @@ impl HttpBody for BodyReceiver {
         let mut hint = SizeHint::new();
         match pipe.end {
             End::Complete => hint.set_exact(unread_bytes),
-            End::Pending | End::Cancelled | End::OverBudget => hint.set_lower(unread_bytes),
+            End::Pending | End::Cancelled | End::Refused(_) => hint.set_lower(unread_bytes),
         }
         hint
     }
@@ -168,27 +167,29 @@ impl HttpBody for BodyReceiver {
 mod tests {
     use super::*;
     use crate::body::{BodyError, next_frame};
-    use crate::counters::MAX_ARRIVING_BYTES;
+    use crate::memory::tests::{MIB, connection, pool};
+    use crate::open::CONNECTION;
 
     #[tokio::test]
-    async fn arriving_1_unread_bytes_are_counted_and_refused_beyond_the_budget() {
-        let counters = Arc::<Counters>::default();
-        let (sender, receiver) = channel(&counters);
-        for _ in 0..100 * MIN_PIECE_BYTES {
-            sender.send(b"x", false);
-        }
-        assert_eq!(lock(&sender.0).pieces.len(), 100);
-        assert_eq!(counters.arriving_bytes.get(), 100 * MIN_PIECE_BYTES as u64);
-        counters.arriving_bytes.add(MAX_ARRIVING_BYTES);
-        sender.send(b"x", false);
-        counters.arriving_bytes.take(MAX_ARRIVING_BYTES);
-        sender.send(b"after a gap", true);
-        let mut body = axum_core::body::Body::new(receiver);
-        for _ in 0..100 {
-            assert!(matches!(next_frame(&mut body).await, Some(Ok(_))));
-        }
-        let end = next_frame(&mut body).await;
-        assert!(matches!(end, Some(Err(BodyError::OverBudget))));
-        assert_eq!(counters.arriving_bytes.get(), 0);
+    async fn arriving_1_unread_bytes_are_reserved_and_refused_beyond_the_pool() {
+        let pool = pool(MIB);
+        let test = async {
+            let (sender, receiver) = channel(Purpose::Input);
+            for _ in 0..100 * MIN_PIECE_BYTES {
+                sender.send(b"x", false);
+            }
+            assert_eq!(lock(&sender.0).pieces.len(), 100);
+            assert_eq!(pool.reserved_bytes(), 100 * MIN_PIECE_BYTES as u64);
+            sender.send(&vec![0; MIB as usize], false);
+            sender.send(b"after a gap", true);
+            let mut body = axum_core::body::Body::new(receiver);
+            for _ in 0..100 {
+                assert!(matches!(next_frame(&mut body).await, Some(Ok(_))));
+            }
+            let end = next_frame(&mut body).await;
+            assert!(matches!(end, Some(Err(BodyError::NoMemory(_)))));
+            assert_eq!(pool.reserved_bytes(), 0);
+        };
+        CONNECTION.scope(connection(&pool), test).await;
     }
 }

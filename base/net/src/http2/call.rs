@@ -13,6 +13,7 @@ use quorate_http2::{Connection, Reason};
 use super::body::BodySender;
 use super::convert;
 use super::wakers::CallWaker;
+use crate::memory::Scope;
 use crate::{Counters, panics};
 
 /// Maximum number of pieces of one response that are sent before other calls are polled.
@@ -41,6 +42,9 @@ pub(super) struct Call {
     pub(super) waker: Arc<CallWaker>,
     /// Receives the rest of the request's body.
     pub(super) body: Option<BodySender>,
+    /// The approximate memory that it keeps without a reservation, in bytes.
+    pub(super) bytes: u64,
+    memory: Scope,
 }
 
 enum Work {
@@ -85,16 +89,6 @@ impl Encoded {
         };
         Self::Head(head, (!is_empty).then_some(sending))
     }
-
-    /// Known length of the response's body, in bytes.
-    pub(super) fn len(&self) -> usize {
-        match self {
-            Self::Message(message) => message.len(),
-            Self::Head(_, sending) => {
-                sending.as_ref().map_or(0, |sending| sending.body.size_hint().lower() as usize)
-            }
-        }
-    }
 }
 
 impl Call {
@@ -103,8 +97,10 @@ impl Call {
         is_grpc: bool,
         waker: Arc<CallWaker>,
         body: Option<BodySender>,
+        bytes: u64,
     ) -> Self {
-        Self { work: Work::Handling(handling), is_grpc, waker, body }
+        let memory = Scope::default();
+        Self { work: Work::Handling(handling), is_grpc, waker, body, bytes, memory }
     }
 
     /// See [`Continuous`].
@@ -142,9 +138,10 @@ impl Call {
         let mut context = Context::from_waker(&waker);
         let mut polled = Poll::Pending;
         if let Work::Handling(handling) = &mut self.work {
-            match handling.as_mut().poll(&mut context) {
+            match self.memory.enter(|| handling.as_mut().poll(&mut context)) {
                 Poll::Pending => {}
                 Poll::Ready(Encoded::Message(message)) => {
+                    let message = self.memory.hand_over(message);
                     http2.respond(stream, GRPC_HEAD, message, Bytes::from_static(GRPC_OK));
                     return Poll::Ready(());
                 }
@@ -163,7 +160,7 @@ impl Call {
             }
         }
         if let Work::Sending(sending) = &mut self.work {
-            polled = sending.poll(http2, stream, &mut context);
+            polled = sending.poll(http2, stream, &mut self.memory, &mut context);
         }
         // Reopen the flow-control window only by what the handler has consumed.
         if let Some(body) = &self.body {
@@ -175,14 +172,21 @@ impl Call {
 
 impl Sending {
     /// Sends pieces while there is room. Ready after the last one.
-    fn poll(&mut self, http2: &mut Connection, stream: u32, context: &mut Context<'_>) -> Poll<()> {
+    fn poll(
+        &mut self,
+        http2: &mut Connection,
+        stream: u32,
+        memory: &mut Scope,
+        context: &mut Context<'_>,
+    ) -> Poll<()> {
         for _ in 0..PIECES {
             if std::mem::replace(&mut self.has_begun, true) && !http2.has_room(stream) {
                 // No waker is needed: the connection polls this call again when the stream has
                 // room.
                 return Poll::Pending;
             }
-            let frame = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
+            let frame = match ready!(memory.enter(|| Pin::new(&mut self.body).poll_frame(context)))
+            {
                 Some(Ok(frame)) => frame,
                 Some(Err(error)) => {
                     tracing::debug!(%error, "a response was cut off");
@@ -197,7 +201,7 @@ impl Sending {
             let ended = match frame.into_data() {
                 Ok(data) => {
                     let ended = self.body.is_end_stream();
-                    http2.data(stream, data, ended);
+                    http2.data(stream, memory.hand_over(data), ended);
                     ended
                 }
                 Err(frame) => {

@@ -35,10 +35,6 @@ impl Handler for Faulty {
         path.starts_with(b"/call").then_some(path == b"/call/begin")
     }
 
-    fn is_write(_: bool) -> bool {
-        true
-    }
-
     fn call(
         self: &Arc<Self>,
         panics_at_once: bool,

@@ -18,6 +18,8 @@ use super::shortage::{EarlyCompaction, Shortage, can_compact, previous};
 /// The approximate memory of the state at the last check, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MemoryUse {
+    /// The keys and all of their history.
+    pub total_bytes: u64,
     /// The live keys, and an excess of history that this cluster cannot compact.
     pub keys_bytes: u64,
     /// The limit on that.
@@ -42,7 +44,7 @@ impl MemoryUse {
         let max_keys_bytes = Self::keys_share(state_bytes);
         let margin = if self.is_full { max_keys_bytes / 10 } else { 0 };
         let is_full = keys_bytes > max_keys_bytes - margin;
-        *self = Self { keys_bytes, max_keys_bytes, is_full };
+        *self = Self { total_bytes: store.memory_bytes(), keys_bytes, max_keys_bytes, is_full };
     }
 }
 

@@ -85,6 +85,17 @@ pub struct Condition {
 }
 
 impl Request {
+    /// Whether it only renews a TTL.
+    pub fn is_refresh(&self) -> bool {
+        match &self.op {
+            Op::Set { write, .. }
+            | Op::Create { write, .. }
+            | Op::Update { write }
+            | Op::CompareAndSwap { write, .. } => write.refresh,
+            Op::CompareAndDelete { .. } | Op::Delete { .. } => false,
+        }
+    }
+
     /// Size of the path and values, for the limit on requests.
     pub fn size_bytes(&self) -> usize {
         let expected = |condition: &Condition| condition.value.as_ref().map_or(0, Bytes::len);

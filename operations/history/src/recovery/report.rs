@@ -8,7 +8,7 @@ use quorate_proto::inspect::{Gap, RecoverResponse, RecoveryNote};
 use quorate_proto::time::rfc3339;
 use quorate_store::Revision;
 
-use super::{ALL_HISTORY, Candidate, MAX_BYTES, Recovery, TooLarge};
+use super::{ALL_HISTORY, Candidate, Recovery, TooLarge};
 
 const BEGAN_EARLIER: &str = "this object's deletion began before the start of the search range, so \
     some of its dependents may be missing: use --from-backup, with an earlier --since if \
@@ -56,9 +56,7 @@ impl Recovery {
                 Ok(()) => response.objects += 1,
                 Err(omission) => response.notes.push(note_on_omission(&key, &omission)),
             }
-            if response.manifests.len() > MAX_BYTES {
-                return Err(TooLarge);
-            }
+            self.check_size(response.manifests.len())?;
         }
         response.notes.extend(self.notes_on_definitions(&printed));
         response.notes.extend(match self.at {

@@ -6,15 +6,19 @@
 //! Source: docs/spec/v3-api.md §3.5, docs/spec/v2-api.md §3.2.
 
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use axum_core::body::Body;
 use axum_core::response::IntoResponse;
+use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{Response, StatusCode};
 use quorate_diagnosis::Check;
 use quorate_metrics::{Bounds, Text};
+use quorate_net::memory::{self, Purpose};
 use quorate_net::task::spawn_blocking;
 use quorate_stream::WatchLimits;
+use tokio::sync::watch;
 
 use super::process;
 use crate::grpc::EMPTY_BYTES;
@@ -24,19 +28,49 @@ use quorate_node::metrics::{CHECKS, LOST_LOG_LINES, Metrics, StepBounds};
 use quorate_node::{Node, Work};
 use quorate_store::ReplicatedState;
 
+/// The memory of the text, and of the buffer that it has outgrown, in bytes.
+const TEXT_BYTES: u64 = 1 << 20;
+
+/// Renders the metrics once for all callers that wait.
+#[derive(Default)]
+pub(crate) struct Renderer {
+    /// The next rendering, until it begins. A caller never gets numbers from before its request.
+    next: Mutex<Option<watch::Receiver<Option<Bytes>>>>,
+    /// Held during a rendering.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl Renderer {
+    /// Returns the text; `None` if rendering has panicked.
+    async fn text(self: &Arc<Self>, node: &Node) -> Option<Bytes> {
+        let mut receiver = self.next().get_or_insert_with(|| self.spawn(node.clone())).clone();
+        receiver.wait_for(Option::is_some).await.ok()?.clone()
+    }
+
+    /// In a task of its own, because a caller's task may pause while its client does not read.
+    fn spawn(self: &Arc<Self>, node: Node) -> watch::Receiver<Option<Bytes>> {
+        let (sender, receiver) = watch::channel(None);
+        let renderer = self.clone();
+        tokio::spawn(async move {
+            let _turn = renderer.turn.lock().await;
+            renderer.next().take();
+            sender.send_replace(collect(node).await);
+        });
+        receiver
+    }
+
+    fn next(&self) -> MutexGuard<'_, Option<watch::Receiver<Option<Bytes>>>> {
+        self.next.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// Answers `/metrics`.
-pub(super) async fn respond(node: &Node) -> Response<Body> {
-    let mut out = Text::new(include_str!("../../../../docs/metrics.md"));
-    node.view_cluster(|replicated| state(&mut out, node, replicated)).await;
-    out.gauge("quorate_data_format", node.reader().format().await);
-    out.gauge("quorate_state_holds", node.state().hold_count().await);
-    split_brain(&mut out, node).await;
-    // This also measures the disk.
-    findings(&mut out, node).await;
-    let node = node.clone();
-    // This lists the process's open files, which may take long.
-    let rendered = spawn_blocking(move || render(out, &node)).await;
-    let Ok(text) = rendered else {
+pub(super) async fn respond(node: &Node, renderer: &Arc<Renderer>) -> Response<Body> {
+    // Each caller may be the last one that keeps its text.
+    if let Err(refusal) = memory::reserve(TEXT_BYTES).await {
+        return text_response(StatusCode::SERVICE_UNAVAILABLE, format!("{refusal}\n"));
+    }
+    let Some(text) = renderer.text(node).await else {
         return text_response(
             StatusCode::INTERNAL_SERVER_ERROR,
             "failed to render metrics; see the member's log for the panic\n",
@@ -44,6 +78,19 @@ pub(super) async fn respond(node: &Node) -> Response<Body> {
     };
     let kind = "text/plain; version=0.0.4; charset=utf-8";
     ([(CONTENT_TYPE, kind)], text).into_response()
+}
+
+async fn collect(node: Node) -> Option<Bytes> {
+    let mut out = Text::new(include_str!("../../../../docs/metrics.md"));
+    node.view_cluster(|replicated| state(&mut out, &node, replicated)).await;
+    out.gauge("quorate_data_format", node.reader().format().await);
+    out.gauge("quorate_state_holds", node.state().hold_count().await);
+    split_brain(&mut out, &node).await;
+    // This also measures the disk.
+    findings(&mut out, &node).await;
+    // This lists the process's open files, which may take long.
+    let text = spawn_blocking(move || render(out, &node).into_boxed_str()).await.ok()?;
+    Some(text.into_boxed_bytes().into())
 }
 
 fn render(mut out: Text, node: &Node) -> String {
@@ -222,7 +269,7 @@ fn requests(out: &mut Text, node: &Node) {
     out.gauge("etcd_server_proposals_applied_total", status.applied);
     let waiting = node.proposer().waiting();
     out.gauge("etcd_server_proposals_pending", waiting.requests as u64 + waiting.throttled_writes);
-    let refused = metrics.requests_refused.get() + metrics.network.requests_refused.get();
+    let refused = metrics.requests_refused.get() + metrics.network.memory.refusals.get();
     let reads_failed = metrics.reads_failed.get();
     out.counter("etcd_server_proposals_failed_total", metrics.proposals_failed.get());
     out.counter("etcd_server_read_indexes_failed_total", reads_failed);
@@ -331,6 +378,23 @@ fn watches_and_leases(out: &mut Text, node: &Node) {
 }
 
 /// Everything that can accumulate, each with its limit (P8).
+fn memory_pool(out: &mut Text, pool: &memory::Pool) {
+    let usage = pool.usage();
+    out.gauge("quorate_memory_pool_bytes", pool.capacity_bytes());
+    out.family("quorate_memory_reserved_bytes", "gauge");
+    for (purpose, bytes) in Purpose::ALL.into_iter().zip(usage.bytes) {
+        let label = match purpose {
+            Purpose::Input => "input",
+            Purpose::Renewal => "renewal",
+            Purpose::Work => "work",
+            Purpose::Resident => "resident",
+            Purpose::Output => "output",
+        };
+        out.sample(&[("purpose", label)], bytes);
+    }
+    out.gauge("quorate_memory_waiting_requests", usage.waiting_calls);
+}
+
 fn limits(out: &mut Text, node: &Node) {
     let waiting = node.proposer().waiting();
     let config = node.config();
@@ -348,10 +412,7 @@ fn limits(out: &mut Text, node: &Node) {
     out.gauge("quorate_client_connections_bound", network.connections_bound.get());
     out.counter("quorate_client_connections_evicted_total", network.connections_evicted.get());
     out.gauge("quorate_tls_handshakes", network.handshakes.get());
-    out.gauge("quorate_arriving_bytes", network.arriving_bytes.get());
-    out.gauge("quorate_arriving_bytes_bound", network.max_arriving_bytes());
-    out.gauge("quorate_buffered_answer_bytes", network.buffered_response_bytes.get());
-    out.gauge("quorate_buffered_answer_bytes_limit", network.max_unread_bytes());
+    memory_pool(out, &network.memory);
     out.counter("quorate_request_panics_total", network.panics.get());
 }
 

@@ -1,7 +1,7 @@
 //! One gRPC call within this process: its frames, status and deadline.
 
 use axum_core::body::Body;
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use http::{HeaderMap, Request};
 use http_body_util::BodyExt;
 use quorate_proto::method::Method;
@@ -13,7 +13,8 @@ use crate::grpc::{Api, PREFIX_BYTES};
 /// The replies to a call, in order.
 pub(super) struct Replies {
     body: Body,
-    received: BytesMut,
+    /// The rest of the last frame. A frame never ends within the prefix of a message.
+    received: Bytes,
     /// Whether the prefix of a unary call's reply was removed.
     has_begun: bool,
     deadline: Option<Instant>,
@@ -33,12 +34,7 @@ impl Replies {
         let response = with_deadline(deadline, api.serve(method, request)).await?;
         // A call that fails before its first reply has its status in the headers, not in trailers.
         check_status(response.headers())?;
-        Ok(Self {
-            body: response.into_body(),
-            received: BytesMut::new(),
-            has_begun: false,
-            deadline,
-        })
+        Ok(Self { body: response.into_body(), received: Bytes::new(), has_begun: false, deadline })
     }
 
     /// The next reply; `None` after the last one of a call that succeeded.
@@ -48,14 +44,33 @@ impl Replies {
     }
 
     async fn receive(&mut self) -> Result<Option<Bytes>, Status> {
-        loop {
-            if let Some(message) = self.take() {
-                return Ok(Some(message));
-            }
-            if !self.receive_frame().await? {
+        if !self.fill().await? {
+            return Ok(None);
+        }
+        // Skip the compression flag: our own replies are never compressed.
+        self.received.advance(1);
+        let len = self.received.get_u32() as usize;
+        if len <= self.received.len() {
+            return Ok(Some(self.take(len)));
+        }
+        let mut message = Vec::with_capacity(len);
+        while message.len() < len {
+            if !self.fill().await? {
                 return Ok(None);
             }
+            message.extend_from_slice(&self.take(self.received.len().min(len - message.len())));
         }
+        Ok(Some(message.into()))
+    }
+
+    /// Reads frames until there are bytes to take. Returns false at the end of the body.
+    async fn fill(&mut self) -> Result<bool, Status> {
+        while self.received.is_empty() {
+            if !self.receive_frame().await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Reads the next frame of the body. Returns whether there was one.
@@ -65,7 +80,7 @@ impl Replies {
         };
         let frame = frame.map_err(|error| Status::internal(error.to_string()))?;
         match frame.into_data() {
-            Ok(data) => self.received.extend_from_slice(&data),
+            Ok(data) => self.received = data,
             Err(frame) => check_status(&frame.into_trailers().unwrap_or_default())?,
         }
         Ok(true)
@@ -74,32 +89,22 @@ impl Replies {
     /// The next part of the single reply to a unary call, without its prefix; `None` after the last
     /// one, if the call succeeded. A long reply has several parts, each with complete fields.
     pub(super) async fn part(&mut self) -> Result<Option<Bytes>, Status> {
-        while self.received.is_empty() {
-            if !with_deadline(self.deadline, self.receive_frame()).await?? {
-                return Ok(None);
-            }
+        if !with_deadline(self.deadline, self.fill()).await?? {
+            return Ok(None);
         }
         if !self.has_begun {
             self.has_begun = true;
             self.received.advance(PREFIX_BYTES);
         }
-        Ok(Some(std::mem::take(&mut self.received).freeze()))
+        Ok(Some(std::mem::take(&mut self.received)))
     }
 
-    /// A complete message, if one was received.
-    fn take(&mut self) -> Option<Bytes> {
-        // Skip the compression flag: our own replies are never compressed.
-        let mut prefix = self.received.get(1..PREFIX_BYTES)?;
-        let len = prefix.get_u32() as usize;
-        if self.received.len() - PREFIX_BYTES < len {
-            return None;
-        }
-        self.received.advance(PREFIX_BYTES);
-        if self.received.len() == len {
+    fn take(&mut self, len: usize) -> Bytes {
+        if len == self.received.len() {
             // Do not keep the buffer while waiting for the next message.
-            return Some(std::mem::take(&mut self.received).freeze());
+            return std::mem::take(&mut self.received);
         }
-        Some(self.received.split_to(len).freeze())
+        self.received.split_to(len)
     }
 }
 

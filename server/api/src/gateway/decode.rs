@@ -1,32 +1,42 @@
-//! Converts JSON to messages by the rules of protojson: a field has two accepted names and may
-//! occur once, only one field of a oneof may be set, null means "not set", and unknown names are
-//! ignored except in writes.
+//! Converts JSON to encoded messages by the rules of protojson: a field has two accepted names and
+//! may occur once, only one field of a oneof may be set, null means "not set", and unknown names
+//! are ignored except in writes.
 //!
 //! Errors must have protojson's texts and the position, so this module does not use
-//! `prost-reflect`'s deserializer. Its serializer encodes the replies.
+//! `prost-reflect`'s deserializer. That would also build a tree of many times the text's size.
 //!
 //! Source: docs/spec/v3-api.md §1.4; the ProtoJSON format of protobuf.dev.
 
-use prost_reflect::{
-    DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, ReflectMessage, Value,
-};
-
+use prost::encoding::{WireType, encode_key, encode_varint};
+use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor, Value};
 use serde::de::IgnoredAny;
 use tonic::Status;
 
 use super::scalar;
+use crate::grpc::PREFIX_BYTES;
+use crate::grpc::limits::check_received;
 
 /// Maximum nesting depth of messages. The services have about the same limit.
 const MAX_DEPTH: usize = 90;
+const MAX_REASON_BYTES: usize = 1 << 10;
 
-/// Decodes the single JSON value in `text`, as [`super::scan::Reader`] found it.
+/// The memory that [`message`] needs for a text of `len` bytes, at most.
+pub(super) fn memory_bytes(len: usize, limit: usize) -> u64 {
+    // A string is copied twice. Only a list of negative numbers makes the message grow beyond the
+    // text's length, and that ends at the limit.
+    (4 * len + (6 * len).min(2 * limit)) as u64
+}
+
+/// Converts the single JSON value in `text`, as [`super::scan::Reader`] found it, to a message with
+/// its prefix. The message should have at most `limit` bytes.
 ///
 /// # Errors
-/// An `InvalidArgument` status for the client.
+/// An `InvalidArgument` status for the client; that for a list beyond the limit.
 pub(super) fn message(
     text: &[u8],
-    descriptor: MessageDescriptor,
-) -> Result<DynamicMessage, Status> {
+    descriptor: &MessageDescriptor,
+    limit: usize,
+) -> Result<Vec<u8>, Status> {
     let text = std::str::from_utf8(text).map_err(|error| {
         let valid = String::from_utf8_lossy(&text[..error.valid_up_to()]);
         let position = position(&valid, valid.len());
@@ -35,9 +45,13 @@ pub(super) fn message(
     // Validate the syntax up front, so that the tokenizer can assume well-formed JSON.
     let syntax = serde_json::from_str::<IgnoredAny>(text);
     syntax.map_err(|error| invalid(&format!("syntax error: {error}")))?;
-    let mut decoder = Decoder { text, at: 0 };
-    let mut message = DynamicMessage::new(descriptor);
-    decoder.fields(&mut message, MAX_DEPTH)?;
+    let mut out = Vec::with_capacity(PREFIX_BYTES + text.len());
+    out.resize(PREFIX_BYTES, 0);
+    let mut decoder = Decoder { text, at: 0, out, limit };
+    decoder.fields(descriptor, MAX_DEPTH)?;
+    let mut message = decoder.out;
+    let len = u32::try_from(message.len() - PREFIX_BYTES).expect("the text has a limit");
+    message[1..PREFIX_BYTES].copy_from_slice(&len.to_be_bytes());
     Ok(message)
 }
 
@@ -51,6 +65,8 @@ struct Token<'a> {
 struct Decoder<'a> {
     text: &'a str,
     at: usize,
+    out: Vec<u8>,
+    limit: usize,
 }
 
 impl<'a> Decoder<'a> {
@@ -95,8 +111,9 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// Reads an object into a message; `depth` is the number of nested levels that it may have.
-    fn fields(&mut self, message: &mut DynamicMessage, depth: usize) -> Result<(), Status> {
+    /// Converts an object to the fields of a message; `depth` is the number of nested levels that
+    /// it may have.
+    fn fields(&mut self, descriptor: &MessageDescriptor, depth: usize) -> Result<(), Status> {
         let open = self.token();
         if open.raw != "{" {
             return Err(self.unexpected(open));
@@ -104,8 +121,8 @@ impl<'a> Decoder<'a> {
         let Some(depth) = depth.checked_sub(1) else {
             return Err(invalid("exceeded max recursion depth"));
         };
-        let descriptor = message.descriptor();
         let mut seen: Vec<u32> = Vec::new();
+        let mut set_fields: Vec<u32> = Vec::new();
         loop {
             let name = self.token();
             // In valid JSON, anything but a name here is the closing brace.
@@ -119,7 +136,7 @@ impl<'a> Decoder<'a> {
                 .get_field_by_json_name(&unescaped)
                 .or_else(|| descriptor.get_field_by_name(&unescaped));
             let Some(field) = field else {
-                if is_write(&descriptor) {
+                if is_write(descriptor) {
                     return Err(self.error_at(name, &format!("unknown field {}", name.raw)));
                 }
                 self.skip();
@@ -134,8 +151,9 @@ impl<'a> Decoder<'a> {
                 self.skip();
                 continue;
             }
-            self.check_oneof(name, &field, message)?;
-            self.field(&field, message, depth)?;
+            self.check_oneof(name, &field, &set_fields)?;
+            set_fields.push(field.number());
+            self.field(&field, depth)?;
         }
     }
 
@@ -144,12 +162,12 @@ impl<'a> Decoder<'a> {
         &self,
         name: Token<'_>,
         field: &FieldDescriptor,
-        message: &DynamicMessage,
+        set_fields: &[u32],
     ) -> Result<(), Status> {
         let Some(oneof) = field.containing_oneof() else {
             return Ok(());
         };
-        if !oneof.fields().any(|other| message.has_field(&other)) {
+        if !oneof.fields().any(|other| set_fields.contains(&other.number())) {
             return Ok(());
         }
         let raw = name.raw;
@@ -157,39 +175,43 @@ impl<'a> Decoder<'a> {
         Err(self.error_at(name, &format!("error parsing {raw}, oneof {full} is already set")))
     }
 
-    fn field(
-        &mut self,
-        field: &FieldDescriptor,
-        message: &mut DynamicMessage,
-        depth: usize,
-    ) -> Result<(), Status> {
+    fn field(&mut self, field: &FieldDescriptor, depth: usize) -> Result<(), Status> {
         if !field.is_list() {
-            if let Some(value) = self.value(field, depth)? {
-                message.set_field(field, value);
-            }
-            return Ok(());
+            return self.value(field, depth);
         }
         let open = self.token();
         if open.raw != "[" {
             return Err(self.unexpected(open));
         }
-        let mut list = Vec::new();
         while !matches!(self.peek().raw, "]" | "") {
-            list.extend(self.value(field, depth)?);
+            check_received(self.out.len() - PREFIX_BYTES, self.limit)?;
+            self.value(field, depth)?;
         }
         self.token();
-        message.set_field(field, Value::List(list));
         Ok(())
     }
 
-    /// Reads one value; `None` for an unknown name of an enum value.
-    fn value(&mut self, field: &FieldDescriptor, depth: usize) -> Result<Option<Value>, Status> {
+    /// Converts one value of a field.
+    fn value(&mut self, field: &FieldDescriptor, depth: usize) -> Result<(), Status> {
         let kind = field.kind();
         if let Kind::Message(descriptor) = &kind {
-            let mut inner = DynamicMessage::new(descriptor.clone());
-            self.fields(&mut inner, depth)?;
-            return Ok(Some(Value::Message(inner)));
+            encode_key(field.number(), WireType::LengthDelimited, &mut self.out);
+            let start = self.out.len();
+            self.fields(descriptor, depth)?;
+            let mut len = Vec::new();
+            encode_varint((self.out.len() - start) as u64, &mut len);
+            self.out.splice(start..start, len);
+        } else if let Some(value) = self.scalar(field, kind.clone())?
+            // A default value must not count towards the size of the request.
+            && (field.is_list() || field.supports_presence() || !value.is_default(&kind))
+        {
+            put_scalar(&mut self.out, field.number(), &value);
         }
+        Ok(())
+    }
+
+    /// Reads a string, number or literal; `None` for an unknown name of an enum value.
+    fn scalar(&mut self, field: &FieldDescriptor, kind: Kind) -> Result<Option<Value>, Status> {
         let token = self.token();
         if let Kind::Enum(descriptor) = &kind
             && let Some(name) = scalar::text(token.raw)
@@ -226,8 +248,26 @@ impl<'a> Decoder<'a> {
     }
 }
 
+fn put_scalar(out: &mut Vec<u8>, number: u32, value: &Value) {
+    let (varint, bytes): (u64, Option<&[u8]>) = match value {
+        Value::Bool(flag) => (u64::from(*flag), None),
+        Value::I32(value) | Value::EnumNumber(value) => (i64::from(*value).cast_unsigned(), None),
+        Value::I64(value) => (value.cast_unsigned(), None),
+        Value::U32(value) => (u64::from(*value), None),
+        Value::U64(value) => (*value, None),
+        Value::String(text) => (text.len() as u64, Some(text.as_bytes())),
+        Value::Bytes(bytes) => (bytes.len() as u64, Some(bytes)),
+        other => unreachable!("no token is converted to {other:?}"),
+    };
+    encode_key(number, bytes.map_or(WireType::Varint, |_| WireType::LengthDelimited), out);
+    encode_varint(varint, out);
+    out.extend_from_slice(bytes.unwrap_or_default());
+}
+
 /// protojson's errors have a no-break space after the colon.
 fn invalid(reason: &str) -> Status {
+    // The reason may quote a token of any length.
+    let reason = &reason[..reason.floor_char_boundary(MAX_REASON_BYTES)];
     Status::invalid_argument(format!("proto:\u{a0}{reason}"))
 }
 
@@ -272,7 +312,9 @@ mod tests {
     fn read<M: Message + Default>(name: &str, text: &str) -> Result<M, Status> {
         let pool = DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("descriptors");
         let of = pool.get_message_by_name(&format!("etcdserverpb.{name}"));
-        let message = message(text.as_bytes(), of.expect("a message"))?;
+        let of = of.expect("a message");
+        let message = message(text.as_bytes(), &of, usize::MAX)?;
+        let message = prost_reflect::DynamicMessage::decode(of, &message[PREFIX_BYTES..]).unwrap();
         Ok(M::decode(&message.encode_to_vec()[..]).expect("the same message"))
     }
 

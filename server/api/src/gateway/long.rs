@@ -6,12 +6,11 @@
 //! The last bytes are written only after the call has succeeded, so a body that ends normally is
 //! complete.
 
-use std::collections::VecDeque;
-
 use axum_core::body::Body;
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
 use prost_reflect::MessageDescriptor;
+use quorate_net::memory;
 use tonic::Status;
 
 use super::call::Replies;
@@ -21,26 +20,29 @@ use super::encode::encode;
 const ARRAY: &[u8] = b"\"kvs\":[";
 
 /// The response body for a reply that begins with `parts`.
-pub(super) fn body(parts: [Bytes; 2], replies: Replies, descriptor: MessageDescriptor) -> Body {
-    let start = Some((VecDeque::from(parts), replies, ObjectJoiner::default()));
-    Body::from_stream(stream::try_unfold(start, move |state| {
-        let descriptor = descriptor.clone();
-        async move {
-            let Some((mut parts, mut replies, mut joiner)) = state else {
-                return Ok::<_, Status>(None);
-            };
-            let part = match parts.pop_front() {
-                Some(part) => Some(part),
-                // The HTTP status has already been sent, so an error can only abort the body.
-                None => replies.part().await?,
-            };
-            let Some(part) = part else {
-                return Ok(Some((joiner.end().to_vec(), None)));
-            };
-            let piece = joiner.join(&encode(descriptor, part)?);
-            Ok(Some((piece, Some((parts, replies, joiner)))))
-        }
-    }))
+pub(super) fn body(
+    parts: [Bytes; 2],
+    replies: Replies,
+    descriptor: &'static MessageDescriptor,
+) -> Body {
+    let mut joiner = ObjectJoiner::default();
+    // Both are converted now, so that neither waits for the client without a reservation.
+    let [mut first, second] = parts.map(|part| joiner.join(encode(descriptor, &part)));
+    memory::charge(2 * (first.len() + second.len()) as u64);
+    first.reserve_exact(second.len());
+    first.extend_from_slice(&second);
+    let rest = stream::try_unfold(Some((replies, joiner)), move |state| async move {
+        let Some((mut replies, mut joiner)) = state else {
+            return Ok::<_, Status>(None);
+        };
+        // The HTTP status has already been sent, so an error can only abort the body.
+        let Some(part) = replies.part().await? else {
+            return Ok(Some((joiner.end().to_vec(), None)));
+        };
+        let piece = joiner.join(encode(descriptor, &part));
+        Ok(Some((piece, Some((replies, joiner)))))
+    });
+    Body::from_stream(stream::iter([Ok(first)]).chain(rest))
 }
 
 /// Joins JSON objects, each with some of the fields, into one object.
@@ -52,30 +54,25 @@ struct ObjectJoiner {
 }
 
 impl ObjectJoiner {
-    fn join(&mut self, object: &[u8]) -> Vec<u8> {
-        let fields = object.strip_prefix(b"{").and_then(|o| o.strip_suffix(b"}"));
-        let mut fields = fields.expect("a message is an object");
-        if fields.is_empty() {
+    /// Changes the text in place: it may have a long value.
+    fn join(&mut self, mut object: Vec<u8>) -> Vec<u8> {
+        assert_eq!(object.pop(), Some(b'}'), "a message is an object");
+        if object == b"{" {
             // Padding, which an error follows.
             return Vec::new();
         }
-        let mut out = Vec::with_capacity(object.len() + 2);
-        let before: &[u8] = match (self.has_begun, self.in_array) {
-            (false, _) => b"{",
-            (true, false) => b",",
+        let (replaced_len, before): (usize, &[u8]) = match (self.has_begun, self.in_array) {
+            (false, _) => (1, b"{"),
+            (true, false) => (1, b","),
             // Continue the open array instead of starting a second `kvs` field.
-            (true, true) if fields.starts_with(ARRAY) => {
-                fields = &fields[ARRAY.len()..];
-                b","
-            }
-            (true, true) => b"],",
+            (true, true) if object[1..].starts_with(ARRAY) => (1 + ARRAY.len(), b","),
+            (true, true) => (1, b"],"),
         };
-        out.extend_from_slice(before);
-        out.extend_from_slice(fields);
+        object.splice(..replaced_len, before.iter().copied());
         self.has_begun = true;
         // Hold back the closing bracket, because the next part may have more keys.
-        self.in_array = out.pop_if(|last| *last == b']').is_some();
-        out
+        self.in_array = object.pop_if(|last| *last == b']').is_some();
+        object
     }
 
     /// The text after the last field.
@@ -111,7 +108,7 @@ mod tests {
             let mut joiner = ObjectJoiner::default();
             let mut text = Vec::new();
             for object in objects {
-                text.extend(joiner.join(object.as_bytes()));
+                text.extend(joiner.join(object.as_bytes().into()));
             }
             text.extend_from_slice(joiner.end());
             assert_eq!(String::from_utf8(text).unwrap(), expected);

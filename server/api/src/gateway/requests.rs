@@ -1,6 +1,6 @@
 //! Reads the JSON messages in the body of a request.
 //!
-//! Buffered text counts as arriving bytes (ARRIVING-1), and the sender of a long message must be
+//! Buffered text is reserved (ARRIVING-1), and the sender of a long message must be
 //! logged in before it is read.
 
 use axum_core::body::Body;
@@ -10,14 +10,15 @@ use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame};
 use prost_reflect::MessageDescriptor;
 use quorate_auth::Caller;
-use quorate_net::body::{ArrivingBytes, BodyError, MAX_ANONYMOUS_BYTES, OverBudget, next_frame};
+use quorate_net::body::{BodyError, MAX_ANONYMOUS_BYTES, next_frame};
+use quorate_net::memory::{self, Reservation};
 use quorate_proto::method::Method;
 use tonic::Status;
 
 use super::decode;
 use super::scan::{Next, Reader};
 use crate::grpc::limits::check_received;
-use crate::grpc::{Api, framed};
+use crate::grpc::{Api, framed, input_purpose, status};
 
 /// Maximum length of a request's JSON, as a multiple of the maximum message size. Base64 alone adds
 /// a third.
@@ -30,10 +31,9 @@ pub(super) struct Requests {
     caller: Caller,
     body: Body,
     reader: Reader,
-    arriving: ArrivingBytes,
     has_ended: bool,
     admission: Admission,
-    input: MessageDescriptor,
+    input: &'static MessageDescriptor,
 }
 
 /// Whether the caller may send long messages.
@@ -49,17 +49,16 @@ impl Requests {
     pub(super) fn new(
         api: Api,
         method: Method,
-        input: MessageDescriptor,
+        input: &'static MessageDescriptor,
         caller: Caller,
         body: Body,
     ) -> Self {
         Self {
-            arriving: ArrivingBytes::new(&api.node.metrics().network),
             api,
             method,
             caller,
             body,
-            reader: Reader::default(),
+            reader: Reader::new(input_purpose(method)),
             has_ended: false,
             admission: Admission::Unchecked,
             input,
@@ -74,7 +73,7 @@ impl Requests {
         self.admit(usize::try_from(announced).unwrap_or(usize::MAX)).await?;
         let message = loop {
             // An empty body is the empty message.
-            match self.next()? {
+            match self.next().await? {
                 Next::Value(message) => break message,
                 Next::End => break framed(&()),
                 Next::More => {}
@@ -102,10 +101,7 @@ impl Requests {
     pub(super) fn into_stream(self) -> impl Stream<Item = Result<Bytes, Status>> + Send {
         stream::try_unfold(self, |mut requests| async move {
             loop {
-                let next = requests.next()?;
-                // Release the budget of the text that was just consumed.
-                requests.arriving.shrink(requests.reader.len());
-                match next {
+                match requests.next().await? {
                     Next::Value(message) => return Ok(Some((message, requests))),
                     Next::End => return Ok(None),
                     Next::More => {}
@@ -123,14 +119,21 @@ impl Requests {
     }
 
     /// Returns the next message, framed for gRPC, if it has arrived.
-    fn next(&mut self) -> Result<Next, Status> {
+    async fn next(&mut self) -> Result<Next, Status> {
         let next = self.reader.next(self.has_ended);
         let text = match next.map_err(Status::invalid_argument)? {
             Next::Value(text) => text,
             other => return Ok(other),
         };
-        let message = decode::message(&text, self.input.clone())?;
-        Ok(Next::Value(framed(&message)))
+        let limit = self.api.max_request_bytes(self.method);
+        if text.len() <= MAX_ANONYMOUS_BYTES {
+            return Ok(Next::Value(decode::message(&text, self.input, limit)?.into()));
+        }
+        let bytes = decode::memory_bytes(text.len(), limit);
+        let mut reservation = memory::reserve_apart(bytes).await.map_err(status::no_memory)?;
+        let message = decode::message(&text, self.input, limit)?;
+        reservation.shrink(message.capacity() as u64);
+        Ok(Next::Value(Reservation::attach(reservation, message.into())))
     }
 
     /// Adds a frame of the body, or records that the body has ended.
@@ -143,9 +146,9 @@ impl Requests {
         let len = self.reader.len() + piece.len();
         let limit = self.api.max_request_bytes(self.method);
         check_received(len, limit.saturating_mul(JSON_FACTOR))?;
-        let counted = self.arriving.set(len);
-        counted.map_err(|OverBudget| broken(BodyError::OverBudget))?;
-        self.reader.push(&piece);
+        let announced = self.body.size_hint().upper().and_then(|rest| usize::try_from(rest).ok());
+        let expected_len = announced.map_or(usize::MAX, |rest| len.saturating_add(rest));
+        self.reader.push(&piece, expected_len).map_err(status::no_memory)?;
         // A chunked body announces no length, so the check is repeated as it grows.
         self.admit(len).await
     }
@@ -163,7 +166,7 @@ impl Requests {
 
 fn broken(error: BodyError) -> Status {
     match error {
-        BodyError::OverBudget => Status::resource_exhausted(error.to_string()),
+        BodyError::NoMemory(refusal) => status::no_memory(refusal),
         BodyError::TimedOut | BodyError::Broken(_) => Status::cancelled(error.to_string()),
     }
 }

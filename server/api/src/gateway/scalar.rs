@@ -15,14 +15,14 @@ pub(super) fn value(raw: &str, kind: &Kind) -> Option<Value> {
     Some(match kind {
         Kind::Bool => Value::Bool(raw.parse().ok()?),
         Kind::String => Value::String(text(raw)?),
-        Kind::Bytes => Value::Bytes(bytes(&text(raw)?)?),
+        Kind::Bytes => Value::Bytes(bytes(text(raw)?)?),
         Kind::Enum(_) => Value::EnumNumber(integer(raw)?.try_into().ok()?),
-        Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => Value::I32(number(raw)?.try_into().ok()?),
-        Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => Value::I64(number(raw)?.try_into().ok()?),
-        Kind::Uint32 | Kind::Fixed32 => Value::U32(number(raw)?.try_into().ok()?),
-        Kind::Uint64 | Kind::Fixed64 => Value::U64(number(raw)?.try_into().ok()?),
+        Kind::Int32 => Value::I32(number(raw)?.try_into().ok()?),
+        Kind::Int64 => Value::I64(number(raw)?.try_into().ok()?),
+        Kind::Uint32 => Value::U32(number(raw)?.try_into().ok()?),
+        Kind::Uint64 => Value::U64(number(raw)?.try_into().ok()?),
         // No message of the API has such a field.
-        Kind::Double | Kind::Float | Kind::Message(_) => return None,
+        _ => return None,
     })
 }
 
@@ -32,8 +32,8 @@ pub(super) fn text(raw: &str) -> Option<String> {
 }
 
 /// Decodes base64 in either alphabet, with or without padding. Line breaks are ignored.
-fn bytes(text: &str) -> Option<Bytes> {
-    let text: String = text.chars().filter(|c| !matches!(c, '\r' | '\n')).collect();
+fn bytes(mut text: String) -> Option<Bytes> {
+    text.retain(|c| !matches!(c, '\r' | '\n'));
     let is_url_safe = text.contains(['-', '_']);
     let alphabet = if is_url_safe { &URL_SAFE } else { &STANDARD };
     let padding = match text.len() % 4 {
@@ -118,7 +118,7 @@ mod tests {
             ("@@", None),
         ];
         for (text, expected) in cases {
-            assert_eq!(bytes(text).as_deref(), expected, "{text}");
+            assert_eq!(bytes(text.into()).as_deref(), expected, "{text}");
         }
     }
 }

@@ -3,7 +3,9 @@
 //! Finds the end of a value by its brackets and quotes, and examines every byte once.
 //! [`super::decode`] checks the syntax of the value.
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::Bytes;
+use quorate_net::body::InputBuffer;
+use quorate_net::memory::{Purpose, Refusal};
 
 /// The result of [`Reader::next`].
 pub(super) enum Next {
@@ -18,7 +20,7 @@ pub(super) enum Next {
 /// Splits a body into values.
 #[derive(Default)]
 pub(super) struct Reader {
-    received: BytesMut,
+    received: InputBuffer,
     /// Number of received bytes that were examined.
     examined: usize,
     /// Number of open brackets.
@@ -28,8 +30,13 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub(super) fn push(&mut self, piece: &[u8]) {
-        self.received.extend_from_slice(piece);
+    pub(super) fn new(purpose: Purpose) -> Self {
+        Self { received: InputBuffer::new(purpose), ..Self::default() }
+    }
+
+    /// See [`InputBuffer::push`].
+    pub(super) fn push(&mut self, piece: &[u8], expected_len: usize) -> Result<(), Refusal> {
+        self.received.push(piece, expected_len)
     }
 
     /// Number of buffered bytes.
@@ -67,10 +74,6 @@ impl Reader {
                 return Ok(self.value());
             }
         }
-        if self.received.is_empty() {
-            // Skipped whitespace must not keep its memory.
-            self.received = BytesMut::new();
-        }
         match (ended, self.examined) {
             (false, _) => Ok(Next::More),
             (true, 0) => Ok(Next::End),
@@ -80,13 +83,7 @@ impl Reader {
     }
 
     fn value(&mut self) -> Next {
-        let len = std::mem::take(&mut self.examined);
-        let value = self.received.split_to(len).freeze();
-        if self.received.len() <= len {
-            // Otherwise an idle stream would keep the memory of its longest value.
-            self.received = BytesMut::from(&self.received[..]);
-        }
-        Next::Value(value)
+        Next::Value(self.received.take(std::mem::take(&mut self.examined)))
     }
 }
 
@@ -108,7 +105,7 @@ mod tests {
                 Ok(Next::End) => return (values, None),
                 Err(error) => return (values, Some(error)),
                 Ok(Next::More) => match pieces.next() {
-                    Some(piece) => reader.push(piece),
+                    Some(piece) => reader.push(piece, usize::MAX).unwrap(),
                     None => ended = true,
                 },
             }

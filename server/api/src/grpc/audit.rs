@@ -13,11 +13,12 @@ use quorate_proto::method::{AuthMethod, InspectMethod, KvMethod, Method, UnaryMe
 use quorate_store::Store;
 use tonic::{Code, Status};
 
+use super::Api;
+use super::descriptors::input;
 use super::policy::{Effect, Policy};
 use super::response::UnaryResponse;
 use super::status::is_learner_not_ready;
 use super::unary::PREFIX_BYTES;
-use super::{Api, descriptor};
 use crate::audit::{AuditEntry, Outcome, Source};
 
 /// The fields that are logged. None of them can contain a value or a password.
@@ -199,7 +200,7 @@ fn is_preview(method: UnaryMethod, message: &Bytes) -> bool {
 }
 
 fn describe_request(entry: &mut AuditEntry, method: Method, message: Bytes) {
-    if let Ok(request) = DynamicMessage::decode(descriptor(method).input(), message) {
+    if let Ok(request) = DynamicMessage::decode(input(method).clone(), message) {
         describe(entry, "", &request);
     }
 }
@@ -247,7 +248,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::grpc::DESCRIPTOR_POOL;
+    use crate::grpc::descriptors::DESCRIPTOR_POOL;
 
     fn logged(name: &str, message: &impl Message) -> String {
         let descriptor = DESCRIPTOR_POOL.get_message_by_name(name).expect("a message");

@@ -5,10 +5,10 @@
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use quorate_proto::mvccpb::event::EventType;
-use quorate_store::{Key, KeyVersion, Revision, Row, ValueError, Values};
-use quorate_stream::{Event, EventSource};
+use quorate_store::{Revision, Row, ValueError, Values};
+use quorate_stream::EventSource;
 
 use super::rows::{self, bytes_len, nested_len, number_len, put_bytes, put_len, put_number};
 
@@ -31,7 +31,7 @@ const MAX_BYTES: usize = 4 << 20;
 #[derive(Debug)]
 pub(super) struct EventCache {
     /// Each has its own lock, because the watchers of all client threads use the cache.
-    slots: Vec<Mutex<Option<(EventKey, Event)>>>,
+    slots: Vec<Mutex<Option<(EventKey, Bytes)>>>,
     /// Total length of the events.
     bytes: AtomicUsize,
 }
@@ -51,15 +51,18 @@ impl Default for EventCache {
 }
 
 impl EventCache {
-    /// Returns the event for a change of a key, from the cache if it is there.
+    /// Returns the event for a change of a key, from the cache if it is there. First calls
+    /// `reserve` with its length.
     ///
     /// # Errors
-    /// If a value of the change cannot be read from the log.
-    pub(super) fn event(&self, source: EventSource<'_>) -> Result<Event, ValueError> {
+    /// If a value of the change cannot be read from the log; that of `reserve`.
+    pub(super) fn event(
+        &self,
+        source: EventSource<'_>,
+        reserve: impl FnOnce(usize) -> Result<(), ValueError>,
+    ) -> Result<Bytes, ValueError> {
         let change = source.change;
-        let store = source.store;
         let has_prev = source.with_previous;
-        let before = change.revision.previous();
         let event_key = EventKey { revision: change.revision, sub: change.sub, has_prev };
         // Neighbouring changes get different slots, also within one revision.
         let slot = (change.revision.get() as usize)
@@ -74,15 +77,14 @@ impl EventCache {
         if let Some((found, event)) = &*cached
             && *found == event_key
         {
+            reserve(event.len())?;
             return Ok(event.clone());
         }
-        let version = store
-            .version_written_at(change.key, change.revision)
-            .expect("history names no version that is compacted");
-        let prev = if has_prev { store.version_at(change.key, before) } else { None };
-        let event = encode(change.key, version, prev, source.values)?;
+        let layout = EventLayout::of(source);
+        reserve(layout.len())?;
+        let event = layout.encode(source.values)?;
         let previous = cached.replace((event_key, event.clone()));
-        self.bytes.fetch_add(event.bytes.len(), Relaxed);
+        self.bytes.fetch_add(event.len(), Relaxed);
         // Unlock first: clearing the cache below locks every slot, including this one.
         drop(cached);
         self.removed(previous);
@@ -92,60 +94,79 @@ impl EventCache {
         Ok(event)
     }
 
-    fn lock(&self, slot: usize) -> MutexGuard<'_, Option<(EventKey, Event)>> {
+    fn lock(&self, slot: usize) -> MutexGuard<'_, Option<(EventKey, Bytes)>> {
         let slot = self.slots[slot].lock();
         slot.expect("nothing panics while it encodes an event")
     }
 
-    fn removed(&self, cached: Option<(EventKey, Event)>) {
-        let bytes = cached.map_or(0, |(_, event)| event.bytes.len());
+    fn removed(&self, cached: Option<(EventKey, Bytes)>) {
+        let bytes = cached.map_or(0, |(_, event)| event.len());
         self.bytes.fetch_sub(bytes, Relaxed);
     }
 }
 
-/// Encodes an event as a field of a `WatchResponse`.
-fn encode(
-    key: &Key,
-    version: &KeyVersion,
-    prev: Option<&KeyVersion>,
-    values: &dyn Values,
-) -> Result<Event, ValueError> {
-    let is_delete = version.count() == 0;
-    let kind = if is_delete { EventType::Delete } else { EventType::Put };
-    let row = Row { key, version };
-    let revision = version.revision().get();
-    // As in etcd, a delete event has only the key and the revision of the deletion.
-    let kv_len = if is_delete {
-        bytes_len(KEY, key.len()) + number_len(MOD, revision)
-    } else {
-        rows::row_len(&row, false)
-    };
-    let prev = prev.map(|version| Row { key, version });
-    let prev_len = prev.as_ref().map(|prev| rows::row_len(prev, false));
-    // Protobuf puts a length before each nested message, so all sizes are computed first.
-    let len = number_len(TYPE, kind as u64)
-        + nested_len(KV, kv_len)
-        + prev_len.map_or(0, |len| nested_len(PREV_KV, len));
+/// An event as a field of a `WatchResponse`. Protobuf puts a length before each nested message, so
+/// all sizes are computed first.
+pub(super) struct EventLayout<'a> {
+    kind: EventType,
+    row: Row<'a>,
+    kv_len: usize,
+    /// With its length.
+    prev: Option<(Row<'a>, usize)>,
+}
 
-    let mut to = BytesMut::with_capacity(nested_len(EVENTS, len));
-    put_len(&mut to, EVENTS, len);
-    put_number(&mut to, TYPE, kind as u64);
-    put_len(&mut to, KV, kv_len);
-    if is_delete {
-        put_bytes(&mut to, KEY, key);
-        put_number(&mut to, MOD, revision);
-    } else {
-        rows::put_row(&mut to, &row, false, values)?;
+impl<'a> EventLayout<'a> {
+    pub(super) fn of(source: EventSource<'a>) -> Self {
+        let EventSource { change, store, with_previous, .. } = source;
+        let key = change.key;
+        let version = store.version_written_at(key, change.revision);
+        let version = version.expect("history names no version that is compacted");
+        let row = Row { key, version };
+        // As in etcd, a delete event has only the key and the revision of the deletion.
+        let (kind, kv_len) = if version.count() == 0 {
+            (EventType::Delete, bytes_len(KEY, key.len()) + number_len(MOD, change.revision.get()))
+        } else {
+            (EventType::Put, rows::row_len(&row, false))
+        };
+        let mut prev = None;
+        if with_previous && let Some(version) = store.version_at(key, change.revision.previous()) {
+            let row = Row { key, version };
+            let len = rows::row_len(&row, false);
+            prev = Some((row, len));
+        }
+        Self { kind, row, kv_len, prev }
     }
-    if let Some(prev) = &prev
-        && let Some(len) = prev_len
-    {
-        put_len(&mut to, PREV_KV, len);
-        rows::put_row(&mut to, prev, false, values)?;
+
+    /// The length of the field.
+    pub(super) fn len(&self) -> usize {
+        nested_len(EVENTS, self.content_len())
     }
-    quorate_planted::test_assert!(
-        to.len() == nested_len(EVENTS, len),
-        "an event has the length that it announces"
-    );
-    Ok(Event { bytes: to.freeze() })
+
+    fn content_len(&self) -> usize {
+        let prev_len = self.prev.as_ref().map_or(0, |(_, len)| nested_len(PREV_KV, *len));
+        number_len(TYPE, self.kind as u64) + nested_len(KV, self.kv_len) + prev_len
+    }
+
+    fn encode(&self, values: &dyn Values) -> Result<Bytes, ValueError> {
+        let len = self.content_len();
+        let mut to = BytesMut::with_capacity(nested_len(EVENTS, len));
+        put_len(&mut to, EVENTS, len);
+        put_number(&mut to, TYPE, self.kind as u64);
+        put_len(&mut to, KV, self.kv_len);
+        if self.kind == EventType::Delete {
+            put_bytes(&mut to, KEY, self.row.key);
+            put_number(&mut to, MOD, self.row.version.revision().get());
+        } else {
+            rows::put_row(&mut to, &self.row, false, values)?;
+        }
+        if let Some((prev, len)) = &self.prev {
+            put_len(&mut to, PREV_KV, *len);
+            rows::put_row(&mut to, prev, false, values)?;
+        }
+        quorate_planted::test_assert!(
+            to.len() == self.len(),
+            "an event has the length that it announces"
+        );
+        Ok(to.freeze())
+    }
 }

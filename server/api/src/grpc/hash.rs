@@ -9,7 +9,8 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_etcd_files::{HashedVersions, KeysDigest};
-use quorate_store::{ReplicatedState, Revision};
+use quorate_net::memory;
+use quorate_store::{ReplicatedState, Revision, Store};
 use tonic::Status;
 
 use super::status;
@@ -17,6 +18,9 @@ use quorate_node::{Node, Reader};
 
 /// Number of versions processed in one step.
 const STEP: usize = 1_000;
+
+/// The memory for each version in the list that is sorted, while that doubles, in bytes.
+const VERSION_BYTES: u64 = 96;
 
 /// Number of cached hashes, as in etcd.
 const MAX_RECENT: usize = 10;
@@ -71,7 +75,12 @@ pub(super) async fn state(node: &Node) -> Result<u32, Status> {
 }
 
 async fn digest(reader: &Arc<Reader>, revision: i64) -> Result<(KeysDigest, KeysHash), Status> {
-    let scanned = reader.scan_history(revision, |scan, revision, compacted| {
+    let version_count = reader.view(Store::version_count).await as u64;
+    memory::reserve(VERSION_BYTES * version_count).await.map_err(status::no_memory)?;
+    let reservations = memory::keep();
+    let scanned = reader.scan_history(revision, move |scan, revision, compacted| {
+        // The thread continues if the call is cancelled.
+        let _reservations = &reservations;
         let oldest = Revision::oldest_after(compacted);
         let mut after = None;
         let mut versions = HashedVersions::default();

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use prost::Message;
 use quorate_member::LeaseRemaining;
+use quorate_net::memory;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
@@ -17,7 +18,9 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::method::LeaseMethod;
 use quorate_store::auth::Rights;
-use quorate_store::{AlarmKind, Lease, Operation, Refusal, Reply, Requester, Store, mirror};
+use quorate_store::{
+    AlarmKind, Lease, Operation, Refusal, Reply, Requester, Store, Values, mirror,
+};
 use quorate_stream::{KeepAliveLimits, KeepAliveStream, RenewalBatch};
 use tonic::Status;
 
@@ -27,6 +30,8 @@ use super::{Api, encode, limits, status};
 use quorate_auth::Caller;
 use quorate_node::{MAX_RENEWALS, Unavailable};
 
+/// The memory of a lease or a key in a response, beside the bytes of the key; also as JSON.
+const LIST_ITEM_BYTES: u64 = 96;
 const KEEP_ALIVE_LIMITS: KeepAliveLimits = KeepAliveLimits { leases: MAX_RENEWALS, batches: 4 };
 
 impl Api {
@@ -121,21 +126,28 @@ impl Api {
         if let Some(LeaseRemaining { left_ms, ttl_s }) = left {
             response.ttl = encode::count(left_ms / 1_000);
             response.granted_ttl = ttl_s;
-            let attached = |store: &Store| {
-                let lease = if keys { store.leases().get(&id) } else { None };
+            let attached = |store: &Store, _: &dyn Values| {
+                let lease = store.leases().get(&id);
                 // SLICE-1: a paused command may have detached some of them.
                 let is_complete = lease.is_none() || !store.is_paused();
                 let keys = lease.into_iter().flat_map(|lease| &lease.keys);
                 let max_bytes = self.node.reader().cost_limits().response_bytes;
-                if keys.clone().map(|key| key.len() as u64).sum::<u64>() > max_bytes {
-                    return Some(Err(Unavailable::ResponseTooLong(max_bytes)));
+                let bytes = keys.clone().map(|key| key.len() as u64).sum::<u64>();
+                if bytes > max_bytes {
+                    return Err(status::unavailable(Unavailable::ResponseTooLong(max_bytes)));
                 }
+                let list_bytes = LIST_ITEM_BYTES * keys.clone().count() as u64;
+                let memory_bytes = list_bytes + 2 * bytes + memory::conversion_bytes(bytes);
+                memory::cover(memory_bytes).map_err(status::no_memory)?;
                 let keys = keys.map(|key| Bytes::copy_from_slice(key));
-                is_complete.then(|| Ok((store.revision(), keys.collect())))
+                Ok(is_complete.then(|| (store.revision(), keys.collect())))
             };
             let (revision, keys) = loop {
-                if let Some(attached) = self.view(attached).await {
-                    break attached.map_err(status::unavailable)?;
+                if !keys {
+                    break (self.revision(), Vec::new());
+                }
+                if let Some(attached) = self.node.reader().read(attached).await? {
+                    break attached;
                 }
                 self.linearize().await?;
                 // The commands after the paused one may have attached keys.
@@ -151,6 +163,8 @@ impl Api {
         self.refuse_in_mirror().await?;
         // Sorting takes the member's lock, so only a user may cause it.
         self.permit(requester, |_, _| true).await?;
+        let count = self.view(|store| store.leases().len()).await;
+        memory::reserve(LIST_ITEM_BYTES * count as u64).await.map_err(status::no_memory)?;
         let leases = self.node.leases().leases_by_end();
         let permitted = self.permit_leases(requester, &leases, Rights::may_read_lease);
         permitted.await.map_err(|(_, status)| status)?;

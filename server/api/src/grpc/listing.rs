@@ -53,7 +53,8 @@ impl Listing {
         if len > MAX_SENT_BYTES {
             return Err(too_long(len));
         }
-        let mut piece = BytesMut::new();
+        let mut piece =
+            BytesMut::with_capacity(unary::PREFIX_BYTES + frame.message_len(first.len()));
         unary::put_prefix(&mut piece, len);
         frame.put_head(&mut piece);
         piece.extend_from_slice(first);

@@ -168,7 +168,7 @@ impl MaintenanceApi<'_> {
     pub(super) async fn snapshot(&self, caller: &Caller) -> Result<Responses, Status> {
         let entry = AuditEntry::new(self.api.source, "Snapshot").with_audit_log(&self.api.node);
         let entry = self.api.begin_audit(entry, caller).await;
-        Ok(messages::framed(snapshot::stream(self.api, entry)?))
+        Ok(messages::framed(snapshot::stream(self.api, entry).await?))
     }
 
     async fn move_leader(&self, target: u64) -> Result<(), Status> {

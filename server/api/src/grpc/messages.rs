@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use axum_core::body::Body;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use http::Response;
 use http_body_util::StreamBody;
@@ -19,11 +19,13 @@ use prost::Message;
 use tokio::time::{Sleep, sleep};
 use tonic::{Code, Status};
 
-use super::status;
+use super::descriptors::input;
 use super::unary::{self, PREFIX_BYTES};
-use quorate_net::body::{ArrivingBytes, BodyError, MAX_ANONYMOUS_BYTES, PAUSE_TIMEOUT};
+use super::{status, wire};
+use quorate_net::body::{BodyError, InputBuffer, MAX_ANONYMOUS_BYTES, PAUSE_TIMEOUT};
+use quorate_net::memory::{Purpose, Reservation};
 use quorate_node::metrics::{Call, Metrics};
-use quorate_proto::method::Method;
+use quorate_proto::method::{Method, StreamMethod};
 
 /// The framed responses of a call.
 pub(super) type Responses = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
@@ -89,14 +91,21 @@ pub(super) fn respond(
 /// Refuses a long message unless its sender is logged in.
 pub(super) type AdmitLong = Box<dyn Fn(&mut Context<'_>) -> Result<(), Status> + Send + Sync>;
 
+/// What the memory for the requests of a method counts as.
+pub(crate) fn input_purpose(method: Method) -> Purpose {
+    if method == Method::Stream(StreamMethod::LeaseKeepAlive) {
+        return Purpose::Renewal;
+    }
+    Purpose::Input
+}
+
 /// The requests of a streaming call.
 pub(super) struct Messages<Q> {
     body: Body,
     /// At most one message and one HTTP/2 frame.
-    received: BytesMut,
+    received: InputBuffer,
     /// Maximum message size, in bytes.
     limit: usize,
-    arriving: ArrivingBytes,
     /// Runs while the client pauses within a message. Between messages, it may pause for ever.
     pause: Option<Pin<Box<Sleep>>>,
     admit_long: AdmitLong,
@@ -110,14 +119,12 @@ impl<Q: Message + Default> Messages<Q> {
         body: Body,
         limit: usize,
         call: &Call<Arc<Metrics>>,
-        network: &Arc<quorate_net::Counters>,
         admit_long: AdmitLong,
     ) -> Self {
         Self {
             body,
-            received: BytesMut::new(),
+            received: InputBuffer::new(input_purpose(call.method)),
             limit,
-            arriving: ArrivingBytes::new(network),
             pause: None,
             admit_long,
             metrics: call.metrics.clone(),
@@ -147,11 +154,9 @@ impl<Q: Message + Default> Messages<Q> {
             match frame {
                 Some(Ok(frame)) => {
                     let data = frame.into_data().unwrap_or_default();
-                    let bytes = self.received.len() + data.len();
-                    if let Err(status) = unary::count(&mut self.arriving, bytes) {
-                        return Poll::Ready(Some(Err(status)));
+                    if let Err(refusal) = self.received.push(&data, PREFIX_BYTES + self.limit) {
+                        return Poll::Ready(Some(Err(status::no_memory(refusal))));
                     }
-                    self.received.extend_from_slice(&data);
                 }
                 Some(Err(error)) => {
                     // The gateway reports errors in its client's JSON as a status.
@@ -177,8 +182,7 @@ impl<Q: Message + Default> Messages<Q> {
         }
         let pause = self.pause.get_or_insert_with(|| Box::pin(sleep(PAUSE_TIMEOUT)));
         ready!(pause.as_mut().poll(context));
-        self.received = BytesMut::new();
-        self.arriving.shrink(0);
+        self.received.clear();
         Poll::Ready(status::broken(&BodyError::TimedOut))
     }
 
@@ -197,14 +201,15 @@ impl<Q: Message + Default> Messages<Q> {
         if self.received.len() < framed_len {
             return Ok(None);
         }
-        let message = self.received.split_to(framed_len).freeze();
-        if is_long || self.received.is_empty() {
-            // Otherwise an idle stream would keep the memory of its largest message.
-            self.received = BytesMut::from(&self.received[..]);
-        }
-        self.arriving.shrink(self.received.len());
+        let message = self.received.take(framed_len).slice(PREFIX_BYTES..);
         self.metrics.received(self.method, len);
-        unary::decode(message.slice(PREFIX_BYTES..)).map(Some)
+        // The stream keeps only a part of the decoded request, and counts that itself.
+        let mut elements = Reservation::new(Purpose::Input);
+        if is_long {
+            let bytes = wire::element_bytes(input(self.method), &message, 0);
+            elements.try_resize(bytes).map_err(status::no_memory)?;
+        }
+        unary::decode(message).map(Some)
     }
 }
 
@@ -226,7 +231,7 @@ mod tests {
     fn messages(body: Body) -> Messages<WatchRequest> {
         let method = Method::find("/etcdserverpb.Watch/Watch").expect("a method");
         let call = Call::begin(Arc::default(), method, None);
-        Messages::new(body, 100, &call, &call.metrics.network, Box::new(|_| Ok(())))
+        Messages::new(body, 100, &call, Box::new(|_| Ok(())))
     }
 
     /// Reads all messages up to the first error.

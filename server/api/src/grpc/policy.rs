@@ -37,10 +37,7 @@ pub enum Permission {
 pub(crate) enum Effect {
     /// It only reads. The read-only console may call it, and web pages under any host name.
     Read,
-    /// It changes keys or leases. The response is created when the write is applied, so the call
-    /// begins only when its connection has room for the response.
-    Write,
-    /// It may change something else, or be expensive.
+    /// It may change something, or be expensive.
     Other,
 }
 
@@ -150,10 +147,6 @@ const fn read(permission: Permission, paths: &'static [&'static str]) -> Policy 
     Policy { effect: Effect::Read, needs_apply: false, ..other(permission, paths) }
 }
 
-const fn write(permission: Permission, paths: &'static [&'static str]) -> Policy {
-    Policy { effect: Effect::Write, ..other(permission, paths) }
-}
-
 /// A method that only root may call, and that is logged.
 const fn privileged(paths: &'static [&'static str]) -> Policy {
     other(Root, paths).audited()
@@ -168,18 +161,18 @@ const fn kv(method: KvMethod) -> Policy {
     let policy = match method {
         // The handler refuses a range on a learner unless it is serializable.
         KvMethod::Range => read(Keys, &["kv/range"]).on_learner(),
-        KvMethod::Put => write(Keys, &["kv/put"]),
-        KvMethod::DeleteRange => write(Keys, &["kv/deleterange"]),
-        KvMethod::Txn => write(Keys, &["kv/txn"]),
-        KvMethod::Compact => write(Root, &["kv/compaction"]).may_wait(),
+        KvMethod::Put => other(Keys, &["kv/put"]),
+        KvMethod::DeleteRange => other(Keys, &["kv/deleterange"]),
+        KvMethod::Txn => other(Keys, &["kv/txn"]),
+        KvMethod::Compact => other(Root, &["kv/compaction"]).may_wait(),
     };
     policy.requires(AllKeys)
 }
 
 const fn lease(method: LeaseMethod) -> Policy {
     match method {
-        LeaseMethod::LeaseGrant => write(User, &["lease/grant"]),
-        LeaseMethod::LeaseRevoke => write(Keys, &["lease/revoke", "kv/lease/revoke"]),
+        LeaseMethod::LeaseGrant => other(User, &["lease/grant"]),
+        LeaseMethod::LeaseRevoke => other(Keys, &["lease/revoke", "kv/lease/revoke"]),
         LeaseMethod::LeaseTimeToLive => read(User, &["lease/timetolive", "kv/lease/timetolive"]),
         LeaseMethod::LeaseLeases => read(Keys, &["lease/leases", "kv/lease/leases"]),
     }

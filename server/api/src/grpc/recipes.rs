@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
+use quorate_net::memory::{ALLOWANCE_BYTES, Purpose, Reservation, scoped};
 use quorate_net::spawn_for_client;
 use quorate_proto::convert;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, ResponseHeader};
@@ -47,6 +48,8 @@ use quorate_stream::Inbox;
 /// TTL in seconds of a lease created for a call that has none. It is not renewed after the call has
 /// ended.
 const LEASE_S: i64 = 60;
+/// How many copies of its name an observer of an election keeps, at most.
+const OBSERVER_COPIES: u64 = 4;
 const RENEW_INTERVAL: Duration = Duration::from_secs(20);
 /// How often the rights of a waiting call are checked.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -155,7 +158,13 @@ impl RecipeApi {
         request: LeaderRequest,
     ) -> Result<Responses, Status> {
         let caller = self.identified(caller).await?;
-        let start = (self, caller, request.name, None);
+        // The transaction and the watcher of each step have copies of the name.
+        let bytes = OBSERVER_COPIES * request.name.len() as u64;
+        let mut reservation = Reservation::new(Purpose::Resident);
+        if bytes > ALLOWANCE_BYTES {
+            reservation.try_resize(bytes).map_err(status::no_memory)?;
+        }
+        let start = (self, caller, Reservation::attach(reservation, request.name), None);
         let leaders = stream::try_unfold(start, |(recipes, caller, name, seen)| async move {
             let (response, seen) = recipes.next_leader(&caller, &name, seen).await?;
             Ok(Some((response, (recipes, caller, name, Some(seen)))))
@@ -255,7 +264,7 @@ impl RecipeApi {
             }
         } else if let Some(txn) = contender.withdraw() {
             // If leaving the queue fails, the key is deleted when its lease expires.
-            let _ = self.run_step(&caller, &txn).await;
+            let _ = scoped(self.run_step(&caller, &txn)).await;
         }
     }
 
@@ -275,7 +284,7 @@ impl RecipeApi {
         client: &mut oneshot::Sender<Outcome>,
     ) -> Outcome {
         // Not cancelled: otherwise it would be unknown whether there is a key to delete.
-        let (mut header, mut response) = self.run_step(caller, &contender.enter()).await?;
+        let (mut header, mut response) = scoped(self.run_step(caller, &contender.enter())).await?;
         let decided = async {
             loop {
                 let txn = match contender.next(&response) {
@@ -296,7 +305,7 @@ impl RecipeApi {
                     Next::Acquired(grant) => return Ok(Some((header, grant))),
                     Next::Lost => return Ok(None),
                 };
-                (header, response) = self.run_step(caller, &txn).await?;
+                (header, response) = scoped(self.run_step(caller, &txn)).await?;
             }
         };
         tokio::select! {

@@ -17,8 +17,9 @@ use quorate_node::metrics::{Call, Metrics};
 use quorate_proto::method::{HealthMethod, Method, UnaryMethod};
 use tonic::{Code, Status};
 
+use super::Api;
+use super::descriptors::DESCRIPTOR_POOL;
 use super::messages::{self, Messages};
-use super::{Api, DESCRIPTOR_POOL};
 
 pub(super) const PATHS: [&str; 2] = [
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
@@ -73,10 +74,9 @@ impl Api {
         let admitted = self.admit(HEALTH_CHECK, header, request.extensions().get())?;
         let call = Call::begin(UNREPORTED.clone(), HEALTH_CHECK, admitted.span);
         let body = request.into_body();
-        let network = &self.node.metrics().network;
         // No request is long enough to need a login.
         let admit_long = Box::new(|_: &mut std::task::Context<'_>| Ok(()));
-        let mut requests = Messages::new(body, MAX_REQUEST_BYTES, &call, network, admit_long);
+        let mut requests = Messages::new(body, MAX_REQUEST_BYTES, &call, admit_long);
         let requests = stream::poll_fn(move |context| requests.poll_next(context));
         let responses = messages::framed(requests.map_ok(response));
         // Not `Continuous`: a response has tens of KiB, so it must wait for room.

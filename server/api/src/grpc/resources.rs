@@ -5,16 +5,13 @@ use std::sync::Arc;
 use quorate_store::Revision;
 use tokio::sync::{Semaphore, watch};
 
+use super::decoder::Decoder;
 use super::event::EventCache;
 use super::hash::HashCache;
 use super::lease;
-use crate::decoder::Decoder;
 
 /// Maximum number of concurrent snapshots. Each occupies a blocking thread.
 const MAX_SNAPSHOTS: usize = 16;
-/// Maximum number of concurrent calls that collect their response in several steps. Each can hold
-/// some 10 MB, and its client can pause it.
-const MAX_COLLECTING_CALLS: usize = 16;
 
 pub(super) struct Resources {
     pub(super) lease_ids: lease::Ids,
@@ -23,7 +20,6 @@ pub(super) struct Resources {
     /// The last revision of the batch that the Mirror service proposed last.
     pub(super) mirror_proposed: watch::Sender<Revision>,
     pub(super) snapshots: Arc<Semaphore>,
-    pub(super) collecting: Semaphore,
     pub(super) decoder: Decoder,
 }
 
@@ -35,7 +31,6 @@ impl Resources {
             recent_events: EventCache::default(),
             mirror_proposed: watch::Sender::default(),
             snapshots: Arc::new(Semaphore::new(MAX_SNAPSHOTS)),
-            collecting: Semaphore::new(MAX_COLLECTING_CALLS),
             decoder: Decoder::default(),
         }
     }

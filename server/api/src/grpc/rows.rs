@@ -11,6 +11,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
+use quorate_net::memory;
 use quorate_node::{RangeEncoder, RangeSummary};
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_store::command::Range;
@@ -105,7 +106,10 @@ impl RangeEncoder for Encoder {
         }
         // An upper bound, so that the buffer never has to grow.
         let others = (found.rows.len() + 1) * MAX_FIELD_BYTES;
-        let mut to = BytesMut::with_capacity(unary::PREFIX_BYTES + data + others);
+        let capacity = unary::PREFIX_BYTES + data + others;
+        let bytes = capacity as u64 + memory::conversion_bytes(capacity as u64);
+        memory::cover(bytes).map_err(|_| ValueError::NoMemory)?;
+        let mut to = BytesMut::with_capacity(capacity);
         // A placeholder, overwritten once the length is known. That saves measuring each row.
         unary::put_prefix(&mut to, 0);
         frame.put_head(&mut to);

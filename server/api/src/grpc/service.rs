@@ -3,7 +3,8 @@
 //! A call takes these steps, however it has arrived.
 //!
 //! 1. [`Api::admit`] checks its method and metadata.
-//! 2. [`Api::unary`] receives its message, or [`Api::stream`] opens its streams.
+//! 2. [`Api::unary`] receives its message and reserves memory for it, or [`Api::stream`] opens its
+//!    streams.
 //! 3. [`Api::authorize`] identifies its user and checks the declared permission.
 //! 4. A `match` without a wildcard selects its handler.
 
@@ -15,11 +16,14 @@ use axum_core::body::Body;
 use bytes::Bytes;
 use futures_util::{FutureExt as _, TryFutureExt as _};
 use http::{HeaderValue, Request, Response};
+use quorate_net::body::MAX_ANONYMOUS_BYTES;
+use quorate_net::memory::{self, ALLOWANCE_BYTES};
 use quorate_net::{CallResponse, Continuous};
 use tonic::{Code, Status};
 
 use super::admission::Admitted;
 use super::cluster::ClusterApi;
+use super::descriptors::input;
 use super::maintenance::MaintenanceApi;
 use super::messages::{self, Messages, Responses};
 use super::mirror::MirrorApi;
@@ -29,12 +33,15 @@ use super::resources::Resources;
 use super::response::UnaryResponse;
 use super::unary::{self, PREFIX_BYTES, decode};
 use super::users::AuthApi;
-use super::{Api, InspectHandler, health, limits, reflection, status};
+use super::{Api, InspectHandler, health, limits, reflection, status, wire};
 use crate::audit::Source;
 use quorate_auth::Caller;
 use quorate_node::Node;
 use quorate_node::metrics::{Call, Metrics};
 use quorate_proto::method::{Kind, Method, StreamMethod, UnaryMethod};
+
+/// A request of up to this many bytes is decoded without counting its elements.
+const SHORT_REQUEST_BYTES: usize = 1 << 10;
 
 /// The body of a unary call: one message with its prefix.
 pub(crate) enum Payload {
@@ -165,10 +172,39 @@ impl Api {
                 // Passed as a callback, so that short messages do not pay for an extra permission
                 // check.
                 let admit_long = move || self.admit_long(method, caller).boxed();
-                unary::receive(body, limit, &self.node.metrics().network, admit_long).await?
+                unary::receive(body, limit, admit_long).await?
             }
         };
-        unary::message(received, limit)
+        let message = unary::message(received, limit)?;
+        if message.len() > SHORT_REQUEST_BYTES {
+            // Boxed to keep the future of the frequent calls small.
+            Box::pin(self.reserve_for_decoding(method, caller, &message)).await?;
+        }
+        Ok(message)
+    }
+
+    /// Waits for the memory of the decoded request, and of the command that it may become.
+    async fn reserve_for_decoding(
+        &self,
+        method: Method,
+        caller: &Caller,
+        message: &[u8],
+    ) -> Result<(), Status> {
+        // A lock's name is in each operation of several transactions.
+        let is_recipe =
+            matches!(method, Method::Unary(UnaryMethod::Lock(_) | UnaryMethod::Election(_)));
+        let element_bytes =
+            wire::element_bytes(input(method), message, if is_recipe { 12 } else { 2 });
+        let mut bytes = element_bytes + 2 * message.len() as u64;
+        if self.is_audited(method) {
+            // The audit entry decodes it again.
+            bytes *= 2;
+        }
+        // The sender of a longer message was checked before that was read.
+        if bytes > ALLOWANCE_BYTES && message.len() <= MAX_ANONYMOUS_BYTES {
+            self.admit_long(method, caller).await?;
+        }
+        memory::reserve(bytes).await.map_err(status::no_memory)
     }
 
     /// Counts a call, and logs it if it was slow.
@@ -298,7 +334,7 @@ impl Api {
         let admit_long =
             Box::new(move |context: &mut Context<'_>| api.check_login(context, &caller));
         let limit = self.max_request_bytes(call.method);
-        Messages::new(body, limit, call, &call.metrics.network, admit_long)
+        Messages::new(body, limit, call, admit_long)
     }
 
     /// Returns the request of a streaming call that has only one, and checks the permission.

@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
-use quorate_etcd_files::{Hashing, SnapshotHeader, SnapshotWriter, Source as _, WriteError};
-use quorate_net::MemoryCharge;
+use quorate_etcd_files::{Hashing, SnapshotHeader, SnapshotWriter, WriteError};
+use quorate_net::memory;
 use quorate_proto::etcdserverpb::SnapshotResponse;
 use quorate_store::Store;
 use tokio::sync::{mpsc, oneshot};
@@ -43,8 +43,8 @@ const MIN_BYTES_PER_SECOND: u64 = 4 << 20;
 /// Starts a snapshot and returns its responses. `entry` is logged when it ends.
 ///
 /// # Errors
-/// If too many are in progress.
-pub(super) fn stream(
+/// If too many are in progress, or there is no memory for another one.
+pub(super) async fn stream(
     api: &Api,
     mut entry: AuditEntry,
 ) -> Result<impl Stream<Item = Result<SnapshotResponse, Status>> + Send + 'static, Status> {
@@ -54,6 +54,17 @@ pub(super) fn stream(
         entry.finish(Outcome::Refused(status.message()));
         return Err(status);
     };
+    let version_count = api.view(Store::version_count).await as u64;
+    // A key and its value are copied into a row, and that into a page.
+    let row_bytes = 3 * api.node.config().max_request_bytes;
+    let bytes = BUFFER_BYTES + row_bytes + VERSION_BYTES * version_count;
+    let reservation = match memory::reserve_apart(bytes).await.map_err(status::no_memory) {
+        Ok(reservation) => reservation,
+        Err(status) => {
+            entry.finish(Outcome::Refused(status.message()));
+            return Err(status);
+        }
+    };
     let (sender, mut blobs) = mpsc::channel(BUFFERED_BLOBS);
     let (end, ended) = oneshot::channel();
     let node = api.node.clone();
@@ -61,9 +72,7 @@ pub(super) fn stream(
     let size = file_bytes.clone();
     // Read before the hold begins, so that `write_file` notices any replacement of the state.
     let state = node.state().state_number();
-    let mut charge = MemoryCharge::current();
-    api.node.reader().clone().hold(move |header, mut source| {
-        charge.set(BUFFER_BYTES + VERSION_BYTES * source.with_store(Store::version_count) as u64);
+    api.node.reader().clone().hold(move |header, source| {
         let result = write_file(&node, state, header, source, sender, &size, &mut entry);
         entry.finish(match &result {
             Ok(()) => Outcome::Done,
@@ -71,7 +80,7 @@ pub(super) fn stream(
             Err(status) => Outcome::Unknown(status.message()),
         });
         // First, so that the client can start another snapshot at once.
-        drop((permit, charge));
+        drop((permit, reservation));
         // This fails only if the client has disconnected.
         let _ = end.send(result);
     });

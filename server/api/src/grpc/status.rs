@@ -13,6 +13,7 @@ use quorate_store::{ReadError, Refusal, Reply, ValueError, auth, mirror};
 use tonic::{Code, Status};
 
 use quorate_net::body::BodyError;
+use quorate_net::memory;
 use quorate_node::IdentifyError;
 use quorate_node::Unavailable;
 use quorate_proto::Reason;
@@ -163,12 +164,15 @@ pub fn unavailable(error: Unavailable) -> Status {
         Unavailable::NotDone(
             NotDone::NotUnderstood | NotDone::NameInUse | NotDone::AnotherIsJoining,
         ) => Code::FailedPrecondition,
-        Unavailable::ResponseTooLong(_) | Unavailable::TooMuchWork => {
+        Unavailable::ResponseTooLong(_)
+        | Unavailable::TooMuchWork
+        | Unavailable::NoMemory(memory::Refusal::TooLarge { .. }) => {
             return Reason::TooMuchWork.attach(of_etcd(Code::ResourceExhausted, error));
         }
         // etcd declares this code, but sends Unknown by mistake.
         Unavailable::TooManyRequests
         | Unavailable::TooManyPasswords
+        | Unavailable::NoMemory(memory::Refusal::Busy)
         | Unavailable::NotDone(NotDone::TooMany) => Code::ResourceExhausted,
         Unavailable::NoLeader
         | Unavailable::Incomplete
@@ -205,19 +209,24 @@ pub fn not_for_learner() -> Status {
 pub(super) fn broken(cause: &BodyError) -> Status {
     match cause {
         BodyError::TimedOut => Status::cancelled(cause.to_string()),
-        BodyError::OverBudget => unavailable(Unavailable::TooManyRequests),
+        BodyError::NoMemory(refusal) => no_memory(*refusal),
         BodyError::Broken(error) => {
             Status::cancelled(format!("the request was interrupted: {error}"))
         }
     }
 }
 
+/// Status of a call that gets no memory. Nothing was done.
+pub fn no_memory(refusal: memory::Refusal) -> Status {
+    unavailable(refusal.into())
+}
+
 /// Status of a value that this member cannot read.
 pub fn value(error: ValueError) -> Status {
     match error {
         ValueError::Corrupt(rotten) => Status::data_loss(format!("etcdserver: {rotten}")),
-        // Not expected here: `Reader::read` waits for the value.
-        error @ ValueError::NotResident(_) => Status::internal(error.to_string()),
+        // `Reader::read` waits for a value, unless there is no memory to load it.
+        ValueError::NotResident(_) | ValueError::NoMemory => no_memory(memory::last_refusal()),
     }
 }
 

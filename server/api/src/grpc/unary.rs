@@ -6,7 +6,6 @@
 
 use std::convert::Infallible;
 use std::future::ready;
-use std::sync::Arc;
 
 use axum_core::body::Body;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -19,8 +18,7 @@ use prost::Message;
 use tonic::Status;
 
 use super::{limits, status};
-use quorate_net::Counters;
-use quorate_net::body::{ArrivingBytes, BodyError, MAX_ANONYMOUS_BYTES, next_frame};
+use quorate_net::body::{InputBuffer, MAX_ANONYMOUS_BYTES, next_frame};
 
 /// Length of a message's prefix: one byte for the compression flag, four for the length.
 pub(crate) const PREFIX_BYTES: usize = 5;
@@ -33,7 +31,6 @@ pub(crate) const PREFIX_BYTES: usize = 5;
 pub(super) async fn receive<'a>(
     mut body: Body,
     limit: usize,
-    counters: &Arc<Counters>,
     admit_long: impl FnOnce() -> BoxFuture<'a, Result<(), Status>>,
 ) -> Result<Bytes, Status> {
     let mut received = next(&mut body).await?.unwrap_or_default();
@@ -50,25 +47,22 @@ pub(super) async fn receive<'a>(
     if len <= MAX_ANONYMOUS_BYTES && body.is_end_stream() {
         return Ok(received);
     }
-    let mut arriving = ArrivingBytes::new(counters);
-    // Count these bytes first, because they stay buffered while `admit_long` waits.
-    count(&mut arriving, received.len())?;
+    let announced = PREFIX_BYTES + len;
+    let mut buffer = InputBuffer::default();
+    // Reserve these bytes first, because they stay buffered while `admit_long` waits.
+    buffer.push(&received, announced).map_err(status::no_memory)?;
+    drop(received);
     if len > MAX_ANONYMOUS_BYTES {
         admit_long().await?;
     }
-    if body.is_end_stream() {
-        return Ok(received);
+    // Keep reading at exactly the announced length, to see either the end of the body or extra
+    // bytes, which `message` rejects.
+    while buffer.len() <= announced
+        && let Some(piece) = next(&mut body).await?
+    {
+        buffer.push(&piece, announced).map_err(status::no_memory)?;
     }
-    gather(received.into(), body, PREFIX_BYTES + len, arriving).await
-}
-
-/// Sets the number of bytes that are buffered for a request.
-///
-/// # Errors
-/// If too many bytes of requests are arriving.
-pub(super) fn count(arriving: &mut ArrivingBytes, bytes: usize) -> Result<(), Status> {
-    let counted = arriving.set(bytes);
-    counted.map_err(|_| status::broken(&BodyError::OverBudget))
+    Ok(buffer.take(buffer.len()))
 }
 
 /// Returns the message in a received body.
@@ -93,30 +87,6 @@ pub(super) fn message(mut received: Bytes, limit: usize) -> Result<Bytes, Status
 /// Go's gRPC error.
 pub fn decode<Q: Message + Default>(message: Bytes) -> Result<Q, Status> {
     Q::decode(message).map_err(|error| limits::undecodable(&error))
-}
-
-/// Receives the rest of a request whose prefix announces a total of `announced` bytes.
-async fn gather(
-    mut received: Vec<u8>,
-    mut body: Body,
-    announced: usize,
-    mut arriving: ArrivingBytes,
-) -> Result<Bytes, Status> {
-    // Keep reading at exactly the announced length, to see either the end of the body or extra
-    // bytes, which `message` rejects.
-    while received.len() <= announced
-        && let Some(piece) = next(&mut body).await?
-    {
-        let len = received.len() + piece.len();
-        count(&mut arriving, len)?;
-        if len > received.capacity() {
-            // ARRIVING-1: the announced length only limits the doubling.
-            let capacity = (2 * len).min(announced).max(len);
-            received.reserve_exact(capacity - received.len());
-        }
-        received.extend_from_slice(&piece);
-    }
-    Ok(received.into())
 }
 
 async fn next(body: &mut Body) -> Result<Option<Bytes>, Status> {
@@ -201,8 +171,7 @@ mod tests {
             pieces.iter().map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
         let body = Body::from_stream(tokio_stream::iter(pieces));
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-        let received =
-            runtime.block_on(receive(body, limit, &Arc::default(), || Box::pin(ready(Ok(())))))?;
+        let received = runtime.block_on(receive(body, limit, || Box::pin(ready(Ok(())))))?;
         decode(message(received, limit)?)
     }
 

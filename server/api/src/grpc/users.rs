@@ -22,7 +22,15 @@ use tonic::Status;
 use super::unary::{decode, framed};
 use super::{Api, status};
 use quorate_auth::Caller;
-use quorate_node::LoginError;
+use quorate_net::memory;
+use quorate_node::{LoginError, Node};
+
+/// Waits for the memory of a response that has up to `factor` times the bytes of all users and
+/// roles. Most have only a few of them, so none is refused as too large.
+pub(crate) async fn reserve_for_copies(node: &Node, factor: u64) -> Result<(), memory::Refusal> {
+    let auth_bytes = node.reader().view(|store| store.auth().bytes()).await;
+    memory::reserve((factor * auth_bytes).min(memory::share_bytes() / 2)).await
+}
 
 /// The handlers of the Auth service.
 pub(super) struct AuthApi<'a> {
@@ -145,6 +153,7 @@ impl AuthApi<'_> {
     async fn list(&self, caller: &Caller, method: AuthMethod) -> Result<Bytes, Status> {
         let requester = self.current_requester(caller).await?;
         self.api.permit_root(&requester).await?;
+        reserve_for_copies(&self.api.node, 3).await.map_err(status::no_memory)?;
         let header = self.api.latest_header();
         let names = self.api.view(|store| match method {
             AuthMethod::UserList => store.auth().users().keys().cloned().collect(),
@@ -159,6 +168,7 @@ impl AuthApi<'_> {
         let is_caller = matches!(&requester, Requester::User { name: user, .. } if **user == name);
         // Check before the lookup, so that other users cannot probe which names exist.
         self.api.permit(&requester, |_, rights| is_caller || rights.is_root()).await?;
+        reserve_for_copies(&self.api.node, 3).await.map_err(status::no_memory)?;
         let header = self.api.latest_header();
         let roles = self.api.view(|store| {
             let user = store.auth().users().get(&name)?;
@@ -180,6 +190,7 @@ impl AuthApi<'_> {
                 rights.is_root() || user.is_some_and(|user| user.roles.contains(&name))
             })
             .await?;
+        reserve_for_copies(&self.api.node, 8).await.map_err(status::no_memory)?;
         let header = self.api.latest_header();
         let role = self.api.view(|store| store.auth().roles().get(&name).cloned());
         let Some(role) = role.await else {

@@ -191,10 +191,6 @@ impl Handler for WaitingRouter {
         None
     }
 
-    fn is_write(method: Infallible) -> bool {
-        match method {}
-    }
-
     #[allow(unreachable_code, reason = "the type of the future must be named")]
     fn call(
         self: &Arc<Self>,

@@ -55,7 +55,7 @@ pub(super) async fn new(node: &Node, request: &mut Request<Body>) -> Response<Bo
         let text = "web pages cannot create tokens: request this URL with curl\n";
         return text_response(StatusCode::FORBIDDEN, text);
     }
-    let form = read_form(node, request, MAX_ANONYMOUS_BYTES as u64).await;
+    let form = read_form(request, MAX_ANONYMOUS_BYTES as u64).await;
     let form = form.map_err(|error| format!("{error}\n"));
     let size = match form.and_then(|form| size(&form)) {
         Ok(size) => size,

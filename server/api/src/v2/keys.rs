@@ -2,7 +2,6 @@
 //!
 //! Source: docs/spec/v2-api.md §1.3 to §1.8.
 
-use std::fmt::Display;
 use std::time::Instant;
 
 use axum_core::body::Body;
@@ -11,7 +10,9 @@ use http::{Method, Request, Response, StatusCode};
 use hyper::body::Body as _;
 use quorate_store::command::{Blob, Operation};
 use quorate_store::tree::{self, Condition, Event, Op, Path, View, Write};
-use quorate_store::{Action, Outcome, Refusal, Reply, Requester, Revision, Store, Values};
+use quorate_store::{
+    Action, Outcome, Refusal, Reply, Requester, Revision, Store, ValueError, Values,
+};
 
 use super::access::{self, Client};
 use super::error::{Code, Error, unavailable};
@@ -20,12 +21,14 @@ use super::listing::{self, Listing, ListingOptions};
 use super::params::Params;
 use super::request::read_form;
 use super::response::{Content, KeysResponse, failure, found};
+use super::values::{self, ReservedValues};
 use super::{render, watch};
 use crate::audit::{self, AuditEntry, Source};
 use crate::web::form::{Form, FormError};
 use crate::web::login::{self, Credentials};
 use crate::web::method_not_allowed;
 use quorate_net::body::MAX_ANONYMOUS_BYTES;
+use quorate_net::memory;
 use quorate_node::IdentifyError;
 use quorate_node::metrics::WriteKind;
 use quorate_node::{Node, Unavailable};
@@ -60,7 +63,7 @@ pub(super) async fn handle(node: &Node, key: &[u8], request: &mut Request<Body>)
         key: key.to_vec(),
         credentials,
         event_source: EventSource::of(request.headers()),
-        form: read_form(node, request, limit).await,
+        form: read_form(request, limit).await,
     };
     execute(node, parsed).await.into_response(node)
 }
@@ -218,6 +221,11 @@ async fn write(
 ) -> Result<KeysResponse, Error> {
     // A stalled member could get the write committed, but would time out waiting to apply it.
     node.cluster().check_not_stalled().map_err(unavailable)?;
+    if params.value.len() >= values::LONG_BYTES {
+        // The response repeats the value.
+        let reserved = memory::reserve(values::memory_bytes(&params.value)).await;
+        reserved.map_err(|refusal| unavailable(refusal.into()))?;
+    }
     let kind = WriteKind::from(&request.op);
     let proposed = node
         .proposer()
@@ -240,6 +248,12 @@ async fn write(
     if params.no_value_on_success && !removed {
         body = format!("{{\"action\":\"{}\"}}", render::action_name(event.action)).into_bytes();
     } else {
+        if params.refresh {
+            // Both nodes have the stored value. If this fails, the client may simply repeat it.
+            let value = event.node.value.as_deref().unwrap_or_default();
+            let reserved = memory::reserve(2 * values::memory_bytes(value)).await;
+            reserved.map_err(|refusal| unavailable(refusal.into()))?;
+        }
         render::event(&mut body, &event, 0);
     }
     body.push(b'\n');
@@ -283,6 +297,7 @@ async fn get(
     // outside it.
     let mut exists = None;
     let attempt = |store: &Store, values: &dyn Values| {
+        let values = &ReservedValues::new(values);
         let current = store.revision();
         let rights = caller.may_read(store, params.recursive)?;
         if store.is_incomplete() {
@@ -334,6 +349,13 @@ fn revision_to_read(store: &Store, requested: u64) -> Result<Revision, Error> {
     }
 }
 
-fn internal_error(reason: impl Display) -> Error {
-    Error::of_request(Code::RaftInternal, format!("quorate: {reason}"))
+fn internal_error(error: ValueError) -> Error {
+    match error {
+        ValueError::Corrupt(_) => {
+            Error::of_request(Code::RaftInternal, format!("quorate: {error}"))
+        }
+        ValueError::NotResident(_) | ValueError::NoMemory => {
+            unavailable(memory::last_refusal().into())
+        }
+    }
 }

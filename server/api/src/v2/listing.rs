@@ -24,6 +24,7 @@ use axum_core::body::Body;
 
 use super::render::Nodes;
 use super::response::Content;
+use super::values::ReservedValues;
 use quorate_node::Reader;
 
 /// Approximate number of bytes written in one step.
@@ -156,7 +157,7 @@ impl Listing {
                 // A copy, because a failed attempt is repeated.
                 let mut next = listing.clone();
                 let mut piece = Vec::with_capacity(PIECE_BYTES + 4096);
-                next.write(&mut piece, store, values).map(|()| (next, piece))
+                next.write(&mut piece, store, &ReservedValues::new(values)).map(|()| (next, piece))
             });
             let (next, piece) = written.await.inspect_err(|error| pinned.report_abort(error))?;
             Ok::<_, ReadError>(Some((piece, (pinned, next))))

@@ -1,9 +1,12 @@
 //! Reads the bodies and parameters of v2 requests, within their limits.
 
 use axum_core::body::Body;
+use bytes::Bytes;
 use http::header::{self, HeaderValue};
 use http::{Method, Request};
-use quorate_net::body::{ArrivingBytes, BodyError, next_frame};
+use hyper::body::Body as _;
+use quorate_net::body::{BodyError, InputBuffer, next_frame};
+use quorate_net::memory;
 use quorate_node::Node;
 use tokio::task::coop::consume_budget;
 
@@ -16,19 +19,19 @@ use crate::web::response::V2Error;
 /// Number of bytes discarded from a body that is too large: clients send the whole body before they
 /// read the error.
 const MAX_DISCARDED_BYTES: usize = 16 << 20;
+/// The memory of a parsed form and its command, and that of parsed JSON, for each byte of the text.
+const FORM_FACTOR: u64 = 3;
+const JSON_FACTOR: u64 = 32;
 
 /// Reads the parameters of a request from its body, of at most `limit` bytes, and its query.
-pub(super) async fn read_form(
-    node: &Node,
-    request: &mut Request<Body>,
-    limit: u64,
-) -> Result<Form, FormError> {
+pub(super) async fn read_form(request: &mut Request<Body>, limit: u64) -> Result<Form, FormError> {
     let kind = request.headers().get(header::CONTENT_TYPE);
     let kind = BodyKind::of(request.method(), kind.map(HeaderValue::as_bytes))?;
-    let mut text = Vec::new();
+    let mut text = Bytes::new();
     if kind != BodyKind::Unread {
         let body = std::mem::take(request.body_mut());
-        text = read_limited(body, limit, ArrivingBytes::new(&node.metrics().network)).await?;
+        text = read_limited(body, limit).await?;
+        memory::reserve(FORM_FACTOR * text.len() as u64).await?;
     }
     // Reading, parsing and proposing a long value are separate steps, between which other
     // tasks may run.
@@ -93,42 +96,34 @@ pub(crate) fn parameters(kind: BodyKind, text: &[u8], query: &[u8]) -> Result<Fo
     Ok(form)
 }
 
-async fn read_limited(
-    mut body: Body,
-    limit: u64,
-    mut arriving: ArrivingBytes,
-) -> Result<Vec<u8>, FormError> {
-    let mut text = Vec::new();
+async fn read_limited(mut body: Body, limit: u64) -> Result<Bytes, FormError> {
+    let announced = body.size_hint().upper().unwrap_or(limit).min(limit);
+    let mut text = InputBuffer::default();
     while let Some(frame) = next_frame(&mut body).await {
         let piece = match frame {
             Ok(frame) => frame.into_data().unwrap_or_default(),
             Err(late @ BodyError::TimedOut) => return Err(FormError::Late(late.to_string())),
-            Err(BodyError::OverBudget) => return Err(FormError::TooMany),
+            Err(BodyError::NoMemory(refusal)) => return Err(refusal.into()),
             Err(BodyError::Broken(_)) => return Err(FormError::Truncated),
         };
         if (text.len() + piece.len()) as u64 > limit {
             // Release the memory first: a slow client can make the discarding take a long time.
-            drop((text, arriving));
+            drop(text);
             discard(&mut body, MAX_DISCARDED_BYTES).await;
             return Err(FormError::TooLarge);
         }
-        if arriving.set(text.len() + piece.len()).is_err() {
-            return Err(FormError::TooMany);
-        }
-        text.extend_from_slice(&piece);
+        text.push(&piece, announced as usize)?;
     }
-    Ok(text)
+    Ok(text.take(text.len()))
 }
 
 /// Reads the body of a request outside `/v2/keys`.
-pub(super) async fn read_body(
-    node: &Node,
-    request: &mut Request<Body>,
-) -> Result<Vec<u8>, V2Error> {
+pub(super) async fn read_body(node: &Node, request: &mut Request<Body>) -> Result<Bytes, V2Error> {
     let body = std::mem::take(request.body_mut());
-    let arriving = ArrivingBytes::new(&node.metrics().network);
-    let body = read_limited(body, node.config().max_request_bytes, arriving).await;
-    body.map_err(V2Error::bad_request)
+    let body = read_limited(body, node.config().max_request_bytes).await;
+    let body = body.map_err(V2Error::bad_request)?;
+    memory::reserve(JSON_FACTOR * body.len() as u64).await.map_err(V2Error::bad_request)?;
+    Ok(body)
 }
 
 /// Refuses a list that has more than [`MAX_LIST_ITEMS`].

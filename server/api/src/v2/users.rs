@@ -16,6 +16,7 @@ use serde_json::{Map, Value};
 
 use super::request::{check_list, read_body};
 use crate::audit::AuditEntry;
+use crate::grpc::users::reserve_for_copies;
 use crate::web::json::{encode, list};
 use crate::web::login::{self, Credentials};
 use crate::web::method_not_allowed;
@@ -55,6 +56,9 @@ pub(super) async fn handle(
     if method == Method::GET {
         if let Err(response) = login::root(node, credentials).await {
             return Some(response);
+        }
+        if let Err(refusal) = reserve_for_copies(node, 8).await {
+            return Some(json_message(StatusCode::SERVICE_UNAVAILABLE, &refusal.to_string()));
         }
         let found = |store: &Store| get(node, store.auth(), kind, name);
         let found = node.reader().view(found).await;

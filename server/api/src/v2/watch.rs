@@ -20,6 +20,7 @@ use super::events::{self, EventSource};
 use super::params::Params;
 use super::render;
 use super::response::{self, Content, KeysResponse};
+use super::values::ReservedValues;
 
 /// Error of a watch whose client has lost the permission to read its path.
 const DENIED: &str = "permission denied";
@@ -155,7 +156,8 @@ impl WatchBody {
     async fn step(&mut self, is_behind: bool) -> Result<Next, ReadError> {
         let step = |store: &Store, values: &dyn Values| {
             // An earlier attempt may have failed after some events.
-            self.lines.buffer.clear();
+            self.lines.buffer = Vec::new();
+            let values = &ReservedValues::new(values);
             self.watch.step(store, values, &mut self.lines).map_err(ReadError::from)
         };
         let next = if is_behind {

@@ -2,6 +2,8 @@
 //!
 //! Values are bytes, because v2 stores values that are not UTF-8 too.
 
+use quorate_net::memory::Refusal;
+
 use super::path::unescape;
 
 /// Maximum number of parameters of a request, and of a media type. Each is compared with the
@@ -29,8 +31,8 @@ pub(crate) enum FormError {
     Truncated,
     #[error("{0}")]
     Late(String),
-    #[error("too many requests")]
-    TooMany,
+    #[error(transparent)]
+    NoMemory(#[from] Refusal),
     #[error(
         "the body was not understood, so nothing was changed: pass parameters in the URL, or in \
          a PUT or POST body as application/x-www-form-urlencoded"

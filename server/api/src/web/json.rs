@@ -22,10 +22,24 @@ pub(crate) fn encode(value: impl Serialize) -> String {
     text
 }
 
+/// The length of a string from which its text is measured first.
+const LONG_BYTES: usize = 32 << 10;
+
+/// The length of the text that [`string`] writes, at most.
+pub(crate) fn max_string_len(bytes: &[u8]) -> usize {
+    let chunk_len = |chunk: std::str::Utf8Chunk<'_>| {
+        let escapes = chunk.valid().bytes().filter(|byte| may_need_escape(*byte)).count();
+        chunk.valid().len() + 5 * escapes + 6 * chunk.invalid().len()
+    };
+    2 + bytes.utf8_chunks().map(chunk_len).sum::<usize>()
+}
+
 /// Appends a quoted string. Each byte that is not valid UTF-8 becomes U+FFFD.
 pub(crate) fn string(out: &mut Vec<u8>, bytes: &[u8]) {
     // Includes room for the text around a long value, because growing would copy the value.
-    out.reserve(bytes.len() + bytes.len() / 8);
+    if bytes.len() >= LONG_BYTES {
+        out.reserve_exact(max_string_len(bytes) + LONG_BYTES / 8);
+    }
     out.push(b'"');
     if let Ok(text) = std::str::from_utf8(bytes) {
         escaped(out, text.as_bytes());

@@ -1,7 +1,6 @@
 //! Tests FASTPATH-1: a request on the fast path gets the same bytes as it would through hyper.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use bytes::BytesMut;
@@ -16,7 +15,7 @@ use tokio::sync::watch;
 use axum::body::Body;
 use axum::http::Request;
 use quorate_net::timeouts::{HeadTimeout, Stage};
-use quorate_net::{Handler as _, Parsed, Unread, fast_path, http1_builder};
+use quorate_net::{Counters, Handler as _, Parsed, fast_path, http1_builder};
 use quorate_node::Node;
 
 use quorate_embedded::{Member, router};
@@ -73,10 +72,10 @@ async fn by_fast_path(node: &Node, pieces: &[&[u8]], is_closing: bool) -> String
     let routes = router(node);
     let serving = async {
         let (mut input, stage) = (BytesMut::from(pieces[0]), Stage::new());
-        let mut unread = Unread::new(&Arc::default());
+        let counters = Counters::default();
         // If the rest of a request arrives late, `fast_path::serve` leaves it to hyper. Continue
         // with it here instead.
-        while fast_path::serve(&mut server, &mut input, &routes, None, &stage, &mut unread, &closed)
+        while fast_path::serve(&mut server, &mut input, &routes, None, &stage, &counters, &closed)
             .await
             .expect("served")
         {
@@ -252,9 +251,10 @@ async fn head_timeout_restarts_for_a_request_passed_to_hyper() {
     let first = deadline().expect("a first head is timed");
     let rest = b"GET /v2/ke";
     client.write_all(&[&b"GET /v2/keys HTTP/1.1\r\n\r\n"[..], rest].concat()).await.expect("taken");
-    let (mut input, mut unread) = (BytesMut::new(), Unread::new(&Arc::default()));
+    let mut input = BytesMut::new();
+    let counters = Counters::default();
     let served =
-        fast_path::serve(&mut server, &mut input, &routes, None, &stage, &mut unread, &closed);
+        fast_path::serve(&mut server, &mut input, &routes, None, &stage, &counters, &closed);
     assert!(served.await.expect("served"), "the rest is hyper's");
     assert_eq!(input, rest[..]);
     assert!(deadline().expect("a later head, too") > first);

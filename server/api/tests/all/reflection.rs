@@ -184,18 +184,19 @@ fn unread_responses_use_limited_memory() {
             body.send_data(requests.clone().into(), false).unwrap();
             streams.push((response, body));
         }
-        let buffered = || member.node.metrics().network.buffered_response_bytes.get();
+        let buffered = || member.node.metrics().network.memory.reserved_bytes();
         let (mut highest, mut attempts) = (0, 0..60_000);
         // Continue for a while after the connection is full, in case its buffer still grows.
         for _ in 0..500 {
-            while buffered() < 2 << 20 {
+            while buffered() < 5 << 20 {
                 attempts.next().expect("the responses are buffered");
                 tokio::time::sleep(std::time::Duration::from_millis(1)).await;
             }
             highest = highest.max(buffered());
             tokio::time::sleep(std::time::Duration::from_millis(2)).await;
         }
-        assert!(highest < 5 << 20, "{highest}");
+        // The streams themselves have 3 MB.
+        assert!(highest < 8 << 20, "{highest}");
         driver.abort();
         member.stop().await;
     });

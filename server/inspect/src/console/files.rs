@@ -4,6 +4,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use axum_core::body::Body;
 use axum_core::response::IntoResponse;
+use bytes::Bytes;
 use http::header::{self, HeaderMap};
 use http::{Response, StatusCode};
 
@@ -74,10 +75,10 @@ const FILES: &[(&str, &[u8])] = files! {
 pub(crate) fn respond(name: &str, access: &str, headers: &HeaderMap) -> Option<Response<Body>> {
     let name = if name.is_empty() { "index.html" } else { name };
     let (_, bytes) = FILES.iter().find(|(known, _)| *known == name)?;
-    let mut bytes = bytes.to_vec();
+    let mut bytes = Bytes::from_static(bytes);
     if name == "index.html" {
-        let page = String::from_utf8(bytes).expect("our own text");
-        bytes = page.replace(ACCESS, access).into_bytes();
+        let page = std::str::from_utf8(&bytes).expect("our own text");
+        bytes = page.replace(ACCESS, access).into();
     }
     // Hash after the substitution, so that changing `--console` invalidates the cached page.
     let mut hasher = DefaultHasher::new();

@@ -1,19 +1,23 @@
 //! Keeps the plans that are costly to make again: large ones, and those from the backup.
 //!
 //! A kept plan also lets an undo in steps finish after its history was compacted.
+//!
+//! UNDO-7: a user's plans displace only that user's other plans.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use quorate_net::memory::{Purpose, Reservation};
 use quorate_node::Node;
+use quorate_store::Requester;
 use tokio::time::{Instant, sleep_until};
 
 use super::plan::Plan;
 use super::scope::Scope;
 
-/// The number of plans that a member keeps.
-const MAX_PLANS: usize = 4;
+/// The number of plans that a member keeps for each user. Each may have a file.
+const MAX_USER_PLANS: usize = 4;
 /// A plan is dropped this long after its last use.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -22,9 +26,10 @@ static PLANS: Mutex<Vec<Entry>> = Mutex::new(Vec::new());
 struct Entry {
     member: MemberKey,
     plan: Arc<Plan>,
-    /// Whether a client has confirmed it.
+    /// Whether one of its steps was written.
     is_running: bool,
     deadline: Instant,
+    _reservation: Reservation,
 }
 
 /// A process runs a new cluster after a rescue, and several members in a test.
@@ -48,25 +53,50 @@ pub(super) fn find(node: &Node, scope: &Scope, next_key: &[u8]) -> Option<Arc<Pl
     plans.rfind(|plan| plan.scope == *scope && plan.step_at(next_key).is_some()).cloned()
 }
 
-/// Adds a plan, or renews it. Previews never displace a running undo.
-pub(super) fn keep(node: &Node, plan: &Arc<Plan>, is_running: bool) {
+/// Adds a plan if there is memory for it, or renews it. It never displaces a running undo.
+pub(super) fn keep(node: &Node, plan: &Arc<Plan>) {
     let deadline = Instant::now() + IDLE_TIMEOUT;
     let mut entries = lock();
     if let Some(entry) = entries.iter_mut().find(|entry| Arc::ptr_eq(&entry.plan, plan)) {
-        entry.is_running = is_running;
         entry.deadline = deadline;
         return;
     }
     let member = MemberKey::of(node);
-    entries.push(Entry { member: MemberKey::of(node), plan: plan.clone(), is_running, deadline });
-    let local = entries.iter().enumerate().filter(|(_, entry)| entry.member == member);
-    if local.clone().count() > MAX_PLANS
-        && let Some((position, _)) =
-            local.min_by_key(|(_, entry)| (entry.is_running, entry.deadline))
-    {
+    let user = user_of(plan);
+    let mut reservation = Reservation::new(Purpose::Resident);
+    loop {
+        let users_entries = entries.iter().enumerate();
+        let users_entries = users_entries
+            .filter(|(_, entry)| entry.member == member && user_of(&entry.plan) == user);
+        let has_room = users_entries.clone().count() < MAX_USER_PLANS;
+        if has_room && reservation.try_resize(plan.memory_bytes()).is_ok() {
+            break;
+        }
+        let previews = users_entries.filter(|(_, entry)| !entry.is_running);
+        let Some((position, _)) = previews.min_by_key(|(_, entry)| entry.deadline) else {
+            // Each step then makes the plan again.
+            return;
+        };
         entries.remove(position);
     }
-    tokio::spawn(expire(Arc::downgrade(plan)));
+    let plan = plan.clone();
+    tokio::spawn(expire(Arc::downgrade(&plan)));
+    entries.push(Entry { member, plan, is_running: false, deadline, _reservation: reservation });
+}
+
+/// Notes that a step of a plan was written, so that the rest must stay possible.
+pub(super) fn note_running(plan: &Arc<Plan>) {
+    if let Some(entry) = lock().iter_mut().find(|entry| Arc::ptr_eq(&entry.plan, plan)) {
+        entry.is_running = true;
+    }
+}
+
+/// `None` while authentication is disabled.
+fn user_of(plan: &Plan) -> Option<&str> {
+    match &plan.scope.requester {
+        Requester::User { name, .. } => Some(name),
+        Requester::Anonymous | Requester::Guest | Requester::Member => None,
+    }
 }
 
 /// Forgets a plan that is written.

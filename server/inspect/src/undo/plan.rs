@@ -32,6 +32,8 @@ const STEP_BYTES: usize = 512 << 10;
 /// without them.
 const OP_BYTES: usize = 64;
 const HEADER_BYTES: usize = 1 << 10;
+/// The memory of an operation and a comparison that are decoded, copied and answered, in bytes.
+const OP_MEMORY_BYTES: usize = 768;
 /// A preview ends once it has this many bytes of keys and values.
 const MAX_PREVIEW_BYTES: usize = 1 << 20;
 
@@ -67,6 +69,7 @@ struct StoredStep {
     first_key: Bytes,
     offset: u64,
     len: usize,
+    op_count: usize,
     crc: u32,
     /// What it counts against the quota.
     growth_bytes: u64,
@@ -110,6 +113,22 @@ impl Plan {
     /// What a step and all later ones count against the quota.
     pub(super) fn growth_bytes_from(&self, step: usize) -> u64 {
         self.steps[step..].iter().map(|step| step.growth_bytes).sum()
+    }
+
+    /// The memory for loading and proposing some steps as one command, in bytes.
+    pub(super) fn write_memory_bytes(&self, steps: Range<usize>) -> u64 {
+        let steps = self.steps[steps].iter();
+        steps.map(|step| 2 * step.len + OP_MEMORY_BYTES * step.op_count).sum::<usize>() as u64
+    }
+
+    /// Its own memory, in bytes.
+    pub(super) fn memory_bytes(&self) -> u64 {
+        let file_bytes = self.steps.last().map_or(0, |step| step.offset as usize + step.len);
+        // The file's buffer doubles, until the file moves to the disk.
+        let buffer_bytes = if file_bytes > MAX_MEMORY_BYTES { 0 } else { 2 * file_bytes };
+        let step_bytes = |step: &StoredStep| 2 * size_of::<StoredStep>() + step.first_key.len();
+        let steps_bytes: usize = self.steps.iter().map(step_bytes).sum();
+        (buffer_bytes + steps_bytes + self.scope.target.memory_bytes()) as u64
     }
 
     /// Fails if the plan needs an option that is not set (UNDO-3).
@@ -317,7 +336,9 @@ impl PlanWriter {
         let offset = file.stream_position().map_err(file_error)?;
         file.write_all(&content.bytes).map_err(file_error)?;
         self.plan.steps.push(StoredStep {
-            first_key: first.range.start.clone(),
+            // A copy, because the key may be a part of a long request.
+            first_key: Bytes::copy_from_slice(&first.range.start),
+            op_count: step.txn.success.len(),
             offset,
             len: content.bytes.len(),
             crc: content.crc,

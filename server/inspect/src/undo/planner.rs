@@ -13,6 +13,8 @@ use quorate_api::grpc::status;
 use quorate_backup::{BackupError, RecoveryTarget};
 use quorate_backup_io::ScratchDisk;
 use quorate_history::{ArchivedState, Difference, Moment, Source, TargetKey};
+use quorate_kubernetes::with_memory;
+use quorate_net::memory;
 use quorate_node::{Pace, Pinned, Reader};
 use quorate_proto::inspect::KeyDifference;
 use quorate_store::command::Txn;
@@ -28,7 +30,7 @@ use super::scope::{Scope, Target};
 use crate::backup_search::BackupReader;
 use crate::handlers::InspectApi;
 
-/// Limits the threads that plan from the store, and with them their memory.
+/// Limits the threads that plan from the store at the same time.
 static PLANNERS: Semaphore = Semaphore::const_new(2);
 
 /// A plan, and the keys of its preview.
@@ -43,6 +45,7 @@ struct Planner {
     reader: Arc<Reader>,
     runtime: Handle,
     data_dir: PathBuf,
+    memory_bytes: u64,
 }
 
 /// The keys at one revision.
@@ -71,6 +74,7 @@ impl InspectApi<'_> {
             reader: node.reader().clone(),
             runtime: Handle::current(),
             data_dir: node.config().data_dir.clone(),
+            memory_bytes: self.memory_bytes,
         };
         match (pinned, self.backup.clone()) {
             (Ok(pinned), _) => planner.plan_from_store(pinned).await,
@@ -104,14 +108,17 @@ async fn pin_target(reader: &Arc<Reader>, target: &Target) -> Result<Option<Pinn
 
 impl Planner {
     async fn plan_from_store(self, pinned: Option<Pinned>) -> PlanResult {
-        let permit = PLANNERS.acquire().await;
+        // The thread continues for a moment if the call is cancelled.
+        let reservations = memory::keep();
         let (sender, receiver) = oneshot::channel();
         // Not a thread of the runtime, which would delay a shutdown.
         std::thread::spawn(move || {
+            // Not in the call, which may pause with the permit while its client does not read.
+            let permit = self.runtime.block_on(PLANNERS.acquire());
             let is_needed = || !sender.is_closed();
             let earlier = pinned.map(|pinned| self.snapshot(pinned, &is_needed));
             let result = self.plan(earlier, &[], &is_needed);
-            drop(permit);
+            drop((permit, reservations));
             let _ = sender.send(result);
         });
         receiver.await.map_err(|_| Status::internal("the undo failed: see the member's log"))?
@@ -156,7 +163,8 @@ impl Planner {
         while !rest.is_empty() {
             let targets = self.targets(earlier, rest)?;
             let (step, later) = rest.split_at(targets.len());
-            self.compare(&now, step, &targets, &mut writer)?;
+            // Only decoding shows whether a JSON value is an object.
+            with_memory(self.memory_bytes, || self.compare(&now, step, &targets, &mut writer))?;
             rest = later;
         }
         writer.finish(revision, backup_flags)

@@ -10,6 +10,9 @@ use quorate_proto::recipes::below;
 use quorate_store::{Key, KeyRange, Refusal, Requester, Revision, UnixMs};
 use tonic::Status;
 
+/// The memory of an imported key beside its bytes and those of its value.
+const VALUE_BYTES: usize = 160;
+
 /// Why UNDO-4 leaves a key out of an undo, and out of a bulk write.
 const LEASED: &str =
     "the key has or had a lease or TTL and may be a lock (see `undo --with-leased-keys`)";
@@ -101,6 +104,12 @@ impl Scope {
 }
 
 impl Target {
+    /// The memory of its keys and values, in bytes.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let Self::Values(values) = self else { return 0 };
+        values.iter().map(|(key, value)| VALUE_BYTES + key.len() + value.len()).sum()
+    }
+
     /// The range that the request names, if any.
     pub(super) fn range(&self) -> Option<&KeyRange> {
         match self {

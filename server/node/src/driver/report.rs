@@ -52,6 +52,7 @@ impl EventLoop {
             Event::Resources { memory, kinds, compaction } => {
                 self.base.space.shortages.publish_kinds(kinds);
                 self.base.space.shortages.publish(memory);
+                self.base.resize_pool(memory.total_bytes);
                 if let Some(compaction) = &compaction {
                     self.base.space.shortages.report(compaction);
                 }

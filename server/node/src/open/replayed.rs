@@ -206,18 +206,16 @@ impl ReplayedMember {
         audit_log: Option<Arc<AuditLog>>,
     ) -> Result<(Node, EventLoop), OpenError> {
         let (space, room) = self.space()?;
-        let Self {
-            config, budget, segments, opened: Opened { journal, state_machine, .. }, ..
-        } = self;
+        let Self { config, segments, opened: Opened { journal, state_machine, .. }, .. } = self;
         let identities = Identities::load(&config.logins, config.client_cert_auth)?;
         let process = Process::new(config, self.identity, self.times, audit_log);
-        let network = &process.metrics().network;
-        network.limit_buffers(budget.queue_bytes() as u64, budget.unread_bytes());
         // The queue is created ahead of its thread, because `State` needs the sending end.
         let (queue, requests) = LogQueue::new();
         let published = Published::new(state_machine.store(), identities);
+        let state_bytes = state_machine.store().memory_bytes();
         let state = State::new(state_machine, queue.clone(), segments.clone());
         let base = Base::new(process, state, published, space, member, tls);
+        base.resize_pool(state_bytes);
         let node = Node::new(base.clone(), self.backlog, handshake);
         let inbox = base.inbox.clone();
         let log = LogThread::start(queue, requests, journal, segments, room, move |done| {

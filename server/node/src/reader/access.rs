@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_member::{Purged, StateMachine};
+use quorate_net::memory;
 use quorate_net::turns::{response_room, thread_turn, while_room};
 use quorate_store::auth::Refusal;
 use quorate_store::{Alarm, CostLimits, Revision, Store, Values};
@@ -36,15 +37,10 @@ impl Reader {
 
     /// The limits on the work that one request does under the state's lock.
     pub fn cost_limits(&self) -> CostLimits {
-        self.cost_limits_within(self.base.space.shortages.budget.unread_bytes())
-    }
-
-    /// The same for a response that may take `memory_bytes`.
-    pub(super) fn cost_limits_within(&self, memory_bytes: u64) -> CostLimits {
         let mut limits = CostLimits::DEFAULT;
         // A value that could be written must also be readable.
-        let max_bytes = limits.response_bytes.max(2 * self.base.process.config().max_request_bytes);
-        limits.response_bytes = max_bytes.min(memory_bytes);
+        let value_bytes = 2 * self.base.process.config().max_request_bytes;
+        limits.response_bytes = limits.response_bytes.max(value_bytes);
         limits
     }
 
@@ -139,7 +135,8 @@ impl Reader {
     ///
     /// If `attempt` fails because a value is not in memory, a blocking thread loads the value, and
     /// `attempt` runs again: a failed attempt must have no side effects. A corrupt value is
-    /// repaired from other members first (P6).
+    /// repaired from other members first (P6). If it fails because [`memory::cover`] has, it runs
+    /// again once that memory is reserved.
     ///
     /// # Errors
     /// Those of `attempt`. A value that is not in memory is no error.
@@ -208,6 +205,10 @@ impl Reader {
                 let _ = ready!(Pin::new(repairing).poll(context));
                 waits.repairing = None;
             }
+            if waits.lacks_memory {
+                ready!(memory::poll_cover(context));
+                waits.lacks_memory = false;
+            }
             if self.base.state.gate.must_wait(context) {
                 return Poll::Pending;
             }
@@ -219,6 +220,10 @@ impl Reader {
                 let repairer = self.repairer.clone();
                 waits.repairing =
                     Some(tokio::spawn(async move { repairer.repair_value(&corrupt).await }));
+                continue;
+            }
+            if result.is_err() && memory::is_short() {
+                waits.lacks_memory = true;
                 continue;
             }
             waits.repairs.clear();

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use quorate_net::MemoryCharge;
+use quorate_net::memory::{self, Purpose, Reservation};
 use quorate_net::turns::{long_read_turn, response_room, while_room};
 use quorate_planted::test_assert;
 use quorate_store::command::{Range, SortTarget};
@@ -24,8 +24,10 @@ use super::sorted::{self, STEP_KEYS};
 
 /// Number of keys that are examined for one page.
 const PAGE_KEYS: usize = 512;
-/// A page ends when it has this many bytes.
+/// A page has at most this many bytes, unless it has only one row.
 pub const PAGE_BYTES: usize = 128 << 10;
+/// Room for what follows the last row of a response, in bytes.
+const TAIL_BYTES: usize = 32;
 
 /// What is known of a range before its rows are read.
 #[derive(Clone, Copy, Default)]
@@ -48,8 +50,16 @@ pub struct Pages<E> {
     summary: RangeSummary,
     rest: Rest,
     remaining_rows: u64,
-    /// The memory of the keys of [`Rest::Sorted`].
-    sorted_keys: MemoryCharge,
+    /// The memory of the keys in `rest`.
+    rest_memory: Reservation,
+}
+
+/// The result of one step.
+struct Page {
+    bytes: BytesMut,
+    rows: u64,
+    /// The last key that was examined.
+    last: Key,
 }
 
 /// Source of the next rows.
@@ -73,20 +83,26 @@ impl<E: RangeEncoder> Pages<E> {
             summary: RangeSummary::default(),
             rest: Rest::InOrder(range.range.clone()),
             remaining_rows: 0,
-            sorted_keys: MemoryCharge::default(),
+            rest_memory: Reservation::new(Purpose::Work),
         };
         pages.summary.latest = latest;
         pages.measure().await?;
         let is_in_order = range.sort.target == SortTarget::Key && !range.sort.descending;
         if !is_in_order && !range.count_only {
-            pages.sorted_keys = MemoryCharge::current();
-            pages.sorted_keys.set(pages.remaining_rows * size_of::<Key>() as u64);
+            let mut bytes = pages.summary.count * sorted::ROW_BYTES;
+            if range.sort.target == SortTarget::Value {
+                // The pivot is a copy of a value.
+                bytes += reader.base.process.config().max_request_bytes;
+            }
+            let reserved = memory::reserve_apart(bytes).await;
+            pages.rest_memory = reserved.map_err(|_| ValueError::NoMemory)?;
             // The limit now selects other rows, but as many.
             let pinned = pages.pinned.clone();
             let summary = &mut pages.summary;
             let (keys, bytes) = sorted::keys(pinned, range.clone(), encoder, summary.count).await?;
             assert_eq!(keys.len() as u64, pages.remaining_rows, "PAGES-1");
             summary.bytes = bytes;
+            pages.rest_memory.shrink(size_of_val(&keys[..]) as u64);
             pages.rest = Rest::Sorted(keys.into_iter());
         }
         Ok(pages)
@@ -121,40 +137,45 @@ impl<E: RangeEncoder> Pages<E> {
     /// Reads the next page in the turn that the caller has.
     pub(super) async fn read(&mut self, max_rows: u64) -> Result<BytesMut, ReadError> {
         let max_rows = max_rows.min(self.remaining_rows);
-        let mut page = BytesMut::with_capacity(self.summary.bytes.min(PAGE_BYTES));
         while !self.is_done() {
-            let fill = |store: &Store, values: &dyn Values| {
-                // This closure runs again after a value is loaded, so discard its partial output.
-                page.clear();
-                self.fill(&mut page, max_rows, store, values)
-            };
+            let fill = |store: &Store, values: &dyn Values| self.fill(max_rows, store, values);
             let Some(filled) = while_room(self.pinned.read(fill)).await else {
                 response_room().await;
                 continue;
             };
-            let (rows, last) = filled?;
+            let Page { bytes, rows, last } = filled?;
             self.remaining_rows -= rows;
             match &mut self.rest {
-                Rest::InOrder(range) => *range = range.after(&last),
+                Rest::InOrder(range) => {
+                    if last.len() as u64 > memory::ALLOWANCE_BYTES {
+                        self.rest_memory.charge(last.len() as u64);
+                    }
+                    *range = range.after(&last);
+                }
                 Rest::Sorted(keys) => keys.by_ref().take(rows as usize).for_each(drop),
             }
             if rows > 0 {
-                break;
+                return Ok(bytes);
             }
             // All keys of this step were deleted or filtered out.
             long_read_turn().await;
         }
-        Ok(page)
+        Ok(BytesMut::new())
     }
 
-    /// Encodes the next rows. Returns their number, and the last key that was examined.
-    fn fill(
-        &self,
-        page: &mut BytesMut,
-        max_rows: u64,
-        store: &Store,
-        values: &dyn Values,
-    ) -> Result<(u64, Key), ValueError> {
+    /// Reserves and allocates a page whose first row has `row_bytes`.
+    fn new_page(&self, row_bytes: usize) -> Result<BytesMut, ValueError> {
+        let capacity = self.summary.bytes.min(PAGE_BYTES).max(row_bytes) + TAIL_BYTES;
+        let bytes = capacity as u64;
+        // The caller may copy the page once, to put a head before it.
+        let covered = memory::cover(2 * bytes + memory::conversion_bytes(bytes));
+        covered.map_err(|_| ValueError::NoMemory)?;
+        Ok(BytesMut::with_capacity(capacity))
+    }
+
+    /// Encodes the next rows.
+    fn fill(&self, max_rows: u64, store: &Store, values: &dyn Values) -> Result<Page, ValueError> {
+        let mut page = BytesMut::new();
         let revision = self.pinned.revision();
         let candidates: &mut dyn Iterator<Item = _> = match &self.rest {
             Rest::InOrder(range) => &mut store.visit(range, revision),
@@ -169,10 +190,14 @@ impl<E: RangeEncoder> Pages<E> {
         while let Some((key, version)) = candidates.next() {
             if let Some(version) = version.filter(|version| self.range.admits(version)) {
                 let start = page.len();
-                if rows == max_rows || start >= PAGE_BYTES {
+                let row = Row { key, version };
+                let row_bytes = self.encoder.row_len(&row);
+                if rows == 0 {
+                    page = self.new_page(row_bytes)?;
+                } else if rows == max_rows || start + row_bytes > PAGE_BYTES {
                     break;
                 }
-                match self.encoder.put_row(page, &Row { key, version }, values) {
+                match self.encoder.put_row(&mut page, &row, values) {
                     // A failed attempt is repeated, so end this page. The next loads the value.
                     Err(ValueError::NotResident(_)) if rows > 0 => {
                         page.truncate(start);
@@ -192,7 +217,7 @@ impl<E: RangeEncoder> Pages<E> {
             }
             last = Some(key);
         }
-        Ok((rows, last.expect("PAGES-1").clone()))
+        Ok(Page { bytes: page, rows, last: last.expect("PAGES-1").clone() })
     }
 
     /// Counts the keys, and the rows and their bytes in the order of the keys.
@@ -228,6 +253,7 @@ impl<E: RangeEncoder> Pages<E> {
                 summary.bytes += self.encoder.row_len(&Row { key, version });
             }
             let Some(last) = last else { return Ok(false) };
+            memory::charge(2 * last.len() as u64);
             rest = rest.after(last);
             Ok(true)
         });

@@ -12,13 +12,13 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use quorate_net::measure_spare_bytes;
+use quorate_net::memory;
 use quorate_net::turns::{
     has_response_room, long_read_turn, response_room, thread_turn, while_room,
 };
 use quorate_store::command::{Range, Txn};
 use quorate_store::{
-    CostLimits, ReadError, Refusal, Requester, Revision, Row, Store, TxnReply, Values,
+    CostLimits, ReadError, Refusal, Requester, Revision, Row, Store, TxnReply, ValueError, Values,
 };
 
 use super::access::Reader;
@@ -93,8 +93,7 @@ impl Reader {
         Pages::begin(self, range, encoder).await
     }
 
-    /// Executes a transaction that only reads. Also returns the revision that it has read. A long
-    /// response may borrow free memory.
+    /// Executes a transaction that only reads. Also returns the revision that it has read.
     ///
     /// # Errors
     /// As [`Self::range`]. The inner error refuses a transaction that is too large.
@@ -113,6 +112,8 @@ impl Reader {
                 if cost.response_bytes > limits.response_bytes {
                     return Ok(Err(Unavailable::ResponseTooLong(limits.response_bytes)));
                 }
+                let bytes = cost.memory_bytes() + memory::conversion_bytes(cost.response_bytes);
+                memory::cover(bytes).map_err(|_| ValueError::NoMemory)?;
                 Ok(Ok((store.revision(), store.read_txn(txn, values)?)))
             }
         };
@@ -123,25 +124,7 @@ impl Reader {
         if !matches!(result, Err(Unavailable::ResponseTooLong(_))) {
             return Ok(result);
         }
-        let result = self.read_in_turn(within(limits)).await?;
-        if !matches!(result, Err(Unavailable::ResponseTooLong(_))) {
-            return Ok(result);
-        }
-        let with_free_memory = |store: &Store, values: &dyn Values| {
-            // One at a time, so that each measures the memory that the previous one has taken.
-            let Ok(turn) = self.base.space.borrowing.clone().try_acquire_owned() else {
-                return Ok(Err(Unavailable::TooManyRequests));
-            };
-            let spare_bytes = measure_spare_bytes(&self.base.process.metrics().network);
-            let limits = self.cost_limits_within(spare_bytes.max(limits.response_bytes));
-            let result = within(limits)(store, values);
-            if let Ok(Ok(_)) = result {
-                // Encoding takes more memory. This thread runs the task only after that.
-                tokio::spawn(async move { drop(turn) });
-            }
-            result
-        };
-        self.read_in_turn(with_free_memory).await
+        self.read_in_turn(within(limits)).await
     }
 }
 

@@ -20,6 +20,8 @@ use super::scan::Scan;
 
 /// Number of keys that are measured or ranked in one step.
 pub(super) const STEP_KEYS: usize = 2_048;
+/// The memory for each key of the range while it is sorted, in bytes. Sorting needs a second list.
+pub(super) const ROW_BYTES: u64 = 2 * size_of::<Ranked>() as u64;
 /// Rank of values that equal the pivot.
 const EQUAL: u64 = 1 << 63;
 

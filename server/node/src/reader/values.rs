@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use quorate_member::StateMachine;
+use quorate_net::memory;
 use quorate_store::{BytesError, CorruptValue, Key, Revision, ValueAt, Values};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
@@ -19,6 +20,9 @@ use crate::unlocked::Unlocked;
 
 /// Pause before a read asks for a permit again.
 const PERMIT_RETRY: Duration = Duration::from_millis(20);
+
+/// The memory of a loaded value beside its bytes.
+const SPAN_BYTES: u64 = 128;
 
 type Load = Pin<Box<dyn Future<Output = Vec<Vec<u8>>> + Send + Sync>>;
 
@@ -46,6 +50,8 @@ pub struct Waits {
     /// The spans that `fetching` loads.
     cold: Vec<ValueAt>,
     fetching: Option<Load>,
+    /// The last attempt has failed for lack of memory.
+    pub(super) lacks_memory: bool,
     /// Fetches a corrupt value from other members.
     pub(super) repairing: Option<JoinHandle<bool>>,
     /// The key and revision of each value whose repair this read has started (VALUE-2).
@@ -83,7 +89,7 @@ impl Waits {
                 (result, values.take_cold(), values.take_corrupt())
             };
             // A failure with nothing to load is a real error, and retrying would not help.
-            if result.is_ok() || cold.is_empty() {
+            if result.is_ok() || cold.is_empty() || !self.reserve_for(&cold) {
                 self.fetched.clear();
                 return Poll::Ready((result, corrupt));
             }
@@ -97,6 +103,12 @@ impl Waits {
             self.fetching = Some(Box::pin(load(segments, permits, cold.clone())));
             self.cold = cold;
         }
+    }
+
+    /// Whether there is memory to load these spans, too.
+    fn reserve_for(&self, cold: &[ValueAt]) -> bool {
+        let spans = self.fetched.keys().chain(cold);
+        memory::cover_loaded(spans.map(|span| SPAN_BYTES + u64::from(span.len)).sum()).is_ok()
     }
 }
 

@@ -85,7 +85,7 @@ fn idle_connections_do_no_harm() -> Result<()> {
 /// Runs cases one after the other on the same server.
 fn run(cases: &[Case]) -> Result<()> {
     os::raise_open_files_limit()?;
-    let mut member = single(&server(), &[]);
+    let mut member = single(&server(), &["--memory-limit-bytes=536870912"]);
     let target = Target {
         client: member.client.number,
         peer: member.peer.number,
@@ -106,7 +106,8 @@ fn run(cases: &[Case]) -> Result<()> {
     try_wait_for("end of all connections and requests", END_LIMIT, || {
         // Including this connection.
         let open = http::metric(target.client, "quorate_client_connections")?;
-        let arriving_bytes = http::metric(target.client, "quorate_arriving_bytes")?;
+        let arriving_bytes =
+            http::metric(target.client, r#"quorate_memory_reserved_bytes{purpose="input"}"#)?;
         Ok((open == 1.0 && arriving_bytes == 0.0).then_some(()))
     })?;
     ensure!(stored(&target)? == before, "what was stored has changed");

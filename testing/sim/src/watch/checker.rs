@@ -6,6 +6,7 @@ use quorate_model::Model;
 use quorate_store::{Auth, Requester, ValueError};
 use quorate_stream::{
     Content, Create, CreateError, Event, EventSource, NO_WATCHER, Output, Request, Response,
+    Shortage,
 };
 
 use super::plan::WatchStats;
@@ -29,6 +30,17 @@ pub(super) struct Checker {
     progress: (u64, u64),
     /// The watcher and the revision in the header of a fragment that must be continued.
     fragment: Option<(i64, u64)>,
+    pub(super) memory: EventMemory,
+}
+
+/// The memory of a stream. Each event takes one unit.
+#[derive(Clone, Copy)]
+pub(super) struct EventMemory {
+    /// What the stream may use now, and at most.
+    pub(super) granted: u64,
+    pub(super) limit: u64,
+    /// What it has last asked for in vain.
+    pub(super) wanted: u64,
 }
 
 /// What a watcher must receive.
@@ -62,6 +74,7 @@ impl Default for Checker {
             request: None,
             progress: (0, 0),
             fragment: None,
+            memory: EventMemory { granted: u64::MAX, limit: u64::MAX, wanted: 0 },
         }
     }
 }
@@ -84,6 +97,7 @@ impl Checker {
 
     /// Checks a stream that nothing has woken.
     pub(super) fn check_idle(&mut self, state: &State) {
+        assert_eq!(self.fragment, None, "the last fragment is missing");
         for (id, watcher) in &mut self.watchers {
             let missed = watcher.first_missed(&state.model, state.revision());
             assert_eq!(missed, None, "P4, WATCH-3, HUBS-1: watcher {id} is not woken");
@@ -149,7 +163,6 @@ impl<'a> Connection<'a> {
     /// Ends the step. Returns the run's statistics, and lines for its trace.
     pub(super) fn finish(self, has_handled_request: bool) -> (WatchStats, Vec<String>) {
         let checker = self.checker;
-        assert_eq!(checker.fragment, None, "the last fragment is missing");
         match checker.request.take_if(|_| has_handled_request) {
             Some(Request::Create(options)) => panic!("no response to {options:?}"),
             Some(Request::Cancel(id)) => assert!(!checker.watchers.contains_key(&id), "cancel"),
@@ -183,6 +196,7 @@ impl<'a> Connection<'a> {
             Err(CreateError::Forbidden(_)) => !may_read || options.range.is_empty(),
             Err(CreateError::EmptyRange) => options.range.is_empty(),
             Err(CreateError::DuplicateId) => is_duplicate,
+            Err(CreateError::NoMemory) => false,
             Ok(id) => {
                 let is_valid = options.start_revision >= 0 && !options.range.is_empty();
                 let has_id = [0, id].contains(&options.watch_id) && !watchers.contains_key(&id);
@@ -264,6 +278,25 @@ impl<'a> Connection<'a> {
         self.stats.progress += 1;
     }
 
+    /// WATCHER-3: only a revision with more events than the limit may end a watcher. One that
+    ///     accepts
+    /// fragments needs memory for one and a half of them.
+    fn too_large(&mut self, id: i64, revision: u64) {
+        let mut watcher = self.remove(id);
+        let model = &self.state.model;
+        let mut count = 0;
+        while watcher.next_change(model).is_some_and(|index| model.file_log[index].0 == revision) {
+            watcher.cursor += 1;
+            count += 1;
+        }
+        if watcher.options.fragment {
+            count = 2 * count.min(self.state.plan.limits.fragment_bytes as u64);
+        }
+        let limit = self.checker.memory.limit;
+        assert!(count > limit, "P4, WATCHER-3: watcher {id} has memory for {count} events");
+        self.stats.too_large += 1;
+    }
+
     /// Only a watcher that was behind may be cancelled, and it learns where history continues.
     fn compacted(&mut self, id: i64, revision: i64) {
         let (next, store) = (self.remove(id).complete_to + 1, self.state.store());
@@ -281,7 +314,24 @@ impl Output for Connection<'_> {
         self.checker.has_token.then(|| self.state.requester())
     }
 
-    fn encode(&self, source: EventSource<'_>) -> Result<Event, ValueError> {
+    fn memory_bytes(&self, _: EventSource<'_>) -> u64 {
+        1
+    }
+
+    fn reserve(&mut self, bytes: u64) -> Result<(), Shortage> {
+        let memory = &mut self.checker.memory;
+        if bytes > memory.limit {
+            return Err(Shortage::Permanent);
+        }
+        if bytes > memory.granted {
+            memory.wanted = bytes;
+            return Err(Shortage::Temporary);
+        }
+        Ok(())
+    }
+
+    fn encode(&mut self, source: EventSource<'_>, batch_bytes: u64) -> Result<Event, ValueError> {
+        self.reserve(batch_bytes + 1).map_err(|_| ValueError::NoMemory)?;
         let (key, revision) = (&source.change.key, source.change.revision);
         let is_put = source.store.version_at(key, revision).is_some();
         let is_wanted = self.checker.watchers.values().any(|watcher| {
@@ -304,12 +354,20 @@ impl Output for Connection<'_> {
             self.trace.push(format!("sends {response:?}"));
         }
         let (id, header) = (response.watch_id, response.revision.get());
+        if let Content::Denied | Content::Compacted(_) | Content::TooLarge { .. } = response.content
+        {
+            // A client drops the fragments of a watcher that is cancelled.
+            self.checker.fragment.take_if(|(fragment_id, _)| *fragment_id == id);
+        }
         let fragment = self.checker.fragment;
         assert!(
             fragment.is_none_or(|fragment| fragment == (id, header)),
-            "fragments are interrupted"
+            "WATCH-4: fragments are interrupted"
         );
-        if !matches!(response.content, Content::Events { .. } | Content::Compacted(_)) {
+        if !matches!(
+            response.content,
+            Content::Events { .. } | Content::Compacted(_) | Content::TooLarge { .. }
+        ) {
             assert_eq!(header, self.state.revision(), "the header of {response:?}");
         }
         match response.content {
@@ -327,6 +385,7 @@ impl Output for Connection<'_> {
                 self.stats.denied += 1;
             }
             Content::Compacted(revision) => self.compacted(id, revision),
+            Content::TooLarge { revision } => self.too_large(id, revision.get()),
         }
         self.checker.buffered_bytes += self.response_bytes(response);
     }

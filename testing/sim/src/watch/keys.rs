@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Waker;
 
-use quorate_store::KeyRange;
+use quorate_store::{KeyRange, ValueError};
 use quorate_stream::{Create, Next, Request, WatchStream};
 
 use super::checker::{Checker, Connection};
@@ -46,6 +46,7 @@ pub(super) struct KeyClient {
     reads_every: u64,
     /// False once it settles: a long revision needs many steps with room.
     has_faults: bool,
+    is_short_of_memory: bool,
 }
 
 /// What the task does when it runs next. Other threads run in between.
@@ -61,9 +62,15 @@ enum Phase {
 impl KeyClient {
     pub(super) fn new(state: &mut State) -> Self {
         let flag = Arc::new(WakeFlag::default());
+        let reads_every = *state.rng.pick(&[1, 1, 3, 100]);
+        let is_short_of_memory = reads_every == 3;
+        let mut checker = Checker::default();
+        if is_short_of_memory {
+            checker.memory.limit = *state.rng.pick(&[4, 20, u64::MAX]);
+        }
         Self {
             stream: WatchStream::new(state.hubs.clone(), state.plan.limits, 0),
-            checker: Checker::default(),
+            checker,
             waker: flag.clone().into(),
             flag,
             phase: Phase::Polls,
@@ -72,8 +79,9 @@ impl KeyClient {
             awaits_request: false,
             ticker: None,
             read_index: None,
-            reads_every: *state.rng.pick(&[1, 1, 3, 100]),
+            reads_every,
             has_faults: true,
+            is_short_of_memory,
         }
     }
 
@@ -204,6 +212,17 @@ impl KeyClient {
         state.stats = stats;
         for line in lines {
             state.note(format_args!("{line}"));
+        }
+        let memory = &mut self.checker.memory;
+        if stepped == Err(ValueError::NoMemory) {
+            state.stats.memory_waits += 1;
+            memory.granted = memory.wanted;
+            self.phase = Phase::Polls;
+            return;
+        }
+        // Other streams take the memory that this one does not keep.
+        if self.is_short_of_memory && self.has_faults {
+            memory.granted = self.stream.event_bytes().max(state.rng.below(8));
         }
         let next = self.loaded.after(stepped);
         state.stats.cold_reads += u64::from(next.is_none());

@@ -61,6 +61,10 @@ pub struct WatchStats {
     pub refused: u64,
     /// Watchers of v3 that were cancelled as compacted.
     pub compacted: u64,
+    /// Steps that had to wait for memory.
+    pub memory_waits: u64,
+    /// Watchers of v3 for whose next response there could never be enough.
+    pub too_large: u64,
     /// Watchers of v3 that lost their permission.
     pub denied: u64,
     /// Events of v2.

@@ -14,7 +14,7 @@ macro_rules! assert_reached {
 fn watch_streams_send_the_events_of_the_model() {
     let runs: Vec<_> = (0..40).map(|seed| watch_streams(seed, Trace::Silent)).collect();
     assert_reached!(runs, events, partial_replays, fragments, progress);
-    assert_reached!(runs, refused, compacted, denied);
+    assert_reached!(runs, refused, compacted, denied, memory_waits, too_large);
     assert_reached!(runs, final_progress);
     assert_reached!(runs, tree_events, tree_compacted, tree_denied);
     assert_reached!(runs, keepalives, quarantine_keepalives);

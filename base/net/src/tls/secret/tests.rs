@@ -59,10 +59,6 @@ impl Handler for Peer {
         None
     }
 
-    fn is_write((): ()) -> bool {
-        false
-    }
-
     fn call(
         self: &Arc<Self>,
         (): (),

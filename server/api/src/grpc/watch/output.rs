@@ -6,21 +6,23 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use quorate_auth::{Caller, Identities};
-use quorate_net::MemoryCharge;
+use quorate_net::memory::{self, ALLOWANCE_BYTES, Purpose, Reservation, Room};
 use quorate_node::IdentifyError;
 use quorate_node::metrics::{Call, Metrics};
 use quorate_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use quorate_store::auth::Refusal;
-use quorate_store::{Auth, Requester, ValueError};
-use quorate_stream::{Content, CreateError, Event, EventSource, Output, Response};
+use quorate_store::{Auth, Requester, Revision, ValueError};
+use quorate_stream::{Content, CreateError, Event, EventSource, Output, Response, Shortage};
 use tonic::Status;
 
-use crate::grpc::event::EventCache;
+use crate::grpc::event::{EventCache, EventLayout};
 use crate::grpc::limits::{MAX_SENT_BYTES, too_long};
 use crate::grpc::{encode, status, unary};
 
 /// An event of at least this many bytes is not copied: streams share its buffer.
 const SHARED_BYTES: usize = 4 << 10;
+/// The memory of an event in a list that has just doubled, beside its bytes.
+const EVENT_BYTES: u64 = 160;
 
 /// The output of one step of a stream.
 pub(super) struct Encoder<'a> {
@@ -33,7 +35,6 @@ pub(super) struct Encoder<'a> {
 }
 
 /// Messages that are ready to send.
-#[derive(Default)]
 pub(super) struct Outgoing {
     /// Sent before `buffer`.
     chunks: VecDeque<Bytes>,
@@ -41,12 +42,15 @@ pub(super) struct Outgoing {
     bytes: usize,
     /// What was added since the last [`Self::count`].
     added: Counts,
-    /// The length of a message that no client accepts. Nothing is added after it.
-    oversized: Option<usize>,
-    /// Counts `bytes` and `unsent_bytes` as memory of the connection.
-    charge: MemoryCharge,
-    /// Events that the stream has encoded, but not added yet.
-    unsent_bytes: usize,
+    /// Why a message cannot be sent. Nothing is added after it.
+    failure: Option<Status>,
+    /// The memory of the events, from their encoding until they are taken.
+    pub(super) room: Room,
+    /// Why the last reservation has failed.
+    refusal: memory::Refusal,
+    watchers: Reservation,
+    /// Whether the gateway converts the messages to JSON.
+    is_converted: bool,
 }
 
 /// Output for the metrics.
@@ -77,9 +81,9 @@ impl Encoder<'_> {
             Content::Refused(error) => {
                 head.created = true;
                 head.canceled = true;
-                head.cancel_reason = reason(error);
+                head.cancel_reason = reason(error, self.out.refusal);
             }
-            Content::Canceled => head.canceled = true,
+            Content::Canceled | Content::TooLarge { .. } => head.canceled = true,
             Content::Denied => {
                 head.canceled = true;
                 head.cancel_reason = status::go_error_text(&status::auth(Refusal::Denied));
@@ -98,13 +102,28 @@ impl Output for Encoder<'_> {
         self.identities.of(self.caller, auth)
     }
 
-    fn encode(&self, source: EventSource<'_>) -> Result<Event, ValueError> {
-        self.cache.event(source)
+    fn reserve_watchers(&mut self, bytes: usize) -> bool {
+        // In steps, so that most watchers take no lock.
+        let bytes = bytes as u64 / ALLOWANCE_BYTES * ALLOWANCE_BYTES;
+        let resized = self.out.watchers.try_resize(bytes);
+        resized.inspect_err(|refusal| self.out.refusal = *refusal).is_ok()
     }
 
-    fn set_unsent_bytes(&mut self, bytes: usize) {
-        self.out.unsent_bytes = bytes;
-        self.out.update_charge();
+    fn memory_bytes(&self, source: EventSource<'_>) -> u64 {
+        self.out.memory_bytes(EventLayout::of(source).len())
+    }
+
+    fn reserve(&mut self, bytes: u64) -> Result<(), Shortage> {
+        self.out.reserve(bytes)
+    }
+
+    fn encode(&mut self, source: EventSource<'_>, batch_bytes: u64) -> Result<Event, ValueError> {
+        let mut memory_bytes = 0;
+        let bytes = self.cache.event(source, |len| {
+            memory_bytes = self.out.memory_bytes(len);
+            self.out.reserve(batch_bytes + memory_bytes).map_err(|_| ValueError::NoMemory)
+        })?;
+        Ok(Event { bytes, memory_bytes })
     }
 
     fn response_bytes(&self, response: Response<'_>) -> usize {
@@ -113,6 +132,9 @@ impl Output for Encoder<'_> {
     }
 
     fn send(&mut self, response: Response<'_>) {
+        if let Content::TooLarge { revision } = response.content {
+            self.out.failure.get_or_insert(too_large(revision, self.out.refusal));
+        }
         let (head, events) = self.split(response);
         self.out.add(&head, events);
     }
@@ -124,26 +146,65 @@ impl Output for Encoder<'_> {
 
 impl Outgoing {
     pub(super) fn new() -> Self {
-        Self { charge: MemoryCharge::current(), ..Self::default() }
+        Self {
+            chunks: VecDeque::new(),
+            buffer: BytesMut::new(),
+            bytes: 0,
+            added: Counts::default(),
+            failure: None,
+            room: Room::default(),
+            refusal: memory::Refusal::Busy,
+            watchers: Reservation::new(Purpose::Resident),
+            is_converted: memory::conversion_bytes(1) > 0,
+        }
     }
 
-    /// Notes that the stream holds no events.
-    pub(super) fn note_idle(&mut self) {
-        self.unsent_bytes = 0;
-        self.update_charge();
+    /// The memory that an event of `len` bytes takes until it is sent.
+    #[inline]
+    fn memory_bytes(&self, len: usize) -> u64 {
+        let bytes = len as u64;
+        if self.is_converted {
+            // The gateway joins the chunks of a message, and then writes its text.
+            return EVENT_BYTES + 2 * bytes + memory::conversion_bytes(bytes);
+        }
+        EVENT_BYTES + if len < SHARED_BYTES { 2 * bytes } else { bytes }
     }
 
-    fn update_charge(&mut self) {
-        self.charge.set((self.bytes + self.unsent_bytes) as u64);
+    #[inline]
+    fn reserve(&mut self, bytes: u64) -> Result<(), Shortage> {
+        self.room.cover(bytes).map_err(|refusal| {
+            self.refusal = refusal;
+            match refusal {
+                memory::Refusal::Busy => Shortage::Temporary,
+                memory::Refusal::TooLarge { .. } => Shortage::Permanent,
+            }
+        })
+    }
+
+    /// Gives back the memory of what was taken, which has `taken_bytes`. The stream keeps events of
+    /// `event_bytes` for its next step.
+    pub(super) fn release(&mut self, taken_bytes: usize, event_bytes: u64) {
+        let bytes = self.room.bytes();
+        if self.is_empty() {
+            if self.is_converted && taken_bytes > 0 {
+                // The call keeps it until the text is written.
+                memory::charge(bytes.saturating_sub(event_bytes));
+            }
+            self.room.reservation().shrink(event_bytes);
+        } else if !self.is_converted {
+            self.room
+                .reservation()
+                .shrink(bytes.saturating_sub(taken_bytes as u64).max(event_bytes));
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.bytes == 0
     }
 
-    /// Returns Go's gRPC error if a message was longer than any client accepts.
+    /// Returns the error of a message that cannot be sent.
     pub(super) fn check(&self) -> Result<(), Status> {
-        self.oversized.map_or(Ok(()), |len| Err(too_long(len)))
+        self.failure.clone().map_or(Ok(()), Err)
     }
 
     /// Takes the next bytes to send.
@@ -153,7 +214,6 @@ impl Outgoing {
         }
         let chunk = self.chunks.pop_front()?;
         self.bytes -= chunk.len();
-        self.update_charge();
         Some(chunk)
     }
 
@@ -168,31 +228,33 @@ impl Outgoing {
     fn add(&mut self, head: &WatchResponse, events: &[Event]) {
         let head_len = head.encoded_len();
         let len = head_len + bytes(events);
-        // Drop everything after an oversized message too, or the client would see a gap.
-        if len > MAX_SENT_BYTES || self.oversized.is_some() {
-            self.oversized.get_or_insert(len);
+        if len > MAX_SENT_BYTES {
+            self.failure.get_or_insert(too_long(len));
+        }
+        // Drop everything after such a message too, or the client would see a gap.
+        if self.failure.is_some() {
             return;
+        }
+        // Earlier messages are sent first, while the memory of this one stays reserved.
+        if len as u64 >= ALLOWANCE_BYTES {
+            self.cut();
         }
         self.added.messages += 1;
         self.added.bytes += len;
         self.added.events += events.len();
         self.bytes += unary::PREFIX_BYTES + len;
-        // The events now count in `bytes`, and must not be charged twice.
-        self.unsent_bytes = self.unsent_bytes.saturating_sub(len - head_len);
-        let lengths = events.iter().map(|event| event.bytes.len());
-        // The first shared event cuts the buffer, so reserve only for what comes before it.
-        let copied = head_len + lengths.take_while(|len| *len < SHARED_BYTES).sum::<usize>();
-        self.buffer.reserve(unary::PREFIX_BYTES + copied);
+        self.buffer.reserve(unary::PREFIX_BYTES + head_len + copied_len(events));
         unary::put_prefix(&mut self.buffer, len);
         head.encode_raw(&mut self.buffer);
         // Each event is already an encoded field, and protobuf fields can simply be concatenated.
-        for Event { bytes, .. } in events {
+        for (position, Event { bytes, .. }) in events.iter().enumerate() {
             if bytes.len() < SHARED_BYTES {
                 self.buffer.put_slice(bytes);
             } else {
                 // Flush the buffer first, to keep the bytes in order.
                 self.cut();
                 self.chunks.push_back(bytes.clone());
+                self.buffer.reserve(copied_len(&events[position + 1..]));
             }
         }
     }
@@ -207,7 +269,7 @@ impl Outgoing {
 }
 
 /// etcd's `cancel_reason` for a watcher that was not created.
-fn reason(error: &CreateError) -> String {
+fn reason(error: &CreateError, refusal: memory::Refusal) -> String {
     match error {
         CreateError::NegativeRevision => status::COMPACTED.into(),
         CreateError::InvalidToken => {
@@ -216,7 +278,20 @@ fn reason(error: &CreateError) -> String {
         CreateError::Forbidden(refusal) => status::go_error_text(&status::refused(refusal.clone())),
         CreateError::EmptyRange => "mvcc: watcher range is empty".into(),
         CreateError::DuplicateId => "mvcc: duplicate watch ID provided on the WatchStream".into(),
+        CreateError::NoMemory => status::go_error_text(&status::no_memory(refusal)),
     }
+}
+
+fn too_large(revision: Revision, refusal: memory::Refusal) -> Status {
+    Status::resource_exhausted(format!(
+        "etcdserver: the events of revision {revision} do not fit into one response: watch with \
+         `fragment`, or list the keys again and watch from a later revision ({refusal})"
+    ))
+}
+
+/// The length of the events before the first shared one, which cuts the buffer.
+fn copied_len(events: &[Event]) -> usize {
+    events.iter().map(|event| event.bytes.len()).take_while(|len| *len < SHARED_BYTES).sum()
 }
 
 fn bytes(events: &[Event]) -> usize {
@@ -245,7 +320,7 @@ mod tests {
             kv.value = vec![b'v'; kv.value.len() + missing.div_ceil(2)].into();
         }
         let bytes = wrap(&put);
-        (put, Event { bytes })
+        (put, Event { bytes, memory_bytes: 0 })
     }
 
     /// Returns the responses sent, and the number of chunks.
@@ -275,7 +350,7 @@ mod tests {
             .zip(1..)
             .map(|(len, number)| event(number, *len))
             .unzip();
-        let mut out = Outgoing::default();
+        let mut out = Outgoing::new();
         let created = WatchResponse {
             header: Some(header()),
             watch_id: -1,
@@ -298,6 +373,6 @@ mod tests {
             ..WatchResponse::default()
         };
         assert_eq!(responses, [created, expected(&puts[..1]), expected(&puts)]);
-        assert_eq!(chunks, 4, "two small ones, and two that are shared");
+        assert_eq!(chunks, 5, "the short messages, two small pieces, and two that are shared");
     }
 }

@@ -13,13 +13,13 @@ use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame};
 use quorate_auth::Caller;
 use quorate_metrics::Open;
-use quorate_net::{MemoryCharge, PacedWaker};
+use quorate_net::PacedWaker;
 use quorate_node::Waits;
 use quorate_node::metrics::{Call, Metrics};
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
-use quorate_store::{KeyRange, Revision};
+use quorate_store::{KeyRange, ReadError, Revision, ValueError};
 use quorate_stream::{Create, Next, Request, WatchLimits, WatchStream};
 use tokio::time::{Instant, Interval, MissedTickBehavior, timeout};
 use tonic::Status;
@@ -52,7 +52,8 @@ pub(in crate::grpc) struct WatchBody {
     /// Pending reads of values that are not in memory.
     waits: Waits,
     out: Outgoing,
-    watcher_charge: MemoryCharge,
+    /// The last step has failed for lack of memory for events.
+    lacks_memory: bool,
     /// Status that ends the call after all ready responses are sent.
     end: Option<Status>,
     _open: Open,
@@ -81,7 +82,7 @@ impl WatchBody {
             read_index: None,
             waits: Waits::default(),
             out: Outgoing::new(),
-            watcher_charge: MemoryCharge::current(),
+            lacks_memory: false,
             end: None,
         }
     }
@@ -150,16 +151,27 @@ impl WatchBody {
     }
 
     fn step(&mut self, context: &mut Context<'_>) -> Result<Next, Status> {
+        if self.lacks_memory {
+            if self.out.room.poll_wait(context, 0).is_pending() {
+                return Ok(Next::Wait);
+            }
+            // A watcher has no deadline: it only falls behind.
+            self.out.room.retry();
+            self.lacks_memory = false;
+        }
         let mut encoder = Encoder::new(&self.api, &self.caller, &mut self.out);
         let reader = self.api.node.reader();
         let waker = self.waker.get(context);
         let stepped = reader.poll_read(context, &mut self.waits, |store, values| {
             Ok(self.stream.step(store, values, waker, &mut encoder)?)
         });
-        self.watcher_charge.set(self.stream.memory_bytes() as u64);
         self.out.check()?;
         match stepped {
             Poll::Ready(Ok(next)) => Ok(next),
+            Poll::Ready(Err(ReadError::Value(ValueError::NoMemory))) => {
+                self.lacks_memory = true;
+                Ok(Next::Step)
+            }
             Poll::Ready(Err(error)) => Err(status::read(error)),
             // The reader wakes the task when a value is loaded, or a quarantine has ended.
             Poll::Pending => Ok(Next::Wait),
@@ -203,11 +215,11 @@ impl HttpBody for WatchBody {
                 Err(status) => this.end = Some(status),
             }
         }
-        // A step that waits for a value may be within a long revision.
-        if is_idle && !this.stream.is_reading() {
-            this.out.note_idle();
+        let chunk = this.out.take();
+        if this.out.room.bytes() > 0 {
+            this.out.release(chunk.as_ref().map_or(0, Bytes::len), this.stream.event_bytes());
         }
-        if let Some(chunk) = this.out.take() {
+        if let Some(chunk) = chunk {
             if let Some(call) = &this.call {
                 this.out.count(call);
             }

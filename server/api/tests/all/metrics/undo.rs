@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb::{
     kv_client::KvClient, lease_client::LeaseClient, request_op::Request as Op,
 };
 use quorate_proto::inspect::inspect_client::InspectClient;
-use quorate_proto::inspect::{NamesRequest, UndoRequest, UndoResponse};
+use quorate_proto::inspect::{BulkWriteRequest, NamesRequest, UndoRequest, UndoResponse};
 use quorate_testkit::grpc::{self, by, log_in, put};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -202,6 +202,42 @@ fn steps_continue_after_a_compaction_and_other_previews_but_stop_at_a_changed_ke
         assert!(refused.message().contains("\"long/18\" was changed"), "{refused}");
         let keys = session.keys().await;
         assert_eq!((keys.len(), &keys["long/17"].0, &*keys["long/18"].0), (19, &value, "new"));
+        session.member.stop().await;
+    });
+}
+
+/// UNDO-7: after the compaction, only the kept plan can finish the undo.
+#[test]
+fn requests_of_another_user_do_not_displace_a_running_undo() {
+    block_on(async {
+        let session = Session::start().await;
+        for key in 0..20 {
+            session.put(&format!("long/{key:02}"), &"x".repeat(1 << 20)).await;
+        }
+        let mistake = session.delete("long/").await;
+        add_users(session.channel.clone(), Type::Readwrite).await;
+        let auth = &mut AuthClient::new(session.channel.clone());
+        let root = log_in(auth, "root").await;
+        let ann = log_in(auth, "ann").await;
+        let mut inspect = InspectClient::new(session.channel.clone());
+        let mut kv = KvClient::new(session.channel.clone());
+        let mut request = UndoRequest { shown_revision: mistake, in_steps: true, ..of(mistake) };
+        for _ in 0..20 {
+            let step = inspect.undo(by(&root, request.clone())).await.expect("a step");
+            request.next_key = step.into_inner().next_key;
+            let written = kv.put(by(&ann, put("a/x", ""))).await.expect("a put").into_inner();
+            let revision = written.header.expect("a header").revision;
+            let compaction = CompactionRequest { revision, physical: true };
+            kv.compact(by(&root, compaction)).await.expect("compacted");
+            let other = BulkWriteRequest {
+                delete_prefix: "a/".into(),
+                next_key: "/".into(),
+                shown_revision: revision,
+                ..BulkWriteRequest::default()
+            };
+            inspect.bulk_write(by(&ann, other)).await.expect_err("there is no such step");
+        }
+        assert!(request.next_key.is_empty(), "the undo has finished");
         session.member.stop().await;
     });
 }

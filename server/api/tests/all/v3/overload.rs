@@ -8,6 +8,11 @@ use quorate_node::{Node, Unavailable, Waiting};
 use quorate_store::command::{Blob, Op, Put, Range, Txn};
 use quorate_store::{KeyRange, Operation, Requester};
 
+use quorate_proto::etcdserverpb::WatchCreateRequest;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_testkit::grpc;
+use tonic::Code;
+
 use quorate_embedded::{Member, block_on};
 
 fn put(value_bytes: usize) -> Operation {
@@ -50,13 +55,13 @@ fn writes_beyond_those_in_flight_wait_and_only_those_without_memory_are_refused(
             config.member.election_timeout = Duration::from_secs(50);
         });
         let member = member.await;
-        // One segment or a 16th of the memory is in flight, and an eighth in line.
-        let floods = [(put(1 << 20), 6_400, 4, 31), (Operation::Tick, 200_000, 8_192, 15_000)];
+        // One segment or a 16th of the memory is in flight, and a quarter in line.
+        let floods = [(put(1 << 20), 6_400, 4, 63), (Operation::Tick, 200_000, 8_192, 30_000)];
         for (operation, count, in_flight, min_in_line) in floods {
             let (waiting, applied) = flood(&member.node, &operation, count).await;
             assert_eq!(waiting.requests, in_flight);
             assert_eq!(waiting.throttled_writes as usize, applied - in_flight);
-            assert!(waiting.throttled_bytes <= 32 << 20, "{waiting:?}");
+            assert!(waiting.throttled_bytes <= 64 << 20, "{waiting:?}");
             assert!(applied >= in_flight + min_in_line, "{applied} were applied");
             assert_eq!(member.node.proposer().waiting().throttled_bytes, 0);
         }
@@ -76,6 +81,47 @@ fn transaction_with_a_response_of_gigabytes_is_refused_before_the_log() {
         };
         let result = propose(Operation::Txn(Box::new(txn))).await;
         assert_eq!(result, Err(Unavailable::ResponseTooLong(256 << 20)));
+        member.stop().await;
+    });
+}
+
+/// WATCHER-3: the events have more bytes than the whole pool.
+#[test]
+fn a_revision_that_does_not_fit_arrives_in_fragments_or_ends_the_watch_with_its_number() {
+    block_on(async {
+        const KEYS: usize = 40;
+        let member = Member::start_with(|config| config.member.memory_limit_bytes = Some(64 << 20));
+        let member = member.await;
+        let mut kv = KvClient::new(member.channel().await);
+        for key in 0..KEYS {
+            kv.put(grpc::put(format!("k{key}"), vec![b'v'; 1 << 20])).await.expect("a put");
+        }
+        let deleted = kv.delete_range(grpc::delete_between("k", "l")).await.expect("a deletion");
+        let start_revision = deleted.into_inner().header.expect("a header").revision;
+        let open = async |fragment| {
+            let watcher = grpc::watcher_between("k", "l");
+            let watcher = WatchCreateRequest { start_revision, fragment, prev_kv: true, ..watcher };
+            let responses = grpc::open_watch(member.client.address.port(), watcher, false).await;
+            responses.expect("a stream")
+        };
+
+        let mut fragments = open(true).await;
+        let mut count = 0;
+        while count < KEYS {
+            let response = fragments.message().await.expect("no error").expect("a response");
+            count += response.events.len();
+            assert_eq!(response.fragment, !response.created && count < KEYS);
+        }
+
+        let mut whole = open(false).await;
+        let status = loop {
+            match whole.message().await {
+                Ok(response) => assert!(response.expect("a status").events.is_empty()),
+                Err(status) => break status,
+            }
+        };
+        assert_eq!(status.code(), Code::ResourceExhausted);
+        assert!(status.message().contains(&format!("revision {start_revision}")), "{status}");
         member.stop().await;
     });
 }

@@ -137,12 +137,11 @@ fn unread(target: &Target) -> Result<String> {
     for _ in 0..CONNECTIONS {
         let mut stream = http::connect(target.client)?;
         stream.write_all(request.as_bytes())?;
-        // The response has begun.
-        stream.read_exact(&mut [0])?;
         streams.push(stream);
     }
-    // Without a limit, it would be more than 504 MB. The limit is 256 MiB of responses, whose
-    // buffers may be larger.
+    // Each response has begun, or is a refusal. The member may have closed the connection since.
+    streams.iter_mut().for_each(|stream| _ = stream.read(&mut [0]));
+    // Without a limit, it would be more than 504 MB.
     let mib = try_wait_for("memory for others", END_LIMIT, || {
         Ok(Some(os::anonymous_kib(target.pid)? >> 10).filter(|mib| *mib < 450))
     })?;

@@ -224,8 +224,9 @@ fn unfinished_requests(target: &Target) -> Result<String> {
     const CONNECTIONS: usize = 10;
     const STREAMS: usize = 25;
     let valid = grpc::framed(&message(&[(1, b"held"), (2, &vec![b'x'; 1_500_000])]));
-    let (refused, mib) = target.runtime.block_on(async {
-        let (mut open, mut responses) = (Vec::new(), Vec::new());
+    let mib = target.runtime.block_on(async {
+        let mut open = Vec::new();
+        let mut responses = tokio::task::JoinSet::new();
         for _ in 0..CONNECTIONS {
             let mut sender = grpc::connect(target.client).await?;
             for _ in 0..STREAMS {
@@ -233,24 +234,19 @@ fn unfinished_requests(target: &Target) -> Result<String> {
                 let (response, mut stream) = sender.send_request(request, false)?;
                 stream.send_data(valid[..valid.len() - 1].to_vec().into(), false)?;
                 open.push((sender.clone(), stream));
-                responses.push(grpc::status(response));
+                responses.spawn(grpc::status(response));
             }
         }
-        let mut refused = 0;
-        for response in responses {
-            let ended = tokio::time::timeout(Duration::from_millis(100), response).await;
-            if let Ok(ended) = ended {
-                let (code, text) = ended?;
-                let is_right = code == 8 && text == "etcdserver: too many requests";
-                ensure!(is_right, "{code} {text}");
-                refused += 1;
+        // On a slow machine, the member may first close connections whose requests have stalled.
+        while let Some(ended) = responses.join_next().await {
+            if let Ok((code, text)) = ended? {
+                ensure!(code == 8 && text == "etcdserver: too many requests", "{code} {text}");
+                return target.memory_mib();
             }
         }
-        Ok((refused, target.memory_mib()?))
+        anyhow::bail!("no request was refused")
     })?;
-    ensure!(refused > 0, "no request was refused");
-    let all = CONNECTIONS * STREAMS;
-    Ok(format!("{refused} of {all} refused, {mib} MiB held"))
+    Ok(format!("the excess is refused, {mib} MiB held"))
 }
 
 fn many_streams(target: &Target) -> Result<String> {

@@ -114,7 +114,14 @@ fn the_login_is_checked_before_a_long_message_is_read() {
 fn unfinished_messages_count_with_the_bytes_that_have_arrived() {
     let [member] = cluster(&[]);
     let await_count = |bytes: f64| {
-        let is_counted = || member.metric("quorate_arriving_bytes") == Some(bytes);
+        let reserved = |purpose| {
+            member.metric(&format!("quorate_memory_reserved_bytes{{purpose=\"{purpose}\"}}"))
+        };
+        // A buffer doubles.
+        let is_counted = || {
+            let both = reserved("input").zip(reserved("renewal"));
+            both.is_some_and(|(input, renewal)| (bytes..=2.0 * bytes).contains(&(input + renewal)))
+        };
         wait_until(&format!("{bytes} arriving bytes"), is_counted);
     };
     for path in [
