@@ -20,7 +20,7 @@ use crate::{arm64, book, fuzz, setup, tiers};
 
 type Step = (&'static str, fn(&Ci) -> Result<()>);
 
-const STEPS: [Step; 17] = [
+const STEPS: [Step; 18] = [
     ("setup", |_| setup::install(&NEEDS)),
     ("format", |_| format()),
     ("test", |ci| test(&ci.test_command)),
@@ -30,6 +30,7 @@ const STEPS: [Step; 17] = [
     ("book", |_| book::build().map(drop)),
     ("clients", |_| clients()),
     ("bugs", |_| simulate(&["--skip", RANDOM_SEEDS])),
+    ("memory", |_| run(&mut cargo(&["test", "--test=memory"]))),
     ("build", |_| build_release().map(drop)),
     ("bench", |_| bench()),
     ("e2e", |_| e2e()),
@@ -50,7 +51,7 @@ const EVERY_CHANGE: Phases = [
     &[
         Lane::foreground(&["clients"]),
         // In this order, because clippy locks the build directory, which `clients` needs at first.
-        Lane::background(&["bugs", "clippy", "doc"]),
+        Lane::background(&["bugs", "memory", "clippy", "doc"]),
     ],
 ];
 

@@ -4,20 +4,6 @@
 //! timing. An [`Attacker`] waits briefly for each burst, and keeps its connections open until it
 //! repeats the attack. So different attacks overlap, and the attacker's own resources are bounded.
 
-/// Builds a message with these fields, and defaults for the others.
-macro_rules! message {
-    ($type:ty; $($field:ident: $value:expr),+) => {{
-        let mut message = <$type>::default();
-        $(message.$field = $value.into();)+
-        message
-    }};
-}
-
-/// Like `message!`, but returns the encoded message.
-macro_rules! encode {
-    ($($token:tt)+) => { prost::Message::encode_to_vec(&message!($($token)+)) };
-}
-
 mod attacks;
 mod calls;
 mod methods;

@@ -18,6 +18,20 @@
 //! | `QUORATE_SEED` | repeats the random choices of a run |
 //! | `QUORATE_SOAK` | selects the long form of tests; minutes for those that have no other limit |
 
+/// Builds a message with these fields, and defaults for the others.
+macro_rules! message {
+    ($type:ty; $($field:ident: $value:expr),+) => {{
+        let mut message = <$type>::default();
+        $(message.$field = $value.into();)+
+        message
+    }};
+}
+
+/// Like `message!`, but returns the encoded message.
+macro_rules! encode {
+    ($($token:tt)+) => { prost::Message::encode_to_vec(&message!($($token)+)) };
+}
+
 pub mod applications;
 pub mod certificates;
 pub mod chaos;
@@ -35,6 +49,7 @@ mod process;
 pub mod recording;
 mod rest;
 pub mod states;
+pub mod sweep;
 mod wait;
 
 use std::time::Duration;

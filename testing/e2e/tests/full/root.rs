@@ -5,6 +5,7 @@ mod full_disk;
 mod lifetime;
 mod memory;
 mod srv;
+mod sweep;
 
 use std::fs;
 use std::process::Command;

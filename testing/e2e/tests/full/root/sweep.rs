@@ -1,0 +1,102 @@
+//! All calls of the memory sweep at once, at members under a limit that the kernel enforces.
+
+use std::fs;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use quorate_proto::authpb::{Permission, permission::Type};
+use quorate_proto::etcdserverpb::auth_client::AuthClient;
+use quorate_proto::method::Method;
+use quorate_testkit::os::{MemoryLimit, raise_open_files_limit};
+use quorate_testkit::sweep::{self, Case, Client, Fixture};
+use quorate_testkit::{Member, base64, grpc, start_all};
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+const LIMIT_MIB: u64 = 128;
+const LEASE: i64 = 2;
+const LEASE_TTL_S: i64 = 5;
+/// How often all cases are sent. The connections that read nothing stay open throughout.
+const ROUNDS: usize = 3;
+
+/// The path of a method after `/v3/`, from the description of the gateway.
+fn gateway_path(description: &'static Value, method: Method) -> Option<&'static str> {
+    let service = method.service().rsplit('.').next()?;
+    let id = format!("{service}_{}", method.name());
+    let mut paths = description["paths"].as_object()?.iter();
+    paths.find(|(_, path)| path["post"]["operationId"] == id)?.0.strip_prefix("/v3/")
+}
+
+/// Returns the number of calls that have succeeded.
+async fn send_all(cases: &[Case], readers: &[Client], stalled: &[Client]) -> usize {
+    let spawn = |calls: &mut JoinSet<bool>, clients: &[Client]| {
+        for case in cases {
+            for client in clients {
+                let (client, case) = (client.clone(), case.clone());
+                let succeeds = |outcome: sweep::Outcome| outcome.error.is_none();
+                calls.spawn(async move { client.send(&case).await.is_ok_and(succeeds) });
+            }
+        }
+    };
+    let mut unread = JoinSet::new();
+    let mut successes = 0;
+    for _ in 0..ROUNDS {
+        spawn(&mut unread, stalled);
+        let mut calls = JoinSet::new();
+        spawn(&mut calls, readers);
+        successes += calls.join_all().await.into_iter().filter(|is_ok| *is_ok).count();
+    }
+    successes
+}
+
+/// MEMORY-1, MEMORY-4
+#[test]
+fn all_calls_at_once_kill_no_member_and_stop_no_other_user() -> Result<()> {
+    raise_open_files_limit()?;
+    let limits = [(); 3].map(|()| MemoryLimit::new(LIMIT_MIB).expect("a control group"));
+    let mut members: [Member; 3] = Member::group();
+    for (member, limit) in members.iter_mut().zip(&limits) {
+        member.wrapper = limit.wrapper();
+    }
+    let mut members = start_all(members, &[]);
+    let port = members[0].client.number;
+    let runtime = grpc::runtime()?;
+    let fixture = runtime.block_on(Fixture::write(port))?;
+    let token = runtime.block_on(async {
+        let auth = &mut AuthClient::new(grpc::channel(port)?);
+        let permission = Permission {
+            perm_type: Type::Readwrite.into(),
+            key: "z".into(),
+            range_end: "~".into(),
+        };
+        grpc::enable_auth(auth, "ann", "app", permission).await;
+        anyhow::Ok(grpc::log_in(auth, "root").await)
+    })?;
+    let description = fs::read(quorate_programs::workspace::root().join("docs/openapi.json"))?;
+    let description = &*Box::leak(serde_json::from_slice(&description)?);
+    let mut cases = sweep::cases(&fixture, |method| gateway_path(description, method));
+    cases.retain(|case| !case.path.to_lowercase().ends_with("disable"));
+
+    let stranger = Client { port, ..Client::default() };
+    let root = Client { login: Some((token, "root:pw".to_owned())), ..stranger.clone() };
+    let readers = [root, stranger];
+    let stalled = readers.clone().map(|client| Client { is_stalled: true, ..client });
+    let member = &mut members[0];
+    member.log_in("ann", "pw");
+    member.put_leased("z/leased", LEASE, LEASE_TTL_S);
+    let successes = thread::scope(|scope| {
+        let flood = scope.spawn(|| runtime.block_on(send_all(&cases, &readers, &stalled)));
+        while !flood.is_finished() {
+            member.call("lease/keepalive", json!({"ID": LEASE}));
+            member.call("kv/put", json!({"key": base64("z/small")}));
+            thread::sleep(Duration::from_millis(200));
+        }
+        flood.join().expect("the clients do not panic")
+    });
+    println!("{} cases; {successes} calls succeeded", cases.len());
+    ensure!(successes > 0, "no call was served");
+    ensure!(member.get("z/leased").is_some(), "the lease has expired");
+    ensure!(members.iter_mut().all(|one| one.process().is_running()), "a member was killed");
+    Ok(())
+}
