@@ -10,7 +10,7 @@
 //! | knows what its next step needs | [`reserve`] |
 //! | finds that out while it has the store locked | [`cover`]; the reader waits, and repeats it |
 //! | keeps memory for longer | [`Reservation`] |
-//! | starts a thread that finds out what it needs | [`blocking_reserve`] |
+//! | starts a thread that finds out what it needs | [`Client`] |
 //!
 //! What a call has reserved ends with the next piece of its response. A long piece then takes a
 //! reservation of its own length along, until it is sent or dropped. Short ones count for their
@@ -25,7 +25,7 @@ mod scope;
 pub use crate::pool::Usage;
 pub(crate) use connection::ConnectionCharge;
 pub use quorate_memory::{Purpose, Refusal};
-pub use reservation::{Reservation, Room, blocking_reserve};
+pub use reservation::{Client, Reservation, Room};
 pub(crate) use scope::{Scope, note_held};
 pub use scope::{
     adopt, charge, conversion_bytes, cover, cover_loaded, expect_conversion, is_short, keep,

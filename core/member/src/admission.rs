@@ -54,8 +54,6 @@ use crate::maintenance::{KindSizes, Space, StateLimits, limits_cluster};
 const ALARM_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a write that exceeds the quota waits for compacted versions to be purged.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A write with a longer response waits until there is memory for it, in bytes.
-const SHORT_RESPONSE_BYTES: u64 = 16 << 10;
 /// The writes in flight take at most this part of the quota, or these bytes if that is more.
 const IN_FLIGHT_PART_OF_QUOTA: usize = 32;
 const MIN_IN_FLIGHT_BYTES: usize = 16 << 10;
@@ -174,8 +172,8 @@ impl Admission {
             }
             Err(rejection) => return Step::Refuse(rejection),
         };
-        // `apply` cannot refuse a long response, so its memory is reserved first (APPLY-2).
-        let is_long = cost.response_bytes > SHORT_RESPONSE_BYTES;
+        // `apply` cannot wait for the memory of a long response, so it is reserved first (APPLY-2).
+        let is_long = cost.response_bytes > Cost::SHORT_BYTES;
         if is_long && !std::mem::replace(&mut self.has_response_memory, true) {
             return Step::Wait(Event::ResponseMemory(cost), write.timeout);
         }

@@ -191,6 +191,7 @@ mod plan;
 mod progress;
 mod quarantine;
 mod raw_raft;
+mod recipients;
 mod reclaim;
 mod schedule;
 pub mod startup;
@@ -227,9 +228,10 @@ pub use open::{
 };
 pub use progress::PeerProgress;
 pub use quarantine::{Quarantine, ReadableEntry, StateUse};
+pub use recipients::Recipients;
 pub use reclaim::{LiveValue, Reclaim};
 pub use schedule::{CheckpointSchedule, last_freed_segment};
-pub use state_machine::{Applied, LeaseEvent, Notice, Purged, Recipients, StateMachine};
+pub use state_machine::{Applied, LeaseEvent, Notice, Purged, StateMachine};
 pub use values::DiskValues;
 
 /// Why this member must stop.

@@ -21,8 +21,9 @@ use crate::leases::LeaseClocks;
 use crate::logged::{fingerprint_at, fingerprint_of};
 use crate::progress::others_are_quorum;
 use crate::quarantine::{Quarantine, ReadableEntry};
+use crate::recipients::Recipients;
 use crate::schedule::{CheckpointSchedule, log_bytes};
-use crate::state_machine::{FIRST_FORMAT, Purged, Recipients, StateMachine};
+use crate::state_machine::{FIRST_FORMAT, Purged, StateMachine};
 use crate::storage::RaftStorage;
 
 /// Why a data directory cannot be opened.

@@ -5,8 +5,8 @@
 //!
 //! APPLY-1: a change of the members never waits in that queue. Raft would continue with a
 //!     configuration that is several committed changes old (RAFT-4).
-//! APPLY-2: a batch keeps the keys and values of a reply only for a client of this member. They can
-//!     be far longer than their command, and only the member that proposes it reserves the memory.
+//! APPLY-2: a batch builds a long reply only for a client of this member, and only if that has the
+//!     memory. Keys and values can be far longer than the command that asks for them.
 //! APPLY-3: an entry that fails may have changed the store in part, so no walk that begins after it
 //!     succeeds. Such a state reaches no peer, checkpoint or backup.
 //! APPLY-4: a command pauses instead of reading an earlier value that is not in memory, except for
@@ -22,7 +22,7 @@ use quorate_store::command::{FORMAT, Operation, RequestId};
 use quorate_store::mirror::Change;
 use quorate_store::{
     ClusterTime, Command, LeaseTime, Loader, LogPosition, MemberInfo, Membership, Outcome, Paused,
-    ReplicatedState, Reply, Revision, Sliced, Store, ValueAt, Values,
+    ReplicatedState, Revision, Sliced, Store, ValueAt, Values,
 };
 
 use crate::Halt;
@@ -30,8 +30,8 @@ use crate::ages::Ages;
 use crate::effect::Committed;
 use crate::hold::{Hold, HoldPurpose, Holds};
 use crate::logged::{LogStart, fingerprint_of};
+use crate::recipients::{BatchValues, Recipients, drop_rows};
 use crate::reclaim::LiveValue;
-use crate::values::Blocking;
 
 /// The format of a new or restored state: the newest one that every peer with our
 /// [`crate::handshake::PROTOCOL`] reads. It does not grow with [`FORMAT`].
@@ -72,50 +72,6 @@ struct Started {
     was_time_running: bool,
     /// The store's oldest revision before it.
     oldest: Revision,
-}
-
-/// The requests whose replies keep their keys and values (APPLY-2).
-#[derive(Clone, Copy, Debug)]
-pub enum Recipients {
-    /// All requests.
-    All,
-    /// This request, and the later ones of the same incarnation of its member. Nobody waits for
-    /// earlier ones: they have timed out, or their process has ended.
-    From(RequestId),
-    /// None, as in a replay.
-    Nobody,
-}
-
-impl Recipients {
-    fn include(self, id: &RequestId) -> bool {
-        match self {
-            Self::All => true,
-            Self::From(first) => {
-                (id.member, id.incarnation) == (first.member, first.incarnation)
-                    && id.counter >= first.counter
-            }
-            Self::Nobody => false,
-        }
-    }
-}
-
-/// Keeps only what the metrics count.
-fn drop_rows(reply: &mut Reply) {
-    match reply {
-        Reply::Put { prev } => *prev = None,
-        Reply::Deleted { prev, .. } => *prev = Vec::new(),
-        Reply::Range(range) => range.kvs = Vec::new(),
-        Reply::Txn(txn) => (txn.responses.iter_mut()).for_each(|(_, reply)| drop_rows(reply)),
-        Reply::Compacted
-        | Reply::LeaseGranted { .. }
-        | Reply::LeaseRevoked
-        | Reply::LeaseRenewed { .. }
-        | Reply::LeasesRenewed(_)
-        | Reply::Alarm(_)
-        | Reply::Tree(_)
-        | Reply::Auth(_)
-        | Reply::Done => {}
-    }
 }
 
 /// The progress of a purge.
@@ -328,23 +284,23 @@ impl StateMachine {
             return Err(halt.clone());
         }
         let changes_members = |entry: &Committed| Command::changes_members(&entry.data);
-        let blocking = Blocking(values);
         let has_member_change = batch.iter().any(changes_members);
-        let (values, budget): (&dyn Values, usize) = if has_member_change {
+        let values = BatchValues { values, recipients, may_wait: !has_member_change };
+        let budget = if has_member_change {
             // A batch that changes the members is applied without a pause (APPLY-1).
-            (&blocking, usize::MAX)
+            usize::MAX
         } else if !self.queue.is_empty() && !batch.is_empty() {
             // A turn may bring many batches, and must not take a slice for each.
-            (values, 0)
+            0
         } else {
-            (values, max_keys)
+            max_keys
         };
         if self.queue.is_empty() {
             self.queue = batch.into();
         } else {
             self.queue.extend(batch);
         }
-        let applied = self.apply_queue(values, budget, recipients);
+        let applied = self.apply_queue(&values, budget, recipients);
         self.failed = applied.as_ref().err().cloned();
         test_assert!(
             !has_member_change || self.failed.is_some() || self.queue.is_empty(),

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use quorate_log::{Disk, segment_name};
-use quorate_store::{BytesError, CorruptValue, ValueAt, Values};
+use quorate_store::{BytesError, ValueAt, Values};
 
 /// Reads values from the segments of a data directory.
 #[derive(Clone, Debug)]
@@ -17,18 +17,5 @@ impl<D: Disk> Values for DiskValues<D> {
             Ok(count) if count == bytes.len() => Ok(Cow::Owned(bytes)),
             Ok(_) | Err(_) => Err(BytesError::Missing),
         }
-    }
-}
-
-/// Never lets a command wait for values: reading one that is not in memory blocks instead.
-pub(crate) struct Blocking<'a>(pub(crate) &'a dyn Values);
-
-impl Values for Blocking<'_> {
-    fn read<'a>(&'a self, at: &ValueAt) -> Result<Cow<'a, [u8]>, BytesError> {
-        self.0.read(at)
-    }
-
-    fn corrupt(&self, value: &CorruptValue) {
-        self.0.corrupt(value);
     }
 }

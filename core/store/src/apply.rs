@@ -7,6 +7,7 @@ mod alarms;
 mod deletion;
 mod mirror;
 mod reply;
+mod reply_size;
 mod slices;
 mod txn;
 mod wait;
@@ -17,13 +18,14 @@ use quorate_planted::planted;
 
 use self::deletion::Deletion;
 pub use self::reply::{Outcome, RangeReply, Reply, TxnReply};
+use self::reply_size::ReplySize;
 use self::slices::Remainder;
 pub use self::slices::{Paused, Sliced};
 use crate::command::{Command, Operation, Put};
 use crate::store::{NewVersion, WriteBatch};
 use crate::{
-    Action, Expiry, Key, KeyRange, KeyVersion, LeaseTime, LogPosition, Refusal, Store, V2Event,
-    ValueError, Values, tree,
+    Action, Expiry, Key, KeyRange, KeyVersion, LeaseTime, LogPosition, Refusal, Row, Store,
+    V2Event, ValueError, Values, tree,
 };
 
 /// What follows the checks of a command.
@@ -67,13 +69,14 @@ impl Store {
         if planted!(SkipsPermissionCheck) {
             permission = Ok(());
         }
+        let mut size = ReplySize::new(command.id);
         let step = match permission {
-            Ok(()) => self.perform(command.operation, &mut batch, values)?,
+            Ok(()) => self.perform(command.operation, &mut batch, &mut size, values)?,
             Err(refusal) => Err(refusal.into()),
         };
         let result = match step {
             Ok(Execution::Run(remainder)) => {
-                return self.run(remainder, batch, totals, values, budget);
+                return self.run(remainder, batch, size, totals, values, budget);
             }
             Ok(Execution::Done(reply)) => Ok(reply),
             Err(refusal) => Err(refusal),
@@ -97,6 +100,7 @@ impl Store {
         &mut self,
         operation: Operation,
         batch: &mut WriteBatch,
+        size: &mut ReplySize,
         values: &dyn Values,
     ) -> Result<Result<Execution, Refusal>, ValueError> {
         // In this function, the outer error stops the member, and the inner one is the client's
@@ -110,7 +114,7 @@ impl Store {
         let run = |remainder: Result<Remainder, Refusal>| Ok(remainder.map(Execution::Run));
         let reply = match operation {
             Operation::Put(put) => match self.check_put(&put) {
-                Ok(()) => Ok(self.put(put, batch, values)?),
+                Ok(()) => Ok(self.put(put, batch, size, values)?),
                 Err(refusal) => Err(refusal),
             },
             Operation::DeleteRange(delete) => {
@@ -139,9 +143,9 @@ impl Store {
                     let deletion = Deletion::new(keys, V2Event::covered(Action::Delete));
                     return run(Ok(Remainder::DeleteTree(path, deletion)));
                 }
-                tree::apply(self, request, batch, values)?
-                    .map(|reply| Reply::Tree(Box::new(reply)))
-                    .map_err(Refusal::Tree)
+                let mut result = tree::apply(self, request, batch, values)?;
+                size.limit_tree(&mut result, values);
+                result.map(|reply| Reply::Tree(Box::new(reply))).map_err(Refusal::Tree)
             }
             Operation::Expire => {
                 tree::expire(self, batch);
@@ -181,10 +185,11 @@ impl Store {
         Ok(())
     }
 
-    pub(crate) fn put(
+    fn put(
         &mut self,
         put: Put,
         batch: &mut WriteBatch,
+        size: &mut ReplySize,
         values: &dyn Values,
     ) -> Result<Reply, ValueError> {
         // Share the stored key's allocation, if there is one.
@@ -194,7 +199,12 @@ impl Store {
         let previous = found.and_then(|(_, chain)| chain.live());
         // Read the previous value before anything is written: this is the only step that can fail.
         let prev = match previous {
-            Some(version) if put.prev_kv => Some(Self::key_value(&key, version, values)?),
+            Some(version)
+                if put.prev_kv
+                    && size.admits_rows(&[Row { key: &key, version }], false, values) =>
+            {
+                Some(Self::key_value(&key, version, values)?)
+            }
             _ => None,
         };
         let message = "a put that keeps something was checked";

@@ -1,6 +1,6 @@
 //! What a command costs, from one walk over its operations.
 //!
-//! Every member applies a command under the store's lock, and builds its whole response. With
+//! Every member applies a command under the store's lock, and one builds its whole response. With
 //! nested txns, one request can have 100,000 ranges that cover the same keys. So a member computes
 //! the cost before it proposes a command.
 
@@ -49,6 +49,9 @@ pub struct Cost {
 }
 
 impl Cost {
+    /// A response of up to this many bytes needs no reservation.
+    pub const SHORT_BYTES: u64 = 16 << 10;
+
     /// The memory for the store's reply and its encoding together, in bytes.
     pub fn memory_bytes(&self) -> u64 {
         2 * self.response_bytes + ROW_MEMORY_BYTES * self.rows
@@ -279,7 +282,7 @@ impl<'a> Walk<'a> {
     }
 }
 
-fn row_bytes(row: &Row<'_>, keys_only: bool) -> u64 {
+pub(crate) fn row_bytes(row: &Row<'_>, keys_only: bool) -> u64 {
     let value_bytes = if keys_only { 0 } else { row.version.value_len() };
     ROW_BYTES + (row.key.len() + value_bytes) as u64
 }

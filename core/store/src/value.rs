@@ -10,6 +10,7 @@ use core::ops::Deref;
 
 use bytes::Bytes;
 
+use crate::command::RequestId;
 use crate::{Key, Revision};
 
 /// Maximum length of values in the index. They take no more space there than a position in the log.
@@ -196,6 +197,13 @@ pub trait Values {
     /// `false` in the end, even if they cannot be loaded. Only then does it read them.
     fn must_wait(&self, _needed: &mut dyn Iterator<Item = ValueAt>) -> bool {
         false
+    }
+
+    /// Whether the reply to the command that is being applied may take `bytes` of memory in all. If
+    /// not, the command has the same effect, but its reply is incomplete and must not be sent. This
+    /// is not asked for a reply of up to [`crate::Cost::SHORT_BYTES`].
+    fn reserve_reply(&self, _id: &RequestId, _bytes: u64) -> bool {
+        true
     }
 
     /// Called for a value that is missing or corrupt.

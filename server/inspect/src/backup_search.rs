@@ -199,8 +199,8 @@ impl ScratchSpace {
 
 /// Reserves the objects that a thread reads for the client of this task.
 pub(crate) fn object_memory() -> ReserveMemory {
-    let reserve = memory::blocking_reserve();
-    Arc::new(move |bytes| Some(Box::new(reserve(bytes).ok()?)))
+    let client = memory::Client::current();
+    Arc::new(move |bytes| Some(Box::new(client.blocking_reserve(bytes).ok()?)))
 }
 
 fn has_reached(archive: &Archive<ScratchDisk>, moment: Moment) -> bool {

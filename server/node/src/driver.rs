@@ -35,6 +35,7 @@ use crate::proposer::Proposer;
 use crate::reader::Reader;
 use crate::trace::{SyncTimes, WriteTimes};
 use crate::unlocked::{Unlocked, spawn_blocking, unlocked};
+use crate::waiters::AppliedWrite;
 pub(crate) use jobs::Jobs;
 use loader::Loader;
 use reads::Reads;
@@ -289,7 +290,7 @@ impl EventLoop {
             if id.member == self.base.process.member_id()
                 && id.incarnation == self.base.process.incarnation()
             {
-                let response = Ok((outcome, times.clone()));
+                let response = Ok(AppliedWrite { outcome, times: times.clone(), growth: None });
                 inbox.waiters.complete(id.counter, response);
             }
         }

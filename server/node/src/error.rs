@@ -52,6 +52,12 @@ pub enum Unavailable {
     /// The request timed out; it may still take effect.
     #[error("request timed out{}", .0.text())]
     TimedOut(TimeoutCause),
+    /// The request was applied, but earlier ones have made its reply too long for the free memory.
+    #[error(
+        "the request was applied, but its response does not fit into this member's memory: read \
+         the keys to see its effect"
+    )]
+    ReplyDropped,
     /// The member is stopping; the request may have taken effect.
     #[error("server stopped")]
     Stopped,

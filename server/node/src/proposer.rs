@@ -23,7 +23,7 @@ use crate::inbox::Queue;
 use crate::process::wall_clock;
 use crate::reader::Reader;
 use crate::wait_queue::Ticket;
-use crate::waiters::{ProposalResult, Responder};
+use crate::waiters::{AppliedWrite, ProposalResult, ReplyMemory, Responder};
 
 /// Number and size of the unanswered proposals.
 #[derive(Clone, Copy, Debug)]
@@ -61,8 +61,8 @@ struct UnadmittedWrite<'a> {
     /// When it first had to wait.
     began: Option<Instant>,
     ticket: Option<Ticket<'a>>,
-    /// Whether its call has reserved memory for a long response.
-    has_long_response: bool,
+    /// What its call has reserved for a long reply, in bytes.
+    reply_bytes: u64,
 }
 
 impl UnadmittedWrite<'_> {
@@ -138,7 +138,7 @@ impl Drop for Audited {
         {
             runtime.spawn(async move {
                 let result = receiver.await.unwrap_or(Err(TIMED_OUT));
-                log_result(&mut pending, result.as_ref().map(|(outcome, _)| outcome));
+                log_result(&mut pending, result.as_ref().map(|applied| &applied.outcome));
             });
         }
     }
@@ -149,7 +149,9 @@ fn log_result(pending: &mut PendingWrite, result: Result<&Outcome, &Unavailable>
     match result {
         Ok(outcome) => pending.finish(outcome),
         // The entry may already be in the log, so the write can still take effect.
-        Err(error @ (Unavailable::TimedOut(_) | Unavailable::Stopped)) => {
+        Err(
+            error @ (Unavailable::TimedOut(_) | Unavailable::Stopped | Unavailable::ReplyDropped),
+        ) => {
             pending.fail(Verdict::Unknown(&error.to_string()));
         }
         Err(error) => pending.fail(Verdict::Refused(&error.to_string())),
@@ -238,8 +240,7 @@ impl Proposer {
             cost_limits: self.reader.cost_limits(),
             timeout: base.process.request_timeout(),
         };
-        let mut unadmitted =
-            UnadmittedWrite { base, began: None, ticket: None, has_long_response: false };
+        let mut unadmitted = UnadmittedWrite { base, began: None, ticket: None, reply_bytes: 0 };
         let mut admission = Admission::default();
         loop {
             base.state.admit()?;
@@ -277,7 +278,7 @@ impl Proposer {
             Event::ResponseMemory(cost) => {
                 let conversion_bytes = memory::conversion_bytes(cost.response_bytes);
                 memory::reserve(cost.memory_bytes() + conversion_bytes).await?;
-                unadmitted.has_long_response = true;
+                unadmitted.reply_bytes = cost.memory_bytes();
             }
             Event::Purge => {
                 base.space.delayed_writes.fetch_add(1, Relaxed);
@@ -329,10 +330,12 @@ impl Proposer {
             return Ok(None);
         }
         let proposal = self.proposal(&inbox, requester, operation)?;
-        inbox.waiters.add(responder, proposal.len(), deadline);
-        if unadmitted.has_long_response {
-            inbox.waiters.keep_for_last(memory::keep());
-        }
+        let memory = match operation {
+            // The most frequent write has nothing in its reply.
+            Operation::Put(put) if !put.prev_kv => ReplyMemory::default(),
+            _ => ReplyMemory::of_call(unadmitted.reply_bytes),
+        };
+        inbox.waiters.add(responder, proposal.len(), memory, deadline);
         // Only the first request of a turn needs to wake the driver.
         let is_first = !inbox.arrived.has_requests();
         inbox.arrived.proposals.push(proposal);
@@ -379,7 +382,10 @@ impl Proposer {
     ) -> Result<Outcome, Unavailable> {
         let began = || deadline - self.base.process.request_timeout();
         match result {
-            Ok((outcome, times)) => {
+            Ok(AppliedWrite { outcome, times, growth }) => {
+                if let Some(growth) = growth {
+                    memory::adopt(*growth);
+                }
                 if let Some(times) = times
                     && let Some(tracer) = self.base.process.tracer()
                 {

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-use quorate_net::memory::Reservation;
+use quorate_net::memory::{self, Purpose, Reservation};
 use quorate_planted::test_assert;
 use quorate_store::Outcome;
 use tokio::sync::oneshot;
@@ -15,8 +15,48 @@ use tokio::sync::oneshot;
 use super::trace::WriteTimes;
 use crate::error::{TIMED_OUT, Unavailable};
 
-/// The times are present if requests are traced.
-pub(super) type ProposalResult = Result<(Outcome, Option<Arc<WriteTimes>>), Unavailable>;
+pub(super) type ProposalResult = Result<AppliedWrite, Unavailable>;
+
+pub(super) struct AppliedWrite {
+    pub(super) outcome: Outcome,
+    /// Present if requests are traced.
+    pub(super) times: Option<Arc<WriteTimes>>,
+    /// See [`ReplyMemory::growth`].
+    pub(super) growth: Option<Box<Reservation>>,
+}
+
+/// The memory for the reply to a write. Apply builds that even if the client has left.
+#[derive(Default)]
+pub(super) struct ReplyMemory {
+    client: memory::Client,
+    /// What the call has reserved for the reply that it expected, in bytes.
+    expected_bytes: u64,
+    _reservations: Vec<Arc<Reservation>>,
+    /// For the part by which earlier writes have made the reply longer.
+    growth: Option<Box<Reservation>>,
+    is_refused: bool,
+}
+
+impl ReplyMemory {
+    /// For the call of this task, which has reserved `expected_bytes`.
+    pub(super) fn of_call(expected_bytes: u64) -> Self {
+        let reservations = if expected_bytes > 0 { memory::keep() } else { Vec::new() };
+        let client = memory::Client::current();
+        Self { client, expected_bytes, _reservations: reservations, ..Self::default() }
+    }
+
+    /// Never waits.
+    fn reserve(&mut self, bytes: u64) -> bool {
+        // Twice, because the response may be converted to JSON.
+        let growth_bytes = 2 * bytes.saturating_sub(self.expected_bytes);
+        if growth_bytes > 0 {
+            let open = || Box::new(self.client.reservation(Purpose::Output));
+            self.is_refused |=
+                self.growth.get_or_insert_with(open).try_resize(growth_bytes).is_err();
+        }
+        !self.is_refused
+    }
+}
 
 /// Where the result of a write goes.
 pub(super) struct Responder {
@@ -46,8 +86,7 @@ impl Responder {
 struct Slot {
     responder: Option<Responder>,
     bytes: usize,
-    /// The memory of its response, if that is long. Apply builds that even if the client has left.
-    memory: Vec<Arc<Reservation>>,
+    memory: ReplyMemory,
     deadline: Instant,
 }
 
@@ -87,16 +126,24 @@ impl Waiters {
         self.bytes
     }
 
-    pub(super) fn add(&mut self, responder: Responder, bytes: usize, deadline: Instant) {
-        let responder = Some(responder);
-        self.slots.push_back(Slot { responder, bytes, memory: Vec::new(), deadline });
+    pub(super) fn add(
+        &mut self,
+        responder: Responder,
+        bytes: usize,
+        memory: ReplyMemory,
+        deadline: Instant,
+    ) {
+        self.slots.push_back(Slot { responder: Some(responder), bytes, memory, deadline });
         self.bytes += bytes;
         self.open += 1;
     }
 
-    /// Keeps the memory for the response of the last write, until that write is complete.
-    pub(super) fn keep_for_last(&mut self, memory: Vec<Arc<Reservation>>) {
-        self.slots.back_mut().expect("a write was added").memory = memory;
+    /// Answers [`quorate_store::Values::reserve_reply`]. After a refusal, the write completes with
+    /// [`Unavailable::ReplyDropped`].
+    pub(super) fn reserve_reply(&mut self, counter: u64, bytes: u64) -> bool {
+        let position = counter.checked_sub(self.first);
+        let slot = position.and_then(|position| self.slots.get_mut(position as usize));
+        slot.is_some_and(|slot| slot.responder.is_some() && slot.memory.reserve(bytes))
     }
 
     pub(super) fn complete(&mut self, counter: u64, result: ProposalResult) {
@@ -109,8 +156,12 @@ impl Waiters {
         {
             self.bytes -= slot.bytes;
             self.open -= 1;
-            slot.memory.clear();
-            responder.send(result);
+            let memory = std::mem::take(&mut slot.memory);
+            responder.send(match result {
+                Ok(_) if memory.is_refused => Err(Unavailable::ReplyDropped),
+                Ok(applied) => Ok(AppliedWrite { growth: memory.growth, ..applied }),
+                Err(error) => Err(error),
+            });
         }
         self.forget_completed();
         test_assert!(self.slots.is_empty() == (self.open == 0), "the first slot is open");
@@ -171,7 +222,7 @@ mod tests {
         let mut waiters = Waiters::default();
         let client = Arc::new(());
         let (responder, mut receiver) = Responder::new(Some(Arc::downgrade(&client)));
-        waiters.add(responder, 1, Instant::now());
+        waiters.add(responder, 1, ReplyMemory::default(), Instant::now());
         assert!(waiters.is_awaited(1));
         drop(client);
         assert!(!waiters.is_awaited(1));

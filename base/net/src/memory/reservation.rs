@@ -165,17 +165,35 @@ impl Drop for Reservation {
     }
 }
 
-/// Returns a function with which other threads reserve memory for the client of this task. It
-/// blocks its thread until it is their turn, or for the request timeout.
-pub fn blocking_reserve() -> impl Fn(u64) -> Result<Reservation, Refusal> + Send + Sync + 'static {
-    let connection = CONNECTION.try_with(Arc::clone).ok();
-    move |bytes| match &connection {
-        Some(connection) if bytes > ALLOWANCE_BYTES => {
-            let wait = CONNECTION.scope(connection.clone(), Reservation::wait(bytes, 0));
-            // The thread may be inside a runtime of its own, which cannot run meanwhile.
-            futures_executor::block_on(tokio::task::unconstrained(wait))
+/// The client of a task, for whom other threads reserve memory.
+#[derive(Clone, Default)]
+pub struct Client(Option<Arc<OpenConnection>>);
+
+impl Client {
+    /// That of this task.
+    pub fn current() -> Self {
+        Self(CONNECTION.try_with(Arc::clone).ok())
+    }
+
+    /// Blocks this thread until it is the client's turn for `bytes`.
+    ///
+    /// # Errors
+    /// As [`super::reserve`].
+    pub fn blocking_reserve(&self, bytes: u64) -> Result<Reservation, Refusal> {
+        match &self.0 {
+            Some(connection) if bytes > ALLOWANCE_BYTES => {
+                let wait = CONNECTION.scope(connection.clone(), Reservation::wait(bytes, 0));
+                // The thread may be inside a runtime of its own, which cannot run meanwhile.
+                futures_executor::block_on(tokio::task::unconstrained(wait))
+            }
+            _ => Ok(Reservation::new(Purpose::Work)),
         }
-        _ => Ok(Reservation::new(Purpose::Work)),
+    }
+
+    /// An empty reservation for this client.
+    pub fn reservation(&self, purpose: Purpose) -> Reservation {
+        let Some(connection) = &self.0 else { return Reservation::new(purpose) };
+        CONNECTION.sync_scope(connection.clone(), || Reservation::for_thread(purpose))
     }
 }
 

@@ -155,6 +155,20 @@ fn only_the_reply_to_a_waiting_request_keeps_its_keys() {
     }
 }
 
+/// APPLY-2, REPLY-1: the disk is empty, so reading a value beyond a short reply would fail.
+#[test]
+fn a_long_reply_is_not_built_for_a_client_of_another_member() {
+    let (mut state_machine, _) = before_deletion();
+    let long_value = Committed { index: KEYS + 1, ..put_value(1, &[0; 20_000]) };
+    apply(&mut state_machine, vec![long_value], 1);
+    let mut batch = delete_all(true);
+    batch[0].index += 1;
+    let values = DiskValues(MemoryDisk::default());
+    let applied = state_machine.apply_slice(batch, &values, usize::MAX, Recipients::Nobody);
+    let (_, outcome) = applied.unwrap().outcomes.remove(0);
+    assert_eq!(outcome.result, Ok(Reply::Deleted { count: KEYS, prev: Vec::new() }));
+}
+
 /// APPLY-3
 #[test]
 fn a_state_cannot_be_sent_after_an_entry_has_failed() {

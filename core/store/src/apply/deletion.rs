@@ -2,10 +2,11 @@
 
 use alloc::vec::Vec;
 
+use super::reply_size::ReplySize;
 use super::wait::must_wait_for;
 use crate::command::DeleteRange;
 use crate::store::WriteBatch;
-use crate::{KeyRange, KeyValue, Reply, Store, V2Event, ValueError, Values};
+use crate::{KeyRange, KeyValue, Reply, Row, Store, V2Event, ValueError, Values};
 
 /// Reading this many bytes of a previous value takes about as long as deleting a key.
 const BYTES_PER_KEY: usize = 2_048;
@@ -35,6 +36,7 @@ impl Store {
         &mut self,
         deletion: &mut Deletion,
         batch: &mut WriteBatch,
+        size: &mut ReplySize,
         values: &dyn Values,
         budget: &mut usize,
     ) -> Result<Option<Reply>, ValueError> {
@@ -43,7 +45,8 @@ impl Store {
         let mut rest = None;
         let chains = deletion.rest.range.bounds().map(|bounds| self.keys.range(bounds));
         for (key, chain) in chains.into_iter().flatten() {
-            if *budget == 0 || (deletion.rest.prev_kv && must_wait_for(chain.live(), values)) {
+            let keeps_previous = deletion.rest.prev_kv && !size.is_refused();
+            if *budget == 0 || (keeps_previous && must_wait_for(chain.live(), values)) {
                 let range = rest.insert(deletion.rest.range.starting_at(key));
                 if *budget > 0 {
                     self.prefetch_deleted(range, values);
@@ -56,7 +59,7 @@ impl Store {
                 continue;
             };
             keys.push(key.clone());
-            if deletion.rest.prev_kv {
+            if keeps_previous && size.admits_rows(&[Row { key, version }], false, values) {
                 deletion.prev.push(Self::key_value(key, version, values)?);
                 *budget = budget.saturating_sub(version.value_len() / BYTES_PER_KEY);
             }

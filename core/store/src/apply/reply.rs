@@ -62,7 +62,7 @@ pub enum Reply {
 }
 
 /// The reply to a range, values included.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct RangeReply {
     /// The keys found.
     pub kvs: Vec<KeyValue>,

@@ -12,6 +12,7 @@ use alloc::boxed::Box;
 use quorate_planted::planted;
 
 use super::deletion::Deletion;
+use super::reply_size::ReplySize;
 use super::txn::RunningTxn;
 use crate::store::{Totals, WriteBatch};
 use crate::{Action, Key, Outcome, Reply, Store, V2Event, ValueError, Values, tree};
@@ -39,6 +40,7 @@ impl Sliced {
 pub struct Paused {
     remainder: Remainder,
     batch: WriteBatch,
+    size: ReplySize,
     /// With its writes so far.
     totals: Totals,
 }
@@ -65,11 +67,11 @@ impl Store {
         values: &dyn Values,
         budget: &mut usize,
     ) -> Result<Sliced, ValueError> {
-        let Paused { remainder, batch, totals } = paused;
+        let Paused { remainder, batch, size, totals } = paused;
         assert!(self.is_paused, "a command is paused");
         self.is_paused = false;
         let before = self.replace_totals(totals);
-        self.run(remainder, batch, before, values, budget)
+        self.run(remainder, batch, size, before, values, budget)
     }
 
     /// Runs one slice of a remainder. `before` are the totals before its command.
@@ -77,11 +79,12 @@ impl Store {
         &mut self,
         mut remainder: Remainder,
         mut batch: WriteBatch,
+        mut size: ReplySize,
         before: Totals,
         values: &dyn Values,
         budget: &mut usize,
     ) -> Result<Sliced, ValueError> {
-        let reply = self.advance(&mut remainder, &mut batch, values, budget);
+        let reply = self.advance(&mut remainder, &mut batch, &mut size, values, budget);
         if let Ok(Some(reply)) = reply {
             self.finish(&batch);
             let revision = self.revision;
@@ -95,7 +98,7 @@ impl Store {
             totals.revision = self.revision;
         }
         self.is_paused = true;
-        reply.map(|_| Sliced::Paused(Box::new(Paused { remainder, batch, totals })))
+        reply.map(|_| Sliced::Paused(Box::new(Paused { remainder, batch, size, totals })))
     }
 
     /// Returns the reply once the remainder is complete.
@@ -103,15 +106,18 @@ impl Store {
         &mut self,
         remainder: &mut Remainder,
         batch: &mut WriteBatch,
+        size: &mut ReplySize,
         values: &dyn Values,
         budget: &mut usize,
     ) -> Result<Option<Reply>, ValueError> {
         Ok(match remainder {
-            Remainder::Delete(deletion) => self.delete_range(deletion, batch, values, budget)?,
+            Remainder::Delete(deletion) => {
+                self.delete_range(deletion, batch, size, values, budget)?
+            }
             Remainder::Revoke(id) => self.revoke(*id, batch, budget),
-            Remainder::Txn(txn) => self.execute(txn, batch, values, budget)?.map(Reply::Txn),
+            Remainder::Txn(txn) => self.execute(txn, batch, size, values, budget)?.map(Reply::Txn),
             Remainder::DeleteTree(path, deletion) => {
-                let deleted = self.delete_range(deletion, batch, values, budget)?;
+                let deleted = self.delete_range(deletion, batch, size, values, budget)?;
                 let event = deleted.map(|_| tree::end_deletion(self, path, batch, values));
                 event.transpose()?.map(|event| Reply::Tree(Box::new(event)))
             }

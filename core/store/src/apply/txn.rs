@@ -14,6 +14,7 @@ use core::cmp::Ordering;
 use core::mem;
 
 use super::deletion::Deletion;
+use super::reply_size::ReplySize;
 use super::wait::must_wait_for;
 use crate::command::{Compare, Op, Operand, Range, Relation, SortTarget, Txn};
 use crate::read::prefetch_rows;
@@ -123,12 +124,13 @@ impl Store {
         &mut self,
         running: &mut RunningTxn,
         batch: &mut WriteBatch,
+        size: &mut ReplySize,
         values: &dyn Values,
         budget: &mut usize,
     ) -> Result<Option<TxnReply>, ValueError> {
         loop {
             let reply = if let Some(deletion) = &mut running.deletion {
-                let Some(reply) = self.delete_range(deletion, batch, values, budget)? else {
+                let Some(reply) = self.delete_range(deletion, batch, size, values, budget)? else {
                     return Ok(None);
                 };
                 running.deletion = None;
@@ -136,7 +138,7 @@ impl Store {
             } else {
                 match running.branch.ops.pop_front() {
                     Some(Op::Range(range)) => {
-                        let Some(reply) = self.range_in_txn(&range, values)? else {
+                        let Some(reply) = self.range_in_txn(&range, size, values)? else {
                             running.branch.ops.push_front(Op::Range(range));
                             return Ok(None);
                         };
@@ -146,7 +148,7 @@ impl Store {
                         running.branch.ops.push_front(Op::Put(put));
                         return Ok(None);
                     }
-                    Some(Op::Put(put)) => self.put(put, batch, values)?,
+                    Some(Op::Put(put)) => self.put(put, batch, size, values)?,
                     Some(Op::DeleteRange(delete)) => {
                         let v2_event = V2Event::visible(Action::Delete);
                         running.deletion = Some(Deletion::new(delete, v2_event));
@@ -181,8 +183,12 @@ impl Store {
     fn range_in_txn(
         &self,
         range: &Range,
+        size: &mut ReplySize,
         values: &dyn Values,
     ) -> Result<Option<RangeReply>, ValueError> {
+        if size.is_refused() {
+            return Ok(Some(RangeReply::default()));
+        }
         // Sorting reads the values of all rows, also of those beyond the limit.
         let sorts_values = range.sort.target == SortTarget::Value && !range.count_only;
         if sorts_values {
@@ -201,6 +207,9 @@ impl Store {
         let versions = result.rows.iter().map(|row| row.version);
         if !sorts_values && !range.keys_only && must_wait_for(versions, values) {
             return Ok(None);
+        }
+        if !size.admits_rows(&result.rows, range.keys_only, values) {
+            return Ok(Some(RangeReply::default()));
         }
         Self::with_values(&result, range, values).map(Some)
     }

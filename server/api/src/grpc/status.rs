@@ -153,7 +153,9 @@ fn mirror(refusal: &mirror::Refusal) -> Status {
 pub fn unavailable(error: Unavailable) -> Status {
     let code = match error {
         Unavailable::TooLarge => Code::InvalidArgument,
-        Unavailable::NotDone(NotDone::NotEnoughStarted) => Code::Unknown,
+        Unavailable::NotDone(NotDone::NotEnoughStarted) | Unavailable::ReplyDropped => {
+            Code::Unknown
+        }
         Unavailable::NotDone(NotDone::LearnerNotReady) => {
             let mut status = of_etcd(Code::FailedPrecondition, error);
             // The source never goes on the wire. `is_learner_not_ready` uses it instead of the

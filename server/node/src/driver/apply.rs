@@ -88,7 +88,8 @@ impl Applier for Applying<'_> {
     fn apply(&mut self) -> Result<Applied, Halt> {
         let state_machine = self.state_machine.as_mut().expect("DRIVER-1");
         let loader = &self.event_loop.turns.loader;
-        let values = loader.values(self.values.as_ref().expect("DRIVER-1"));
+        let values =
+            loader.values(self.values.as_ref().expect("DRIVER-1"), &self.event_loop.base.inbox);
         // No budget while values are loading: the paused command has to stay paused.
         let max_keys = if loader.is_running() { 0 } else { SLICE_KEYS };
         let batch = take(&mut self.batch);

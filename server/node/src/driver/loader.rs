@@ -10,9 +10,11 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard};
 
+use quorate_store::command::RequestId;
 use quorate_store::{BytesError, ValueAt, Values};
 
 use crate::disk::{Fetched, Reader, Segments, spawn_load};
+use crate::inbox::Inbox;
 use crate::mutex::Mutex;
 
 /// Maximum size of the result of a load. Further values are only in the page cache.
@@ -33,6 +35,7 @@ pub(super) struct Loader {
 pub(super) struct SliceValues<'a> {
     loader: &'a Loader,
     reader: &'a Reader<'a>,
+    inbox: &'a Inbox,
     fetched: MutexGuard<'a, Fetched>,
     /// The spans that the paused command waits for.
     cold: RefCell<BTreeSet<ValueAt>>,
@@ -49,8 +52,18 @@ impl Loader {
         self.has_progressed.swap(false, Ordering::Relaxed)
     }
 
-    pub(super) fn values<'a>(&'a self, reader: &'a Reader<'a>) -> SliceValues<'a> {
-        SliceValues { loader: self, reader, fetched: self.fetched.lock(), cold: RefCell::default() }
+    pub(super) fn values<'a>(
+        &'a self,
+        reader: &'a Reader<'a>,
+        inbox: &'a Inbox,
+    ) -> SliceValues<'a> {
+        SliceValues {
+            loader: self,
+            reader,
+            inbox,
+            fetched: self.fetched.lock(),
+            cold: RefCell::default(),
+        }
     }
 
     /// Loads spans, and then calls `wake`.
@@ -120,6 +133,10 @@ impl Values for SliceValues<'_> {
         }
     }
 
+    fn reserve_reply(&self, id: &RequestId, bytes: u64) -> bool {
+        self.inbox.lock().waiters.reserve_reply(id.counter, bytes)
+    }
+
     fn must_wait(&self, needed: &mut dyn Iterator<Item = ValueAt>) -> bool {
         // A resumed command first repeats the call that paused it. It must proceed now (LOADER-1).
         if self.loader.has_loaded.swap(false, Ordering::Relaxed) {
@@ -161,16 +178,17 @@ mod tests {
         file.set_len(0).unwrap();
         let loader = Arc::new(Loader::default());
         let at = ValueAt::of(1, 0, b"value");
+        let inbox = Inbox::new(usize::MAX);
         let ask = || {
             let reader = segments.reader(Unlocked::for_test());
-            let values = loader.values(&reader);
+            let values = loader.values(&reader, &inbox);
             let must_wait = values.must_wait(&mut std::iter::once(at));
             let cold = values.into_cold();
             (must_wait, cold)
         };
         let read_len = || {
             let reader = segments.reader(Unlocked::for_test());
-            loader.values(&reader).read(&at).map(|bytes| bytes.len())
+            loader.values(&reader, &inbox).read(&at).map(|bytes| bytes.len())
         };
         assert_eq!(ask(), (true, vec![at]));
         let (sender, woken) = oneshot::channel();

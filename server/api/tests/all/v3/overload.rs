@@ -8,10 +8,10 @@ use quorate_node::{Node, Unavailable, Waiting};
 use quorate_store::command::{Blob, Op, Put, Range, Txn};
 use quorate_store::{KeyRange, Operation, Requester};
 
-use quorate_proto::etcdserverpb::WatchCreateRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_testkit::grpc;
-use tonic::Code;
+use quorate_proto::etcdserverpb::{TxnResponse, WatchCreateRequest, request_op};
+use quorate_testkit::{grpc, wait_until};
+use tonic::{Code, Status};
 
 use quorate_embedded::{Member, block_on};
 
@@ -122,6 +122,54 @@ fn a_revision_that_does_not_fit_arrives_in_fragments_or_ends_the_watch_with_its_
         };
         assert_eq!(status.code(), Code::ResourceExhausted);
         assert!(status.message().contains(&format!("revision {start_revision}")), "{status}");
+        member.stop().await;
+    });
+}
+
+/// Sends a txn that reads a key `reads` times and writes `done`. It is proposed while the key is
+/// missing, and applied after a put of 1 MiB: the driver runs on this thread, which is blocked.
+async fn read_after_growth(member: &Member, reads: usize) -> Result<TxnResponse, Status> {
+    let key = format!("key{reads}");
+    let read = request_op::Request::RequestRange(grpc::range(key.clone()));
+    let write = request_op::Request::RequestPut(grpc::put("done", reads.to_string()));
+    let txn = grpc::txn(vec![read; reads].into_iter().chain([write]));
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
+    let port = member.client.address.port();
+    let connected = runtime.spawn(async move {
+        let mut kv = grpc::kv(port).expect("a client").max_decoding_message_size(usize::MAX);
+        kv.range(grpc::range("done")).await.expect("a connection");
+        kv
+    });
+    let mut kv = connected.await.unwrap();
+    let waiting = || member.node.proposer().waiting().requests;
+    let earlier = waiting();
+    let mut other = kv.clone();
+    runtime.spawn(async move { other.put(grpc::put(key, vec![0; 1 << 20])).await });
+    wait_until("the put", || waiting() > earlier);
+    let response = runtime.spawn(async move { kv.txn(txn).await });
+    wait_until("the txn", || waiting() > earlier + 1);
+    let response = response.await.unwrap();
+    runtime.shutdown_background();
+    Ok(response?.into_inner())
+}
+
+/// REPLY-1
+#[test]
+fn a_reply_that_an_earlier_write_has_made_longer_is_sent_only_if_it_fits() {
+    block_on(async {
+        let member = Member::start_with(|config| {
+            config.member.memory_limit_bytes = Some(128 << 20);
+            // So that no write times out on a slow machine.
+            config.member.election_timeout = Duration::from_secs(50);
+        });
+        let member = member.await;
+        let response = read_after_growth(&member, 2).await.expect("it fits");
+        assert!(prost::Message::encoded_len(&response) > 2 << 20);
+        let status = read_after_growth(&member, 127).await.expect_err("it does not fit");
+        assert_eq!(status.code(), Code::Unknown);
+        assert!(status.message().contains("was applied"), "{status}");
+        let done = KvClient::new(member.channel().await).range(grpc::range("done")).await;
+        assert_eq!(done.expect("a range").into_inner().kvs[0].value, "127");
         member.stop().await;
     });
 }
