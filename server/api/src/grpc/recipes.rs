@@ -48,8 +48,8 @@ use quorate_stream::Inbox;
 /// TTL in seconds of a lease created for a call that has none. It is not renewed after the call has
 /// ended.
 const LEASE_S: i64 = 60;
-/// How many copies of its name an observer of an election keeps, at most.
-const OBSERVER_COPIES: u64 = 4;
+/// How many copies of a key a call keeps while it watches that, at most.
+const WATCHED_COPIES: u64 = 4;
 const RENEW_INTERVAL: Duration = Duration::from_secs(20);
 /// How often the rights of a waiting call are checked.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -158,12 +158,7 @@ impl RecipeApi {
         request: LeaderRequest,
     ) -> Result<Responses, Status> {
         let caller = self.identified(caller).await?;
-        // The transaction and the watcher of each step have copies of the name.
-        let bytes = OBSERVER_COPIES * request.name.len() as u64;
-        let mut reservation = Reservation::new(Purpose::Resident);
-        if bytes > ALLOWANCE_BYTES {
-            reservation.try_resize(bytes).map_err(status::no_memory)?;
-        }
+        let reservation = reserve_for_watching(&request.name)?;
         let start = (self, caller, Reservation::attach(reservation, request.name), None);
         let leaders = stream::try_unfold(start, |(recipes, caller, name, seen)| async move {
             let (response, seen) = recipes.next_leader(&caller, &name, seen).await?;
@@ -287,9 +282,14 @@ impl RecipeApi {
         let (mut header, mut response) = scoped(self.run_step(caller, &contender.enter())).await?;
         let decided = async {
             loop {
-                let txn = match contender.next(&response) {
+                let next = contender.next(&response);
+                // It may have another contender's value, which this one must not keep while it
+                // waits.
+                drop(response);
+                let txn = match next {
                     Next::Send(txn) => txn,
                     Next::Wait { key, from } => {
+                        let _reservation = reserve_for_watching(&key)?;
                         // Its own key may be deleted first: with the lease, or by a client.
                         let before = point(&key);
                         let contender_key = point(contender.key());
@@ -420,6 +420,16 @@ impl RecipeApi {
             notifications.clear();
         }
     }
+}
+
+/// Reserves the memory for the copies of a long key in a watcher and in a transaction.
+fn reserve_for_watching(key: &[u8]) -> Result<Reservation, Status> {
+    let mut reservation = Reservation::new(Purpose::Resident);
+    let bytes = WATCHED_COPIES * key.len() as u64;
+    if bytes > ALLOWANCE_BYTES {
+        reservation.try_resize(bytes).map_err(status::no_memory)?;
+    }
+    Ok(reservation)
 }
 
 fn point(key: &Bytes) -> KeyRange {

@@ -190,12 +190,14 @@ impl Api {
         caller: &Caller,
         message: &[u8],
     ) -> Result<(), Status> {
-        // A lock's name is in each operation of several transactions.
+        // The command's buffer may double at its end. A lock's name is in each operation of several
+        // transactions.
         let is_recipe =
             matches!(method, Method::Unary(UnaryMethod::Lock(_) | UnaryMethod::Election(_)));
-        let element_bytes =
-            wire::element_bytes(input(method), message, if is_recipe { 12 } else { 2 });
-        let mut bytes = element_bytes + 2 * message.len() as u64;
+        let key_copies = if is_recipe { 12 } else { 3 };
+        let message_copies = if is_recipe { 5 } else { 3 };
+        let element_bytes = wire::element_bytes(input(method), message, key_copies);
+        let mut bytes = element_bytes + message_copies * message.len() as u64;
         if self.is_audited(method) {
             // The audit entry decodes it again.
             bytes *= 2;
