@@ -21,8 +21,14 @@ use crate::grpc::{encode, status, unary};
 
 /// An event of at least this many bytes is not copied: streams share its buffer.
 const SHARED_BYTES: usize = 4 << 10;
-/// The memory of an event in a list that has just doubled, beside its bytes.
-const EVENT_BYTES: u64 = 160;
+/// Nor is any event of a message of this many bytes, which would then be in memory twice. They are
+/// joined to pieces of this size when they are sent.
+const PIECE_BYTES: usize = ALLOWANCE_BYTES as usize;
+/// The memory of an event in two lists that have just doubled, beside its bytes.
+const EVENT_BYTES: u64 = 256;
+
+/// An idle stream keeps room for this many chunks.
+const KEPT_CHUNKS: usize = 8;
 
 /// The output of one step of a stream.
 pub(super) struct Encoder<'a> {
@@ -167,7 +173,8 @@ impl Outgoing {
             // The gateway joins the chunks of a message, and then writes its text.
             return EVENT_BYTES + 2 * bytes + memory::conversion_bytes(bytes);
         }
-        EVENT_BYTES + if len < SHARED_BYTES { 2 * bytes } else { bytes }
+        // The allocator rounds up.
+        EVENT_BYTES + bytes + bytes / 8
     }
 
     #[inline]
@@ -212,7 +219,21 @@ impl Outgoing {
         if self.chunks.is_empty() {
             self.cut();
         }
-        let chunk = self.chunks.pop_front()?;
+        let mut chunk = self.chunks.pop_front()?;
+        let is_short = |chunk: &Bytes| chunk.len() < SHARED_BYTES;
+        if is_short(&chunk) && self.chunks.front().is_some_and(is_short) {
+            let mut piece = Vec::with_capacity(self.bytes.min(PIECE_BYTES + SHARED_BYTES));
+            piece.extend_from_slice(&chunk);
+            while piece.len() < PIECE_BYTES
+                && let Some(next) = self.chunks.pop_front_if(|next| is_short(next))
+            {
+                piece.extend_from_slice(&next);
+            }
+            chunk = piece.into();
+        }
+        if self.chunks.is_empty() {
+            self.chunks.shrink_to(KEPT_CHUNKS);
+        }
         self.bytes -= chunk.len();
         Some(chunk)
     }
@@ -236,17 +257,23 @@ impl Outgoing {
             return;
         }
         // Earlier messages are sent first, while the memory of this one stays reserved.
-        if len as u64 >= ALLOWANCE_BYTES {
+        let is_long = len >= PIECE_BYTES;
+        if is_long {
             self.cut();
         }
         self.added.messages += 1;
         self.added.bytes += len;
         self.added.events += events.len();
         self.bytes += unary::PREFIX_BYTES + len;
-        self.buffer.reserve(unary::PREFIX_BYTES + head_len + copied_len(events));
+        let copied_bytes = if is_long { 0 } else { copied_len(events) };
+        self.buffer.reserve(unary::PREFIX_BYTES + head_len + copied_bytes);
         unary::put_prefix(&mut self.buffer, len);
         head.encode_raw(&mut self.buffer);
         // Each event is already an encoded field, and protobuf fields can simply be concatenated.
+        if is_long {
+            self.cut();
+            return self.chunks.extend(events.iter().map(|event| event.bytes.clone()));
+        }
         for (position, Event { bytes, .. }) in events.iter().enumerate() {
             if bytes.len() < SHARED_BYTES {
                 self.buffer.put_slice(bytes);
@@ -373,6 +400,6 @@ mod tests {
             ..WatchResponse::default()
         };
         assert_eq!(responses, [created, expected(&puts[..1]), expected(&puts)]);
-        assert_eq!(chunks, 5, "the short messages, two small pieces, and two that are shared");
+        assert_eq!(chunks, 4, "two small ones, and two that are shared");
     }
 }
