@@ -79,6 +79,14 @@ impl Logins {
         Ok(requester)
     }
 
+    /// Notes the user of a caller for its connection, if this member knows the user already.
+    pub async fn note_user(&self, caller: &Caller) {
+        let known = self.reader.view(|store| self.identities().of(caller, store.auth())).await;
+        if let Some(Requester::User { name, .. }) = &known {
+            quorate_net::note_user(name);
+        }
+    }
+
     /// Authenticates a name and a password.
     ///
     /// # Errors

@@ -105,6 +105,10 @@ impl Api {
             Ok(admitted) => admitted,
             Err(status) => return status.into_http(),
         };
+        if self.node.logins().identities().is_enabled() {
+            // Before the body arrives, so that its memory counts for this user.
+            self.node.logins().note_user(&admitted.caller).await;
+        }
         match method {
             // Boxed to keep the future of the frequent calls small.
             Method::Stream(method) => Box::pin(self.stream(method, admitted, request)).await,
