@@ -28,9 +28,6 @@ use quorate_node::metrics::{CHECKS, LOST_LOG_LINES, Metrics, StepBounds};
 use quorate_node::{Node, Work};
 use quorate_store::ReplicatedState;
 
-/// The memory of the text, and of the buffer that it has outgrown, in bytes.
-const TEXT_BYTES: u64 = 1 << 20;
-
 /// Renders the metrics once for all callers that wait.
 #[derive(Default)]
 pub(crate) struct Renderer {
@@ -64,12 +61,8 @@ impl Renderer {
     }
 }
 
-/// Answers `/metrics`.
+/// Answers `/metrics`. It never waits for memory, so that a shortage can be seen.
 pub(super) async fn respond(node: &Node, renderer: &Arc<Renderer>) -> Response<Body> {
-    // Each caller may be the last one that keeps its text.
-    if let Err(refusal) = memory::reserve(TEXT_BYTES).await {
-        return text_response(StatusCode::SERVICE_UNAVAILABLE, format!("{refusal}\n"));
-    }
     let Some(text) = renderer.text(node).await else {
         return text_response(
             StatusCode::INTERNAL_SERVER_ERROR,
