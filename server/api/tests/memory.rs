@@ -13,7 +13,7 @@ use quorate_api::grpc::Policy;
 use quorate_embedded::{Member, block_on};
 use quorate_net::Counters;
 use quorate_net::memory::Purpose;
-use quorate_testkit::sweep::{self, Case, Client, Fixture, Transport};
+use quorate_testkit::sweep::{self, Case, Client, Fixture};
 use quorate_testkit::{grpc, wait_until};
 
 /// What a call may allocate beyond its reservation: the buffers of its connection and its thread,
@@ -118,11 +118,11 @@ fn check(client: &Client, case: &Case, network: &Counters) -> Option<String> {
     wait_until("the end of the call", || is_idle(network));
     let excess_bytes = PEAK_BYTES.load(SeqCst) - start_bytes;
     let is_watch = case.path.ends_with("Watch/Watch") || case.path == "/v3/watch";
-    let mut allowed_bytes = UNRESERVED_BYTES + if is_watch { EVENT_CACHE_BYTES } else { 0 };
-    if case.transport == Transport::WebSocket {
-        // The library allocates the length that a frame announces, but touches only what arrives.
-        allowed_bytes += case.body.len() as i64;
-    }
+    // A command stays in Raft's cache, which has a fixed share. The WebSocket library allocates the
+    // length that a frame announces, but touches only what arrives.
+    let copy_bytes = case.body.len() as i64;
+    let allowed_bytes =
+        UNRESERVED_BYTES + copy_bytes + if is_watch { EVENT_CACHE_BYTES } else { 0 };
     if excess_bytes > allowed_bytes {
         return Some(format!("{case}: {} KiB beyond its reservation", excess_bytes >> 10));
     }

@@ -31,6 +31,8 @@ const JOIN_FORMAT: u8 = 4;
 /// Offset of the request id, after the format, the kind and the required cluster version.
 const ID_AT: usize = 1 + 1 + 2;
 const TIME_AT: usize = ID_AT + 24;
+/// The unused capacity that the buffer of a command may keep, in bytes.
+const MAX_SPARE_BYTES: usize = 16 << 10;
 
 /// An encoded command without its cluster time.
 #[derive(Debug)]
@@ -64,6 +66,10 @@ impl Proposal {
         out.u64(wall.0);
         requester.encode(&mut out);
         operation.encode_fields(&mut out);
+        // Raft's queues count only its length.
+        if out.capacity() - out.len() > MAX_SPARE_BYTES {
+            out.shrink_to_fit();
+        }
         Self::with(out, operation)
     }
 
