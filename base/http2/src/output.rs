@@ -29,6 +29,7 @@ pub struct Output {
 
 impl Output {
     /// Number of bytes that are waiting.
+    #[inline]
     pub fn len(&self) -> usize {
         self.buffer.len() - self.sent + self.shared_bytes
     }

@@ -423,10 +423,6 @@ impl<H: Handler> Serving<H> {
         // A few compressed bytes can expand to a long head, and the call may not be polled yet.
         let fields = head.fields().map(|(name, value)| FIELD_BYTES + name.len() + value.len());
         let bytes = STREAM_BYTES + (head.path().len() + fields.sum::<usize>()) as u64;
-        if self.call_bytes >= ALLOWANCE_BYTES {
-            // The guard must know whom to close before this poll ends.
-            self.update_charge();
-        }
         guard::note_growth(&self.port.counters, bytes);
         let handling = async move {
             let Some(request) = request else {
@@ -451,7 +447,8 @@ impl<H: Handler> Serving<H> {
     ) {
         test_assert!(!self.calls.contains_key(&stream), "a stream has only one call");
         let is_backlogged = self.is_full() || self.http2.buffered() >= LONG_READ_BYTES;
-        if is_backlogged && self.delayed.len() + self.paused.len() >= MAX_DELAYED {
+        let has_too_many = is_backlogged && self.delayed.len() + self.paused.len() >= MAX_DELAYED;
+        if has_too_many || !self.charge.admits_calls(self.call_bytes + bytes) {
             // REFUSED_STREAM tells the client that nothing was processed, so it can safely retry.
             return self.http2.reset(stream, Reason::Refused);
         }

@@ -29,7 +29,8 @@ pub use reservation::{Client, Reservation, Room};
 pub(crate) use scope::{Scope, note_held};
 pub use scope::{
     adopt, charge, conversion_bytes, cover, cover_loaded, expect_conversion, is_short, keep,
-    last_refusal, poll_cover, reserve, reserve_apart, scoped, share_bytes, try_reserve,
+    last_refusal, make_resident, poll_cover, reserve, reserve_apart, scoped, share_bytes,
+    try_reserve,
 };
 
 /// The memory of a member that its state leaves to the requests.

@@ -39,9 +39,10 @@ pub enum Purpose {
     Renewal,
     /// Decoding a request, or building a response.
     Work,
-    /// What stays for as long as the client likes, such as a watcher or the plan of an undo.
+    /// What stays for as long as the client likes, such as a call, a watcher or the plan of an
+    /// undo.
     Resident,
-    /// What exists already: a response that was not sent yet, or the calls of a connection.
+    /// What exists already: a response that was not sent yet.
     Output,
 }
 
@@ -119,6 +120,8 @@ impl Balance {
         }
         // Input cannot wait, so some of it is accepted even while other holds use up the share.
         let is_exempt = purpose.is_arriving() && purpose_bytes <= share / 16;
-        is_exempt || self.total().saturating_add(bytes) <= share
+        // Nor can a new call, and small ones must be served while large work fills the share.
+        let margin = if purpose == Purpose::Resident { share / 16 } else { 0 };
+        is_exempt || self.total().saturating_add(bytes) <= share.saturating_add(margin)
     }
 }

@@ -19,8 +19,8 @@
 //! 4. **Slow clients.** A hold can wait for its client, to send or to read. If that takes too long
 //!    while others lack the memory, the client is disconnected. Otherwise it may take its time.
 //!
-//! MEMORY-1: no hold is granted beyond the capacity or its owner's share. Only input and renewals
-//!     may exceed these, by a sixteenth each.
+//! MEMORY-1: no hold is granted beyond the capacity or its owner's share. Only input, renewals and
+//!     resident memory may exceed these, by a sixteenth each.
 //! MEMORY-2: a call that waits is granted or refused by its deadline, and never waits for calls
 //!     that wait for it.
 //! MEMORY-3: a client is disconnected only if it is overdue while others lack memory, or if the

@@ -277,7 +277,8 @@ impl Proposer {
             Event::ReadIndex => self.reader.read_index().await?,
             Event::ResponseMemory(cost) => {
                 let conversion_bytes = memory::conversion_bytes(cost.response_bytes);
-                memory::reserve(cost.memory_bytes() + conversion_bytes).await?;
+                // Even within the allowance: thousands of replies can be built at once.
+                memory::adopt(memory::reserve_apart(cost.memory_bytes() + conversion_bytes).await?);
                 unadmitted.reply_bytes = cost.memory_bytes();
             }
             Event::Purge => {

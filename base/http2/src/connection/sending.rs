@@ -192,12 +192,14 @@ impl Connection {
     }
 
     /// Size of all responses that the client has not read yet, in bytes.
+    #[inline]
     pub fn buffered(&self) -> usize {
         self.sending.waiting + self.sending.output.len()
     }
 
     /// Size of the output, and of all short data that waits for it, in bytes. Data keeps its whole
     /// buffer until its last byte is sent.
+    #[inline]
     pub fn short_bytes(&self) -> usize {
         self.sending.short_bytes + self.sending.output.len()
     }

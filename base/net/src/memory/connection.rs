@@ -8,29 +8,45 @@ use super::reservation::Reservation;
 /// Counts that memory in steps of [`ALLOWANCE_BYTES`], so that most polls take no lock.
 #[derive(Debug)]
 pub(crate) struct ConnectionCharge {
-    reservation: Reservation,
+    calls: Reservation,
+    output: Reservation,
     /// While the client is behind: how many bytes it must have read in all to count as reading.
     due_bytes: Option<u64>,
 }
 
 impl Default for ConnectionCharge {
     fn default() -> Self {
-        Self { reservation: Reservation::new(Purpose::Output), due_bytes: None }
+        Self {
+            calls: Reservation::new(Purpose::Resident),
+            output: Reservation::new(Purpose::Output),
+            due_bytes: None,
+        }
     }
 }
 
 impl ConnectionCharge {
+    /// Whether its calls may have `call_bytes` in all. A call can stay for as long as its client
+    /// likes, so it must be refused before it begins.
+    #[inline]
+    pub(crate) fn admits_calls(&mut self, call_bytes: u64) -> bool {
+        call_bytes < self.calls.bytes() + ALLOWANCE_BYTES
+            || reopened(&mut self.calls).try_resize(call_bytes).is_ok()
+    }
+
     /// Call this after each poll. The calls have `call_bytes`, their short responses
     /// `unsent_bytes`, and the connection has sent `sent_bytes` since it began.
     #[inline]
     pub(crate) fn update(&mut self, call_bytes: u64, unsent_bytes: u64, sent_bytes: u64) {
-        let bytes = call_bytes + unsent_bytes;
-        if bytes.abs_diff(self.reservation.bytes()) >= ALLOWANCE_BYTES {
-            if self.reservation.bytes() == 0 {
-                // The client may have logged in since the last charge.
-                *self = Self::default();
+        if call_bytes + ALLOWANCE_BYTES <= self.calls.bytes() {
+            self.calls.shrink(if call_bytes < ALLOWANCE_BYTES { 0 } else { call_bytes });
+        }
+        // Their buffers double.
+        let bytes = 2 * unsent_bytes;
+        if bytes.abs_diff(self.output.bytes()) >= ALLOWANCE_BYTES {
+            if self.output.bytes() == 0 {
+                self.due_bytes = None;
             }
-            self.reservation.charge(if bytes < ALLOWANCE_BYTES { 0 } else { bytes });
+            reopened(&mut self.output).charge(if bytes < ALLOWANCE_BYTES { 0 } else { bytes });
         }
         let is_behind = unsent_bytes > 0;
         // Reading a byte now and then must not restart the time.
@@ -40,7 +56,15 @@ impl ConnectionCharge {
         };
         if has_changed {
             self.due_bytes = is_behind.then(|| sent_bytes + unsent_bytes.max(ALLOWANCE_BYTES));
-            self.reservation.await_client(is_behind);
+            self.output.await_client(is_behind);
         }
     }
+}
+
+/// Replaces a reservation if it is empty: the client may have logged in since it was last used.
+fn reopened(reservation: &mut Reservation) -> &mut Reservation {
+    if reservation.bytes() == 0 {
+        *reservation = Reservation::new(reservation.purpose());
+    }
+    reservation
 }

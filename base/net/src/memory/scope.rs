@@ -197,6 +197,22 @@ pub fn charge(bytes: u64) {
     });
 }
 
+/// Counts what this call has reserved as [`Purpose::Resident`], because the call may now wait for
+/// as long as its client likes. Some memory is then always left for the work of others.
+///
+/// # Errors
+/// If it does not fit now.
+pub fn make_resident() -> Result<(), Refusal> {
+    let work = with_existing_memory(|memory| std::mem::take(&mut memory.reservations));
+    let bytes: u64 = work.into_iter().flatten().map(|reservation| reservation.bytes()).sum();
+    if bytes > 0 {
+        let mut reservation = Reservation::new(Purpose::Resident);
+        reservation.try_resize(bytes)?;
+        adopt(reservation);
+    }
+    Ok(())
+}
+
 /// Keeps a reservation until the next piece of this call's response.
 pub fn adopt(reservation: Reservation) {
     with_memory(|memory| memory.reservations.push(reservation.into()));

@@ -82,3 +82,18 @@ fn input_is_reserved_as_it_arrives_and_until_its_message_is_dropped() {
     });
     assert_eq!(pool.reserved_bytes(), 0);
 }
+
+#[test]
+fn calls_are_refused_beyond_three_quarters_of_the_pool_until_others_end() {
+    let pool = pool(16 * MIB);
+    CONNECTION.sync_scope(connection(&pool), || {
+        let mut first = ConnectionCharge::default();
+        let mut second = ConnectionCharge::default();
+        assert!(first.admits_calls(12 * MIB));
+        assert!(second.admits_calls(ALLOWANCE_BYTES - 1));
+        assert!(!second.admits_calls(MIB));
+        first.update(0, 0, 0);
+        assert!(second.admits_calls(MIB));
+        assert_eq!(pool.reserved_bytes(), MIB);
+    });
+}

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
-use quorate_net::memory::{ALLOWANCE_BYTES, Purpose, Reservation, scoped};
+use quorate_net::memory::{ALLOWANCE_BYTES, Purpose, Reservation, keep, make_resident, scoped};
 use quorate_net::spawn_for_client;
 use quorate_proto::convert;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, ResponseHeader};
@@ -56,6 +56,13 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the caller holds, with the response's header; `None` if it lost its position in the queue.
 type Outcome = Result<Option<(ResponseHeader, LockGrant)>, Status>;
+
+/// What a contender does after a txn.
+struct Step {
+    header: ResponseHeader,
+    next: Next,
+    _reservation: Reservation,
+}
 
 /// The leader that an observer has last been sent.
 struct ObservedLeader {
@@ -158,6 +165,8 @@ impl RecipeApi {
         request: LeaderRequest,
     ) -> Result<Responses, Status> {
         let caller = self.identified(caller).await?;
+        make_resident().map_err(status::no_memory)?;
+        // The call gives up its own reservations with its first response.
         let reservation = reserve_for_watching(&request.name)?;
         let start = (self, caller, Reservation::attach(reservation, request.name), None);
         let leaders = stream::try_unfold(start, |(recipes, caller, name, seen)| async move {
@@ -210,6 +219,7 @@ impl RecipeApi {
         lease: i64,
         contender: impl FnOnce(i64) -> Contender,
     ) -> Result<(i64, Option<(ResponseHeader, LockGrant)>), Status> {
+        make_resident().map_err(status::no_memory)?;
         let is_new = lease == 0;
         let caller = self.identified(caller).await?;
         let lease = self.lease_or_new(&caller, lease).await?;
@@ -217,6 +227,7 @@ impl RecipeApi {
         let mut contender = contender(lease);
         let (mut sender, receiver) = oneshot::channel();
         let recipes = self.clone();
+        let reservations = keep();
         // A disconnect drops this future. The task survives that, and can remove the key.
         spawn_for_client(async move {
             let renewing = async {
@@ -241,6 +252,7 @@ impl RecipeApi {
             if is_abandoned {
                 recipes.clean_up(caller, &contender, new_lease).await;
             }
+            drop((contender, reservations));
         });
         let stopped = |_| Err(without_code(status::unavailable(Unavailable::Stopped)));
         Ok((lease, receiver.await.unwrap_or_else(stopped)?))
@@ -279,17 +291,14 @@ impl RecipeApi {
         client: &mut oneshot::Sender<Outcome>,
     ) -> Outcome {
         // Not cancelled: otherwise it would be unknown whether there is a key to delete.
-        let (mut header, mut response) = scoped(self.run_step(caller, &contender.enter())).await?;
+        let enter = contender.enter();
+        let mut step = scoped(self.advance(caller, contender, &enter)).await?;
         let decided = async {
             loop {
-                let next = contender.next(&response);
-                // It may have another contender's value, which this one must not keep while it
-                // waits.
-                drop(response);
+                let Step { header, next, _reservation } = step;
                 let txn = match next {
                     Next::Send(txn) => txn,
                     Next::Wait { key, from } => {
-                        let _reservation = reserve_for_watching(&key)?;
                         // Its own key may be deleted first: with the lease, or by a client.
                         let before = point(&key);
                         let contender_key = point(contender.key());
@@ -305,7 +314,7 @@ impl RecipeApi {
                     Next::Acquired(grant) => return Ok(Some((header, grant))),
                     Next::Lost => return Ok(None),
                 };
-                (header, response) = scoped(self.run_step(caller, &txn)).await?;
+                step = scoped(self.advance(caller, contender, &txn)).await?;
             }
         };
         tokio::select! {
@@ -316,6 +325,20 @@ impl RecipeApi {
             // On a stalled member, the key would win the lock without its client learning that.
             status = self.api.interrupt(false, true) => Err(without_code(status)),
         }
+    }
+
+    /// Executes a contender's txn. Its response may have another contender's value, which this one
+    /// must not keep while it waits.
+    async fn advance(
+        &self,
+        caller: &Caller,
+        contender: &mut Contender,
+        txn: &Txn,
+    ) -> Result<Step, Status> {
+        let (header, response) = self.run_step(caller, txn).await?;
+        let next = contender.next(&response);
+        let watched = if let Next::Wait { key, .. } = &next { &key[..] } else { &[] };
+        Ok(Step { header, _reservation: reserve_for_watching(watched)?, next })
     }
 
     /// Waits until the caller may no longer contend. The call must not wait for its turn to find

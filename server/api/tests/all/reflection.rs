@@ -9,6 +9,7 @@ use h2::{RecvStream, SendStream};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage};
 use quorate_embedded::{Member, block_on};
+use quorate_net::memory::Purpose;
 use quorate_proto::authpb::Permission;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_testkit::{bytes, grpc};
@@ -184,19 +185,20 @@ fn unread_responses_use_limited_memory() {
             body.send_data(requests.clone().into(), false).unwrap();
             streams.push((response, body));
         }
-        let buffered = || member.node.metrics().network.memory.reserved_bytes();
+        // Short responses count twice.
+        let pool = &member.node.metrics().network.memory;
+        let buffered = || pool.usage().bytes[Purpose::Output as usize] / 2;
         let (mut highest, mut attempts) = (0, 0..60_000);
         // Continue for a while after the connection is full, in case its buffer still grows.
         for _ in 0..500 {
-            while buffered() < 5 << 20 {
+            while buffered() < 2 << 20 {
                 attempts.next().expect("the responses are buffered");
                 tokio::time::sleep(std::time::Duration::from_millis(1)).await;
             }
             highest = highest.max(buffered());
             tokio::time::sleep(std::time::Duration::from_millis(2)).await;
         }
-        // The streams themselves have 3 MB.
-        assert!(highest < 8 << 20, "{highest}");
+        assert!(highest < 5 << 20, "{highest}");
         driver.abort();
         member.stop().await;
     });

@@ -20,8 +20,6 @@ use quorate_embedded::{Member, block_on};
 
 const VALUE_BYTES: usize = 1_000_000;
 const CALLS: usize = 40;
-/// What each open call counts as, at most.
-const CALL_BYTES: usize = 7 << 10;
 
 /// A connection with a window of 1 GiB, but only 4 kB per stream until `widen` gets a new size.
 async fn connect_narrow(member: &Member) -> (SendRequest<Bytes>, oneshot::Sender<u32>) {
@@ -56,7 +54,7 @@ async fn put(client: &mut KvClient<Channel>, key: &str, len: usize) {
 
 const OUTPUT_METRIC: &str = "quorate_memory_reserved_bytes{purpose=\"output\"} ";
 
-/// The memory of the open calls and their unread responses, in bytes, from the metrics.
+/// The memory of the responses that clients have not read, in bytes, from the metrics.
 async fn buffered(member: &Member) -> usize {
     let (mut sender, _ended) = super::http2::connect(member).await;
     let request = Request::get("http://localhost/metrics").body(());
@@ -157,7 +155,7 @@ fn check_unread(method: &str, calls: usize, (keys, value_bytes): (usize, usize))
         }
         let bytes = buffered(&member).await;
         // The limit, the piece that crosses it, and one of the oldest call.
-        let max_bytes = (3 << 20) + 2 * (value_bytes + 1_000) + (calls + 10) * CALL_BYTES;
+        let max_bytes = (3 << 20) + 2 * (value_bytes + 1_000);
         assert!(bytes < max_bytes, "{bytes} bytes are buffered");
 
         // The streams that stay unread must not be able to fill the connection's window.
@@ -205,7 +203,7 @@ fn calls_beyond_the_waiting_limit_are_refused_and_take_no_memory() {
             assert!(answered < calls.len(), "no call is refused");
         };
         assert_eq!(refusal.reason(), Some(h2::Reason::REFUSED_STREAM));
-        assert!(buffered(&member).await < 5 * VALUE_BYTES + calls.len() * CALL_BYTES);
+        assert!(buffered(&member).await < 5 * VALUE_BYTES);
         drop((calls, sender));
         member.stop().await;
     });
@@ -249,7 +247,7 @@ fn range_streams_that_are_no_longer_read_do_not_block_short_calls() {
             receive(send(&mut sender, "Put", &put)).await;
         }
         let bytes = buffered(&member).await;
-        assert!(bytes < (4 << 20) + 3 * LARGE_BYTES + STREAMS * CALL_BYTES, "{bytes} bytes");
+        assert!(bytes < (4 << 20) + 3 * LARGE_BYTES, "{bytes} bytes");
         drop((bodies, sender));
         member.stop().await;
     });

@@ -10,7 +10,9 @@ use quorate_store::{KeyRange, Operation, Requester};
 
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{TxnResponse, WatchCreateRequest, request_op};
+use quorate_proto::v3lockpb::{LockRequest, lock_client::LockClient};
 use quorate_testkit::{grpc, wait_until};
+use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
 use quorate_embedded::{Member, block_on};
@@ -170,6 +172,36 @@ fn a_reply_that_an_earlier_write_has_made_longer_is_sent_only_if_it_fits() {
         assert!(status.message().contains("was applied"), "{status}");
         let done = KvClient::new(member.channel().await).range(grpc::range("done")).await;
         assert_eq!(done.expect("a range").into_inner().kvs[0].value, "127");
+        member.stop().await;
+    });
+}
+
+/// MEMORY-4: the locks would fill the pool, and wait for as long as their client likes.
+#[test]
+fn waiting_locks_leave_memory_for_the_work_of_others() {
+    block_on(async {
+        const LOCKS: usize = 100;
+        let member =
+            Member::start_with(|config| config.member.memory_limit_bytes = Some(128 << 20));
+        let member = member.await;
+        let mut locks = LockClient::new(member.channel().await);
+        let request = LockRequest { name: vec![b'n'; 100_000].into(), lease: 0 };
+        locks.lock(request.clone()).await.expect("the lock is free");
+        let mut kv = KvClient::new(member.channel().await);
+        let mut waiting = JoinSet::new();
+        for _ in 0..LOCKS {
+            let mut locks = locks.clone();
+            let request = request.clone();
+            waiting.spawn(async move { locks.lock(request).await });
+        }
+        let refusal = waiting.join_next().await.expect("a call").expect("no panic");
+        assert_eq!(refusal.expect_err("the lock is held").code(), Code::ResourceExhausted);
+        // The other locks may still be arriving.
+        let mut attempts = 0..5;
+        while kv.put(grpc::put("key", vec![0; 1 << 20])).await.is_err() {
+            attempts.next().expect("there is memory for a put");
+        }
+        drop(waiting);
         member.stop().await;
     });
 }

@@ -51,7 +51,7 @@ fn transactions_with_long_responses_stay_within_the_limit_also_in_a_replay() -> 
         }
         anyhow::Ok(calls.join_all().await)
     })?;
-    // The room has four such responses. The others may have waited for too long.
+    // The pool has room for four such responses. The others may have waited for too long.
     assert!(results.iter().filter(|is_ok| **is_ok).count() >= 4);
     members.iter_mut().for_each(Member::wait_ready);
     members.iter_mut().for_each(Member::restart);
@@ -121,7 +121,7 @@ fn replace_keys(member: &Member, count: u64, bytes: u64) -> Result<()> {
 }
 
 #[test]
-fn a_transaction_that_only_reads_borrows_free_memory() -> Result<()> {
+fn a_transaction_that_only_reads_may_use_the_free_memory() -> Result<()> {
     let limit = MemoryLimit::new(384)?;
     let member = start(&limit);
     member.put("key", &"v".repeat(1 << 20));
