@@ -37,7 +37,7 @@ use quorate_planted::test_assert;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::limits::Role;
-use crate::memory::{ALLOWANCE_BYTES, ConnectionCharge};
+use crate::memory::{ALLOWANCE_BYTES, ConnectionCharge, Purpose};
 use crate::open::Counted;
 use crate::port::{CallResponse, Handler, Port};
 use crate::tls::{ClientCertificate, Stream};
@@ -45,7 +45,7 @@ use crate::turns::without_long_reads;
 use crate::{guard, panics};
 use body::BodySender;
 use buffered::{LONG_READ_BYTES, Reserve};
-use call::{Call, Encoded, ResponseFuture};
+use call::{Call, CallSize, Encoded, ResponseFuture};
 pub use call::{Continuous, WakesItself};
 use wakers::{CallWaker, Wakers};
 
@@ -58,7 +58,7 @@ const MAX_HEADER_BYTES: u32 = 64 << 10;
 /// The approximate memory of a call whose message has arrived with its head, and of any other call,
 /// such as a watch, in bytes.
 const UNARY_BYTES: u64 = 2 << 10;
-const STREAM_BYTES: u64 = 6 << 10;
+const STREAM_BYTES: u64 = 4 << 10;
 /// The memory of a header beside its name and value, in bytes.
 const FIELD_BYTES: usize = 100;
 /// Maximum number of calls that wait until the client reads responses. Further calls are refused,
@@ -94,8 +94,9 @@ pub(crate) struct Serving<H: Handler> {
     /// Long reads that wait for the same (CALLS-2).
     paused: BTreeSet<u32>,
     reserve: Reserve,
-    /// The sum of [`Call::bytes`].
+    /// The memory of all calls, and that of the urgent ones.
     call_bytes: u64,
+    urgent_bytes: u64,
     charge: ConnectionCharge,
     wakers: Wakers,
     /// Calls that are to be polled.
@@ -152,6 +153,7 @@ impl<H: Handler> Serving<H> {
             paused: BTreeSet::new(),
             reserve: Reserve::default(),
             call_bytes: 0,
+            urgent_bytes: 0,
             charge: ConnectionCharge::default(),
             shutdown: Some((shutdown, wakers.get(0))),
             wakers,
@@ -386,7 +388,7 @@ impl<H: Handler> Serving<H> {
         // `message` points into the thread's shared read buffer, which the call will outlive.
         let message = Bytes::copy_from_slice(message);
         // A write keeps its request and its proposal.
-        let bytes = UNARY_BYTES + 2 * message.len() as u64;
+        let size = CallSize { bytes: UNARY_BYTES + 2 * message.len() as u64, is_urgent: true };
         let handler = &self.port.handler;
         let call = || -> ResponseFuture {
             let called = handler.call(method, request, self.client.as_ref(), message);
@@ -398,17 +400,19 @@ impl<H: Handler> Serving<H> {
         };
         let Ok(handling) = panics::catch(&self.port.counters, call) else {
             let failed = Encoded::new(panics::response(true), true, false);
-            return self.start(stream, Box::pin(std::future::ready(failed)), true, None, bytes);
+            return self.start(stream, Box::pin(std::future::ready(failed)), true, None, size);
         };
-        self.start(stream, handling, true, None, bytes);
+        self.start(stream, handling, true, None, size);
     }
 
     /// Starts any other request.
     fn begin(&mut self, stream: u32, head: &Request, ended: bool) {
+        let purpose = H::input_purpose(head.path());
+        let is_urgent = purpose == Purpose::Renewal || H::method(head.path()).is_some();
         let (sender, body) = if ended {
             (None, Body::empty())
         } else {
-            let (sender, body) = body::channel(H::input_purpose(head.path()));
+            let (sender, body) = body::channel(purpose);
             (Some(sender), Body::new(body))
         };
         let handler = self.port.handler.clone();
@@ -433,28 +437,30 @@ impl<H: Handler> Serving<H> {
             let is_head = request.method() == Method::HEAD;
             Encoded::new(handler.respond(request).await, is_grpc, is_head)
         };
-        self.start(stream, Box::pin(handling), is_grpc, sender, bytes);
+        self.start(stream, Box::pin(handling), is_grpc, sender, CallSize { bytes, is_urgent });
     }
 
-    /// The call keeps about `bytes` of memory.
     fn start(
         &mut self,
         stream: u32,
         handling: ResponseFuture,
         is_grpc: bool,
         body: Option<BodySender>,
-        bytes: u64,
+        size: CallSize,
     ) {
         test_assert!(!self.calls.contains_key(&stream), "a stream has only one call");
         let is_backlogged = self.is_full() || self.http2.buffered() >= LONG_READ_BYTES;
         let has_too_many = is_backlogged && self.delayed.len() + self.paused.len() >= MAX_DELAYED;
-        if has_too_many || !self.charge.admits_calls(self.call_bytes + bytes) {
+        let is_exempt = size.is_urgent && self.urgent_bytes < ALLOWANCE_BYTES;
+        let has_memory = self.charge.admits_calls(self.call_bytes + size.bytes) || is_exempt;
+        if has_too_many || !has_memory {
             // REFUSED_STREAM tells the client that nothing was processed, so it can safely retry.
             return self.http2.reset(stream, Reason::Refused);
         }
-        let call = Call::new(handling, is_grpc, self.wakers.get(stream), body, bytes);
+        let call = Call::new(handling, is_grpc, self.wakers.get(stream), body, size);
         self.calls.insert(stream, call);
-        self.call_bytes += bytes;
+        self.call_bytes += size.bytes;
+        self.urgent_bytes += size.urgent_bytes();
         // Poll immediately: many reads complete without ever waiting.
         self.poll_call(stream);
     }
@@ -522,7 +528,8 @@ impl<H: Handler> Serving<H> {
     /// Removes a call.
     fn end(&mut self, stream: u32) {
         if let Some(call) = self.calls.remove(&stream) {
-            self.call_bytes -= call.bytes;
+            self.call_bytes -= call.size.bytes;
+            self.urgent_bytes -= call.size.urgent_bytes();
             self.wakers.put_back(call.waker);
             self.delayed.remove(&stream);
             self.paused.remove(&stream);

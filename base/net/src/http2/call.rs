@@ -42,8 +42,7 @@ pub(super) struct Call {
     pub(super) waker: Arc<CallWaker>,
     /// Receives the rest of the request's body.
     pub(super) body: Option<BodySender>,
-    /// The approximate memory that it keeps without a reservation, in bytes.
-    pub(super) bytes: u64,
+    pub(super) size: CallSize,
     memory: Scope,
 }
 
@@ -62,6 +61,20 @@ pub(super) struct Sending {
     /// Whether the body was polled. Its first piece may exist already, so it does not wait for
     /// room: here, nothing would count its memory.
     has_begun: bool,
+}
+
+/// The approximate memory that a call keeps.
+#[derive(Clone, Copy)]
+pub(super) struct CallSize {
+    pub(super) bytes: u64,
+    /// It is unary, or renews leases. Other streams must not use up the allowance of such calls.
+    pub(super) is_urgent: bool,
+}
+
+impl CallSize {
+    pub(super) fn urgent_bytes(self) -> u64 {
+        if self.is_urgent { self.bytes } else { 0 }
+    }
 }
 
 /// The handler's work until the head of the response is known.
@@ -97,10 +110,10 @@ impl Call {
         is_grpc: bool,
         waker: Arc<CallWaker>,
         body: Option<BodySender>,
-        bytes: u64,
+        size: CallSize,
     ) -> Self {
         let memory = Scope::default();
-        Self { work: Work::Handling(handling), is_grpc, waker, body, bytes, memory }
+        Self { work: Work::Handling(handling), is_grpc, waker, body, size, memory }
     }
 
     /// See [`Continuous`].

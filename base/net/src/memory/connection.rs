@@ -1,14 +1,17 @@
 //! The memory of a connection that no call has reserved: its calls, and their short responses.
 
-use quorate_memory::Purpose;
+use quorate_memory::{Owner, Purpose};
 
 use super::ALLOWANCE_BYTES;
 use super::reservation::Reservation;
+use crate::open::CONNECTION;
 
 /// Counts that memory in steps of [`ALLOWANCE_BYTES`], so that most polls take no lock.
 #[derive(Debug)]
 pub(crate) struct ConnectionCharge {
     calls: Reservation,
+    /// For whom `calls` counts.
+    owner: Option<Owner>,
     output: Reservation,
     /// While the client is behind: how many bytes it must have read in all to count as reading.
     due_bytes: Option<u64>,
@@ -18,6 +21,7 @@ impl Default for ConnectionCharge {
     fn default() -> Self {
         Self {
             calls: Reservation::new(Purpose::Resident),
+            owner: None,
             output: Reservation::new(Purpose::Output),
             due_bytes: None,
         }
@@ -29,8 +33,19 @@ impl ConnectionCharge {
     /// likes, so it must be refused before it begins.
     #[inline]
     pub(crate) fn admits_calls(&mut self, call_bytes: u64) -> bool {
-        call_bytes < self.calls.bytes() + ALLOWANCE_BYTES
-            || reopened(&mut self.calls).try_resize(call_bytes).is_ok()
+        call_bytes < self.calls.bytes() + ALLOWANCE_BYTES || self.try_grow(call_bytes)
+    }
+
+    fn try_grow(&mut self, call_bytes: u64) -> bool {
+        // The client may have logged in, or authentication may have been enabled.
+        let owner = CONNECTION.try_with(|connection| connection.memory_owner()).ok();
+        if owner != self.owner {
+            let mut calls = Reservation::new(Purpose::Resident);
+            calls.charge(self.calls.bytes());
+            self.calls = calls;
+            self.owner = owner;
+        }
+        self.calls.try_resize(call_bytes).is_ok()
     }
 
     /// Call this after each poll. The calls have `call_bytes`, their short responses
@@ -44,9 +59,11 @@ impl ConnectionCharge {
         let bytes = 2 * unsent_bytes;
         if bytes.abs_diff(self.output.bytes()) >= ALLOWANCE_BYTES {
             if self.output.bytes() == 0 {
+                // The client may have logged in since the last charge.
+                self.output = Reservation::new(Purpose::Output);
                 self.due_bytes = None;
             }
-            reopened(&mut self.output).charge(if bytes < ALLOWANCE_BYTES { 0 } else { bytes });
+            self.output.charge(if bytes < ALLOWANCE_BYTES { 0 } else { bytes });
         }
         let is_behind = unsent_bytes > 0;
         // Reading a byte now and then must not restart the time.
@@ -59,12 +76,4 @@ impl ConnectionCharge {
             self.output.await_client(is_behind);
         }
     }
-}
-
-/// Replaces a reservation if it is empty: the client may have logged in since it was last used.
-fn reopened(reservation: &mut Reservation) -> &mut Reservation {
-    if reservation.bytes() == 0 {
-        *reservation = Reservation::new(reservation.purpose());
-    }
-    reservation
 }

@@ -205,3 +205,21 @@ fn waiting_locks_leave_memory_for_the_work_of_others() {
         member.stop().await;
     });
 }
+
+#[test]
+fn streams_that_fill_the_pool_do_not_stop_short_calls_on_their_connection() {
+    block_on(async {
+        let member = Member::start_with(|config| config.member.memory_limit_bytes = Some(32 << 20));
+        let member = member.await;
+        let (mut sender, _ended) = super::http2::connect(&member).await;
+        let watch = |_| grpc::start(&mut sender, "/etcdserverpb.Watch/Watch", "");
+        let mut streams: Vec<_> = (0..5_000).map(watch).collect();
+        let refusal = streams.pop().expect("a stream").0.await.expect_err("the pool is full");
+        assert_eq!(refusal.reason(), Some(h2::Reason::REFUSED_STREAM));
+        let (response, mut body) = grpc::start(&mut sender, "/etcdserverpb.KV/Put", "");
+        body.send_data(grpc::encode(&grpc::put("key", "value")), true).expect("open");
+        assert_eq!(grpc::status(response).await.expect("a response").0, 0);
+        drop((streams, sender));
+        member.stop().await;
+    });
+}

@@ -1,7 +1,7 @@
 //! A member under a memory limit that the kernel enforces.
 
 use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 use std::thread;
 
 use anyhow::Result;
@@ -125,11 +125,14 @@ fn a_transaction_that_only_reads_may_use_the_free_memory() -> Result<()> {
     let limit = MemoryLimit::new(384)?;
     let member = start(&limit);
     member.put("key", &"v".repeat(1 << 20));
+    member.put("long", &"v".repeat(1 << 20));
     let read = |mib| grpc::txn(vec![Op::RequestRange(grpc::range_between("k", "l")); mib]);
     grpc::runtime()?.block_on(async {
         let kv = grpc::kv(member.client.number)?.max_decoding_message_size(usize::MAX);
         assert_eq!(kv.clone().txn(read(52)).await?.into_inner().responses.len(), 52);
-        assert!(kv.clone().txn(read(128)).await.is_err());
+        let too_large = grpc::txn(vec![Op::RequestRange(grpc::range_between("k", "m")); 100]);
+        let refusal = kv.clone().txn(too_large).await.expect_err("it can never fit");
+        assert!(refusal.message().contains("raise the member's memory limit"), "{refusal}");
         // Together, they would take three times the limit.
         let mut calls = JoinSet::new();
         for _ in 0..20 {
@@ -239,9 +242,9 @@ fn watchers_use_the_free_memory_and_established_ones_survive_the_excess() -> Res
     Ok(())
 }
 
-/// Nothing limits the streams of a connection, or the watches of a stream.
+/// Only the pool limits the streams of a connection, and the watches of a stream.
 #[test]
-fn floods_of_streams_and_watches_lose_only_their_own_connections() -> Result<()> {
+fn floods_of_streams_and_watches_do_not_affect_other_connections() -> Result<()> {
     let limit = MemoryLimit::new(LIMIT_MIB)?;
     let member = start(&limit);
     let mut bystander = watch(&member)?;
@@ -260,13 +263,13 @@ fn floods_of_streams_and_watches_lose_only_their_own_connections() -> Result<()>
         let mut reader = connection.try_clone()?;
         thread::scope(|scope| {
             scope.spawn(move || std::io::copy(&mut reader, &mut std::io::sink()));
-            // The member closes the connection before the end.
+            // The member may close the connection before the end.
             let _ = connection.write_all(flood);
+            let _ = connection.shutdown(Shutdown::Both);
         });
         assert!(http::is_healthy(member.client.number));
     }
     member.put("key", "changed");
     assert!(receives(&mut bystander, &base64("changed")));
-    assert_eq!(member.metric("quorate_client_connections_evicted_total"), Some(4.0));
     Ok(())
 }
