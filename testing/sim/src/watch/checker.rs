@@ -212,6 +212,7 @@ impl<'a> Connection<'a> {
 
     fn events(&mut self, id: i64, header: u64, events: &[Event], is_fragment: bool) {
         let (state, model) = (self.state, &self.state.model);
+        let is_continued = self.checker.fragment.is_some();
         let watcher = self.watcher(id);
         assert!(watcher.may_read(state), "WATCH-1: watcher {id} may not read");
         let mut revisions = Vec::new();
@@ -219,7 +220,10 @@ impl<'a> Connection<'a> {
             let index = watcher.next_change(model);
             let index = index.unwrap_or_else(|| panic!("P4: watcher {id} got {event:?} again"));
             let revision = model.file_log[index].0;
-            let has_previous = watcher.options.prev_kv && revision > state.store().oldest().get();
+            // An event of a later fragment may have been read before a compaction.
+            let was_read_earlier = is_continued && event.bytes == model_event(model, index, true);
+            let is_readable = was_read_earlier || revision > state.store().oldest().get();
+            let has_previous = watcher.options.prev_kv && is_readable;
             let expected = model_event(model, index, has_previous);
             assert_eq!(event.bytes, expected, "P4, WATCHER-1: watcher {id}");
             watcher.cursor += 1;
