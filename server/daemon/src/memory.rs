@@ -3,6 +3,7 @@
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
+use std::ffi::{c_int, c_long};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -18,6 +19,11 @@ const COLLECT_INTERVAL: Duration = Duration::from_secs(2);
 const LARGE_BYTES: u64 = 48 << 20;
 /// Below this memory limit, huge pages are never used: partly used ones would take much of it.
 const MIN_LIMIT_BYTES: u64 = 1 << 30;
+/// Below this memory limit, freed pages are returned to the system at once. The pool grants their
+/// memory again immediately, and another thread would take new pages for it.
+const PURGE_LIMIT_BYTES: u64 = 1 << 30;
+/// mimalloc's option for the time that it keeps freed pages, in milliseconds.
+const MI_OPTION_PURGE_DELAY: c_int = 15;
 /// Smaller allocations share their pages, so few of those accumulate.
 const BUFFER_BYTES: usize = 8 << 10;
 /// The uncollected buffers of one thread may take this fraction of the memory limit.
@@ -38,6 +44,7 @@ unsafe extern "C" {
     /// A function of mimalloc: frees the unused memory of this thread, and returns that of all
     /// threads to the system.
     safe fn mi_collect(force: bool);
+    safe fn mi_option_set(option: c_int, value: c_long);
 }
 
 /// mimalloc, with a bound on the buffers that are free, but cannot be used again yet.
@@ -93,6 +100,9 @@ pub fn configure(budget: MemoryBudget) {
     let max_bytes = usize::try_from(limit_bytes / UNCOLLECTED_DIVISOR).unwrap_or(usize::MAX);
     MAX_UNCOLLECTED_BYTES.store(max_bytes.max(1 << 20), Relaxed);
     BUDGET.get_or_init(|| budget);
+    if limit_bytes < PURGE_LIMIT_BYTES {
+        mi_option_set(MI_OPTION_PURGE_DELAY, 0);
+    }
     lower_mmap_threshold();
     delay_huge_pages(limit_bytes);
 }
@@ -111,7 +121,6 @@ pub(crate) fn guard(counters: &Arc<Counters>) {
 fn lower_mmap_threshold() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
-        use std::ffi::c_int;
         /// The size from which an allocation gets a mapping of its own. Once it is set, glibc no
         /// longer raises it.
         const M_MMAP_THRESHOLD: c_int = -3;
