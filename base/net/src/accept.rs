@@ -9,6 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::JoinSet;
 
 use crate::eviction::{self, Candidate};
+use crate::guard;
 use crate::limits::Role;
 use crate::listener::Listener;
 use crate::open::{CONNECTION, OpenConnection, OpenConnections};
@@ -69,7 +70,12 @@ pub async fn accept<H: Handler>(
             connections: port.connections.clone(),
             permit: Arc::new(permit),
         };
-        let serve = async move |stream| served.open(stream, &open, scheme, stopping).await;
+        let serve = async move |stream| {
+            if served.role == Role::Client {
+                guard::wait_for_closing(&served.counters).await;
+            }
+            served.open(stream, &open, scheme, stopping).await;
+        };
         match threads.spawn(&mut connections, stream, serve) {
             Ok(task) => _ = connection.task.set(task),
             Err(error) => tracing::warn!(%error, "could not serve a connection"),

@@ -23,6 +23,8 @@ pub struct Counters {
     evictions: Mutex<Evictions>,
     /// The arguments of [`crate::guard_memory`].
     pub(crate) guard: OnceLock<(Mutex<Guard>, fn())>,
+    /// When the guard last closed a connection.
+    pub(crate) guard_closed_at: Mutex<Option<Instant>>,
     /// TLS handshakes in progress.
     pub handshakes: Arc<Counter>,
     /// Results of TLS handshakes.

@@ -17,6 +17,12 @@ const MIN_PAUSE: Duration = Duration::from_millis(5);
 /// The longest pause, and the half-life of a connection's recent input.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
+/// The memory that a new connection may take with its first input, in bytes.
+const FIRST_INPUT_BYTES: u64 = 128 << 10;
+/// The time in which closed connections free their memory, and how often a new one waits for that.
+const CLOSING_TIME: Duration = Duration::from_millis(20);
+const MAX_WAITS: usize = 100;
+
 thread_local!(static UNMEASURED_BYTES: Cell<u64> = const { Cell::new(0) });
 
 /// Measures the memory, and closes connections if necessary. Returns the free memory in bytes, or
@@ -35,6 +41,8 @@ fn check(counters: &Counters) -> Option<u64> {
         let candidates: Vec<_> = all.iter().map(|open| Candidate::of(open)).collect();
         for index in eviction::choose_for_memory(&candidates, bytes, guard.limit_bytes) {
             counters.evict(&all[index], "memory");
+            *counters.guard_closed_at.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some(Instant::now());
         }
     }
     let free_bytes = guard.threshold_bytes().saturating_sub(used_bytes);
@@ -49,6 +57,20 @@ pub(crate) fn note_growth(counters: &Counters, bytes: u64) {
     UNMEASURED_BYTES.set(total_bytes % GROWTH_BYTES_PER_MS);
     if total_bytes >= GROWTH_BYTES_PER_MS {
         check(counters);
+    }
+}
+
+/// Call this before the first read of a connection. A closed connection frees its memory only when
+/// its task runs, and in a burst, thousands of new ones would run first.
+pub(crate) async fn wait_for_closing(counters: &Counters) {
+    note_growth(counters, FIRST_INPUT_BYTES);
+    for _ in 0..MAX_WAITS {
+        let closed_at = *counters.guard_closed_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if closed_at.is_none_or(|closed_at| closed_at.elapsed() >= CLOSING_TIME) {
+            return;
+        }
+        tokio::time::sleep(CLOSING_TIME).await;
+        note_growth(counters, FIRST_INPUT_BYTES);
     }
 }
 
