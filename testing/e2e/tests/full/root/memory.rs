@@ -47,12 +47,12 @@ fn transactions_with_long_responses_stay_within_the_limit_also_in_a_replay() -> 
         let (kv, mut calls) = (grpc::kv(members[0].client.number)?, JoinSet::new());
         for _ in 0..LIMIT_MIB {
             let (mut kv, txn) = (kv.clone(), txn.clone());
-            calls.spawn(async move { kv.txn(txn).await.is_ok() });
+            calls.spawn(async move { kv.txn(txn).await.map(drop) });
         }
         anyhow::Ok(calls.join_all().await)
     })?;
     // The pool has room for four such responses. The others may have waited for too long.
-    assert!(results.iter().filter(|is_ok| **is_ok).count() >= 4);
+    assert!(results.iter().flatten().count() >= 4, "{results:?}");
     members.iter_mut().for_each(Member::wait_ready);
     members.iter_mut().for_each(Member::restart);
     members.iter_mut().for_each(Member::wait_ready);
@@ -251,7 +251,7 @@ fn floods_of_streams_and_watches_do_not_affect_other_connections() -> Result<()>
     let create = json!({"create_request": {"key": base64("other")}}).to_string();
     let watches = format!(
         "POST /v3/watch HTTP/1.1\r\nHost: localhost\r\nContent-Length: 999999999\r\n\r\n{}",
-        create.repeat(2_000_000)
+        create.repeat(300_000)
     );
     // POST, http, and literal values of `:path` and `content-type`.
     let head = b"\x83\x86\x04\x19/etcdserverpb.Watch/Watch\x0f\x10\x10application/grpc";

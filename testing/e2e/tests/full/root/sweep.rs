@@ -1,17 +1,22 @@
 //! All calls of the memory sweep at once, at members under a limit that the kernel enforces.
 
 use std::fs;
+use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use quorate_proto::authpb::{Permission, permission::Type};
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_proto::etcdserverpb::lease_client::LeaseClient;
+use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest};
 use quorate_proto::method::Method;
+use quorate_testkit::grpc::{self, by};
 use quorate_testkit::os::{MemoryLimit, raise_open_files_limit};
 use quorate_testkit::sweep::{self, Case, Client, Fixture};
-use quorate_testkit::{Member, base64, grpc, start_all};
-use serde_json::{Value, json};
+use quorate_testkit::{Member, start_all};
+use serde_json::Value;
 use tokio::task::JoinSet;
 
 const LIMIT_MIB: u64 = 128;
@@ -19,6 +24,8 @@ const LEASE: i64 = 2;
 const LEASE_TTL_S: i64 = 5;
 /// How often all cases are sent. The connections that read nothing stay open throughout.
 const ROUNDS: usize = 3;
+/// A watcher whose events were refused would wait for ever.
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The path of a method after `/v3/`, from the description of the gateway.
 fn gateway_path(description: &'static Value, method: Method) -> Option<&'static str> {
@@ -35,7 +42,11 @@ async fn send_all(cases: &[Case], readers: &[Client], stalled: &[Client]) -> usi
             for client in clients {
                 let (client, case) = (client.clone(), case.clone());
                 let succeeds = |outcome: sweep::Outcome| outcome.error.is_none();
-                calls.spawn(async move { client.send(&case).await.is_ok_and(succeeds) });
+                let limit = if client.is_stalled { Duration::MAX } else { CALL_TIMEOUT };
+                calls.spawn(async move {
+                    let outcome = tokio::time::timeout(limit, client.send(&case)).await;
+                    outcome.is_ok_and(|outcome| outcome.is_ok_and(succeeds))
+                });
             }
         }
     };
@@ -48,6 +59,26 @@ async fn send_all(cases: &[Case], readers: &[Client], stalled: &[Client]) -> usi
         successes += calls.join_all().await.into_iter().filter(|is_ok| *is_ok).count();
     }
     successes
+}
+
+/// Renews a lease and puts a key with it as `ann`, until `stopped` is disconnected.
+async fn keep_working(port: u16, connected: Sender<()>, stopped: Receiver<()>) -> Result<()> {
+    let channel = grpc::channel(port)?;
+    let token = grpc::log_in(&mut AuthClient::new(channel.clone()), "ann").await;
+    let mut leases = LeaseClient::new(channel.clone());
+    let mut kv = KvClient::new(channel);
+    leases.lease_grant(by(&token, LeaseGrantRequest { id: LEASE, ttl: LEASE_TTL_S })).await?;
+    connected.send(())?;
+    while stopped.try_recv() == Err(TryRecvError::Empty) {
+        let renewal = tokio_stream::once(LeaseKeepAliveRequest { id: LEASE });
+        let mut responses = leases.lease_keep_alive(by(&token, renewal)).await?.into_inner();
+        responses.message().await.context("a renewal")?;
+        // This fails if the lease has expired.
+        let put = PutRequest { lease: LEASE, ..grpc::put("z/small", "") };
+        kv.put(by(&token, put)).await.context("a small put")?;
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    Ok(())
 }
 
 /// MEMORY-1, MEMORY-4
@@ -82,21 +113,19 @@ fn all_calls_at_once_kill_no_member_and_stop_no_other_user() -> Result<()> {
     let root = Client { login: Some((token, "root:pw".to_owned())), ..stranger.clone() };
     let readers = [root, stranger];
     let stalled = readers.clone().map(|client| Client { is_stalled: true, ..client });
-    let member = &mut members[0];
-    member.log_in("ann", "pw");
-    member.put_leased("z/leased", LEASE, LEASE_TTL_S);
     let successes = thread::scope(|scope| {
-        let flood = scope.spawn(|| runtime.block_on(send_all(&cases, &readers, &stalled)));
-        while !flood.is_finished() {
-            member.call("lease/keepalive", json!({"ID": LEASE}));
-            member.call("kv/put", json!({"key": base64("z/small")}));
-            thread::sleep(Duration::from_millis(200));
-        }
-        flood.join().expect("the clients do not panic")
+        let (connected, has_connected) = mpsc::channel();
+        let (stop, stopped) = mpsc::channel();
+        let user =
+            scope.spawn(move || grpc::runtime()?.block_on(keep_working(port, connected, stopped)));
+        has_connected.recv()?;
+        let successes = runtime.block_on(send_all(&cases, &readers, &stalled));
+        drop(stop);
+        user.join().expect("the user does not panic").map(|()| successes)
     });
+    ensure!(members.iter_mut().all(|one| one.process().is_running()), "a member was killed");
+    let successes = successes?;
     println!("{} cases; {successes} calls succeeded", cases.len());
     ensure!(successes > 0, "no call was served");
-    ensure!(member.get("z/leased").is_some(), "the lease has expired");
-    ensure!(members.iter_mut().all(|one| one.process().is_running()), "a member was killed");
     Ok(())
 }
