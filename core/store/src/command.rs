@@ -13,6 +13,7 @@ mod values;
 mod wire;
 mod writes;
 
+pub use crate::request_id::RequestId;
 pub use blob::Blob;
 pub use check::RequestLimits;
 pub use values::CarriedValue;
@@ -23,17 +24,6 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::{Alarm, AlarmBy, ClusterTime, KeyRange, MemberChange, Requester, UnixMs, auth};
-
-/// Identifies a request in the cluster.
-#[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct RequestId {
-    /// The member that received the request.
-    pub member: u64,
-    /// The member's number of starts at that time.
-    pub incarnation: u64,
-    /// Number of the request since that start.
-    pub counter: u64,
-}
 
 /// A command in the log.
 #[derive(Clone, Debug, PartialEq)]

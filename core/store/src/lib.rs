@@ -177,6 +177,7 @@ mod quota;
 mod range;
 mod read;
 mod refusal;
+mod request_id;
 mod revision;
 mod since;
 mod state;

@@ -10,7 +10,7 @@ use core::ops::Deref;
 
 use bytes::Bytes;
 
-use crate::command::RequestId;
+use crate::request_id::RequestId;
 use crate::{Key, Revision};
 
 /// Maximum length of values in the index. They take no more space there than a position in the log.
