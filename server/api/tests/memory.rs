@@ -114,7 +114,7 @@ fn is_idle(network: &Counters) -> bool {
 fn check(client: &Client, case: &Case, network: &Counters) -> Option<String> {
     let start_bytes = unreserved_bytes();
     PEAK_BYTES.store(start_bytes, SeqCst);
-    let outcome = grpc::runtime().unwrap().block_on(client.send(case));
+    let outcome = grpc::runtime().expect("a runtime").block_on(client.send(case));
     wait_until("the end of the call", || is_idle(network));
     let excess_bytes = PEAK_BYTES.load(SeqCst) - start_bytes;
     let is_watch = case.path.ends_with("Watch/Watch") || case.path == "/v3/watch";
@@ -134,7 +134,8 @@ fn check(client: &Client, case: &Case, network: &Counters) -> Option<String> {
 }
 
 fn sweep(port: u16, network: &Counters) {
-    let fixture = grpc::runtime().unwrap().block_on(Fixture::write(port)).unwrap();
+    let fixture =
+        grpc::runtime().expect("a runtime").block_on(Fixture::write(port)).expect("the keys");
     let cases = sweep::cases(&fixture, |method| Policy::of(method).paths.first().copied());
     wait_until("the end of the call", || is_idle(network));
     assert!(ALLOCATED_BYTES.load(SeqCst) > 0, "no thread is counted");

@@ -135,14 +135,15 @@ async fn read_after_growth(member: &Member, reads: usize) -> Result<TxnResponse,
     let read = request_op::Request::RequestRange(grpc::range(key.clone()));
     let write = request_op::Request::RequestPut(grpc::put("done", reads.to_string()));
     let txn = grpc::txn(vec![read; reads].into_iter().chain([write]));
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
     let port = member.client.address.port();
     let connected = runtime.spawn(async move {
         let mut kv = grpc::kv(port).expect("a client").max_decoding_message_size(usize::MAX);
         kv.range(grpc::range("done")).await.expect("a connection");
         kv
     });
-    let mut kv = connected.await.unwrap();
+    let mut kv = connected.await.expect("no panic");
     let waiting = || member.node.proposer().waiting().requests;
     let earlier = waiting();
     let mut other = kv.clone();
@@ -150,7 +151,7 @@ async fn read_after_growth(member: &Member, reads: usize) -> Result<TxnResponse,
     wait_until("the put", || waiting() > earlier);
     let response = runtime.spawn(async move { kv.txn(txn).await });
     wait_until("the txn", || waiting() > earlier + 1);
-    let response = response.await.unwrap();
+    let response = response.await.expect("no panic");
     runtime.shutdown_background();
     Ok(response?.into_inner())
 }
