@@ -45,7 +45,7 @@ pub enum Event {
     Revoked(u64),
 }
 
-/// All holds of a member. See the [crate](crate).
+/// All holds of a member. See the [crate].
 #[derive(Debug)]
 pub struct Ledger {
     capacity: u64,
