@@ -104,18 +104,22 @@ fn unreserved_bytes() -> i64 {
     ALLOCATED_BYTES.load(SeqCst) - reserved_bytes as i64
 }
 
-/// Only the plan of an undo outlasts its connection.
-fn is_idle(network: &Counters) -> bool {
+/// Whether all calls have ended, and at most `max_resident_bytes` are left.
+fn is_idle(network: &Counters, max_resident_bytes: u64) -> bool {
     let resident_bytes = network.memory.usage().bytes[Purpose::Resident as usize];
-    network.connections.count() == 0 && network.memory.reserved_bytes() == resident_bytes
+    let reserved_bytes = network.memory.reserved_bytes();
+    network.connections.count() == 0 && reserved_bytes <= resident_bytes.min(max_resident_bytes)
 }
 
 /// Sends a case. Returns what is wrong with it.
 fn check(client: &Client, case: &Case, network: &Counters) -> Option<String> {
+    // Only the plan of an undo may stay. The task of a lock ends a little after its connection.
+    let may_keep_plan = case.path.to_lowercase().contains("inspect/");
+    let max_resident_bytes = if may_keep_plan { u64::MAX } else { network.memory.reserved_bytes() };
     let start_bytes = unreserved_bytes();
     PEAK_BYTES.store(start_bytes, SeqCst);
     let outcome = grpc::runtime().expect("a runtime").block_on(client.send(case));
-    wait_until("the end of the call", || is_idle(network));
+    wait_until("the end of the call", || is_idle(network, max_resident_bytes));
     let excess_bytes = PEAK_BYTES.load(SeqCst) - start_bytes;
     let is_watch = case.path.ends_with("Watch/Watch") || case.path == "/v3/watch";
     // A command stays in Raft's cache, which has a fixed share. The WebSocket library allocates the
@@ -137,7 +141,7 @@ fn sweep(port: u16, network: &Counters) {
     let fixture =
         grpc::runtime().expect("a runtime").block_on(Fixture::write(port)).expect("the keys");
     let cases = sweep::cases(&fixture, |method| Policy::of(method).paths.first().copied());
-    wait_until("the end of the call", || is_idle(network));
+    wait_until("the end of the call", || is_idle(network, 0));
     assert!(ALLOCATED_BYTES.load(SeqCst) > 0, "no thread is counted");
     let client = Client { port, ..Client::default() };
     let faults: Vec<_> = cases.iter().filter_map(|case| check(&client, case, network)).collect();
