@@ -116,7 +116,7 @@ impl<C: Send + Sync + 'static> Pool<C> {
         if !self.requires_login.load(Relaxed) {
             return Owner::Anyone;
         }
-        user().map_or(Owner::Strangers, Owner::User)
+        user().map_or(Owner::Unauthenticated, Owner::User)
     }
 
     pub(crate) fn open(&self, connection: &Arc<C>, owner: Owner, purpose: Purpose) -> HoldId {

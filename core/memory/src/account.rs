@@ -11,7 +11,7 @@ pub enum Owner {
     /// may use the whole capacity.
     Anyone,
     /// All clients without a login while it is enabled. They may use an eighth.
-    Strangers,
+    Unauthenticated,
     /// A user, who may use three quarters.
     User(Arc<str>),
 }
@@ -24,7 +24,7 @@ impl Owner {
         }
         match self {
             Self::Anyone => capacity,
-            Self::Strangers => capacity / 8,
+            Self::Unauthenticated => capacity / 8,
             Self::User(_) => capacity / 4 * 3,
         }
     }

@@ -24,7 +24,7 @@ const MAX_STALL_MS: u64 = 2 * STALL_MS;
 /// What the clients of a run do.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Mix {
-    /// Users and strangers take all that they can, and read nothing. Another user has small needs.
+    /// Users and anonymous clients take all they can, and read nothing. Another user needs little.
     Hostile,
     /// Without authentication, clients that read nothing fill the pool once. Others then need it.
     Stalled,
@@ -106,7 +106,7 @@ impl Run {
         match self.mix {
             Mix::Hostile => {
                 let owner =
-                    self.rng.pick(&[Owner::User("mallory".into()), Owner::Strangers]).clone();
+                    self.rng.pick(&[Owner::User("mallory".into()), Owner::Unauthenticated]).clone();
                 self.begin(owner, vec![size], None, false);
                 if self.now_ms.is_multiple_of(500) {
                     self.begin(Owner::User("alice".into()), vec![size / 2], read_ms, true);
@@ -274,7 +274,7 @@ impl Run {
         for (owner, bytes) in bytes_by_owner {
             let max_bytes = match owner {
                 Owner::Anyone => capacity,
-                Owner::Strangers => capacity / 8,
+                Owner::Unauthenticated => capacity / 8,
                 Owner::User(_) => capacity * 3 / 4,
             };
             assert!(bytes <= max_bytes, "MEMORY-1, MEMORY-4: {owner:?} holds {bytes} bytes");

@@ -66,7 +66,7 @@ fn a_task_outside_of_a_call_leaves_nothing_reserved() {
     });
 }
 
-/// ARRIVING-1
+/// ARRIVING-1: the reservation follows the bytes that have arrived.
 #[test]
 fn input_is_reserved_as_it_arrives_and_until_its_message_is_dropped() {
     let pool = pool(10 * MIB);

@@ -19,7 +19,7 @@ impl EventLoop {
         // Read this before `follow` advances the revision.
         let changes_from = published.revision().next();
         published.hubs.publish(store, published.follow(store), notice.has_history_gap);
-        // At once: whoever reserves memory before this could use the whole pool.
+        // Update this immediately: until then, any client can reserve the whole pool.
         self.base.process.metrics().network.memory.set_requires_login(store.auth().is_enabled());
         if notice.expire_commands > 0 {
             let changes = store.changes(changes_from);

@@ -234,7 +234,7 @@ fn a_directory_that_the_members_do_not_share_is_reported() {
     assert!(text.contains(problem), "{text}");
 }
 
-/// BACKUP-17.
+/// BACKUP-17: the invalid object is reported, and uploads continue.
 #[test]
 fn a_huge_object_in_another_folder_is_a_finding_and_the_backup_continues() -> Result<()> {
     let (mut member, backup) = start();

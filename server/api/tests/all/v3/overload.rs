@@ -156,7 +156,7 @@ async fn read_after_growth(member: &Member, reads: usize) -> Result<TxnResponse,
     Ok(response?.into_inner())
 }
 
-/// REPLY-1
+/// REPLY-1: the write takes effect even if its reply is dropped.
 #[test]
 fn a_reply_that_an_earlier_write_has_made_longer_is_sent_only_if_it_fits() {
     block_on(async {

@@ -40,7 +40,8 @@ async fn send_all(cases: &[Case], readers: &[Client], stalled: &[Client]) -> usi
     let spawn = |calls: &mut JoinSet<bool>, clients: &[Client]| {
         for case in cases {
             for client in clients {
-                let (client, case) = (client.clone(), case.clone());
+                let client = client.clone();
+                let case = case.clone();
                 let succeeds = |outcome: sweep::Outcome| outcome.error.is_none();
                 let limit = if client.is_stalled { Duration::MAX } else { CALL_TIMEOUT };
                 calls.spawn(async move {
@@ -109,9 +110,9 @@ fn all_calls_at_once_kill_no_member_and_stop_no_other_user() -> Result<()> {
     let mut cases = sweep::cases(&fixture, |method| gateway_path(description, method));
     cases.retain(|case| !case.path.to_lowercase().ends_with("disable"));
 
-    let stranger = Client { port, ..Client::default() };
-    let root = Client { login: Some((token, "root:pw".to_owned())), ..stranger.clone() };
-    let readers = [root, stranger];
+    let anonymous = Client { port, ..Client::default() };
+    let root = Client { login: Some((token, "root:pw".to_owned())), ..anonymous.clone() };
+    let readers = [root, anonymous];
     let stalled = readers.clone().map(|client| Client { is_stalled: true, ..client });
     let successes = thread::scope(|scope| {
         let (connected, has_connected) = mpsc::channel();
