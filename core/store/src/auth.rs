@@ -14,6 +14,7 @@
 //! Source: docs/spec/v3-api.md §2.10, one-store.md M12.
 
 mod change;
+mod difference;
 mod reply;
 mod rights;
 mod size;

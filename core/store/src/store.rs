@@ -4,6 +4,7 @@
 //! [`Store::delete_dir`], which keep versions, history, leases, deadlines and byte counts
 //! consistent.
 
+mod difference;
 mod leases;
 mod locations;
 mod mirror;

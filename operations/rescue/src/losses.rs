@@ -7,7 +7,7 @@ use quorate_log::FoundEntry;
 use quorate_planted::planted;
 use quorate_store::command::{Op, Txn};
 use quorate_store::{
-    Command, Key, KeyEnd, KeyRange, KeyVersion, Operation, Revision, Store, Value, ValueAt,
+    Command, Difference, Key, KeyEnd, KeyRange, Operation, Revision, StatePart, Store,
 };
 
 use crate::WriteError;
@@ -19,7 +19,7 @@ use crate::source::Source;
 const MAX_PRINTED_LOSSES: usize = 10_000;
 const MAX_PRINTED: usize = 50;
 
-/// Keys, users and leases, each as a line for the operator.
+/// Parts of a state, such as keys and users, each as a line for the operator.
 #[derive(Clone, Debug, Default)]
 pub struct Items {
     /// What they have in common.
@@ -82,27 +82,27 @@ impl Items {
         }
     }
 
-    /// Adds what `one` has and `other` lacks. With `has_changes`, also what they have in different
-    /// versions.
-    fn add_surplus(&mut self, one: &Store, other: &Store, has_changes: bool) {
-        let all = KeyRange { start: Default::default(), end: KeyEnd::Open };
-        for row in one.scan(&all, one.revision()) {
-            let theirs = other.live_version(row.key).map(content);
-            if theirs.is_none_or(|theirs| has_changes && theirs != content(row.version)) {
-                self.add_key(row.key);
+    fn add_parts(&mut self, parts: Vec<StatePart>) {
+        for part in parts {
+            match part {
+                StatePart::Key(key) => self.add_key(&key),
+                StatePart::Directory(path) => {
+                    self.add(format!("directory \"{}\"", path.escape_ascii()));
+                }
+                StatePart::Lease(id) => self.add(format!("lease {id:x}")),
+                StatePart::User(name) => self.add(format!("user {name:?}")),
+                StatePart::Role(name) => self.add(format!("role {name:?}")),
+                StatePart::AuthEnabled(true) => self.add("`auth enable`".to_owned()),
+                StatePart::AuthEnabled(false) => self.add("`auth disable`".to_owned()),
             }
         }
-        for (name, user) in one.auth().users() {
-            let differs = |theirs: &quorate_store::auth::User| {
-                has_changes && (&theirs.password, &theirs.roles) != (&user.password, &user.roles)
-            };
-            if other.auth().users().get(name).is_none_or(differs) {
-                self.add(format!("user {name:?}"));
-            }
-        }
-        for lease in one.leases().keys().filter(|id| !other.leases().contains_key(id)) {
-            self.add(format!("lease {lease:x}"));
-        }
+    }
+
+    /// Adds what `old` has, and `new` lacks or has with other contents.
+    fn add_losses(&mut self, old: &Store, new: &Store) {
+        let Difference { missing, changed } = old.difference(new);
+        self.add_parts(missing);
+        self.add_parts(changed);
     }
 }
 
@@ -186,8 +186,8 @@ impl Losses<'_> {
                 Items::lost(format!("it follows the damage in the history of {name}"));
             if let Some(rebuilt) = &other.rebuilt {
                 let other_store = rebuilt.state_machine.store();
-                lost.add_surplus(other_store, store, true);
-                returning.add_surplus(store, other_store, false);
+                lost.add_losses(other_store, store);
+                returning.add_parts(store.difference(other_store).missing);
             }
             let mut lists_log = other.rebuilt.is_some() || !other.is_optional;
             if planted!(ForgetsOtherLog) {
@@ -209,7 +209,7 @@ impl Losses<'_> {
         match Replay::new(self.sources, &other.sources).best() {
             Ok(Some(rebuilt)) => {
                 let store = self.rebuilt.state_machine.store();
-                items.add_surplus(rebuilt.state_machine.store(), store, true);
+                items.add_losses(rebuilt.state_machine.store(), store);
             }
             Ok(None) => {}
             // Files that the rescue does not need must not prevent it.
@@ -275,16 +275,6 @@ pub(crate) fn expiring_keys(store: &Store, revision: Revision) -> Vec<Key> {
     let all = KeyRange { start: vec![0].into(), end: KeyEnd::Open };
     let rows = store.scan(&all, revision).filter(|row| row.version.expiry().ends().is_some());
     rows.map(|row| row.key.clone()).collect()
-}
-
-/// The length and checksum of a version's value.
-fn content(version: &KeyVersion) -> (u32, u32) {
-    let at = match &*version.value() {
-        Value::Inline(bytes) => ValueAt::of(0, 0, bytes),
-        Value::Logged(at) => *at,
-        Value::Unsynced(_) => unreachable!("a replayed entry has a location"),
-    };
-    (at.len, at.crc)
 }
 
 fn deletion(range: &KeyRange) -> String {

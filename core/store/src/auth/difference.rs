@@ -1,0 +1,39 @@
+//! The part of [`crate::Store::difference`] that compares users and roles.
+
+use super::{Auth, Role, User};
+use crate::{Difference, StatePart};
+
+impl Auth {
+    pub(crate) fn add_difference(&self, other: &Self, difference: &mut Difference) {
+        let Self {
+            enabled,
+            has_guests,
+            users,
+            roles,
+            // Logins end with their cluster.
+            revision: _,
+            since: _,
+            // These follow from the changes of users and roles.
+            seen_by_tree: _,
+            guest: _,
+            bytes: _,
+            digest: _,
+        } = self;
+        if *enabled != other.enabled || *has_guests != other.has_guests {
+            difference.changed.push(StatePart::AuthEnabled(*enabled));
+        }
+        for (name, user) in users {
+            let part = StatePart::User(name.clone());
+            difference.compare(part, user, other.users.get(name), is_same_user);
+        }
+        for (name, role) in roles {
+            let part = StatePart::Role(name.clone());
+            difference.compare(part, role, other.roles.get(name), Role::eq);
+        }
+    }
+}
+
+fn is_same_user(ours: &User, theirs: &User) -> bool {
+    let User { password, roles, since: _, rights: _ } = ours;
+    *password == theirs.password && *roles == theirs.roles
+}
