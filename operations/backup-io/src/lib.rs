@@ -18,6 +18,7 @@ pub use buffer::ReserveMemory;
 pub use key_check::KeyCheck;
 pub use location::Location;
 pub use scratch::ScratchDisk;
+pub use secrets::set_default_variables;
 
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,8 @@
 //! Turns the errors of object stores into messages without credentials.
 
+use std::collections::BTreeMap;
 use std::error::Error as _;
+use std::sync::OnceLock;
 
 use quorate_backup::BackupError;
 
@@ -11,11 +13,21 @@ const MIN_SECRET_BYTES: usize = 8;
 const PROVIDERS: [&str; 3] = ["AWS_", "AZURE_", "GOOGLE_"];
 const SECRETS: [&str; 4] = ["_KEY", "_KEY_BASE64", "_SECRET", "_TOKEN"];
 
+static DEFAULT_VARIABLES: OnceLock<BTreeMap<String, String>> = OnceLock::new();
+
+/// Sets values for the variables that the environment of this process lacks. Only the first call
+/// has an effect.
+pub fn set_default_variables(variables: BTreeMap<String, String>) {
+    let _ = DEFAULT_VARIABLES.set(variables);
+}
+
 /// Name and value of all environment variables.
 pub(crate) fn environment() -> Vec<(String, String)> {
-    let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
-    let variables = std::env::vars_os();
-    variables.map(|(name, value)| (text(name), text(value))).collect()
+    let mut variables = DEFAULT_VARIABLES.get().cloned().unwrap_or_default();
+    for (name, value) in std::env::vars_os() {
+        variables.insert(name.to_string_lossy().into(), value.to_string_lossy().into());
+    }
+    variables.into_iter().collect()
 }
 
 /// Adds the cause, which the text of an HTTP error omits: a refused connection, for example.

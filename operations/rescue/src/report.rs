@@ -51,11 +51,7 @@ pub(crate) fn sources(
             "A rescue had begun on {name}. If it finished, its cluster's writes are not here."
         ));
     }
-    if settings.are_guessed {
-        let remark = "The server is not running, so its settings come from the ETCD_* variables. \
-            If it has peer certificates, --join or a backup, set them, or start it first.";
-        lines.push(remark.to_owned());
-    }
+    lines.extend(settings.description.clone());
     if survey.location.is_none() && options.from_revision == 0 {
         let remark = "No backup was read. If there is one, pass it with --from. If another rescue \
             or restore of this data has run and is lost, too, pass a --bump-revision above the \

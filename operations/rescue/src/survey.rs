@@ -70,8 +70,8 @@ pub trait Site {
 pub struct Settings {
     /// Its data directory, quoted for a shell.
     pub data_dir: String,
-    /// They come from the environment of a command, because the server is not running.
-    pub are_guessed: bool,
+    /// If the server is not running, a line for the plan that says where they come from.
+    pub description: Option<String>,
     /// Its peer URLs.
     pub peer_urls: Vec<String>,
     /// The peer URLs of other servers, according to its flags.

@@ -16,6 +16,7 @@ mod cluster;
 mod demo;
 mod error;
 mod flags;
+mod record;
 #[cfg(test)]
 mod reference;
 mod rules;
@@ -46,12 +47,13 @@ pub use quorate_api::{AllowList, Console, version};
 pub use quorate_member::AutoCompaction;
 pub use quorate_member::join::MAX_CLUSTER_SIZE;
 pub use quorate_node::config::{JwtKeys, LoginConfig, TokenKind};
+pub use record::{Record, host_name, parse_variables};
 pub use settings::Query;
 pub use table::{GROUPS, INERT, flags};
 pub use test_server::parse_test_server;
 pub use traces::Traces;
 pub use usage::UsageError;
-pub use values::{Config, LogFormat, LogOutput};
+pub use values::{Config, LogFormat, LogOutput, Variables};
 
 /// What the flags ask for.
 #[derive(Debug)]

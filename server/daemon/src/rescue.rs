@@ -2,7 +2,7 @@
 //! [`quorate_rescue`], which decides.
 //!
 //! A running server does the work itself, because it has the settings and the lock of its directory
-//! ([`crate::local_request`]). Otherwise the command does, with the settings in its environment.
+//! ([`crate::local_request`]). Otherwise the command does, with the settings that it has found.
 //! The sources in `--from` are always opened by the command (`given`).
 //!
 //! Neither moves the files of a running member. It records its decision in the directory, and the
@@ -22,7 +22,7 @@ use quorate_member::startup::Intent;
 use quorate_net::tls::Tls;
 use quorate_node::data_dir::{self, aside};
 use quorate_node::disk::{DirLock, FsDisk};
-use quorate_rescue::{Given, Mode, Options, Outcome, WriteError};
+use quorate_rescue::{Given, Mode, Options, Outcome, Settings, WriteError};
 use quorate_store::codec::{Read, Wire as _};
 use quorate_store::wire;
 
@@ -50,7 +50,7 @@ wire! { enum Task { 1 => Rescue(options), 2 => MoveAside(may_create), } else "ta
 
 /// Performs a task on the `--data-dir` at `root`. Returns whether it was not refused, and the text
 /// for the operator. `given` has the sources in `--from`. `read_config` is called only if no server
-/// runs.
+/// runs, and also returns a line that says where the settings come from.
 ///
 /// # Errors
 /// The text for the operator.
@@ -58,7 +58,7 @@ pub fn execute(
     root: &Path,
     task: &Task,
     given: Given<ScratchDisk>,
-    read_config: impl FnOnce() -> Result<Config, WriteError>,
+    read_config: impl FnOnce(&Options) -> Result<(Config, String), WriteError>,
 ) -> Result<(bool, String), WriteError> {
     let path = layout::files(root).map_err(|error| error.to_string())?;
     let listening = (!given.0.is_empty()).then(|| given::listen(&path, given)).transpose();
@@ -80,14 +80,14 @@ pub fn execute(
     let (is_ok, mut text) = match task {
         Task::MoveAside(may_create) => move_aside(&path, *may_create)?,
         Task::Rescue(options) => quorate_net::runtime()?.block_on(async {
-            let mut config = read_config()?;
+            let (mut config, description) = read_config(options)?;
             join::fill_defaults(&mut config).await?;
             config.member.data_dir.clone_from(&path);
             let urls = [&config.listen_client_urls[..], &config.listen_peer_urls];
             let tls = Tls::load(&config.tls, root, urls)?;
             let server = LocalServer::new(config, tls, None);
             server.set_member(MemberState::Stopped);
-            let (outcome, text) = server.rescue(options.clone()).await?;
+            let (outcome, text) = server.rescue(options.clone(), Some(description)).await?;
             Ok::<_, WriteError>((outcome.is_ok(), text))
         })?,
     };
@@ -153,7 +153,7 @@ impl LocalServer {
                 return blocking(move || move_aside(server.path(), may_create)).await;
             }
         };
-        let (outcome, text) = self.rescue(options).await?;
+        let (outcome, text) = self.rescue(options, None).await?;
         let Some(cluster) = &outcome.cluster else {
             return Ok((outcome.is_ok(), text));
         };
@@ -171,14 +171,19 @@ impl LocalServer {
     pub(crate) async fn force(self: &Arc<Self>) -> Result<(Outcome, String), WriteError> {
         let accepts_split_brain = self.config.member.force_despite_leader;
         let options = Options { applies: true, accepts_split_brain, ..Options::default() };
-        self.rescue(Options { mode: Mode::Flag, ..options }).await
+        self.rescue(Options { mode: Mode::Flag, ..options }, None).await
     }
 
-    async fn rescue(self: &Arc<Self>, options: Options) -> Result<(Outcome, String), WriteError> {
+    async fn rescue(
+        self: &Arc<Self>,
+        options: Options,
+        description: Option<String>,
+    ) -> Result<(Outcome, String), WriteError> {
         let server = self.clone();
         blocking(move || {
             let mut site = ServerSite::new(server.clone());
             let settings = site.settings(data_dir::flag_value(server.path()))?;
+            let settings = Settings { description, ..settings };
             let outcome = quorate_rescue::rescue(&mut site, &settings, &options)?;
             let text = outcome.text(&settings, &options);
             if outcome.cluster.is_some() {

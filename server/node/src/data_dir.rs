@@ -23,6 +23,8 @@ use crate::disk::{DirLock, FsDisk, LockError};
 
 /// Where Quorate's files are in a `--data-dir` that was created under the name `etcd`.
 pub const NESTED: &str = "member/quorate";
+/// The settings with which the server last started. It stays when a member's files are moved.
+pub const SETTINGS_FILE: &str = "server-settings";
 /// The subdirectory in which the files are written, until all of them are complete.
 const UNFINISHED: &str = "importing";
 const IDENTITY: &str = "identity";
@@ -137,6 +139,7 @@ fn is_auxiliary(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
     ["lost+found", "lock", "fixtures", AGREEMENT_FILE].contains(&&name[..])
         || INTENT_MARKERS.contains(&&name[..])
+        || name.starts_with(SETTINGS_FILE)
         || name.starts_with(MOVED)
         || name.starts_with(RESCUE)
 }

@@ -17,6 +17,7 @@ mod owner;
 mod rescue;
 mod restore;
 mod secret;
+mod settings;
 
 pub use arguments::{
     Import, Restore, RestoreBackup, SnapshotCommand, Subject, Util, UtilCommand, WriteOut,

@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use clap::Parser;
-use quorate_daemon::config::{self, ParsedFlags};
 use quorate_daemon::rescue::{Task, execute};
 use quorate_rescue::{Given, Mode, Options};
 
 use crate::given;
 use crate::output::{Done, print};
 use crate::owner::act_as_owner;
+use crate::settings::ServerSettings;
 
 /// Bring back a cluster that has lost its quorum or has damaged data.
 ///
@@ -21,7 +21,8 @@ use crate::owner::act_as_owner;
 /// member of a new cluster. The old files are kept. It refuses if the cluster can recover by
 /// itself.
 ///
-/// If the server is not running, its settings are read from the ETCD_* variables.
+/// If the server is not running, its settings come from the ETCD_* variables, from its last start,
+/// and from /etc/default/quorate.
 #[derive(Clone, Debug, Eq, Parser, PartialEq)]
 #[command(name = "quorate rescue", bin_name = "quorate rescue", disable_version_flag = true)]
 pub struct Rescue {
@@ -98,20 +99,13 @@ pub fn rescue(command: &Rescue) -> Done {
 }
 
 pub(crate) fn perform(data_dir: &Path, mut task: Task) -> Done {
+    let settings = ServerSettings::find(data_dir);
     let owner = act_as_owner(data_dir)?;
     let given = match &mut task {
         Task::Rescue(options) => given::open(&owner, options).map_err(|error| error.to_string())?,
         Task::MoveAside(_) => Given(Vec::new()),
     };
-    let read_config = || {
-        let read_file = |path: &Path| owner.as_root(|| std::fs::read_to_string(path));
-        match config::parse(Vec::new(), std::env::vars_os(), read_file) {
-            Ok(ParsedFlags::Run((config, _))) => Ok(config),
-            Ok(ParsedFlags::Query(_)) => unreachable!("there are no flags"),
-            Err(error) => Err(error.to_string().into()),
-        }
-    };
-    let (is_ok, text) =
-        execute(&owner.dir, &task, given, read_config).map_err(|error| error.to_string())?;
+    let result = execute(&owner.dir, &task, given, |options| settings.for_rescue(&owner, options));
+    let (is_ok, text) = result.map_err(|error| error.to_string())?;
     print(quorate_net::redact(&text)).map(|_| is_ok)
 }

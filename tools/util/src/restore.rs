@@ -17,12 +17,17 @@ use crate::arguments::RestoreBackup;
 use crate::commands::{restore_snapshot, with_new_id_if_alone};
 use crate::output::{Done, note, print};
 use crate::owner::act_as_owner;
+use crate::settings::ServerSettings;
 
 /// Executes `quorate restore`.
 ///
 /// # Errors
 /// The text for the operator. No data directory is left then.
 pub fn restore(command: &RestoreBackup) -> Done {
+    let command = &mut command.clone();
+    if let Some(data_dir) = &command.member.data_dir {
+        ServerSettings::find(data_dir.as_ref()).complete(&mut command.member);
+    }
     let Some(file) = snapshot_file(command)? else {
         if command.skip_hash_check {
             return Err("--skip-hash-check requires a snapshot file in --from".into());

@@ -41,6 +41,7 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
     if name.is_empty() {
         return invalid("--name must not be empty");
     }
+    let recorded_variables = super::record::variables(settings);
     let (heartbeat_interval, election_timeout) = timing(settings)?;
     let join_urls = parse_addresses(settings.text("join"))?;
     // This changes the defaults of the URL flags, so it must run before they are read.
@@ -146,6 +147,7 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
             "write" => Console::Write,
             _ => Console::ReadLocally,
         },
+        recorded_variables,
         restore_source: backup::read_source(settings)?,
         root_password_file: settings.optional("root-password-file"),
         etcd_wal_dir: settings.optional("wal-dir"),

@@ -1,5 +1,6 @@
 //! The checked settings of a server.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use quorate_net::{ListenUrl, tls};
@@ -7,6 +8,9 @@ use quorate_proto::inspect::Listener;
 use tracing::Level;
 
 use super::{AllowList, ClusterState, Console, InitialCluster, Join, RestoreSource, Traces};
+
+/// Values by the name of their environment variable.
+pub type Variables = BTreeMap<String, String>;
 
 /// All settings of a server.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -59,6 +63,8 @@ pub struct Config {
     pub log_outputs: Vec<LogOutput>,
     /// Where to send traces of requests; `None`: nowhere.
     pub traces: Option<Traces>,
+    /// The settings that the server writes to its [`super::Record`].
+    pub recorded_variables: Variables,
 }
 
 /// The format of log messages.

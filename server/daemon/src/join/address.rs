@@ -6,7 +6,7 @@ use quorate_net::{Url, dns};
 
 use super::probe::{self, resolve};
 use super::wait::JoinError;
-use crate::config::Config;
+use crate::config::{Config, host_name};
 
 /// Addresses that are reserved for documentation, so only a default route leads to them.
 const ANYWHERE: [IpAddr; 2] = [
@@ -20,7 +20,7 @@ pub(crate) async fn fill_defaults(config: &mut Config) -> Result<(), JoinError> 
         return Ok(());
     };
     let member = &mut config.member;
-    let host_name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let host_name = host_name();
     let urls = member.advertise_peer_urls.iter_mut().chain(&mut member.advertise_client_urls);
     let mut candidates = None;
     for url in urls {

@@ -98,6 +98,7 @@ pub(super) fn member_files(files: &Path) -> io::Result<Vec<PathBuf>> {
     paths.retain(|path| {
         data_dir::is_data_file(path)
             || has_extension(path, &["spare", "alone", "bad", "tmp"])
+            || path.ends_with(data_dir::SETTINGS_FILE)
             || names.iter().any(|name| path.ends_with(name))
     });
     Ok(paths)

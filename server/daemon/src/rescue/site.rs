@@ -64,7 +64,7 @@ impl ServerSite {
         other_urls.retain(|url| !peer_urls.contains(url));
         Ok(Settings {
             data_dir,
-            are_guessed: self.server.restarts.is_none(),
+            description: None,
             peer_urls,
             other_urls,
             cluster_size: config.join.as_ref().map(|join| join.size),

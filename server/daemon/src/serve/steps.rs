@@ -19,7 +19,7 @@ use super::error::ServeError;
 use super::ports::{Listeners, Ports};
 use super::{Server, open};
 use crate::bootstrap::{self, BootError};
-use crate::config::InitialCluster;
+use crate::config::{InitialCluster, Record};
 use crate::join::{self, WaitingServer, blocking};
 use crate::layout::Takeover;
 use crate::rescue::{LocalServer, MemberState};
@@ -141,6 +141,7 @@ impl Server<'_> {
         attempt.contents = Contents::read(dir.disk())?;
         if self.local.is_none() {
             aside::discard_leftovers(&self.config.member.data_dir);
+            Record::save(&self.config);
             let restarts = Some(self.restarts.0.clone());
             let local = LocalServer::new((*self.config).clone(), tls.clone(), restarts);
             self.requests.spawn(local.clone().serve_requests());

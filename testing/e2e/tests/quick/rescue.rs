@@ -424,7 +424,7 @@ fn a_hole_before_a_fork_is_filled_from_the_other_side() {
     flip_value(&good, 2);
     let from = first.data_dir().display().to_string();
     [&mut first, &mut second].into_iter().for_each(Member::kill);
-    let plan = follow_plan(&good, &["--from", &from, "--history=local"]);
+    let plan = follow_plan(&good, &["--from", &from, &format!("--history={}", good.name)]);
     assert!(!plan.contains("damaged after") && plan.contains("key \"forked\""), "{plan}");
     good.restart();
     good.wait_ready();

@@ -106,7 +106,7 @@ impl Site {
         let others = (0..self.hosts.len()).filter(|other| *other != index).filter(is_listed);
         Settings {
             data_dir: "DIR".to_owned(),
-            are_guessed: false,
+            description: None,
             peer_urls: vec![url(index)],
             other_urls: others.map(url).collect(),
             cluster_size: has_join.then_some(self.founders(index) as u32),
