@@ -20,6 +20,8 @@
 //!
 //! STARTUP-1: no server forms a new, empty cluster while a peer or its backup location is known to
 //!     have clients' writes, unless the operator has allowed that for this start.
+//! STARTUP-2: that permission ends with the process, and when a member runs. A file could lie below
+//!     a mount point for months, and then let an empty cluster hide the data.
 //! FORCE-1: of consecutive starts with `--force-new-cluster`, none acts after one has succeeded.
 //!     Otherwise a forgotten flag would leave the members that were added since.
 
@@ -31,14 +33,15 @@ use std::collections::BTreeSet;
 use quorate_planted::planted;
 
 pub use self::contents::{
-    Contents, FORCE_MARKER, INTENT_MARKERS, Intent, prepare_member, record_force_flag,
+    Contents, FORCE_MARKER, Intent, MOVED_MARKER, prepare_member, record_force_flag,
 };
 pub use self::obstacle::Obstacle;
 use crate::Fence;
 use crate::join::{Directory, RestorePoint};
 pub use crate::plan::{Conflict, PeerReport, Plan};
 
-/// What the server does next. Each step names the [`Event`] that ends it. `Changed` may end any.
+/// What the server does next. Each step names the [`Event`] that ends it. `Changed` and
+/// `MovedAside` may end any.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Step {
     /// Release the ports and the data directory, and take them again. Then `Locked`.
@@ -112,8 +115,13 @@ pub enum Event {
     Blocked(Obstacle),
     /// The cluster no longer accepts the directory.
     Expelled,
-    /// A rescue has fenced the files or replaced them, or the operator has moved them aside.
+    /// A rescue has fenced the files or replaced them.
     Changed,
+    /// The operator has moved the files aside, if there were any.
+    MovedAside {
+        /// The server may form an empty cluster (STARTUP-2).
+        may_create: bool,
+    },
 }
 
 /// The start-up of one process. See the [module](self).
@@ -134,6 +142,9 @@ pub struct Startup {
     /// rescue closes the ports for a moment.
     peers_with_data: BTreeSet<String>,
     backup_has_data: bool,
+    /// The operator has allowed an empty cluster, and no member has run since.
+    may_create: bool,
+    may_share_location: bool,
 }
 
 impl Startup {
@@ -149,7 +160,20 @@ impl Startup {
             pending: None,
             peers_with_data: BTreeSet::new(),
             backup_has_data: false,
+            may_create: false,
+            may_share_location: false,
         }
+    }
+
+    /// What the operator has said about the directory that was last inspected.
+    pub fn intent(&self) -> Intent {
+        self.contents.intent
+    }
+
+    /// Whether this process has formed the member's cluster with the operator's permission, so that
+    /// its backup may begin beside another cluster's.
+    pub fn may_share_location(&self) -> bool {
+        self.may_share_location
     }
 
     /// Takes the outcome of the previous step.
@@ -158,10 +182,10 @@ impl Startup {
     /// If the event does not end that step.
     pub fn step(&mut self, event: Event) -> Step {
         self.step = match (self.step.clone(), event) {
-            (_, Event::Changed) => {
-                self.obstacle = None;
-                self.is_expelled = false;
-                Step::Lock
+            (_, Event::Changed) => self.changed(),
+            (_, Event::MovedAside { may_create }) => {
+                self.may_create = may_create;
+                self.changed()
             }
             (Step::Lock, Event::Locked { needs_import: true }) => Step::Import,
             (Step::Lock, Event::Locked { .. }) | (Step::Import, Event::Done) => Step::Inspect,
@@ -178,7 +202,8 @@ impl Startup {
             }
             (Step::Ask(plan, _), Event::Asked(reports)) => self.asked(plan, &reports),
             (Step::ReadBackup { .. }, Event::ReadBackup(has_data)) => self.read_backup(has_data),
-            (Step::Form(..), Event::Done) => {
+            (Step::Form(plan, restore), Event::Done) => {
+                self.may_share_location = self.may_create && !plan.joining && restore.is_none();
                 self.obstacle = None;
                 self.is_expelled = false;
                 Step::Run
@@ -194,11 +219,24 @@ impl Startup {
             (Step::Run, Event::Expelled) => Step::Exit(Exit::Expelled),
             (step, event) => panic!("{event:?} does not end {step:?}"),
         };
+        if self.step == Step::Run {
+            self.may_create = false;
+        }
         self.step.clone()
+    }
+
+    fn changed(&mut self) -> Step {
+        self.obstacle = None;
+        self.is_expelled = false;
+        self.may_share_location = false;
+        Step::Lock
     }
 
     fn inspected(&mut self, contents: Contents) -> Step {
         self.contents = contents;
+        if self.may_create {
+            self.contents.intent = Intent::NewCluster;
+        }
         let mut has_acted = self.contents.was_forced;
         if planted!(ForcesAtEveryStart) {
             has_acted = false;
@@ -265,6 +303,7 @@ impl Startup {
         let next = match plan.clone().reconcile(reports) {
             // It is a member that has never started, and gets the data from its cluster.
             Ok(plan) if reports.iter().any(|report| report.awaits(&plan)) => {
+                self.may_create = false;
                 return Step::Form(plan, None);
             }
             Ok(plan) => Step::Form(plan, None),

@@ -20,6 +20,9 @@ pub struct WriterConfig {
     pub retention: Option<Duration>,
     /// Whether the location is a directory, which the members may not share.
     pub is_directory: bool,
+    /// This process has formed the cluster with the operator's permission, although the location
+    /// may have the backup of another one.
+    pub may_share_location: bool,
     /// Pause between two uploads of the log, and before a retry.
     pub upload_interval: Duration,
     /// Maximum time between two heartbeats, if the store responds at once.
@@ -53,6 +56,7 @@ impl Default for WriterConfig {
             copy_interval: Duration::MAX,
             retention: None,
             is_directory: false,
+            may_share_location: false,
             upload_interval: Duration::from_secs(1),
             heartbeat_interval: HEARTBEAT_INTERVAL,
             follower_interval: Duration::from_millis(100),

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_backup_io::ScratchDisk;
-use quorate_member::startup::Intent;
+use quorate_member::startup::{Event, Intent};
 use quorate_net::tls::Tls;
 use quorate_node::data_dir::{self, aside};
 use quorate_node::disk::{DirLock, FsDisk};
@@ -37,12 +37,18 @@ use crate::local_request::{RESCUE, Response};
 const RESTART_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_RESTART_CHECKS: usize = 1_200;
 
+const ONLY_JOINS: &str = "A server whose files were moved only joins an existing cluster. Without \
+    --join, it waits or exits until you add it with `quoratectl member add`, and restart it with \
+    the new settings.";
+const MAY_CREATE: &str =
+    "The server may now create an empty cluster, unless it is restarted first.";
+
 /// What a command asks for.
 #[derive(Clone, Debug)]
 pub enum Task {
     /// Plan a rescue, and perhaps carry it out.
     Rescue(Options),
-    /// Move the member's files aside. With `true`, the server may then create a cluster.
+    /// Move the member's files aside. With `true`, a running server may then create a cluster.
     MoveAside(bool),
 }
 
@@ -78,7 +84,7 @@ pub fn execute(
     let finish = || if is_plan { Ok(()) } else { aside::finish_interrupted(&path) };
     finish()?;
     let (is_ok, mut text) = match task {
-        Task::MoveAside(may_create) => move_aside(&path, *may_create)?,
+        Task::MoveAside(_) => (true, move_aside(&path)?),
         Task::Rescue(options) => quorate_net::runtime()?.block_on(async {
             let (mut config, description) = read_config(options)?;
             join::fill_defaults(&mut config).await?;
@@ -92,33 +98,33 @@ pub fn execute(
         })?,
     };
     finish()?;
-    if is_ok && !is_plan {
-        text += "\nThe server is not running: start it.";
-    }
+    text += &match task {
+        Task::MoveAside(true) => {
+            "\nThe server is not running, and only a running server accepts --new-cluster. Start \
+             it. If it then waits, repeat this command."
+                .to_owned()
+        }
+        Task::MoveAside(false) => {
+            format!("\n{ONLY_JOINS}\nIt is not running: start it, or restore into its directory.")
+        }
+        Task::Rescue(_) if is_ok && !is_plan => "\nThe server is not running: start it.".to_owned(),
+        Task::Rescue(_) => String::new(),
+    };
     Ok((is_ok, text))
 }
 
-fn move_aside(path: &Path, may_create: bool) -> Result<(bool, String), WriteError> {
-    if may_create || aside::has_member_files(path)? {
-        let intent = if may_create { Intent::NewCluster } else { Intent::MovedAside };
-        intent.save(&FsDisk::open(path)?)?;
+fn move_aside(path: &Path) -> Result<String, WriteError> {
+    if aside::has_member_files(path)? {
+        Intent::MovedAside.save(&FsDisk::open(path)?)?;
     }
     let Some(moved) = aside::begin_move(path)? else {
-        let remark = if may_create { " The server may now create an empty cluster." } else { "" };
-        let text = format!("{} has no member, so nothing was moved.{remark}", path.display());
-        return Ok((true, text));
+        return Ok(format!("{} has no member, so nothing was moved.", path.display()));
     };
-    let mut text = format!(
+    Ok(format!(
         "Moved the member's files to {}. `quorate rescue` still reads them there. Keep them until \
          you know that the cluster has all their data.",
         moved.display()
-    );
-    if !may_create {
-        text += "\nThe server now only joins an existing cluster. Without --join, it waits or \
-                 exits until you add it with `quoratectl member add`, and restart it with the new \
-                 settings.";
-    }
-    Ok((true, text))
+    ))
 }
 
 impl LocalServer {
@@ -127,11 +133,14 @@ impl LocalServer {
         loop {
             let request = RESCUE.receive(self.path()).await;
             let task = Task::decode(&mut Read::new(request.content.clone().into()));
-            let is_move = matches!(task, Ok(Task::MoveAside(_)));
+            let event = match task {
+                Ok(Task::MoveAside(may_create)) => Some(Event::MovedAside { may_create }),
+                Ok(Task::Rescue(_)) | Err(_) => None,
+            };
             let mut has_moved = false;
             let work = async {
                 let result = async { self.perform(task?).await }.await;
-                has_moved = is_move && result.is_ok();
+                has_moved = event.is_some() && result.is_ok();
                 match result {
                     Ok((true, text)) => Response::Done(text),
                     Ok((false, text)) => Response::Refused(text),
@@ -141,6 +150,7 @@ impl LocalServer {
             RESCUE.serve(self.path(), request, work).await;
             // After the response, because the server may exit without a member.
             if has_moved {
+                *local::lock(&self.last_move) = event;
                 self.restart();
             }
         }
@@ -150,7 +160,9 @@ impl LocalServer {
         let options = match (task, self.clone()) {
             (Task::Rescue(options), _) => options,
             (Task::MoveAside(may_create), server) => {
-                return blocking(move || move_aside(server.path(), may_create)).await;
+                let text = blocking(move || move_aside(server.path())).await?;
+                let next = if may_create { MAY_CREATE } else { ONLY_JOINS };
+                return Ok((true, format!("{text}\n{next}")));
             }
         };
         let (outcome, text) = self.rescue(options, None).await?;

@@ -139,6 +139,10 @@ async fn serve<'a>(
     let mut startup =
         Startup::new(server.config.join.is_some(), server.config.member.force_new_cluster);
     while let Some(event) = server.run_once(&mut startup).await? {
+        let event = match event {
+            Event::Changed => server.local().take_move().unwrap_or(Event::Changed),
+            event => event,
+        };
         if let Step::Exit(exit) = startup.step(event) {
             return Err(server.exit_error(exit));
         }
@@ -160,6 +164,7 @@ impl Server<'_> {
             if step == Step::Run {
                 break None;
             }
+            attempt.intent = startup.intent();
             match self.perform(step, &mut attempt).await? {
                 None => return Ok(None),
                 Some(Event::Changed) => break Some(Event::Changed),
@@ -171,6 +176,9 @@ impl Server<'_> {
         self.local().set_member(MemberState::Changing);
         if end.is_some() {
             return Ok(end);
+        }
+        if let Some(backup) = &mut Arc::make_mut(&mut self.config).member.backup {
+            backup.may_share_location = startup.may_share_location();
         }
         let end = self.start_member(attempt).await;
         self.local().set_member(MemberState::Changing);

@@ -129,6 +129,8 @@ impl Config {
 pub struct BackupConfig {
     /// Where to write them.
     pub location: Location,
+    /// As [`quorate_backup::WriterConfig::may_share_location`]. No flag sets it.
+    pub may_share_location: bool,
     /// Time between full copies; at least 1 s.
     pub interval: Duration,
     /// How far back a restore must be possible. `None`: nothing expires.

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use quorate_log::DiskError;
 use quorate_member::Advice;
 use quorate_member::join::AGREEMENT_FILE;
-use quorate_member::startup::INTENT_MARKERS;
+use quorate_member::startup::MOVED_MARKER;
 use quorate_proto::shell;
 
 use crate::disk::{DirLock, FsDisk, LockError};
@@ -137,8 +137,7 @@ pub(crate) fn is_of_etcd(path: &Path) -> bool {
 /// Whether an entry of a data directory is not part of its member.
 fn is_auxiliary(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
-    ["lost+found", "lock", "fixtures", AGREEMENT_FILE].contains(&&name[..])
-        || INTENT_MARKERS.contains(&&name[..])
+    ["lost+found", "lock", "fixtures", AGREEMENT_FILE, MOVED_MARKER].contains(&&name[..])
         || name.starts_with(SETTINGS_FILE)
         || name.starts_with(MOVED)
         || name.starts_with(RESCUE)

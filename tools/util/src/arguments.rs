@@ -53,7 +53,7 @@ pub enum UtilCommand {
     /// without its member, and then only joins an existing cluster. Unless it uses --join, remove
     /// the member and add it again.
     MoveAside {
-        /// Also let the server create a new, empty cluster.
+        /// Also let the running server create a new, empty cluster. A restart ends this permission.
         #[arg(long)]
         new_cluster: bool,
         /// The server's --data-dir.

@@ -11,10 +11,8 @@ use crate::open::has_no_state;
 
 /// An empty file that exists if the directory's member last started with `--force-new-cluster`.
 pub const FORCE_MARKER: &str = "forced";
-const MOVED_MARKER: &str = "moved-aside";
-const NEW_CLUSTER_MARKER: &str = "new-cluster";
-/// The empty files that record an [`Intent`]. They stay when a member's files are moved aside.
-pub const INTENT_MARKERS: [&str; 2] = [MOVED_MARKER, NEW_CLUSTER_MARKER];
+/// An empty file that records [`Intent::MovedAside`]. It stays when a member's files are moved.
+pub const MOVED_MARKER: &str = "moved-aside";
 
 /// What the operator has said about a directory without a member. It lasts until one starts.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -24,7 +22,8 @@ pub enum Intent {
     None,
     /// Its member was moved aside. It may join a cluster, but a new one would hide that data.
     MovedAside,
-    /// It may form an empty cluster, even if there is data elsewhere (STARTUP-1).
+    /// It may form an empty cluster, even if there is data elsewhere (STARTUP-1). No file
+    /// records this (STARTUP-2).
     NewCluster,
 }
 
@@ -36,7 +35,7 @@ pub struct Contents {
     /// It has a state, or a corrupt identity.
     pub has_member: bool,
     /// See [`Intent`].
-    pub intent: Intent,
+    pub(super) intent: Intent,
     pub(super) is_outdated: bool,
     pub(super) was_forced: bool,
     identity: Option<Identity>,
@@ -46,20 +45,16 @@ pub struct Contents {
 }
 
 impl Intent {
-    /// Records it durably.
+    /// Records it durably. The next process reads [`Self::NewCluster`] as [`Self::MovedAside`].
     ///
     /// # Errors
     /// Those of the disk.
     pub fn save(self, disk: &impl Disk) -> Result<(), LogError> {
-        set_marker(disk, NEW_CLUSTER_MARKER, self == Self::NewCluster)?;
-        set_marker(disk, MOVED_MARKER, self == Self::MovedAside)
+        set_marker(disk, MOVED_MARKER, self != Self::None)
     }
 
     fn load(disk: &impl Disk) -> Result<Self, LogError> {
-        if file_exists(disk, MOVED_MARKER)? {
-            return Ok(Self::MovedAside);
-        }
-        Ok(if file_exists(disk, NEW_CLUSTER_MARKER)? { Self::NewCluster } else { Self::None })
+        Ok(if file_exists(disk, MOVED_MARKER)? { Self::MovedAside } else { Self::None })
     }
 }
 

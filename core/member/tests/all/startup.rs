@@ -134,29 +134,51 @@ fn a_wiped_member_waits_if_its_cluster_has_data_and_exits_otherwise() {
     assert_eq!(startup.step(Event::ReadBackup(Some(false))), Step::Exit(Exit::Conflict(conflict)));
 }
 
-/// STARTUP-1
+/// A server that waits for a peer with data, and then gets the operator's permission.
+fn allowed_server(disk: &MemoryDisk) -> Startup {
+    let mut startup = empty_server(disk);
+    assert_eq!(startup.step(report(true)), wait_for_peer(None));
+    assert_eq!(startup.step(Event::MovedAside { may_create: true }), Step::Lock);
+    ask_peers(&mut startup, disk);
+    startup
+}
+
+/// STARTUP-1, STARTUP-2
 #[test]
 fn the_override_lasts_until_a_member_runs() {
     let disk = MemoryDisk::default();
-    let mut startup = empty_server(&disk);
-    assert_eq!(startup.step(report(true)), wait_for_peer(None));
-    Intent::NewCluster.save(&disk).unwrap();
-    assert_eq!(startup.step(Event::Changed), Step::Lock);
-    ask_peers(&mut startup, &disk);
+    let mut startup = allowed_server(&disk);
     assert_eq!(startup.step(report(true)), form());
+    assert_eq!(startup.step(Event::Done), Step::Run);
+    assert!(startup.may_share_location());
 
-    // The process has crashed before it could create the member.
-    assert_eq!(empty_server(&disk).step(report(true)), form());
-    prepare_member(&disk, false).unwrap();
-    assert_eq!(empty_server(&disk).step(report(true)), wait_for_peer(None));
+    assert_eq!(startup.step(Event::Changed), Step::Lock);
+    assert!(!startup.may_share_location());
+    ask_peers(&mut startup, &disk);
+    assert_eq!(startup.step(report(true)), wait_for_peer(None));
+}
+
+/// STARTUP-2
+#[test]
+fn the_override_does_not_outlast_its_process() {
+    let disk = MemoryDisk::default();
+    Intent::NewCluster.save(&disk).unwrap();
+    let step = empty_server(&disk).step(silence());
+    assert_eq!(step, Step::Ask(plan(), Some(Obstacle::MovedAside)));
+}
+
+#[test]
+fn a_member_that_joins_despite_the_override_shares_no_backup_location() {
+    let mut startup = allowed_server(&MemoryDisk::default());
+    startup.step(report_of_cluster(true, false));
+    assert_eq!(startup.step(Event::Done), Step::Run);
+    assert!(!startup.may_share_location());
 }
 
 /// BOOT-2
 #[test]
 fn the_override_does_not_bring_back_a_member_that_has_started_before() {
-    let disk = MemoryDisk::default();
-    Intent::NewCluster.save(&disk).unwrap();
-    let step = empty_server(&disk).step(report_of_cluster(true, true));
+    let step = allowed_server(&MemoryDisk::default()).step(report_of_cluster(true, true));
     assert!(matches!(step, Step::Exit(Exit::Conflict(Conflict::Bootstrapped { .. }))), "{step:?}");
 }
 

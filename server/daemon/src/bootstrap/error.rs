@@ -19,8 +19,8 @@ pub enum BootError {
         "the data in {directory} was created for another cluster, whose only member is {member}, \
          but --initial-cluster is {setting}. The server was probably started before it was \
          configured, and holds no keys. To create the new cluster, run `quorate util move-aside \
-         --new-cluster --data-dir={directory}` and restart the server. To keep the old cluster, \
-         fix --initial-cluster"
+         --new-cluster --data-dir={directory}`, restart the server, and run that command again. To \
+         keep the old cluster, fix --initial-cluster"
     )]
     OtherData {
         /// The data directory.
@@ -34,7 +34,7 @@ pub enum BootError {
     #[error(
         "the data in {0} was created for a single-member cluster, without --join. The server was \
          probably started before it was configured, and holds no keys. Run `quorate util \
-         move-aside --new-cluster --data-dir={0}` and restart the server"
+         move-aside --new-cluster --data-dir={0}`, restart the server, and run that command again"
     )]
     Unconfigured(String),
     /// The other members run etcd.

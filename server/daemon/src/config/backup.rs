@@ -67,6 +67,7 @@ pub(super) fn read(settings: &mut Settings) -> Result<Option<BackupConfig>, Sett
     let key_file = settings.optional("backup-key-file").map(KeyFile::new);
     Ok(Some(BackupConfig {
         location: Location { url, key_file },
+        may_share_location: false,
         interval,
         retention: (!retention.is_zero()).then_some(retention),
     }))

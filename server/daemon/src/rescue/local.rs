@@ -9,6 +9,7 @@ use quorate_api::Survivor;
 use quorate_log::DiskError;
 use quorate_member::Fence;
 use quorate_member::join::Standing;
+use quorate_member::startup::Event;
 use quorate_net::tls::Tls;
 use quorate_node::data_dir::aside;
 use quorate_node::disk::FsDisk;
@@ -36,6 +37,8 @@ pub(crate) struct LocalServer {
     pub(super) runtime: Handle,
     process: u64,
     member: Mutex<MemberState>,
+    /// The last `quorate util move-aside`, until the start-up has taken it.
+    pub(super) last_move: Mutex<Option<Event>>,
     /// Held while the fence is compared and replaced.
     pub(super) fencing: Mutex<()>,
     /// Makes the server restart its member. `None` in the process of a command.
@@ -53,7 +56,13 @@ impl LocalServer {
         let process = u64::from_le_bytes(random());
         let member = Mutex::new(MemberState::Changing);
         let fencing = Mutex::new(());
-        Arc::new(Self { config, tls, runtime, process, member, fencing, restarts })
+        let last_move = Mutex::new(None);
+        Arc::new(Self { config, tls, runtime, process, member, last_move, fencing, restarts })
+    }
+
+    /// Returns [`Event::MovedAside`] once after each such command.
+    pub(crate) fn take_move(&self) -> Option<Event> {
+        lock(&self.last_move).take()
     }
 
     pub(crate) fn set_member(&self, state: MemberState) {

@@ -8,7 +8,7 @@ use quorate_backup::{BackupError, Request};
 use quorate_backup_io::Location;
 use quorate_log::{Files, Identity};
 use quorate_member::join::{Directory, RestorePoint};
-use quorate_member::startup::{Contents, Event, Exit, FORCE_MARKER, Obstacle, Plan, Step};
+use quorate_member::startup::{Contents, Event, Exit, FORCE_MARKER, Intent, Obstacle, Plan, Step};
 use quorate_net::tls::Tls;
 use quorate_node::data_dir::{advise, aside};
 use quorate_node::{MemberDir, OpenError, peer};
@@ -40,7 +40,7 @@ pub(super) struct Attempt {
     /// These are set by [`Step::Inspect`].
     pub(super) dir: Option<MemberDir>,
     pub(super) tls: Arc<Tls>,
-    contents: Contents,
+    pub(super) intent: Intent,
 }
 
 impl Attempt {
@@ -70,7 +70,7 @@ impl Server<'_> {
             takeover,
             dir: None,
             tls,
-            contents: Contents::default(),
+            intent: Intent::None,
         })
     }
 
@@ -138,7 +138,7 @@ impl Server<'_> {
 
     fn inspect(&mut self, attempt: &mut Attempt) -> Result<Contents, ServeError> {
         let (dir, tls) = open(&self.config, &self.data_dir)?;
-        attempt.contents = Contents::read(dir.disk())?;
+        let contents = Contents::read(dir.disk())?;
         if self.local.is_none() {
             aside::discard_leftovers(&self.config.member.data_dir);
             Record::save(&self.config);
@@ -146,11 +146,11 @@ impl Server<'_> {
             let local = LocalServer::new((*self.config).clone(), tls.clone(), restarts);
             self.requests.spawn(local.clone().serve_requests());
             self.local = Some(local);
-            self.warn_of_ignored_force(&attempt.contents);
+            self.warn_of_ignored_force(&contents);
         }
         attempt.dir = Some(dir);
         attempt.tls = tls;
-        Ok(attempt.contents.clone())
+        Ok(contents)
     }
 
     fn warn_of_ignored_force(&self, contents: &Contents) {
@@ -229,8 +229,7 @@ impl Server<'_> {
         {
             return Ok(server.clone());
         }
-        let intent = attempt.contents.intent;
-        let mut server = WaitingServer::new(&self.config, directory, intent, obstacle);
+        let mut server = WaitingServer::new(&self.config, directory, attempt.intent, obstacle);
         if matches!(server.obstacle, Some(Obstacle::Fork(_))) {
             server.fork = self.last_write;
         }

@@ -56,6 +56,7 @@ impl BackupThread {
                 copy_interval: config.interval,
                 retention: config.retention,
                 is_directory: config.location.is_directory(),
+                may_share_location: config.may_share_location,
                 follower_interval: backups.base.process.config().heartbeat_interval,
                 ..WriterConfig::default()
             },

@@ -2,7 +2,6 @@
 
 use std::fs;
 
-use quorate_programs::workspace::walk;
 use quorate_testkit::cluster;
 
 use crate::join::{wait_for_backup, wait_for_reason, wipe};
@@ -44,13 +43,10 @@ fn an_empty_server_beside_a_backup_with_data_waits_and_the_override_works_once()
     member.wait_ready();
     assert_eq!(member.get("key"), None);
 
-    // The member is lost again. Only the marker of the override would be left, if it still existed.
-    member.kill();
-    for file in walk(&member.data_dir()).unwrap() {
-        if !file.ends_with("new-cluster") {
-            fs::remove_file(file).unwrap();
-        }
-    }
+    // The member is lost again, and a stopped server accepts no override (STARTUP-2).
+    wipe(&mut member);
+    fs::create_dir_all(member.data_dir()).unwrap();
+    move_aside(&member, &["--new-cluster"]);
     member.restart();
     wait_for_reason(&member, reason);
 }

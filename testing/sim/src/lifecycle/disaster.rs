@@ -359,6 +359,7 @@ impl Site {
                     _ => Intent::NewCluster,
                 };
                 intent.save(&host.node.disk).expect("an intact disk");
+                host.gets_permission = intent == Intent::NewCluster;
             }
             Damage::RolledBack => self.hosts[index].node.disk = copy,
             Damage::Random => (0..1 + self.rng.below(3)).for_each(|_| self.damage_any_file(&disk)),

@@ -7,7 +7,7 @@ use quorate_member::handshake::{
     Announcement, Dial, Handshake, Hello, MemberView, PeerUrls, RescueProof,
 };
 use quorate_member::join::{Application, Joiner, Probe, ServerStatus};
-use quorate_member::startup::{Obstacle, Plan, Startup};
+use quorate_member::startup::{Intent, Obstacle, Plan, Startup};
 use quorate_store::{Outcome, ReplicatedState};
 
 use crate::disk::SimDisk;
@@ -62,6 +62,8 @@ pub(super) struct Host {
     pub(super) obstacle: Option<Obstacle>,
     /// The directories that it has moved aside.
     pub(super) moved: Vec<SimDisk>,
+    /// The operator runs `move-aside --new-cluster` right after its next start.
+    pub(super) gets_permission: bool,
     /// It has `--force-new-cluster`; the value is `--force-new-cluster-despite-leader`.
     pub(super) force: Option<bool>,
     /// It was fenced, and restarts its member at this time.
@@ -214,6 +216,11 @@ impl Host {
     pub(super) fn move_aside(&mut self, disk: SimDisk) {
         let old = std::mem::replace(&mut self.node.disk, disk);
         self.moved.extend(old.list().is_ok_and(|names| !names.is_empty()).then_some(old));
+    }
+
+    /// Whether the operator has allowed its process to form an empty cluster.
+    pub(super) fn may_create(&self) -> bool {
+        self.startup.as_ref().is_some_and(|startup| startup.intent() == Intent::NewCluster)
     }
 
     /// Whether it runs or will start.

@@ -5,7 +5,7 @@ use quorate_member::join::{
     self, Agreement, Application, Backup, BackupPolicy, Directory, JoinSettings, JoinStep, Joiner,
     Probe, RestorePoint, ServerStatus, Verdict,
 };
-use quorate_member::startup::{Contents, Event, Intent, Obstacle, Plan};
+use quorate_member::startup::{Event, Obstacle, Plan};
 use quorate_member::{Monotonic, has_no_state, write_genesis};
 
 use super::host::{Endpoint, Exchange, Fate, NEVER, Response, Server, StatusRequest, url};
@@ -84,10 +84,9 @@ impl Site {
         } else {
             (0..SEATS).map(|seat| format!("seat{seat}:2380")).collect()
         };
-        let contents = Contents::read(&self.hosts[index].node.disk).expect("it has power");
         let settings = JoinSettings {
             size: self.founders(index) as u32,
-            may_start_empty: contents.intent == Intent::NewCluster,
+            may_start_empty: self.hosts[index].may_create(),
             backup: match (&deployment.backup, deployment.may_restore) {
                 (None, _) => BackupPolicy::Unused,
                 (Some(_), false) => BackupPolicy::Wait,

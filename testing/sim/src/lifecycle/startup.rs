@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorate_log::Identity;
 use quorate_member::handshake::{Announcement, Handshake};
 use quorate_member::startup::{
-    Contents, Event, Intent, Obstacle, PeerReport, Plan, Startup, Step, prepare_member,
+    Contents, Event, Obstacle, PeerReport, Plan, Startup, Step, prepare_member,
 };
 use quorate_member::{RescuedDirectory, has_no_state};
 use quorate_store::MemberInfo;
@@ -23,6 +23,9 @@ impl Site {
     pub(super) fn start(&mut self, index: usize) {
         let host = &mut self.hosts[index];
         host.startup = Some(Startup::new(host.server.is_some(), host.force.is_some()));
+        if std::mem::take(&mut host.gets_permission) {
+            return self.notify(index, Event::MovedAside { may_create: true });
+        }
         self.perform_steps(index, Step::Lock);
     }
 
@@ -199,8 +202,7 @@ impl Site {
     /// Creates the identity of a member without `--join`. Its start writes the first state.
     fn form(&mut self, index: usize, plan: &Plan) -> Event {
         let disk = self.hosts[index].node.disk.clone();
-        let is_allowed =
-            Contents::read(&disk).expect("an intact disk").intent == Intent::NewCluster;
+        let is_allowed = self.hosts[index].may_create();
         let is_awaited = |other: &Host| {
             let members = other.node.member.as_ref().map(|member| member.state_machine.members());
             members.into_iter().flatten().any(|one| one.id == plan.member_id && !one.has_started())

@@ -342,7 +342,7 @@ fn a_member_first_started_without_its_cluster_flags_does_not_serve_alone() {
         for line in [three(1), three(9), joining(9)] {
             let refused = restart(&line, &[]).await.expect_err(&line);
             let advice = format!(
-                "run `quorate util move-aside --new-cluster --data-dir={data}` and restart the server"
+                "run `quorate util move-aside --new-cluster --data-dir={data}`, restart the server"
             );
             assert!(refused.contains(&advice), "{refused}");
             assert!(refused.contains("m1=http://127.0.0.1:1, but"), "{refused}");
