@@ -165,6 +165,9 @@ pub fn create<T, E: From<CreateError> + From<LayoutError>>(
     write: impl FnOnce(&Path) -> Result<T, E>,
 ) -> Result<T, E> {
     let (files, contents) = in_dir("use", root, || paths::inspect(root, is_called_as_etcd()))?;
+    if contents.is_ours() {
+        return Err(CreateError::HasMember(root.to_owned()).into());
+    }
     if contents.data != Data::Absent || contents.has_etcd_log || contents.has_etcd_database {
         return Err(CreateError::Exists(root.to_owned()).into());
     }

@@ -61,12 +61,19 @@ pub enum CreateError {
         /// The system's error.
         error: io::Error,
     },
-    /// The directory already contains files.
+    /// The directory has a member. `mv` would fail for a mount point.
     #[error(
-        "data-dir {:?} exists and is not empty: choose another directory, or move this one aside \
-         with `mv {path} {path}.old`",
+        "data-dir {:?} exists and is not empty: choose another directory, or stop its server and \
+         run `quorate util move-aside --data-dir={}`, which keeps the old files",
         .0.display().to_string(),
-        path = shell_word(.0)
+        flag_value(.0)
+    )]
+    HasMember(PathBuf),
+    /// The directory has other files, such as etcd's.
+    #[error(
+        "data-dir {:?} exists and is not empty: choose another directory, or move the files in it \
+         elsewhere",
+        .0.display().to_string()
     )]
     Exists(PathBuf),
     /// Another process has locked it.
@@ -153,13 +160,17 @@ pub fn check_unused(path: &Path) -> Result<(), CreateError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         other => other.map_err(failed(path))?,
     };
+    let mut result = Ok(());
     for entry in entries {
         let name = entry.map_err(failed(path))?.file_name();
+        if is_data_file(name.as_ref()) {
+            return Err(CreateError::HasMember(path.to_owned()));
+        }
         if name != UNFINISHED && !is_auxiliary(&name) {
-            return Err(CreateError::Exists(path.to_owned()));
+            result = Err(CreateError::Exists(path.to_owned()));
         }
     }
-    Ok(())
+    result
 }
 
 /// Creates the data directory `path`, with its parents. `write` writes the files into the directory
@@ -249,7 +260,7 @@ mod tests {
         create_with(&path, Ok(())).unwrap();
         check(&path).unwrap();
         let error = create_with(&path, Ok(())).unwrap_err();
-        assert!(matches!(error, CreateError::Exists(_)), "{error}");
+        assert!(matches!(error, CreateError::HasMember(_)), "{error}");
     }
 
     #[test]

@@ -298,7 +298,7 @@ impl RestoreBackup {
 pub struct Restore {
     /// The data directory to create (default: NAME.etcd).
     ///
-    /// If the directory exists, it must be empty.
+    /// If the directory exists, it must be empty, as after `quorate util move-aside`.
     #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", hide_env_values = true)]
     pub data_dir: Option<String>,
     /// The new member's name.

@@ -55,6 +55,21 @@ async fn no_member_starts_in_an_unfinished_import() {
 }
 
 #[test]
+fn a_directory_with_a_member_is_accepted_after_the_advised_command() {
+    let directory = tempfile::tempdir().unwrap();
+    let data_dir = directory.path();
+    import_sample(data_dir, &[]).unwrap();
+    std::fs::write(data_dir.join(data_dir::SETTINGS_FILE), "").unwrap();
+    let error = import_sample(data_dir, &[]).unwrap_err();
+    let advice = error.split('`').nth(1).unwrap().split(' ').skip(1);
+    execute(&Util::try_parse_from(advice).unwrap().command, Util::command).unwrap();
+    import_sample(data_dir, &[]).unwrap();
+    let moved = data_dir::aside::moved(data_dir);
+    assert!(data_dir.join(&moved[0]).join("identity").exists());
+    assert!(data_dir.join(data_dir::SETTINGS_FILE).exists());
+}
+
+#[test]
 fn an_export_changes_nothing_in_the_data_directory() {
     let parent = tempfile::tempdir().unwrap();
     let data_dir = parent.path().join("data");
