@@ -9,10 +9,10 @@
 //!     done.
 //! ROOT-2: only `quorate util reset-root-password` changes an existing user, and authentication
 //!     that was disabled stays disabled.
+//! ROOT-3: an unusable file stops only a member that would have to create the user.
 
 use std::convert::Infallible;
 use std::error::Error;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -27,49 +27,44 @@ use crate::local_request::{RESET_ROOT_PASSWORD, Response};
 const MAX_BYTES: usize = 72;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The password for a new user root.
-pub(crate) struct RootPassword(String);
+/// The password for a new user root, or why there is none.
+pub(crate) struct RootPassword(Result<String, RootPasswordError>);
 
 /// Why the file with the password cannot be used.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum RootPasswordError {
     /// It cannot be read, or is not UTF-8.
     #[error("cannot read --root-password-file {0}: {1}")]
-    Read(PathBuf, #[source] io::Error),
+    Read(PathBuf, String),
     /// It is empty, too long, or has several lines.
     #[error("--root-password-file {0} must contain a single line of 1 to {MAX_BYTES} bytes")]
     Invalid(PathBuf),
 }
 
 impl RootPassword {
-    /// Reads the only line of a file.
-    pub(crate) fn read(path: &Path) -> Result<Self, RootPasswordError> {
-        let text = std::fs::read_to_string(path);
-        let text = text.map_err(|error| RootPasswordError::Read(path.into(), error))?;
-        let line = text.trim_end_matches(['\r', '\n']);
-        if (1..=MAX_BYTES).contains(&line.len()) && !line.contains('\n') {
-            Ok(Self(line.to_owned()))
-        } else {
-            Err(RootPasswordError::Invalid(path.into()))
-        }
+    /// Reads the file now, because it may be a pipe. An error matters only later (ROOT-3).
+    pub(crate) fn read(path: &Path) -> Self {
+        Self(read_line(path))
+    }
+
+    pub(crate) fn text(&self) -> Result<&str, RootPasswordError> {
+        self.0.as_deref().map_err(Clone::clone)
     }
 
     /// Returns once this member may serve clients (ROOT-1). Needs a quorum only if its state has no
     /// users yet.
-    pub(crate) async fn establish(&self, node: &Node) {
+    pub(crate) async fn establish(&self, node: &Node) -> Result<(), RootPasswordError> {
         let mut logged = None;
         // This is a local read, so a member that already has users does not wait for a quorum.
         while next_step(node).await.is_some() {
             let error = match self.advance(node).await {
-                // Another member was faster.
-                Ok(
-                    Ok(())
-                    | Err(Refusal::Auth(AuthRefusal::RoleExists(_) | AuthRefusal::UserExists(_))),
-                ) => {
-                    continue;
-                }
-                Ok(Err(refusal)) => refusal.to_string(),
-                Err(unavailable) => unavailable.to_string(),
+                // Another member may have been faster.
+                Ok(())
+                | Err(StepError::Refused(Refusal::Auth(
+                    AuthRefusal::RoleExists(_) | AuthRefusal::UserExists(_),
+                ))) => continue,
+                Err(StepError::Password(error)) => return Err(error),
+                Err(error) => error.to_string(),
             };
             if logged.as_ref() != Some(&error) {
                 tracing::warn!(error, "cannot create root user yet; not serving clients");
@@ -77,11 +72,16 @@ impl RootPassword {
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
+        Ok(())
     }
 
     /// Logs a warning if root has another password. Waits for a leader, because this member may
     /// have missed a change.
     pub(crate) async fn warn_if_different(&self, node: &Node) {
+        let password = match self.text() {
+            Ok(password) => password,
+            Err(error) => return tracing::warn!(%error, "continuing with the existing users"),
+        };
         while node.cluster().status().leader.is_none() || node.reader().read_index().await.is_err()
         {
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -91,7 +91,7 @@ impl RootPassword {
             return;
         };
         let compared = &node.metrics().passwords_compared;
-        if let Ok(false) = passwords.verify(ROOT, Some(hash), &self.0, compared).await {
+        if let Ok(false) = passwords.verify(ROOT, Some(hash), password, compared).await {
             tracing::warn!(
                 "--root-password-file does not match the root password. Fix the file, or run \
                  `quorate util reset-root-password` on this member"
@@ -100,10 +100,10 @@ impl RootPassword {
     }
 
     /// Proposes the next command, if there is one.
-    async fn advance(&self, node: &Node) -> Result<Result<(), Refusal>, Unavailable> {
+    async fn advance(&self, node: &Node) -> Result<(), StepError> {
         // A new member of an old cluster has no users only because it is behind.
         node.reader().read_index().await?;
-        let Some(mut change) = next_step(node).await else { return Ok(Ok(())) };
+        let Some(mut change) = next_step(node).await else { return Ok(()) };
         assert!(
             matches!(
                 change,
@@ -115,7 +115,7 @@ impl RootPassword {
             "ROOT-2: only a reset changes an existing user"
         );
         if let Change::AddUser { password, .. } = &mut change {
-            let hash = node.logins().identities().passwords.hash(ROOT, &self.0);
+            let hash = node.logins().identities().passwords.hash(ROOT, self.text()?);
             *password = Some(hash.await.expect("its length was checked"));
         }
         let is_last = change == Change::Enable;
@@ -125,7 +125,30 @@ impl RootPassword {
         if is_last && outcome.result.is_ok() {
             tracing::info!("enabled authentication using --root-password-file");
         }
-        Ok(outcome.result.map(drop))
+        outcome.result.map(drop).map_err(StepError::Refused)
+    }
+}
+
+/// Why a command was not applied.
+#[derive(Debug, thiserror::Error)]
+enum StepError {
+    #[error("{0}")]
+    Unavailable(#[from] Unavailable),
+    #[error("{0}")]
+    Refused(Refusal),
+    #[error("{0}")]
+    Password(#[from] RootPasswordError),
+}
+
+/// Reads the only line of a file.
+fn read_line(path: &Path) -> Result<String, RootPasswordError> {
+    let text = std::fs::read_to_string(path);
+    let text = text.map_err(|error| RootPasswordError::Read(path.into(), error.to_string()))?;
+    let line = text.trim_end_matches(['\r', '\n']);
+    if (1..=MAX_BYTES).contains(&line.len()) && !line.contains('\n') {
+        Ok(line.to_owned())
+    } else {
+        Err(RootPasswordError::Invalid(path.into()))
     }
 }
 
@@ -151,14 +174,14 @@ pub(crate) async fn serve_resets(node: &Node, file: Option<&Path>) -> Infallible
 async fn reset(node: &Node, file: Option<&Path>) -> Result<(), Box<dyn Error + Send + Sync>> {
     let file = file.ok_or("restart this server with --root-password-file first")?.to_owned();
     // The file may have changed since the start.
-    let password = spawn_blocking(move || RootPassword::read(&file)).await??;
+    let password = spawn_blocking(move || read_line(&file)).await??;
     if let Err(error) = node.reader().read_index().await {
         return Err(format!("{error}. Check that a majority of the members is running").into());
     }
     if stored_hash(node).await.is_none() {
         return Err("the root user does not exist or was created with --no-password".into());
     }
-    let hash = node.logins().identities().passwords.hash(ROOT, &password.0);
+    let hash = node.logins().identities().passwords.hash(ROOT, &password);
     let operation = Operation::Auth(Change::SetPassword {
         name: ROOT.into(),
         password: hash.await.expect("its length was checked"),
@@ -208,14 +231,14 @@ fn step_after(auth: &Auth) -> Option<Change> {
 
 #[cfg(test)]
 mod tests {
-    use super::RootPassword;
+    use super::read_line;
 
     #[test]
     fn the_file_has_one_line_that_bcrypt_can_hash() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let read = |text: &str| {
             std::fs::write(&file, text).unwrap();
-            RootPassword::read(file.path()).ok().map(|read| read.0)
+            read_line(file.path()).ok()
         };
         assert_eq!(read(" a b \r\n").as_deref(), Some(" a b "));
         for invalid in ["", "\n", "a\nb", &"a".repeat(73)] {

@@ -22,10 +22,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::grpc;
+use quorate_backup::BackupError;
 use quorate_member::startup::{Contents, Event, Startup, Step};
 use quorate_net::limits::Role;
 use quorate_net::tls::Tls;
 use quorate_net::{ClientThreads, Listener, Scheme};
+use quorate_node::data_dir::aside;
 use quorate_node::{MemberDir, Node, OpenError, Running};
 use quorate_proto::inspect::LastWrite;
 use tokio::sync::watch;
@@ -35,9 +37,9 @@ pub use self::error::ServeError;
 use self::ports::{Listeners, Ports};
 use self::steps::Attempt;
 use crate::bootstrap;
-use crate::config::{Config, Console};
+use crate::config::{ClusterState, Config, Console};
 use crate::join::{self};
-use crate::layout::Takeover;
+use crate::layout::{self, Takeover};
 use crate::rescue::{LocalServer, MemberState};
 use crate::root_password::{RootPassword, serve_resets};
 use crate::shutdown::{self, Phase};
@@ -113,11 +115,8 @@ async fn serve<'a>(
 ) -> Result<(), ServeError> {
     // Check the settings before touching the data directory, so that a typo leaves nothing behind.
     Tls::check(&config.tls)?;
-    if let Some(backup) = &config.member.backup {
-        backup.location.check()?;
-    }
-    let root_password = config.root_password_file.as_deref();
-    let root_password = root_password.map(RootPassword::read).transpose()?;
+    let root_password = config.root_password_file.as_deref().map(RootPassword::read);
+    check_secrets(config, root_password.as_ref())?;
     let mut config = config.clone();
     join::fill_defaults(&mut config).await?;
     let threads = ClientThreads::start(config.client_threads, memory::return_unused);
@@ -146,6 +145,31 @@ async fn serve<'a>(
         if let Step::Exit(exit) = startup.step(event) {
             return Err(server.exit_error(exit));
         }
+    }
+    Ok(())
+}
+
+/// Checks the backup's settings and the root password. A member that has data starts without their
+/// files, or else a deleted file would stop the whole cluster at its next restart.
+fn check_secrets(config: &Config, root_password: Option<&RootPassword>) -> Result<(), ServeError> {
+    let files = layout::files(&config.member.data_dir);
+    let has_member = files.is_ok_and(|files| aside::has_member_files(&files).unwrap_or(false));
+    if let Some(backup) = &config.member.backup {
+        match backup.location.check() {
+            // Each request to the location reads the key first, so nothing is written without it.
+            Err(error @ BackupError::File(..)) if has_member => {
+                tracing::error!(%error, "cannot write backups until the key file is back");
+            }
+            result => result?,
+        }
+    }
+    // A new member of an existing cluster gets the users from its leader.
+    let may_join = config.join.is_some() || config.initial_cluster_state == ClusterState::Existing;
+    if let Some(password) = root_password
+        && !has_member
+        && !may_join
+    {
+        password.text()?;
     }
     Ok(())
 }
@@ -300,7 +324,7 @@ async fn become_ready(
     let opening = async {
         // Create the root user, if needed, before accepting any client connection (ROOT-1).
         if let Some(password) = root_password {
-            password.establish(&running.node).await;
+            password.establish(&running.node).await?;
         }
         open_client_port();
         Ok(())
