@@ -13,7 +13,7 @@ use quorate_net::tls::Tls;
 use quorate_node::data_dir::{advise, aside};
 use quorate_node::{MemberDir, OpenError, peer};
 use quorate_proto::inspect::LastWrite;
-use quorate_rescue::{Host as _, Rebuilt};
+use quorate_rescue::{Host as _, Rebuilt, Refusal};
 
 use super::error::ServeError;
 use super::ports::{Listeners, Ports};
@@ -178,7 +178,8 @@ impl Server<'_> {
         };
         let (outcome, text) = forced.map_err(|error| ServeError::Force(error.to_string()))?;
         if outcome.cluster.is_none() && !outcome.is_alone {
-            return Err(ServeError::Force(format!("{text}\nRemove the flag to start the member")));
+            let advice = force_advice(outcome.plan.refusal.as_ref());
+            return Err(ServeError::Force(format!("{text}\n{advice}")));
         }
         tracing::warn!(
             "this member is the only one of its cluster; remove --force-new-cluster now"
@@ -280,6 +281,16 @@ impl Server<'_> {
             }
         }
     }
+}
+
+/// What the operator does after a refusal of `--force-new-cluster`.
+fn force_advice(refusal: Option<&Refusal>) -> &'static str {
+    if matches!(refusal, Some(Refusal::Works { .. } | Refusal::Elsewhere(_))) {
+        return "If this server is a member of that cluster, remove the flag to start it. If its \
+                data directory is a copy, add --force-new-cluster-despite-leader: that starts a \
+                separate cluster, and leaves the other one running";
+    }
+    "Remove the flag to start the member"
 }
 
 /// Whether a location has clients' writes; `None` if it cannot be read. Only its first response

@@ -224,6 +224,7 @@ fn force_is_refused_while_the_others_have_a_leader_and_never_stops_them() {
         let output = stale.process().wait();
         assert_eq!(output.code, Some(3), "{output:?}");
         assert!(output.text.contains("has a leader"));
+        assert!(output.text.contains("add --force-new-cluster-despite-leader"));
     }
     stale.start(&[]);
     stale.wait_ready();
