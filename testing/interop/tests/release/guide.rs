@@ -88,8 +88,7 @@ m5$ etcdctl --endpoints=10.0.0.5:2379 put greeting 'hello from etcd'
 OK";
 
 /// `install.sh` keeps secrets private, and names what it does not replace. It refuses a machine
-/// with another member's files, with old data, or without the shared storage. m3 ends up stopped
-/// and empty.
+/// with another member's files, or without the shared storage. m3 ends up stopped and empty.
 const INSTALL_CHECKS_AND_LOSS: &str = "\
 m2$ stat -c '%a %U %n' /etc/default/quorate /etc/quorate/*
 600 root /etc/default/quorate
@@ -99,8 +98,8 @@ m2$ stat -c '%a %U %n' /etc/default/quorate /etc/quorate/*
 400 quorate /etc/quorate/member.crt
 400 quorate /etc/quorate/member.key
 400 quorate /etc/quorate/root-password
-m1$ cluster/10.0.0.2/install.sh 2>&1 | grep -o 'member.crt differs'
-member.crt differs
+m1$ cluster/10.0.0.2/install.sh 2>&1 | grep -o 'this machine is 10.0.0.1'
+this machine is 10.0.0.1
 m1$ quorate init --hosts 10.0.0.1 --backup-to /mnt/backup/other --dir other
 …
 m1$ other/10.0.0.1/install.sh 2>&1 | grep -o 'ca.crt differs'
@@ -108,19 +107,13 @@ ca.crt differs
 m3$ systemctl disable --now quorate
 …
 m3$ cp -a 10.0.0.3 changed; echo other > changed/backup.key; echo ETCD_BACKUP_TO=/srv/local >> changed/settings
-m3$ changed/install.sh 2>&1 | grep -o 'warning: [^ ]*'
-warning: /etc/quorate/backup.key
-warning: ETCD_BACKUP_TO
-m3$ mv /etc/default/quorate settings.old
-m3$ cp 10.0.0.3/backup.key changed; changed/install.sh --keep-data 2>&1 | grep -o 'Mount the shared storage'
+m3$ changed/install.sh 2>&1 | grep -o 'Mount the shared storage'
 Mount the shared storage
-m3$ 10.0.0.3/install.sh --keep-data
-10.0.0.3: installed. Start it with: systemctl enable --now quorate
+m3$ cp 10.0.0.3/settings changed; changed/install.sh 2>&1 | grep -o 'warning: [^ ]*'
+warning: /etc/quorate/backup.key
 m3$ mv /etc/default/quorate settings.old
 m3$ 10.0.0.3/install.sh 2>&1 | grep -o 'quorate util move-aside.*' | sh
 …
-m3$ 10.0.0.3/install.sh
-10.0.0.3: installed. Start it with: systemctl enable --now quorate
 m3$ test ! -e /var/lib/quorate/identity";
 
 /// etcd stores a key.

@@ -144,6 +144,46 @@ fn a_folder_that_was_moved_away_returns_with_only_a_new_certificate() {
     }
 }
 
+#[test]
+fn a_new_address_reaches_all_folders_and_the_change_can_be_repeated() {
+    let scratch = scratch();
+    let dir = scratch.path();
+    init(dir, &[HOSTS, BACKUP]).success();
+    let old_key = read(dir, "fd00::3", "member.key");
+    assert_refused(dir, &["--hosts=10.0.0.9=10.0.0.4"], "has no machine 10.0.0.9");
+    assert_refused(dir, &["--hosts=fd00::3=10.0.0.1"], "already");
+    init(dir, &["--hosts=fd00::3=10.0.0.4"]).success();
+    for folder in ["operator", "10.0.0.1", "db2.example", "10.0.0.4"] {
+        let settings = read(dir, folder, "settings");
+        let join = "ETCD_JOIN=10.0.0.1:2380,db2.example:2380,10.0.0.4:2380\n";
+        assert!(settings.contains(join) && !settings.contains("fd00"), "{settings}");
+        assert_eq!(read(dir, folder, "backup.key"), read(dir, "operator/old-1", "backup.key"));
+    }
+    assert!(read(dir, "operator", "env").contains(",https://10.0.0.4:2379'"));
+    let before = files(dir);
+    assert!(before.values().any(|content| *content == old_key.as_bytes()));
+    init(dir, &["--hosts=fd00::3=10.0.0.4"]).success();
+    assert!(files(dir) == before);
+}
+
+/// INIT-4
+#[test]
+fn a_new_backup_location_gets_a_new_key_and_the_old_key_is_kept() {
+    let scratch = scratch();
+    let dir = scratch.path();
+    init(dir, &[HOSTS, BACKUP]).success();
+    let old_key = read(dir, "operator", "backup.key");
+    init(dir, &["--hosts=10.0.0.1", "--backup-to=s3://bucket/new"]).success();
+    let new_key = read(dir, "operator", "backup.key");
+    assert_ne!(new_key, old_key);
+    assert_eq!(read(dir, "operator/old-1", "backup.key"), old_key);
+    for folder in FOLDERS {
+        assert_eq!(read(dir, folder, "backup.key"), new_key);
+        assert!(read(dir, folder, "settings").contains("ETCD_BACKUP_TO=s3://bucket/new\n"));
+    }
+    assert_refused(dir, &[HOSTS, BACKUP], "earlier backup");
+}
+
 /// A new secret would not match those of the running members (INIT-3).
 #[test]
 fn a_missing_secret_is_never_generated_again() {
@@ -239,6 +279,41 @@ pub(crate) mod loopback {
 
     fn start(dir: &Path, host: &str) -> Process {
         Process::spawn(&mut shell(dir, &format!("exec cluster/{host}/run.sh --bcrypt-cost=4")))
+    }
+
+    #[test]
+    fn a_cluster_keeps_its_data_when_all_its_addresses_change() {
+        let scratch = scratch();
+        let dir = scratch.path();
+        let old_hosts = ["127.0.0.1", "127.0.0.2", "127.0.0.3"];
+        let new_hosts = ["127.0.5.1", "127.0.5.2", "127.0.5.3"];
+        init(dir, &["--hosts", &old_hosts.join(","), "--backup-to=backup"]).success();
+        let client = Port::reserve();
+        let peer = Port::reserve();
+        use_ports(dir, &client, &peer);
+        let mut servers = old_hosts.map(|host| start(dir, host));
+        wait_until("a write", || as_operator(dir, "quoratectl put greeting hello").code == Some(0));
+        for server in &mut servers {
+            server.kill();
+        }
+
+        let mut entries = Vec::new();
+        for (old, new) in old_hosts.into_iter().zip(new_hosts) {
+            entries.push(format!("{old}={new}"));
+            let data = dir.join(format!("cluster/{old}.data"));
+            fs::rename(data, dir.join(format!("cluster/{new}.data"))).unwrap();
+        }
+        init(dir, &["--hosts", &entries.join(",")]).success();
+        for host in new_hosts {
+            let settings = read(dir, host, "settings")
+                .replace(":2379\n", &format!(":{}\n", client.number))
+                .replace(":2380\n", &format!(":{}\n", peer.number));
+            fs::write(dir.join("cluster").join(host).join("settings"), settings).unwrap();
+        }
+        let _servers = new_hosts.map(|host| start(dir, host));
+        let check = "quoratectl get greeting | grep hello; quoratectl put greeting hello; \
+                     quoratectl member list > members; ! grep 127.0.0 members";
+        wait_until("the new addresses", || as_operator(dir, check).code == Some(0));
     }
 
     #[test]

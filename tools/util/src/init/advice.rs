@@ -4,9 +4,9 @@ use std::path::Path;
 
 use quorate_proto::shell;
 
-use super::backup;
 use super::host::Host;
 use super::operator::Operator;
+use super::{backup, change};
 
 /// Returns the paragraphs to print. `new_hosts` are those whose folders this run has created.
 pub(super) fn text(
@@ -40,10 +40,50 @@ pub(super) fn text(
     format!("\n{}", paragraphs.join("\n\n"))
 }
 
+/// Returns the paragraphs to print after a change of the addresses or the backup.
+pub(super) fn after_change(dir: &Path, operator: &Operator, has_new_addresses: bool) -> String {
+    let operator_path = quote(&Operator::path(dir));
+    let mut paragraphs = vec![format!(
+        "Replace your safe copy of {operator_path}: the old one has outdated settings."
+    )];
+    let hosts = change::machines(dir);
+    let missing: Vec<_> =
+        operator.founders().into_iter().filter(|host| !hosts.contains(host)).collect();
+    if !missing.is_empty() {
+        let missing: Vec<_> = missing.iter().map(Host::to_string).collect();
+        paragraphs.push(format!(
+            "The other machines need the change, too. Create their folders:\n  quorate init \
+             --dir {} --hosts {}",
+            quote(dir),
+            missing.join(",")
+        ));
+    }
+    paragraphs.push(if hosts.first().is_some_and(Host::is_loopback) {
+        format!(
+            "Stop the servers. Each HOST.data directory must have its server's current address in \
+             its name.\n{}",
+            start_commands(dir, &hosts)
+        )
+    } else {
+        "Copy each machine's folder there, and run as root, on one machine at a time:\n  \
+         FOLDER/install.sh\n  systemctl restart quorate"
+            .to_owned()
+    });
+    if has_new_addresses {
+        paragraphs.push(NEW_ADDRESS.to_owned());
+    }
+    paragraphs.push(format!("Then, here:\n  . {operator_path}/env\n  quoratectl status"));
+    format!("\n{}", paragraphs.join("\n\n"))
+}
+
+const NEW_ADDRESS: &str = "\
+A machine that has kept its data stays a member. A new, empty machine joins once you have run
+`quoratectl member remove OLD-HOST`.";
+
 const ADDED_MACHINE: &str = "\
-A machine that is not a member yet joins once there is room for it. To replace a member, run
-`quoratectl member remove OLD-HOST`. To grow the cluster, run `quoratectl cluster resize SIZE`.
-To correct the hosts of a cluster that has never run, start again with another --dir.";
+A machine that is not a member yet joins once there is room for it. To grow the cluster, run
+`quoratectl cluster resize SIZE`. To replace a member, run this command with --hosts OLD=NEW, and
+then `quoratectl member remove OLD`.";
 
 fn size_warning(size: usize) -> Option<String> {
     (size < 3)

@@ -2,8 +2,9 @@
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use quorate_net::tls::write_new;
 use quorate_node::random;
 
 use crate::output::{Result, named};
@@ -33,6 +34,31 @@ pub(super) fn create(path: &Path, fill: impl FnOnce(&Path) -> Result<()>) -> Res
         let _ = fs::remove_dir_all(&temporary);
     }
     created
+}
+
+/// The existing or possible subfolders of `path` that [`keep`] writes, oldest first.
+pub(super) fn old_folders(path: &Path) -> impl Iterator<Item = PathBuf> {
+    (1..u32::MAX).map(move |number| path.join(format!("old-{number}")))
+}
+
+/// Copies files of the folder `path` into a new subfolder, and returns that (INIT-1).
+pub(super) fn keep(path: &Path, names: &[&str]) -> Result<PathBuf> {
+    let old = old_folders(path).find(|old| !exists(old)).expect("a number is unused");
+    create(&old, |temporary| {
+        for name in names {
+            write_new(&temporary.join(name), 0o600, &read(&path.join(name))?)?;
+        }
+        Ok(())
+    })?;
+    Ok(old)
+}
+
+/// Replaces a file atomically and durably.
+pub(super) fn replace(file: &Path, content: &str) -> Result<()> {
+    let temporary = file.with_file_name(format!(".unfinished-{}", u64::from_le_bytes(random())));
+    write_new(&temporary, 0o600, content)?;
+    let renamed = fs::rename(&temporary, file).and_then(|()| quorate_os::sync_parents(file));
+    Ok(renamed.map_err(|error| named(file, &error))?)
 }
 
 pub(super) fn read(file: &Path) -> Result<String> {

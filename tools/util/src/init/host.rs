@@ -24,6 +24,24 @@ pub(super) enum Host {
     Name(String),
 }
 
+/// An element of `--hosts`: `HOST`, or `OLD=NEW`.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct HostEntry {
+    pub(super) host: Host,
+    pub(super) old_host: Option<Host>,
+}
+
+impl FromStr for HostEntry {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        Ok(match text.split_once('=') {
+            Some((old, new)) => Self { host: new.parse()?, old_host: Some(old.parse()?) },
+            None => Self { host: text.parse()?, old_host: None },
+        })
+    }
+}
+
 impl Host {
     pub(super) fn is_loopback(&self) -> bool {
         matches!(self, Self::Address(address) if address.is_loopback())
@@ -31,9 +49,14 @@ impl Host {
 
     /// Returns `HOST:PORT`, with an IPv6 address in brackets.
     pub(super) fn with_port(&self, port: u16) -> String {
+        format!("{}:{port}", self.in_url())
+    }
+
+    /// The host as a URL has it.
+    pub(super) fn in_url(&self) -> String {
         match self {
-            Self::Address(IpAddr::V6(address)) => format!("[{address}]:{port}"),
-            Self::Address(_) | Self::Name(_) => format!("{self}:{port}"),
+            Self::Address(IpAddr::V6(address)) => format!("[{address}]"),
+            Self::Address(_) | Self::Name(_) => self.to_string(),
         }
     }
 

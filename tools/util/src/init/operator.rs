@@ -8,16 +8,18 @@ use quorate_proto::shell;
 use super::folder;
 use super::host::{self, CLIENT_PORT, Host, OPERATOR, PEER_PORT};
 use crate::certificates::read_authority;
-use crate::output::{Result, named};
+use crate::output::Result;
 use crate::secret;
 
 /// The file of settings, in the operator's folder and in each machine's.
 pub(super) const SETTINGS: &str = "settings";
-const SECRETS: [&str; 3] = ["join-secret", "root-password", "backup.key"];
+/// The variables for `quoratectl`.
+pub(super) const ENV: &str = "env";
+pub(super) const BACKUP_KEY: &str = "backup.key";
+const SECRETS: [&str; 3] = ["join-secret", "root-password", BACKUP_KEY];
 
 /// The content of the operator's folder.
 pub(super) struct Operator {
-    path: PathBuf,
     pub(super) authority: Authority,
     /// The name and the content of each file.
     pub(super) secrets: Vec<(&'static str, String)>,
@@ -41,7 +43,7 @@ impl Operator {
                 write_new(&temporary.join(name), 0o600, &secret::generate())?;
             }
             write_new(&temporary.join(SETTINGS), 0o600, &shared_settings(hosts, backup_to))?;
-            write_new(&temporary.join("env"), 0o600, &variables)
+            write_new(&temporary.join(ENV), 0o600, &variables)
         })
     }
 
@@ -58,19 +60,11 @@ impl Operator {
         }
         let settings = read(SETTINGS)?;
         let authority = read_authority(&path)?;
-        Ok(Self { path, authority, secrets, settings })
+        Ok(Self { authority, secrets, settings })
     }
 
-    /// Refuses arguments that were meant for another cluster. `host` is any of `--hosts`.
-    pub(super) fn check_arguments(&self, host: &Host, backup_to: Option<&str>) -> Result<()> {
-        let location = self.backup_to();
-        if backup_to.is_some_and(|backup_to| backup_to != location) {
-            let error = format!(
-                "this cluster backs up to {location}, and all members must use the same location. \
-                 Omit --backup-to, or use another --dir for a new cluster"
-            );
-            return Err(named(&self.path.join(SETTINGS), &error).into());
-        }
+    /// Refuses a host that was meant for another cluster.
+    pub(super) fn check_reachable(&self, host: &Host) -> Result<()> {
         if let Some(founder) = self.founders().first() {
             host::check_reachable(founder, host)?;
         }
@@ -88,12 +82,16 @@ impl Operator {
         self.setting("ETCD_JOIN").split(',').filter_map(parse).collect()
     }
 
-    /// The last value of a variable, as systemd and shells use it; empty if it is not set.
-    fn setting(&self, name: &str) -> &str {
-        let mut lines = self.settings.lines().rev();
-        let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
-        value.unwrap_or_default().trim_matches(['"', '\''])
+    pub(super) fn setting(&self, name: &str) -> &str {
+        setting(&self.settings, name)
     }
+}
+
+/// The last value of a variable, as systemd and shells use it; empty if it is not set.
+pub(super) fn setting<'a>(settings: &'a str, name: &str) -> &'a str {
+    let mut lines = settings.lines().rev();
+    let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+    value.unwrap_or_default().trim_matches(['"', '\''])
 }
 
 /// Copies the CA that the operator has put into `dir`, or creates one.
