@@ -34,7 +34,7 @@ tests:
       - {series: 'quorate_work_failures{job="quorate", instance="a", work="purge"}', values: '0x300'}
       - {series: 'quorate_split_brain_peers{job="quorate", instance="a"}', values: '2x300'}
       - {series: 'quorate_last_write_revision{job="quorate", instance="a", side="other"}', values: '0x300'}
-      - {series: 'quorate_backup_newer_revision{job="quorate", instance="a"}', values: '24x300'}
+      - {series: 'quorate_backup_other_timeline{job="quorate", instance="a"}', values: '1x300'}
       - {series: 'quorate_quarantined{job="quorate", instance="a"}', values: '1x300'}
       - {series: 'quorate_values_repaired_total{job="quorate", instance="a"}', values: '0x290 1x10'}
       - {series: 'quorate_states_rebuilt_total{job="quorate", instance="a"}', values: '0x300'}
@@ -117,7 +117,7 @@ tests:
       - {series: 'quorate_disk_short{job="quorate", instance="a"}', values: '0x60'}
       - {series: 'quorate_split_brain_peers{job="quorate", instance="a"}', values: '0x60'}
       - {series: 'quorate_last_write_revision{job="quorate", instance="a", side="other"}', values: '0x60'}
-      - {series: 'quorate_backup_newer_revision{job="quorate", instance="a"}', values: '0x60'}
+      - {series: 'quorate_backup_other_timeline{job="quorate", instance="a"}', values: '0x60'}
       - {series: 'quorate_quarantined{job="quorate", instance="a"}', values: '0x60'}
       - {series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate", instance="a", flag="cert-file"}', values: '90000000x60'}
       - {series: 'quorate_backup_enabled{job="quorate", instance="a"}', values: '1x60'}

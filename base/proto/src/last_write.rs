@@ -1,4 +1,4 @@
-//! The words for the last write of a history, which the server and its clients both report.
+//! The words for the last write of a timeline, which the server and its clients both report.
 
 use std::fmt;
 

@@ -109,7 +109,7 @@ impl<D: Disk> BatchReader<D> {
         let Some(batch) = batch.map_err(|error| LogError::of_read(error, offset.into()))? else {
             return self.tail();
         };
-        // The batch was written at this offset, but it may belong to another history, for example
+        // The batch was written at this offset, but it may belong to another timeline, for example
         // if the file is from an older copy of the directory.
         let mut follows =
             batch.head.previous == self.link.chain && batch.head.synced == self.link.synced;

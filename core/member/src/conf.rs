@@ -42,7 +42,7 @@ impl ClusterView<'_> {
             | MemberChange::Announce { .. }
             | MemberChange::BecomeReplica
             | MemberChange::Resize { .. }
-            | MemberChange::NameHistory { .. }
+            | MemberChange::Branch { .. }
             | MemberChange::Alone => Ok(()),
         }
     }

@@ -1,6 +1,6 @@
 //! Admission of peers: which members may exchange messages, and what a refused member does (P7).
 //!
-//! Raft is safe only if all members share one history, and each remembers its votes and entries.
+//! Raft is safe only if all members share one timeline, and each remembers its votes and entries.
 //! Operators can break both: they wipe, copy and roll back data directories, restore snapshots and
 //! force new clusters. So every connection begins with an exchange of [`Hello`]s:
 //!
@@ -12,8 +12,8 @@
 //! ```
 //!
 //! The order of the checks matters. The first question is whether both belong to the same cluster:
-//! by its id, and by its [`Lineage`] if a cluster was created twice with one id. If they do not,
-//! neither knows which of them the operator wants, so both keep running, unless one proves that a
+//! by its id, and by its timeline and its [`Lineage`] if a cluster was created twice with one id.
+//! If they do not, neither knows which of them the operator wants, so both keep running, unless one proves that a
 //! rescue has replaced the other's cluster (`rescued`). Only within a cluster does the recipient
 //! compare the caller with its records: removed members, the id of each directory, the number of
 //! its starts, and the entries that it has acknowledged. These refusals stop the caller.
@@ -22,8 +22,8 @@
 //! sockets. [`Announcement`] creates the records, and [`restored_cluster_id`] gives a cluster that
 //! is restored a new id.
 //!
-//! HANDSHAKE-1: members with different histories exchange no messages. A wiped directory is another
-//!     history, and so is a copy that is at least two starts behind the recorded one.
+//! HANDSHAKE-1: members with different timelines exchange no messages. A wiped directory is another
+//!     timeline, and so is a copy that is at least two starts behind the recorded one.
 //! HANDSHAKE-2: a refusal by a stale member or an unrelated cluster never stops a legitimate
 //!     member. Nor does a copy of its directory, while the member is connected to all others.
 //! HANDSHAKE-3: a removed, wiped or outdated member stops once it reaches its cluster, and so does
@@ -50,7 +50,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_log::Identity;
 use quorate_planted::{planted, test_assert};
 use quorate_store::command::FORMAT;
-use quorate_store::{MemberInfo, Membership, Refusal, Role, StorageId};
+use quorate_store::{MemberInfo, Membership, Refusal, Relation, Role, StorageId, Timeline};
 
 use self::addresses::{Addresses, with_hints};
 pub use self::announcement::Announcement;
@@ -536,6 +536,7 @@ impl Handshake {
             hint: None,
             format: FORMAT,
             lineage: Lineage::of(members.values()),
+            timeline: view.timeline().map(|timeline| (timeline.id, timeline.root)),
             is_duplex: self.is_duplex,
             has_leader: view.active_leader(self.member).is_some(),
         }
@@ -559,9 +560,19 @@ impl Handshake {
             // Otherwise it would record the directory of a member of an earlier restore.
             ours.insert(self.member, self.storage.directory);
         }
-        match ours.conflict(&theirs.lineage) {
-            Some(member) => Err(PeerRefusal::Lineage { member }),
-            None => Ok(()),
+        if let Some(member) = ours.conflict(&theirs.lineage) {
+            return Err(PeerRefusal::Lineage { member });
+        }
+        let (Some(ours), Some((id, root))) = (view.timeline(), theirs.timeline) else {
+            return Ok(());
+        };
+        // Either member may not have applied a branch yet.
+        match ours.relation(&Timeline { root, ..Timeline::new(id) }) {
+            Relation::Same | Relation::Branch => Ok(()),
+            Relation::Replaces(_)
+            | Relation::ReplacedBy
+            | Relation::Sibling
+            | Relation::Unrelated => Err(PeerRefusal::Timeline { ours: ours.id, theirs: id }),
         }
     }
 
@@ -595,6 +606,10 @@ impl Handshake {
 impl MemberView<'_> {
     fn membership(&self) -> &Membership {
         self.state_machine.membership()
+    }
+
+    fn timeline(&self) -> Option<&Timeline> {
+        self.state_machine.ancestry().timeline.as_ref()
     }
 
     /// Whether the state has data but no record of `local_id` starting, as after a restore.

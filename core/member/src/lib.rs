@@ -272,7 +272,7 @@ pub enum Halt {
     /// The leader has a different entry where this member has a committed one, or one that cannot
     /// follow those here.
     #[error(
-        "the leader has another history than this member: its entry {index} of term {term} \
+        "the leader has another timeline than this member: its entry {index} of term {term} \
          contradicts this member's log. If the disks of a majority were rolled back, this member \
          may have the only copy of acknowledged writes"
     )]

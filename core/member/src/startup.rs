@@ -282,7 +282,7 @@ impl Startup {
             Obstacle::Fence(fence) if self.has_join && !fence.has_later_entries() => {
                 Directory::Retired { cluster: Some(fence.successor), joining: None }
             }
-            // Between two histories, only the operator chooses.
+            // Between two timelines, only the operator chooses.
             _ => return Step::Wait(obstacle),
         };
         Step::Join(directory, Some(obstacle))

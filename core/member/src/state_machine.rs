@@ -21,8 +21,8 @@ use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::command::{FORMAT, Operation, RequestId};
 use quorate_store::mirror::Change;
 use quorate_store::{
-    ClusterTime, Command, LeaseTime, Loader, LogPosition, MemberInfo, Membership, Outcome, Paused,
-    ReplicatedState, Revision, Sliced, Store, ValueAt, Values,
+    Ancestry, ClusterTime, Command, LeaseTime, Loader, LogPosition, MemberInfo, Membership,
+    Outcome, Paused, ReplicatedState, Requester, Revision, Sliced, Store, ValueAt, Values, auth,
 };
 
 use crate::Halt;
@@ -72,6 +72,12 @@ struct Started {
     was_time_running: bool,
     /// The store's oldest revision before it.
     oldest: Revision,
+    /// The store's revision before it.
+    revision: Revision,
+    /// A member has proposed it by itself, for example because a lease has expired.
+    is_internal: bool,
+    /// It changes users or roles, or turns authentication on or off.
+    changes_auth: bool,
 }
 
 /// The progress of a purge.
@@ -219,6 +225,11 @@ impl StateMachine {
     /// See [`ReplicatedState::membership`].
     pub fn membership(&self) -> &Membership {
         self.state.membership()
+    }
+
+    /// See [`ReplicatedState::ancestry`].
+    pub fn ancestry(&self) -> &Ancestry {
+        self.state.ancestry()
     }
 
     /// See [`ReplicatedState::store`].
@@ -404,6 +415,7 @@ impl StateMachine {
                 }
                 let started = self.start(&command, notice);
                 let position = position_of(entry);
+                self.state.begin_entry(index, entry.term, &entry.data);
                 (started, self.state.apply_slice(command, position, values, budget))
             }
         };
@@ -424,6 +436,13 @@ impl StateMachine {
         // A refused command has changed nothing (STORE-5).
         if !is_ok {
             return Ok(true);
+        }
+        let mut is_from_client = !started.is_internal;
+        if planted!(CountsExpiryAsWrite) {
+            is_from_client = true;
+        }
+        if is_from_client && (started.changes_auth || self.store().revision() != started.revision) {
+            self.state.count_client_write();
         }
         let store = self.store();
         notice.leases.extend(started.lease_events);
@@ -452,6 +471,12 @@ impl StateMachine {
             lease_events: LeaseEvent::of(&command.operation, store),
             was_time_running: store.is_time_running(),
             oldest: store.oldest(),
+            revision: store.revision(),
+            is_internal: matches!(command.requester, Requester::Member),
+            changes_auth: matches!(
+                &command.operation,
+                Operation::Auth(change) if !matches!(change, auth::Change::Login(_))
+            ),
         }
     }
 

@@ -369,9 +369,9 @@ bugs! {
     /// Expiry is not repeated while the store is full.
     ExpiresOnlyAfterCopy,
     /// A restore chooses its first revision only by what earlier clusters have uploaded.
-    ForgetsHistoryWithoutCopy,
-    /// A restore takes a history although the one that it replaces has written since.
-    IgnoresWritesOfReplacedHistory,
+    ForgetsTimelineWithoutCopy,
+    /// A restore takes a timeline although the one that it replaces has written since.
+    IgnoresWritesOfReplacedTimeline,
     /// A cluster whose record was deleted does not recognize its folder.
     NeedsRecordForIdentity,
     /// A follower does not report that its key cannot read the backup.
@@ -382,6 +382,18 @@ bugs! {
     SharesLocationWithStranger,
     /// A leader compares only the last chunk with its log, and so misses those of a clone.
     IgnoresChunksOfClone,
+    /// A leader that no longer has the last uploaded entry takes a rollback for a gap.
+    TakesRollbackForGap,
+    /// A branch claims all revisions of its parent's folder up to its own.
+    BranchesTooLate,
+    /// An undo reads the cluster's folder without a proof that the cluster has written it.
+    TrustsOwnFolder,
+    /// A restore ignores a newer timeline that has no full copy.
+    SkipsUnusableTimeline,
+    /// A restore takes the end of a listing for the end of the backup.
+    TrustsListing,
+    /// A lease that expires counts as a client's write.
+    CountsExpiryAsWrite,
 
     // Migration.
     /// A copied lease expires after the cut-over, although its holder may still renew it in etcd.
@@ -420,7 +432,7 @@ bugs! {
     SkipsDamagedSource,
     /// A rescue prefers the longest log, whatever its term.
     ComparesOnlyIndexes,
-    /// A rescue takes two histories of one cluster id for one.
+    /// A rescue takes two timelines of one cluster id for one.
     MergesForks,
     /// A rescue adds a directory without an identity to any history that it does not contradict.
     GuessesCluster,
@@ -460,7 +472,7 @@ bugs! {
     StopsUnnamedServers,
     /// A rescue stops the cluster of which this server has only a copy.
     StopsDistantServers,
-    /// If the chosen one of two histories works, its cluster continues with its own revisions.
+    /// If the chosen one of two timelines works, its cluster continues with its own revisions.
     KeepsChosenCluster,
 }
 

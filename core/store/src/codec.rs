@@ -35,7 +35,8 @@ pub(crate) mod row {
     pub(crate) const MIRROR: u8 = 12;
     pub(crate) const SIZE: u8 = 13;
     // 14 to 16 are retired (020).
-    pub(crate) const ORIGIN: u8 = 17;
+    // 17 is retired, and never reused.
+    pub(crate) const ANCESTRY: u8 = 18;
 }
 
 /// Why bytes cannot be decoded.

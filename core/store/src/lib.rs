@@ -171,7 +171,6 @@ mod member;
 mod membership;
 pub mod mirror;
 mod obsolete;
-mod origin;
 mod path;
 mod permit;
 mod quota;
@@ -183,6 +182,7 @@ mod revision;
 mod since;
 mod state;
 mod store;
+mod timeline;
 mod value;
 mod version;
 mod walk;
@@ -204,7 +204,6 @@ pub use lease::{Lease, LeaseTime};
 pub use load::{Loader, key_versions};
 pub use member::{ClusterSize, MemberChange, MemberInfo, Role, StorageId};
 pub use membership::Membership;
-pub use origin::{Origin, Predecessors, Replaced};
 pub use quota::{CHANGE_MEMORY_BYTES, key_memory_bytes};
 pub use range::{Bounds, KeyEnd, KeyRange};
 pub use read::{RangeRows, ReadError, Row};
@@ -212,6 +211,10 @@ pub use refusal::Refusal;
 pub use revision::{ClusterTime, Revision, UnixMs};
 pub use state::ReplicatedState;
 pub use store::{KeyValue, Store};
+pub use timeline::{
+    Ancestor, Ancestry, Epoch, Epochs, Ownership, Predecessors, Relation, Replaced, Timeline,
+    TimelineId,
+};
 pub use value::{
     BytesError, CorruptValue, InlineValue, LogPosition, UnsyncedValue, Value, ValueAt, ValueError,
     Values,

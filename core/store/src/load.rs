@@ -10,7 +10,7 @@ use quorate_planted::planted;
 
 use crate::chain::{Chain, Versioned};
 use crate::codec::row::{
-    ALARM, AUTH, CLOCK_TIMES, DIR, HEAD, KEY, LEASE, MEMBER, MIRROR, ORIGIN, REMOVED, ROLE, SIZE,
+    ALARM, ANCESTRY, AUTH, CLOCK_TIMES, DIR, HEAD, KEY, LEASE, MEMBER, MIRROR, REMOVED, ROLE, SIZE,
     USER,
 };
 use crate::codec::{DecodeError, Read, Wire as _};
@@ -21,7 +21,7 @@ use crate::obsolete::LoadedObsolete;
 use crate::quota::{dir_bytes, key_memory_bytes, node_memory_bytes};
 use crate::walk::unzigzag;
 use crate::{
-    Alarm, AlarmBy, ClusterTime, Deadline, DirVersion, Expiry, InlineValue, Key, KeyKind,
+    Alarm, AlarmBy, Ancestry, ClusterTime, Deadline, DirVersion, Expiry, InlineValue, Key, KeyKind,
     KeyVersion, LeaseTime, MemberInfo, Membership, Position, ReplicatedState, Revision, Store,
     UnixMs, V2Event, Value, ValueAt, VersionFields,
 };
@@ -36,6 +36,7 @@ const MAX_RESERVED_VERSIONS: u64 = 1024;
 #[derive(Debug, Default)]
 pub struct Loader {
     membership: Membership,
+    ancestry: Ancestry,
     store: Store,
     has_head: bool,
     /// The last key and directory. More of their versions may follow.
@@ -141,7 +142,7 @@ impl Loader {
             }
             REMOVED => _ = self.membership.removed.insert(read.u64()?),
             SIZE => self.membership.size = Some(crate::ClusterSize::decode(&mut read)?),
-            ORIGIN => self.membership.origin = Some(crate::Origin::decode(&mut read)?),
+            ANCESTRY => self.ancestry = Ancestry::decode(&mut read)?,
             ALARM => {
                 let alarm = Alarm::decode(&mut read)?;
                 self.store.alarms.insert(alarm, AlarmBy::decode(&mut read)?);
@@ -207,7 +208,11 @@ impl Loader {
             let newest = alive.map(|change| change.revision).max();
             self.store.revision = newest.unwrap_or(Revision::FIRST);
         }
-        Ok(ReplicatedState { membership: self.membership, store: self.store })
+        Ok(ReplicatedState {
+            membership: self.membership,
+            ancestry: self.ancestry,
+            store: self.store,
+        })
     }
 
     /// Adds a key whose versions are complete, without compacted ones that were not purged when the

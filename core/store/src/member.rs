@@ -14,6 +14,7 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::TimelineId;
 use crate::codec::{DecodeError, Encoding, Read, Wire as _};
 use crate::{Refusal, wire};
 
@@ -121,10 +122,17 @@ pub enum MemberChange {
         /// See [`ClusterSize::voters`].
         voters: u32,
     },
-    /// Gives the cluster's history an id, unless it has one. The id of the member is 0.
-    NameHistory {
-        /// See [`crate::Origin::history`].
-        history: u64,
+    /// Begins a new timeline, because a copy of the cluster has written to its backup. Does nothing
+    /// unless the cluster still has the timeline `parent`. The id of the member is 0.
+    Branch {
+        /// The current timeline.
+        parent: TimelineId,
+        /// The new one.
+        id: TimelineId,
+        /// The last revision that both sides are known to have; 0 if there is none.
+        revision: u64,
+        /// The [`crate::Ancestry::client_writes`] at that revision.
+        client_writes: u64,
     },
 }
 
@@ -133,10 +141,10 @@ impl MemberChange {
     /// so it need not wait for an earlier one. If it did, its repetitions on slow disks would each
     /// block all writes for one commit.
     pub fn is_self_report(&self) -> bool {
-        use MemberChange::{Announce, BecomeReplica, NameHistory, Publish, Update};
+        use MemberChange::{Announce, BecomeReplica, Branch, Publish, Update};
         matches!(
             self,
-            Publish { .. } | Update { .. } | Announce { .. } | BecomeReplica | NameHistory { .. }
+            Publish { .. } | Update { .. } | Announce { .. } | BecomeReplica | Branch { .. }
         )
     }
 }
@@ -194,7 +202,7 @@ wire! {
         9 => Resize { voters as Voters },
         10 => Join { is_replica: true, name, peer_urls },
         11 => BecomeReplica,
-        12 => NameHistory { history },
+        13 => Branch { parent, id, revision, client_writes },
     } else "change of a member"
 }
 

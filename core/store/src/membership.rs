@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use quorate_planted::planted;
 
-use crate::{Alarm, AlarmBy, ClusterSize, MemberChange, MemberInfo, Origin, Refusal, Role};
+use crate::{Alarm, AlarmBy, ClusterSize, MemberChange, MemberInfo, Refusal, Role};
 
 type Alarms = BTreeMap<Alarm, AlarmBy>;
 
@@ -16,7 +16,6 @@ pub struct Membership {
     pub(crate) members: BTreeMap<u64, MemberInfo>,
     pub(crate) size: Option<ClusterSize>,
     pub(crate) removed: BTreeSet<u64>,
-    pub(crate) origin: Option<Origin>,
 }
 
 impl Membership {
@@ -56,11 +55,6 @@ impl Membership {
     /// The size that the cluster keeps by itself; `None` if no member was started with `--join`.
     pub fn cluster_size(&self) -> Option<&ClusterSize> {
         self.size.as_ref()
-    }
-
-    /// How the cluster's history has begun; `None` until its backup needs an id.
-    pub fn origin(&self) -> Option<&Origin> {
-        self.origin.as_ref()
     }
 
     /// Returns the id of the member that a server of this name would replace by joining, if any
@@ -179,10 +173,7 @@ impl Membership {
                 }
                 Ok(())
             }
-            MemberChange::NameHistory { history } => {
-                self.origin.get_or_insert(Origin { history, ..Origin::default() });
-                Ok(())
-            }
+            MemberChange::Branch { .. } => unreachable!("the state applies it to its ancestry"),
         }
     }
 

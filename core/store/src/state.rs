@@ -9,14 +9,15 @@ use quorate_planted::planted;
 
 use crate::digest::{mix, of_dir, of_key, parts};
 use crate::{
-    Command, LogPosition, MemberInfo, Membership, Operation, Outcome, Paused, Refusal, Reply,
-    Revision, Sliced, Store, ValueAt, ValueError, Values,
+    Ancestry, Command, LogPosition, MemberChange, MemberInfo, Membership, Operation, Outcome,
+    Paused, Refusal, Reply, Revision, Sliced, Store, ValueAt, ValueError, Values,
 };
 
 /// The members of a cluster, and the store.
 #[derive(Debug, Default)]
 pub struct ReplicatedState {
     pub(crate) membership: Membership,
+    pub(crate) ancestry: Ancestry,
     pub(crate) store: Store,
 }
 
@@ -37,6 +38,27 @@ impl ReplicatedState {
     /// The current members, by id.
     pub fn members(&self) -> &BTreeMap<u64, MemberInfo> {
         &self.membership.members
+    }
+
+    /// The timeline, and what tells this state from a copy.
+    pub fn ancestry(&self) -> &Ancestry {
+        &self.ancestry
+    }
+
+    /// Must precede the application of the command in the log entry with this index and term.
+    #[inline]
+    pub fn begin_entry(&mut self, index: u64, term: u64, command: &[u8]) {
+        // Imported data was written by clients, too.
+        if self.ancestry.timeline.is_none() && !self.store.is_unused() {
+            self.ancestry.client_writes = 1;
+        }
+        self.ancestry.begin_command(index, term, command);
+    }
+
+    /// Counts a client's command that has changed keys, users or roles (TIMELINE-2).
+    #[inline]
+    pub fn count_client_write(&mut self) {
+        self.ancestry.client_writes = self.ancestry.client_writes.saturating_add(1);
     }
 
     /// The keys, leases, users and alarms.
@@ -115,6 +137,10 @@ impl ReplicatedState {
         let Operation::Member { id, change } = command.operation else {
             unreachable!("the store applies all other commands");
         };
+        if let MemberChange::Branch { parent, id, revision, client_writes } = change {
+            self.ancestry.branch(parent, id, revision, client_writes);
+            return Ok(());
+        }
         self.membership.change(id, change, &mut self.store.alarms)
     }
 
@@ -129,7 +155,7 @@ impl ReplicatedState {
     }
 
     /// Like [`Self::digest`], but also covers the past versions, the compacted revision, the
-    /// alarms and the origin.
+    /// alarms and the timeline.
     ///
     /// Visits all versions, so it is meant for a state that does not serve clients.
     pub fn digest_with_history(&self) -> u64 {
@@ -150,9 +176,11 @@ impl ReplicatedState {
         for alarm in store.alarms.keys() {
             add(parts([alarm.member, alarm.kind as u64]));
         }
-        if let Some(origin) = self.membership.origin() {
-            add(origin.history);
-            origin.replaced.iter().for_each(|one| add(parts([one.history, one.last_index])));
+        if let Some(timeline) = &self.ancestry.timeline {
+            add(timeline.id.0);
+            for replaced in &timeline.replaced {
+                add(parts([replaced.id.0, replaced.client_writes]));
+            }
         }
         digest
     }

@@ -12,14 +12,14 @@ use core::ops::Bound;
 use crate::auth::Auth;
 use crate::chain::{Chain, Versioned};
 use crate::codec::row::{
-    ALARM, CLOCK_TIMES, DIR, HEAD, KEY, LEASE, MEMBER, MIRROR, ORIGIN, REMOVED, SIZE,
+    ALARM, ANCESTRY, CLOCK_TIMES, DIR, HEAD, KEY, LEASE, MEMBER, MIRROR, REMOVED, SIZE,
 };
 use crate::codec::{Wire as _, Write};
 use crate::map::KeyMap;
 use crate::mirror::Mirror;
 use crate::{
-    Alarm, AlarmBy, ClusterSize, Deadline, DirVersion, ExpiresBy, Key, KeyVersion, LeaseTime,
-    MemberInfo, Origin, ReplicatedState, Revision, Store, UnixMs, V2Event, Value, ValueAt,
+    Alarm, AlarmBy, Ancestry, ClusterSize, Deadline, DirVersion, ExpiresBy, Key, KeyVersion,
+    LeaseTime, MemberInfo, ReplicatedState, Revision, Store, UnixMs, V2Event, Value, ValueAt,
 };
 
 /// The position of a walk.
@@ -48,8 +48,8 @@ pub struct Head {
     pub removed: Vec<u64>,
     /// The size that the cluster keeps by itself, if any.
     pub size: Option<ClusterSize>,
-    /// How the history has begun, if that is recorded.
-    pub origin: Option<Origin>,
+    /// The timeline, and what tells this state from a copy.
+    pub ancestry: Ancestry,
     /// The raised alarms.
     pub alarms: Vec<(Alarm, AlarmBy)>,
     /// Users and roles.
@@ -88,7 +88,7 @@ impl ReplicatedState {
             members: self.membership.members.values().cloned().collect(),
             removed: self.membership.removed.iter().copied().collect(),
             size: self.membership.size.clone(),
-            origin: self.membership.origin.clone(),
+            ancestry: self.ancestry.clone(),
             ..self.store.head()
         }
     }
@@ -306,8 +306,8 @@ impl Head {
         if let Some(size) = &self.size {
             head_row(out, SIZE, |row| size.encode(row));
         }
-        if let Some(origin) = &self.origin {
-            head_row(out, ORIGIN, |row| origin.encode(row));
+        if self.ancestry != Ancestry::default() {
+            head_row(out, ANCESTRY, |row| self.ancestry.encode(row));
         }
         for (alarm, by) in &self.alarms {
             head_row(out, ALARM, |row| {

@@ -11,8 +11,8 @@ use crate::buffer::{Buffer, ReserveMemory};
 use crate::compression::{compress, content_bytes, decompress_into};
 
 const MAGIC: &[u8] = b"QRTBACK\0";
-/// Formats 1 and 2 are retired, and never reused (BACKUP-15).
-const FORMAT: u8 = 3;
+/// Formats 1 to 3 are retired, and never reused (BACKUP-15).
+const FORMAT: u8 = 4;
 /// The bits of the byte that follows the format.
 const ENCRYPTED: u8 = 1;
 const COMPRESSED: u8 = 2;

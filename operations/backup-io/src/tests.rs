@@ -195,9 +195,9 @@ fn the_sample_of_format_3_is_restored() {
     let url = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/format-3").to_owned();
     let key_file = Some(KeyFile::new(format!("{url}/key").into()));
     let location = Location { url, key_file }.open().unwrap();
-    let histories = location.histories().unwrap();
-    let (history, catalog) = location.select(&histories, None, RecoveryTarget::Latest).unwrap();
-    let repository = location.history(history);
+    let timelines = location.timelines().unwrap();
+    let (timeline, catalog) = location.select(&timelines, None, RecoveryTarget::Latest).unwrap();
+    let repository = location.timeline(timeline);
     let segment_bytes = 1 << 16;
     let disk = MemoryDisk::default();
     let config = Config::fixed(segment_bytes);

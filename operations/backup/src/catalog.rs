@@ -3,12 +3,12 @@
 use std::fmt;
 
 use quorate_member::StateMachine;
-use quorate_store::UnixMs;
+use quorate_store::{Ancestry, Epoch, UnixMs};
 
 use crate::object::{FULL, LOG, PARTS, Response, name};
-use crate::target::rfc3339;
+use crate::target::{RecoveryTarget, rfc3339};
 
-/// A state in the history of a cluster.
+/// A state in the timeline of a cluster.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Point {
     /// Index of the last applied log entry.
@@ -17,6 +17,16 @@ pub struct Point {
     pub revision: u64,
     /// When the leader had this state, by its clock.
     pub time: UnixMs,
+}
+
+/// The state with which an upload of the log ends.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) struct UploadEnd {
+    pub(crate) point: Point,
+    /// See [`Ancestry::client_writes`].
+    pub(crate) client_writes: u64,
+    /// The position of its last command, which shows whose state it is.
+    pub(crate) epoch: Epoch,
 }
 
 /// A complete and verified copy of a state.
@@ -47,6 +57,11 @@ pub struct Catalog {
     pub copies: Vec<FullCopy>,
     /// The chunks, by their last index.
     pub log: Vec<LogChunk>,
+    /// The last upload that the record has named before the listing. A restore of the latest state
+    /// must reach it (BACKUP-3).
+    pub recorded_end: Option<Point>,
+    /// The running cluster that reads its own past here. A copy's full copies count as corrupt.
+    pub reader: Option<Ancestry>,
 }
 
 impl Point {
@@ -56,7 +71,7 @@ impl Point {
         Self::new(state_machine.applied().0, revision, time.0)
     }
 
-    fn new(index: u64, revision: u64, time: u64) -> Self {
+    pub(crate) fn new(index: u64, revision: u64, time: u64) -> Self {
         Self { index, revision, time: UnixMs(time) }
     }
 }
@@ -141,16 +156,52 @@ impl Catalog {
         periods
     }
 
-    /// Replaces the log by at most three chunks that have the same end, the same highest revision,
-    /// and the same period after the newest copy. Only the last one is sure to name an object.
+    /// The restorable periods, one on each line.
+    pub fn describe_periods(&self) -> String {
+        let periods = self.periods().into_iter();
+        let lines = periods.map(|(first, last)| format!("restorable: {first} to {last}"));
+        lines.collect::<Vec<_>>().join("\n")
+    }
+
+    /// Whether one of its periods has this point.
+    pub(crate) fn covers(&self, target: RecoveryTarget) -> bool {
+        self.periods().iter().any(|(first, last)| match target {
+            RecoveryTarget::Latest => true,
+            RecoveryTarget::Revision(revision) => {
+                (first.revision..=last.revision).contains(&revision)
+            }
+            RecoveryTarget::Time(time) => (first.time..=last.time).contains(&time),
+        })
+    }
+
+    /// The chunks that have an index in common with another one. Different leaders have written
+    /// them, or a cluster and its copy.
+    pub(crate) fn overlapping_chunks(&self) -> Vec<LogChunk> {
+        let mut chunks = Vec::new();
+        // The lowest index in any later chunk.
+        let mut later_first = u64::MAX;
+        for (position, chunk) in self.log.iter().enumerate().rev() {
+            let previous = self.log[..position].last();
+            if later_first <= chunk.end.index
+                || previous.is_some_and(|previous| chunk.first <= previous.end.index)
+            {
+                chunks.push(*chunk);
+            }
+            later_first = later_first.min(chunk.first);
+        }
+        chunks.reverse();
+        chunks
+    }
+
+    /// Replaces the log by at most two chunks that have the same end, and the same period after the
+    /// newest copy. Only the last one is sure to name an object.
     pub(crate) fn summarize(&mut self) {
         let period = self.copies.last().and_then(|copy| {
             let end = self.log_after(copy.point.index).last()?.end;
             Some(LogChunk { first: copy.point.index, end })
         });
-        let highest = self.log.iter().max_by_key(|chunk| chunk.end.revision).copied();
         let last = self.log.last().copied();
-        self.log = [period, highest, last].into_iter().flatten().collect();
+        self.log = [period, last].into_iter().flatten().collect();
         self.log.sort_by_key(|chunk| chunk.end.index);
     }
 
@@ -160,7 +211,7 @@ impl Catalog {
         let mut copies = self.copies.clone();
         let log = self.log[..at].to_vec();
         copies.retain(|copy| copy.point.index < self.log[at].end.index);
-        Self { copies, log }.periods().pop().map(|(_, end)| end)
+        Self { copies, log, ..Self::default() }.periods().pop().map(|(_, end)| end)
     }
 
     /// Index of the newest entry in any object; 0 if there is none.

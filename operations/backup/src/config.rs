@@ -40,6 +40,8 @@ pub struct WriterConfig {
     /// Approximate size of an object. One with a single long value is larger. Must be well
     /// below 8 MiB (BACKUP-16).
     pub object_bytes: usize,
+    /// A random number of this process. Its copies must choose other ids for their branches.
+    pub seed: u64,
 }
 
 impl WriterConfig {
@@ -65,6 +67,7 @@ impl Default for WriterConfig {
             stall_timeout: Duration::from_secs(30),
             retry_pause: (Duration::from_secs(5), Duration::from_secs(600)),
             object_bytes: 4 << 20,
+            seed: 0,
         }
     }
 }

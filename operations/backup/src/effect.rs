@@ -2,16 +2,14 @@
 
 use std::time::Duration;
 
-use quorate_store::{ClusterTime, Values};
+use quorate_store::{Ancestry, ClusterTime, MemberChange, TimelineId, Values};
 
 use crate::backlog::Backlog;
 use crate::catalog::Point;
 use crate::error::BackupError;
 use crate::expiry::Expiry;
-use crate::history::HistoryId;
 use crate::job::BackupJob;
 use crate::object::{Request, StoreResult};
-use crate::owner::Owner;
 
 /// What the driver must do next. Each variant names the [`Input`] that follows it.
 #[derive(Debug)]
@@ -20,15 +18,15 @@ pub enum Effect {
     Store(Request),
     /// Wait until the member has applied all entries that are committed now. Then `Response`.
     ReadIndex,
-    /// Propose [`quorate_store::MemberChange::NameHistory`], and wait until it is applied or
-    /// refused. Then `Response`.
-    NameHistory(HistoryId),
+    /// Propose this [`MemberChange::Branch`], and wait until it is applied or refused. Then
+    /// `Response`.
+    Branch(MemberChange),
     /// Call [`crate::KeyFile::check_unchanged`], if there is a key. Then `Response`.
     CheckKey,
     /// In the background, commit an empty command, and pass the state after it to a
-    /// [`crate::CopyUpload`] for this history. Then `Tick` at once, and `CopyEnded` during a
+    /// [`crate::CopyUpload`] for this timeline. Then `Tick` at once, and `CopyEnded` during a
     /// later `Wait`.
-    TakeFullCopy(BackupJob, HistoryId),
+    TakeFullCopy(BackupJob, TimelineId),
     /// Run this in the background. Then `Tick` at once, and `ExpiryEnded` during a later `Wait`.
     Expire(BackupJob, Expiry),
     /// Wait for any input other than `Response`. After this time, `Tick`.
@@ -79,8 +77,10 @@ pub struct MemberView<'a> {
     pub digest: u64,
     /// The cluster time of the last applied command.
     pub cluster_time: ClusterTime,
-    /// Its cluster.
-    pub owner: Owner,
+    /// The id of its cluster.
+    pub cluster_id: u64,
+    /// That of the applied state.
+    pub ancestry: Ancestry,
     /// The positions of the applied entries in `log`.
     pub backlog: &'a Backlog,
     /// Its write-ahead log.

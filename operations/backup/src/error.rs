@@ -3,8 +3,10 @@
 use std::path::PathBuf;
 
 use quorate_log::LogError;
+use quorate_store::TimelineId;
 use quorate_store::codec::OLDER_FORMAT_ADVICE;
 
+use crate::catalog::Point;
 use crate::target::RecoveryTarget;
 
 /// Why a backup cannot be written or restored.
@@ -41,14 +43,17 @@ pub enum BackupError {
     /// A buffer of this size was refused for the named object, which may be intact.
     #[error("not enough memory to read object {0}, which needs {1} bytes")]
     NoMemory(String, u64),
-    /// The location has more histories than this, or more folders than a scan reads.
+    /// The location has more timelines than this, or more folders than a scan reads.
     #[error(
-        "the backup location has more than {0} histories, or too many other folders: \
+        "the backup location has more than {0} timelines, or too many other folders: \
          move those that you do not need out of it"
     )]
     TooManyFolders(usize),
     /// A later version of Quorate wrote this object.
-    #[error("object {0} was written by a newer version of Quorate: upgrade this binary")]
+    #[error(
+        "object {0} was written by a newer version of Quorate: upgrade this binary. To restore \
+         another folder of the location, pass its name with --timeline"
+    )]
     Newer(String),
     /// The named object or folder has a format that this build does not read (BACKUP-15).
     #[error(
@@ -57,12 +62,12 @@ pub enum BackupError {
          {OLDER_FORMAT_ADVICE}"
     )]
     Older(String),
-    /// The location has only unrelated histories (FOLDER-1).
+    /// The location has only unrelated timelines (FOLDER-1).
     #[error(
         "this location contains backups of another cluster, or of this one from before a restore \
          or data loss. Keep them: `quorate rescue --data-dir=DIR` compares them with this \
          cluster, and changes nothing. To back up this cluster as it is, set --backup-to to a new \
-         location, or restore with --continue-backup"
+         location"
     )]
     OtherCluster,
     /// A follower does not see the leader's heartbeats.
@@ -71,35 +76,60 @@ pub enum BackupError {
          or share the directory, for example over NFS, and have the same key"
     )]
     NotShared,
-    /// BACKUP-4: the location is this cluster's, but has another log, which ends at this state.
+    /// A running cluster cannot prove that it has written its folder (FOLDER-6).
     #[error(
-        "the backup has newer writes than this cluster, up to {0}. Keep the backup, and run \
-         `quorate rescue --data-dir=DIR` on a member's host, which changes nothing without --apply"
+        "the backup of timeline {0} may have the writes of a copy of this cluster, or of its disks \
+         before a rollback. Try again once `quoratectl backup status` shows the latest revision"
     )]
-    NewerWrites(String),
-    /// Several histories are open (FOLDER-2). Each is described by its id and its end.
+    Unproven(TimelineId),
+    /// The only open timeline has no full copy (FOLDER-2). The second one is restorable, but older.
     #[error(
-        "the backup has several histories, and none replaces all the others: {}. Choose one with \
-         `quorate restore --history=ID` (quoratectl: --backup-history; a server: --restore-from \
-         with --restore-history), or move the folders of the others out of the location",
+        "the newest timeline of the backup, {}, has no full copy. If this location is a copy of \
+         another one, wait until it is complete{}", .0, advise_timeline(*.1)
+    )]
+    Unrestorable(TimelineId, Option<TimelineId>),
+    /// The objects that can be restored end before the last upload in the record (BACKUP-3).
+    #[error(
+        "the backup can be restored only up to {listed}, but its cluster has uploaded {recorded}. \
+         Objects are missing, or the store does not list them: if it is a copy, wait until it is \
+         complete. To give up the later writes, restore with --at={}", .listed.revision
+    )]
+    EndsEarly {
+        /// The end of the objects.
+        listed: Point,
+        /// The end according to the record.
+        recorded: Point,
+    },
+    /// The leader does not find what it, or the leader before it, has uploaded.
+    #[error(
+        "the backup location does not list the uploads up to {0}, so a restore would fail. If this \
+         lasts, check whether the store deletes objects, or expire the delete markers of a \
+         versioned bucket"
+    )]
+    Unlisted(Point),
+    /// Several timelines are open (FOLDER-2). Each is described by its id and its end.
+    #[error(
+        "the backup has several timelines, and none replaces all the others: {}. Choose one with \
+         `quorate restore --timeline=ID` (quoratectl: --backup-timeline; a server: --restore-from \
+         with --restore-timeline), or move the folders of the others out of the location",
         .0.join("; ")
     )]
-    NoLatestHistory(Vec<String>),
+    NoLatestTimeline(Vec<String>),
     /// Objects were deleted after the founders of a cluster had chosen this log index.
     #[error("the backup no longer contains the state at log index {0}")]
     IndexNotCovered(u64),
     /// There is nothing to restore from.
     #[error("there is no restorable backup at this location")]
     NoCopy,
-    /// The location has no history with this id.
-    #[error("this location has no history {0}: see `quorate restore --list`")]
-    NoHistory(String),
+    /// The location has no timeline with this id.
+    #[error("this location has no timeline {0}: see `quorate restore --list`")]
+    NoTimeline(TimelineId),
     /// It is unknown which cluster served at this time.
     #[error(
-        "the latest history of the backup begins after {0}. Find the one that was in use then with \
-         `quorate restore --list`, and choose it with --history (server: --restore-history)"
+        "the latest timeline of the backup begins after {0}. Find the one that was in use then with \
+         `quorate restore --list`, and choose it with --timeline (server: --restore-timeline)"
     )]
-    NoHistoryAt(RecoveryTarget),
+    NoTimelineAt(RecoveryTarget),
     /// The moment is before or after the backup, or in a gap.
     #[error("the backup does not contain {0}")]
     NotCovered(RecoveryTarget),
@@ -142,4 +172,10 @@ impl BackupError {
     pub fn corrupt(name: &str, reason: impl ToString) -> Self {
         Self::Corrupt(name.to_owned(), reason.to_string())
     }
+}
+
+fn advise_timeline(older: Option<TimelineId>) -> String {
+    older.map_or(String::new(), |id| {
+        format!(". To give up its writes, and restore an older timeline, pass --timeline={id}")
+    })
 }

@@ -16,16 +16,17 @@ use quorate_store::ClusterTime;
 use crate::catalog::{FullCopy, LogChunk};
 use crate::copy::cluster_time_of;
 use crate::error::BackupError;
-use crate::history::HistoryId;
 use crate::job::Leftovers;
 use crate::object::{Exchange, FULL, LOG, PARTS, Request, StoreResult, if_readable, name};
+use crate::prefix::{add_prefix, strip_prefix};
+use quorate_store::TimelineId;
 
 /// One pass over the repository. If it fails, the next one deletes the rest.
 #[derive(Debug, Default)]
 pub struct Expiry {
     state: ExpiryState,
-    /// No other history is touched: its cluster times mean something else.
-    history: HistoryId,
+    /// No other timeline is touched: its cluster times mean something else.
+    timeline: TimelineId,
     /// The start of the retention period. `None`: only the leftovers are deleted.
     oldest: Option<ClusterTime>,
     /// This process has not written the newest copy, which may be damaged. So it is not the base.
@@ -36,6 +37,8 @@ pub struct Expiry {
     parts: Vec<[u64; 3]>,
     /// Position of the base in `copies`.
     base: Option<usize>,
+    /// The listing in flight is a second attempt.
+    is_relisting: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -64,8 +67,8 @@ impl Expiry {
         self
     }
 
-    pub(crate) fn in_history(self, history: HistoryId) -> Self {
-        Self { history, ..self }
+    pub(crate) fn in_timeline(self, timeline: TimelineId) -> Self {
+        Self { timeline, ..self }
     }
 
     /// Takes the outcome of the previous request to the whole location; see [`Exchange`].
@@ -77,9 +80,9 @@ impl Expiry {
             let parts = std::mem::take(&mut self.leftovers.parts);
             return Ok(Exchange::Send(Request::Delete(parts)));
         }
-        let history = self.history;
-        Ok(match self.advance(history.strip_prefix(response))? {
-            Exchange::Send(request) => Exchange::Send(history.add_prefix(request)),
+        let timeline = self.timeline;
+        Ok(match self.advance(strip_prefix(timeline, response))? {
+            Exchange::Send(request) => Exchange::Send(add_prefix(timeline, request)),
             Exchange::Done(()) => {
                 self.state = ExpiryState::PutListing;
                 self.leftovers.listing.take().map_or(Exchange::Done(()), Exchange::Send)
@@ -104,6 +107,9 @@ impl Expiry {
             }
             (ExpiryState::ListParts, Ok(response)) => {
                 self.parts = response.numbers(PARTS);
+                if let Some(request) = self.relist(PARTS, self.parts.is_empty()) {
+                    return Ok(Exchange::Send(request));
+                }
                 return Ok(self.get_copy(0));
             }
             (ExpiryState::DeleteCopies(base), _) => {
@@ -116,6 +122,9 @@ impl Expiry {
             }
             (ExpiryState::ListLog(base), Ok(response)) => {
                 let mut log = LogChunk::listed(response);
+                if let Some(request) = self.relist(LOG, log.is_empty()) {
+                    return Ok(Exchange::Send(request));
+                }
                 // The leader continues after the last chunk, even if a copy is newer.
                 log.pop();
                 log.retain(|chunk| chunk.end.index < base);
@@ -125,6 +134,13 @@ impl Expiry {
             (ExpiryState::DeleteLog, _) => return Ok(Exchange::Done(())),
         };
         Ok(Exchange::Send(request))
+    }
+
+    /// Repeats an empty listing from the oldest copy on. SeaweedFS 4.18 ends the listing of a
+    /// versioned bucket at a page of deleted objects, and those precede that copy.
+    fn relist(&mut self, folder: &str, is_empty: bool) -> Option<Request> {
+        self.is_relisting = is_empty && !self.is_relisting && !self.copies.is_empty();
+        self.is_relisting.then(|| Request::list(folder, self.copies[0].point.index))
     }
 
     /// Whether the parts with this log index are no longer needed. `base` is the index of the base.

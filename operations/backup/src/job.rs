@@ -29,7 +29,7 @@ struct JobState {
     revoker: Option<Revoker>,
 }
 
-/// What a failed copy has left in the store. Names have the prefix of their history.
+/// What a failed copy has left in the store. Names have the prefix of their timeline.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Leftovers {
     /// Parts that no copy will ever refer to.

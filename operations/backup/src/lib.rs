@@ -10,35 +10,36 @@
 //! BACKUP-2: a full copy is listed only after a trial restore has decoded all of it, and
 //!     returned the digest of the copied state.
 //! BACKUP-3: a restore returns the keys of exactly the requested moment, or fails. A time after the
-//!     end of the backup means its end, because an idle cluster uploads nothing.
-//! BACKUP-4: only one cluster writes to a repository, which is one `history` of a location.
+//!     end of the backup means its end, because an idle cluster uploads nothing. That end is not
+//!     before the last upload that the folder's record names.
+//! BACKUP-4: only one cluster writes to a repository, which is the folder of one timeline in a
+//!     location.
 //! BACKUP-5: expiry keeps everything that is needed to restore a moment within the retention
 //!     period.
 //! BACKUP-6: no decision rests on a single reading of a wall clock.
 //! BACKUP-7: a process encrypts all objects with the same key.
 //! BACKUP-15: a location with a backup in an older format is refused as a whole. Nothing in it is
-//!     restored, written or deleted. Only a cluster that already has its own history there
+//!     restored, written or deleted. Only a cluster that already has its own timeline there
 //!     continues that (BACKUP-17).
 //!
 //! Format: docs/formats/backup.md. Source: docs/decisions/014-backups.md.
 
+mod ancestors;
 mod backlog;
 mod catalog;
+mod clocks;
 mod config;
 mod copy;
 mod effect;
 mod error;
 mod expiry;
-mod histories;
-mod history;
 mod job;
 mod key;
 mod limits;
 mod log;
 mod object;
 mod observer;
-mod owner;
-mod parent;
+mod prefix;
 mod record;
 mod repository;
 mod restore;
@@ -51,11 +52,13 @@ mod status;
 mod survey;
 mod takeover;
 mod target;
-mod timeline;
+mod timelines;
 mod upload;
 mod verify;
+mod window;
 mod writer;
 
+pub use ancestors::position_of_revision;
 pub use backlog::Backlog;
 pub use catalog::{Catalog, FullCopy, LogChunk, Point};
 pub use config::{QUIET_PERIOD, WriterConfig};
@@ -63,20 +66,18 @@ pub use copy::CopyUpload;
 pub use effect::{Effect, Input, MemberRole, MemberView};
 pub use error::BackupError;
 pub use expiry::Expiry;
-pub use histories::{Histories, History};
-pub use history::HistoryId;
 pub use job::BackupJob;
 pub use key::KeyFile;
 pub use limits::{PAGE_NAMES, SizeLimit, is_plausible_name};
 pub use object::{Exchange, FOLDERS, ObjectStore, Request, Response, StoreResult};
 pub use observer::Download;
-pub use owner::Owner;
-pub use parent::Ancestor;
+pub use prefix::prefix_of;
 pub use repository::Repository;
 pub use restore::{Restored, replay, restore};
 pub use status::{Progress, WriterStatus};
 pub use survey::restore_index;
 pub use target::RecoveryTarget;
+pub use timelines::{Folder, Timelines};
 pub use verify::{Verified, verify};
 pub use writer::BackupWriter;
 

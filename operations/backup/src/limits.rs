@@ -5,15 +5,15 @@
 //!
 //! BACKUP-16: no writer exceeds the [`SizeLimit`] of an object. A reader refuses a larger object as
 //!     corrupt, before it reads or decompresses it.
-//! BACKUP-17: an invalid object in another history stops neither a member nor its backup, and the
+//! BACKUP-17: an invalid object in another timeline stops neither a member nor its backup, and the
 //!     leader reports it.
 
 use crate::error::BackupError;
-use crate::history::HistoryId;
-use crate::object::{CONFLICT, FULL, LOG, PARENT, PARTS, RECORD, Request};
+use crate::object::{FULL, LOG, PARTS, RECORD, Request};
+use crate::prefix::timeline_of;
 
-/// Maximum number of histories in a location, and of those that a record replaces.
-pub(crate) const MAX_HISTORIES: usize = 1_024;
+/// Maximum number of timelines in a location, and of those that a record replaces.
+pub(crate) const MAX_TIMELINES: usize = 1_024;
 /// Maximum number of entries in a log chunk. Each takes 40 bytes once it is decoded.
 pub(crate) const MAX_CHUNK_ENTRIES: u64 = 1 << 18;
 /// Maximum number of names in a page of a listing. A day has up to 86,400 log chunks.
@@ -24,13 +24,13 @@ pub(crate) const MAX_ENTRY_BYTES: u64 = 64 << 20;
 /// Maximum size of a log chunk without its last entry, and of a part without a long frame. Members
 /// routinely read this much. It is twice the default of [`crate::WriterConfig::object_bytes`].
 pub(crate) const ROUTINE_BYTES: u64 = 8 << 20;
-/// A record has 16 bytes for each of [`MAX_HISTORIES`].
+/// A record has 16 bytes for each of [`MAX_TIMELINES`], and 24 for each of 64 ancestors.
 const RECORD_BYTES: u64 = 20 << 10;
 /// For objects that have only a few numbers.
 const SMALL_BYTES: u64 = 256;
 /// What the envelope adds at most: a header, a nonce, an authentication tag and a checksum.
 const ENVELOPE_BYTES: u64 = 10 + 12 + 16 + 4;
-/// The longest name has 127 bytes: that of a full copy, with its history.
+/// The longest name has 127 bytes: that of a full copy, with its timeline.
 const MAX_NAME_BYTES: usize = 128;
 
 /// The maximum size of an object (BACKUP-16).
@@ -41,15 +41,14 @@ pub struct SizeLimit {
 }
 
 impl SizeLimit {
-    /// The limit of an object. Its name may begin with the folder of a history.
+    /// The limit of an object. Its name may begin with the folder of a timeline.
     pub fn of(name: &str) -> Self {
         let relative = match name.split_once('/') {
-            Some((folder, rest)) if HistoryId::of_folder(folder).is_some() => rest,
+            Some((folder, rest)) if timeline_of(folder).is_some() => rest,
             _ => name,
         };
         let content_bytes = match relative.split_once('/') {
             None if relative == RECORD => RECORD_BYTES,
-            None if relative == PARENT || relative == CONFLICT => SMALL_BYTES,
             Some((FULL, _)) => SMALL_BYTES,
             // Each expiry reads the first part, which never has a long frame.
             Some((PARTS, numbers)) if numbers.ends_with("-0") => ROUTINE_BYTES,

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use quorate_store::codec::{DecodeError, Read, Wire as _, Write as _};
+use quorate_store::{Epoch, wire};
 
-use crate::catalog::LogChunk;
+use crate::catalog::{LogChunk, UploadEnd};
 use crate::error::BackupError;
 use crate::limits::MAX_CHUNK_ENTRIES;
 use crate::object::Request;
@@ -13,9 +14,21 @@ use crate::object::Request;
 pub(crate) struct LogEntries {
     /// Term and command of each entry.
     pub(crate) entries: Vec<(u64, Bytes)>,
-    /// The digest of the store after the last entry, if it is known.
-    pub(crate) digest: Option<u64>,
+    /// Only the last chunk of an upload has one.
+    pub(crate) trailer: Option<Trailer>,
 }
+
+/// Describes the state after the last entry of a chunk.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Trailer {
+    /// The digest of the store.
+    pub(crate) digest: u64,
+    /// See [`UploadEnd`].
+    pub(crate) client_writes: u64,
+    pub(crate) epoch: Epoch,
+}
+
+wire! { struct Trailer { digest, client_writes, epoch } }
 
 impl LogEntries {
     /// Appends an entry to the content for [`Self::put`].
@@ -25,9 +38,15 @@ impl LogEntries {
     }
 
     /// The request that writes a chunk.
-    pub(crate) fn put(chunk: &LogChunk, mut content: Vec<u8>, digest: Option<u64>) -> Request {
-        digest.encode(&mut content);
+    pub(crate) fn put(chunk: &LogChunk, mut content: Vec<u8>, trailer: Option<Trailer>) -> Request {
+        trailer.encode(&mut content);
         Request::put(&chunk.name(), content)
+    }
+
+    /// The end of the upload, if `chunk`, which has these entries, is its last one.
+    pub(crate) fn upload_end(&self, chunk: &LogChunk) -> Option<UploadEnd> {
+        let Trailer { client_writes, epoch, .. } = self.trailer?;
+        Some(UploadEnd { point: chunk.end, client_writes, epoch })
     }
 
     pub(crate) fn decode(chunk: &LogChunk, content: Bytes) -> Result<Self, BackupError> {
@@ -39,8 +58,8 @@ impl LogEntries {
             let entries =
                 (chunk.first..=chunk.end.index).map(|_| Ok((read.varint()?, read.bytes()?)));
             let entries = entries.collect::<Result<_, DecodeError>>()?;
-            let digest = Option::decode(&mut read)?;
-            read.finish().map(|()| Self { entries, digest })
+            let trailer = Option::decode(&mut read)?;
+            read.finish().map(|()| Self { entries, trailer })
         };
         decode().map_err(|error| BackupError::corrupt(&chunk.name(), error))
     }

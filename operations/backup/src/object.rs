@@ -5,8 +5,6 @@ use bytes::Bytes;
 use crate::error::BackupError;
 
 pub(crate) const RECORD: &str = "record";
-pub(crate) const PARENT: &str = "parent";
-pub(crate) const CONFLICT: &str = "conflict";
 pub(crate) const FULL: &str = "full";
 pub(crate) const LOG: &str = "log";
 pub(crate) const PARTS: &str = "parts";

@@ -1,9 +1,11 @@
-//! The object that says how a history has begun, and shows that its cluster still runs.
+//! The object that says how a timeline has begun and where it ends, and shows that its cluster still runs.
 //!
 //! A restore or a rescue writes it before the cluster serves, so the next one starts above that
 //! cluster even if it has uploaded nothing. The leader then replaces it every few seconds, from its
 //! state. That repairs a deleted record, and serves as a heartbeat: a reader only notices that the
 //! content changes, so no clocks need to agree (BACKUP-6).
+//!
+//! A listing may lack objects, so the leader also replaces it after each upload of a client's write.
 //!
 //! FOLDER-4: while a cluster has a leader that reaches the store, its record changes within each
 //!     [`WriterConfig::heartbeat_interval`].
@@ -11,33 +13,52 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_store::codec::{Read, Wire as _};
-use quorate_store::{Origin, wire};
+use quorate_store::codec::{DecodeError, Read, Wire, Write as _};
+use quorate_store::{Timeline, wire};
 
+use crate::catalog::{Point, UploadEnd};
 use crate::config::WriterConfig;
 use crate::effect::{MemberRole, MemberView};
 use crate::error::BackupError;
-use crate::history::HistoryId;
-use crate::limits::MAX_HISTORIES;
+use crate::limits::MAX_TIMELINES;
 use crate::object::{RECORD, Request, StoreResult};
 use crate::repository::Repository;
+use crate::window::RestoreWindow;
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Record {
     pub(crate) cluster_id: u64,
-    pub(crate) origin: Origin,
+    pub(crate) timeline: Timeline,
+    /// The store has acknowledged all chunks up to this one.
+    pub(crate) last_upload: Option<UploadEnd>,
+    pub(crate) window: RestoreWindow,
     /// The leader's wall clock, in milliseconds; 0 if no leader has written the record.
     wall_ms: u64,
     /// Its monotonic clock, so that the content differs even if the wall clock has stopped.
     uptime_us: u64,
 }
 
-wire! { struct Record { cluster_id, origin, wall_ms, uptime_us } }
+wire! { struct Record { cluster_id, timeline, last_upload, window, wall_ms, uptime_us } }
+wire! { struct UploadEnd { point, client_writes, epoch } }
+
+impl Wire for Point {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.u64(self.index);
+        out.u64(self.revision);
+        out.u64(self.time.0);
+    }
+
+    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
+        Ok(Self::new(read.u64()?, read.u64()?, read.u64()?))
+    }
+}
 
 /// Decides when a leader writes the record.
 #[derive(Default)]
 pub(crate) struct Heartbeat {
     due: Duration,
+    /// The number of clients' writes in the last one.
+    client_writes: u64,
     /// Why the last one has failed.
     error: Option<String>,
 }
@@ -45,18 +66,18 @@ pub(crate) struct Heartbeat {
 impl Record {
     /// Ignores further bytes, which a later version may add.
     pub(crate) fn decode(content: Bytes) -> Option<Self> {
-        quorate_store::codec::Wire::decode(&mut Read::new(content)).ok()
+        Wire::decode(&mut Read::new(content)).ok()
     }
 
     pub(crate) fn is_from_leader(&self) -> bool {
         self.wall_ms != 0 || self.uptime_us != 0
     }
 
-    /// Omits replaced histories beyond [`MAX_HISTORIES`], which only rescues can accumulate. Those
+    /// Omits replaced timelines beyond [`MAX_TIMELINES`], which only rescues can accumulate. Those
     /// stay open, so a restore asks for a choice (FOLDER-2).
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         let mut record = self.clone();
-        record.origin.replaced.truncate(MAX_HISTORIES);
+        record.timeline.replaced.truncate(MAX_TIMELINES);
         let mut content = Vec::new();
         record.encode(&mut content);
         content
@@ -64,25 +85,36 @@ impl Record {
 }
 
 impl Repository {
-    /// Begins the history of a new cluster in this location. All its founders may do so.
+    /// Begins the timeline of a new cluster in this location. All its founders may do so.
     ///
     /// # Errors
     /// Those of the store.
-    pub fn announce(&self, cluster_id: u64, origin: Origin) -> Result<(), BackupError> {
-        let history = self.history(HistoryId(origin.history));
-        history.put(RECORD, Record { cluster_id, origin, ..Record::default() }.to_bytes())
+    pub fn announce(&self, cluster_id: u64, timeline: Timeline) -> Result<(), BackupError> {
+        let folder = self.timeline(timeline.id);
+        folder.put(RECORD, Record { cluster_id, timeline, ..Record::default() }.to_bytes())
     }
 }
 
 impl Heartbeat {
-    /// The request to the cluster's history, if one is due.
-    pub(crate) fn request(&self, member: &MemberView<'_>) -> Option<Request> {
-        if member.role != MemberRole::Leader || member.now < self.due {
+    /// The request to the folder of `timeline`, if one is due.
+    pub(crate) fn request(
+        &mut self,
+        member: &MemberView<'_>,
+        timeline: &Timeline,
+        last_upload: Option<UploadEnd>,
+        window: RestoreWindow,
+    ) -> Option<Request> {
+        let client_writes = last_upload.map_or(0, |upload| upload.client_writes);
+        let is_due = member.role == MemberRole::Leader && member.now >= self.due;
+        if !is_due && client_writes <= self.client_writes {
             return None;
         }
+        self.client_writes = client_writes;
         let record = Record {
-            cluster_id: member.owner.cluster_id,
-            origin: member.owner.origin.clone()?,
+            cluster_id: member.cluster_id,
+            timeline: timeline.clone(),
+            last_upload,
+            window,
             wall_ms: member.applied.time.0,
             uptime_us: member.now.as_micros() as u64,
         };

@@ -12,15 +12,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_log::{CopiedValue, Disk, EntryAt, Journal, LogError};
 use quorate_member::{Committed, DiskValues, Halt, Purged, Recipients, StateMachine};
+use quorate_planted::planted;
 use quorate_store::{
-    BytesError, Command, Head, LeaseTime, Revision, Store, UnixMs, ValueAt, Values,
+    Ancestry, BytesError, Command, Head, LeaseTime, Ownership, Relation, Revision, Store, UnixMs,
+    ValueAt, Values,
 };
 
 use crate::BackupError::{Corrupt, NotCovered, Older};
+use crate::clocks::{Reading, Repetition, TOLERANCE_MS, majority_cut};
 use crate::copy::check_digest;
 use crate::log::LogEntries;
+use crate::object::if_readable;
 use crate::search::{self, Boundary};
-use crate::timeline::{Reading, Repetition, TOLERANCE_MS, majority_cut};
 use crate::{BackupError, Catalog, FullCopy, LogChunk, Point, RecoveryTarget, Repository};
 
 /// TTL of a lease that is known only from the keys that were attached to it, in seconds.
@@ -150,6 +153,28 @@ pub fn replay<D: Disk, B>(
     }
 }
 
+/// Refuses a backup that ends before the last upload in its record (BACKUP-3).
+pub(crate) fn check_end(listed: Point, recorded: Option<Point>) -> Result<(), BackupError> {
+    if planted!(TrustsListing) {
+        return Ok(());
+    }
+    match recorded {
+        Some(recorded) if listed.index < recorded.index => {
+            Err(BackupError::EndsEarly { listed, recorded })
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Whether a state is from the same cluster as the reader's, but has diverged from it.
+fn is_from_copy(state: &Ancestry, reader: &Ancestry) -> bool {
+    let (Some(theirs), Some(ours)) = (&state.timeline, &reader.timeline) else {
+        return false;
+    };
+    matches!(ours.relation(theirs), Relation::Same | Relation::Branch)
+        && reader.epochs.ownership(state.epochs.last()) == Ownership::Foreign
+}
+
 /// The first result that is not about a corrupt object. Adds those before it to `errors`.
 fn first_intact<T>(
     mut results: impl Iterator<Item = Result<T, BackupError>>,
@@ -203,6 +228,8 @@ struct Recovery<'a, D> {
     repetition: Option<Repetition>,
     journal: &'a mut Journal<D>,
     values: ReplayedValues<D>,
+    /// See [`Catalog::overlapping_chunks`].
+    overlapping: Vec<LogChunk>,
 }
 
 impl<'a, D: Disk> Recovery<'a, D> {
@@ -218,6 +245,7 @@ impl<'a, D: Disk> Recovery<'a, D> {
             target: RecoveryTarget::Latest,
             boundary: NO_BOUNDARY,
             repetition: None,
+            overlapping: catalog.overlapping_chunks(),
             values: ReplayedValues {
                 journal: DiskValues(journal.disk().clone()),
                 chunk: Vec::new(),
@@ -228,7 +256,16 @@ impl<'a, D: Disk> Recovery<'a, D> {
 
     fn load(&mut self, copy: &FullCopy) -> Result<StateMachine, BackupError> {
         let repository = self.repository;
-        repository.load_copy(copy, &mut |values| Ok(self.append(values)?))
+        let state_machine = repository.load_copy(copy, &mut |values| Ok(self.append(values)?))?;
+        if let Some(reader) = &self.catalog.reader
+            && is_from_copy(state_machine.ancestry(), reader)
+        {
+            return Err(BackupError::corrupt(
+                &copy.name(),
+                "a copy of this cluster has written it",
+            ));
+        }
+        Ok(state_machine)
     }
 
     fn append(&mut self, values: &[CopiedValue]) -> Result<Vec<EntryAt>, LogError> {
@@ -267,6 +304,7 @@ impl<'a, D: Disk> Recovery<'a, D> {
             return Err(NotCovered(self.target));
         }
         let end = self.catalog.periods().pop().map(|(_, end)| end);
+        check_end(end.unwrap_or_default(), self.catalog.recorded_end)?;
         Ok(Restored { end, ..Restored::latest(state_machine) })
     }
 
@@ -275,16 +313,19 @@ impl<'a, D: Disk> Recovery<'a, D> {
         &mut self,
         state_machine: &mut StateMachine,
         chunk: &LogChunk,
-        LogEntries { entries, digest }: LogEntries,
+        LogEntries { entries, trailer }: LogEntries,
     ) -> Result<Option<Revision>, BackupError> {
         let name = chunk.name();
         let applied = state_machine.applied().0;
+        let disputed = self.first_disputed(chunk, &entries)?;
         let committed = |(index, (term, data))| Committed { index, term, data, location: None };
         let mut entries: Vec<_> = (chunk.first..).zip(entries).map(committed).collect();
         entries.retain(|entry| entry.index > applied);
         let count = entries.partition_point(|entry| entry.index < self.boundary.next);
         let reaches_target = count < entries.len();
         entries.truncate(count);
+        let is_disputed = entries.last().is_some_and(|entry| entry.index >= disputed);
+        entries.retain(|entry| entry.index < disputed);
         // Only the state shows which entry writes a revision.
         let is_revision = matches!(self.target, RecoveryTarget::Revision(_));
         let batch_len = if is_revision { 1 } else { APPLY_ENTRIES };
@@ -305,13 +346,42 @@ impl<'a, D: Disk> Recovery<'a, D> {
                 return self.find_in_history(state_machine.store()).map(Some);
             }
         }
+        if is_disputed {
+            return Err(BackupError::corrupt(
+                &name,
+                "another chunk has other entries in its place",
+            ));
+        }
         if reaches_target {
             return Ok(Some(state_machine.store().revision()));
         }
-        if let Some(digest) = digest {
-            check_digest(state_machine, digest, &name)?;
+        if let Some(trailer) = trailer {
+            check_digest(state_machine, trailer.digest, &name)?;
         }
         Ok(None)
+    }
+
+    /// The first index at which another chunk has another entry than `chunk`; `u64::MAX` if there is
+    /// none. A cluster and its copy have then both written, and nothing shows which one is meant.
+    fn first_disputed(
+        &self,
+        chunk: &LogChunk,
+        entries: &[(u64, Bytes)],
+    ) -> Result<u64, BackupError> {
+        let mut disputed = u64::MAX;
+        for other in &self.overlapping {
+            if other == chunk || other.end.index < chunk.first || chunk.end.index < other.first {
+                continue;
+            }
+            let Some(theirs) = if_readable(self.repository.entries_of(other))? else { continue };
+            for index in chunk.first.max(other.first)..=chunk.end.index.min(other.end.index) {
+                let ours = &entries[(index - chunk.first) as usize];
+                if *ours != theirs[(index - other.first) as usize] {
+                    disputed = disputed.min(index);
+                }
+            }
+        }
+        Ok(disputed)
     }
 
     /// Records the clocks of the next entries, if the target is a time.
@@ -395,11 +465,19 @@ impl Restored {
         Self::at(state_machine, revision)
     }
 
+    /// A note for the operator, if the restore has reached the end of the backup.
+    pub fn describe_end(&self) -> Option<String> {
+        self.end.map(|end| format!("the backup ends with {end}: any later writes are missing"))
+    }
+
     /// `revision` must not be compacted.
     fn at(state_machine: StateMachine, revision: Revision) -> Self {
         let store = state_machine.store();
         let mut head = state_machine.state().head();
         head.revision = revision;
+        // Each later revision was at most one client's write.
+        let later_revisions = store.revision().get() - revision.get();
+        head.ancestry.client_writes = head.ancestry.client_writes.saturating_sub(later_revisions);
         // If a lease has ended since that revision, its keys were deleted or moved to another one.
         let changed = store.changes(revision.next());
         let versions = changed.filter_map(|change| store.version_at(change.key, revision));

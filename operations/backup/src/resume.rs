@@ -1,38 +1,50 @@
-//! Finds out where a leader continues the log in a repository.
+//! Finds out where a leader continues the log in its folder.
 //!
 //! [`TailListing`] lists the newest full copy and the log after it. [`Comparison`] then compares
-//! the last uploaded entry with the member's own, which has three outcomes:
+//! the last upload with the member's own log, which has three outcomes:
 //!
-//! - They are equal: the log continues after it.
+//! - The member has the same entry: the log continues after it.
 //! - The member no longer has that entry: the log starts anew, after a gap, with a new full copy.
-//! - They differ: the cluster has lost writes, or a clone of it is running. It must not mix its
-//!   history with the one in the repository (BACKUP-4). It records the conflict there, because
-//!   later it may no longer have the entry that proves it.
+//! - The entry differs, or its epoch is not the member's: the cluster has lost writes, or a copy of
+//!   it has run. It must not mix its writes with those in the folder (BACKUP-4). [`BranchSearch`]
+//!   finds the last upload that both have, and the cluster begins a new timeline there.
 //!
-//! A clone has also uploaded other entries under indexes that this member has used. So chunks that
-//! overlap are compared, too. Those of a former leader pass; one of a clone may lie between the
-//! full copy and the end of the log, which therefore needs a new copy.
+//! A copy that runs at the same time has also uploaded other entries under indexes that this member
+//! has used. So chunks that overlap are compared, too. Those of a former leader pass.
 //!
-//! BACKUP-11: of a cluster and its clone, one is refused, and the other one takes a new full copy.
+//! BACKUP-11: a leader that finds other entries in its folder branches, and stays backed up. A gap,
+//!     or an object that is damaged or only a name, causes no branch.
 
 use std::mem;
 
 use quorate_planted::planted;
-use quorate_store::Value;
+use quorate_store::{Ownership, Value};
 
-use crate::backlog::Backlog;
-use crate::catalog::{Catalog, FullCopy, LogChunk, Point};
+use crate::catalog::{Catalog, FullCopy, LogChunk, Point, UploadEnd};
+use crate::effect::MemberView;
 use crate::error::BackupError;
 use crate::limits::ROUTINE_BYTES;
 use crate::log::LogEntries;
-use crate::object::{CONFLICT, Exchange, FULL, LOG, PARTS, Request, StoreResult, if_readable};
+use crate::object::{Exchange, FULL, LOG, PARTS, Request, StoreResult, if_readable};
 
-/// Lists only the newest full copy, unless it is incomplete or has another key, and the end of the
-/// log, at least from that copy on.
+/// The most chunks beyond the member's log that a comparison reads. Any valid one is a fork.
+const MAX_LATER_CHUNKS: usize = 16;
+
+/// The end of a folder.
+#[derive(Default)]
+pub(crate) struct Tail {
+    /// Only the newest full copy, unless it is incomplete or unreadable, and the end of the log, at
+    /// least from that copy on.
+    pub(crate) catalog: Catalog,
+    /// All listed full copies, oldest first.
+    pub(crate) listed_copies: Vec<Point>,
+}
+
+/// Lists a [`Tail`].
 #[derive(Default)]
 pub(crate) struct TailListing {
     state: ListingState,
-    catalog: Catalog,
+    tail: Tail,
     /// The log index at which the listing of the log starts.
     from: u64,
     /// The record is missing, so only the copy can show that the key is wrong (BACKUP-7).
@@ -54,13 +66,15 @@ impl TailListing {
         Self { checks_key, ..Self::default() }
     }
 
-    pub(crate) fn step(&mut self, response: StoreResult) -> Result<Exchange<Catalog>, BackupError> {
-        let Catalog { copies, log } = &mut self.catalog;
+    pub(crate) fn step(&mut self, response: StoreResult) -> Result<Exchange<Tail>, BackupError> {
+        let Catalog { copies, log, .. } = &mut self.tail.catalog;
         let request;
         (self.state, request) = match self.state {
             ListingState::Start => (ListingState::ListCopies, Request::list(FULL, 0)),
             ListingState::ListCopies => {
-                copies.extend(FullCopy::listed(response?).pop());
+                let listed = FullCopy::listed(response?);
+                self.tail.listed_copies = listed.iter().map(|copy| copy.point).collect();
+                copies.extend(listed.last());
                 self.from = copies.first().map_or(0, |copy| copy.point.index);
                 (ListingState::ListParts, Request::list(PARTS, self.from))
             }
@@ -77,7 +91,7 @@ impl TailListing {
                 } else if let Some(copy) = copies.first() {
                     (ListingState::GetCopy, Request::Get(copy.name()))
                 } else {
-                    return Ok(Exchange::Done(mem::take(&mut self.catalog)));
+                    return Ok(Exchange::Done(mem::take(&mut self.tail)));
                 }
             }
             ListingState::GetCopy => {
@@ -90,152 +104,239 @@ impl TailListing {
                 if content.is_none() {
                     copies.clear();
                 }
-                return Ok(Exchange::Done(mem::take(&mut self.catalog)));
+                return Ok(Exchange::Done(mem::take(&mut self.tail)));
             }
         };
         Ok(Exchange::Send(request))
     }
 }
 
-/// Compares the log in a repository with that of the member.
+/// Compares the log in a folder with that of the member, which must have caught up since the
+/// listing.
 pub(crate) struct Comparison {
     state: ComparisonState,
-    catalog: Catalog,
+    pub(crate) tail: Tail,
     /// The member's state after it has caught up.
     applied: Point,
-    /// The chunks that are left to compare, newest first.
+    /// The last upload according to the folder's record.
+    recorded: Option<UploadEnd>,
+    /// The overlapping chunks that are left to compare.
     pending: Vec<LogChunk>,
-    /// Whether the member cannot vouch for the uploaded log, so that it needs a new full copy.
-    pub(crate) distrusts_log: bool,
+    later_chunks: usize,
+    /// What the last chunk has shown.
+    resumption: Resumption,
 }
 
 #[derive(Clone, Copy)]
 enum ComparisonState {
     Start,
-    GetChunk(LogChunk),
-    /// `is_proven`: this comparison has found a conflict itself.
-    GetConflict {
-        is_proven: bool,
-    },
-    PutConflict,
+    GetLast(LogChunk),
+    GetOverlapping(LogChunk),
 }
 
-/// The catalog, and the state after which the log continues.
-type ComparisonStep = Result<Exchange<(Catalog, Point)>, BackupError>;
+/// How a leader continues.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Resumption {
+    /// After this state, with which the log in the folder ends.
+    After(Point),
+    /// The folder has no log yet.
+    NewLog,
+    /// The member cannot continue the log in the folder, and needs a new full copy.
+    Gap,
+    /// The folder has entries that the member does not have.
+    Fork,
+}
 
 impl Comparison {
-    pub(crate) fn new(catalog: Catalog, applied: Point) -> Self {
-        let copied = catalog.copies.last().map_or(0, |copy| copy.point.index);
-        let overlaps = |pair: &&[LogChunk]| {
-            if planted!(IgnoresChunksOfClone) {
-                return false;
+    pub(crate) fn new(tail: Tail, applied: Point, recorded: Option<UploadEnd>) -> Self {
+        Self {
+            state: ComparisonState::Start,
+            tail,
+            applied,
+            recorded,
+            pending: Vec::new(),
+            later_chunks: 0,
+            resumption: Resumption::NewLog,
+        }
+    }
+
+    pub(crate) fn step(
+        &mut self,
+        response: StoreResult,
+        member: &MemberView<'_>,
+    ) -> Result<Exchange<Resumption>, BackupError> {
+        let chunk = match self.state {
+            ComparisonState::Start if self.has_foreign_end(member) => {
+                return Ok(Exchange::Done(Resumption::Fork));
             }
-            pair[1].first.max(copied) <= pair[0].end.index
+            ComparisonState::Start => return Ok(self.get_last(member)),
+            ComparisonState::GetLast(chunk) | ComparisonState::GetOverlapping(chunk) => chunk,
         };
-        let overlapping = catalog.log.windows(2).filter(overlaps).flatten();
-        let mut pending: Vec<_> = overlapping.chain(catalog.log.last()).rev().copied().collect();
-        pending.dedup();
-        Self { state: ComparisonState::Start, pending, catalog, applied, distrusts_log: false }
-    }
-
-    /// # Errors
-    /// [`BackupError::NewerWrites`] if the repository has entries that this cluster has not.
-    pub(crate) fn step(&mut self, response: StoreResult, backlog: &Backlog) -> ComparisonStep {
-        let last_index = self.catalog.last_index();
-        match self.state {
-            ComparisonState::Start if last_index > self.applied.index => self.get_conflict(true),
-            ComparisonState::Start if self.pending.is_empty() => self.start_new_log(),
-            ComparisonState::Start => self.get_next_chunk(backlog),
-            ComparisonState::GetChunk(chunk) => {
-                let matches_log = matches_log(&chunk, response, backlog)?;
-                self.distrusts_log |= matches_log == Some(false);
-                // Only the last chunk decides whether the log continues.
-                if !self.pending.is_empty() {
-                    return self.get_next_chunk(backlog);
-                }
-                match matches_log {
-                    Some(false) => self.get_conflict(true),
-                    Some(true) => self.continue_after(chunk.end),
-                    None => self.get_next_chunk(backlog),
-                }
-            }
-            ComparisonState::GetConflict { is_proven } => {
-                // A recorded conflict holds until the log grows.
-                let content = last_index.to_le_bytes().to_vec();
-                if response?.object().is_some_and(|found| found == content) {
-                    self.distrusts_log = true;
-                    return Err(BackupError::NewerWrites(self.end().to_string()));
-                }
-                if is_proven {
-                    self.state = ComparisonState::PutConflict;
-                    return Ok(Exchange::Send(Request::put(CONFLICT, content)));
-                }
-                let after_revision = self.catalog.log.last().map(|chunk| chunk.end.revision);
-                tracing::warn!(after_revision, "cannot resume backup log: taking a full copy");
-                self.distrusts_log = true;
-                self.start_new_log()
-            }
-            // The conflict matters more than a failure to record it, which the next round retries.
-            ComparisonState::PutConflict => Err(BackupError::NewerWrites(self.end().to_string())),
+        let entries = decode(&chunk, response)?;
+        let is_later = chunk.end.index > self.applied.index;
+        let ownership = entries.as_ref().map(|entries| ownership(&chunk, entries, member));
+        if ownership == Some(Ownership::Foreign) || is_later && entries.is_some() {
+            return Ok(Exchange::Done(Resumption::Fork));
         }
-    }
-
-    /// The newest state in the repository.
-    pub(crate) fn end(&self) -> Point {
-        self.catalog.end()
-    }
-
-    fn get_next_chunk(&mut self, backlog: &Backlog) -> ComparisonStep {
-        while let Some(chunk) = self.pending.pop() {
-            if let Some((_, last_entry)) = backlog.get(chunk.end.index) {
-                // Only its last entry can make a chunk long, and this member knows that length.
-                let max_bytes = ROUTINE_BYTES + u64::from(last_entry.len);
-                self.state = ComparisonState::GetChunk(chunk);
-                return Ok(Exchange::Send(Request::GetAtMost(chunk.name(), max_bytes)));
-            }
+        if is_later {
+            // Anybody can write a name. The chunk before it may be valid.
+            self.tail.catalog.log.pop();
+            self.later_chunks += 1;
+            return Ok(self.get_last(member));
         }
-        // The last chunk could not be compared.
-        self.get_conflict(false)
-    }
-
-    fn get_conflict(&mut self, is_proven: bool) -> ComparisonStep {
-        self.distrusts_log |= is_proven;
-        self.state = ComparisonState::GetConflict { is_proven };
-        Ok(Exchange::Send(Request::Get(CONFLICT.into())))
-    }
-
-    fn start_new_log(&mut self) -> ComparisonStep {
-        if planted!(GapAfterFirstCopy) {
-            return self.continue_after(self.applied);
+        if matches!(self.state, ComparisonState::GetLast(_)) {
+            let can_continue = entries.is_some() && member.backlog.get(chunk.end.index).is_some();
+            self.resumption =
+                if can_continue { Resumption::After(chunk.end) } else { Resumption::Gap };
+            self.pending = self.overlapping_chunks();
         }
-        // BACKUP-10: a new log includes the current entry. Otherwise it could stay empty, and the
-        // next check would start it anew, after the first full copy.
-        let mut end = self.applied;
-        end.index -= 1;
-        self.continue_after(end)
+        Ok(self.get_overlapping(member))
     }
 
-    fn continue_after(&mut self, end: Point) -> ComparisonStep {
-        Ok(Exchange::Done((mem::take(&mut self.catalog), end)))
+    /// Whether the record or the newest copy shows entries that the member does not have.
+    fn has_foreign_end(&self, member: &MemberView<'_>) -> bool {
+        // The listing has read that copy's object.
+        if self.tail.catalog.copies.iter().any(|copy| copy.point.index > self.applied.index) {
+            return true;
+        }
+        self.recorded.is_some_and(|upload| {
+            upload.point.index > self.applied.index
+                || member.ancestry.epochs.ownership(upload.epoch) == Ownership::Foreign
+        })
+    }
+
+    fn get_last(&mut self, member: &MemberView<'_>) -> Exchange<Resumption> {
+        let log = &mut self.tail.catalog.log;
+        if self.later_chunks == MAX_LATER_CHUNKS {
+            log.retain(|chunk| chunk.end.index <= self.applied.index);
+        }
+        let Some(chunk) = log.last() else {
+            return Exchange::Done(Resumption::NewLog);
+        };
+        self.state = ComparisonState::GetLast(*chunk);
+        Exchange::Send(get(chunk, member))
+    }
+
+    /// Those since the newest copy, without the last one.
+    fn overlapping_chunks(&self) -> Vec<LogChunk> {
+        if planted!(IgnoresChunksOfClone) {
+            return Vec::new();
+        }
+        let catalog = &self.tail.catalog;
+        let mut chunks = catalog.overlapping_chunks();
+        chunks.retain(|chunk| Some(chunk) != catalog.log.last());
+        chunks
+    }
+
+    fn get_overlapping(&mut self, member: &MemberView<'_>) -> Exchange<Resumption> {
+        let Some(chunk) = self.pending.pop() else {
+            return Exchange::Done(self.resumption);
+        };
+        self.state = ComparisonState::GetOverlapping(chunk);
+        Exchange::Send(get(&chunk, member))
     }
 }
 
-/// Whether the entries of a chunk are the member's, as far as it has them. `None` if it is corrupt,
-/// or the member has none.
-fn matches_log(
-    chunk: &LogChunk,
-    response: StoreResult,
-    backlog: &Backlog,
-) -> Result<Option<bool>, BackupError> {
+/// Bisects the log in a folder for the last upload that belongs to the member's past.
+#[derive(Default)]
+pub(crate) struct BranchSearch {
+    state: SearchState,
+    /// The chunks between the last own one and the first other one that were read so far.
+    chunks: Vec<LogChunk>,
+    found: Option<UploadEnd>,
+}
+
+#[derive(Clone, Copy, Default)]
+enum SearchState {
+    #[default]
+    Start,
+    ListLog,
+    /// Reads the chunk at this position.
+    GetChunk(usize),
+}
+
+impl BranchSearch {
+    /// Ends with `None` if no upload is known to be the member's.
+    pub(crate) fn step(
+        &mut self,
+        response: StoreResult,
+        member: &MemberView<'_>,
+    ) -> Result<Exchange<Option<UploadEnd>>, BackupError> {
+        match self.state {
+            SearchState::Start => {
+                self.state = SearchState::ListLog;
+                return Ok(Exchange::Send(Request::list(LOG, 0)));
+            }
+            SearchState::ListLog => {
+                self.chunks = LogChunk::listed(response?);
+                self.chunks.retain(|chunk| chunk.end.index <= member.applied.index);
+            }
+            SearchState::GetChunk(position) => self.narrow(position, response, member)?,
+        }
+        let middle = self.chunks.len() / 2;
+        let Some(chunk) = self.chunks.get(middle) else {
+            return Ok(Exchange::Done(self.found));
+        };
+        self.state = SearchState::GetChunk(middle);
+        Ok(Exchange::Send(get(chunk, member)))
+    }
+
+    fn narrow(
+        &mut self,
+        position: usize,
+        response: StoreResult,
+        member: &MemberView<'_>,
+    ) -> Result<(), BackupError> {
+        let chunk = self.chunks[position];
+        let Some(entries) = decode(&chunk, response)? else {
+            self.chunks.truncate(position);
+            return Ok(());
+        };
+        let mut ownership = ownership(&chunk, &entries, member);
+        if planted!(BranchesTooLate) {
+            ownership = Ownership::Own;
+        }
+        match (ownership, entries.upload_end(&chunk)) {
+            (Ownership::Own, Some(end)) => {
+                self.found = Some(end);
+                self.chunks.drain(..=position);
+            }
+            // It is only a part of an upload, so its neighbours decide.
+            (Ownership::Own | Ownership::Unknown, None) => drop(self.chunks.remove(position)),
+            (Ownership::Unknown, Some(_)) | (Ownership::Foreign, _) => {
+                self.chunks.truncate(position);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn get(chunk: &LogChunk, member: &MemberView<'_>) -> Request {
+    // Only its last entry can make a chunk long, and this member may know that length.
+    let last_bytes = member.backlog.get(chunk.end.index).map_or(0, |(_, entry)| entry.len);
+    Request::GetAtMost(chunk.name(), ROUTINE_BYTES + u64::from(last_bytes))
+}
+
+/// Returns `None` if the chunk is missing or corrupt.
+fn decode(chunk: &LogChunk, response: StoreResult) -> Result<Option<LogEntries>, BackupError> {
     let content = response.and_then(|response| response.content(&chunk.name()));
-    let entries = match content.and_then(|content| LogEntries::decode(chunk, content)) {
-        Err(BackupError::Corrupt(..)) => return Ok(None),
-        decoded => decoded?.entries,
-    };
-    // The last entry is not enough: clones begin a term with the same empty one.
-    let compared = (chunk.first..).zip(entries).filter_map(|(index, (term, command))| {
-        let (local_term, at) = backlog.get(index)?;
-        Some(term == local_term && Value::verifies(&at, &command))
-    });
-    Ok(compared.min())
+    match content.and_then(|content| LogEntries::decode(chunk, content)) {
+        Err(BackupError::Corrupt(..)) => Ok(None),
+        decoded => decoded.map(Some),
+    }
+}
+
+/// Whether a chunk belongs to the member's past, by the entries that it still has, and by its
+/// epochs.
+fn ownership(chunk: &LogChunk, entries: &LogEntries, member: &MemberView<'_>) -> Ownership {
+    for (index, (term, command)) in (chunk.first..).zip(&entries.entries) {
+        if let Some((local_term, at)) = member.backlog.get(index)
+            && (*term != local_term || !Value::verifies(&at, command))
+        {
+            return Ownership::Foreign;
+        }
+    }
+    // Equal entries are not enough: copies begin a term with the same empty one.
+    let epoch = entries.upload_end(chunk).map(|end| end.epoch);
+    epoch.map_or(Ownership::Unknown, |epoch| member.ancestry.epochs.ownership(epoch))
 }

@@ -1,22 +1,31 @@
-//! Lists the histories of a location, each with its record and its last upload.
+//! Lists the timelines of a location, each with its record and its last upload.
 //!
 //! Every reader and writer of a location begins with a scan, so this is where a backup in an older
 //! format is refused (BACKUP-15). Every member scans routinely, so a scan needs little memory
-//! whatever the location contains: it lists in pages, and keeps only a summary of each history.
+//! whatever the location contains: it lists in pages, and keeps only a summary of each timeline.
+//!
+//! Anybody who can write to the location can write a name. So a scan takes revisions and counts only
+//! from a record, or from an object that it has read.
 
 use std::mem;
 
+use bytes::Bytes;
+use quorate_store::{Timeline, TimelineId};
+
 use crate::catalog::{FullCopy, LogChunk};
+use crate::effect::MemberView;
 use crate::error::BackupError;
-use crate::histories::{Histories, History};
-use crate::history::HistoryId;
-use crate::limits::{MAX_HISTORIES, PAGE_NAMES, ROUTINE_BYTES};
+use crate::limits::{MAX_TIMELINES, PAGE_NAMES, ROUTINE_BYTES};
+use crate::log::LogEntries;
 use crate::object::{Exchange, FULL, LOG, RECORD, Request, Response, StoreResult, if_readable};
-use crate::owner::Owner;
+use crate::prefix::{add_prefix, prefix_of, strip_prefix, timeline_of};
 use crate::record::Record;
 use crate::repository::Repository;
+use crate::timelines::{Folder, Timelines};
 
-/// An older layout had histories at the root of the location, and in `restored/NUMBER`.
+/// The most full copies, and the most chunks, that are read to find a valid one.
+const MAX_READ_OBJECTS: usize = 8;
+/// An older layout had timelines at the root of the location, and in `restored/NUMBER`.
 const RESTORED: &str = "restored";
 /// Folders at the root that may belong to that layout.
 const OLDER_FOLDERS: [&str; 3] = [FULL, LOG, RESTORED];
@@ -25,17 +34,21 @@ const OLDER_FOLDERS: [&str; 3] = [FULL, LOG, RESTORED];
 #[derive(Default)]
 pub(crate) struct Scan {
     state: ScanState,
-    /// Histories whose log matters only from some index on. That keeps a leader's listings short.
-    first_indexes: Vec<(HistoryId, u64)>,
-    /// The ids that the history of the scanning cluster may have; once the folders are listed, only
-    /// those that exist.
-    own_ids: Vec<HistoryId>,
+    /// The timeline that matters most. Once the folders are listed, `None` if it has none.
+    own_id: Option<TimelineId>,
+    /// In a member's routine scan: the index up to which it has its own log. No log is then listed
+    /// further back than needed to find its end.
+    applied_index: Option<u64>,
     /// Those of [`OLDER_FOLDERS`] that exist, and are left to inspect.
     older_folders: Vec<&'static str>,
-    /// The histories that are left to read.
-    pending: Vec<HistoryId>,
-    current: History,
-    found: Vec<History>,
+    /// The timelines that are left to read.
+    pending: Vec<TimelineId>,
+    current: Folder,
+    /// Its last full copies that are left to read.
+    unread_copies: Vec<FullCopy>,
+    /// Its last chunks, as far as they are newer than its record and left to read.
+    unread_chunks: Vec<LogChunk>,
+    found: Vec<Folder>,
     /// Describes the first invalid object.
     invalid_object: Option<String>,
 }
@@ -49,22 +62,16 @@ enum ScanState {
     GetRecord,
     ListCopies,
     ListLog,
-    /// Without a record, only another object shows the format of a history.
-    GetNewestObject,
+    GetChunk(LogChunk),
+    GetCopy(FullCopy),
 }
 
 impl Scan {
-    /// A scan that skips the log that the cluster has replaced, and that of its own histories up to
-    /// the indexes in `local`.
-    pub(crate) fn for_cluster(
-        owner: &Owner,
-        local: impl IntoIterator<Item = (HistoryId, u64)>,
-    ) -> Self {
-        let replaced = owner.origin.iter().flat_map(|origin| &origin.replaced);
-        let replaced = replaced.map(|one| (HistoryId(one.history), one.last_index));
+    /// The scan of a running member.
+    pub(crate) fn routine(member: &MemberView<'_>) -> Self {
         Self {
-            first_indexes: replaced.chain(local).collect(),
-            own_ids: owner.ids(),
+            own_id: member.ancestry.timeline.as_ref().map(|timeline| timeline.id),
+            applied_index: Some(member.applied.index),
             ..Self::default()
         }
     }
@@ -75,26 +82,26 @@ impl Scan {
     pub(crate) fn step(
         &mut self,
         response: StoreResult,
-    ) -> Result<Exchange<Histories>, BackupError> {
+    ) -> Result<Exchange<Timelines>, BackupError> {
         if let Err(error @ BackupError::Corrupt(..)) = &response {
             self.report(error);
         }
-        let is_beside_own = !self.own_ids.is_empty() && !self.own_ids.contains(&self.current.id);
+        let is_beside_own = self.own_id.is_some_and(|id| id != self.current.id());
         match self.advance(response) {
             // Anybody can write such an object, even without the key (BACKUP-17).
             Err(BackupError::Older(name) | BackupError::Newer(name)) if is_beside_own => {
                 let reason = "it has a format that this version of Quorate does not read";
                 self.invalid_object.get_or_insert(format!("{name}: {reason}"));
-                self.current = History::default();
+                self.current = Folder::default();
                 Ok(self.read_next())
             }
             step => step,
         }
     }
 
-    fn advance(&mut self, response: StoreResult) -> Result<Exchange<Histories>, BackupError> {
-        let id = self.current.id;
-        let response = id.strip_prefix(response);
+    fn advance(&mut self, response: StoreResult) -> Result<Exchange<Timelines>, BackupError> {
+        let id = self.current.id();
+        let response = strip_prefix(id, response);
         let request;
         (self.state, request) = match self.state {
             ScanState::Start => {
@@ -117,34 +124,41 @@ impl Scan {
             }
             ScanState::ListCopies => self.take_copies(response?),
             ScanState::ListLog => match self.take_log(response?) {
-                Some(next) => next,
-                None => return Ok(self.end_history()),
+                Some(request) => (ScanState::ListLog, request),
+                None => return Ok(self.get_newest_chunk()),
             },
-            ScanState::GetNewestObject => {
-                if_readable(response)?;
-                return Ok(self.end_history());
+            ScanState::GetChunk(chunk) => {
+                self.take_chunk(&chunk, response)?;
+                return Ok(self.get_newest_chunk());
             }
+            ScanState::GetCopy(copy) => match self.take_object(response)? {
+                Some(_) => {
+                    self.current.verified = copy.point;
+                    self.list_log_after(copy)
+                }
+                None => self.get_newest_copy(),
+            },
         };
-        Ok(Exchange::Send(id.add_prefix(request)))
+        Ok(Exchange::Send(add_prefix(id, request)))
     }
 
     fn choose_folders(&mut self, folders: &[String]) -> Result<(), BackupError> {
         for folder in folders {
-            self.pending.extend(HistoryId::of_folder(folder));
+            self.pending.extend(timeline_of(folder));
             self.older_folders.extend(OLDER_FOLDERS.iter().find(|older| *older == folder));
         }
         // The log is listed last, because it may be long.
         self.older_folders.sort_unstable_by_key(|folder| *folder != LOG);
-        self.own_ids.retain(|id| self.pending.contains(id));
-        if self.pending.len() <= MAX_HISTORIES && folders.len() < PAGE_NAMES {
+        self.own_id.take_if(|id| !self.pending.contains(id));
+        if self.pending.len() <= MAX_TIMELINES && folders.len() < PAGE_NAMES {
             return Ok(());
         }
-        if self.own_ids.is_empty() {
-            return Err(BackupError::TooManyFolders(MAX_HISTORIES));
-        }
-        // A cluster that has begun its history needs no other one to continue it (BACKUP-17).
-        self.report(&BackupError::TooManyFolders(MAX_HISTORIES));
-        self.pending.clone_from(&self.own_ids);
+        let Some(own_id) = self.own_id else {
+            return Err(BackupError::TooManyFolders(MAX_TIMELINES));
+        };
+        // A cluster that has begun its timeline needs no other one to continue it (BACKUP-17).
+        self.report(&BackupError::TooManyFolders(MAX_TIMELINES));
+        self.pending = vec![own_id];
         Ok(())
     }
 
@@ -153,56 +167,114 @@ impl Scan {
         if let Err(BackupError::Key(reason)) = response {
             self.current.key_error = Some(reason);
         }
-        if let Some(content) = if_readable(response)?.and_then(Response::object) {
-            self.current.record = Record::decode(content);
-            if self.current.record.is_none() {
-                let name = self.current.id.prefix() + RECORD;
-                self.report(&BackupError::corrupt(&name, "it cannot be decoded"));
-            }
-        }
+        let Some(content) = if_readable(response)?.and_then(Response::object) else {
+            return Ok(());
+        };
+        let id = self.current.id();
+        let Some(record) = Record::decode(content).filter(|record| record.timeline.id == id) else {
+            self.report(&BackupError::corrupt(&(prefix_of(id) + RECORD), "it cannot be decoded"));
+            return Ok(());
+        };
+        self.current.timeline = record.timeline.clone();
+        self.current.last_upload = record.last_upload;
+        self.current.verified = record.last_upload.unwrap_or_default().point;
+        self.current.record = Some(record);
         Ok(())
     }
 
     fn take_copies(&mut self, page: Response) -> (ScanState, Request) {
         let rest = next_page(FULL, &page);
-        if let Some(newest) = FullCopy::listed(page).pop() {
-            self.current.tail.copies = vec![newest];
-        }
+        self.unread_copies.extend(FullCopy::listed(page));
+        self.unread_copies.drain(..self.unread_copies.len().saturating_sub(MAX_READ_OBJECTS));
         if let Some(request) = rest {
             return (ScanState::ListCopies, request);
         }
-        let first = self.first_indexes.iter().find(|(history, _)| *history == self.current.id);
-        let first = first.map_or(0, |(_, index)| *index).max(self.current.last_index());
+        // If none is valid, a restore of this one says why.
+        self.current.tail.copies.extend(self.unread_copies.last());
+        self.get_newest_copy()
+    }
+
+    /// The name of a copy decides where the log is listed, so one beyond the record must be valid.
+    fn get_newest_copy(&mut self) -> (ScanState, Request) {
+        match self.unread_copies.pop() {
+            Some(copy) if copy.point.index <= self.current.verified.index => {
+                self.list_log_after(copy)
+            }
+            Some(copy) => (ScanState::GetCopy(copy), Request::Get(copy.name())),
+            None => self.list_log(0),
+        }
+    }
+
+    fn list_log_after(&mut self, copy: FullCopy) -> (ScanState, Request) {
+        self.current.tail.copies = vec![copy];
+        self.list_log(copy.point.index)
+    }
+
+    fn list_log(&self, mut first: u64) -> (ScanState, Request) {
+        if let Some(applied_index) = self.applied_index {
+            first = first.max(self.current.verified.index);
+            // The leader lists its own log afterwards.
+            if self.own_id == Some(self.current.id()) {
+                first = first.max(applied_index);
+            }
+        }
         (ScanState::ListLog, Request::list_page(LOG, first))
     }
 
-    /// Returns `None` at the end of the history.
-    fn take_log(&mut self, page: Response) -> Option<(ScanState, Request)> {
+    /// Returns the request for the next page, if there is one.
+    fn take_log(&mut self, page: Response) -> Option<Request> {
         let rest = next_page(LOG, &page);
-        let History { record, tail, .. } = &mut self.current;
-        tail.log.extend(LogChunk::listed(page));
-        tail.summarize();
-        if let Some(request) = rest {
-            return Some((ScanState::ListLog, request));
+        let chunks = LogChunk::listed(page);
+        let recorded_index = self.current.last_upload.map_or(0, |upload| upload.point.index);
+        self.unread_chunks.extend(chunks.iter().filter(|chunk| chunk.end.index > recorded_index));
+        self.unread_chunks.drain(..self.unread_chunks.len().saturating_sub(MAX_READ_OBJECTS));
+        self.current.tail.log.extend(chunks);
+        self.current.tail.summarize();
+        rest
+    }
+
+    /// Reads a chunk whose name claims a later upload than the record.
+    fn get_newest_chunk(&mut self) -> Exchange<Timelines> {
+        let Some(chunk) = self.unread_chunks.pop() else {
+            return self.end_timeline();
+        };
+        self.state = ScanState::GetChunk(chunk);
+        let request = Request::GetAtMost(chunk.name(), ROUTINE_BYTES);
+        Exchange::Send(add_prefix(self.current.id(), request))
+    }
+
+    fn take_chunk(&mut self, chunk: &LogChunk, response: StoreResult) -> Result<(), BackupError> {
+        let Some(content) = self.take_object(response)? else { return Ok(()) };
+        let Ok(entries) = LogEntries::decode(chunk, content) else { return Ok(()) };
+        self.current.verified = self.current.verified.max(chunk.end);
+        if let Some(end) = entries.upload_end(chunk) {
+            self.current.last_upload = Some(end);
+            self.unread_chunks.clear();
         }
-        if record.is_some() {
-            return None;
+        Ok(())
+    }
+
+    /// The content of an object, if it is valid.
+    fn take_object(&mut self, response: StoreResult) -> Result<Option<Bytes>, BackupError> {
+        if let Err(BackupError::Key(reason)) = response
+            && self.current.record.is_none()
+            && self.own_id != Some(self.current.id())
+        {
+            self.current.key_error = Some(reason);
         }
-        let newest_copy = tail.copies.last().map(FullCopy::name);
-        let name = tail.log.last().map(LogChunk::name).or(newest_copy)?;
-        Some((ScanState::GetNewestObject, Request::GetAtMost(name, ROUTINE_BYTES)))
+        Ok(if_readable(response)?.and_then(Response::object))
     }
 
     fn report(&mut self, error: &BackupError) {
         self.invalid_object.get_or_insert_with(|| error.to_string());
     }
 
-    fn end_history(&mut self) -> Exchange<Histories> {
+    fn end_timeline(&mut self) -> Exchange<Timelines> {
         self.found.push(mem::take(&mut self.current));
         self.read_next()
     }
 
-    fn read_next(&mut self) -> Exchange<Histories> {
+    fn read_next(&mut self) -> Exchange<Timelines> {
         if let Some(folder) = self.older_folders.pop() {
             self.state = ScanState::ListOlderFolder(folder);
             return Exchange::Send(match folder {
@@ -211,31 +283,36 @@ impl Scan {
             });
         }
         let Some(id) = self.pending.pop() else {
-            return Exchange::Done(Histories::new(
+            return Exchange::Done(Timelines::new(
                 mem::take(&mut self.found),
                 self.invalid_object.take(),
             ));
         };
-        self.current.id = id;
+        self.current.timeline = Timeline::new(id);
+        self.unread_copies.clear();
+        self.unread_chunks.clear();
         self.state = ScanState::GetRecord;
-        Exchange::Send(id.add_prefix(Request::Get(RECORD.into())))
+        Exchange::Send(add_prefix(id, Request::Get(RECORD.into())))
     }
 }
 
 impl Repository {
-    /// Lists the histories of this location.
+    /// Lists the timelines of this location.
     ///
     /// # Errors
     /// [`BackupError::Store`], [`BackupError::Older`], [`BackupError::Newer`],
     /// [`BackupError::TooManyFolders`].
-    pub fn histories(&self) -> Result<Histories, BackupError> {
-        let mut scan = Scan::default();
-        self.run(|response| scan.step(response))
+    pub fn timelines(&self) -> Result<Timelines, BackupError> {
+        self.timelines_for(None)
     }
 
-    /// The histories as a member of this cluster sees them (BACKUP-17).
-    pub(crate) fn histories_for(&self, owner: &Owner) -> Result<Histories, BackupError> {
-        let mut scan = Scan::for_cluster(owner, []);
+    /// As [`Self::timelines`]. If the timeline `own_id` has a folder, no object in another one
+    /// causes an error (BACKUP-17).
+    ///
+    /// # Errors
+    /// As [`Self::timelines`].
+    pub fn timelines_for(&self, own_id: Option<TimelineId>) -> Result<Timelines, BackupError> {
+        let mut scan = Scan { own_id, ..Scan::default() };
         self.run(|response| scan.step(response))
     }
 }

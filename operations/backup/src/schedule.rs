@@ -154,6 +154,18 @@ impl Schedule {
         Expiry::new(oldest, leftovers).distrust_newest(is_inherited)
     }
 
+    /// Forgets the current folder, because a copy of the cluster has written to it. No full copy of
+    /// this cluster may be listed there any more (BACKUP-4).
+    pub(crate) fn leave_folder(&mut self) {
+        if let Some(running) = self.running.take() {
+            self.hung_jobs += 1;
+            self.leftovers.parts.extend(running.job.abandon().parts);
+        }
+        self.leftovers.listing = None;
+        self.newest = None;
+        self.copy_failure = None;
+    }
+
     pub(crate) fn suspend_expiry(&mut self) {
         self.is_damaged = true;
     }

@@ -1,6 +1,6 @@
 //! Finds the first log entry after a wall-clock time, and downloads as few chunks as possible.
 //!
-//! The names of chunks only suggest where to look. [`crate::timeline`] decides.
+//! The names of chunks only suggest where to look. [`crate::clocks`] decides.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use quorate_store::{ClusterTime, Command, UnixMs};
 
+use crate::clocks::{self, Reading, TOLERANCE_MS};
 use crate::log::LogEntries;
-use crate::timeline::{self, Reading, TOLERANCE_MS};
 use crate::{BackupError, Catalog, LogChunk, Repository};
 
 /// Number of chunks that are read on each side of a candidate.
@@ -73,7 +73,7 @@ impl Search<'_> {
     fn bisect(&mut self, time: UnixMs) -> Result<Boundary, BackupError> {
         loop {
             let readings = self.readings();
-            let cut = timeline::cut(&readings, time);
+            let cut = clocks::cut(&readings, time);
             let (before, after) = readings.split_at(cut.position);
             let last = before.last().map_or(0, |reading| reading.index);
             let next = after.first().map_or(u64::MAX, |reading| reading.index);

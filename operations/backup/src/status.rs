@@ -23,10 +23,10 @@ pub struct Progress {
     pub(crate) busy_since: Option<Duration>,
     /// Why the last round has failed; empty if it has succeeded.
     pub error: String,
-    /// See [`WriterStatus::newer_write`].
-    pub(crate) newer_write: Option<Point>,
-    /// See [`WriterStatus::other_history`].
-    pub(crate) other_history: Option<String>,
+    /// See [`WriterStatus::lost_points`].
+    pub(crate) lost_points: Option<String>,
+    /// See [`WriterStatus::other_timeline`].
+    pub(crate) other_timeline: Option<String>,
     /// See [`WriterStatus::invalid_object`].
     pub(crate) invalid_object: Option<String>,
     pub(crate) sizes: Sizes,
@@ -42,10 +42,10 @@ pub struct WriterStatus {
     pub end: Point,
     /// Why uploads fail; empty if they succeed.
     pub error: String,
-    /// The end of the backup, if that has writes that the cluster lacks.
-    pub newer_write: Option<Point>,
-    /// Describes another history in the location that a restore may take. Uploads continue.
-    pub other_history: Option<String>,
+    /// Says that restore points have vanished, and since when the backup is restorable.
+    pub lost_points: Option<String>,
+    /// Describes another timeline in the location that a restore may take. Uploads continue.
+    pub other_timeline: Option<String>,
     /// Describes an invalid object that the leader's last check has skipped (BACKUP-17).
     pub invalid_object: Option<String>,
     /// Estimates of the bytes that a restore of `end` writes, and of its duration.
@@ -81,8 +81,8 @@ impl Progress {
             copy,
             end,
             error,
-            newer_write: self.newer_write,
-            other_history: self.other_history.clone(),
+            lost_points: self.lost_points.clone(),
+            other_timeline: self.other_timeline.clone(),
             invalid_object: self.invalid_object.clone(),
             restore,
         }

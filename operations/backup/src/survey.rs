@@ -13,28 +13,30 @@ use crate::restore::{Restored, restore};
 use crate::target::RecoveryTarget;
 
 impl Repository {
-    /// The end of the latest history of a whole location; `None` if it has neither a full copy
-    /// nor clients' writes.
+    /// The end of the latest timeline of a whole location; `None` if it has no client's write.
     ///
     /// # Errors
-    /// [`BackupError::NoLatestHistory`], [`BackupError::NoCopy`], and those of the store.
+    /// [`BackupError::EndsEarly`], [`BackupError::NoCopy`], and those of [`crate::Timelines::latest`]
+    /// and of the store.
     pub fn survey(&self) -> Result<Option<Backup>, BackupError> {
-        let histories = self.histories()?;
-        let Some(latest) = histories.latest()? else {
-            return if histories.has_writes() { Err(BackupError::NoCopy) } else { Ok(None) };
-        };
+        let timelines = self.timelines()?;
+        if !timelines.has_writes() {
+            return Ok(None);
+        }
+        let latest = timelines.latest(RecoveryTarget::Latest)?.ok_or(BackupError::NoCopy)?;
+        latest.check_end()?;
         let end = RestorePoint {
-            history: latest.id.0,
+            timeline: latest.id(),
             index: latest.end().expect("it has a full copy").index,
-            predecessors: histories.predecessors(None),
+            predecessors: timelines.predecessors(None),
         };
-        let records = histories.iter().flat_map(|history| &history.record);
+        let records = timelines.iter().flat_map(|folder| &folder.record);
         let hash = Sha256::digest(records.flat_map(|record| record.to_bytes()).collect::<Vec<_>>());
         let bytes = hash[..].first_chunk().expect("a hash has 32 bytes");
         Ok(Some(Backup { end, activity: u64::from_le_bytes(*bytes) }))
     }
 
-    /// The term and command of each entry in a log chunk of a history.
+    /// The term and command of each entry in a log chunk of a timeline.
     ///
     /// # Errors
     /// Those of the store; [`BackupError::Corrupt`].
@@ -43,7 +45,7 @@ impl Repository {
     }
 }
 
-/// Restores the state of a history at a log index, whatever was uploaded since.
+/// Restores the state of a timeline at a log index, whatever was uploaded since.
 ///
 /// # Errors
 /// [`BackupError::IndexNotCovered`], and those of [`restore()`].
@@ -53,6 +55,7 @@ pub fn restore_index<D: Disk>(
     journal: &mut Journal<D>,
 ) -> Result<Restored, BackupError> {
     let mut catalog = repository.catalog()?;
+    catalog.recorded_end = None;
     catalog.copies.retain(|copy| copy.point.index <= index);
     catalog.log.retain(|chunk| chunk.end.index <= index);
     let end = catalog.periods().pop();

@@ -15,11 +15,12 @@ use quorate_planted::planted;
 use crate::config::{MISSED_HEARTBEATS, WriterConfig};
 use crate::effect::{Effect, MemberView};
 use crate::error::BackupError;
-use crate::histories::Histories;
-use crate::history::HistoryId;
 use crate::object::{Exchange, Request, Response, StoreResult};
+use crate::prefix::add_prefix;
 use crate::record::Record;
 use crate::scan::Scan;
+use crate::timelines::Timelines;
+use quorate_store::TimelineId;
 
 const PROBE: &str = "probe";
 /// The probe is repeated after this multiple of the longest pause between two checks.
@@ -51,7 +52,7 @@ enum Phase {
     #[default]
     Idle,
     Scanning(Box<Scan>),
-    PuttingProbe(HistoryId),
+    PuttingProbe(TimelineId),
     DeletingProbe,
     CheckingKey,
 }
@@ -84,8 +85,7 @@ impl TakeoverCheck {
             return None;
         }
         self.began = member.now;
-        let local = member.owner.ids().into_iter().map(|id| (id, member.applied.index));
-        self.phase = Phase::Scanning(Box::new(Scan::for_cluster(&member.owner, local)));
+        self.phase = Phase::Scanning(Box::new(Scan::routine(member)));
         self.step(Ok(Response::Done), member)
     }
 
@@ -127,12 +127,12 @@ impl TakeoverCheck {
             Phase::Idle | Phase::CheckingKey => unreachable!("no request is in flight"),
             Phase::Scanning(scan) => match scan.step(response)? {
                 Exchange::Send(request) => Ok(Step::Send(request)),
-                Exchange::Done(histories) => self.end_scan(&histories, member),
+                Exchange::Done(timelines) => self.end_scan(&timelines, member),
             },
-            &mut Phase::PuttingProbe(history) => {
+            &mut Phase::PuttingProbe(timeline) => {
                 response?;
                 self.phase = Phase::DeletingProbe;
-                Ok(Step::Send(history.add_prefix(Request::Delete(vec![PROBE.into()]))))
+                Ok(Step::Send(add_prefix(timeline, Request::Delete(vec![PROBE.into()]))))
             }
             Phase::DeletingProbe => {
                 // Otherwise a leader needs no permission to delete.
@@ -147,19 +147,20 @@ impl TakeoverCheck {
 
     fn end_scan(
         &mut self,
-        histories: &Histories,
+        timelines: &Timelines,
         member: &MemberView<'_>,
     ) -> Result<Step, BackupError> {
         if planted!(FollowerIgnoresKey) {
             return Ok(Step::Passed);
         }
-        let Some(history) = histories.of(&member.owner) else {
+        let timeline = member.ancestry.timeline.as_ref();
+        let Some(folder) = timeline.and_then(|timeline| timelines.get(timeline.id)) else {
             return self.miss_leader(member);
         };
-        if let Some(reason) = history.key_error {
+        if let Some(reason) = folder.key_error {
             return Err(BackupError::Key(reason));
         }
-        let previous = std::mem::replace(&mut self.record, history.record.clone());
+        let previous = std::mem::replace(&mut self.record, folder.record.clone());
         let has_changed = previous.is_some() && self.record.is_some() && previous != self.record;
         self.has_seen_heartbeat |= has_changed;
         // A directory may be a copy on a local disk. But an object store may refuse to replace the
@@ -171,8 +172,8 @@ impl TakeoverCheck {
         if !self.has_seen_heartbeat || member.now < self.next_probe {
             return Ok(Step::Passed);
         }
-        self.phase = Phase::PuttingProbe(history.id);
-        Ok(Step::Send(history.id.add_prefix(Request::put(PROBE, Vec::new()))))
+        self.phase = Phase::PuttingProbe(folder.id());
+        Ok(Step::Send(add_prefix(folder.id(), Request::put(PROBE, Vec::new()))))
     }
 
     fn miss_leader(&mut self, member: &MemberView<'_>) -> Result<Step, BackupError> {

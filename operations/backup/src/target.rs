@@ -3,7 +3,7 @@
 use std::fmt;
 
 use chrono::{DateTime, SecondsFormat};
-use quorate_store::UnixMs;
+use quorate_store::{UnixMs, wire};
 
 /// The moment to restore.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -15,6 +15,10 @@ pub enum RecoveryTarget {
     /// Before the first write that was requested after this time, by the clock of the member that
     /// received it, unless that clock was evidently wrong.
     Time(UnixMs),
+}
+
+wire! {
+    enum RecoveryTarget { 1 => Latest, 2 => Revision(revision), 3 => Time(time), } else "moment"
 }
 
 impl fmt::Display for RecoveryTarget {

@@ -10,29 +10,32 @@ use quorate_member::HoldPurpose;
 use quorate_member::transfer::Sending;
 use quorate_member::{Committed, DiskValues, StateMachine};
 use quorate_store::command::{Blob, Proposal, Put, RequestId};
-use quorate_store::{BytesError, ClusterTime, Operation, Store, UnixMs, ValueAt, Values};
+use quorate_store::{
+    Ancestry, BytesError, ClusterTime, Operation, Store, Timeline, TimelineId, UnixMs, ValueAt,
+    Values,
+};
 
 use super::RecoveryTarget::{Latest, Revision, Time};
 use super::*;
-use crate::log::LogEntries;
-use crate::resume::{Comparison, TailListing};
+use crate::log::{LogEntries, Trailer};
+use crate::resume::TailListing;
 
 mod clocks;
-mod histories;
 mod limits;
 mod members;
 mod older;
 mod sizes;
+mod timelines;
 
-/// The history that a [`Source`] writes by itself.
-const FIRST: HistoryId = HistoryId(0xc000_0000_0000_0001);
+/// The timeline that a [`Source`] writes by itself.
+const FIRST: TimelineId = TimelineId(0xc000_0000_0000_0001);
 
 /// A member that writes backups. Revision `n` writes `value(n)` to the key `k`, at the time `10 *
 /// n`.
 struct Source {
     store: Rc<MemoryStore>,
     location: Repository,
-    /// The history [`FIRST`] in `location`.
+    /// The timeline [`FIRST`] in `location`.
     repository: Repository,
     state_machine: StateMachine,
     log: Commands,
@@ -115,7 +118,7 @@ impl Source {
         let store = Rc::new(MemoryStore::default());
         let location = Repository(store.clone());
         Self {
-            repository: location.history(FIRST),
+            repository: location.timeline(FIRST),
             location,
             store,
             state_machine: StateMachine::genesis([]),
@@ -179,8 +182,10 @@ impl Source {
         for command in &self.log.0[first as usize..] {
             LogEntries::encode(1, command, &mut content);
         }
-        let digest = Some(self.state_machine.state().digest());
-        let request = LogEntries::put(&LogChunk { first, end }, content, digest);
+        let Ancestry { client_writes, epochs, .. } = self.state_machine.ancestry();
+        let digest = self.state_machine.state().digest();
+        let trailer = Trailer { digest, client_writes: *client_writes, epoch: epochs.last() };
+        let request = LogEntries::put(&LogChunk { first, end }, content, Some(trailer));
         self.repository.0.execute(request).unwrap();
         self.uploaded = end.index;
     }
@@ -214,33 +219,24 @@ impl Source {
     }
 
     fn break_object(&self, name: &str, error: ReadError) {
-        self.store.0.borrow_mut().insert(FIRST.prefix() + name, Err(error));
+        self.store.0.borrow_mut().insert(prefix_of(FIRST) + name, Err(error));
     }
 
     fn count(&self, folder: &str) -> usize {
         let objects = self.store.0.borrow();
-        let prefix = FIRST.prefix() + folder;
+        let prefix = prefix_of(FIRST) + folder;
         objects.keys().filter(|name| name.starts_with(&prefix)).count()
     }
 
     fn expire(&self, oldest: u64) {
         let mut expiry =
-            Expiry::new(Some(ClusterTime(oldest)), Default::default()).in_history(FIRST);
+            Expiry::new(Some(ClusterTime(oldest)), Default::default()).in_timeline(FIRST);
         self.location.run(|response| expiry.step(response)).unwrap();
     }
 
     fn newest(&self) -> Catalog {
         let mut listing = TailListing::default();
-        self.repository.run(|response| listing.step(response)).unwrap()
-    }
-
-    /// Whether a member that has applied this index, and has an empty backlog, may continue.
-    fn may_continue(&self, index: u64) -> bool {
-        let applied = Point { index, ..self.now() };
-        let backlog = Backlog::new(1);
-        let mut comparison = Comparison::new(self.newest(), applied);
-        let step = |response| comparison.step(response, &backlog);
-        self.repository.run(step).is_ok()
+        self.repository.run(|response| listing.step(response)).unwrap().catalog
     }
 }
 
@@ -392,7 +388,7 @@ fn backup_5_expiry_keeps_the_copy_before_the_period() {
     assert_eq!(counts(), [2, 4, 4]);
     assert_eq!(source.revision_at(Time(UnixMs(249))), Some(24));
     let mut inherited = Expiry::new(Some(ClusterTime(u64::MAX)), Default::default());
-    inherited = inherited.distrust_newest(true).in_history(FIRST);
+    inherited = inherited.distrust_newest(true).in_timeline(FIRST);
     source.location.run(|response| inherited.step(response)).unwrap();
     assert_eq!(counts(), [2, 4, 4], "the newest copy may be damaged");
     source.expire(u64::MAX);
@@ -412,12 +408,18 @@ fn the_newest_objects_include_the_end_of_a_log_that_lags() {
 }
 
 #[test]
-fn a_conflict_holds_until_the_log_grows() {
+fn entries_on_which_two_chunks_disagree_are_not_replayed() {
     let mut source = Source::filled();
-    assert_eq!([99, 7, 99].map(|index| source.may_continue(index)), [true, false, false]);
+    let mut clone = Source::filled();
+    clone.repository = source.repository.clone();
     source.write_up_to(31, 0);
+    clone.write_up_to(31, 0);
+    clone.clock = 1;
+    source.write_up_to(33, 0);
+    clone.write_up_to(32, 0);
     source.upload();
-    assert!(source.may_continue(99));
+    clone.upload();
+    assert_eq!([31, 32, 33].map(|at| source.revision_at(Revision(at))), [Some(31), None, None]);
 }
 
 #[test]

@@ -1,63 +1,72 @@
 //! Steps 1 and 2 of a round: checks the repository if that is due, and uploads the new entries.
 //!
 //! ```text
-//! after a failure, or when a check is due                                        otherwise
-//!    |                                                                               |
-//! Scanning --> Listing --> CatchingUp --> Comparing --> Naming ----------------> Uploading
-//!                                                                                  |  |
-//!                                                                                Heartbeat
+//! after a failure, or when a check is due                                otherwise
+//!    |                                                                       |
+//! Scanning --> Listing --> CatchingUp --> Comparing ---------------------> Uploading
+//!    ^                                        |                              |  |
+//!    +--------- Branching <-- Searching <-----+ the folder has a fork      Heartbeat
 //! ```
 //!
 //! A check needs no successful write to the store (BACKUP-13).
 //!
-//! Until a history is named, two leaders may derive different ids for it. So a leader uploads
-//! nothing before it has applied the name: every later leader then has the same one (FOLDER-3).
+//! A branch is a command, so a leader that cannot commit writes no new folder, and every later
+//! leader continues the same one (FOLDER-3).
 
 use std::mem;
 use std::time::Duration;
 
 use quorate_planted::{planted, test_assert};
+use quorate_store::{MemberChange, Timeline, TimelineId};
 
-use crate::catalog::{Catalog, LogChunk, Point};
+use crate::catalog::{LogChunk, Point, UploadEnd};
 use crate::config::WriterConfig;
 use crate::effect::{Effect, MemberRole, MemberView};
 use crate::error::BackupError;
-use crate::histories::{Histories, History};
-use crate::history::HistoryId;
 use crate::limits::MAX_CHUNK_ENTRIES;
-use crate::log::LogEntries;
+use crate::log::{LogEntries, Trailer};
 use crate::object::{Exchange, Request, Response, StoreResult};
+use crate::prefix::{add_prefix, strip_prefix};
 use crate::record::Heartbeat;
-use crate::resume::{Comparison, TailListing};
+use crate::resume::{BranchSearch, Comparison, Resumption, Tail, TailListing};
 use crate::scan::Scan;
 use crate::sizes::Sizes;
+use crate::timelines::Timelines;
+use crate::window::RestoreWindow;
 
 /// Uploads the log.
 #[derive(Default)]
 pub(crate) struct Uploader {
     config: WriterConfig,
     phase: Phase,
+    /// The cluster's timeline when the last check began.
+    timeline: Timeline,
     /// `None` until a check has succeeded.
     position: Option<UploadPosition>,
-    /// The result of the last scan.
-    history: HistoryId,
-    /// The history of the last upload.
-    previous: Option<HistoryId>,
-    /// Another history has replaced it, and knows its last upload (FOLDER-2).
-    is_closed: bool,
-    /// Describes an open history of the location that is not this cluster's.
-    pub(crate) other_history: Option<String>,
+    /// The last upload to that timeline's folder by this process, or according to the record.
+    last_upload: Option<UploadEnd>,
+    /// The log index up to which this process has called that folder restorable; 0 for none.
+    promised_index: u64,
+    window: RestoreWindow,
+    /// This process has written to the location.
+    has_uploaded: bool,
+    /// The cluster leaves its folder, and the writer has not learned of that yet.
+    has_forked: bool,
+    /// Describes an open timeline of the location that is not this cluster's.
+    pub(crate) other_timeline: Option<String>,
     /// Describes an invalid object that the last check has skipped.
     pub(crate) invalid_object: Option<String>,
+    /// See [`RestoreWindow::describe_loss`].
+    pub(crate) lost_points: Option<String>,
+    /// The last upload, if the last check has not found it.
+    pub(crate) unlisted: Option<Point>,
     pub(crate) heartbeat: Heartbeat,
-    /// Whether the last check has shown that the repository has this cluster's history.
+    /// Whether the last check has shown that the folder has this cluster's log.
     has_passed_check: bool,
     check_began: Duration,
     next_check: Duration,
     /// Later writes may not be restorable from full copies up to this log index.
     damaged_index: u64,
-    /// The end of the repository, if the last comparison has found writes that the cluster lacks.
-    pub(crate) newer_write: Option<Point>,
     pub(crate) sizes: Sizes,
 }
 
@@ -73,7 +82,7 @@ struct UploadPosition {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Upload {
     pub(crate) end: Point,
-    digest: u64,
+    trailer: Trailer,
     /// `end.time` by the monotonic clock.
     pub(crate) began: Duration,
 }
@@ -82,12 +91,14 @@ pub(crate) struct Upload {
 enum Phase {
     #[default]
     Idle,
-    Scanning(Scan),
+    Scanning(Box<Scan>),
     Listing(TailListing),
-    CatchingUp(Catalog),
-    Comparing(Comparison),
-    Naming,
-    Uploading(Upload),
+    CatchingUp(Tail),
+    Comparing(Box<Comparison>),
+    Searching(BranchSearch),
+    Branching,
+    /// With the end of the upload, if its last chunk is in flight.
+    Uploading(Upload, Option<UploadEnd>),
     Heartbeat(Upload),
 }
 
@@ -106,9 +117,14 @@ impl Uploader {
         self.has_passed_check
     }
 
-    /// The history that this cluster writes, if it [`Self::has_passed_check`].
-    pub(crate) fn history(&self) -> HistoryId {
-        self.history
+    /// The timeline that this cluster writes, if it [`Self::has_passed_check`].
+    pub(crate) fn timeline(&self) -> TimelineId {
+        self.timeline.id
+    }
+
+    /// Whether the cluster has left its folder, or found a fork there, since the last call.
+    pub(crate) fn take_fork(&mut self) -> bool {
+        mem::take(&mut self.has_forked)
     }
 
     /// Stops counting on the full copies up to a log index, so that a new one is taken.
@@ -143,59 +159,49 @@ impl Uploader {
         if !is_scanning && let Err(error @ BackupError::Corrupt(..)) = &response {
             self.invalid_object = Some(error.to_string());
         }
-        let response = if is_scanning { response } else { self.history.strip_prefix(response) };
+        let response =
+            if is_scanning { response } else { strip_prefix(self.timeline.id, response) };
         self.phase = match &mut self.phase {
             Phase::Idle => self.first_phase(member)?,
             Phase::Scanning(scan) => match scan.step(response)? {
                 Exchange::Send(request) => return Ok(Exchange::Send(Effect::Store(request))),
-                Exchange::Done(histories) => self.end_scan(&histories, member)?,
+                Exchange::Done(timelines) => self.end_scan(&timelines)?,
             },
             Phase::Listing(listing) => match listing.step(response)? {
                 Exchange::Send(request) => return self.send(request),
-                Exchange::Done(catalog) => {
-                    self.phase = Phase::CatchingUp(catalog);
-                    if planted!(ComparesBackupWhileBehind) {
-                        return self.step(Ok(Response::Done), member);
-                    }
-                    // Afterwards, this member has applied all that other leaders had uploaded.
-                    return Ok(Exchange::Send(Effect::ReadIndex));
-                }
+                Exchange::Done(tail) => return self.catch_up(tail, member),
             },
-            Phase::CatchingUp(catalog) => {
+            Phase::CatchingUp(tail) => {
                 response?;
-                Phase::Comparing(Comparison::new(mem::take(catalog), member.applied))
+                let comparison = Comparison::new(mem::take(tail), member.applied, self.last_upload);
+                Phase::Comparing(Box::new(comparison))
             }
-            Phase::Comparing(comparison) => {
-                let step = comparison.step(response, member.backlog);
-                if comparison.distrusts_log {
-                    self.damaged_index = member.applied.index;
+            Phase::Comparing(comparison) => match comparison.step(response, member)? {
+                Exchange::Send(request) => return self.send(request),
+                Exchange::Done(resumption) => {
+                    let tail = mem::take(&mut comparison.tail);
+                    self.end_comparison(&tail, resumption, member)?
                 }
-                if matches!(step, Err(BackupError::NewerWrites(_))) {
-                    self.newer_write = Some(comparison.end());
-                }
-                match step? {
-                    Exchange::Send(request) => return self.send(request),
-                    Exchange::Done((catalog, end)) => self.end_check(&catalog, end, member),
-                }
-                self.phase = Phase::Naming;
-                // The command changes no origin, but its upload shows that the cluster still runs.
-                if member.owner.origin.is_none() || self.is_closed {
-                    return Ok(Exchange::Send(Effect::NameHistory(self.history)));
-                }
-                return self.step(Ok(Response::Done), member);
-            }
-            Phase::Naming => match &member.owner.origin {
-                None => return Err(response.err().unwrap_or(BackupError::NotLeader)),
-                // An earlier leader has chosen another id, which this member had not applied yet.
-                Some(origin) if origin.history != self.history.0 => self.begin_scan(member),
-                Some(_) => begin_upload(member)?,
             },
-            &mut Phase::Uploading(upload) => {
-                return response.and_then(|_| self.put(upload, member));
+            Phase::Searching(search) => match search.step(response, member)? {
+                Exchange::Send(request) => return self.send(request),
+                Exchange::Done(common) => return self.branch(common, member),
+            },
+            Phase::Branching => {
+                response?;
+                if !self.has_left_timeline(member) {
+                    return Err(BackupError::NotLeader);
+                }
+                self.begin_scan(member)?
+            }
+            &mut Phase::Uploading(upload, sent) => {
+                response?;
+                self.note_upload(sent);
+                return self.put(upload, member);
             }
             &mut Phase::Heartbeat(upload) => {
                 self.heartbeat.record(&response, member.now, &self.config);
-                Phase::Uploading(upload)
+                Phase::Uploading(upload, None)
             }
         };
         // The new phase has no request in flight yet.
@@ -203,46 +209,131 @@ impl Uploader {
     }
 
     fn send(&self, request: Request) -> Result<Exchange<Upload, Effect>, BackupError> {
-        Ok(Exchange::Send(Effect::Store(self.history.add_prefix(request))))
+        Ok(Exchange::Send(Effect::Store(add_prefix(self.timeline.id, request))))
+    }
+
+    fn has_left_timeline(&self, member: &MemberView<'_>) -> bool {
+        member.ancestry.timeline.as_ref().is_none_or(|timeline| timeline.id != self.timeline.id)
+    }
+
+    /// Keeps the newer one of this and the known last upload.
+    fn note_upload(&mut self, upload: Option<UploadEnd>) {
+        let uploads = self.last_upload.into_iter().chain(upload);
+        self.last_upload = uploads.max_by_key(|upload| upload.point.index);
     }
 
     fn first_phase(&mut self, member: &MemberView<'_>) -> Result<Phase, BackupError> {
         self.check_began = member.now;
-        self.has_passed_check = self.position.is_some() && member.now < self.next_check;
-        if self.has_passed_check { begin_upload(member) } else { Ok(self.begin_scan(member)) }
+        let is_check_due = member.now >= self.next_check || self.has_left_timeline(member);
+        self.has_passed_check = self.position.is_some() && !is_check_due;
+        if self.has_passed_check { begin_upload(member) } else { self.begin_scan(member) }
     }
 
-    fn begin_scan(&mut self, member: &MemberView<'_>) -> Phase {
+    fn begin_scan(&mut self, member: &MemberView<'_>) -> Result<Phase, BackupError> {
         self.has_passed_check = false;
-        // The next phase lists this cluster's own log.
-        let local = self.previous.map(|id| (id, member.applied.index));
-        Phase::Scanning(Scan::for_cluster(&member.owner, local))
+        if self.has_left_timeline(member) {
+            // Nothing that this process knows of the old folder holds for the new one.
+            *self = Self {
+                timeline: member.ancestry.timeline.clone().ok_or(BackupError::NotLeader)?,
+                has_uploaded: self.has_uploaded,
+                has_forked: true,
+                check_began: self.check_began,
+                ..Self::new(self.config)
+            };
+        }
+        Ok(Phase::Scanning(Box::new(Scan::routine(member))))
     }
 
-    /// Chooses the folder, and begins to list it.
-    fn end_scan(
+    /// Checks that the cluster may write to the location, and begins to list its folder.
+    fn end_scan(&mut self, timelines: &Timelines) -> Result<Phase, BackupError> {
+        self.other_timeline = None;
+        self.invalid_object.clone_from(&timelines.invalid_object);
+        let is_allowed = self.has_uploaded || self.config.may_share_location;
+        timelines.check_access(&self.timeline, is_allowed)?;
+        self.other_timeline = timelines.describe_rival(&self.timeline);
+        let record = timelines.get(self.timeline.id).and_then(|folder| folder.record.as_ref());
+        if let Some(record) = record {
+            self.note_upload(record.last_upload);
+            // Other leaders may have checked the folder, or deleted expired copies.
+            if self.position.is_none() {
+                self.window = record.window;
+            }
+        }
+        Ok(Phase::Listing(TailListing::new(record.is_none())))
+    }
+
+    fn catch_up(
         &mut self,
-        histories: &Histories,
+        tail: Tail,
+        member: &MemberView<'_>,
+    ) -> Result<Exchange<Upload, Effect>, BackupError> {
+        self.phase = Phase::CatchingUp(tail);
+        if planted!(ComparesBackupWhileBehind) {
+            return self.step(Ok(Response::Done), member);
+        }
+        // Afterwards, this member has applied all that other leaders had uploaded.
+        Ok(Exchange::Send(Effect::ReadIndex))
+    }
+
+    fn end_comparison(
+        &mut self,
+        tail: &Tail,
+        resumption: Resumption,
         member: &MemberView<'_>,
     ) -> Result<Phase, BackupError> {
-        self.other_history = None;
-        self.invalid_object.clone_from(&histories.invalid_object);
-        let history = histories.place(&member.owner, self.previous.is_some())?;
-        if mem::replace(&mut self.history, history) != history {
-            self.position = None;
+        // An earlier leader has branched, which this member had not applied yet.
+        if self.has_left_timeline(member) {
+            return self.begin_scan(member);
         }
-        self.other_history = histories.describe_rival(history, member.owner.origin.as_ref());
-        self.is_closed =
-            self.other_history.is_some() && histories.open().all(|open| open.id != history);
-        let has_record = histories.get(history).and_then(History::origin).is_some();
-        Ok(Phase::Listing(TailListing::new(!has_record)))
+        let end = match resumption {
+            Resumption::After(end) => end,
+            Resumption::NewLog => start_of_new_log(member),
+            Resumption::Gap => {
+                let after_revision = tail.catalog.log.last().map(|chunk| chunk.end.revision);
+                tracing::warn!(after_revision, "cannot resume backup log: taking a full copy");
+                self.damaged_index = member.applied.index;
+                start_of_new_log(member)
+            }
+            Resumption::Fork => {
+                self.has_forked = true;
+                return Ok(Phase::Searching(BranchSearch::default()));
+            }
+        };
+        self.end_check(tail, end, member);
+        begin_upload(member)
+    }
+
+    /// Proposes a timeline that begins after the `common` upload (BACKUP-11).
+    fn branch(
+        &mut self,
+        common: Option<UploadEnd>,
+        member: &MemberView<'_>,
+    ) -> Result<Exchange<Upload, Effect>, BackupError> {
+        if member.role != MemberRole::Leader {
+            return Err(BackupError::NotLeader);
+        }
+        let UploadEnd { point, client_writes, .. } = common.unwrap_or_default();
+        let parent = self.timeline.id;
+        // A copy of the process's memory has the same seed.
+        let moment = [member.applied.index, member.applied.time.0, member.digest];
+        let id = TimelineId::derive([parent.0, self.config.seed].into_iter().chain(moment));
+        tracing::error!(
+            %parent,
+            timeline = %id,
+            common_revision = point.revision,
+            "the backup has writes that this cluster lacks: beginning a new timeline"
+        );
+        self.phase = Phase::Branching;
+        let change = MemberChange::Branch { parent, id, revision: point.revision, client_writes };
+        Ok(Exchange::Send(Effect::Branch(change)))
     }
 
     /// Continues the log after `end`.
-    fn end_check(&mut self, catalog: &Catalog, end: Point, member: &MemberView<'_>) {
+    fn end_check(&mut self, tail: &Tail, end: Point, member: &MemberView<'_>) {
+        let catalog = &tail.catalog;
         self.has_passed_check = true;
-        self.newer_write = None;
-        let copy = catalog.periods().pop().and_then(|(copy, last)| {
+        let period = catalog.periods().pop();
+        let copy = period.and_then(|(copy, last)| {
             if planted!(IgnoresGapInBackup) {
                 return Some(copy);
             }
@@ -253,6 +344,22 @@ impl Uploader {
         self.sizes.copy_bytes = catalog.copies.last().map_or(0, |copy| copy.bytes);
         self.sizes.chunks = catalog.log.len() as u64;
         self.next_check = member.now + self.config.check_pause(member.now - self.check_began);
+
+        // A reader would list the same objects.
+        let uploaded = self.last_upload.map(|upload| upload.point);
+        self.unlisted = uploaded.filter(|uploaded| catalog.last_index() < uploaded.index);
+        if self.unlisted.is_some() {
+            self.next_check = member.now + self.config.check_interval.0;
+        }
+
+        // Entries that are uploaded again repair only the end of the log (BACKUP-18).
+        let wall = member.applied.time;
+        self.window.check(&tail.listed_copies, wall, self.config.retention);
+        let restorable_index = period.map_or(0, |(_, last)| last.index);
+        if copy.is_none() && restorable_index < mem::take(&mut self.promised_index) {
+            self.window.note_loss(member.applied.index + 1, wall);
+        }
+        self.lost_points = self.window.describe_loss(&tail.listed_copies);
     }
 
     /// Sends the next chunk of an upload, if there is one.
@@ -261,14 +368,19 @@ impl Uploader {
         upload: Upload,
         member: &MemberView<'_>,
     ) -> Result<Exchange<Upload, Effect>, BackupError> {
-        if let Some(request) = self.heartbeat.request(member) {
+        let heartbeat =
+            self.heartbeat.request(member, &self.timeline, self.last_upload, self.window);
+        if let Some(request) = heartbeat {
             self.phase = Phase::Heartbeat(upload);
             return self.send(request);
         }
         let position = self.position.as_mut().expect("a check has succeeded");
         if position.end.index >= upload.end.index {
             self.phase = Phase::Idle;
-            self.previous = Some(self.history);
+            self.has_uploaded = true;
+            if position.copy.is_some() {
+                self.promised_index = upload.end.index;
+            }
             return Ok(Exchange::Done(upload));
         }
         let first = position.end.index + 1;
@@ -289,7 +401,10 @@ impl Uploader {
         let chunk = LogChunk { first, end };
         position.end = end;
         self.sizes.add_chunk(end.index + 1 - first, content.len() as u64);
-        self.send(LogEntries::put(&chunk, content, is_last.then_some(upload.digest)))
+        let Trailer { client_writes, epoch, .. } = upload.trailer;
+        let upload_end = UploadEnd { point: end, client_writes, epoch };
+        self.phase = Phase::Uploading(upload, is_last.then_some(upload_end));
+        self.send(LogEntries::put(&chunk, content, is_last.then_some(upload.trailer)))
     }
 }
 
@@ -297,5 +412,20 @@ fn begin_upload(member: &MemberView<'_>) -> Result<Phase, BackupError> {
     if member.role == MemberRole::Quarantined {
         return Err(BackupError::NotLeader);
     }
-    Ok(Phase::Uploading(Upload { end: member.applied, digest: member.digest, began: member.now }))
+    let trailer = Trailer {
+        digest: member.digest,
+        client_writes: member.ancestry.client_writes,
+        epoch: member.ancestry.epochs.last(),
+    };
+    Ok(Phase::Uploading(Upload { end: member.applied, trailer, began: member.now }, None))
+}
+
+/// The state after which a log starts anew.
+fn start_of_new_log(member: &MemberView<'_>) -> Point {
+    if planted!(GapAfterFirstCopy) {
+        return member.applied;
+    }
+    // BACKUP-10: a new log includes the current entry. Otherwise it could stay empty, and the next
+    // check would start it anew, after the first full copy.
+    Point { index: member.applied.index - 1, ..member.applied }
 }

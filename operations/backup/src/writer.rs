@@ -5,10 +5,10 @@
 //! that it could take over (`takeover`). The leader's runs one *round* per second:
 //!
 //! 1. If it has just become the leader, after a failure, and from time to time, it checks the
-//!    repository: which folder is this cluster's (`histories`), and where the log in it ends
-//!    (`resume`).
+//!    repository: whether it may write there (`timelines`), where the log in its folder ends, and
+//!    whether that log is its own (`resume`), and how far back it reaches (`window`).
 //! 2. It uploads the entries that the member has applied since then (`upload`), and from time to
-//!    time the history's `record`.
+//!    time the timeline's `record`.
 //! 3. It checks that the key file is unchanged (`key`), and updates its status (`status`).
 //! 4. It starts a full copy, or the deletion of expired objects (`expiry`), if one is due
 //!    (`schedule`). Such a `job` runs beside the next rounds.
@@ -146,8 +146,8 @@ impl BackupWriter {
     /// A follower reports only whether it could continue the leader's backup.
     fn follow(&mut self, member: &MemberView<'_>) -> Effect {
         self.progress.error = self.takeover.error().unwrap_or_default().to_owned();
-        self.progress.newer_write = None;
-        self.progress.other_history = None;
+        self.progress.lost_points = None;
+        self.progress.other_timeline = None;
         self.progress.invalid_object = None;
         self.progress.busy_since = None;
         let Some(effect) = self.takeover.begin(member) else {
@@ -174,7 +174,12 @@ impl BackupWriter {
             let upload_error = upload_error.take();
             return self.end_round(upload_error, response.err(), member);
         }
-        let error = match self.uploader.step(response, member) {
+        let step = self.uploader.step(response, member);
+        if self.uploader.take_fork() {
+            self.schedule.leave_folder();
+            self.progress.restorable = None;
+        }
+        let error = match step {
             Ok(Exchange::Send(effect)) => return effect,
             Ok(Exchange::Done(upload)) => {
                 // BACKUP-8: a log is worth nothing without a full copy that it continues.
@@ -210,7 +215,8 @@ impl BackupWriter {
         self.next_round = member.now + self.config.upload_interval;
         // A changed key file stops nothing, so that putting the old key back is enough.
         let job = self.maybe_start_job(upload_error.is_some(), member);
-        let error = upload_error.or(key_error).as_ref().map(BackupError::to_string);
+        let unlisted = self.uploader.unlisted.map(BackupError::Unlisted);
+        let error = upload_error.or(key_error).or(unlisted).as_ref().map(BackupError::to_string);
         let error = error.or(self.uploader.heartbeat.error(&self.config));
         self.report(error.or(self.schedule.error(member.now)), member.now);
         job.unwrap_or(Effect::Wait(self.config.upload_interval))
@@ -226,15 +232,15 @@ impl BackupWriter {
         let may_expire = self.uploader.has_passed_check() && member.role == MemberRole::Leader;
         let is_expiry_due = may_expire && self.schedule.is_expiry_due(has_failed, now);
         let (kind, job) = self.schedule.maybe_start(is_copy_due, is_expiry_due, now)?;
-        let history = self.uploader.history();
+        let timeline = self.uploader.timeline();
         Some(match kind {
-            JobKind::Copy => Effect::TakeFullCopy(job, history),
+            JobKind::Copy => Effect::TakeFullCopy(job, timeline),
             JobKind::Expiry => {
                 // BACKUP-6: cluster time never runs faster than real time. An idle cluster does not
                 // log it, so the monotonic clock continues it.
                 let (time, since) = self.cluster_time;
                 let time = ClusterTime(time.0 + (now - since).as_millis() as u64);
-                Effect::Expire(job, self.schedule.expiry(time).in_history(history))
+                Effect::Expire(job, self.schedule.expiry(time).in_timeline(timeline))
             }
         })
     }
@@ -249,13 +255,13 @@ impl BackupWriter {
             Some(_) | None => {}
         }
         self.progress.error = error.unwrap_or_default();
-        self.progress.newer_write = self.uploader.newer_write;
-        if self.progress.other_history.is_none()
-            && let Some(other) = &self.uploader.other_history
+        self.progress.lost_points.clone_from(&self.uploader.lost_points);
+        if self.progress.other_timeline.is_none()
+            && let Some(other) = &self.uploader.other_timeline
         {
             tracing::warn!("{other}");
         }
-        self.progress.other_history.clone_from(&self.uploader.other_history);
+        self.progress.other_timeline.clone_from(&self.uploader.other_timeline);
         if self.progress.invalid_object.is_none()
             && let Some(error) = &self.uploader.invalid_object
         {

@@ -3,11 +3,11 @@
 pub(crate) mod alarms;
 mod backups;
 mod exposure;
-pub(crate) mod histories;
 pub(crate) mod member;
 mod membership;
 mod migration;
 mod settings;
+pub(crate) mod timelines;
 pub(crate) mod work;
 
 use std::cmp::Reverse;
@@ -16,10 +16,10 @@ use quorate_proto::inspect::Finding;
 
 use crate::cluster::Cluster;
 
-/// Runs all checks. Another history comes first, because other advice may be wrong until the
+/// Runs all checks. Another timeline comes first, because other advice may be wrong until the
 /// operator has chosen one. The others follow by severity.
 pub(crate) fn run(cluster: &Cluster<'_>) -> Vec<Finding> {
-    let mut findings = histories::check(cluster);
+    let mut findings = timelines::check(cluster);
     let conflicts = findings.len();
     findings.extend(membership::check(cluster, conflicts > 0));
     findings.extend(alarms::check(cluster));

@@ -23,8 +23,8 @@ mod finding;
 mod survey;
 mod syncs;
 
-pub use checks::histories::TWO_HISTORIES_ADVICE;
 pub use checks::member::certificate_expiry;
+pub use checks::timelines::TWO_TIMELINES_ADVICE;
 pub use checks::work::work_problem;
 pub use cluster::{Names, is_local_only, member_name};
 pub use finding::Check;

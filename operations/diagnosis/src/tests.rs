@@ -348,12 +348,11 @@ fn a_failing_backup_has_one_finding() {
         ),
         (
             |site| {
-                site.backup(1).error = "newer writes".into();
-                site.backup(1).newer_write = Some(LastWrite { revision: 9, ..Default::default() });
+                site.backup(1).other_timeline = "the backup location has timeline c1".to_owned();
             },
-            Check::History,
+            Check::Timeline,
             Error,
-            "newer writes, up to revision 9",
+            "Two timelines: the backup location has timeline c1",
         ),
     ]);
 }
@@ -483,11 +482,11 @@ fn another_cluster_is_reported_once_and_keeps_members_from_being_replaced() {
     for (id, member_id, revision) in [(1, 3, 9), (2, 0xa, 8)] {
         let theirs =
             LastWrite { cluster_id: 7, member_id, revision, written_at: 1_000, is_stopped: false };
-        site.status(id).other_histories.push(theirs);
+        site.status(id).other_timelines.push(theirs);
     }
     let findings = site.findings(Names::Visible);
     let problems: Vec<_> = findings.iter().map(|finding| &finding.problem).collect();
-    let split = "Two histories: another cluster with the same ID is running on m3, member a. Its \
+    let split = "Two timelines: another cluster with the same ID is running on m3, member a. Its \
         last write is revision 9 at 1970-01-01T00:00:01.000Z; that of this cluster (7) is revision 2";
     assert_eq!(problems, [split, "m3 is not responding: a cause"]);
     assert!(!findings[1].action.contains("member remove"));

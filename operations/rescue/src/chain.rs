@@ -1,4 +1,4 @@
-//! Joins the entries of several sources of one history into one log.
+//! Joins the entries of several sources of one timeline into one log.
 //!
 //! The log ends with the entry that has the highest term and index: its leader had all entries
 //! that were committed before. From there, the chain goes back run by run. An entry precedes the
@@ -15,7 +15,7 @@ use quorate_planted::planted;
 
 use crate::source::{Mark, Source};
 
-/// The log of a history, oldest first.
+/// The log of a timeline, oldest first.
 pub(crate) struct Chain<'a>(Vec<Piece<'a>>);
 
 /// Consecutive entries from one source; at least one.

@@ -5,12 +5,12 @@
 use std::collections::BTreeSet;
 use std::error::Error;
 
-use quorate_backup::{BackupError, HistoryId, Repository, Restored};
+use quorate_backup::{BackupError, Repository, Restored};
 use quorate_etcd_files::Options;
 use quorate_log::{Config, Disk, Identity, Journal};
 use quorate_member::handshake::restored_cluster_id;
 use quorate_member::{DiskValues, Opened, StateMachine, begin_restored};
-use quorate_store::{ClusterSize, Cursor, Head, Key, MemberInfo, Origin, Revision, key_versions};
+use quorate_store::{Ancestry, ClusterSize, Cursor, Head, Key, MemberInfo, Timeline, key_versions};
 
 /// A text for the operator.
 pub type WriteError = Box<dyn Error + Send + Sync>;
@@ -46,8 +46,8 @@ pub struct NewCluster {
     pub id: u64,
     /// Its first revision.
     pub revision: u64,
-    /// Its history, if it continues a backup.
-    pub origin: Option<Origin>,
+    /// See [`FirstState::timeline`].
+    pub timeline: Option<Timeline>,
     /// What its state counts against the quota, in bytes.
     pub quota_bytes: u64,
     /// The memory of its live keys, in bytes.
@@ -63,8 +63,8 @@ pub struct FirstState {
     pub members: Vec<MemberInfo>,
     /// The size that the cluster keeps by itself, if any.
     pub size: Option<ClusterSize>,
-    /// The new history, if the cluster continues a backup.
-    pub origin: Option<Origin>,
+    /// The new timeline. Without one, the first command names it.
+    pub timeline: Option<Timeline>,
     /// The changes to revisions and users.
     pub options: Options,
     /// Keys that are left out, with all their versions.
@@ -102,7 +102,7 @@ impl<D: Disk> NewMember<D> {
         Ok(NewCluster {
             id,
             revision: store.revision().get(),
-            origin: state_machine.membership().origin().cloned(),
+            timeline: state_machine.ancestry().timeline.clone(),
             quota_bytes: store.live_bytes(),
             keys_memory_bytes: store.live_memory_bytes(),
             notes,
@@ -111,35 +111,17 @@ impl<D: Disk> NewMember<D> {
 }
 
 impl NewCluster {
-    /// Records its history in the backup location, if it continues one. This must precede its first
-    /// start, so that the next restore starts above its revisions (FOLDER-5).
+    /// Records its timeline in its backup location. This must precede its first start,
+    /// so that the next restore starts above its revisions (FOLDER-5).
     ///
     /// # Errors
     /// Those of the location. The caller must discard the directory.
     pub fn announce(&mut self, location: &Repository) -> Result<(), BackupError> {
-        if let Some(origin) = &self.origin {
-            location.announce(self.id, origin.clone())?;
-            let history = HistoryId(origin.history);
-            self.notes
-                .push(format!("the backup continues in the same location, as history {history}"));
+        if let Some(timeline) = &self.timeline {
+            location.announce(self.id, timeline.clone())?;
+            self.notes.push(format!("the backup continues as timeline {}", timeline.id));
         }
         Ok(())
-    }
-
-    /// As [`Self::announce`], for a cluster that was restored from the history `parent` at
-    /// `revision`. An undo can then reach the writes before the restore.
-    ///
-    /// # Errors
-    /// As [`Self::announce`].
-    pub fn announce_restore(
-        &mut self,
-        location: &Repository,
-        parent: HistoryId,
-        revision: Revision,
-    ) -> Result<(), BackupError> {
-        self.announce(location)?;
-        let Some(origin) = &self.origin else { return Ok(()) };
-        location.record_parent(HistoryId(origin.history), self.id, parent, revision)
     }
 
     /// The revision and the ID, for a message.
@@ -158,13 +140,18 @@ impl FirstState {
     /// Those of the disk, and if the state cannot be served.
     pub fn write<D: Disk>(
         self,
-        Restored { state_machine, head, notes, end }: Restored,
+        restored: Restored,
         journal: &mut Journal<D>,
     ) -> Result<Vec<String>, WriteError> {
-        let end =
-            end.map(|end| format!("the backup ends with {end}: any later writes are missing"));
-        let warnings = self.write_head(&state_machine, head, journal)?;
-        Ok(end.into_iter().chain(notes).chain(warnings).collect())
+        let end = restored.describe_end();
+        let warnings = self.write_head(&restored.state_machine, restored.head, journal)?;
+        Ok(end.into_iter().chain(restored.notes).chain(warnings).collect())
+    }
+
+    /// The ancestry of the first state. Its log begins anew, so it has no epochs.
+    pub(crate) fn ancestry(&self) -> Ancestry {
+        let client_writes = self.timeline.as_ref().map_or(0, |timeline| timeline.inherited_writes);
+        Ancestry { timeline: self.timeline.clone(), client_writes, ..Ancestry::default() }
     }
 
     /// As [`Self::write`], for a state that the caller keeps. `head` selects its revision.
@@ -182,7 +169,8 @@ impl FirstState {
                 one with --at";
             return Err(error.into());
         }
-        let Self { members, size, origin, options, omitted } = self;
+        let ancestry = self.ancestry();
+        let Self { members, size, options, omitted, .. } = self;
         // A loader would drop the compacted versions, so they are not written.
         let compacted =
             if options.mark_compacted { head.revision.to_wire() } else { head.compacted };
@@ -192,7 +180,7 @@ impl FirstState {
             members,
             removed: Vec::new(),
             size,
-            origin,
+            ancestry,
             alarms: Vec::new(),
             mirror: None,
             ..head

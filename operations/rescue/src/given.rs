@@ -4,13 +4,14 @@
 //! `/home`. The command turns each into a directory, and then responds to the server's reads as a
 //! peer would.
 
-use quorate_backup::{History, Repository};
+use quorate_backup::{BackupError, Catalog, Folder, RecoveryTarget, Repository, restore};
 use quorate_log::{Corrupt, Disk, DiskError, Files, Identity, Journal, MemoryDisk};
 use quorate_member::Fence;
+use quorate_store::TimelineId;
 
 use crate::WriteError;
 use crate::server::{Activity, Client, Host, Transport};
-use crate::source::Source;
+use crate::source::{Source, write_checkpoint};
 
 /// The command's side: each directory with the name by which the operator chooses it.
 pub struct Given<D>(pub Vec<(String, D)>);
@@ -47,24 +48,71 @@ pub(crate) fn list(transport: Transport, from: &[String]) -> Result<Vec<(String,
     Ok(directories)
 }
 
-/// Turns the end of a history in a backup `location` into a directory on the disk of `scratch`.
+/// Turns the end of a timeline in a backup `location` into a directory on the disk of `scratch`.
 /// Returns the corrupt object at which it ends early, if there is one.
 ///
 /// # Errors
 /// Those of the location and of the disk.
 pub fn download<D: Disk + 'static>(
     location: &Repository,
-    history: &History,
+    folder: &Folder,
     scratch: Journal<D>,
 ) -> Result<Option<Corrupt>, WriteError> {
+    folder.check_end()?;
     let disk = scratch.disk().clone();
-    let source = Source::of_backup(String::new(), location, history, &[])?;
-    let mut source = source.ok_or(quorate_backup::BackupError::NoCopy)?;
+    let source = Source::of_backup(String::new(), location, folder, &[])?;
+    let mut source = source.ok_or(BackupError::NoCopy)?;
     source.download(scratch)?;
     if let Some(mut identity) = Identity::load(&disk)? {
-        identity.set_cluster(&disk, history.cluster_id().unwrap_or(0))?;
+        identity.set_cluster(&disk, folder.cluster_id().unwrap_or(0))?;
     }
     Ok(source.damage.pop())
+}
+
+/// A point in a backup that [`download_point`] has restored.
+#[derive(Clone, Debug)]
+pub struct RestoredPoint {
+    /// The timeline that has it.
+    pub timeline: TimelineId,
+    /// Warnings for the operator.
+    pub notes: Vec<String>,
+}
+
+/// Turns a point in a backup `location` into a directory on the disk of `scratch`. Like a snapshot,
+/// it has no members, so a rescue never continues it with a later log. `choice` is the operator's
+/// `--timeline`.
+///
+/// # Errors
+/// Those of [`Repository::select`], of the location and of the disk.
+pub fn download_point<D: Disk>(
+    location: &Repository,
+    choice: Option<&str>,
+    at: RecoveryTarget,
+    scratch: &mut Journal<D>,
+) -> Result<RestoredPoint, WriteError> {
+    let choice = choice.map(str::parse).transpose()?;
+    let (timeline, catalog) = location.select(&location.timelines_for(choice)?, choice, at)?;
+    let restored = restore(&location.timeline(timeline), &catalog, at, scratch);
+    let mut restored = restored.map_err(|error| explain(&error, &catalog))?;
+    restored.head.members.clear();
+    write_checkpoint(&restored, scratch)?;
+    restored.notes.extend(restored.describe_end());
+    Ok(RestoredPoint { timeline, notes: restored.notes })
+}
+
+/// The text of a restore's error, with what else the operator can restore from `catalog`.
+#[must_use]
+pub fn explain(error: &BackupError, catalog: &Catalog) -> String {
+    if let BackupError::Corrupt(name, _) = error
+        && let Some(end) = catalog.before(name)
+    {
+        return format!("{error}. To restore the writes before it, use --at={}", end.revision);
+    }
+    if matches!(error, BackupError::NotCovered(_)) {
+        let periods = catalog.describe_periods();
+        return format!("{error}: choose another --at or --timeline\n{periods}");
+    }
+    error.to_string()
 }
 
 /// The error for a `--from` in which nothing was found.

@@ -6,7 +6,7 @@
 //!
 //! 1. `survey` reads every *source* that it can reach. All go through one tolerant reader
 //!    ([`quorate_log::scan`]), and the files of other servers through [`quorate_log::Files`].
-//! 2. `history` sorts the sources into *histories*. Within one, the entry with the highest term
+//! 2. `timeline` sorts the sources into *timelines*. Within one, the entry with the highest term
 //!    and index wins, as in an election. `chain` follows the log back from there, and takes the
 //!    entries that one source lacks from another. `rebuild` replays them on a checkpoint.
 //! 3. [`Plan`] lists what that loses, and what it brings back.
@@ -15,21 +15,26 @@
 //!    Then everything is read again, because only now can no further write be acknowledged.
 //! 6. `directory` writes the first member of a new cluster. Restores and imports use it, too.
 //!
+//! `quorate restore` takes the same steps if its server runs, or has `--join`. The timeline to keep
+//! is then a snapshot, or a point in a backup.
+//!
 //! All functions block. They reach the world only through [`Site`], which the server implements
 //! with sockets and files, and the simulator with its own.
 //!
 //! RESCUE-1: if an acknowledged write and all before it are intact in the sources of the chosen
-//!     history, the new cluster has it. Other writes that a source shows are listed in the plan.
-//! RESCUE-2: no entry is skipped, and no two histories are merged.
-//! RESCUE-3: nothing changes if the intact voters of the only history are a quorum, or a missing
+//!     timeline, the new cluster has it. Other writes that a source shows are listed in the plan.
+//! RESCUE-2: no entry is skipped, and no two timelines are merged.
+//! RESCUE-3: nothing changes if the intact voters of the only timeline are a quorum, or a missing
 //!     voter shows life.
 //! RESCUE-4: the new cluster serves only after every related server that has responded is fenced.
 //! RESCUE-5: it starts above any revision that a source shows, with its history compacted: by
 //!     [`REVISION_BUMP`] or more, unless the operator has chosen the jump.
 //! RESCUE-6: it stops no server of an unrelated cluster, and one that has a leader only if the
 //!     command names it.
-//! RESCUE-7: choosing one of two histories always ends in a new cluster, above both.
+//! RESCUE-7: choosing one of two timelines always ends in a new cluster, above both.
 //! RESCUE-8: a source that the operator names, and that has no data, is an error.
+//! RESCUE-9: if the backup has recorded writes that no source has, the operator must name the
+//!     timeline to keep.
 //!
 //! Promise: P11 in docs/promises.md. Source: docs/decisions/025-rescue.md.
 
@@ -37,7 +42,6 @@ mod backups;
 mod chain;
 mod directory;
 mod given;
-mod history;
 mod losses;
 mod plan;
 mod rebuild;
@@ -49,10 +53,11 @@ mod revisions;
 mod server;
 mod source;
 mod survey;
+mod timeline;
 mod voters;
 
 pub use directory::{ClusterId, FirstState, NewCluster, NewMember, WriteError};
-pub use given::{Given, download, has_no_data};
+pub use given::{Given, RestoredPoint, download, download_point, explain, has_no_data};
 pub use losses::Items;
 pub use plan::{Plan, Refusal};
 pub use rebuild::{Rebuilt, Segments};

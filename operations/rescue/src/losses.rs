@@ -11,9 +11,9 @@ use quorate_store::{
 };
 
 use crate::WriteError;
-use crate::history::History;
 use crate::rebuild::{Rebuilt, Replay, Segments};
 use crate::source::Source;
+use crate::timeline::FoundTimeline;
 
 /// The most items that are printed of a list of losses, and of any other list.
 const MAX_PRINTED_LOSSES: usize = 10_000;
@@ -35,7 +35,7 @@ impl Items {
         Self { heading: heading.into(), ..Self::default() }
     }
 
-    fn lost(reason: impl fmt::Display) -> Self {
+    pub(crate) fn lost(reason: impl fmt::Display) -> Self {
         Self { are_lost: true, ..Self::new(format!("LOST, because {reason}")) }
     }
 
@@ -109,13 +109,13 @@ impl Items {
 /// Finds the writes that a source shows, but that the new cluster will lack (RESCUE-1).
 pub(crate) struct Losses<'a> {
     pub(crate) sources: &'a [Source],
-    pub(crate) chosen: &'a History,
+    pub(crate) chosen: &'a FoundTimeline,
     /// The state of `chosen`.
     pub(crate) rebuilt: &'a Rebuilt,
 }
 
 impl Losses<'_> {
-    /// What the chosen history loses to damage.
+    /// What the chosen timeline loses to damage.
     pub(crate) fn of_damage(&self) -> Result<Vec<Items>, WriteError> {
         let mut corrupt = Items::lost("no source has an intact copy of its value");
         self.rebuilt.lost_values.iter().for_each(|key| corrupt.add_key(key));
@@ -161,29 +161,29 @@ impl Losses<'_> {
         Ok(())
     }
 
-    /// What keeping the chosen history means for the clients of the others. Losses come first.
+    /// What keeping the chosen timeline means for the clients of the others. Losses come first.
     /// `is_replaced` tells which of them the new cluster replaces.
     pub(crate) fn of_others(
         &self,
-        histories: &[History],
-        is_replaced: impl Fn(&History) -> bool,
+        timelines: &[FoundTimeline],
+        is_replaced: impl Fn(&FoundTimeline) -> bool,
     ) -> Result<Vec<Items>, WriteError> {
         let store = self.rebuilt.state_machine.store();
         let is_kept = |entry: &FoundEntry| {
             self.chosen.sources.iter().any(|position| self.sources[*position].has(entry))
         };
         let mut items = Vec::new();
-        for other in histories.iter().filter(|other| !std::ptr::eq(*other, self.chosen)) {
+        for other in timelines.iter().filter(|other| !std::ptr::eq(*other, self.chosen)) {
             let name = &other.name;
-            let mut lost = Items::lost(format!("only the history of {name} has it"));
+            let mut lost = Items::lost(format!("only the timeline of {name} has it"));
             if !is_replaced(other) {
                 lost.heading =
-                    format!("Not included, because only the separate history of {name} has it");
+                    format!("Not included, because only the separate timeline of {name} has it");
             }
             let mut returning =
-                Items::new(format!("Comes back, but the history of {name} lacks it"));
+                Items::new(format!("Comes back, but the timeline of {name} lacks it"));
             let mut cut_off =
-                Items::lost(format!("it follows the damage in the history of {name}"));
+                Items::lost(format!("it follows the damage in the timeline of {name}"));
             if let Some(rebuilt) = &other.rebuilt {
                 let other_store = rebuilt.state_machine.store();
                 lost.add_losses(other_store, store);
@@ -202,9 +202,9 @@ impl Losses<'_> {
         Ok(items)
     }
 
-    /// The keys that only an optional history has. The plan does not keep its state.
-    pub(crate) fn of_optional(&self, other: &History) -> Items {
-        let heading = format!("Not included, because only the history of {} has it", other.name);
+    /// The keys that only an optional timeline has. The plan does not keep its state.
+    pub(crate) fn of_optional(&self, other: &FoundTimeline) -> Items {
+        let heading = format!("Not included, because only the timeline of {} has it", other.name);
         let mut items = Items { are_lost: true, ..Items::new(heading) };
         match Replay::new(self.sources, &other.sources).best() {
             Ok(Some(rebuilt)) => {
@@ -230,21 +230,21 @@ impl Losses<'_> {
         Ok(items)
     }
 
-    /// Adds the writes of a history that its replay does not reach, if they pass `filter`.
+    /// Adds the writes of a timeline that its replay does not reach, if they pass `filter`.
     fn add_cut_off(
         &self,
         items: &mut Items,
-        history: &History,
+        timeline: &FoundTimeline,
         filter: impl Fn(&FoundEntry) -> bool,
     ) -> Result<(), WriteError> {
-        let reached = history.rebuilt.as_ref().map_or((0, 0), Rebuilt::mark);
+        let reached = timeline.rebuilt.as_ref().map_or((0, 0), Rebuilt::mark);
         let is_later = |entry: &FoundEntry| (entry.term, entry.index) > reached && filter(entry);
-        self.add_commands(items, history, is_later)?;
+        self.add_commands(items, timeline, is_later)?;
         let is_cut_off = |source: &Source| {
             let hides_entries = source.damage.iter().any(|damage| source.may_hide_entries(damage));
             source.tip() > reached || source.tip() == reached && hides_entries
         };
-        if history.sources.iter().any(|position| is_cut_off(&self.sources[*position])) {
+        if timeline.sources.iter().any(|position| is_cut_off(&self.sources[*position])) {
             items.add(
                 "any writes in the damaged part, whose number and keys are unknown".to_owned(),
             );
@@ -255,10 +255,10 @@ impl Losses<'_> {
     fn add_commands(
         &self,
         items: &mut Items,
-        history: &History,
+        timeline: &FoundTimeline,
         filter: impl Fn(&FoundEntry) -> bool,
     ) -> Result<(), WriteError> {
-        let replay = Replay::new(self.sources, &history.sources);
+        let replay = Replay::new(self.sources, &timeline.sources);
         let mut values = Segments::new(self.sources, 0);
         for (source, entry) in replay.chain.entries().filter(|(_, entry)| filter(entry)) {
             let Some(entry) = values.entry(source, entry)? else { continue };

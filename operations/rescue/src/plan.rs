@@ -1,17 +1,17 @@
 //! Decides from a survey what a rescue would do, or why it must not.
 //!
-//! [`Planner::plan`] follows the steps in docs/rescue.md. The new cluster starts from one history,
+//! [`Planner::plan`] follows the steps in docs/rescue.md. The new cluster starts from one timeline,
 //! but replaces all that are related to it or to this server. So only its contents depend on the
-//! choice: the servers to stop and the missing members are those of all related histories.
+//! choice: the servers to stop and the missing members are those of all related timelines.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
+use quorate_backup::Folder;
 use quorate_member::Advice;
 use quorate_planted::planted;
-use quorate_store::{Key, MemberInfo, Replaced};
+use quorate_store::{Ancestor, Key, MemberInfo, Replaced};
 
-use crate::history::History;
 use crate::losses::{Items, Losses, expiring_keys};
 use crate::rebuild::Rebuilt;
 use crate::relatives::Relatives;
@@ -19,6 +19,7 @@ use crate::revisions::{ReusedRevisions, first_revision, overflow_warning};
 use crate::server::Activity;
 use crate::source::Summary;
 use crate::survey::{Contact, Mode, Options, Settings, Survey, Survivor};
+use crate::timeline::FoundTimeline;
 use crate::voters::{Voters, member_name};
 use crate::{WriteError, backups, relatives, report};
 
@@ -31,18 +32,30 @@ pub enum Refusal {
          directory, snapshot or backup with --from"
     )]
     NoData,
-    /// The operator must choose one of the histories with these names.
+    /// The operator must choose one of the timelines with these names.
     #[error(
-        "the sources have different histories, which cannot be merged. To see what keeping one of \
-         them loses, repeat the command with --history={}", .0.join(" or --history=")
+        "the sources have different timelines, which cannot be merged. To see what keeping one of \
+         them loses, repeat the command with --timeline={}", .0.join(" or --timeline=")
     )]
     Fork(Vec<String>),
-    /// No history with a state has a source of this name.
-    #[error("no history with a state has a source named {0}: check --history")]
-    NoSuchHistory(String),
+    /// No timeline with a state has a source of this name.
+    #[error("no timeline with a state has a source named {0}: check --timeline")]
+    NoSuchTimeline(String),
+    /// The backup has recorded writes that no source has (RESCUE-9).
+    #[error(
+        "the backup has had newer writes than any source: {folder}. Its objects are missing, or the \
+         store does not list them. If the location is a copy, wait until it is complete. To give \
+         those writes up, repeat the command with --timeline={kept}"
+    )]
+    LostUploads {
+        /// Describes the folder.
+        folder: String,
+        /// The name of the timeline that the rescue can keep.
+        kept: String,
+    },
     /// The cluster can recover by itself. The advice is for this server, if it is not part of that.
     #[error(
-        "this history needs no rescue: {reason}. Restart its members if they are stopped. If they \
+        "this timeline needs no rescue: {reason}. Restart its members if they are stopped. If they \
          elect no leader, `quoratectl doctor` shows why"
     )]
     Works {
@@ -123,9 +136,9 @@ pub struct Plan {
     pub working: Vec<String>,
     /// Why it must not be carried out.
     pub refusal: Option<Refusal>,
-    /// The name of the history to keep; empty if there is none.
-    pub history: String,
-    /// The position of the history to keep, if there is one with a state.
+    /// The name of the timeline to keep; empty if there is none.
+    pub timeline: String,
+    /// The position of the timeline to keep, if there is one with a state.
     pub(crate) chosen: Option<usize>,
     /// The positions of the servers that must stop.
     pub(crate) stopping: Vec<usize>,
@@ -137,8 +150,12 @@ pub struct Plan {
     pub(crate) omitted: BTreeSet<Key>,
     /// All leases are left out with them.
     pub(crate) omits_leases: bool,
-    /// The backup histories that the new cluster replaces.
+    /// The backup timelines that the new cluster replaces.
     pub(crate) replaced: Vec<Replaced>,
+    /// Those whose backups have its past.
+    pub(crate) ancestors: Vec<Ancestor>,
+    /// In a restore from the server's backup: the id of the timeline there.
+    pub(crate) restored_timeline: Option<String>,
     /// The server's backup location belongs to another cluster.
     pub(crate) has_foreign_location: bool,
     /// The sources, the result and the servers, as lines.
@@ -148,7 +165,7 @@ pub struct Plan {
 /// The facts from which a plan is made.
 pub(crate) struct Planner<'a> {
     pub(crate) survey: &'a Survey,
-    pub(crate) histories: &'a [History],
+    pub(crate) timelines: &'a [FoundTimeline],
     pub(crate) settings: &'a Settings,
     pub(crate) options: &'a Options,
 }
@@ -161,22 +178,22 @@ impl Plan {
 
 impl Planner<'_> {
     pub(crate) fn plan(&self) -> Result<Plan, WriteError> {
-        let Self { survey, histories, settings, options } = *self;
-        let lines = report::sources(survey, histories, settings, options);
+        let Self { survey, timelines, settings, options } = *self;
+        let lines = report::sources(survey, timelines, settings, options);
         let mut plan = Plan { lines, ..Plan::default() };
 
-        // Choose a history.
+        // Choose a timeline.
         let position = match self.choose() {
             Ok(position) => position,
             Err(refusal) => return Ok(plan.refuse(refusal)),
         };
         plan.chosen = Some(position);
-        let chosen = &histories[position];
-        plan.history.clone_from(&chosen.name);
-        let rebuilt = chosen.rebuilt.as_ref().expect("a history is chosen only with a state");
+        let chosen = &timelines[position];
+        plan.timeline.clone_from(&chosen.name);
+        let rebuilt = chosen.rebuilt.as_ref().expect("a timeline is chosen only with a state");
         let relatives = Relatives::of(survey, chosen);
         let losses = Losses { sources: &survey.sources, chosen, rebuilt };
-        let of_others = losses.of_others(histories, |other| relatives.has_history(other))?;
+        let of_others = losses.of_others(timelines, |other| relatives.has_timeline(other))?;
 
         // Leave a cluster alone that can recover by itself, or of which this server has only a
         // copy.
@@ -196,9 +213,18 @@ impl Planner<'_> {
 
         // List what the new cluster lacks, and what it brings back.
         plan.items = losses.of_damage()?;
-        let unread = survey.unread_histories(histories, chosen);
+        let unread = survey.unread_timelines(timelines, chosen);
         plan.items.extend(unread.map(|other| losses.of_optional(other)));
         plan.items.extend(of_others);
+        for folder in self.lost_uploads() {
+            let folder = format!("timeline {}", folder.describe());
+            if options.timeline.is_none() && options.restore.is_none() {
+                return Ok(plan.refuse(Refusal::LostUploads { folder, kept: chosen.name.clone() }));
+            }
+            let mut items = Items::lost("the backup has recorded it, but lacks its objects");
+            items.lines.insert(format!("the last writes of {folder}"));
+            plan.items.push(items);
+        }
         plan.items.push(losses.unconfirmed()?);
         self.list_leased_keys(&mut plan, rebuilt);
 
@@ -209,23 +235,12 @@ impl Planner<'_> {
             Err(refusal) => return Ok(plan.refuse(refusal)),
         };
         self.describe_result(&mut plan, chosen, rebuilt);
-        // A cluster that keeps running keeps its backup location.
-        let mut backed_up = Vec::new();
-        if !plan.leaves_cluster_running {
-            plan.replaced = relatives::replaced(survey, &relatives, chosen);
-            backed_up.extend(relatives.sources());
-        }
-        let location = survey.location.as_ref();
-        plan.has_foreign_location =
-            location.is_some_and(|(_, location)| backups::is_foreign(location, &backed_up));
-        if is_copy && location.is_some() && !plan.replaced.is_empty() {
-            plan.lines.push(report::TAKES_OVER_BACKUP.to_owned());
-        }
+        self.plan_backup(&mut plan, &relatives, rebuilt, is_copy);
 
         // Name the servers that will stop, and those that cannot be stopped.
         self.list_servers(&mut plan, &relatives);
         let missing = self.missing_voters(&relatives);
-        plan.lines.extend(report::missing_voters(survey, &missing));
+        plan.lines.extend(report::missing_voters(survey, &missing, settings));
         let others = missing.iter().filter(|voter| !self.is_local(voter));
         plan.missing = others.map(member_name).collect::<BTreeSet<_>>().into_iter().collect();
 
@@ -233,44 +248,49 @@ impl Planner<'_> {
         Ok(plan)
     }
 
-    /// The positions of the histories that have a state, and that the operator may mean.
+    /// The positions of the timelines that have a state, and that the operator may mean.
     fn candidates(&self) -> Vec<usize> {
-        (0..self.histories.len()).filter(|at| self.histories[*at].rebuilt.is_some()).collect()
+        (0..self.timelines.len()).filter(|at| self.timelines[*at].rebuilt.is_some()).collect()
     }
 
-    /// Between two histories, only the operator chooses (RESCUE-2).
+    /// Between two timelines, only the operator chooses (RESCUE-2).
     fn choose(&self) -> Result<usize, Refusal> {
         let candidates = self.candidates();
         if candidates.is_empty() {
             return Err(Refusal::NoData);
         }
-        let Some(name) = &self.options.history else {
+        let Some(name) = self.survey.chosen_name(self.options) else {
             if let [only] = candidates[..] {
                 return Ok(only);
             }
-            let names = candidates.iter().map(|at| self.histories[*at].name.clone());
+            let names = candidates.iter().map(|at| self.timelines[*at].name.clone());
             return Err(Refusal::Fork(names.collect()));
         };
-        let has_name = |at: &&usize| self.histories[**at].name == *name;
+        let has_name = |at: &&usize| self.timelines[**at].name == name;
         let has_source = |at: &&usize| {
-            let mut positions = self.histories[**at].sources.iter();
-            positions.any(|position| self.survey.sources[*position].name == *name)
+            let mut positions = self.timelines[**at].sources.iter();
+            positions.any(|position| self.survey.sources[*position].name == name)
         };
         let named = candidates.iter().find(has_name).or(candidates.iter().find(has_source));
-        named.copied().ok_or_else(|| Refusal::NoSuchHistory(name.clone()))
+        named.copied().ok_or_else(|| Refusal::NoSuchTimeline(name.to_owned()))
     }
 
-    /// The refusal, if the chosen history needs no new cluster (RESCUE-3).
-    fn works(&self, chosen: &History, rebuilt: &Rebuilt, relatives: &Relatives) -> Option<Refusal> {
+    /// The refusal, if the chosen timeline needs no new cluster (RESCUE-3).
+    fn works(
+        &self,
+        chosen: &FoundTimeline,
+        rebuilt: &Rebuilt,
+        relatives: &Relatives,
+    ) -> Option<Refusal> {
         if planted!(ForcesDespiteLeader) {
             return None;
         }
-        // The clients of the other history may have seen higher revisions (RESCUE-7).
-        let mut gives_up_history = self.gives_up_history(chosen, relatives);
+        // The clients of the other timeline may have seen higher revisions (RESCUE-7).
+        let mut gives_up_timeline = self.gives_up_timeline(chosen, relatives);
         if planted!(KeepsChosenCluster) {
-            gives_up_history = false;
+            gives_up_timeline = false;
         }
-        if gives_up_history {
+        if gives_up_timeline {
             return None;
         }
         let voters = Voters::of(self.survey, chosen, rebuilt);
@@ -284,18 +304,77 @@ impl Planner<'_> {
         Some(Refusal::Works { reason, advice: must_rejoin.then_some(Advice::Rejoin) })
     }
 
-    /// Whether the operator chooses between two histories with this command.
-    fn gives_up_history(&self, chosen: &History, relatives: &Relatives) -> bool {
-        let candidates = self.candidates().into_iter().map(|at| &self.histories[at]);
+    /// Whether the operator chooses between two timelines with this command.
+    fn gives_up_timeline(&self, chosen: &FoundTimeline, relatives: &Relatives) -> bool {
+        let candidates = self.candidates().into_iter().map(|at| &self.timelines[at]);
         let mut others = candidates.filter(|other| !std::ptr::eq(*other, chosen));
         let cluster = self.survey.sources[chosen.newest].cluster;
         let fence = self.survey.local().fence.as_ref();
         if fence.is_some_and(|fence| Some(fence.successor) == cluster) {
             // The rescue that has stopped this server has chosen already, and has left the
-            // unrelated histories where they are.
-            return others.any(|other| relatives.has_history(other));
+            // unrelated timelines where they are.
+            return others.any(|other| relatives.has_timeline(other));
         }
         others.next().is_some()
+    }
+
+    /// The folders that have had writes which no source has (RESCUE-9).
+    fn lost_uploads(&self) -> Vec<&Folder> {
+        let Some((_, location)) = &self.survey.location else { return Vec::new() };
+        if planted!(TrustsListing) {
+            return Vec::new();
+        }
+        let mut folders = Vec::new();
+        for folder in self.survey.open_folders.iter().filter_map(|id| location.get(*id)) {
+            let mut states = self.timelines.iter().filter_map(|timeline| timeline.rebuilt.as_ref());
+            let is_kept =
+                states.any(|one| backups::has_all_writes(one.state_machine.ancestry(), folder));
+            // An intact listing is a source, and the plan lists what its damaged objects lose.
+            let is_listed = folder.end().is_some() && folder.check_end().is_ok();
+            if !is_kept && !is_listed {
+                folders.push(folder);
+            }
+        }
+        folders
+    }
+
+    /// Decides what the new cluster replaces in the backup location, and where its past is.
+    /// `is_copy`: its data is that of a cluster at other addresses.
+    fn plan_backup(
+        &self,
+        plan: &mut Plan,
+        relatives: &Relatives,
+        rebuilt: &Rebuilt,
+        is_copy: bool,
+    ) {
+        let survey = self.survey;
+        let location = survey.location.as_ref().map(|(_, timelines)| timelines);
+        let ancestry = rebuilt.state_machine.ancestry();
+        let revision = rebuilt.state_machine.store().revision().get();
+        let mut given_up = relatives.timelines();
+        if survey.restore_source.is_some() {
+            let parent = ancestry.timeline.as_ref();
+            plan.ancestors = parent.map_or(Vec::new(), |parent| parent.ancestors_up_to(revision));
+        } else {
+            plan.ancestors = backups::ancestors(location, ancestry, revision);
+            given_up.extend(ancestry.timeline.as_ref().map(|one| (one, ancestry.client_writes)));
+        }
+        if let Some(point) = &survey.restored_point {
+            plan.restored_timeline = Some(point.timeline.to_string());
+            plan.lines.extend(point.notes.iter().map(|note| format!("Note: {note}.")));
+        }
+        // A cluster that keeps running keeps its backup location.
+        if plan.leaves_cluster_running {
+            given_up.clear();
+        }
+        plan.replaced = backups::replaced(location, &given_up);
+        let Some(location) = location else { return };
+        plan.has_foreign_location =
+            location.is_foreign_to(given_up.iter().map(|(timeline, _)| *timeline).collect());
+        plan.lines.extend(report::backup(location, &plan.replaced, plan.has_foreign_location));
+        if is_copy && !plan.replaced.is_empty() {
+            plan.lines.push(report::TAKES_OVER_BACKUP.to_owned());
+        }
     }
 
     fn list_leased_keys(&self, plan: &mut Plan, rebuilt: &Rebuilt) {
@@ -344,11 +423,11 @@ impl Planner<'_> {
         Ok(self.survey.fences.iter().map(|(_, fence)| fence.revision).fold(first, u64::max))
     }
 
-    fn describe_result(&self, plan: &mut Plan, chosen: &History, rebuilt: &Rebuilt) {
+    fn describe_result(&self, plan: &mut Plan, chosen: &FoundTimeline, rebuilt: &Rebuilt) {
         let summary = Summary::of(&rebuilt.state_machine);
         let keys = rebuilt.current_keys().filter(|key| !plan.omitted.contains(*key)).count();
         plan.lines.push(format!(
-            "Result: the history of {}, up to {}, with {keys} {}.\nThe new cluster starts on {} at \
+            "Result: the timeline of {}, up to {}, with {keys} {}.\nThe new cluster starts on {} at \
              revision {}, with compacted history. Leases get their full TTL, and logins end.",
             chosen.name,
             report::moment(&summary),
@@ -383,20 +462,20 @@ impl Planner<'_> {
             plan.stopping.push(position);
             stopping.push(label);
         }
-        plan.lines.extend(report::servers("These members will stop for good", &stopping));
+        plan.lines.extend(report::list("These members will stop for good", &stopping));
         let heading = "WARNING: these of them have a leader, and may be serving clients";
-        plan.lines.extend(report::servers(heading, &plan.working));
-        plan.lines.extend(report::servers("These stay in a separate cluster", &running));
+        plan.lines.extend(report::list(heading, &plan.working));
+        plan.lines.extend(report::list("These stay in a separate cluster", &running));
     }
 
-    /// The missing voters of all related histories. If none has members, as a snapshot has none,
+    /// The missing voters of all related timelines. If none has members, as a snapshot has none,
     /// any server that the flags name may be one.
     fn missing_voters(&self, relatives: &Relatives) -> Vec<MemberInfo> {
         let mut missing = Vec::new();
         let mut knows_voters = false;
-        for history in self.histories.iter().filter(|history| relatives.has_history(history)) {
-            let Some(rebuilt) = &history.rebuilt else { continue };
-            let voters = Voters::of(self.survey, history, rebuilt);
+        for timeline in self.timelines.iter().filter(|timeline| relatives.has_timeline(timeline)) {
+            let Some(rebuilt) = &timeline.rebuilt else { continue };
+            let voters = Voters::of(self.survey, timeline, rebuilt);
             knows_voters |= !voters.is_empty();
             missing.extend(voters.missing());
         }

@@ -1,4 +1,4 @@
-//! Replays the log of a history on one of its checkpoints, without writing anything.
+//! Replays the log of a timeline on one of its checkpoints, without writing anything.
 //!
 //! The values stay where they are. A state refers to them by segment and offset, so the segments of
 //! other sources than the checkpoint's get numbers that no log uses.

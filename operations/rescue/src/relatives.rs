@@ -12,18 +12,16 @@
 //! Data gets copied, too. So a relative may stop only if it is also a *neighbour*: this server's
 //! settings lead to it, or to a member of a cluster that it belongs to.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use quorate_backup::Histories;
 use quorate_planted::planted;
-use quorate_store::{MemberInfo, Replaced};
+use quorate_store::{MemberInfo, Timeline};
 
-use crate::backups::{folder_id, history_ids};
-use crate::history::History;
 use crate::source::Source;
 use crate::survey::{Settings, Survey, Survivor};
+use crate::timeline::FoundTimeline;
 
-/// The sources that are related to this server or to the chosen history.
+/// The sources that are related to this server or to the chosen timeline.
 pub(crate) struct Relatives<'a> {
     survey: &'a Survey,
     /// Their positions.
@@ -33,13 +31,20 @@ pub(crate) struct Relatives<'a> {
 }
 
 impl<'a> Relatives<'a> {
-    pub(crate) fn of(survey: &'a Survey, chosen: &History) -> Self {
+    pub(crate) fn of(survey: &'a Survey, chosen: &FoundTimeline) -> Self {
         let local = survey.local();
         let mut relatives = Self {
             survey,
             sources: [chosen.newest].into_iter().chain(local.source).collect(),
             successors: local.fence.iter().map(|fence| fence.successor).collect(),
         };
+        // A restore on a new server takes the place of the cluster in its backup location.
+        let is_used =
+            local.source.is_some_and(|at| survey.sources[at].summary.ancestry.client_writes > 0);
+        if survey.restore_source.is_some() && !is_used {
+            let positions = 0..survey.sources.len();
+            relatives.sources.extend(positions.filter(|at| survey.sources[*at].backup.is_some()));
+        }
         // A corrupt fence names no cluster.
         relatives.successors.remove(&0);
         while relatives.grow() {}
@@ -75,9 +80,9 @@ impl<'a> Relatives<'a> {
     }
 
     /// Only its newest source counts. Another one may have so little data that it fits into the
-    /// histories of several clusters with one id.
-    pub(crate) fn has_history(&self, history: &History) -> bool {
-        self.sources.contains(&history.newest)
+    /// timelines of several clusters with one id.
+    pub(crate) fn has_timeline(&self, timeline: &FoundTimeline) -> bool {
+        self.sources.contains(&timeline.newest)
     }
 
     /// Whether the server's current directory is related. Those that it has moved aside do not
@@ -134,7 +139,22 @@ impl<'a> Relatives<'a> {
         distant.find(|server| server.has_files && self.has_server(server))
     }
 
-    pub(crate) fn sources(&self) -> impl Iterator<Item = &'a Source> {
+    /// Their timelines, each with its clients' writes. The source of a restore is only read, so its
+    /// timeline is not among them (FOLDER-7).
+    pub(crate) fn timelines(&self) -> Vec<(&'a Timeline, u64)> {
+        let mut timelines = Vec::new();
+        for position in &self.sources {
+            let source = &self.survey.sources[*position];
+            if let Some(timeline) = source.timeline()
+                && self.survey.restore_source != Some(*position)
+            {
+                timelines.push((timeline, source.summary.ancestry.client_writes));
+            }
+        }
+        timelines
+    }
+
+    fn sources(&self) -> impl Iterator<Item = &'a Source> {
         let survey = self.survey;
         self.sources.iter().map(move |position| &survey.sources[*position])
     }
@@ -175,35 +195,4 @@ pub(crate) fn neighbour_urls<'a>(
             return urls;
         }
     }
-}
-
-/// The histories that the new cluster replaces, with their last uploads.
-pub(crate) fn replaced(survey: &Survey, relatives: &Relatives, chosen: &History) -> Vec<Replaced> {
-    let unread = Histories::default();
-    let location = survey.location.as_ref().map_or(&unread, |(_, histories)| histories);
-    let mut last_indexes = BTreeMap::new();
-    let mut raise = |history: u64, index: u64| {
-        let last_index: &mut u64 = last_indexes.entry(history).or_default();
-        *last_index = index.max(*last_index);
-    };
-    let (_, last_index) = match &chosen.rebuilt {
-        // The leader has usually uploaded one more entry than the survivors know to be committed.
-        Some(rebuilt) if survey.location.is_none() => rebuilt.mark(),
-        Some(_) | None => chosen.committed(&survey.sources),
-    };
-    for source in chosen.sources.iter().map(|position| &survey.sources[*position]) {
-        // The states know enough even if the location is not read. An upload of entries that the
-        // new cluster has is no further write.
-        let ids = folder_id(location, source).map_or(source.owner().ids(), |id| vec![id]);
-        ids.into_iter().for_each(|id| raise(id.0, last_index));
-        let earlier = source.summary.origin.iter().flat_map(|origin| &origin.replaced);
-        earlier.for_each(|earlier| raise(earlier.history, earlier.last_index));
-    }
-    let ids = relatives.sources().flat_map(|source| history_ids(location, source));
-    let related = location.related(ids.collect());
-    for folder in location.iter().filter(|folder| related.contains(&folder.id.0)) {
-        raise(folder.id.0, folder.last_index());
-    }
-    let entries = last_indexes.into_iter();
-    entries.map(|(history, last_index)| Replaced { history, last_index }).collect()
 }

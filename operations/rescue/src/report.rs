@@ -2,36 +2,36 @@
 
 use std::collections::BTreeSet;
 
-use quorate_backup::Point;
-use quorate_store::MemberInfo;
+use quorate_backup::{Point, Timelines};
+use quorate_store::{MemberInfo, Replaced};
 
-use crate::history::History;
 use crate::source::{Source, Summary};
 use crate::survey::{Contact, Options, Settings, Survey};
+use crate::timeline::FoundTimeline;
 use crate::voters::member_name;
 
 /// The number of damaged places that are printed for each source.
 const MAX_PRINTED_DAMAGE: usize = 3;
 
-/// For a new cluster at other addresses than the one whose backup history it replaces.
+/// For a new cluster at other addresses than the one whose backup timeline it replaces.
 pub(crate) const TAKES_OVER_BACKUP: &str = "WARNING: this data is that of a cluster at other \
     addresses, and the new cluster will replace it in the backup location. If that cluster still \
     runs, add --accept-split-brain, which only makes a copy.";
 
-/// The histories with their sources, and what could not be read.
+/// The timelines with their sources, and what could not be read.
 pub(crate) fn sources(
     survey: &Survey,
-    histories: &[History],
+    timelines: &[FoundTimeline],
     settings: &Settings,
     options: &Options,
 ) -> Vec<String> {
     let mut lines = Vec::new();
-    for history in histories {
-        let sources = || history.sources.iter().map(|position| &survey.sources[*position]);
+    for timeline in timelines {
+        let sources = || timeline.sources.iter().map(|position| &survey.sources[*position]);
         let cluster = sources().find_map(|source| source.cluster);
         let cluster = cluster.map_or("unknown".to_owned(), |id| format!("{id:x}"));
-        let remark = if history.is_optional { "; used only with --history" } else { "" };
-        lines.push(format!("History of {} (cluster {cluster}{remark}):", history.name));
+        let remark = if timeline.is_optional { "; used only with --timeline" } else { "" };
+        lines.push(format!("Timeline of {} (cluster {cluster}{remark}):", timeline.name));
         lines.extend(sources().flat_map(|source| describe_source(source, options.is_verbose)));
     }
     for empty in survey.servers.iter().filter(|server| server.source.is_none()) {
@@ -72,7 +72,11 @@ fn describe_source(source: &Source, is_verbose: bool) -> Vec<String> {
 }
 
 /// One line for each voter, and what their absence means.
-pub(crate) fn missing_voters(survey: &Survey, voters: &[MemberInfo]) -> Vec<String> {
+pub(crate) fn missing_voters(
+    survey: &Survey,
+    voters: &[MemberInfo],
+    settings: &Settings,
+) -> Vec<String> {
     let mut lines = Vec::new();
     for voter in voters {
         let errors = voter.peer_urls.iter().map(|url| match survey.contacts.get(url) {
@@ -89,7 +93,39 @@ pub(crate) fn missing_voters(survey: &Survey, voters: &[MemberInfo]) -> Vec<Stri
             of them is behind a partition, or returns, two clusters accept writes.";
         lines.push(warning.to_owned());
     }
+    let mut unreached = Vec::new();
+    for voter in voters {
+        let is_local = voter.peer_urls.iter().any(|url| settings.peer_urls.contains(url));
+        if !is_local && voter.peer_urls.iter().all(|url| survey.server_at(url).is_none()) {
+            unreached.push(member_name(voter));
+        }
+    }
+    if !unreached.is_empty() {
+        lines.push(format!(
+            "Before you start the server on {}, run this there, or it may serve the old data:\n  \
+             quorate util move-aside --data-dir={}",
+            unreached.join(" or "),
+            settings.data_dir
+        ));
+    }
     lines
+}
+
+/// What becomes of the timelines in the server's backup location.
+pub(crate) fn backup(
+    location: &Timelines,
+    replaced: &[Replaced],
+    is_foreign: bool,
+) -> Option<String> {
+    if is_foreign {
+        let warning = "WARNING: the backup location belongs to another cluster, so the new one \
+                       will not be backed up until you change --backup-to.";
+        return Some(warning.to_owned());
+    }
+    let mut open = location.open();
+    open.retain(|folder| replaced.iter().any(|replaced| replaced.id == folder.id()));
+    let ids: Vec<_> = open.iter().map(|folder| folder.id().to_string()).collect();
+    list("In the backup location, it replaces these timelines, whose folders stay", &ids)
 }
 
 /// The name of the server at a position, with its address if another one has the same name.
@@ -102,8 +138,8 @@ pub(crate) fn server(survey: &Survey, position: usize) -> String {
     format!("{name} ({})", url.map_or("this server", String::as_str))
 }
 
-/// A line with a list of servers, unless that is empty.
-pub(crate) fn servers(heading: &str, names: &[String]) -> Option<String> {
+/// A line with a list of names, unless that is empty.
+pub(crate) fn list(heading: &str, names: &[String]) -> Option<String> {
     (!names.is_empty()).then(|| format!("{heading}: {}.", names.join(", ")))
 }
 

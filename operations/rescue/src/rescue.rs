@@ -2,18 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use quorate_backup::HistoryId;
+use quorate_backup::RecoveryTarget;
 use quorate_etcd_files::Options as Changes;
 use quorate_member::{EntryId, Fence};
 use quorate_planted::planted;
 use quorate_proto::shell;
-use quorate_store::{ClusterSize, MemberInfo, Origin};
+use quorate_store::{ClusterSize, MemberInfo, Timeline, TimelineId};
 
-use crate::history::History;
 use crate::plan::{Plan, Planner, Refusal};
 use crate::rebuild::Rebuilt;
 use crate::server::Activity;
 use crate::survey::{Mode, Options, Settings, Site, Survey, Survivor};
+use crate::timeline::FoundTimeline;
 use crate::{ClusterId, FirstState, NewCluster, NewMember, WriteError};
 
 /// Surveys after which a rescue gives up if it still finds servers that are not fenced.
@@ -63,8 +63,8 @@ fn attempt(
 ) -> Result<Outcome, WriteError> {
     let mut fenced_urls = BTreeSet::new();
     for _ in 0..MAX_SURVEYS {
-        let (survey, mut histories) = Survey::take(site, settings, options, &fenced_urls)?;
-        let plan = Planner { survey: &survey, histories: &histories, settings, options }.plan()?;
+        let (survey, mut timelines) = Survey::take(site, settings, options, &fenced_urls)?;
+        let plan = Planner { survey: &survey, timelines: &timelines, settings, options }.plan()?;
         let is_alone = survey.is_alone();
         let fenced = fenced_names.iter().cloned().collect();
         let acts = options.applies && !(is_alone && options.mode == Mode::Flag);
@@ -85,16 +85,16 @@ fn attempt(
             unfenced.clear();
         }
         if unfenced.is_empty() {
-            let history = histories.swap_remove(chosen);
-            drop(histories);
-            let cluster = write(site, settings, &fence, &survey, &plan, history)?;
+            let timeline = timelines.swap_remove(chosen);
+            drop(timelines);
+            let cluster = write(site, settings, options, &fence, &survey, &plan, timeline)?;
             return Ok(Outcome { plan, cluster: Some(cluster), fenced, is_alone });
         }
         // Of two rescues at once, only the one that fences the first server continues.
         unfenced.sort_by_key(|survivor| (&survivor.server.name, survivor.server.process));
         for survivor in unfenced {
             let is_final = !plan.leaves_cluster_running;
-            let last_entry = is_final.then(|| survivor.last_rescued_entry(&histories, chosen));
+            let last_entry = is_final.then(|| survivor.last_rescued_entry(&timelines, chosen));
             survivor.stop(site, &Fence { last_entry, ..fence.clone() })?;
             fenced_names.insert(survivor.server.name.clone());
         }
@@ -112,13 +112,13 @@ impl Survivor {
         !is_stopped || self.fence.as_ref().is_none_or(|current| !current.is_same_rescue(fence))
     }
 
-    /// Up to which entry the plan keeps or lists the writes of this server's history. A member that
+    /// Up to which entry the plan keeps or lists the writes of this server's timeline. A member that
     /// returns with later ones may have the only copy of them.
-    fn last_rescued_entry(&self, histories: &[History], chosen: usize) -> EntryId {
+    fn last_rescued_entry(&self, timelines: &[FoundTimeline], chosen: usize) -> EntryId {
         let has_server =
-            |history: &&History| self.source.is_none_or(|at| history.sources.contains(&at));
-        let history = [&histories[chosen]].into_iter().chain(histories).find(has_server);
-        let rebuilt = history.and_then(|history| history.rebuilt.as_ref());
+            |timeline: &&FoundTimeline| self.source.is_none_or(|at| timeline.sources.contains(&at));
+        let timeline = [&timelines[chosen]].into_iter().chain(timelines).find(has_server);
+        let rebuilt = timeline.and_then(|timeline| timeline.rebuilt.as_ref());
         // Any member may have an intact copy of a lost value.
         let complete = rebuilt.filter(|rebuilt| rebuilt.lost_values.is_empty());
         let (term, index) = complete.map(Rebuilt::mark).unwrap_or_default();
@@ -147,31 +147,38 @@ impl Survivor {
 fn write<S: Site>(
     site: &mut S,
     settings: &Settings,
+    options: &Options,
     fence: &Fence,
     survey: &Survey,
     plan: &Plan,
-    history: History,
+    timeline: FoundTimeline,
 ) -> Result<NewCluster, WriteError> {
-    let mut old_ids = history.sources.iter().filter_map(|at| survey.sources[*at].cluster);
+    let mut old_ids = timeline.sources.iter().filter_map(|at| survey.sources[*at].cluster);
     let old_id = old_ids.next();
-    let rebuilt = history.rebuilt.expect("the plan has a state");
+    let rebuilt = timeline.rebuilt.expect("the plan has a state");
     let revision = rebuilt.state_machine.store().revision().get();
     let member = new_member(settings, survey, &rebuilt.state_machine.members());
-    let size = rebuilt.state_machine.membership().cluster_size().map(|size| size.voters);
+    let size = match options.restore {
+        // The data goes back, but the cluster keeps its present size.
+        Some(_) => survey.local().source.and_then(|at| survey.sources[at].summary.size),
+        None => rebuilt.state_machine.membership().cluster_size().map(|size| size.voters),
+    };
     let size = size.or(settings.cluster_size);
-    let origin = Origin {
-        history: HistoryId::derive([fence.successor]).0,
+    let timeline = Timeline {
         first_revision: plan.revision,
+        inherited_writes: rebuilt.state_machine.ancestry().client_writes.max(1),
+        ancestors: plan.ancestors.clone(),
         replaced: plan.replaced.clone(),
+        ..Timeline::new(TimelineId::derive([fence.successor]))
     };
     let first = FirstState {
-        origin: Some(origin),
+        timeline: Some(timeline),
         members: vec![member.clone()],
         size: size.map(|voters| ClusterSize { voters, ..ClusterSize::default() }),
         options: Changes {
             bump_revision: plan.revision - revision,
             mark_compacted: true,
-            without_auth: false,
+            without_auth: options.omits_auth,
             without_leases: plan.omits_leases,
         },
         omitted: plan.omitted.clone(),
@@ -238,7 +245,7 @@ impl Outcome {
             names => format!("No cluster was created, but {} stay stopped", names.join(", ")),
         };
         let next = match (&self.cluster, &plan.refusal) {
-            (Some(cluster), _) => done(cluster, settings),
+            (Some(cluster), _) => done(cluster, settings, options),
             (None, Some(refusal @ Refusal::Works { advice: Some(advice), .. })) => {
                 let advice = advice.for_directory(&settings.data_dir);
                 format!("{changed}: {refusal}.\nThis server is not one of them. {advice}.")
@@ -255,18 +262,25 @@ impl Outcome {
     /// The options that carry out the plan.
     pub fn next_options(&self, options: &Options) -> Options {
         let Plan { missing, working, .. } = &self.plan;
-        Options { applies: true, lost: missing.clone(), stop: working.clone(), ..options.clone() }
+        Options {
+            applies: true,
+            lost: missing.clone(),
+            stop: working.clone(),
+            timeline: self.plan.restored_timeline.clone().or(options.timeline.clone()),
+            ..options.clone()
+        }
     }
 }
 
-fn done(cluster: &NewCluster, settings: &Settings) -> String {
+fn done(cluster: &NewCluster, settings: &Settings, options: &Options) -> String {
     let others = match settings.cluster_size {
         Some(_) => "Empty servers and those that were stopped join it by themselves",
         None => "Without --join, add further members with `quoratectl member add`",
     };
     let notes: String = cluster.notes.iter().map(|note| format!("Note: {note}.\n")).collect();
+    let action = if options.restore.is_some() { "Restored" } else { "Rescued" };
     format!(
-        "{notes}Rescued: this server is now the only member of a new cluster, at {}. Its old files \
+        "{notes}{action}: this server is now the only member of a new cluster, at {}. Its old files \
          were moved aside.\n{others}. If another server cannot join because of its old data, run \
          `quorate rescue` there: it shows what only that server has, and what to do.",
         cluster.summary()
@@ -274,12 +288,19 @@ fn done(cluster: &NewCluster, settings: &Settings) -> String {
 }
 
 fn command(settings: &Settings, options: &Options) -> String {
-    let mut words = vec![format!("quorate rescue --data-dir={} --apply", settings.data_dir)];
+    let name = if options.restore.is_some() { "restore" } else { "rescue" };
+    let mut words = vec![format!("quorate {name} --data-dir={} --apply", settings.data_dir)];
+    match options.restore {
+        None | Some(RecoveryTarget::Latest) => {}
+        Some(RecoveryTarget::Revision(revision)) => words.push(format!("--at={revision}")),
+        // Not as the operator has written it: "5m" would be later by the time of this command.
+        Some(time @ RecoveryTarget::Time(_)) => words.push(format!("--at={time}")),
+    }
     let lost = Some(options.lost.join(",")).filter(|names| !names.is_empty());
     let stop = Some(options.stop.join(",")).filter(|names| !names.is_empty());
-    let Options { history, key_file, .. } = options;
+    let Options { timeline, key_file, .. } = options;
     let values =
-        [("lost", &lost), ("stop", &stop), ("history", history), ("backup-key-file", key_file)];
+        [("lost", &lost), ("stop", &stop), ("timeline", timeline), ("backup-key-file", key_file)];
     let values = values.into_iter();
     let values = values.filter_map(|(flag, value)| Some((flag, value.as_ref()?)));
     let values = values.chain(options.from.iter().map(|from| ("from", from)));
@@ -287,6 +308,7 @@ fn command(settings: &Settings, options: &Options) -> String {
     words.extend(options.bump_revision.map(|count| format!("--bump-revision={count}")));
     let switches = [
         ("--ignore-backup", options.ignores_backup),
+        ("--without-auth", options.omits_auth),
         ("--without-leased-keys", options.omits_leased_keys),
         ("--accept-split-brain", options.accepts_split_brain),
     ];

@@ -1,10 +1,9 @@
-//! One place that has data of a cluster: a data directory, or one history of a backup.
+//! One place that has data of a cluster: a data directory, or one timeline of a backup.
 
 use std::collections::BTreeSet;
 
 use quorate_backup::{
-    BackupError, Catalog, History, HistoryId, Owner, RecoveryTarget, Repository, restore,
-    restore_index,
+    BackupError, Catalog, Folder, RecoveryTarget, Repository, Restored, restore, restore_index,
 };
 use quorate_log::{
     CheckpointWriter, CopyLocation, Corrupt, DirectoryId, Disk, EntryAt, Files, FoundEntry,
@@ -12,7 +11,7 @@ use quorate_log::{
 };
 use quorate_member::{StateMachine, write_rows};
 use quorate_planted::planted;
-use quorate_store::{Cursor, LastWrites, MemberInfo, Origin, UnixMs};
+use quorate_store::{Ancestry, Cursor, LastWrites, MemberInfo, Timeline, UnixMs};
 
 use crate::WriteError;
 
@@ -36,8 +35,6 @@ pub(crate) struct Source {
     pub(crate) copies: Vec<CopyLocation>,
     pub(crate) damage: Vec<Corrupt>,
     pub(crate) backup: Option<(Repository, Catalog)>,
-    /// Its folder in the server's backup location.
-    pub(crate) folder: Option<HistoryId>,
     /// The operator has given it up before, or nobody has written to it.
     pub(crate) is_optional: bool,
     /// If a rescue has fenced it, and another source has that rescue's cluster: the last entry that
@@ -51,7 +48,9 @@ pub(crate) struct Source {
 pub(crate) struct Summary {
     pub(crate) applied: u64,
     pub(crate) members: Vec<MemberInfo>,
-    pub(crate) origin: Option<Origin>,
+    /// The number of voters that its cluster keeps by itself, if any.
+    pub(crate) size: Option<u32>,
+    pub(crate) ancestry: Ancestry,
     /// 0 if it has no state.
     pub(crate) revision: u64,
     pub(crate) last_write: Option<UnixMs>,
@@ -66,7 +65,8 @@ impl Summary {
         Self {
             applied: state_machine.applied().0,
             members: state_machine.members(),
-            origin: state_machine.membership().origin().cloned(),
+            size: state_machine.membership().cluster_size().map(|size| size.voters),
+            ancestry: state_machine.ancestry().clone(),
             revision: store.revision().get(),
             last_write: store.newest_wall().filter(|wall| wall.0 > 0),
             writes: LastWrites::of(store),
@@ -102,11 +102,12 @@ impl Source {
     pub(crate) fn of_backup(
         name: String,
         location: &Repository,
-        folder: &History,
+        folder: &Folder,
         indexes: &[u64],
     ) -> Result<Option<Self>, BackupError> {
-        let repository = location.history(folder.id);
-        let catalog = repository.catalog()?;
+        let repository = location.timeline(folder.id());
+        // The plan compares the record with all sources, and not only with this one.
+        let catalog = Catalog { recorded_end: None, ..repository.catalog()? };
         let mut source = Self::new(name, Files::of(MemoryDisk::default()), DirectoryId([0; 16]));
         let last = catalog.log.last().map_or(0, |chunk| chunk.end.index);
         for chunk in &catalog.log {
@@ -130,7 +131,8 @@ impl Source {
         source.summary.revision = end.revision;
         source.summary.last_write = Some(end.time);
         source.cluster = folder.cluster_id();
-        source.folder = Some(folder.id);
+        source.summary.ancestry.timeline = Some(folder.timeline.clone());
+        source.summary.ancestry.client_writes = folder.client_writes();
         source.backup = Some((repository, catalog));
         Ok(Some(source))
     }
@@ -147,17 +149,15 @@ impl Source {
             copies: Vec::new(),
             damage: Vec::new(),
             backup: None,
-            folder: None,
             is_optional: false,
             rescued_up_to: None,
             summary: Summary::default(),
         }
     }
 
-    /// What its cluster would recognize its backup by.
-    pub(crate) fn owner(&self) -> Owner {
-        let Summary { members, origin, .. } = &self.summary;
-        Owner::new(self.cluster.unwrap_or(0), members, origin.as_ref())
+    /// The timeline of its committed state, if it has one.
+    pub(crate) fn timeline(&self) -> Option<&Timeline> {
+        self.summary.ancestry.timeline.as_ref()
     }
 
     /// Whether it is a backup whose state was not downloaded yet.
@@ -178,22 +178,19 @@ impl Source {
                 self.damage.push(Corrupt::new(file, 0, what));
                 restore_index(repository, end.index, &mut scratch)?
             }
+            // The log has a gap that no full copy follows.
+            Err(BackupError::NotCovered(_)) => {
+                let (_, end) = catalog.periods().pop().ok_or(BackupError::NoCopy)?;
+                restore_index(repository, end.index, &mut scratch)?
+            }
             restored => restored?,
         };
-        scratch.sync()?;
-        let state_machine = restored.state_machine;
-        let (index, term) = state_machine.applied();
-        let disk = scratch.disk().clone();
-        let position = Position::after(index, HardState::default());
-        let meta = StateMachine::meta(state_machine.format(), state_machine.time());
+        write_checkpoint(&restored, &mut scratch)?;
+        let (index, term) = restored.state_machine.applied();
         self.directory = scratch.directory();
-        let writer =
-            CheckpointWriter::begin(disk.clone(), self.directory, index, term, &position, &meta)?;
-        let versions = Cursor::of_versions(&restored.head);
-        write_rows(writer, &restored.head, state_machine.state(), versions)?;
-        self.files = Files::of(disk);
+        self.files = Files::of(scratch.disk().clone());
         self.checkpoints = vec![(term, index)];
-        self.summary = Summary::of(&state_machine);
+        self.summary = Summary::of(&restored.state_machine);
         Ok(())
     }
 
@@ -273,7 +270,7 @@ impl Source {
             let count = run.entries.partition_point(|entry| entry.index <= index);
             Run { entries: run.entries[..count].to_vec(), commit: run.commit.min(index) }
         });
-        let name = format!("{} before the histories diverged", self.name);
+        let name = format!("{} before the timelines diverged", self.name);
         Self {
             cluster: self.cluster,
             checkpoints: self.checkpoints.iter().copied().filter(|base| base.1 <= index).collect(),
@@ -293,4 +290,20 @@ impl Source {
     pub(crate) fn storage(&self) -> u128 {
         u128::from_be_bytes(self.directory.0)
     }
+}
+
+/// Makes a directory of `scratch`, which has the values of a restored state.
+pub(crate) fn write_checkpoint<D: Disk>(
+    restored: &Restored,
+    scratch: &mut Journal<D>,
+) -> Result<(), WriteError> {
+    scratch.sync()?;
+    let Restored { state_machine, head, .. } = restored;
+    let (index, term) = state_machine.applied();
+    let disk = scratch.disk().clone();
+    let position = Position::after(index, HardState::default());
+    let meta = StateMachine::meta(state_machine.format(), state_machine.time());
+    let writer = CheckpointWriter::begin(disk, scratch.directory(), index, term, &position, &meta)?;
+    write_rows(writer, head, state_machine.state(), Cursor::of_versions(head))?;
+    Ok(())
 }

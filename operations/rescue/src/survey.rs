@@ -2,18 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_backup::{BackupError, Histories, Repository};
+use quorate_backup::{BackupError, RecoveryTarget, Repository, Timelines};
 use quorate_log::{Disk, Files, Identity, Journal, LogError, directory_id};
 use quorate_member::Fence;
 use quorate_member::handshake::is_outdated;
 use quorate_planted::planted;
-use quorate_store::{MemberInfo, wire};
+use quorate_store::{MemberInfo, TimelineId, wire};
 
-use crate::given::{self, has_no_data};
-use crate::history::{History, histories, is_same_cluster};
+use crate::given::{self, RestoredPoint, download_point, has_no_data};
 use crate::rebuild::Replay;
 use crate::server::{Activity, Client, Server, Transport, proof};
 use crate::source::{Source, Summary};
+use crate::timeline::{FoundTimeline, is_same_cluster, timelines};
 use crate::{NewCluster, NewMember, WriteError, backups};
 
 /// The server on which a rescue runs, and the world around it.
@@ -109,15 +109,21 @@ pub struct Options {
     pub lost: Vec<String>,
     /// The names of the servers that may stop although they have a leader.
     pub stop: Vec<String>,
-    /// The name of a source of the history to keep.
-    pub history: Option<String>,
+    /// The name of a source of the timeline to keep. In a restore, the id of a timeline in the
+    /// backup.
+    pub timeline: Option<String>,
+    /// Makes it a restore: keep this point of the only source in `from`, or else of the server's
+    /// backup.
+    pub restore: Option<RecoveryTarget>,
+    /// Leave out users and roles.
+    pub omits_auth: bool,
     /// Further directories, snapshots and backups.
     pub from: Vec<String>,
     /// The key file of those backups.
     pub key_file: Option<String>,
     /// The highest revision that the records in those backups show; 0 if there are none.
     pub from_revision: u64,
-    /// The names of the histories in those backups that an earlier restore or rescue has given up.
+    /// The names of the timelines in those backups that an earlier restore or rescue has given up.
     pub closed: Vec<String>,
     /// Do not read the server's backup location.
     pub ignores_backup: bool,
@@ -134,8 +140,9 @@ pub struct Options {
 wire! { enum Mode as u8 { Rescue, Force, Flag } else "mode of a rescue" }
 wire! {
     struct Options {
-        mode, applies, lost, stop, history, from, ignores_backup, omits_leased_keys,
-        accepts_split_brain, bump_revision, is_verbose, key_file, from_revision, closed
+        mode, applies, lost, stop, timeline, from, ignores_backup, omits_leased_keys,
+        accepts_split_brain, bump_revision, is_verbose, key_file, from_revision, closed, restore,
+        omits_auth
     }
 }
 
@@ -177,7 +184,13 @@ pub(crate) struct Survey {
     pub(crate) fences: Vec<(Option<usize>, Fence)>,
     pub(crate) contacts: BTreeMap<String, Contact>,
     /// The server's backup location, if it was read.
-    pub(crate) location: Option<(Repository, Histories)>,
+    pub(crate) location: Option<(Repository, Timelines)>,
+    /// The open folders there that concern the sources.
+    pub(crate) open_folders: Vec<TimelineId>,
+    /// In a restore: the position of the source to keep.
+    pub(crate) restore_source: Option<usize>,
+    /// What that source is, if it is from the server's backup.
+    pub(crate) restored_point: Option<RestoredPoint>,
 }
 
 impl Survey {
@@ -187,33 +200,24 @@ impl Survey {
         settings: &Settings,
         options: &Options,
         fenced_urls: &BTreeSet<String>,
-    ) -> Result<(Self, Vec<History>), WriteError> {
+    ) -> Result<(Self, Vec<FoundTimeline>), WriteError> {
         let mut survey = Self::default();
         survey.add_server(Client { transport: site.local(), proof: 0 }.describe()?)?;
         // Tools for etcd set the flag on single members that have nothing to rescue.
         if options.mode != Mode::Flag || !survey.is_alone() {
-            if !options.from.is_empty() {
-                for (name, files) in given::list(site.command()?, &options.from)? {
-                    let added = survey.add_directory(name.clone(), files)?;
-                    if let Some(position) = added {
-                        survey.sources[position].is_optional = options.closed.contains(&name);
-                    }
-                    let mut has_data = added.is_some();
-                    if planted!(IgnoresEmptySource) {
-                        has_data = true;
-                    }
-                    if !has_data {
-                        return Err(has_no_data(&name));
-                    }
-                }
-            }
+            survey.add_given(site, options)?;
             let mut urls: BTreeSet<_> = settings.other_urls.iter().cloned().collect();
             survey.add_peers(site, &urls, fenced_urls)?;
+            if let Some(at) = options.restore
+                && options.from.is_empty()
+            {
+                survey.add_restore_point(site, options, at)?;
+            }
             if let Some(location) = site.backup()
                 && !options.ignores_backup
             {
                 let added = location.map_err(Into::into);
-                let added = added.and_then(|location| survey.add_backup(site, location));
+                let added = added.and_then(|location| survey.add_backup(site, location, options));
                 added.map_err(unreadable_backup)?;
             }
             // A backup may know of members that no directory does, and have the only proof for
@@ -222,8 +226,17 @@ impl Survey {
             survey.add_peers(site, &urls, fenced_urls)?;
         }
         survey.relate_sources();
-        let histories = survey.sort(site, options.history.as_deref())?;
-        Ok((survey, histories))
+        let chosen = survey.chosen_name(options).map(str::to_owned);
+        let timelines = survey.sort(site, chosen.as_deref())?;
+        Ok((survey, timelines))
+    }
+
+    /// The name of the source that the operator wants to keep, if any.
+    pub(crate) fn chosen_name<'a>(&'a self, options: &'a Options) -> Option<&'a str> {
+        match self.restore_source {
+            Some(position) => Some(&self.sources[position].name),
+            None => options.timeline.as_deref(),
+        }
     }
 
     /// The server on which the rescue runs.
@@ -248,14 +261,14 @@ impl Survey {
         self.sources.iter().any(|source| source.cluster == Some(id))
     }
 
-    /// The optional histories, except those that earlier rescues have read on the way to `chosen`.
+    /// The optional timelines, except those that earlier rescues have read on the way to `chosen`.
     /// The plans of these rescues have listed their losses already.
-    pub(crate) fn unread_histories<'a>(
+    pub(crate) fn unread_timelines<'a>(
         &self,
-        histories: &'a [History],
-        chosen: &'a History,
-    ) -> impl Iterator<Item = &'a History> {
-        let mut unread: Vec<_> = histories.iter().collect();
+        timelines: &'a [FoundTimeline],
+        chosen: &'a FoundTimeline,
+    ) -> impl Iterator<Item = &'a FoundTimeline> {
+        let mut unread: Vec<_> = timelines.iter().collect();
         let mut successors = vec![chosen];
         while let Some(successor) = successors.pop() {
             successors.extend(unread.extract_if(.., |other| self.was_read_for(other, successor)));
@@ -263,19 +276,57 @@ impl Survey {
         unread.into_iter().filter(|other| other.is_optional && other.rebuilt.is_none())
     }
 
-    /// Whether the rescue that has begun `successor` has fenced the newest entry of `history`.
-    fn was_read_for(&self, history: &History, successor: &History) -> bool {
+    /// Whether the rescue that has begun `successor` has fenced the newest entry of `timeline`.
+    fn was_read_for(&self, timeline: &FoundTimeline, successor: &FoundTimeline) -> bool {
         let cluster = successor.sources.iter().find_map(|position| self.sources[*position].cluster);
         let fences = self.fences.iter().filter(|(_, fence)| Some(fence.successor) == cluster);
-        let tip = self.sources[history.newest].tip();
+        let tip = self.sources[timeline.newest].tip();
         let mut fenced = fences.filter_map(|(position, _)| *position);
-        fenced.any(|at| history.sources.contains(&at) && self.sources[at].tip() == tip)
+        fenced.any(|at| timeline.sources.contains(&at) && self.sources[at].tip() == tip)
     }
 
     /// The fences of other rescues than the one with these settings.
     pub(crate) fn earlier_fences(&self, settings: &Settings) -> impl Iterator<Item = &Fence> {
         let fences = self.fences.iter().map(|(_, fence)| fence);
         fences.filter(|fence| fence.successor != settings.random)
+    }
+
+    /// Adds the sources in `--from`.
+    fn add_given(&mut self, site: &mut impl Site, options: &Options) -> Result<(), WriteError> {
+        if options.from.is_empty() {
+            return Ok(());
+        }
+        for (name, files) in given::list(site.command()?, &options.from)? {
+            let Some(position) = self.add_directory(name.clone(), files)? else {
+                if planted!(IgnoresEmptySource) {
+                    continue;
+                }
+                return Err(has_no_data(&name));
+            };
+            self.sources[position].is_optional = options.closed.contains(&name);
+            if options.restore.is_some() {
+                self.restore_source = Some(position);
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a point in the server's backup.
+    fn add_restore_point(
+        &mut self,
+        site: &mut impl Site,
+        options: &Options,
+        at: RecoveryTarget,
+    ) -> Result<(), WriteError> {
+        let no_backup = "this server has no --backup-to: pass a snapshot or a backup with --from";
+        let location = site.backup().ok_or(no_backup)??;
+        let mut scratch = site.scratch()?;
+        let point = download_point(&location, options.timeline.as_deref(), at, &mut scratch)?;
+        let name = "the restore point".to_owned();
+        let added = self.add_directory(name, Files::of(scratch.disk().clone()))?;
+        self.restore_source = Some(added.expect("it has a checkpoint"));
+        self.restored_point = Some(point);
+        Ok(())
     }
 
     /// Returns its position. One server may respond at several URLs.
@@ -421,27 +472,39 @@ impl Survey {
         Ok(Contact::Alive(last_error))
     }
 
-    /// Adds the histories in the server's backup location that concern the sources so far.
-    fn add_backup(&mut self, site: &mut impl Site, location: Repository) -> Result<(), WriteError> {
-        let histories = location.histories()?;
+    /// Adds the timelines in the server's backup location that concern the sources so far.
+    fn add_backup(
+        &mut self,
+        site: &mut impl Site,
+        location: Repository,
+        options: &Options,
+    ) -> Result<(), WriteError> {
+        // No other folder may prevent the restore of a timeline that the operator has named.
+        let named_id =
+            options.restore.and(options.timeline.as_ref()).and_then(|id| id.parse().ok());
+        let timelines = location.timelines_for(named_id)?;
         let indexes: Vec<_> = self.sources.iter().map(|source| source.committed().1).collect();
-        let folders = backups::to_read(&histories, &self.sources);
+        let mut folders = backups::to_read(&timelines, &self.sources);
+        for folder in &folders {
+            if !backups::is_closed(folder, &timelines, &self.sources) {
+                self.open_folders.push(folder.id());
+            }
+        }
+        folders.retain(|folder| folder.end().is_some());
         for folder in &folders {
             // Among several, only the folder of a source is obviously the right one.
-            let is_of_source = |source: &Source| {
-                histories.of(&source.owner()).is_some_and(|found| found.id == folder.id)
-            };
-            let is_obvious = histories.iter().all(|one| one.id == folder.id || one.end().is_none())
-                || self.sources.iter().any(is_of_source);
+            let mut of_sources = self.sources.iter().filter_map(Source::timeline);
+            let is_obvious = of_sources.any(|timeline| timeline.id == folder.id())
+                || timelines.iter().all(|one| one.id() == folder.id() || one.end().is_none());
             let name = if folders.len() == 1 && is_obvious {
                 "backup".to_owned()
             } else {
-                format!("backup/{}", folder.id)
+                format!("backup/{}", folder.id())
             };
             let Some(mut backup) = Source::of_backup(name, &location, folder, &indexes)? else {
                 continue;
             };
-            backup.is_optional = backups::is_closed(folder, &histories, &self.sources);
+            backup.is_optional = !self.open_folders.contains(&folder.id());
             let last = backup.runs.last().and_then(|run| run.entries.last());
             let last = last.filter(|last| Some(last.index) == backup.last_backed_up());
             if !last.is_some_and(|last| self.sources.iter().any(|source| source.has(last))) {
@@ -449,7 +512,7 @@ impl Survey {
             }
             self.sources.push(backup);
         }
-        self.location = Some((location, histories));
+        self.location = Some((location, timelines));
         Ok(())
     }
 
@@ -502,34 +565,34 @@ impl Survey {
         })
     }
 
-    /// Sorts the sources into histories. If one is incomplete, downloads its backup, or else adds
+    /// Sorts the sources into timelines. If one is incomplete, downloads its backup, or else adds
     /// what it has in common with the others.
     fn sort(
         &mut self,
         site: &mut impl Site,
         chosen: Option<&str>,
-    ) -> Result<Vec<History>, WriteError> {
+    ) -> Result<Vec<FoundTimeline>, WriteError> {
         let mut lenders: Vec<_> = (0..self.sources.len()).collect();
         loop {
-            let histories = histories(&self.sources, chosen)?;
-            let incomplete = || histories.iter().filter(|one| !one.is_complete(&self.sources));
-            let mut sources = incomplete().flat_map(|history| history.sources.iter().copied());
+            let timelines = timelines(&self.sources, chosen)?;
+            let incomplete = || timelines.iter().filter(|one| !one.is_complete(&self.sources));
+            let mut sources = incomplete().flat_map(|timeline| timeline.sources.iter().copied());
             if let Some(backup) = sources.find(|at| self.sources[*at].needs_download()) {
-                drop(histories);
+                drop(timelines);
                 self.sources[backup].download(site.scratch()?).map_err(unreadable_backup)?;
                 continue;
             }
             let mut parts = Vec::new();
-            for history in incomplete().filter(|one| one.rebuilt.is_some() || !one.is_optional) {
-                let others = lenders.iter().filter(|at| !history.sources.contains(at));
+            for timeline in incomplete().filter(|one| one.rebuilt.is_some() || !one.is_optional) {
+                let others = lenders.iter().filter(|at| !timeline.sources.contains(at));
                 parts.extend(
-                    others.filter_map(|at| history.common_past(&self.sources, &self.sources[*at])),
+                    others.filter_map(|at| timeline.common_past(&self.sources, &self.sources[*at])),
                 );
             }
             if parts.is_empty() {
-                return Ok(histories);
+                return Ok(timelines);
             }
-            drop(histories);
+            drop(timelines);
             lenders.clear();
             parts.into_iter().try_for_each(|part| self.add_source(part).map(drop))?;
         }
@@ -543,7 +606,7 @@ fn unreadable_backup(error: WriteError) -> WriteError {
     }
     format!(
         "the backup may have newer writes, but cannot be read: {error}. To continue without it, \
-         run `quorate rescue` with --ignore-backup"
+         add --ignore-backup"
     )
     .into()
 }

@@ -1,27 +1,27 @@
-//! Compares the voters of a history with the servers that have responded: which are missing, and
+//! Compares the voters of a timeline with the servers that have responded: which are missing, and
 //! whether the others can recover by themselves.
 
 use std::collections::BTreeSet;
 
 use quorate_store::{MemberInfo, Role};
 
-use crate::history::History;
 use crate::rebuild::Rebuilt;
 use crate::server::Activity;
 use crate::source::Source;
 use crate::survey::{Survey, Survivor};
+use crate::timeline::FoundTimeline;
 
-/// The voters of one history.
+/// The voters of one timeline.
 pub(crate) struct Voters<'a> {
     survey: &'a Survey,
-    history: &'a History,
+    timeline: &'a FoundTimeline,
     /// The voters after its last entry, which may not be committed.
     members: Vec<MemberInfo>,
 }
 
 impl<'a> Voters<'a> {
-    pub(crate) fn of(survey: &'a Survey, history: &'a History, rebuilt: &Rebuilt) -> Self {
-        Self { survey, history, members: rebuilt.voters() }
+    pub(crate) fn of(survey: &'a Survey, timeline: &'a FoundTimeline, rebuilt: &Rebuilt) -> Self {
+        Self { survey, timeline, members: rebuilt.voters() }
     }
 
     /// A snapshot has no voters.
@@ -29,7 +29,7 @@ impl<'a> Voters<'a> {
         self.members.is_empty()
     }
 
-    /// What shows that Raft can recover the history by itself, if anything does (RESCUE-3).
+    /// What shows that Raft can recover the timeline by itself, if anything does (RESCUE-3).
     pub(crate) fn proof_of_quorum(&self) -> Option<String> {
         for (server, _) in self.intact_servers() {
             if server.server.activity == Activity::Working {
@@ -42,7 +42,7 @@ impl<'a> Voters<'a> {
             return None;
         }
         // Disks that were all rolled back are a quorum, too, but lack committed entries.
-        let committed = self.history.committed(&self.survey.sources);
+        let committed = self.timeline.committed(&self.survey.sources);
         if intact_voters.iter().all(|source| source.tip() < committed) {
             return None;
         }
@@ -59,12 +59,12 @@ impl<'a> Voters<'a> {
         Some(format!("{} of its {} voters have intact data", intact_ids.len(), self.members.len()))
     }
 
-    /// Whether this server can be a member of the history with its files.
+    /// Whether this server can be a member of the timeline with its files.
     pub(crate) fn has_local_server(&self) -> bool {
         self.intact_servers().any(|(server, _)| std::ptr::eq(server, self.survey.local()))
     }
 
-    /// Whether this server is a member, and the history's only voter is intact.
+    /// Whether this server is a member, and the timeline's only voter is intact.
     pub(crate) fn is_only_voter_intact(&self) -> bool {
         self.has_local_server() && self.members.len() == 1 && !self.intact_voters().is_empty()
     }
@@ -79,17 +79,17 @@ impl<'a> Voters<'a> {
         if voter.storage.directory == 0 {
             return self.servers().any(|(_, source)| is_directory_of(source, voter));
         }
-        // The directory may have another history by now, or may have been moved aside.
+        // The directory may have another timeline by now, or may have been moved aside.
         let servers = self.survey.servers.iter();
         let mut positions = servers.flat_map(|server| server.source.iter().chain(&server.moved));
         positions.any(|position| is_directory_of(&self.survey.sources[*position], voter))
     }
 
-    /// The servers whose current directories belong to the history.
+    /// The servers whose current directories belong to the timeline.
     fn servers(&self) -> impl Iterator<Item = (&'a Survivor, &'a Source)> {
-        let Self { survey, history, .. } = *self;
+        let Self { survey, timeline, .. } = *self;
         survey.servers.iter().filter_map(move |server| {
-            let position = server.source.filter(|position| history.sources.contains(position))?;
+            let position = server.source.filter(|position| timeline.sources.contains(position))?;
             Some((server, &survey.sources[position]))
         })
     }

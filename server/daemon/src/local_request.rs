@@ -79,6 +79,16 @@ impl Received {
     }
 }
 
+/// Whether a server runs on this directory. It holds the lock, except for a moment while it restarts
+/// its member.
+pub(crate) fn is_in_use(disk: &FsDisk) -> bool {
+    if DirLock::take_to_read(disk).is_err() {
+        return true;
+    }
+    sleep(RESULT_INTERVAL);
+    DirLock::take_to_read(disk).is_err()
+}
+
 impl LocalRequest {
     /// Sends the request to the server whose files are in `path`, and returns whether it was done,
     /// and the text for the operator; `None` if no server uses the directory.
@@ -87,16 +97,7 @@ impl LocalRequest {
     /// If the server does not take or finish the request in time, or the request fails.
     pub fn send(&self, path: &Path, content: &[u8]) -> Result<Option<(bool, String)>, String> {
         let disk = FsDisk::open(path).map_err(|error| error.to_string())?;
-        // A running server holds this lock, except for a moment while it restarts its member.
-        let is_unused = || {
-            let is_free = || DirLock::take_to_read(&disk).is_ok();
-            if !is_free() {
-                return false;
-            }
-            sleep(RESULT_INTERVAL);
-            is_free()
-        };
-        if is_unused() {
+        if !is_in_use(&disk) {
             return Ok(None);
         }
         let request = path.join(self.file);

@@ -31,7 +31,7 @@ use self::site::ServerSite;
 use crate::config::Config;
 use crate::join::{self, blocking};
 use crate::layout;
-use crate::local_request::{RESCUE, Response};
+use crate::local_request::{self, RESCUE, Response};
 
 /// How often the end of a restart is looked for, and how many times.
 const RESTART_INTERVAL: Duration = Duration::from_millis(50);
@@ -53,6 +53,13 @@ pub enum Task {
 }
 
 wire! { enum Task { 1 => Rescue(options), 2 => MoveAside(may_create), } else "task of a command" }
+
+/// Whether a server uses the `--data-dir` at `root`.
+#[must_use]
+pub fn is_running(root: &Path) -> bool {
+    let files = layout::files(root).ok().and_then(|path| FsDisk::open(&path).ok());
+    files.is_some_and(|disk| local_request::is_in_use(&disk))
+}
 
 /// Performs a task on the `--data-dir` at `root`. Returns whether it was not refused, and the text
 /// for the operator. `given` has the sources in `--from`. `read_config` is called only if no server

@@ -6,14 +6,14 @@ use std::error::Error;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_backup::{BackupError, Catalog, HistoryId, RecoveryTarget};
+use quorate_backup::{BackupError, Catalog, RecoveryTarget};
 use quorate_backup_io::Location;
 use quorate_log::{Config as JournalConfig, Journal};
 use quorate_member::join::{Backup, RestorePoint};
 use quorate_node::disk::FsDisk;
 use quorate_node::{Plan, random};
 use quorate_rescue::{ClusterId, NewCluster, NewMember, Past, Restoration, RestoreSettings};
-use quorate_store::Revision;
+use quorate_store::Predecessors;
 
 use crate::config::RestoreSource;
 
@@ -23,7 +23,7 @@ pub type RestoreError = Box<dyn Error + Send + Sync>;
 /// Time within which a running cluster is expected to have uploaded a write.
 const UPLOAD_DELAY: Duration = Duration::from_secs(60);
 
-/// The end of a location's latest history. It changes several times in each
+/// The end of a location's latest timeline. It changes several times in each
 /// [`quorate_backup::QUIET_PERIOD`] while any cluster writes to the location.
 ///
 /// Returns `None` if the location has no restorable data. A missing directory is an error: its
@@ -39,7 +39,7 @@ pub(crate) fn survey(location: &Location) -> Result<Option<Backup>, RestoreError
 }
 
 /// Restores a moment from [`survey`] into the empty directory `path`, at a revision that no earlier
-/// cluster has served, and announces the new history in the location. Returns a summary.
+/// cluster has served, and announces the new timeline in the location. Returns a summary.
 ///
 /// All founders get the same state and cluster id, which is not `plan.cluster_id`. That id tells
 /// their attempt from others, so **it must be new for each forming**. After an error, the call may
@@ -51,25 +51,23 @@ pub(crate) fn restore_founder(
     path: &Path,
 ) -> Result<String, RestoreError> {
     let location = location.create()?;
-    let source = HistoryId(point.history);
+    let source = point.timeline;
     let settings =
         RestoreSettings { protects_clients: true, continues_backup: true, ..Default::default() };
     let members = plan.first_members().collect();
     let restoration =
         Restoration::new(settings, plan.cluster_id, members, Past::Agreed(point.predecessors));
-    let mut revision = Revision::ZERO;
     let mut cluster = write(plan, path, |journal| {
         let restored =
-            quorate_backup::restore_index(&location.history(source), point.index, journal)?;
-        revision = restored.head.revision;
+            quorate_backup::restore_index(&location.timeline(source), point.index, journal)?;
         restoration.write_backup(restored, journal)
     })?;
     // Last, because the cluster ID depends on the restored state.
-    cluster.announce_restore(&location, source, revision)?;
+    cluster.announce(&location)?;
     for note in &cluster.notes {
         tracing::warn!("{note}");
     }
-    Ok(format!("history {source} of the backup at {}", cluster.summary()))
+    Ok(format!("timeline {source} of the backup at {}", cluster.summary()))
 }
 
 /// Restores `--restore-from` into the empty directory `path`, and returns a summary. The cluster id
@@ -81,22 +79,26 @@ pub(crate) fn restore_source(
 ) -> Result<String, RestoreError> {
     let location = source.location.open()?;
     let at = source.at;
-    let histories = location.histories()?;
-    let (history, catalog) = location.select(&histories, source.history, at)?;
+    let timelines = location.timelines_for(source.timeline)?;
+    let (timeline, catalog) = location.select(&timelines, source.timeline, at)?;
     // A founder that reads the backup a moment later could find more writes.
     if is_beyond_end(at, &catalog, UPLOAD_DELAY) {
-        let periods = periods(&catalog);
+        let periods = catalog.describe_periods();
         return Err(
             format!("the backup has not reached {at}: choose an earlier time\n{periods}").into()
         );
     }
-    let settings = RestoreSettings { protects_clients: true, ..RestoreSettings::default() };
+    let source_revision = timelines.highest_revision();
+    let settings =
+        RestoreSettings { protects_clients: true, source_revision, ..Default::default() };
     let first_members = plan.first_members().collect();
-    let past = Past::Location(Ok(histories));
+    // Founders use this source only if their own location has no data.
+    let past = Past::Agreed(Predecessors::default());
     let restoration = Restoration::new(settings, plan.cluster_id, first_members, past);
     let cluster = write(plan, path, |journal| {
-        let restored = quorate_backup::restore(&location.history(history), &catalog, at, journal);
-        let restored = restored.map_err(|error| format!("{error}\n{}", periods(&catalog)))?;
+        let restored = quorate_backup::restore(&location.timeline(timeline), &catalog, at, journal);
+        let restored =
+            restored.map_err(|error| format!("{error}\n{}", catalog.describe_periods()))?;
         restoration.write_backup(restored, journal)
     })?;
     for note in &cluster.notes {
@@ -114,14 +116,6 @@ pub fn is_beyond_end(at: RecoveryTarget, catalog: &Catalog, delay: Duration) -> 
     UNIX_EPOCH + Duration::from_millis(time.0) + delay > SystemTime::now()
         // This machine's clock may be behind.
         && catalog.periods().iter().all(|(_, end)| end.time < time)
-}
-
-/// The restorable periods, one on each line.
-#[must_use]
-pub fn periods(catalog: &Catalog) -> String {
-    let periods = catalog.periods().into_iter();
-    let lines = periods.map(|(first, last)| format!("restorable: {first} to {last}"));
-    lines.collect::<Vec<_>>().join("\n")
 }
 
 /// Writes the files of the member into the empty directory `path`, as [`NewMember::write`] does.

@@ -85,7 +85,7 @@ export function Backup() {
     <${Failure} error=${error} />
     ${done !== undefined && html`<p role="status"><${Bar} part=${done / all} isFull=${false} /> ${size(done)} of ${size(all)}</p>`}
     ${saved && html`<p role="status">Saved ${saved.name}, ${size(saved.bytes)}.</p>`}
-    <${Problems} found=${problems(known, ({ check }) => check === "backups" || check === "history")} />
+    <${Problems} found=${problems(known, ({ check }) => check === "backups" || check === "timeline")} />
     <section>
       <h2>Continuous backup</h2>
       <p>${known.members && summary(known)}</p>

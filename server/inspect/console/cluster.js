@@ -69,8 +69,8 @@ export function verdict({ members, alarms, findings, isPartial }) {
   const up = voters.filter((member) => member.is_reachable && !hasError(member)).length;
   const quorum = Math.floor(voters.length / 2) + 1;
   const spare = up - quorum;
-  if (findings.some(({ check }) => check === "history")) {
-    return { state: "bad", title: "Two histories", text: "This cluster may lack acknowledged writes that exist elsewhere." };
+  if (findings.some(({ check }) => check === "timeline")) {
+    return { state: "bad", title: "Two timelines", text: "This cluster may lack acknowledged writes that exist elsewhere." };
   }
   if (!members.some((member) => member.is_leader)) {
     return { state: "bad", title: "No leader", text: `Writes are unavailable until ${plural(quorum, "member")} can reach each other.` };

@@ -17,14 +17,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::grpc::Api;
-use quorate_backup::{Ancestor, BackupError, FullCopy, KeyFile, Owner, RecoveryTarget, Repository};
+use quorate_backup::{
+    BackupError, Catalog, FullCopy, KeyFile, RecoveryTarget, Repository, position_of_revision,
+};
 use quorate_backup_io::{Location, ReserveMemory, ScratchDisk};
 use quorate_history::{Archive, ArchivedState, Moment, Visitor, backup_flags};
 use quorate_net::{memory, redact};
 use quorate_node::MemoryBudget;
 use quorate_node::disk::{Disk as _, FsDisk};
 use quorate_proto::shell::quote;
-use quorate_store::{Requester, Revision, Store};
+use quorate_store::{Ancestor, Ancestry, Requester, Revision, Store};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
@@ -47,7 +49,7 @@ static TURN: Semaphore = Semaphore::const_new(1);
 #[derive(Clone)]
 pub(crate) struct BackupAccess {
     location: Location,
-    owner: Owner,
+    ancestry: Ancestry,
     data_dir: PathBuf,
     /// A replay ends once the process has more anonymous memory, in bytes.
     max_memory_bytes: u64,
@@ -81,7 +83,7 @@ pub(crate) struct ScratchSpace {
 pub(crate) struct BackupReader {
     access: BackupAccess,
     location: Repository,
-    /// The cluster's history, and those from which it was restored.
+    /// The cluster's timeline, and its ancestors.
     ancestors: Vec<Ancestor>,
     /// The position of the one that is read.
     selected: usize,
@@ -100,10 +102,10 @@ impl BackupAccess {
         let location = node.config().backup.as_ref()?.location.clone();
         let is_root =
             |store: &Store| (store.auth().rights(requester)).is_ok_and(|rights| rights.is_root());
-        let owner = node.backups().owner().await;
+        let ancestry = node.backups().ancestry().await;
         api.view(is_root).await.then(|| Self {
             location,
-            owner,
+            ancestry,
             data_dir: node.config().data_dir.clone(),
             // Well before the member begins to close connections.
             max_memory_bytes: MemoryBudget::of(node.config()).bytes / 4 * 3,
@@ -174,7 +176,7 @@ impl BackupAccess {
             }
         });
         Ok(BackupReader {
-            ancestors: location.ancestors(&self.owner)?,
+            ancestors: location.ancestors(&self.ancestry)?,
             selected: 0,
             access: self,
             location,
@@ -213,8 +215,8 @@ fn has_reached(archive: &Archive<ScratchDisk>, moment: Moment) -> bool {
 
 fn discarded(moment: Moment, restored: Revision) -> BackupError {
     BackupError::member(format!(
-        "{} is after revision {restored}, from which this cluster was restored: use that revision, \
-         or one that `quoratectl changes` lists",
+        "{} is after revision {restored}, from which this cluster was restored or has branched: use \
+         that revision, or one that `quoratectl changes` lists",
         RecoveryTarget::from(moment)
     ))
 }
@@ -227,33 +229,39 @@ fn too_large(resource: &str, command: &str) -> BackupError {
 }
 
 impl BackupReader {
-    /// The flags with which `quoratectl` reads the selected history.
+    /// The flags with which `quoratectl` reads the selected timeline.
     pub(crate) fn flags(&self) -> Vec<String> {
-        let history = self.ancestors[self.selected].history;
-        [self.access.flags(), vec!["--backup-history".to_owned(), history.to_string()]].concat()
+        let id = self.ancestors[self.selected].id;
+        [self.access.flags(), vec!["--backup-timeline".to_owned(), id.to_string()]].concat()
     }
 
-    /// Whether the writes up to a revision are in the parent of the selected history.
+    /// The last revision that may be read from the timeline at this position.
+    fn last_revision(&self, position: usize) -> Revision {
+        Revision::new(self.ancestors[position].last_revision.min(Revision::MAX_LOADED.get()))
+    }
+
+    /// Whether the writes up to a revision are in the parent of the selected timeline.
     pub(crate) fn is_before_restore(&self, revision: Revision) -> bool {
-        self.selected + 1 < self.ancestors.len() && revision <= self.ancestors[self.selected].first
+        self.selected + 1 < self.ancestors.len()
+            && revision.get() <= self.ancestors[self.selected].first_revision
     }
 
-    /// Selects the history with the cluster's last write up to a revision. Returns the revision up
-    /// to which that history may be read.
+    /// Selects the timeline with the cluster's last write up to a revision. Returns the revision up
+    /// to which that timeline may be read.
     pub(crate) fn select_write(&mut self, mut revision: Revision) -> Revision {
         while self.is_before_restore(revision) {
             self.selected += 1;
-            revision = revision.min(self.ancestors[self.selected].last);
+            revision = revision.min(self.last_revision(self.selected));
         }
         revision
     }
 
-    /// Lists the selected history from one full copy on, whose position `choose` returns.
+    /// Lists the selected timeline from one full copy on, whose position `choose` returns.
     pub(crate) fn archive(
         &self,
         choose: impl Fn(&[FullCopy]) -> usize,
     ) -> Result<Archive<ScratchDisk>, BackupError> {
-        let repository = self.location.history(self.ancestors[self.selected].history);
+        let repository = self.location.timeline(self.ancestors[self.selected].id);
         let mut copies = repository.copies()?;
         let skipped = choose(&copies);
         copies.drain(..skipped);
@@ -266,7 +274,10 @@ impl BackupReader {
         }
         let data_dir = self.access.data_dir.clone();
         Ok(Archive {
-            catalog: repository.catalog_of(copies)?,
+            catalog: Catalog {
+                reader: Some(self.access.ancestry.clone()),
+                ..repository.catalog_of(copies)?
+            },
             repository,
             has_older_copies: skipped > 0,
             new_journal: Box::new(move || ScratchDisk::journal_in(&data_dir)),
@@ -313,16 +324,17 @@ impl BackupReader {
         self.replay(&archive, archive.catalog.copies.len(), visit)
     }
 
-    /// Restores a moment of the cluster's past, and selects its history (FOLDER-6).
+    /// Restores a moment of the cluster's past, and selects its timeline (FOLDER-6).
     pub(crate) fn restore(
         &mut self,
         moment: Moment,
     ) -> Result<ArchivedState<ScratchDisk>, BackupError> {
         if let Moment::Revision(revision) = moment {
-            let position = self.ancestors.iter().rposition(|ancestor| revision <= ancestor.last);
-            self.selected = position.unwrap_or(0);
-            if revision < self.ancestors[self.selected].first && self.is_before_restore(revision) {
-                return Err(discarded(moment, self.ancestors[self.selected + 1].last));
+            self.selected = position_of_revision(&self.ancestors, revision.get());
+            if revision.get() < self.ancestors[self.selected].first_revision
+                && self.is_before_restore(revision)
+            {
+                return Err(discarded(moment, self.last_revision(self.selected + 1)));
             }
             let archive = self.archive_up_to(moment, |copies| moment.copy_before(copies))?;
             return self.restore_from(&archive, moment);
@@ -337,8 +349,8 @@ impl BackupReader {
             match self.restore_from(&archive, moment) {
                 Err(BackupError::NotCovered(_)) if has_parent => self.selected += 1,
                 // Only a later write that the restore has kept shows that the time is before it.
-                Ok(state) if state.revision() >= self.ancestors[self.selected].last => {
-                    return Err(discarded(moment, self.ancestors[self.selected].last));
+                Ok(state) if state.revision() >= self.last_revision(self.selected) => {
+                    return Err(discarded(moment, self.last_revision(self.selected)));
                 }
                 result => return result,
             }
@@ -381,7 +393,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let access = BackupAccess {
             location: Location { url: directory.path().display().to_string(), key_file: None },
-            owner: Owner { directories: vec![1], ..Owner::default() },
+            ancestry: Ancestry::default(),
             data_dir: directory.path().to_owned(),
             max_memory_bytes: u64::MAX,
             is_failing: false,

@@ -2,14 +2,14 @@
 //! nor its key.
 
 use quorate_api::grpc::status;
-use quorate_backup::{BackupError, Owner, Point};
+use quorate_backup::{BackupError, Point};
 use quorate_backup_io::{Location, ReserveMemory};
 use quorate_net::{memory, redact};
 use quorate_node::Node;
 use quorate_proto::inspect::{
     BackupCopy, BackupPeriod, BackupPeriodsResponse, BackupsRequest, BackupsResponse,
 };
-use quorate_store::Store;
+use quorate_store::{Ancestry, Store};
 use tokio::sync::Semaphore;
 use tonic::Status;
 
@@ -39,7 +39,7 @@ impl InspectApi<'_> {
         };
         let turn = TURN.acquire().await;
         let node = self.api.node.clone();
-        let owner = node.backups().owner().await;
+        let ancestry = node.backups().ancestry().await;
         if request.verify {
             let state_bytes = self.api.view(Store::memory_bytes).await;
             memory::reserve(state_bytes).await.map_err(status::no_memory)?;
@@ -50,7 +50,7 @@ impl InspectApi<'_> {
         // Not a thread of the runtime, which would delay a shutdown.
         std::thread::spawn(move || {
             // The client may have disconnected.
-            let _ = sender.send(read(&node, &config.location, &owner, request.verify, reserve));
+            let _ = sender.send(read(&node, &config.location, &ancestry, request.verify, reserve));
             // The thread holds these, because it keeps running if the call is canceled.
             drop((turn, reservations));
         });
@@ -65,15 +65,15 @@ impl InspectApi<'_> {
 fn read(
     node: &Node,
     location: &Location,
-    owner: &Owner,
+    ancestry: &Ancestry,
     verify: bool,
     reserve: ReserveMemory,
 ) -> Result<BackupsResponse, BackupError> {
     let (catalog, restored_revision, problems) = if verify {
-        let verified = node.backups().verify_backup(location, owner, reserve)?;
+        let verified = node.backups().verify_backup(location, ancestry, reserve)?;
         (verified.catalog, verified.revision, verified.problems)
     } else {
-        (location.open_reserving(reserve)?.of_cluster(owner)?.catalog()?, 0, Vec::new())
+        (location.open_reserving(reserve)?.of_cluster(ancestry)?.catalog()?, 0, Vec::new())
     };
     let copies = catalog.copies.iter().map(|copy| BackupCopy {
         revision: copy.point.revision,

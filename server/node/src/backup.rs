@@ -13,13 +13,11 @@ use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use quorate_backup::{
-    Backlog, BackupError, Input, MemberRole, Owner, Progress, Verified, WriterStatus,
-};
+use quorate_backup::{Backlog, BackupError, Input, MemberRole, Progress, Verified, WriterStatus};
 use quorate_backup_io::{Location, ReserveMemory, ScratchDisk};
 use quorate_net::redact;
-use quorate_proto::inspect::{BackupStatus, LastWrite};
-use quorate_store::Membership;
+use quorate_proto::inspect::BackupStatus;
+use quorate_store::Ancestry;
 
 use crate::base::Base;
 use crate::mutex::Mutex;
@@ -64,7 +62,7 @@ impl Backups {
         let location = &self.base.process.config().backup.as_ref()?.location;
         let now = self.started.elapsed();
         let wall = wall_clock();
-        let WriterStatus { copy, end, error, newer_write, other_history, invalid_object, restore } =
+        let WriterStatus { copy, end, error, lost_points, other_timeline, invalid_object, restore } =
             self.progress.lock().status(now, wall);
         let (restore_bytes, restore_time) = restore;
         Some(BackupStatus {
@@ -76,13 +74,9 @@ impl Backups {
             restore_bytes,
             restore_ms: restore_time.as_millis() as u64,
             error: redact(&error).into_owned(),
-            other_history: other_history.unwrap_or_default(),
+            other_timeline: other_timeline.unwrap_or_default(),
             invalid_object: invalid_object.unwrap_or_default(),
-            newer_write: newer_write.map(|end| LastWrite {
-                revision: end.revision,
-                written_at: end.time.0,
-                ..LastWrite::default()
-            }),
+            lost_points: lost_points.unwrap_or_default(),
         })
     }
 
@@ -92,32 +86,27 @@ impl Backups {
         Some(self.progress.lock().uploaded())
     }
 
-    /// What the cluster recognizes its history by.
-    pub async fn owner(&self) -> Owner {
-        self.base.state.view(|state_machine| self.owner_in(state_machine.membership())).await
+    /// What the cluster recognizes its own backup by.
+    pub async fn ancestry(&self) -> Ancestry {
+        self.base.state.view(|state_machine| state_machine.ancestry().clone()).await
     }
 
-    fn owner_in(&self, membership: &Membership) -> Owner {
-        let cluster_id = self.base.process.cluster_id();
-        Owner::new(cluster_id, membership.members().values(), membership.origin())
-    }
-
-    /// Verifies the backup of `owner`, with a trial restore into temporary files. After a problem,
-    /// a leader takes a full copy. Blocks.
+    /// Verifies the backup of the cluster with this ancestry, with a trial restore into temporary
+    /// files. After a problem, a leader takes a full copy. Blocks.
     ///
     /// # Errors
     /// As [`quorate_backup::verify`], and those of the files.
     pub fn verify_backup(
         &self,
         location: &Location,
-        owner: &Owner,
+        ancestry: &Ancestry,
         reserve: ReserveMemory,
     ) -> Result<Verified, BackupError> {
         location.check_key()?;
         let mut journal = ScratchDisk::journal()?;
         // Read this before listing the backup, or a concurrent upload would look like missing data.
         let uploaded = self.progress.lock().uploaded();
-        let repository = location.open_reserving(reserve)?.of_cluster(owner)?;
+        let repository = location.open_reserving(reserve)?.of_cluster(ancestry)?;
         let mut verified = quorate_backup::verify(&repository, &mut journal)?;
         if !verified.problems.is_empty() {
             self.notify(Input::Damaged);

@@ -25,7 +25,7 @@ pub(crate) struct Contacts {
 }
 
 impl Contacts {
-    /// Notes a member of another history, which has refused this one or was refused by it.
+    /// Notes a member of another timeline, which has refused this one or was refused by it.
     pub(crate) fn note_other(&mut self, now: Instant, theirs: LastWrite) {
         self.expire(now);
         if self.others.len() < MAX_OTHERS || self.others.contains_key(&theirs.member_id) {
@@ -76,7 +76,7 @@ mod tests {
 
     /// CONTACTS-1
     #[test]
-    fn claims_of_other_histories_are_bounded_and_expire() {
+    fn claims_of_other_timelines_are_bounded_and_expire() {
         let mut contacts = Contacts::default();
         let start = Instant::now();
         let claim = |member_id, revision| LastWrite { member_id, revision, ..LastWrite::default() };

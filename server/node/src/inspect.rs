@@ -158,7 +158,7 @@ impl Inspector {
     }
 
     /// The last writes claimed by members of other histories that this member has recently met.
-    pub fn other_histories(&self) -> Vec<LastWrite> {
+    pub fn other_timelines(&self) -> Vec<LastWrite> {
         self.contacts.lock().others(Instant::now())
     }
 
@@ -306,7 +306,7 @@ impl Inspector {
             work_problems: self.background().problems.into_iter().map(work_problem).collect(),
             last_write: Some(last_write),
             lineage: lineage.encode(),
-            other_histories: self.other_histories(),
+            other_timelines: self.other_timelines(),
             moved_directories: self.disk_usage.moved.lock().clone(),
             evicted_connections: self.evicted_connections(),
             slow_syncs: self.base.process.disk_times().log.recent_syncs.slow(),

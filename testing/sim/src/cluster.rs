@@ -526,7 +526,7 @@ impl Cluster {
             | MemberChange::Join { .. }
             | MemberChange::BecomeReplica
             | MemberChange::Resize { .. }
-            | MemberChange::NameHistory { .. } => {}
+            | MemberChange::Branch { .. } => {}
         }
     }
 

@@ -9,7 +9,7 @@ use crate::backup::{backup, backup_on_raft};
 use crate::cluster::{ClusterPlan, defrag, failure_during_transfer, keep_alive_streams};
 use crate::lifecycle::{
     disaster, disaster_beside_other_cluster, full_quota_after_restarts, join, peer_admission,
-    rescue_with_other_history, retention_with_restarts, return_after_rescue, small_newcomer,
+    rescue_with_other_timeline, retention_with_restarts, return_after_rescue, small_newcomer,
     sweep_case, write_admission,
 };
 use crate::migration;
@@ -73,7 +73,7 @@ impl Scenario {
             Self::Limits => runs::limits(seed, without, trace).tally,
             Self::Peers => peer_admission(seed, trace).tally,
             Self::Join => join(seed, trace).tally,
-            Self::Rescue if seed % 41 == 40 => rescue_with_other_history(seed, trace).tally,
+            Self::Rescue if seed % 41 == 40 => rescue_with_other_timeline(seed, trace).tally,
             Self::Rescue => disaster(seed, trace).tally,
             Self::TwoClusters => disaster_beside_other_cluster(seed, trace).tally,
             Self::Returns => return_after_rescue(seed, trace).tally,
@@ -245,7 +245,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::SharesLocationWithStranger => (Backup, 0),
         Bug::NeedsRecordForIdentity => (Backup, 810000398),
         Bug::FollowerIgnoresKey => (Backup, 0),
-        Bug::IgnoresWritesOfReplacedHistory => (Backup, 1687),
+        Bug::IgnoresWritesOfReplacedTimeline => (Backup, 1687),
         Bug::RescueReadsLatestBackup => (TwoClusters, 161),
         Bug::ComparesBackupWhileBehind => (Backup, 57548),
         Bug::IgnoresGapInBackup => (Backup, 156921),
@@ -253,7 +253,13 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::ExpiresOnlyAfterCopy => (Backup, 48),
         Bug::ExpiresBaseCopy => (Backup, 40),
         Bug::DeletesPartsOfLateCopy => (Backup, 38),
-        Bug::ForgetsHistoryWithoutCopy => (Backup, 1687),
+        Bug::ForgetsTimelineWithoutCopy => (Backup, 1687),
+        Bug::TakesRollbackForGap => (Backup, 0),
+        Bug::BranchesTooLate => (Backup, 0),
+        Bug::TrustsOwnFolder => (Backup, 0),
+        Bug::SkipsUnusableTimeline => (Backup, 0),
+        Bug::TrustsListing => (Backup, 0),
+        Bug::CountsExpiryAsWrite => (Backup, 0),
         Bug::IgnoresChunksOfClone => (Backup, 810000398),
 
         // Migration.

@@ -96,7 +96,7 @@ pub(crate) enum Command {
     /// Check cluster health and suggest next steps.
     ///
     /// Prints the members and their findings. Exits with 1 if a voter is down, writes are rejected,
-    /// or there are two histories. Unlike `doctor`, it exits with 0 if there are only warnings.
+    /// or there are two timelines. Unlike `doctor`, it exits with 0 if there are only warnings.
     Status,
     Doctor(doctor::Doctor),
     Top(top::Top),

@@ -7,13 +7,13 @@ use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use quorate_backup::{BackupError, HistoryId, KeyFile, Point, RecoveryTarget};
+use quorate_backup::{BackupError, KeyFile, Point, RecoveryTarget};
 use quorate_backup_io::{Location, ScratchDisk};
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::progress::Progress;
 use quorate_history::{Archive, ArchivedState, Damage, Moment, Revisions, Source, Visitor};
 use quorate_proto::inspect::{BackupSearch, Gap, RevisionsRequest, RevisionsResponse};
-use quorate_store::Revision;
+use quorate_store::{Revision, TimelineId};
 
 use crate::print::note;
 
@@ -31,21 +31,21 @@ pub(crate) struct FromBackup {
     /// Defaults to ETCD_BACKUP_KEY_FILE.
     #[arg(long, value_name = "FILE")]
     backup_key_file: Option<PathBuf>,
-    /// History to read [default: the latest].
+    /// Timeline to read [default: the latest].
     ///
-    /// Each restore or rescue begins a new history in the backup. `quorate restore --list` names
+    /// Each restore or rescue begins a new timeline in the backup. `quorate restore --list` names
     /// them.
     #[arg(long, value_name = "ID", requires = "from_backup")]
-    backup_history: Option<HistoryId>,
+    backup_timeline: Option<TimelineId>,
 }
 
 /// What the flags select.
 pub(crate) struct BackupLocation {
     location: Location,
-    history: Option<HistoryId>,
+    timeline: Option<TimelineId>,
 }
 
-/// One history of a backup.
+/// One timeline of a backup.
 pub(crate) struct Backup {
     archive: Archive<ScratchDisk>,
     progress: Rc<RefCell<Progress>>,
@@ -74,7 +74,7 @@ impl FromBackup {
                 url: self.from_backup.clone()?,
                 key_file: key_file.map(KeyFile::new),
             },
-            history: self.backup_history,
+            timeline: self.backup_timeline,
         })
     }
 }
@@ -84,8 +84,8 @@ impl BackupLocation {
     pub(crate) fn flags(&self) -> Vec<String> {
         let Location { url, key_file } = &self.location;
         let mut flags = quorate_history::backup_flags(url, key_file.as_ref().map(KeyFile::path));
-        if let Some(history) = self.history {
-            flags.extend(["--backup-history".to_owned(), history.to_string()]);
+        if let Some(timeline) = self.timeline {
+            flags.extend(["--backup-timeline".to_owned(), timeline.to_string()]);
         }
         flags
     }
@@ -103,13 +103,12 @@ pub(crate) async fn read<T: Send + 'static>(
 impl Backup {
     fn open(selected: &BackupLocation) -> Result<Self, BackupError> {
         let all = selected.location.open()?;
-        let histories = all.histories()?;
-        let (history, catalog) =
-            all.select(&histories, selected.history, RecoveryTarget::Latest)?;
-        let origin = histories.get(history).and_then(|history| history.origin());
+        let timelines = all.timelines_for(selected.timeline)?;
+        let (id, catalog) = all.select(&timelines, selected.timeline, RecoveryTarget::Latest)?;
+        let timeline = &timelines.get(id).expect("it was selected").timeline;
         let progress = Rc::new(RefCell::new(Progress::new("")));
         let bar = progress.clone();
-        let repository = all.history(history).observed(move |download| {
+        let repository = all.timeline(id).observed(move |download| {
             bar.borrow_mut().transfer(download.action(), download.bytes, download.total_bytes);
             Ok(())
         });
@@ -117,7 +116,7 @@ impl Backup {
         Ok(Self {
             archive: Archive { repository, catalog, has_older_copies: false, new_journal },
             progress,
-            has_predecessors: origin.is_some_and(|origin| !origin.replaced.is_empty()),
+            has_predecessors: !timeline.ancestors.is_empty() || !timeline.replaced.is_empty(),
             first_damaged: Cell::new(None),
         })
     }
@@ -141,10 +140,7 @@ impl Backup {
     ) -> Result<T, Failure> {
         let state = self.restore(moment)?;
         let restored = &state.restored;
-        let end = restored
-            .end
-            .map(|end| format!("the backup ends with {end}: any later writes are missing"));
-        end.iter().chain(&restored.notes).for_each(note);
+        restored.describe_end().iter().chain(&restored.notes).for_each(note);
         read(state.source(), state.revision())
     }
 
@@ -158,7 +154,8 @@ impl Backup {
             None => RecoveryTarget::Latest,
             // Its first state is the result of a restore, not the state at that time.
             Some(Moment::Time(time)) if time < start && self.has_predecessors => {
-                let error = "this history began later: choose an earlier one with --backup-history";
+                let error =
+                    "this timeline began later: choose an earlier one with --backup-timeline";
                 return Err(failed(error));
             }
             Some(moment) => moment.into(),
@@ -182,10 +179,10 @@ impl Backup {
     }
 
     fn explain(&self, error: BackupError) -> Failure {
-        let periods = self.archive.catalog.periods().into_iter();
-        let periods = periods.map(|(first, last)| format!("\nrestorable: {first} to {last}"));
         match &error {
-            BackupError::NotCovered(_) => failed(format!("{error}{}", periods.collect::<String>())),
+            BackupError::NotCovered(_) => {
+                failed(format!("{error}\n{}", self.archive.catalog.describe_periods()))
+            }
             BackupError::Corrupt(name, _) => match self.archive.catalog.before(name) {
                 Some(end) => failed(format!("{error}\nto read up to {end}, specify a revision")),
                 None => failed(error),
@@ -254,7 +251,7 @@ impl Backup {
 
     fn note_predecessors(&self, gaps: &[Gap]) {
         if self.has_predecessors && gaps.iter().any(|gap| gap.first_revision == 0) {
-            note("for changes from before the last restore, choose an earlier --backup-history");
+            note("for changes from before the last restore, choose an earlier --backup-timeline");
         }
     }
 }

@@ -2,18 +2,21 @@
 
 use std::error::Error;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::builder::Resettable;
 use clap::{Args, Id, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use quorate_backup::{HistoryId, KeyFile};
+use quorate_backup::KeyFile;
 use quorate_backup_io::Location;
 use quorate_client::cli::time::MOMENT;
 use quorate_daemon::config::Config;
 use quorate_etcd_files::{Options, SnapshotStatus};
 use quorate_rescue::RestoreSettings;
+use quorate_store::TimelineId;
+
+use crate::confirmation::Confirmation;
 
 /// The help for `--bump-revision` in `quorate restore`.
 const EXACT_BUMP: &str = "Increase the revision by exactly this amount, instead of 10,000,000,000 \
@@ -229,37 +232,39 @@ pub struct Import {
     pub without_v2: bool,
 }
 
-/// Create a data directory from a snapshot file or a continuous backup.
+/// Go back to a point in a continuous backup, or to a snapshot.
 ///
-/// A continuous backup (--backup-to) can be restored to any revision or point in time that it
-/// covers. To restore a cluster, run this for each member with the same --from, --at, --history
-/// and --initial-cluster.
+/// If the server of --data-dir is running or has --join, run this on one machine only. It prints a
+/// plan, and the command that carries it out: that stops the old members, keeps their files, and
+/// starts a new cluster, which the other servers join.
+///
+/// Otherwise, it creates a data directory. To restore a static cluster, stop its servers, and run
+/// this for each member with the same --from, --at, --timeline and --initial-cluster.
 ///
 /// By default, the new cluster starts at least 10,000,000,000 revisions above the source and every
-/// history in the backup, with its history compacted. Watches then fail, so that clients reload
-/// their keys.
-///
-/// For the new cluster's backups, pass --continue-backup, also if the location is new and empty.
+/// timeline in its backup location, with its history compacted. Watches then fail, so that clients
+/// reload their keys.
 #[derive(Clone, Debug, Eq, Parser, PartialEq)]
 #[command(name = "quorate restore", bin_name = "quorate restore", disable_version_flag = true)]
 #[command(mut_arg("bump_revision", |arg| arg.requires(Resettable::<Id>::Reset).help(EXACT_BUMP)))]
 pub struct RestoreBackup {
     /// A snapshot file, or the directory or URL of a continuous backup.
     ///
-    /// Uses the same credential environment variables as --backup-to.
+    /// Defaults to the server's --backup-to, and uses the same credential environment variables. It
+    /// is only read.
     #[arg(long, value_name = "FILE|URL")]
-    from: String,
+    pub from: Option<String>,
     /// Restore a continuous backup to this revision or time.
     ///
     /// Use 5m for five minutes ago, or a timestamp with its time zone: 2026-12-24T18:30:00Z. With
     /// several members in --initial-cluster, a duration only prints the timestamp to use for all.
     #[arg(long, value_name = MOMENT, default_value = "latest")]
     pub at: String,
-    /// The history to restore, as --list names it (default: the latest, or its only predecessor).
+    /// The timeline to restore, as --list names it (default: the latest, or its ancestor).
     #[arg(long, value_name = "ID")]
-    pub history: Option<HistoryId>,
+    pub timeline: Option<TimelineId>,
     /// List the restorable ranges of a continuous backup and exit.
-    #[arg(long, conflicts_with_all = ["at", "history", "continue_backup"])]
+    #[arg(long, conflicts_with_all = ["at", "timeline", "continue_backup"])]
     pub list: bool,
     /// Restore a snapshot even if its SHA-256 is missing or wrong.
     #[arg(long)]
@@ -267,28 +272,19 @@ pub struct RestoreBackup {
     /// The new member.
     #[command(flatten)]
     pub member: Restore,
+    #[command(flatten)]
+    pub(crate) confirmation: Confirmation,
 }
 
 impl RestoreBackup {
-    /// The local path in `--from`; `None` for an object store.
-    pub(crate) fn path(&self) -> Option<&Path> {
-        let path = self.from.strip_prefix("file://").unwrap_or(&self.from);
-        (!path.contains("://")).then_some(Path::new(path))
-    }
-
     /// The first flag that is set and applies only to a continuous backup.
     pub(crate) fn backup_only_flag(&self) -> Option<&'static str> {
         let flags = [
             ("--at", self.at != "latest"),
-            ("--history", self.history.is_some()),
+            ("--timeline", self.timeline.is_some()),
             ("--list", self.list),
         ];
         flags.into_iter().find_map(|(flag, is_set)| is_set.then_some(flag))
-    }
-
-    /// The backup to read.
-    pub(crate) fn location(&self) -> Location {
-        self.member.location(&self.from)
     }
 }
 
@@ -332,37 +328,40 @@ pub struct Restore {
     /// Skip all leases, and the keys with a lease or TTL, such as locks and Patroni's leader key.
     #[arg(long)]
     pub without_leased_keys: bool,
-    /// With ETCD_JOIN: confirm that you are restoring on this machine only.
+    /// Let a new directory replace the old cluster in --backup-to.
     ///
-    /// This creates a single-member cluster. Empty servers join it after `quoratectl cluster
-    /// resize`.
+    /// The new cluster backs up there as a new timeline, which later restores use by default.
     #[arg(long)]
-    pub alone: bool,
-    /// Replace the old cluster in its backup location. Omit this for a trial restore.
-    ///
-    /// The new cluster backs up there as a new history, which later restores use by default. When
-    /// restoring a snapshot, set ETCD_BACKUP_TO to the location.
-    #[arg(long, alias = "new-generation")]
     pub continue_backup: bool,
     /// Key file for an encrypted backup.
     #[arg(long, value_name = "FILE", env = "ETCD_BACKUP_KEY_FILE", hide_env_values = true)]
     pub backup_key_file: Option<PathBuf>,
-    /// The server's --backup-to.
-    #[arg(long, hide = true, env = "ETCD_BACKUP_TO", default_value = "")]
-    pub backup_to: String,
+    /// The new cluster's --backup-to. For a trial, pass an empty value.
+    #[arg(long, value_name = "URL", env = "ETCD_BACKUP_TO", hide_env_values = true)]
+    pub backup_to: Option<String>,
     /// The server's --join.
-    #[arg(long, hide = true, env = "ETCD_JOIN", default_value = "")]
-    pub join: String,
+    #[arg(long, hide = true, env = "ETCD_JOIN")]
+    pub join: Option<String>,
 }
 
 impl Restore {
+    /// Whether the server finds its cluster with `--join`.
+    pub(crate) fn has_join(&self) -> bool {
+        self.join.as_ref().is_some_and(|join| !join.is_empty()) && self.initial_cluster.is_none()
+    }
+
+    /// The new cluster's backup location, if it has one.
+    pub(crate) fn backup_to(&self) -> Option<&str> {
+        self.backup_to.as_deref().filter(|url| !url.is_empty())
+    }
+
     /// The settings with which the new member starts.
     pub(crate) fn config(&self) -> Result<Config, Box<dyn Error>> {
-        if !self.join.is_empty() && self.initial_cluster.is_none() && !self.alone {
+        if self.has_join() {
             return Err(
                 "ETCD_JOIN is set, so running this command on every machine would create separate \
-                 clusters. Run it on one machine only, with --alone. Then start all servers (the \
-                 others with empty data directories) and run `quoratectl cluster resize`"
+                 clusters. Run `quorate restore --data-dir=DIR --from=SNAPSHOT` on one machine: it \
+                 prints a plan for the whole cluster"
                     .into(),
             );
         }
@@ -384,7 +383,7 @@ impl Restore {
     }
 
     /// What the operator does next with member `name` of a new cluster of `size` members.
-    pub(crate) fn next_step(&self, name: &str, size: usize) -> String {
+    pub(crate) fn next_step(name: &str, size: usize) -> String {
         let scope = if size == 1 {
             "This is a single-member cluster. Do not repeat this command on other machines: each \
              would\nbecome a separate cluster (split brain)."
@@ -392,11 +391,7 @@ impl Restore {
         } else {
             format!("Create the data directories of all {size} members from the same data.")
         };
-        if self.alone {
-            format!("{scope}\nNext, start all servers, then run `quoratectl cluster resize` here.")
-        } else {
-            format!("{scope}\nNext, start the server with --name={name} and the same peer URLs.")
-        }
+        format!("{scope}\nNext, start the server with --name={name} and the same peer URLs.")
     }
 
     /// The changes to the restored state. etcd's tools protect clients only on request.
@@ -411,6 +406,7 @@ impl Restore {
             protects_clients: protects_by_default && self.bump_revision != Some(0),
             is_current: false,
             continues_backup: self.continue_backup,
+            source_revision: 0,
         }
     }
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
+use quorate_backup::Repository;
 use quorate_client::cli::progress::Progress;
 use quorate_daemon::local_request::RESET_ROOT_PASSWORD;
 use quorate_daemon::rescue::Task;
@@ -17,18 +18,14 @@ use quorate_log::LogError;
 use quorate_node::disk::FsDisk;
 use quorate_node::{Plan, data_dir, random};
 use quorate_rescue::{Mode, Options, Past, Restoration, RestoreSettings};
+use quorate_store::TimelineId;
 
 use crate::arguments::{Import, Restore, SnapshotCommand, UtilCommand, WriteOut};
 use crate::export::export;
 use crate::output::{Done, named, note, print};
-use crate::owner::act_as_owner;
+use crate::owner::{Owner, act_as_owner};
 use crate::rescue::perform;
 use crate::{certificates, secret};
-
-const ABANDONS_BACKUP: &str = "ETCD_BACKUP_TO is set. If the old cluster's backup is there, the new \
-    cluster would be unable to write to it, and --restore-if-empty could later bring back the old \
-    data. Pass --continue-backup to back up there, even if the location is new and empty, or unset \
-    ETCD_BACKUP_TO if this is a test";
 
 /// Executes a command and prints its result. `command_line` describes the whole program, for the
 /// completion scripts.
@@ -158,21 +155,9 @@ fn restore(
     let config = command.config()?;
     let plan = bootstrap::plan_offline(&config)?;
     let directory = &config.member.data_dir;
-    let has_backup = !command.backup_to.is_empty();
-    if command.continue_backup && !has_backup {
-        return Err("--continue-backup requires ETCD_BACKUP_TO".into());
-    }
-    if has_backup && !command.continue_backup && !command.join.is_empty() {
-        return Err(ABANDONS_BACKUP.into());
-    }
     // The source is open already, so root's rights are no longer needed for it.
     let owner = act_as_owner(directory)?;
-    let is_needed = has_backup && (settings.protects_clients || settings.continues_backup);
-    let location = is_needed.then(|| owner.open_for_writing(&command.location(&command.backup_to)));
-    let past = location.as_ref().map_or(Past::Unknown, |location| {
-        let location = location.as_ref().map_err(ToString::to_string);
-        Past::Location(location.and_then(|all| all.histories().map_err(|error| error.to_string())))
-    });
+    let (location, past) = read_backup_location(command, settings, None, &owner)?;
     // An import continues etcd's cluster, whose terms it keeps.
     let plan = if settings.is_current { plan } else { with_new_id_if_alone(plan) };
     let restoration =
@@ -193,7 +178,7 @@ fn restore(
             })
         })?;
         let mut cluster = written.map_err(|error| explain(&*error, file, directory))?;
-        if let Some(Ok(location)) = &location {
+        if let Some(location) = &location {
             cluster.announce(location)?;
         }
         Ok(cluster)
@@ -211,8 +196,33 @@ fn restore(
         count(keys, "key"),
         count(leases, "lease"),
         describe_needs(&cluster),
-        command.next_step(&config.member.name, plan.first_members().count())
+        Restore::next_step(&config.member.name, plan.first_members().count())
     ))
+}
+
+/// Reads the new cluster's own backup location. Also returns it, if the cluster is announced there.
+/// `choice` is the operator's `--timeline`.
+pub(crate) fn read_backup_location(
+    command: &Restore,
+    settings: RestoreSettings,
+    choice: Option<TimelineId>,
+    owner: &Owner,
+) -> Result<(Option<Repository>, Past), Box<dyn Error>> {
+    let Some(url) = command.backup_to() else {
+        if settings.continues_backup {
+            return Err("--continue-backup requires --backup-to or ETCD_BACKUP_TO".into());
+        }
+        return Ok((None, Past::Unknown));
+    };
+    // etcd's tools know nothing of the backup.
+    if !settings.protects_clients && !settings.continues_backup {
+        return Ok((None, Past::Unknown));
+    }
+    let location = owner.open_for_writing(&command.location(url));
+    Ok(match location.and_then(|location| Ok((location.timelines_for(choice)?, location))) {
+        Ok((timelines, location)) => (Some(location), Past::Location(Ok(timelines))),
+        Err(error) => (None, Past::Location(Err(error.to_string()))),
+    })
 }
 
 /// The limits that a server needs for a new directory. This command does not know the server's.

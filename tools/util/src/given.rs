@@ -7,7 +7,7 @@ use quorate_backup_io::{Location, ScratchDisk};
 use quorate_daemon::layout;
 use quorate_etcd_files::{HashCheck, Import};
 use quorate_node::data_dir::aside;
-use quorate_rescue::{Given, Options, WriteError, download, has_no_data};
+use quorate_rescue::{Given, Options, WriteError, download, download_point, has_no_data};
 
 use crate::output::note;
 use crate::owner::Owner;
@@ -17,7 +17,9 @@ pub(crate) fn open(owner: &Owner, options: &mut Options) -> Result<Given<Scratch
     let mut directories = Vec::new();
     for from in options.from.clone() {
         let failed = |error| format!("--from={from}: {error}");
-        let opened = match open_path(owner, Path::new(&from)).map_err(failed)? {
+        // A restore reads a directory only as a backup: a member's needs a rescue.
+        let takes_directory = options.restore.is_none();
+        let opened = match open_path(owner, Path::new(&from), takes_directory).map_err(failed)? {
             Some(disk) => vec![(from.clone(), disk)],
             None => open_backup(owner, &from, options).map_err(failed)?,
         };
@@ -30,7 +32,11 @@ pub(crate) fn open(owner: &Owner, options: &mut Options) -> Result<Given<Scratch
 }
 
 /// Opens a snapshot or a data directory; `None` for anything else.
-fn open_path(owner: &Owner, path: &Path) -> Result<Option<ScratchDisk>, WriteError> {
+fn open_path(
+    owner: &Owner,
+    path: &Path,
+    takes_directory: bool,
+) -> Result<Option<ScratchDisk>, WriteError> {
     if owner.as_root(|| path.is_file()) {
         let database = owner.as_root(|| quorate_etcd_files::open(path, HashCheck::Required))?;
         let mut journal = ScratchDisk::journal()?;
@@ -39,7 +45,7 @@ fn open_path(owner: &Owner, path: &Path) -> Result<Option<ScratchDisk>, WriteErr
         return Ok(Some(journal.disk().clone()));
     }
     owner.as_root(|| {
-        if !path.is_dir() {
+        if !takes_directory || !path.is_dir() {
             return Ok(None);
         }
         let files = layout::files(path).map_err(|error| error.to_string())?;
@@ -48,7 +54,8 @@ fn open_path(owner: &Owner, path: &Path) -> Result<Option<ScratchDisk>, WriteErr
     })
 }
 
-/// Downloads each history of a backup. Even a closed one may be the server's own.
+/// Downloads each timeline of a backup. Even a closed one may be the server's own. For a
+/// restore, downloads only its point.
 fn open_backup(
     owner: &Owner,
     url: &str,
@@ -56,23 +63,43 @@ fn open_backup(
 ) -> Result<Vec<(String, ScratchDisk)>, WriteError> {
     let key_file = options.key_file.as_ref().map(|path| KeyFile::new(path.into()));
     let location = owner.open(&Location { url: url.to_owned(), key_file })?;
-    let histories = location.histories()?;
-    options.from_revision = options.from_revision.max(histories.highest_revision());
-    let restorable = histories.iter().filter(|history| history.end().is_some());
+    let choice = options.restore.and(options.timeline.as_ref()).and_then(|id| id.parse().ok());
+    let timelines = location.timelines_for(choice)?;
+    options.from_revision = options.from_revision.max(timelines.highest_revision());
+    if let Some(at) = options.restore {
+        let mut journal = ScratchDisk::journal()?;
+        let point = download_point(&location, options.timeline.as_deref(), at, &mut journal)?;
+        point.notes.into_iter().for_each(note);
+        options.timeline = Some(point.timeline.to_string());
+        return Ok(vec![(url.to_owned(), journal.disk().clone())]);
+    }
+    let open = timelines.open();
+    let restorable = timelines.iter().filter(|folder| folder.end().is_some());
     let has_several = restorable.clone().count() > 1;
+    // Unusable is not absent (FOLDER-2).
+    if let Some(folder) = open.iter().find(|folder| folder.end().is_none())
+        && options.timeline.is_none()
+    {
+        return Err(format!(
+            "timeline {} has no full copy. To give up its writes, name the source to keep with \
+             --timeline",
+            folder.id()
+        )
+        .into());
+    }
     let mut directories = Vec::new();
-    for history in restorable {
-        let name = if has_several { format!("{url}/{}", history.id) } else { url.to_owned() };
+    for folder in restorable {
+        let name = if has_several { format!("{url}/{}", folder.id()) } else { url.to_owned() };
         let journal = ScratchDisk::journal()?;
         let disk = journal.disk().clone();
-        let is_closed = histories.open().all(|open| open.id != history.id);
-        match download(&location, history, journal) {
+        let is_closed = open.iter().all(|open| open.id() != folder.id());
+        match download(&location, folder, journal) {
             Ok(None) => {}
             Ok(Some(damage)) => {
                 note(format!("warning: the later writes in {name} cannot be read: {damage}"));
             }
             Err(error) if is_closed => {
-                note(format!("warning: the replaced history {name} cannot be read: {error}"));
+                note(format!("warning: the replaced timeline {name} cannot be read: {error}"));
                 continue;
             }
             Err(error) => return Err(error),

@@ -8,6 +8,7 @@
 mod arguments;
 mod certificates;
 mod commands;
+mod confirmation;
 pub mod etcdutl;
 mod export;
 mod given;

@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Parser;
 use quorate_daemon::rescue::{Task, execute};
-use quorate_rescue::{Given, Mode, Options};
+use quorate_rescue::{Given, Options};
 
+use crate::confirmation::Confirmation;
 use crate::given;
 use crate::output::{Done, print};
 use crate::owner::act_as_owner;
@@ -29,18 +30,11 @@ pub struct Rescue {
     /// The server's --data-dir.
     #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", hide_env_values = true)]
     data_dir: PathBuf,
-    /// Carry out the plan.
-    #[arg(long)]
-    apply: bool,
-    /// Confirm that these missing members are lost.
-    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
-    lost: Vec<String>,
-    /// Confirm that these servers may be stopped, although they have a leader.
-    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
-    stop: Vec<String>,
-    /// If there are several histories, keep the one with this source.
+    #[command(flatten)]
+    confirmation: Confirmation,
+    /// If there are several timelines, keep the one with this source.
     #[arg(long, value_name = "NAME")]
-    history: Option<String>,
+    timeline: Option<String>,
     /// Also read this data directory, snapshot or continuous backup.
     ///
     /// May be repeated. This command reads it, so the server needs no access.
@@ -49,20 +43,12 @@ pub struct Rescue {
     /// Key file for an encrypted backup in --from.
     #[arg(long, value_name = "FILE", env = "ETCD_BACKUP_KEY_FILE", hide_env_values = true)]
     backup_key_file: Option<String>,
-    /// Do not read the server's backup.
-    #[arg(long)]
-    ignore_backup: bool,
     /// Raise the revision by exactly this amount, instead of 10,000,000,000 or more.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..1 << 53))]
     bump_revision: Option<u64>,
     /// Skip all leases, and the keys with a lease or TTL, such as locks and Patroni's leader key.
     #[arg(long)]
     without_leased_keys: bool,
-    /// Proceed even if the old cluster works, or a missing member shows life.
-    ///
-    /// Two clusters may then accept writes.
-    #[arg(long)]
-    accept_split_brain: bool,
     /// Also print the last log entry and Raft term of each source.
     #[arg(long)]
     verbose: bool,
@@ -73,29 +59,25 @@ pub struct Rescue {
 /// # Errors
 /// The text for the operator.
 pub fn rescue(command: &Rescue) -> Done {
-    // The printed command must work from any directory.
-    let absolute = |from: &String| match std::path::absolute(from) {
-        Ok(path) if !from.contains("://") => path.display().to_string(),
-        _ => from.clone(),
-    };
     let key_file = if command.from.is_empty() { None } else { command.backup_key_file.as_ref() };
     let options = Options {
-        mode: Mode::Rescue,
-        applies: command.apply,
-        lost: command.lost.clone(),
-        stop: command.stop.clone(),
-        history: command.history.clone(),
-        from: command.from.iter().map(absolute).collect(),
-        key_file: key_file.map(absolute),
-        from_revision: 0,
-        closed: Vec::new(),
-        ignores_backup: command.ignore_backup,
+        timeline: command.timeline.clone(),
+        from: command.from.iter().map(|from| absolute(from)).collect(),
+        key_file: key_file.map(|file| absolute(file)),
         omits_leased_keys: command.without_leased_keys,
         bump_revision: command.bump_revision,
-        accepts_split_brain: command.accept_split_brain,
         is_verbose: command.verbose,
+        ..command.confirmation.options()
     };
     perform(&command.data_dir, Task::Rescue(options))
+}
+
+/// A path or URL for a printed command, which must work from any directory.
+pub(crate) fn absolute(source: &str) -> String {
+    match std::path::absolute(source) {
+        Ok(path) if !source.contains("://") => path.display().to_string(),
+        _ => source.to_owned(),
+    }
 }
 
 pub(crate) fn perform(data_dir: &Path, mut task: Task) -> Done {

@@ -1,7 +1,7 @@
-//! `quorate restore`: creates a data directory from a continuous backup, or passes a snapshot file
-//! on to [`crate::commands`].
+//! `quorate restore`: plans the restore of a whole cluster as a rescue, or creates one data
+//! directory from a continuous backup or a snapshot file.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
@@ -9,14 +9,19 @@ use std::time::Duration;
 use quorate_backup::{BackupError, Catalog, RecoveryTarget, Repository};
 use quorate_client::cli::progress::Progress;
 use quorate_daemon::config::parse_recovery_target;
-use quorate_daemon::restore::{RestoreError, is_beyond_end, periods, write};
+use quorate_daemon::rescue::{Task, is_running};
+use quorate_daemon::restore::{RestoreError, is_beyond_end, write};
 use quorate_daemon::{bootstrap, layout};
-use quorate_rescue::{Past, Restoration};
+use quorate_rescue::{Options, Restoration, RestoreSettings, explain};
 
-use crate::arguments::RestoreBackup;
-use crate::commands::{restore_snapshot, with_new_id_if_alone};
+use crate::arguments::{Restore, RestoreBackup};
+use crate::commands::{
+    describe_needs, read_backup_location, restore_snapshot, with_new_id_if_alone,
+};
+use crate::confirmation::Confirmation;
 use crate::output::{Done, note, print};
 use crate::owner::act_as_owner;
+use crate::rescue::{absolute, perform};
 use crate::settings::ServerSettings;
 
 /// Executes `quorate restore`.
@@ -24,71 +29,131 @@ use crate::settings::ServerSettings;
 /// # Errors
 /// The text for the operator. No data directory is left then.
 pub fn restore(command: &RestoreBackup) -> Done {
-    let command = &mut command.clone();
-    if let Some(data_dir) = &command.member.data_dir {
-        ServerSettings::find(data_dir.as_ref()).complete(&mut command.member);
+    let mut command = command.clone();
+    let data_dir = command.member.data_dir.clone();
+    let settings = data_dir.as_ref().map(|data_dir| ServerSettings::find(data_dir.as_ref()));
+    let settings_note = settings.and_then(|settings| settings.complete(&mut command.member));
+    let file = command.from.as_deref().map(snapshot_file).transpose()?.flatten();
+    check_flags(&command, file)?;
+    if let Some(data_dir) = data_dir.as_deref().map(Path::new)
+        && needs_plan(&command, data_dir)
+    {
+        return restore_cluster(&command, data_dir);
     }
-    let Some(file) = snapshot_file(command)? else {
-        if command.skip_hash_check {
-            return Err("--skip-hash-check requires a snapshot file in --from".into());
-        }
-        return restore_backup(command);
-    };
-    if let Some(flag) = command.backup_only_flag() {
+    settings_note.into_iter().for_each(note);
+    if let Some(file) = file {
+        let settings = command.member.settings(true);
+        return restore_snapshot(file, &command.member, settings, command.skip_hash_check);
+    }
+    let url = command.from.as_deref().or(command.member.backup_to());
+    let url = url.ok_or("pass a snapshot file or a backup location with --from")?;
+    if command.list {
+        return print(list(&command.member.location(url).open()?)?);
+    }
+    restore_backup(&command, url)
+}
+
+/// Returns the snapshot file in `--from`, or `None` for a continuous backup.
+fn snapshot_file(from: &str) -> Result<Option<&Path>, Box<dyn Error>> {
+    let path = from.strip_prefix("file://").unwrap_or(from);
+    if path.contains("://") {
+        return Ok(None);
+    }
+    // A mistyped path could have been meant as either kind of source, so the error lists both.
+    let metadata = Path::new(path).metadata().map_err(|error| {
+        format!(
+            "{path}: {error}. --from must be a snapshot file, a backup directory, or a URL such as \
+             s3://BUCKET/PATH"
+        )
+    })?;
+    Ok((!metadata.is_dir()).then_some(Path::new(path)))
+}
+
+/// Refuses the flags that do not apply to the source, which is the snapshot `file` or a backup.
+fn check_flags(command: &RestoreBackup, file: Option<&Path>) -> Result<(), String> {
+    if file.is_none() && command.skip_hash_check {
+        return Err("--skip-hash-check requires a snapshot file in --from".to_owned());
+    }
+    if command.member.data_dir.is_none() && command.confirmation != Confirmation::default() {
+        return Err("the plan of a restore needs the server's --data-dir".to_owned());
+    }
+    if let Some((file, flag)) = file.zip(command.backup_only_flag()) {
         return Err(format!(
             "{flag} requires a continuous backup, but {} is a file. A snapshot is always restored \
              at its last revision, which `quorate util snapshot status` shows",
             file.display()
-        )
-        .into());
+        ));
     }
-    restore_snapshot(file, &command.member, command.member.settings(true), command.skip_hash_check)
+    Ok(())
 }
 
-/// Returns the snapshot file in `--from`, or `None` for a continuous backup.
-fn snapshot_file(command: &RestoreBackup) -> Result<Option<&Path>, Box<dyn Error>> {
-    let Some(path) = command.path() else {
-        return Ok(None);
-    };
-    // A mistyped path could have been meant as either kind of source, so the error lists both.
-    let metadata = path.metadata().map_err(|error| {
-        format!(
-            "{}: {error}. --from must be a snapshot file, a backup directory, or a URL such as \
-             s3://BUCKET/PATH",
-            path.display()
-        )
-    })?;
-    Ok((!metadata.is_dir()).then_some(path))
-}
-
-fn restore_backup(command: &RestoreBackup) -> Done {
+/// Whether the command replaces a whole cluster. The members of a static one are restored one by
+/// one instead, because no server would join by itself.
+fn needs_plan(command: &RestoreBackup, data_dir: &Path) -> bool {
     if command.list {
-        return print(list(&command.location().open()?)?);
+        return false;
     }
+    if command.member.has_join() || command.confirmation != Confirmation::default() {
+        return true;
+    }
+    let has_peers = command.member.initial_cluster.as_ref().is_some_and(|all| all.contains(','));
+    !has_peers && is_running(data_dir)
+}
+
+fn restore_cluster(command: &RestoreBackup, data_dir: &Path) -> Done {
+    let member = &command.member;
+    if command.skip_hash_check || member.bump_revision == Some(0) {
+        return Err("--skip-hash-check and --bump-revision=0 only apply to a new directory. \
+                    Restore into one, run `quorate util export` on it, and restore that snapshot"
+            .into());
+    }
+    let at = parse_recovery_target(&command.at, false)?;
+    check_is_past(at, &Catalog::default())?;
+    // The server reads its own location with its own key and credentials.
+    let from = command.from.as_deref().filter(|from| Some(*from) != member.backup_to());
+    let key_file = from.and(member.backup_key_file.as_ref());
+    let options = Options {
+        restore: Some(at),
+        timeline: command.timeline.map(|id| id.to_string()),
+        from: from.map(absolute).into_iter().collect(),
+        key_file: key_file.map(|file| absolute(&file.to_string_lossy())),
+        omits_auth: member.without_auth,
+        omits_leased_keys: member.without_leased_keys,
+        bump_revision: member.bump_revision,
+        ..command.confirmation.options()
+    };
+    perform(data_dir, Task::Rescue(options))
+}
+
+fn check_is_past(at: RecoveryTarget, catalog: &Catalog) -> Result<(), String> {
+    if is_beyond_end(at, catalog, Duration::ZERO) {
+        return Err(format!("{at} is in the future: check the time zone"));
+    }
+    Ok(())
+}
+
+fn restore_backup(command: &RestoreBackup, url: &str) -> Done {
     let config = command.member.config()?;
     let owner = act_as_owner(&config.member.data_dir)?;
     let plan = bootstrap::plan_offline(&config)?;
     let at = parse_recovery_target(&command.at, plan.first_members().count() > 1)?;
-    let location = owner.open(&command.location())?;
-    let histories = location.histories()?;
-    let (history, catalog) = location.select(&histories, command.history, at)?;
-    if let count @ 2.. = histories.iter().count() {
-        note(format!("restoring history {history}; use --list to see all {count}"));
+    let source = owner.open(&command.member.location(url))?;
+    let timelines = source.timelines_for(command.timeline)?;
+    let (timeline, catalog) = source.select(&timelines, command.timeline, at)?;
+    if let count @ 2.. = timelines.iter().count() {
+        note(format!("restoring timeline {timeline}; use --list to see all {count}"));
     }
-    if is_beyond_end(at, &catalog, Duration::ZERO) {
-        return Err(format!("{at} is in the future: check the time zone").into());
-    }
-    let name = &config.member.name;
-    let directory = &config.member.data_dir;
+    check_is_past(at, &catalog)?;
     let plan = with_new_id_if_alone(plan);
-    let settings = command.member.settings(true);
-    let past = Past::Location(Ok(histories));
+    let source_revision = timelines.highest_revision();
+    let settings = RestoreSettings { source_revision, ..command.member.settings(true) };
+    let (location, past) =
+        read_backup_location(&command.member, settings, command.timeline, &owner)?;
     let restoration =
         Restoration::new(settings, plan.cluster_id, plan.first_members().collect(), past);
-    let revision = Cell::default();
     let restore = |journal: &mut _| {
         let progress = RefCell::new(Progress::new(""));
-        let repository = location.history(history).observed(move |download| {
+        let repository = source.timeline(timeline).observed(move |download| {
             progress.borrow_mut().transfer(download.action(), download.bytes, download.total_bytes);
             Ok(())
         });
@@ -98,68 +163,60 @@ fn restore_backup(command: &RestoreBackup) -> Done {
         if matches!(at, RecoveryTarget::Time(_)) {
             note(format!("{at} is revision {} in the backup", restored.head.revision));
         }
-        revision.set(restored.head.revision);
         restoration.write_backup(restored, journal)
     };
-    let writable = owner.open_for_writing(&command.location())?;
     let created = layout::create(&owner.dir, |path| -> Result<_, RestoreError> {
         let mut cluster = write(&plan, path, restore)?;
         // Inside the closure: if this fails, no data directory is left.
-        cluster.announce_restore(&writable, history, revision.get())?;
+        if let Some(location) = &location {
+            cluster.announce(location)?;
+        }
         Ok(cluster)
     });
     let cluster = created.map_err(|error| error as Box<dyn Error>)?;
-    let backup_to = if settings.continues_backup { "the same" } else { "an empty" };
     let summary = cluster.summary();
-    let needs = crate::commands::describe_needs(&cluster);
+    let needs = describe_needs(&cluster);
     cluster.notes.into_iter().for_each(note);
+    let backup = if location.is_some() { "" } else { "\nUse an empty location for --backup-to." };
     print(format!(
-        "Created {} at {summary}.\n{needs}\n{}\nUse {backup_to} location for --backup-to.",
-        directory.display(),
-        command.member.next_step(name, plan.first_members().count())
+        "Created {} at {summary}.\n{needs}\n{}{backup}",
+        config.member.data_dir.display(),
+        Restore::next_step(&config.member.name, plan.first_members().count())
     ))
 }
 
-/// The periods of all histories, with headings if there are several.
+/// The periods of all timelines, with headings if there are several.
 fn list(location: &Repository) -> Result<String, BackupError> {
-    let histories = location.histories()?;
-    let open: Vec<_> = histories.open().map(|history| history.id).collect();
-    let periods_of = |id| location.history(id).catalog().map(|catalog| periods(&catalog));
-    match open[..] {
-        [] => return Err(BackupError::NoCopy),
-        [only] if histories.iter().count() == 1 => return periods_of(only),
-        _ => {}
+    let timelines = location.timelines()?;
+    if timelines.iter().all(|folder| folder.end().is_none()) {
+        return Err(BackupError::NoCopy);
     }
+    let open: Vec<_> = timelines.open().iter().map(|folder| folder.id()).collect();
     let mut lines = Vec::new();
-    for history in histories.iter() {
-        let id = history.id;
-        lines.push(if history.end().is_none() {
-            format!("history {id}: no full copy")
-        } else if open == [id] {
-            format!("history {id} (the latest):\n{}", periods_of(id)?)
+    for folder in timelines.iter() {
+        let id = folder.id();
+        if folder.end().is_none() {
+            lines.push(format!("timeline {id}: no full copy"));
+            continue;
+        }
+        let remark = if open == [id] {
+            " (the latest)"
         } else if open.contains(&id) {
-            format!("history {id}:\n{}", periods_of(id)?)
+            ""
+        } else if folder.has_data() {
+            " (replaced)"
         } else {
-            format!("history {id} (replaced):\n{}", periods_of(id)?)
-        });
+            " (never used)"
+        };
+        if timelines.iter().count() > 1 {
+            lines.push(format!("timeline {id}{remark}:"));
+        }
+        lines.push(location.timeline(id).catalog()?.describe_periods());
+        lines.extend(folder.check_end().err().map(|error| format!("warning: {error}")));
     }
     if open.len() > 1 {
-        lines.push("No history replaces all the others, so a restore needs --history.".to_owned());
+        lines
+            .push("No timeline replaces all the others, so a restore needs --timeline.".to_owned());
     }
     Ok(lines.join("\n"))
-}
-
-fn explain(error: &BackupError, catalog: &Catalog) -> String {
-    match error {
-        BackupError::Corrupt(name, _) => match catalog.before(name) {
-            Some(end) => {
-                format!("{error}. To restore the writes before it, use --at={}", end.revision)
-            }
-            None => error.to_string(),
-        },
-        BackupError::NotCovered(_) => {
-            format!("{error}: choose another --at or --history\n{}", periods(catalog))
-        }
-        _ => error.to_string(),
-    }
 }

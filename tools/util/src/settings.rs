@@ -20,7 +20,6 @@ use quorate_node::data_dir::SETTINGS_FILE;
 use quorate_rescue::{Options, WriteError};
 
 use crate::arguments::Restore;
-use crate::output::note;
 use crate::owner::Owner;
 
 /// Any of these in the environment shows that the operator has loaded the server's settings.
@@ -142,8 +141,9 @@ impl ServerSettings {
         }
     }
 
-    /// Fills in the arguments of a restore that the operator has not set.
-    pub(crate) fn complete(&self, member: &mut Restore) {
+    /// Fills in the arguments of a restore that the operator has not set. If it has changed
+    /// any, returns a note.
+    pub(crate) fn complete(&self, member: &mut Restore) -> Option<String> {
         let original = member.clone();
         if member.name == "default"
             && let Some(name) = self.get("name")
@@ -151,6 +151,8 @@ impl ServerSettings {
             member.name = name;
         }
         for (argument, flag) in [
+            (&mut member.backup_to, "backup-to"),
+            (&mut member.join, "join"),
             (&mut member.initial_cluster, "initial-cluster"),
             (&mut member.initial_cluster_token, "initial-cluster-token"),
             (&mut member.initial_advertise_peer_urls, "initial-advertise-peer-urls"),
@@ -159,17 +161,10 @@ impl ServerSettings {
                 *argument = self.get(flag);
             }
         }
-        for (argument, flag) in [(&mut member.join, "join"), (&mut member.backup_to, "backup-to")] {
-            if argument.is_empty() {
-                *argument = self.get(flag).unwrap_or_default();
-            }
-        }
         if member.backup_key_file.is_none() {
             member.backup_key_file = self.get("backup-key-file").map(PathBuf::from);
         }
-        if *member != original {
-            note(format!("{} (flags take precedence)", self.describe()));
-        }
+        (*member != original).then(|| format!("{} (flags take precedence)", self.describe()))
     }
 }
 
@@ -268,7 +263,7 @@ mod tests {
         let mut member = RestoreBackup::parse_from(["restore", "--from=f", "--name=flag"]).member;
         merge("", false).complete(&mut member);
         assert_eq!(member.name, "flag");
-        assert_eq!(member.join, "a,b");
-        assert_eq!(member.backup_to, "/recorded");
+        assert_eq!(member.join.as_deref(), Some("a,b"));
+        assert_eq!(member.backup_to.as_deref(), Some("/recorded"));
     }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_planted::{planted, test_assert};
 use quorate_store::command::Operation::Tick;
 use quorate_store::command::{Proposal, RequestId};
-use quorate_store::{ClusterTime, Command, MemberChange};
+use quorate_store::{ClusterTime, Command};
 
 use super::leadership::{Decision, internal_proposal};
 use super::{Consensus, Effect, NotDone};
@@ -122,14 +122,6 @@ impl Consensus {
                 break;
             }
             if let Some((member, change)) = proposal.member_change() {
-                // This leader may have begun the backup under another name than its predecessor
-                // had chosen. `LeaderChanged` would make that member retry.
-                let is_forwarded = proposal.id().member != self.member;
-                if is_forwarded && matches!(change, MemberChange::NameHistory { .. }) {
-                    let id = self.leadership.drop_first();
-                    self.refuse(id, NotDone::Unhealthy, out);
-                    continue;
-                }
                 // One change of the configuration at a time (RAFT-4).
                 let mut must_wait =
                     !change.is_self_report() && self.leadership.is_change_in_flight(self.applied);

@@ -2,8 +2,8 @@
 
 use quorate_log::Identity;
 use quorate_planted::planted;
-use quorate_store::StorageId;
 use quorate_store::codec::OLDER_FORMAT_ADVICE;
+use quorate_store::{StorageId, TimelineId};
 use sha2::{Digest as _, Sha256};
 
 use super::lineage::Lineage;
@@ -65,6 +65,8 @@ pub struct Hello {
     pub format: u8,
     /// The members that have started, according to its state.
     pub lineage: Lineage,
+    /// The id and the root of its timeline, if its state has one.
+    pub timeline: Option<(TimelineId, TimelineId)>,
     /// It runs with `--join`: it reads frames on the connections that it opens, too, and its peer
     /// URLs may have changed.
     pub is_duplex: bool,
@@ -107,6 +109,12 @@ pub enum PeerRefusal {
          of them may have the only copy of the data"
     )]
     Lineage { member: u64 },
+    #[error(
+        "cluster mismatch: this member has timeline {ours}, the other one {theirs}, so their \
+         cluster was created twice with the same ID. Either of them may have the only copy of the \
+         data"
+    )]
+    Timeline { ours: TimelineId, theirs: TimelineId },
     #[error(
         "cluster ID mismatch: a rescue has replaced the caller's cluster with cluster {:x}",
         .0.cluster
@@ -167,6 +175,7 @@ impl PeerRefusal {
             Self::NoUpgrade => 426,
             Self::Cluster { .. }
             | Self::Lineage { .. }
+            | Self::Timeline { .. }
             | Self::Rescued(_)
             | Self::WrongMember { .. } => 412,
             Self::UnrecordedUrl => 421,
@@ -180,7 +189,10 @@ impl PeerRefusal {
 
     /// Whether the two members belong to different clusters.
     pub fn is_other_cluster(&self) -> bool {
-        matches!(self, Self::Cluster { .. } | Self::Lineage { .. } | Self::Rescued(_))
+        matches!(
+            self,
+            Self::Cluster { .. } | Self::Lineage { .. } | Self::Timeline { .. } | Self::Rescued(_)
+        )
     }
 }
 

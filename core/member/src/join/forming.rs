@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_log::{Corrupt, Disk, Identity, LogError, file_exists, read_file, replace_file};
 use quorate_store::codec::{DecodeError, Read, Wire, Write as _};
-use quorate_store::{MemberInfo, Predecessors, wire};
+use quorate_store::{MemberInfo, Predecessors, TimelineId, wire};
 use sha2::{Digest as _, Sha256};
 
 use crate::open::has_no_state;
@@ -23,11 +23,11 @@ pub struct Forming {
 /// A moment of a continuous backup, and what the cluster that starts from it replaces.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct RestorePoint {
-    /// The id of a history in the backup's location.
-    pub history: u64,
+    /// A timeline in the backup's location.
+    pub timeline: TimelineId,
     /// The index of the last log entry.
     pub index: u64,
-    /// All histories of that location. They decide the first revision.
+    /// All timelines of that location. They decide the first revision.
     pub predecessors: Predecessors,
 }
 
@@ -64,7 +64,7 @@ impl Forming {
 }
 
 wire! { struct Forming { founders, restore } }
-wire! { struct RestorePoint { history, index, predecessors } }
+wire! { struct RestorePoint { timeline, index, predecessors } }
 
 impl Agreement {
     /// This founder's id in the new cluster.

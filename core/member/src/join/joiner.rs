@@ -297,7 +297,7 @@ impl Joiner {
         let previous = self.backup.take();
         let outdated_since = self.outdated_since.take();
         let restore = match (result, self.settings.backup) {
-            // JOIN-6: a location that cannot be read, or has no latest history, is not empty.
+            // JOIN-6: a location that cannot be read, or has no latest timeline, is not empty.
             (Err(error), _) => return JoinStep::Wait(WaitReason::BackupUnreadable(error)),
             (Ok(None), _) => None,
             (Ok(Some(backup)), BackupPolicy::RestoreAfter(quiet_ms)) => {

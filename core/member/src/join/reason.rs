@@ -82,10 +82,10 @@ pub enum WaitReason {
     )]
     SlowStep { activity: &'static str, seconds: u64 },
     #[error(
-        "two histories: {0} and {1} belong to two clusters, so this server joins neither. If one \
+        "two timelines: {0} and {1} belong to two clusters, so this server joins neither. If one \
          is unrelated, give it another --join and secret. Otherwise, compare them with `quorate \
          rescue --data-dir=DIR` on a member's host, which changes nothing. Then choose one with \
-         --history, and run the command that it prints"
+         --timeline, and run the command that it prints"
     )]
     TwoClusters(String, String),
     #[error("the cluster has not admitted this server yet: {0}")]

@@ -1,4 +1,4 @@
-//! Detects a leader whose log belongs to another history of this cluster.
+//! Detects a leader whose log belongs to another timeline of this cluster.
 //!
 //! Raft identifies an entry by its index and term. That fails once the disks of a majority were
 //! rolled back: they forget their votes, and use a term again for other entries. So a leader adds

@@ -11,7 +11,7 @@ pub enum Obstacle {
     /// Its identity, its state, its vote or its last entry cannot be read.
     #[error("this member cannot start: {0}")]
     Damage(String),
-    /// Its leader has another history.
+    /// Its leader has another timeline.
     #[error("this member has stopped: {0}")]
     Fork(String),
     /// A rescue has replaced its cluster, or has begun to.

@@ -273,7 +273,10 @@ fn a_command_of_a_new_format_is_logged_only_once_all_members_read_it() {
     step(&mut consensus, now, response(2, APPEND_RESPONSE, 2));
     step(&mut consensus, now, Input::Applied(notice));
     step(&mut consensus, now, Input::Reachable { member: 2, format: FORMAT });
-    let operation = Operation::Member { id: 0, change: MemberChange::NameHistory { history: 7 } };
+    let timeline = quorate_store::TimelineId(7);
+    let change =
+        MemberChange::Branch { parent: timeline, id: timeline, revision: 0, client_writes: 0 };
+    let operation = Operation::Member { id: 0, change };
     assert_eq!(operation.format(), FORMAT);
     for (counter, format) in [(1, old_format), (2, FORMAT)] {
         step(&mut consensus, now, Input::Reachable { member: 3, format });

@@ -23,9 +23,9 @@ use super::{
 /// it.
 ///
 /// Format 5 is retired (020).
-pub const FORMAT: u8 = ORIGIN_FORMAT;
-/// The format that has an [`crate::Origin`].
-const ORIGIN_FORMAT: u8 = 6;
+pub const FORMAT: u8 = BRANCH_FORMAT;
+/// The format of [`MemberChange::Branch`].
+const BRANCH_FORMAT: u8 = 6;
 /// The format of the membership changes of `--join`.
 const JOIN_FORMAT: u8 = 4;
 /// Offset of the request id, after the format, the kind and the required cluster version.
@@ -247,7 +247,7 @@ impl Operation {
                     | MemberChange::Resize { .. },
                 ..
             } => JOIN_FORMAT,
-            Self::Member { change: MemberChange::NameHistory { .. }, .. } => ORIGIN_FORMAT,
+            Self::Member { change: MemberChange::Branch { .. }, .. } => BRANCH_FORMAT,
             _ => 1,
         }
     }

@@ -19,7 +19,7 @@ use quorate_store::command::{
 };
 use quorate_store::{
     Alarm, AlarmBy, AlarmKind, ClusterTime, Command, KeyRange, MemberChange, Requester, Revision,
-    Role, StorageId, UnixMs, mirror, tree,
+    Role, StorageId, TimelineId, UnixMs, mirror, tree,
 };
 
 use crate::support::{World, everything, load, rows};
@@ -52,21 +52,25 @@ fn command_encoding_is_stable() {
     ];
     let changes = changes.map(|(name, change)| (name, Operation::Member { id: 9, change }));
     commands_are(Golden::open("golden_v4/commands"), changes.into());
-    commands_are(Golden::open("golden_v6/commands"), vec![("name the history", name_history())]);
+    commands_are(
+        Golden::open("golden_v6/commands"),
+        vec![("branch", branch(TimelineId(0xfeed_0000_0000_0001)))],
+    );
 }
 
-fn name_history() -> Operation {
-    Operation::Member {
-        id: 0,
-        change: MemberChange::NameHistory { history: 0xfeed_0000_0000_0007 },
-    }
+fn branch(parent: TimelineId) -> Operation {
+    let id = TimelineId(0xfeed_0000_0000_0007);
+    let change = MemberChange::Branch { parent, id, revision: 5, client_writes: 3 };
+    Operation::Member { id: 0, change }
 }
 
 #[test]
-fn origin_row_is_stable() {
+fn ancestry_row_is_stable() {
     let mut world = World::default();
     world.requester = Requester::Member;
-    world.apply(&name_history());
+    world.state.begin_entry(2, 2, b"first command");
+    world.state.count_client_write();
+    world.apply(&branch(world.state.ancestry().timeline.as_ref().unwrap().id));
     let mut golden = Golden::open("golden_v6/state");
     for (row, number) in rows(&world.state, 100).iter().zip(1_u32..) {
         assert_eq!(*row, golden.line(&format!("row {number}"), row));

@@ -11,7 +11,7 @@ use super::*;
 use crate::ReserveMemory;
 use crate::compression::compress;
 
-const HISTORY: &str = "f000000000000001";
+const TIMELINE: &str = "f000000000000001";
 
 /// The name of each kind of object, and the maximum size of its content.
 const KINDS: [(&str, u64); 10] = [
@@ -78,7 +78,7 @@ fn backup_16_each_kind_of_object_is_read_up_to_its_limit() {
     for (kind, max_bytes) in KINDS {
         let directory = TempDir::new().unwrap();
         let (repository, pool) = open_with_pool(&location(&directory, None), u64::MAX);
-        let name = format!("{HISTORY}/{kind}");
+        let name = format!("{TIMELINE}/{kind}");
         let content = vec![0; max_bytes as usize + 1];
         let longest = &content[1..];
 
@@ -105,7 +105,7 @@ fn backup_16_each_kind_of_object_is_read_up_to_its_limit() {
 fn the_longest_encrypted_object_has_exactly_the_stored_limit() {
     let directory = TempDir::new().unwrap();
     let repository = open(&directory, Some("a"));
-    let name = format!("{HISTORY}/record");
+    let name = format!("{TIMELINE}/record");
     let limit = SizeLimit::of(&name);
     let mut content = vec![0; limit.content_bytes as usize];
     aws_lc_rs::rand::fill(&mut content).unwrap();
@@ -133,18 +133,18 @@ fn a_frame_must_announce_all_of_its_content() {
 fn special_files_are_corrupt_and_do_not_fail_a_scan() {
     let directory = TempDir::new().unwrap();
     let repository = open(&directory, None);
-    let folder = directory.path().join(HISTORY);
+    let folder = directory.path().join(TIMELINE);
     fs::create_dir(&folder).unwrap();
     assert!(Command::new("mkfifo").arg(folder.join("record")).status().unwrap().success());
     symlink("/dev/zero", folder.join("parent")).unwrap();
     symlink("conflict", folder.join("conflict")).unwrap();
     for kind in ["record", "parent", "conflict"] {
-        assert_corrupt(&repository, &format!("{HISTORY}/{kind}"), "not a regular file");
+        assert_corrupt(&repository, &format!("{TIMELINE}/{kind}"), "not a regular file");
     }
     symlink("log", folder.join("log")).unwrap();
     fs::write(folder.join("full"), "").unwrap();
     fs::write(directory.path().join("two\nlines"), "").unwrap();
-    assert_eq!(repository.histories().unwrap().iter().count(), 1);
+    assert_eq!(repository.timelines().unwrap().iter().count(), 1);
 }
 
 #[test]

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use quorate_store::codec::OLDER_FORMAT_ADVICE;
-use quorate_store::{Origin, Replaced};
+use quorate_store::{MemberChange, Replaced};
 
 use super::*;
 
-/// A member's process, which has the entry at index 2. Full copies never end.
+/// A member's process, which has the whole log. Full copies never end.
 pub(super) struct Process {
     pub(super) writer: BackupWriter,
     second: u64,
@@ -29,8 +29,9 @@ pub(super) fn leader() -> Process {
     }
 }
 
-pub(super) fn cluster(cluster_id: u64, directories: &[u128]) -> Owner {
-    Owner { cluster_id, directories: directories.to_vec(), origin: None }
+/// The first timeline of a cluster.
+pub(super) fn cluster(number: u64) -> Timeline {
+    Timeline::new(TimelineId::derive([number]))
 }
 
 pub(super) fn one_write() -> Source {
@@ -39,12 +40,20 @@ pub(super) fn one_write() -> Source {
     source
 }
 
+impl Source {
+    pub(super) fn ancestry(&self, timeline: &Timeline) -> Ancestry {
+        Ancestry { timeline: Some(timeline.clone()), ..self.state_machine.ancestry().clone() }
+    }
+}
+
 impl Process {
     /// Runs a round, in which a check is due, and returns its error.
-    pub(super) fn round(&mut self, source: &Source, owner: &mut Owner) -> String {
-        let backlog = Backlog::new(1);
-        let location = Some(EntryAt { segment: 2, offset: 0 });
-        backlog.add(&[Committed { index: 2, term: 1, data: source.log.0[2].clone(), location }]);
+    pub(super) fn round(&mut self, source: &Source, owner: &mut Timeline) -> String {
+        let backlog = Backlog::new(usize::MAX);
+        for (index, data) in (0..).zip(source.log.0.clone()).skip(2) {
+            let location = Some(EntryAt { segment: index as u32, offset: 0 });
+            backlog.add(&[Committed { index, term: 1, data, location }]);
+        }
         self.second += 10;
         let mut input = Input::Tick;
         loop {
@@ -55,7 +64,8 @@ impl Process {
                 applied: source.now(),
                 digest: source.state_machine.state().digest(),
                 cluster_time: source.state_machine.time(),
-                owner: owner.clone(),
+                cluster_id: 7,
+                ancestry: source.ancestry(owner),
                 backlog: &backlog,
                 log: &source.log,
             };
@@ -64,11 +74,11 @@ impl Process {
                     Err(BackupError::Store("read-only".into()))
                 }
                 Effect::Store(request) => source.store.execute(request),
-                Effect::NameHistory(_) if self.has_lost_quorum => {
-                    Err(BackupError::member("no quorum"))
-                }
-                Effect::NameHistory(HistoryId(history)) => {
-                    owner.origin.get_or_insert(Origin { history, ..Origin::default() });
+                Effect::Branch(_) if self.has_lost_quorum => Err(BackupError::member("no quorum")),
+                Effect::Branch(change) => {
+                    let MemberChange::Branch { id, revision, .. } = change else { unreachable!() };
+                    owner.ancestors = owner.ancestors_up_to(revision);
+                    owner.id = id;
                     Ok(Response::Done)
                 }
                 Effect::ReadIndex | Effect::CheckKey => Ok(Response::Done),
@@ -80,8 +90,8 @@ impl Process {
     }
 }
 
-fn folders(source: &Source) -> Vec<HistoryId> {
-    source.location.histories().unwrap().iter().map(|history| history.id).collect()
+fn folders(source: &Source) -> Vec<TimelineId> {
+    source.location.timelines().unwrap().iter().map(Folder::id).collect()
 }
 
 fn delete(source: &Source, suffix: &str) {
@@ -89,66 +99,114 @@ fn delete(source: &Source, suffix: &str) {
 }
 
 #[track_caller]
-fn assert_refused(source: &Source, mut owner: Owner) {
+fn assert_refused(source: &Source, mut owner: Timeline) {
     let error = leader().round(source, &mut owner);
     assert!(error.contains("another cluster"), "{error}");
-    assert_eq!(owner.origin, None);
 }
 
-/// Neither the cluster id nor a directory is enough for a stranger (FOLDER-1, FOLDER-3).
+/// FOLDER-1, FOLDER-3
 #[test]
-fn a_cluster_keeps_its_folder_without_its_first_members_and_its_record() {
+fn a_cluster_keeps_its_folder_without_its_record() {
     let source = one_write();
-    let mut owner = cluster(7, &[1, 2]);
+    let mut owner = cluster(1);
     assert_eq!(leader().round(&source, &mut owner), "");
-    let expected = folders(&source);
     delete(&source, "record");
-    assert_refused(&source, cluster(7, &[3]));
-    assert_refused(&source, cluster(8, &[1]));
-    owner.directories = vec![4, 5];
+    assert_refused(&source, cluster(2));
     assert_eq!(leader().round(&source, &mut owner), "");
-    assert_eq!(folders(&source), expected);
-    let histories = source.location.histories().unwrap();
-    assert_eq!(histories.iter().next().unwrap().origin(), owner.origin.as_ref());
+    assert_eq!(source.location.timelines().unwrap().get(owner.id).unwrap().timeline, owner);
+    assert_eq!(folders(&source), [owner.id]);
 }
 
-/// The next leader may choose another name (FOLDER-3).
+/// FOLDER-1
 #[test]
-fn a_leader_uploads_nothing_until_the_history_is_named() {
+fn a_location_admits_a_successor_and_a_cluster_that_the_operator_has_allowed() {
     let source = one_write();
-    let mut owner = cluster(7, &[1, 2, 3]);
-    let mut process = Process { has_lost_quorum: true, ..leader() };
-    assert_eq!(process.round(&source, &mut owner), "no quorum");
-    assert!(source.store.0.borrow().is_empty());
-    owner.directories = vec![2, 3];
+    assert_eq!(leader().round(&source, &mut cluster(1)), "");
+    let replaced = vec![Replaced { id: cluster(1).id, client_writes: 1 }];
+    assert_eq!(leader().round(&source, &mut Timeline { replaced, ..cluster(2) }), "");
+    assert_refused(&source, Timeline { ancestors: cluster(1).ancestors_up_to(2), ..cluster(3) });
+    let writer = BackupWriter::new(WriterConfig { may_share_location: true, ..Default::default() });
+    assert_eq!(Process { writer, ..leader() }.round(&source, &mut cluster(4)), "");
+    assert_eq!(folders(&source).len(), 3);
+}
+
+#[test]
+fn a_cluster_that_was_never_used_blocks_nothing() {
+    let mut source = Source::new();
+    source.apply(&Operation::Tick, 10);
+    assert_eq!(leader().round(&source, &mut cluster(1)), "");
+    assert_eq!(source.location.survey().unwrap(), None);
+    let mut process = leader();
+    assert_eq!(process.round(&source, &mut cluster(2)), "");
+    assert_eq!(process.writer.progress().other_timeline, None);
+}
+
+/// BACKUP-11
+#[test]
+fn only_a_leader_that_can_commit_branches_and_it_does_so_after_the_last_common_upload() {
+    let mut source = one_write();
+    let mut process = leader();
+    for revision in 3..=9 {
+        source.write_up_to(revision, 0);
+        assert_eq!(leader().round(&source, &mut cluster(1)), "");
+    }
+    let mut rolled_back = Source { store: source.store.clone(), ..one_write() };
+    rolled_back.write_up_to(5, 0);
+    rolled_back.clock = 1;
+    rolled_back.write_up_to(12, 0);
+    let mut owner = cluster(1);
+    let objects = source.store.0.borrow().clone();
+    let error = Process { has_lost_quorum: true, ..leader() }.round(&rolled_back, &mut owner);
+    assert_eq!(error, "no quorum");
+    assert!(*source.store.0.borrow() == objects);
+    assert_eq!(process.round(&rolled_back, &mut owner), "");
+    assert_eq!(owner.ancestors, cluster(1).ancestors_up_to(5));
+    let finding = process.writer.progress().other_timeline.clone().unwrap();
+    assert!(finding.contains("has diverged"), "{finding}");
+}
+
+/// BACKUP-11
+#[test]
+fn a_name_beyond_the_log_causes_no_branch() {
+    let source = one_write();
+    let mut owner = cluster(1);
     assert_eq!(leader().round(&source, &mut owner), "");
+    for index in 100..200 {
+        let name = LogChunk { first: index, end: Point { index, ..source.now() } }.name();
+        source.location.timeline(owner.id).put(&name, Vec::new()).unwrap();
+    }
+    assert_eq!(leader().round(&source, &mut owner), "");
+    assert_eq!(owner, cluster(1));
+}
+
+/// BACKUP-18
+#[test]
+fn a_leader_reports_full_copies_that_vanish_before_their_time() {
+    let mut source = Source::filled();
+    let mut owner = Timeline::new(FIRST);
+    let mut process = leader();
     assert_eq!(process.round(&source, &mut owner), "");
-    assert_eq!(folders(&source), [HistoryId(owner.origin.unwrap().history)]);
-}
-
-/// A rescue with `--ignore-backup`, from a member that had not applied the name yet (FOLDER-1).
-#[test]
-fn a_successor_names_a_history_by_the_directories_of_its_cluster() {
-    let source = one_write();
-    assert_eq!(leader().round(&source, &mut cluster(7, &[1, 2])), "");
-    for (directories, is_successor) in [([2, 1], true), ([3, 4], false)] {
-        let ids = cluster(7, &directories).ids().into_iter();
-        let replaced = ids.map(|id| Replaced { history: id.0, last_index: 2 }).collect();
-        let origin = Origin { history: HistoryId::derive([1]).0, first_revision: 99, replaced };
-        let successor = Owner { origin: Some(origin), ..cluster(8, &[5]) };
-        assert_eq!(source.location.of_cluster(&successor).is_ok(), is_successor);
+    assert_eq!(process.writer.progress().lost_points, None);
+    delete(&source, &source.catalog().copies[0].name());
+    source.write_up_to(31, 0);
+    // The next leader learns of the loss from the record.
+    for mut process in [process, leader()] {
+        assert_eq!(process.round(&source, &mut owner), "");
+        let finding = process.writer.progress().lost_points.clone().unwrap();
+        assert!(finding.contains("restorable since revision 15 "), "{finding}");
     }
 }
 
-/// A stranger may take a location that was emptied, but does not lock its owner out (FOLDER-3).
+/// Another cluster may take a location that was emptied, but does not lock its owner out (FOLDER-3).
 #[test]
 fn a_leader_continues_after_all_its_objects_were_deleted() {
     let source = one_write();
-    let mut owner = cluster(7, &[1]);
+    let mut owner = cluster(1);
     let mut process = leader();
     assert_eq!(process.round(&source, &mut owner), "");
     delete(&source, "");
-    assert_eq!(leader().round(&source, &mut cluster(7, &[2])), "");
+    assert_eq!(leader().round(&source, &mut cluster(2)), "");
+    assert!(process.round(&source, &mut owner).contains("does not list the uploads"));
     assert_eq!(process.round(&source, &mut owner), "");
     assert_eq!(folders(&source).len(), 2);
 }
@@ -157,12 +215,12 @@ fn a_leader_continues_after_all_its_objects_were_deleted() {
 #[test]
 fn no_member_writes_to_a_location_with_an_older_backup() {
     let source = one_write();
-    let mut owner = cluster(7, &[1, 2, 3]);
+    let mut owner = cluster(1);
     assert_eq!(leader().round(&source, &mut owner), "");
-    let record = owner.ids()[0].prefix() + "record";
+    let record = prefix_of(owner.id) + "record";
     source.store.0.borrow_mut().insert(record, Err(|name| BackupError::Older(name.into())));
     let objects = source.store.0.borrow().clone();
-    for mut owner in [owner, cluster(8, &[4])] {
+    for mut owner in [owner, cluster(2)] {
         for role in [MemberRole::Leader, MemberRole::Follower] {
             let error = Process { role, ..leader() }.round(&source, &mut owner);
             assert!(error.ends_with(OLDER_FORMAT_ADVICE), "{role:?}: {error}");
@@ -175,7 +233,7 @@ fn no_member_writes_to_a_location_with_an_older_backup() {
 fn a_follower_reports_a_directory_in_which_it_does_not_see_the_leader() {
     let shared = one_write();
     let separate = one_write();
-    let mut owner = cluster(7, &[1, 2, 3]);
+    let mut owner = cluster(1);
     let mut process = leader();
     let mut followers =
         [leader(), leader()].map(|one| Process { role: MemberRole::Follower, ..one });
@@ -194,7 +252,7 @@ fn a_follower_reports_a_directory_in_which_it_does_not_see_the_leader() {
 #[test]
 fn an_idle_leader_reports_a_directory_that_it_cannot_write() {
     let source = one_write();
-    let mut owner = cluster(7, &[1, 2, 3]);
+    let mut owner = cluster(1);
     let mut process = leader();
     for is_read_only in [false, false, true, false] {
         process.is_read_only = is_read_only;
@@ -207,7 +265,7 @@ fn an_idle_leader_reports_a_directory_that_it_cannot_write() {
 #[test]
 fn a_follower_reports_a_location_that_it_cannot_write_and_leaves_nothing_in_one_that_it_can() {
     let source = one_write();
-    let mut owner = cluster(7, &[1, 2, 3]);
+    let mut owner = cluster(1);
     let mut process = leader();
     let mut follower = Process { role: MemberRole::Follower, is_read_only: true, ..leader() };
     let mut round = |follower: &mut Process| {

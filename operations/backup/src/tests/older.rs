@@ -13,7 +13,7 @@ fn assert_refused<T>(result: Result<T, BackupError>) {
 }
 
 #[test]
-fn the_older_layout_is_refused_also_beside_a_current_history() {
+fn the_older_layout_is_refused_also_beside_a_current_timeline() {
     let catalog = Source::filled().catalog();
     let copy = catalog.copies[0].name();
     for name in [format!("restored/2/{copy}"), copy, catalog.log[0].name()] {
@@ -25,7 +25,7 @@ fn the_older_layout_is_refused_also_beside_a_current_history() {
 }
 
 #[test]
-fn an_older_history_is_refused_although_its_record_is_missing() {
+fn an_older_timeline_is_refused_although_its_record_is_missing() {
     let source = Source::filled();
     source.break_object(&source.catalog().log[5].name(), older);
     assert_refused(source.location.survey());

@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use quorate_store::codec::Write as _;
-use quorate_store::{Origin, Replaced};
+use quorate_store::{Ancestor, Replaced};
 
 use super::members::{cluster, leader, one_write};
 use super::*;
-use crate::limits::{MAX_CHUNK_ENTRIES, MAX_ENTRY_BYTES, MAX_HISTORIES, ROUTINE_BYTES};
+use crate::limits::{MAX_CHUNK_ENTRIES, MAX_ENTRY_BYTES, MAX_TIMELINES, ROUTINE_BYTES};
 use crate::upload::Uploader;
 
-const OTHER: HistoryId = HistoryId(0xf000_0000_0000_0001);
+const OTHER: TimelineId = TimelineId(0xf000_0000_0000_0001);
 
 fn plant(source: &Source, name: String, object: Result<Bytes, ReadError>) {
     source.store.0.borrow_mut().insert(name, object);
@@ -21,27 +21,27 @@ fn chunk(first: u64, index: u64) -> LogChunk {
     LogChunk { first, end: Point { index, revision: index, time: UnixMs(0) } }
 }
 
-/// Lets a leader begin its history, and calls `damage` with that. Checks that neither this leader,
+/// Lets a leader begin its timeline, and calls `damage` with that. Checks that neither this leader,
 /// nor a restarted one, nor a follower fails, and returns what the restarted one reports.
-fn finding_after(damage: impl FnOnce(&Source, HistoryId)) -> String {
+fn finding_after(damage: impl FnOnce(&Source, TimelineId)) -> String {
     let source = one_write();
-    let mut owner = cluster(7, &[1]);
+    let mut owner = cluster(1);
     let mut process = leader();
     assert_eq!(process.round(&source, &mut owner), "");
     assert_eq!(process.writer.progress().invalid_object, None);
-    damage(&source, owner.ids()[0]);
+    damage(&source, owner.id);
     let mut follower = leader();
     follower.role = MemberRole::Follower;
     let mut restarted = leader();
     for process in [&mut follower, &mut restarted, &mut process] {
         assert_eq!(process.round(&source, &mut owner), "");
     }
-    source.location.ancestors(&owner).unwrap();
+    source.location.ancestors(&source.ancestry(&owner)).unwrap();
     restarted.writer.progress().invalid_object.clone().expect("a finding")
 }
 
 #[test]
-fn backup_17_an_invalid_record_of_another_history_is_only_reported() {
+fn backup_17_an_invalid_record_of_another_timeline_is_only_reported() {
     let objects: [Result<Bytes, ReadError>; 4] = [
         Ok("short".into()),
         Err(|name| BackupError::corrupt(name, "it is too large")),
@@ -49,7 +49,7 @@ fn backup_17_an_invalid_record_of_another_history_is_only_reported() {
         Err(|name| BackupError::Newer(name.into())),
     ];
     for object in objects {
-        let finding = finding_after(|source, _| plant(source, OTHER.prefix() + "record", object));
+        let finding = finding_after(|source, _| plant(source, prefix_of(OTHER) + "record", object));
         assert!(finding.contains("f000000000000001/record"), "{finding}");
     }
 }
@@ -59,9 +59,9 @@ fn members_do_not_routinely_read_a_long_chunk() {
     let content = Bytes::from(vec![0; ROUTINE_BYTES as usize + 1_000]);
     for is_own in [false, true] {
         let finding = finding_after(|source, own| {
-            let history = if is_own { own } else { OTHER };
+            let timeline = if is_own { own } else { OTHER };
             let end = Point { time: UnixMs(99), ..source.now() };
-            let name = history.prefix() + &LogChunk { first: 2, end }.name();
+            let name = prefix_of(timeline) + &LogChunk { first: 2, end }.name();
             plant(source, name, Ok(content.clone()));
         });
         assert!(finding.contains("/log/") && finding.contains("exceeds the limit"), "{finding}");
@@ -69,16 +69,16 @@ fn members_do_not_routinely_read_a_long_chunk() {
 }
 
 #[test]
-fn too_many_histories_are_reported_by_a_member_and_refused_by_a_restore() {
+fn too_many_timelines_are_reported_by_a_member_and_refused_by_a_restore() {
     let finding = finding_after(|source, _| {
-        for number in 1..MAX_HISTORIES as u64 {
-            plant(source, HistoryId(OTHER.0 + number).prefix() + "probe", Ok(Bytes::new()));
+        for number in 1..MAX_TIMELINES as u64 {
+            plant(source, prefix_of(TimelineId(OTHER.0 + number)) + "probe", Ok(Bytes::new()));
         }
-        assert_eq!(source.location.histories().unwrap().iter().count(), MAX_HISTORIES);
-        plant(source, OTHER.prefix() + "probe", Ok(Bytes::new()));
-        assert!(matches!(source.location.histories(), Err(BackupError::TooManyFolders(_))));
+        assert_eq!(source.location.timelines().unwrap().iter().count(), MAX_TIMELINES);
+        plant(source, prefix_of(OTHER) + "probe", Ok(Bytes::new()));
+        assert!(matches!(source.location.timelines(), Err(BackupError::TooManyFolders(_))));
     });
-    assert!(finding.contains("more than 1024 histories"), "{finding}");
+    assert!(finding.contains("more than 1024 timelines"), "{finding}");
 }
 
 #[test]
@@ -86,27 +86,30 @@ fn a_scan_keeps_only_a_summary_of_a_log_with_several_pages() {
     let source = Source::new();
     let gap = PAGE_NAMES as u64 + 10;
     let copy = FullCopy { point: chunk(1, 1).end, ..FullCopy::default() };
-    let mut log: Vec<_> = (2..gap).chain(gap + 1..gap + 5).map(|at| chunk(at, at)).collect();
-    log[7].end.revision = 1 << 40;
+    let log: Vec<_> = (2..gap).chain(gap + 1..gap + 5).map(|at| chunk(at, at)).collect();
     for name in log.iter().map(LogChunk::name).chain([copy.name()]) {
-        plant(&source, OTHER.prefix() + &name, Ok(Bytes::new()));
+        plant(&source, prefix_of(OTHER) + &name, Ok(Bytes::new()));
     }
-    let histories = source.location.histories().unwrap();
-    let history = histories.get(OTHER).unwrap();
-    assert_eq!(history.end().unwrap().index, gap - 1);
-    assert_eq!(history.last_index(), gap + 4);
-    assert_eq!(histories.highest_revision(), 1 << 40);
-    assert_eq!(history.tail.log.len(), 3);
+    let timelines = source.location.timelines().unwrap();
+    let timeline = timelines.get(OTHER).unwrap();
+    assert_eq!(timeline.end().unwrap().index, gap - 1);
+    assert_eq!(timeline.last_index(), gap + 4);
+    assert_eq!(timeline.tail.log.len(), 2);
 }
 
 #[test]
-fn a_record_fits_however_many_histories_it_replaces() {
+fn a_record_fits_however_many_timelines_it_replaces() {
     let source = Source::new();
-    let replaced = vec![Replaced { history: u64::MAX, last_index: u64::MAX }; 2 * MAX_HISTORIES];
-    let origin = Origin { history: FIRST.0, first_revision: u64::MAX, replaced };
-    source.location.announce(u64::MAX, origin).unwrap();
-    let histories = source.location.histories().unwrap();
-    assert_eq!(histories.get(FIRST).unwrap().origin().unwrap().replaced.len(), MAX_HISTORIES);
+    let replaced = vec![Replaced { id: OTHER, client_writes: u64::MAX }; 2 * MAX_TIMELINES];
+    let ancestor = Ancestor { id: OTHER, first_revision: u64::MAX, last_revision: u64::MAX };
+    let parent = Timeline { ancestors: vec![ancestor; 1_000], ..Timeline::new(OTHER) };
+    let ancestors = parent.ancestors_up_to(u64::MAX);
+    source
+        .location
+        .announce(u64::MAX, Timeline { ancestors, replaced, ..Timeline::new(FIRST) })
+        .unwrap();
+    let timelines = source.location.timelines().unwrap();
+    assert_eq!(timelines.get(FIRST).unwrap().timeline.replaced.len(), MAX_TIMELINES);
 }
 
 #[test]
@@ -115,7 +118,7 @@ fn a_full_chunk_has_room_for_the_longest_entry() {
     assert!(longest_entry as u64 <= MAX_ENTRY_BYTES);
     let mut content = vec![0; WriterConfig::default().object_bytes - 1];
     LogEntries::encode(u64::MAX, &vec![0; longest_entry], &mut content);
-    LogEntries::put(&chunk(1, 2), content, Some(u64::MAX));
+    LogEntries::put(&chunk(1, 2), content, Some(Trailer::default()));
 }
 
 #[test]
@@ -138,7 +141,6 @@ fn a_chunk_with_too_many_entries_is_not_decoded() {
 fn an_upload_of_too_many_entries_for_one_chunk_is_split() {
     let source = Source::new();
     let backlog = Backlog::new(usize::MAX);
-    let origin = Origin { history: FIRST.0, ..Origin::default() };
     let mut uploader = Uploader::new(WriterConfig::default());
     for indexes in [2..=2, 3..=3 + MAX_CHUNK_ENTRIES] {
         let applied = chunk(0, *indexes.end()).end;
@@ -153,7 +155,8 @@ fn an_upload_of_too_many_entries_for_one_chunk_is_split() {
             applied,
             digest: 0,
             cluster_time: ClusterTime(0),
-            owner: Owner { origin: Some(origin.clone()), ..Owner::default() },
+            cluster_id: 7,
+            ancestry: source.ancestry(&Timeline::new(FIRST)),
             backlog: &backlog,
             log: &source.log,
         };

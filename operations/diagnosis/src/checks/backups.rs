@@ -12,14 +12,19 @@ const SUSPECT_LEADER_ADVICE: &str = "the leader may be the one that differs. Che
     Keep the leader's key file: the backup so far needs it. To change the key, restart all members \
     with an empty --backup-to location";
 
-const INVALID_OBJECT_ADVICE: &str = "the backup continues without it. Check this cluster's history \
+const INVALID_OBJECT_ADVICE: &str = "the backup continues without it. Check this cluster's timeline \
     with `quoratectl backup verify`, and find out who else can write to the location. If no \
     cluster needs the object, move it out of the location";
+
+const LOST_POINTS_ADVICE: &str = "new writes are backed up, and `quoratectl backup list` shows what \
+    can be restored. Find out what has deleted the objects, such as a lifecycle rule. This warning \
+    ends after a day";
 
 pub(super) fn check(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut findings = failures(cluster);
     findings.extend(leader_without_backup(cluster));
     findings.extend(invalid_object(cluster));
+    findings.extend(lost_points(cluster));
     findings.extend(difference(cluster, Check::Backups, "--backup-to", |member| {
         let Some(backup) = &member.status.as_ref()?.backup else {
             return Some("not set".to_owned());
@@ -76,6 +81,14 @@ fn invalid_object(cluster: &Cluster<'_>) -> Option<Finding> {
     Some(Check::Backups.warning(problem, INVALID_OBJECT_ADVICE))
 }
 
+fn lost_points(cluster: &Cluster<'_>) -> Option<Finding> {
+    let mut backups = cluster.statuses().flat_map(|(_, status)| &status.backup);
+    let BackupStatus { url, lost_points, .. } =
+        backups.find(|backup| !backup.lost_points.is_empty())?;
+    let problem = format!("the backup at {url} has lost restore points: {lost_points}");
+    Some(Check::Backups.warning(problem, LOST_POINTS_ADVICE))
+}
+
 /// Only the leader writes the backup.
 fn leader_without_backup(cluster: &Cluster<'_>) -> Option<Finding> {
     let (leader, status) = cluster.statuses().find(|(member, _)| member.is_leader)?;
@@ -89,9 +102,8 @@ fn leader_without_backup(cluster: &Cluster<'_>) -> Option<Finding> {
 }
 
 fn failure(cluster: &Cluster<'_>, member: &Member, backup: &BackupStatus) -> Option<Finding> {
-    let BackupStatus { url, error, newer_write, .. } = backup;
-    // Newer writes are a finding about histories.
-    if error.is_empty() || newer_write.is_some() {
+    let BackupStatus { url, error, .. } = backup;
+    if error.is_empty() {
         return None;
     }
     let name = cluster.name(member.id);

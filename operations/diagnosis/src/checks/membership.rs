@@ -22,7 +22,7 @@ const ELECTING: &str = "a majority of the members responds, so keep them running
 /// A member that has just started is still connecting to its peers.
 const CONNECT_TIME_MS: u64 = 10_000;
 
-/// `has_conflict`: the operator must choose a history before any member is added or replaced.
+/// `has_conflict`: the operator must choose a timeline before any member is added or replaced.
 pub(super) fn check(cluster: &Cluster<'_>, has_conflict: bool) -> Vec<Finding> {
     if cluster.voters().count() == 0 {
         let problem = format!("{} has not received the cluster's state", cluster.observer_name());
@@ -102,7 +102,7 @@ fn missing_member(cluster: &Cluster<'_>, member: &Member, may_replace: bool) -> 
     let name = cluster.name(member.id);
     let member_id = member.id;
     let severity = if member.is_learner { Severity::Warning } else { Severity::Error };
-    // In another history, it may have started long ago, and have the only copy of the data.
+    // In another timeline, it may have started long ago, and have the only copy of the data.
     if member.name.is_empty() && !is_alive(member) && may_replace {
         let problem = format!(
             "{name} was added but never started; unless it is a learner, it counts as a failed voter"

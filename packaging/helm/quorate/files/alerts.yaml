@@ -207,13 +207,13 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.job }}: {{ $labels.instance }} has met another history, at revision {{ printf "%.0f" $value }}'
+          summary: '{{ $labels.job }}: {{ $labels.instance }} has met another timeline, at revision {{ printf "%.0f" $value }}'
           action: Run `quoratectl status` for the last write of each side, and compare them with `quorate rescue`.
       - alert: QuorateBehindBackup
-        expr: max by (job) (quorate_backup_newer_revision{job=~".*(etcd|quorate).*"}) > 0
+        expr: max by (job) (quorate_backup_other_timeline{job=~".*(etcd|quorate).*"}) > 0
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.job }}: the backup has writes up to revision {{ printf "%.0f" $value }} that the cluster lacks'
+          summary: '{{ $labels.job }}: the backup has another timeline, with writes that the cluster may lack'
           action: Keep the backup. Run `quoratectl status` for the time, and `quorate rescue` for a plan to bring them back.
       - alert: QuorateMemberQuarantined
         expr: quorate_quarantined{job=~".*(etcd|quorate).*"} == 1

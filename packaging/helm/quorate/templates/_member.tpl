@@ -54,7 +54,7 @@ Without a checksum in the context, it is the text of which quorate.checksum is t
 {{- $_ := set $settings "ETCD_RESTORE_FROM" .Values.restore.from }}
 {{- $_ := set $settings "ETCD_RESTORE_AT" (toJson .Values.restore.at | trimAll "\"") }}
 {{- with .Values.restore.history }}
-{{- $_ := set $settings "ETCD_RESTORE_HISTORY" (toString .) }}
+{{- $_ := set $settings "ETCD_RESTORE_TIMELINE" (toString .) }}
 {{- end }}
 {{- end }}
 {{- $usesBackup := or $backup.to .Values.restore.from }}

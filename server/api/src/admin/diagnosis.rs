@@ -1,4 +1,4 @@
-//! `/diagnosis`: why this member has no quorum, and whether it knows of another history.
+//! `/diagnosis`: why this member has no quorum, and whether it knows of another timeline.
 //!
 //! A login needs a quorum, so this path needs no login, unless `/metrics` does. Like `/metrics`, it
 //! shows ids and numbers, but no names or addresses. It sends no requests to other members.
@@ -13,7 +13,7 @@ use crate::web::{method_not_allowed, text_response};
 
 /// The findings of these checks contain no paths, URLs or keys.
 const PUBLIC_CHECKS: [Check; 4] =
-    [Check::History, Check::Members, Check::Quarantine, Check::DiskLatency];
+    [Check::Timeline, Check::Members, Check::Quarantine, Check::DiskLatency];
 
 /// Responds with two lines for each finding: the problem, and what to do. A member sends none while
 /// it has only warnings.

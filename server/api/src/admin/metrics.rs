@@ -131,7 +131,7 @@ fn member(out: &mut Text, node: &Node) {
 
 async fn split_brain(out: &mut Text, node: &Node) {
     let ours = node.inspector().last_write().await;
-    let others = node.inspector().other_histories();
+    let others = node.inspector().other_timelines();
     out.gauge("quorate_split_brain_peers", others.len());
     let theirs = others.into_iter().max_by_key(|write| write.revision).unwrap_or_default();
     let sides = [("local", ours), ("other", theirs)];
@@ -183,12 +183,10 @@ fn backup(out: &mut Text, node: &Node) {
     let status = node.backups().backup_status();
     out.gauge("quorate_backup_enabled", u8::from(status.is_some()));
     let status = status.unwrap_or_default();
-    let is_failing = !status.error.is_empty() || !status.other_history.is_empty();
+    let is_failing = !status.error.is_empty() || !status.other_timeline.is_empty();
     out.gauge("quorate_backup_failing", u8::from(is_failing));
     out.gauge("quorate_backup_revision", status.revision);
-    let newer = status.newer_write.unwrap_or_default();
-    out.gauge("quorate_backup_newer_revision", newer.revision);
-    out.gauge("quorate_backup_newer_timestamp_seconds", newer.written_at as f64 / 1e3);
+    out.gauge("quorate_backup_other_timeline", u8::from(!status.other_timeline.is_empty()));
     let complete_s = status.complete_at as f64 / 1e3;
     let copied_s = status.copied_at as f64 / 1e3;
     out.gauge("quorate_backup_timestamp_seconds", complete_s);

@@ -22,7 +22,7 @@ use quorate_proto::Reason;
 use quorate_proto::inspect::LastWrite;
 use tokio::sync::Semaphore;
 
-use super::peers::{refuse, refuse_other_history};
+use super::peers::{refuse, refuse_other_timeline};
 use crate::Survivor;
 use crate::web::{bad_request, text_response, with_reason};
 
@@ -48,7 +48,7 @@ pub trait Waiting: Send + Sync + 'static {
     /// Returns why it waits and what an operator can do, and whether its member was removed.
     fn reason(&self) -> (String, bool);
 
-    /// The last write of its member, if that has stopped because its leader has another history.
+    /// The last write of its member, if that has stopped because its leader has another timeline.
     fn fork(&self) -> Option<LastWrite>;
 
     /// Whether it has files that may have clients' writes.
@@ -140,7 +140,10 @@ impl WaitingRouter {
             && is_upgrade
             && let Some(ours) = self.server.fork()
         {
-            return refuse_other_history(&ours, "this member has stopped: it has another history");
+            return refuse_other_timeline(
+                &ours,
+                "this member has stopped: it has another timeline",
+            );
         }
         let (text, is_removed) = match self.role {
             // A failing liveness probe would get the waiting server restarted, which cannot help.

@@ -23,7 +23,7 @@ pub(super) async fn respond(node: &Node, request: Request<Body>) -> Response<Bod
                 Ok(response) => response,
                 Err(reason) if reason.is_other_cluster() => {
                     let ours = node.inspector().last_write().await;
-                    let mut response = refuse_other_history(&ours, &reason.to_string());
+                    let mut response = refuse_other_timeline(&ours, &reason.to_string());
                     if let PeerRefusal::Rescued(proof) = &reason {
                         peer::write_rescue_proof(response.headers_mut(), proof);
                     }
@@ -51,7 +51,7 @@ pub(super) fn refuse(reason: &PeerRefusal) -> Response<Body> {
 
 /// The response to a member whose history is not this server's. That member keeps running, logs
 /// `text`, and reports a split brain with the cluster, the revision and the time of `ours`.
-pub(super) fn refuse_other_history(ours: &LastWrite, text: &str) -> Response<Body> {
+pub(super) fn refuse_other_timeline(ours: &LastWrite, text: &str) -> Response<Body> {
     let mut response = text_response(StatusCode::PRECONDITION_FAILED, format!("{text}\n"));
     peer::write_last_write(response.headers_mut(), ours);
     with_reason(response, Some(Reason::OtherCluster))

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use quorate_backup::{HistoryId, KeyFile, RecoveryTarget};
+use quorate_backup::{KeyFile, RecoveryTarget};
 use quorate_backup_io::Location;
 use quorate_client::cli::time::moment;
 use quorate_node::config::BackupConfig;
 use quorate_proto::duration;
 use quorate_proto::inspect::Moment;
 use quorate_proto::time::rfc3339;
-use quorate_store::UnixMs;
+use quorate_store::{TimelineId, UnixMs};
 
 use super::error::{SettingError, invalid};
 use super::settings::Settings;
@@ -22,7 +22,7 @@ pub struct RestoreSource {
     /// Never the latest write, which could differ between the founders.
     pub at: RecoveryTarget,
     /// `None` for the latest.
-    pub history: Option<HistoryId>,
+    pub timeline: Option<TimelineId>,
 }
 
 /// Parses `latest`, or a point in time. `is_shared` means that several members parse this text, and
@@ -76,7 +76,7 @@ pub(super) fn read(settings: &mut Settings) -> Result<Option<BackupConfig>, Sett
 /// Returns `None` without `--restore-from`.
 pub(super) fn read_source(settings: &mut Settings) -> Result<Option<RestoreSource>, SettingError> {
     let Some(url) = settings.optional::<String>("restore-from") else {
-        settings.warn_without("restore-from", &["restore-at", "restore-history"]);
+        settings.warn_without("restore-from", &["restore-at", "restore-timeline"]);
         return Ok(None);
     };
     if settings.text("join").is_empty() {
@@ -95,10 +95,10 @@ pub(super) fn read_source(settings: &mut Settings) -> Result<Option<RestoreSourc
     let at =
         at.or_else(|error| invalid(format!("--restore-from requires --restore-at: {error}")))?;
     let key_file = settings.optional("backup-key-file").map(KeyFile::new);
-    let history = settings.optional::<String>("restore-history").map(|text| text.parse());
-    let history =
-        history.transpose().or_else(|error| invalid(format!("--restore-history: {error}")))?;
-    Ok(Some(RestoreSource { location: Location { url, key_file }, at, history }))
+    let timeline = settings.optional::<String>("restore-timeline").map(|text| text.parse());
+    let timeline =
+        timeline.transpose().or_else(|error| invalid(format!("--restore-timeline: {error}")))?;
+    Ok(Some(RestoreSource { location: Location { url, key_file }, at, timeline }))
 }
 
 #[cfg(test)]

@@ -115,8 +115,8 @@ pub const GROUPS: [(&str, &[Flag]); 12] = [
              location."),
         flag("restore-at", Text, "",
             "Revision or time to restore to when using --restore-from, such as 2026-12-24T18:30:00Z."),
-        flag("restore-history", Text, "",
-            "History to restore when using --restore-from, as `quorate restore --list` names it. \
+        flag("restore-timeline", Text, "",
+            "Timeline to restore when using --restore-from, as `quorate restore --list` names it. \
              Defaults to the latest."),
         flag("shutdown-wait", Duration, "20s",
             "How long to delay shutdown while this member is needed for quorum. A second signal \

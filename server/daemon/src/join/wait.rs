@@ -58,9 +58,9 @@ pub enum JoinError {
     Restore(Box<dyn Error + Send + Sync>),
     /// The moment that the founders have agreed on is damaged or gone.
     #[error(
-        "cannot restore the backup: {0}. Find an earlier restore point or history with \
-         `quorate restore --list`, and restore it on one machine with --alone. To start without \
-         data, set --backup-to to an empty location"
+        "cannot restore the backup: {0}. Find an earlier restore point with `quorate restore \
+         --data-dir=DIR --list`, and pass it with --at instead of --list. To start without data, \
+         set --backup-to to an empty location"
     )]
     Unrestorable(Box<dyn Error + Send + Sync>),
 }

@@ -65,7 +65,7 @@ fn founders_agree_and_start_above_a_cluster_that_has_uploaded_nothing() {
     assert!(first_revision >= 30 + REVISION_BUMP);
 
     let next = survey(&location).unwrap().unwrap();
-    assert_eq!((next.end.history, next.end.index), (end.end.history, end.end.index));
+    assert_eq!((next.end.timeline, next.end.index), (end.end.timeline, end.end.index));
     let (second_id, second_revision) = found(&location, &next, 8, 1);
     assert!(second_revision >= first_revision + REVISION_BUMP);
     assert_ne!(first_id, second_id);

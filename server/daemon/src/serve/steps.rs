@@ -301,7 +301,7 @@ async fn has_writes(location: Location, timeout: Duration) -> Result<Option<bool
     let probed = location.clone();
     let probe = blocking(move || probed.open()?.0.execute(Request::ListFolders(String::new())));
     let result = match tokio::time::timeout(timeout, probe).await {
-        Ok(Ok(_)) => blocking(move || Ok(location.open()?.histories()?.has_writes())).await,
+        Ok(Ok(_)) => blocking(move || Ok(location.open()?.timelines()?.has_writes())).await,
         Ok(Err(error)) => Err(error),
         Err(_) => Err(BackupError::Store("it does not respond".to_owned())),
     };

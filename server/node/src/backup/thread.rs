@@ -8,11 +8,11 @@ use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
 use quorate_backup::{
-    BackupError, BackupJob, BackupWriter, Effect, Expiry, HistoryId, Input, MemberView, Point,
-    Repository, Request, Response, StoreResult, WriterConfig,
+    BackupError, BackupJob, BackupWriter, Effect, Expiry, Input, MemberView, Point, Repository,
+    Request, Response, StoreResult, WriterConfig,
 };
 use quorate_backup_io::{KeyCheck, Location};
-use quorate_store::{BytesError, MemberChange, Operation, Requester, ValueAt, Values};
+use quorate_store::{BytesError, Operation, Requester, TimelineId, ValueAt, Values};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
@@ -58,6 +58,7 @@ impl BackupThread {
                 is_directory: config.location.is_directory(),
                 may_share_location: config.may_share_location,
                 follower_interval: backups.base.process.config().heartbeat_interval,
+                seed: u64::from_le_bytes(quorate_os::random()),
                 ..WriterConfig::default()
             },
             location: config.location,
@@ -118,15 +119,14 @@ impl BackupDriver {
                     let confirmed = self.runtime.block_on(self.backups.reader.read_index());
                     respond(confirmed.map_err(BackupError::member))
                 }
-                Effect::NameHistory(HistoryId(history)) => {
-                    let change = MemberChange::NameHistory { history };
+                Effect::Branch(change) => {
                     let operation = Operation::Member { id: 0, change };
                     let proposal = self.backups.proposer.propose(&Requester::Member, operation);
                     respond(self.runtime.block_on(proposal).map(drop).map_err(BackupError::member))
                 }
                 Effect::CheckKey => respond(key_check.run(&self.location)),
-                Effect::TakeFullCopy(job, history) => {
-                    self.spawn(move |driver, unlocked| driver.copy(job, history, unlocked))
+                Effect::TakeFullCopy(job, timeline) => {
+                    self.spawn(move |driver, unlocked| driver.copy(job, timeline, unlocked))
                 }
                 Effect::Expire(job, expiry) => self.spawn(|driver, _| driver.expire(job, expiry)),
                 Effect::Wait(time) => inputs.recv_timeout(time).unwrap_or(Input::Tick),
@@ -140,7 +140,7 @@ impl BackupDriver {
         let state_machine = self.backups.base.state.read(unlocked);
         let applied = Point::of(&state_machine, wall_clock());
         let digest = state_machine.state().digest();
-        let owner = backups.owner_in(state_machine.membership());
+        let ancestry = state_machine.ancestry().clone();
         let now = backups.started.elapsed();
         let cluster_time = state_machine.time();
         // `role` locks the state again (LOCKS-1).
@@ -153,7 +153,8 @@ impl BackupDriver {
             digest,
             cluster_time,
             has_leader: backups.base.cluster.status().leader.is_some(),
-            owner,
+            cluster_id: backups.base.process.cluster_id(),
+            ancestry,
             backlog: &backups.backlog,
             log: &LogReader { state: &backups.base.state, unlocked: RefCell::new(unlocked) },
         };
@@ -176,11 +177,11 @@ impl BackupDriver {
         Input::Tick
     }
 
-    fn copy(&self, job: BackupJob, history: HistoryId, unlocked: &mut Unlocked) -> Input {
+    fn copy(&self, job: BackupJob, timeline: TimelineId, unlocked: &mut Unlocked) -> Input {
         let index = self.with_repository(&job, |repository| {
             take_full_copy(
                 &self.backups,
-                repository.history(history),
+                repository.timeline(timeline),
                 &job,
                 // A part is in memory several times while it is compressed and encrypted.
                 self.config.object_bytes / 2,

@@ -43,6 +43,6 @@ fn adds_member(entry: &Entry) -> bool {
         | MemberChange::Announce { .. }
         | MemberChange::BecomeReplica
         | MemberChange::Resize { .. }
-        | MemberChange::NameHistory { .. } => false,
+        | MemberChange::Branch { .. } => false,
     }
 }

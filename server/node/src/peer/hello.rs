@@ -9,7 +9,7 @@ use quorate_member::handshake::{
     Hello, Lineage, PROTOCOL, PeerRefusal, RescueProof, check_protocol,
 };
 use quorate_proto::inspect::LastWrite;
-use quorate_store::StorageId;
+use quorate_store::{StorageId, TimelineId};
 
 /// Path for frames between members.
 pub const LINK: &str = "/quorate/link";
@@ -42,6 +42,7 @@ const FORMAT: HeaderName = HeaderName::from_static("x-quorate-format");
 const LAST_INDEX: HeaderName = HeaderName::from_static("x-quorate-last-index");
 const TERM: HeaderName = HeaderName::from_static("x-quorate-term");
 const LINEAGE: HeaderName = HeaderName::from_static("x-quorate-lineage");
+const TIMELINE: HeaderName = HeaderName::from_static("x-quorate-timeline");
 const PROCESS: HeaderName = HeaderName::from_static("x-quorate-process");
 const DUPLEX: HeaderName = HeaderName::from_static("x-quorate-duplex");
 const LEADER_KNOWN: HeaderName = HeaderName::from_static("x-quorate-has-leader");
@@ -91,6 +92,15 @@ pub(super) fn write(hello: &Hello, headers: &mut HeaderMap) {
     }
     let lineage = HeaderValue::from_str(&hello.lineage.encode());
     headers.insert(LINEAGE, lineage.expect("numbers are visible text"));
+    if let Some((id, root)) = hello.timeline {
+        let timeline = HeaderValue::from_str(&format!("{id},{root}"));
+        headers.insert(TIMELINE, timeline.expect("numbers are visible text"));
+    }
+}
+
+fn read_timeline(headers: &HeaderMap) -> Option<(TimelineId, TimelineId)> {
+    let (id, root) = headers.get(TIMELINE)?.to_str().ok()?.split_once(',')?;
+    id.parse().ok().zip(root.parse().ok())
 }
 
 /// Reads a hello; `None` if it is incomplete.
@@ -114,6 +124,7 @@ pub(super) fn read(headers: &HeaderMap) -> Option<Hello> {
         is_duplex: number(DUPLEX)? == 1,
         has_leader: number(LEADER_KNOWN)? == 1,
         lineage: Lineage::decode(headers.get(LINEAGE)?.to_str().ok()?)?,
+        timeline: read_timeline(headers),
     })
 }
 
@@ -123,7 +134,7 @@ pub(super) fn read_member(headers: &HeaderMap) -> Option<u64> {
 }
 
 /// Writes the sender's cluster and last write to a hello or a refusal, for the operator of a peer
-/// that has another history.
+/// that has another timeline.
 pub fn write_last_write(headers: &mut HeaderMap, ours: &LastWrite) {
     for (name, number) in [
         (CLUSTER, ours.cluster_id),
@@ -194,6 +205,7 @@ mod tests {
             has_leader: false,
             hint: Some("http://a:1".to_owned()),
             lineage: Lineage::decode("1=a,2=b").expect("a valid lineage"),
+            timeline: Some((TimelineId(8), TimelineId(9))),
         }
     }
 

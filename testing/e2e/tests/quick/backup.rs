@@ -90,7 +90,7 @@ fn a_backup_restores_the_state_at_any_revision() -> Result<()> {
 }
 
 #[test]
-fn a_restored_cluster_continues_the_backup_only_if_asked_and_two_histories_need_a_choice()
+fn a_restored_cluster_continues_the_backup_only_if_asked_and_two_timelines_need_a_choice()
 -> Result<()> {
     let (original, backup) = start();
     original.put("key", "original");
@@ -140,7 +140,7 @@ fn a_restored_cluster_continues_the_backup_only_if_asked_and_two_histories_need_
     let [mut empty] = servers(&["--cluster-size=1", "--restore-if-empty", &backup_to]);
     empty.restart();
     wait_for_reason(&empty, "several histories, and none replaces all the others");
-    let second = restore(&[&format!("--history={old_id}")]);
+    let second = restore(&[&format!("--timeline={old_id}")]);
     ensure!(second.get("key").as_deref() == Some("continued"));
     ensure!(second.revision() >= revision + 10_000_000_000, "it reuses revisions");
     Ok(())
@@ -158,7 +158,7 @@ fn a_second_restore_by_time_reads_the_history_of_that_time() {
     original.put("key", "mistake");
     wait_for_backup(&original);
     original.kill();
-    let old_history = format!("--backup-history={}", history_id(&backup));
+    let old_history = format!("--backup-timeline={}", history_id(&backup));
     let restore = |member: &Member, flags: &[&str]| {
         let mut command = program("quorate");
         command.args(["restore", "--from"]).arg(&backup);
@@ -184,7 +184,7 @@ fn a_second_restore_by_time_reads_the_history_of_that_time() {
     assert_eq!(restored(&["--at", &later]).get("key").as_deref(), Some("later"));
     let from = format!("--from-backup={}", backup.display());
     let refusal = first.ctl(&["recover", "--namespace=a", "--at", &later, &from]).failure();
-    assert!(refusal.contains("choose an earlier one with --backup-history"), "{refusal}");
+    assert!(refusal.contains("choose an earlier one with --backup-timeline"), "{refusal}");
     let get = first.ctl(&["get", "key", "--rev", &later, &from, &old_history]);
     assert!(get.success().contains("key\nlater\n"));
 }

@@ -45,7 +45,7 @@ fn both_sides_of_a_split_brain_report_both_last_writes_and_stay_ready() {
         for command in ["status", "doctor"] {
             let other = format!("Its last write is revision {theirs} at 2");
             let text = wait_for_failure(member, &[command], &other);
-            assert!(text.contains("Two histories: another cluster with the same ID"), "{text}");
+            assert!(text.contains("Two timelines: another cluster with the same ID"), "{text}");
             assert!(text.contains(&format!(") is revision {ours} at 2")), "{text}");
             assert!(text.contains("quorate rescue") && !text.contains("member remove"), "{text}");
         }

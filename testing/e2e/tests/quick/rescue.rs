@@ -203,8 +203,8 @@ fn a_rescue_brings_back_files_that_were_moved_aside_by_mistake() {
     member.wait_ready();
     assert_eq!(member.get("key"), None);
     member.put("other", "value");
-    let history = format!("--history={}/removed-{id:x}-1", member.name);
-    let plan = follow_plan(&member, &[&history]);
+    let timeline = format!("--timeline={}/removed-{id:x}-1", member.name);
+    let plan = follow_plan(&member, &[&timeline]);
     assert!(plan.starts_with("LOST") && plan.contains("key \"other\""), "{plan}");
     assert_eq!(member.get("key").as_deref(), Some("value"));
 }
@@ -255,15 +255,15 @@ fn a_member_stops_beside_a_rolled_back_majority_and_a_rescue_keeps_its_writes() 
     good.restart();
     wait_until("the end of the good member", || {
         let read = good.try_call("kv/range", json!({"key": base64("k0")}));
-        assert!(read.is_err(), "it has answered from its own history: {read:?}");
+        assert!(read.is_err(), "it has answered from its own timeline: {read:?}");
         good.log().contains("this member has stopped")
     });
-    wait_for_reason(good, "another history");
+    wait_for_reason(good, "another timeline");
     wait_until("a loud split brain", || {
         let status = rolled_back[0].ctl(&["status"]);
-        status.code == Some(1) && status.text.contains("Two histories")
+        status.code == Some(1) && status.text.contains("Two timelines")
     });
-    let plan = follow_plan(good, &[&format!("--history={}", good.name)]);
+    let plan = follow_plan(good, &[&format!("--timeline={}", good.name)]);
     assert!(plan.contains("key \"forked\""), "{plan}");
     assert_eq!(count_keys(good), KEYS);
     rolled_back.iter().for_each(|member| wait_for_reason(member, "a rescue on"));
@@ -382,15 +382,15 @@ fn a_snapshot_is_no_way_past_a_cluster_that_works() {
 
 /// RESCUE-1
 #[test]
-fn the_plan_lists_the_writes_after_a_hole_in_the_history_that_it_gives_up() {
+fn the_plan_lists_the_writes_after_a_hole_in_the_timeline_that_it_gives_up() {
     let [mut member] = cluster(&[]);
     let snapshot = member.path("snapshot.db").display().to_string();
     member.ctl(&["snapshot", "save", &snapshot]).success();
     write_keys(std::slice::from_ref(&member));
     member.stop();
     flip_value(&member, 2);
-    let plan = rescue(&member, &["--from", &snapshot, "--history", &snapshot]).success();
-    let losses = plan.split("History of").next().unwrap();
+    let plan = rescue(&member, &["--from", &snapshot, "--timeline", &snapshot]).success();
+    let losses = plan.split("Timeline of").next().unwrap();
     assert!(plan.starts_with("LOST") && losses.contains("key \"k19\""), "{plan}");
 }
 
@@ -424,7 +424,7 @@ fn a_hole_before_a_fork_is_filled_from_the_other_side() {
     flip_value(&good, 2);
     let from = first.data_dir().display().to_string();
     [&mut first, &mut second].into_iter().for_each(Member::kill);
-    let plan = follow_plan(&good, &["--from", &from, &format!("--history={}", good.name)]);
+    let plan = follow_plan(&good, &["--from", &from, &format!("--timeline={}", good.name)]);
     assert!(!plan.contains("damaged after") && plan.contains("key \"forked\""), "{plan}");
     good.restart();
     good.wait_ready();
@@ -438,7 +438,7 @@ fn a_replaced_directory_without_an_identity_still_counts_as_a_side_of_a_fork() {
     servers[2].restart();
     wait_complete(&mut servers);
     let refusal = rescue(&servers[0], &[]).failure();
-    assert!(refusal.contains("--history=q-2/removed-0-1"), "{refusal}");
+    assert!(refusal.contains("--timeline=q-2/removed-0-1"), "{refusal}");
 }
 
 /// The backup has production's addresses and directory ids, but proves no relation (RESCUE-6).
@@ -453,13 +453,13 @@ fn a_rescue_leaves_a_cluster_alone_whose_backup_location_was_copied() {
     wait_for_backup(location.path(), production.put("owner", "production"));
     staging.put("owner", "staging");
     lost.iter_mut().for_each(Member::kill);
-    let history = format!("--history={}", staging.name);
-    let plan = follow_plan(&staging, &[&history]);
+    let timeline = format!("--timeline={}", staging.name);
+    let plan = follow_plan(&staging, &[&timeline]);
     assert!(plan.contains("These stay in a separate cluster"), "{plan}");
     assert_eq!(staging.get("owner").as_deref(), Some("staging"));
     assert_eq!(production.get("owner").as_deref(), Some("production"));
     wait_for_backup(location.path(), production.put("later", "value"));
-    let advice = rescue(&stopped, &[&history]).failure();
+    let advice = rescue(&stopped, &[&timeline]).failure();
     assert!(advice.contains("needs no rescue") && advice.contains("move-aside"), "{advice}");
 }
 
@@ -500,7 +500,7 @@ fn a_snapshot_on_an_empty_server_starts_no_cluster_beside_the_old_members() {
     servers[0].ctl(&["snapshot", "save", &snapshot]).success();
     servers[..2].iter_mut().for_each(wipe);
     servers[0].restart();
-    let flags = ["--from", &snapshot, "--history", &snapshot];
+    let flags = ["--from", &snapshot, "--timeline", &snapshot];
     wait_until("the refusal", || rescue(&servers[0], &flags).text.contains("would not replace"));
     follow_plan(&servers[2], &flags);
 }
@@ -521,10 +521,10 @@ fn keeping_the_old_side_of_a_split_brain_raises_its_revisions_above_the_rescued_
     wait_until("a write", || old[0].ctl(&["put", "side", "old"]).code == Some(0));
     rescued.restart();
     rescued.wait_ready();
-    let history = format!("--history={}", old[0].name);
-    let refusal = rescue(&old[0], &["--apply", &history]).failure();
+    let timeline = format!("--timeline={}", old[0].name);
+    let refusal = rescue(&old[0], &["--apply", &timeline]).failure();
     assert!(refusal.contains("would stop a working cluster"), "{refusal}");
-    follow_plan(&old[0], &[&history]);
+    follow_plan(&old[0], &[&timeline]);
     wait_complete(&mut servers);
     assert_eq!(servers[0].get("side").as_deref(), Some("old"));
     assert!(servers[0].revision() > highest);
@@ -556,7 +556,7 @@ fn old_members_that_return_stop_by_themselves_and_a_rescue_can_keep_their_furthe
     });
     assert_eq!(count_keys(rescued), 0);
 
-    let plan = follow_plan(&old[0], &[&format!("--history={}", old[0].name)]);
+    let plan = follow_plan(&old[0], &[&format!("--timeline={}", old[0].name)]);
     assert!(plan.starts_with("LOST") && plan.contains("key \"side\""), "{plan}");
     wait_complete(&mut servers);
     assert_eq!(count_keys(&servers[0]), 1);
@@ -587,7 +587,7 @@ fn two_clusters_that_were_rescued_apart_report_a_split_brain() {
     follow_plan(&servers[1], &["--bump-revision=30000000000"]);
     servers[..2].iter_mut().for_each(Member::restart);
     for server in &servers[..2] {
-        wait_until("a split brain", || server.ctl(&["status"]).text.contains("Two histories"));
+        wait_until("a split brain", || server.ctl(&["status"]).text.contains("Two timelines"));
     }
     assert!(servers[1].revision() > servers[0].revision() + 1_000_000_000);
 }

@@ -36,8 +36,8 @@ impl Model {
                 }
                 size.voters = *voters;
             }
-            // No client can see the origin.
-            (_, MemberChange::NameHistory { .. }) => {}
+            // No client can see the timeline.
+            (_, MemberChange::Branch { .. }) => {}
             (None, _) => return Err(Refusal::MemberNotFound { id }),
             (Some(member), change) => self.change_known(member, change)?,
         }
@@ -54,7 +54,7 @@ impl Model {
             MemberChange::Add { .. }
             | MemberChange::Join { .. }
             | MemberChange::Resize { .. }
-            | MemberChange::NameHistory { .. } => {
+            | MemberChange::Branch { .. } => {
                 unreachable!("the caller handles these")
             }
             MemberChange::Announce { peer_urls } => {

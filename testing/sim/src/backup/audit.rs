@@ -11,6 +11,7 @@ use quorate_store::UnixMs;
 use super::bucket::Sender;
 use super::history::{EPOCH_MS, History};
 use super::member::ORIGINAL_KEY;
+use super::plan::BackupFault;
 use super::world::BackupWorld;
 use crate::cluster::Cluster;
 use crate::compare::check_revision;
@@ -21,8 +22,7 @@ impl BackupWorld {
         let (now, member) = (self.now, &self.members[id]);
         let (status, history) = (member.status(now), &self.histories[member.cluster]);
         let owner = self.owner();
-        let is_refused_clone = self.bucket.borrow().has_clone && owner != Some(member.cluster);
-        if status.end.revision == 0 || self.has_two_writers || is_refused_clone {
+        if status.end.revision == 0 || self.has_fork {
             return;
         }
         assert_eq!(owner, Some(member.cluster), "BACKUP-4: status {status:?}");
@@ -33,6 +33,7 @@ impl BackupWorld {
         let time_ms = age_ms.and_then(|age_ms| now.checked_sub(age_ms));
         let time_ms = time_ms.filter(|time_ms| *time_ms >= end.time_ms);
         let time_ms = time_ms.unwrap_or_else(|| panic!("BACKUP-6: the time in {status:?}"));
+        self.is_location_used |= status.end.revision > 1 && !self.is_damage_recent;
         // A former leader never learns of damage.
         if !self.is_damage_recent && (!self.is_damaged || history.leader == id) {
             self.promise(status.copy.index, status.end.index, time_ms);
@@ -60,15 +61,13 @@ impl BackupWorld {
             !error.is_empty() || member.key_on_disk == expected_key,
             "BACKUP-7: the status is fine, but the key in the file restores nothing"
         );
-        let bucket = self.bucket.borrow();
-        let is_rolled_back = self.stats.refused_rollbacks > 0;
+        let has_wrong_clock =
+            self.plan.faults.contains(&BackupFault::ClockJump) || self.raft.is_some();
+        let lost_points = member.status(self.now).lost_points;
         assert!(
-            is_rolled_back
-                || bucket.has_clone
-                || !bucket.objects.keys().any(|name| name.ends_with("conflict")),
-            "BACKUP-9: the owner takes its own backup for that of another cluster"
+            lost_points.is_none() || self.is_damaged || has_wrong_clock,
+            "BACKUP-18: nothing was lost, but {lost_points:?}"
         );
-        drop(bucket);
         self.stats.lost_entries += u64::from(error.contains("removed from the log"));
         self.stats.refused_strangers += u64::from(error.contains("backups of another cluster"));
         self.stats.key_reports += u64::from(error.contains("has changed"));
@@ -90,8 +89,8 @@ impl BackupWorld {
     /// The backup as an operator with the original key reads it.
     pub(super) fn repository(&self) -> Repository {
         let (cluster, key) = (self.owner().unwrap_or(0), ORIGINAL_KEY);
-        let history = self.bucket.borrow().history();
-        Repository(self.client(Sender { cluster, key }, false)).history(history)
+        let timeline = self.bucket.borrow().timeline();
+        Repository(self.client(Sender { cluster, key }, false)).timeline(timeline)
     }
 
     fn history(&self) -> &History {
@@ -135,11 +134,8 @@ impl BackupWorld {
         let revision = |index| history.entry(index).revision;
         let oldest = revision(history.index_at(self.oldest_ms()));
         let periods = self.promises.iter();
-        // The revision of a copy is restored from the log before it, which a clone may have written
-        // (decision 014).
-        let skipped = u64::from(self.bucket.borrow().has_clone);
-        let periods = periods
-            .map(|(first, (last, _))| (revision(*first) + skipped).max(oldest)..=revision(*last));
+        let periods =
+            periods.map(|(first, (last, _))| revision(*first).max(oldest)..=revision(*last));
         let mut revisions: Vec<_> = periods.flatten().collect();
         revisions.sort_unstable();
         revisions.dedup();
@@ -148,7 +144,7 @@ impl BackupWorld {
 
     /// Restores the oldest promised revision, which expiry would break first.
     pub(super) fn audit_oldest(&mut self) {
-        if self.has_two_writers {
+        if self.has_fork {
             return;
         }
         let catalog = self.list();

@@ -1,15 +1,16 @@
 //! An object store that is slow, fails, loses replies, and applies writes after they have timed
-//! out. It also checks that each cluster writes one folder, and no other cluster does (BACKUP-4).
+//! out. It also checks that each cluster writes one folder, unless it has a copy (BACKUP-4).
 //!
 //! Objects are not encrypted: each records its key, and a client with another key cannot read it.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use quorate_backup::{BackupError, HistoryId, ObjectStore, Request, Response, StoreResult};
+use quorate_backup::{BackupError, ObjectStore, Request, Response, StoreResult, prefix_of};
+use quorate_store::TimelineId;
 
 use super::plan::{BackupPlan, StoreFaults};
 use crate::folders::folders_in;
@@ -35,7 +36,7 @@ pub(super) struct StoredObject {
 pub(super) struct Bucket {
     pub(super) objects: BTreeMap<String, StoredObject>,
     /// The folder of each cluster that has one.
-    pub(super) folders: BTreeMap<usize, HistoryId>,
+    pub(super) folders: BTreeMap<usize, TimelineId>,
     /// The cluster whose backup is audited: the first, its last successor, or its clone.
     pub(super) audited: usize,
     pub(super) faults: StoreFaults,
@@ -43,10 +44,10 @@ pub(super) struct Bucket {
     pub(super) down_until: u64,
     /// The store is full: it accepts a write only while its objects have fewer bytes than this.
     pub(super) capacity_bytes: Option<usize>,
-    /// Whether a clone of the audited cluster runs, which may write, too.
-    pub(super) has_clone: bool,
-    /// Whether one of the two has replaced a chunk of the other.
-    pub(super) has_replaced_chunk: bool,
+    /// The folders that a cluster and its copy have begun or shared; empty if there is no copy.
+    forked_folders: BTreeSet<TimelineId>,
+    /// Listings omit the log chunks and full copies from this index on.
+    pub(super) unlisted_from: Option<u64>,
     pub(super) injected_faults: u64,
     pub(super) late_writes: u64,
     /// Writes that have timed out, and when they take effect.
@@ -84,8 +85,8 @@ impl Bucket {
             faults: plan.store_faults,
             down_until: 0,
             capacity_bytes: None,
-            has_clone: false,
-            has_replaced_chunk: false,
+            forked_folders: BTreeSet::new(),
+            unlisted_from: None,
             injected_faults: 0,
             late_writes: 0,
             delayed: Vec::new(),
@@ -115,14 +116,21 @@ impl Bucket {
         contents.map(Bytes::len).sum()
     }
 
-    /// The history that is audited.
-    pub(super) fn history(&self) -> HistoryId {
+    /// From now on, both clusters may write to the folder of `original`, and may branch.
+    pub(super) fn add_copy_of(&mut self, original: usize, copy: usize) {
+        let folder = self.folders[&original];
+        self.folders.insert(copy, folder);
+        self.forked_folders.insert(folder);
+    }
+
+    /// The timeline that is audited.
+    pub(super) fn timeline(&self) -> TimelineId {
         self.folders.get(&self.audited).copied().unwrap_or_default()
     }
 
     /// The names of its objects in a folder begin with this.
     pub(super) fn prefix(&self, folder: &str) -> String {
-        format!("{}{folder}/", self.history().prefix())
+        format!("{}{folder}/", prefix_of(self.timeline()))
     }
 
     /// The time that a request or a response is in transit, in milliseconds.
@@ -188,6 +196,7 @@ impl Bucket {
                 let names = self.objects.range((Excluded(after), Unbounded));
                 let names = names.map(|(name, _)| name.clone());
                 let names = names.take_while(|name| name.starts_with(&folder));
+                let names = names.filter(|name| self.is_listed(name));
                 return Ok(Response::Names(names.collect()));
             }
             Request::Delete(names) => {
@@ -199,19 +208,27 @@ impl Bucket {
         Ok(Response::Done)
     }
 
+    fn is_listed(&self, name: &str) -> bool {
+        let Some(first_unlisted) = self.unlisted_from else { return true };
+        let index = name.rsplit_once('/').and_then(|(_, numbers)| numbers.get(..20)?.parse().ok());
+        index.is_none_or(|index: u64| index < first_unlisted)
+    }
+
     fn put(&mut self, name: String, content: Vec<u8>, sender: Sender) {
         let (folder, _) = name.split_once('/').unwrap_or_default();
-        let history: HistoryId = folder.parse().expect("each object is in a history's folder");
+        let id: TimelineId = folder.parse().expect("each object is in a timeline's folder");
         match self.folders.get(&sender.cluster) {
-            Some(known) => assert_eq!(*known, history, "FOLDER-3: {sender:?} writes {name}"),
+            Some(known) if self.forked_folders.contains(known) => {
+                if self.forked_folders.insert(id) {
+                    self.folders.insert(sender.cluster, id);
+                }
+            }
+            Some(known) => assert_eq!(*known, id, "FOLDER-3, BACKUP-11: {sender:?} writes {name}"),
             None => {
                 assert_eq!(sender.cluster, 0, "FOLDER-1: an unrelated cluster writes {name}");
-                self.folders.insert(0, history);
+                self.folders.insert(0, id);
             }
         }
-        let is_foreign = |old: &StoredObject| old.sender.cluster != sender.cluster;
-        self.has_replaced_chunk |=
-            name.contains("log/") && self.objects.get(&name).is_some_and(is_foreign);
         let content = Some(content.into());
         self.objects.insert(name, StoredObject { sender, content });
     }

@@ -3,12 +3,13 @@
 use std::mem;
 
 use quorate_backup::{
-    BackupError, BackupJob, CopyUpload, Effect, Exchange, Expiry, HistoryId, Input, MemberRole,
-    Point, Repository, Request, Response, StoreResult,
+    BackupError, BackupJob, CopyUpload, Effect, Exchange, Expiry, Input, MemberRole, Point,
+    Repository, Request, Response, StoreResult,
 };
 use quorate_member::transfer::Sending;
 use quorate_member::{HoldPurpose, StateMachine};
-use quorate_store::Values;
+use quorate_store::TimelineId;
+use quorate_store::{Requester, Values};
 
 use super::member::{Call, Confirmation, CopyJob, JobStage, WriterEvent};
 use super::raft::member_id;
@@ -28,33 +29,36 @@ impl BackupWorld {
                 return;
             }
             WriterEvent::Call(Call::Returning(response)) => Input::Response(response),
-            WriterEvent::Confirm(barrier, mut wait) => match self.confirm(id, barrier, &mut wait) {
-                Some(true) => Input::Response(Ok(Response::Done)),
-                Some(false) => Input::Response(Err(no_quorum())),
-                None => {
-                    self.members[id].process.next = (now + 1, WriterEvent::Confirm(barrier, wait));
-                    return;
+            WriterEvent::Confirm(barrier, mut wait) => {
+                match self.confirm(id, &barrier, &mut wait) {
+                    Some(true) => Input::Response(Ok(Response::Done)),
+                    Some(false) => Input::Response(Err(no_quorum())),
+                    None => {
+                        self.members[id].process.next =
+                            (now + 1, WriterEvent::Confirm(barrier, wait));
+                        return;
+                    }
                 }
-            },
+            }
         };
         self.step_writer(id, input);
     }
 
     /// Whether the member has caught up with its cluster; `None` while it waits.
-    fn confirm(&mut self, id: usize, barrier: Barrier, wait: &mut Confirmation) -> Option<bool> {
+    fn confirm(&mut self, id: usize, barrier: &Barrier, wait: &mut Confirmation) -> Option<bool> {
         if self.raft.is_some() {
             return self.confirm_by_raft(id, barrier, wait);
         }
         let (now, member) = (self.now, &mut self.members[id]);
         let history = &mut self.histories[member.cluster];
         // The leader may be deposed before the command is committed.
-        if matches!(barrier, Barrier::NameHistory(_)) && self.rng.one_in(4) {
+        if matches!(barrier, Barrier::Branch(_)) && self.rng.one_in(4) {
             return Some(false);
         }
         if let Some(operation) = barrier.operation()
             && now >= member.isolated_until
         {
-            history.commit(&operation, now, member.wall(now));
+            history.commit_as(&Requester::Member, &operation, now, member.wall(now));
         }
         Some(member.catch_up(history, now))
     }
@@ -82,17 +86,17 @@ impl BackupWorld {
         self.members[id].process.next = match effect {
             Effect::Store(request) => (self.arrival(), WriterEvent::Call(Call::Sent(request))),
             Effect::ReadIndex => (self.arrival(), WriterEvent::Confirm(Barrier::Read, wait)),
-            Effect::NameHistory(HistoryId(history)) => {
-                (self.arrival(), WriterEvent::Confirm(Barrier::NameHistory(history), wait))
+            Effect::Branch(change) => {
+                (self.arrival(), WriterEvent::Confirm(Barrier::Branch(change), wait))
             }
             Effect::CheckKey => {
                 let result = self.members[id].check_key().map(|()| Response::Done);
                 self.step_writer(id, Input::Response(result));
                 return self.check_round(id);
             }
-            Effect::TakeFullCopy(job, history) => {
+            Effect::TakeFullCopy(job, timeline) => {
                 self.check_copy_is_due(id);
-                return self.start_job(id, job, JobStage::Propose(wait, history));
+                return self.start_job(id, job, JobStage::Propose(wait, timeline));
             }
             Effect::Expire(job, expiry) => {
                 let start = Call::Returning(Ok(Response::Done));
@@ -152,11 +156,11 @@ impl BackupWorld {
             job.advance();
         }
         let next = match stage {
-            JobStage::Propose(mut wait, history) => {
-                match self.confirm(id, Barrier::Write, &mut wait) {
-                    Some(true) => self.begin_copy(id, &job, wait.began_ms, history),
+            JobStage::Propose(mut wait, timeline) => {
+                match self.confirm(id, &Barrier::Write, &mut wait) {
+                    Some(true) => self.begin_copy(id, &job, wait.began_ms, timeline),
                     Some(false) => self.end_copy(id, &job, wait.began_ms, Err(no_quorum())),
-                    None => Some((self.now + 1, JobStage::Propose(wait, history))),
+                    None => Some((self.now + 1, JobStage::Propose(wait, timeline))),
                 }
             }
             JobStage::Copy(copy) => self.copy_frame(id, &job, copy),
@@ -178,7 +182,7 @@ impl BackupWorld {
         id: usize,
         job: &BackupJob,
         began_ms: u64,
-        history: HistoryId,
+        timeline: TimelineId,
     ) -> Option<(u64, JobStage)> {
         let client = self.client(self.members[id].sender(), true);
         let wall = self.members[id].wall(self.now);
@@ -191,7 +195,7 @@ impl BackupWorld {
         let mut copy = CopyJob {
             began_ms,
             sending,
-            upload: CopyUpload::new(repository.history(history), point, digest, part_bytes),
+            upload: CopyUpload::new(repository.timeline(timeline), point, digest, part_bytes),
             client,
         };
         let added = copy.upload.add(&copy.sending.head());

@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use quorate_backup::{FOLDERS, Input};
+use quorate_backup::{FOLDERS, Input, prefix_of};
 
 use super::member::{BackupMember, Call, JobStage, ORIGINAL_KEY, Process, WriterEvent};
 use super::plan::{BackupFault, STALL_ROUNDS, StoreFaults};
@@ -80,7 +80,7 @@ impl BackupWorld {
     pub(super) fn end_process(&mut self, id: usize) {
         let member = &mut self.members[id];
         let sender = member.sender();
-        let new = Process::new(&self.plan, self.now, member.key_on_disk);
+        let new = Process::new(&self.plan, self.now, member.key_on_disk, self.rng.next());
         let Process { next, jobs, .. } = mem::replace(&mut member.process, new);
         // Requests that were already sent may still take effect.
         if let (_, WriterEvent::Call(Call::Sent(request))) = next {
@@ -113,10 +113,10 @@ impl BackupWorld {
         }
     }
 
-    /// Whether the name of an object in the audited history begins with `start`.
+    /// Whether the name of an object in the audited folder begins with `start`.
     fn has_object(&self, start: &str) -> bool {
         let bucket = self.bucket.borrow();
-        let start = bucket.history().prefix() + start;
+        let start = prefix_of(bucket.timeline()) + start;
         self.owner().is_some() && bucket.objects.keys().any(|name| name.starts_with(&start))
     }
 
@@ -140,6 +140,7 @@ impl BackupWorld {
         drop(bucket);
         (self.is_damaged, self.is_damage_recent) = (true, true);
         self.promises.clear();
+        self.is_location_used = false;
         self.stats.tally.add(Fault::Corruption, 1);
     }
 

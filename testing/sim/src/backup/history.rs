@@ -4,10 +4,12 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use quorate_log::EntryAt;
-use quorate_member::Committed;
+use quorate_member::{Committed, StateMachine};
 use quorate_model::{Model, Times};
 use quorate_store::command::{Operation, Proposal, RequestId};
-use quorate_store::{BytesError, ClusterTime, Command, UnixMs, ValueAt, Values};
+use quorate_store::{
+    Ancestry, BytesError, ClusterTime, Command, Requester, Timeline, UnixMs, ValueAt, Values,
+};
 
 use crate::ledger::Ledger;
 
@@ -20,9 +22,8 @@ pub(super) const EPOCH_MS: u64 = 1_800_000_000_000;
 #[derive(Clone)]
 pub(super) struct History {
     pub(super) cluster_id: u64,
-    pub(super) directories: Vec<u128>,
-    /// That of a restored cluster. Any other one gets its origin from the log.
-    pub(super) origin: Option<quorate_store::Origin>,
+    /// That of a restored cluster. Any other one gets its timeline from the log.
+    pub(super) timeline: Option<Timeline>,
     pub(super) model: Model,
     pub(super) entries: Vec<HistoryEntry>,
     /// The position of the leader among the members of the run, and its term.
@@ -48,11 +49,10 @@ pub(super) struct MemberLog<'a> {
 }
 
 impl History {
-    pub(super) fn new(cluster_id: u64, directories: Vec<u128>, leader: usize) -> Self {
+    pub(super) fn new(cluster_id: u64, leader: usize) -> Self {
         let mut history = Self {
             cluster_id,
-            directories,
-            origin: None,
+            timeline: None,
             model: Model::default(),
             entries: Vec::new(),
             leader,
@@ -67,7 +67,15 @@ impl History {
         let mut history = self.clone();
         history.entries.truncate((index + 1 - FIRST_INDEX) as usize);
         history.model = self.model_at(index);
+        history.term = self.entry(index).committed.term;
         history
+    }
+
+    /// The ancestry of a state that has applied a part of it.
+    pub(super) fn ancestry(&self, state_machine: &StateMachine) -> Ancestry {
+        let mut ancestry = state_machine.ancestry().clone();
+        ancestry.timeline = self.timeline.clone().or(ancestry.timeline);
+        ancestry
     }
 
     fn model_at(&self, index: u64) -> Model {
@@ -103,9 +111,19 @@ impl History {
 
     /// Commits a command that a member has received when its wall clock showed `wall`.
     pub(super) fn commit(&mut self, operation: &Operation, now: u64, wall: UnixMs) {
+        self.commit_as(&Requester::Anonymous, operation, now, wall);
+    }
+
+    pub(super) fn commit_as(
+        &mut self,
+        requester: &Requester,
+        operation: &Operation,
+        now: u64,
+        wall: UnixMs,
+    ) {
         // With the counter 0, the model would take a revocation for an expiry.
-        let id = RequestId { counter: 1, ..RequestId::default() };
-        let proposal = Proposal::new(id, wall, operation);
+        let id = RequestId { member: self.cluster_id, counter: 1, ..RequestId::default() };
+        let proposal = Proposal::requested_by(requester, id, wall, operation);
         let data = proposal.stamp(ClusterTime(now));
         let command = Command::decode(&data).expect("the workload is valid");
         self.model.apply(&command, Times::default());

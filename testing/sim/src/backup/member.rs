@@ -7,11 +7,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quorate_backup::{
-    Backlog, BackupError, BackupJob, BackupWriter, CopyUpload, Effect, Expiry, HistoryId, Input,
-    KeyFile, MemberRole, MemberView, Owner, Point, Request, StoreResult, WriterStatus,
+    Backlog, BackupError, BackupJob, BackupWriter, CopyUpload, Effect, Expiry, Input, KeyFile,
+    MemberRole, MemberView, Point, Request, StoreResult, WriterConfig, WriterStatus,
 };
 use quorate_member::transfer::Sending;
 use quorate_member::{Purged, StateMachine};
+use quorate_store::TimelineId;
 use quorate_store::{UnixMs, Values};
 
 use super::bucket::{BucketClient, Sender};
@@ -83,7 +84,7 @@ pub(super) enum Call {
 #[allow(clippy::large_enum_variant, reason = "a member has only a few jobs")]
 pub(super) enum JobStage {
     /// Waits for the empty command of a full copy.
-    Propose(Confirmation, HistoryId),
+    Propose(Confirmation, TimelineId),
     Copy(Box<CopyJob>),
     Expire(Expiry, Call),
 }
@@ -97,11 +98,11 @@ pub(super) struct CopyJob {
 
 impl Process {
     /// Starts at `now`, with a key file that consists of `key`.
-    pub(super) fn new(plan: &BackupPlan, now: u64, key: u8) -> Self {
+    pub(super) fn new(plan: &BackupPlan, now: u64, key: u8, seed: u64) -> Self {
         let key_file = KeyFile::new("key".into());
         key_file.secret(&read_key(key)).expect("the key is valid");
         Self {
-            writer: BackupWriter::new(plan.writer),
+            writer: BackupWriter::new(WriterConfig { seed, ..plan.writer }),
             backlog: Backlog::new(plan.backlog_entries),
             key_file,
             next: (now, WriterEvent::Wake),
@@ -127,7 +128,7 @@ impl Process {
 }
 
 impl BackupMember {
-    pub(super) fn new(cluster: usize, plan: &BackupPlan, now: u64) -> Self {
+    pub(super) fn new(cluster: usize, plan: &BackupPlan, now: u64, seed: u64) -> Self {
         Self {
             cluster,
             state_machine: StateMachine::genesis([]),
@@ -137,7 +138,7 @@ impl BackupMember {
             quarantined_until: 0,
             clock_error: (0, 0),
             key_on_disk: ORIGINAL_KEY,
-            process: Process::new(plan, now, ORIGINAL_KEY),
+            process: Process::new(plan, now, ORIGINAL_KEY, seed),
             life: 0,
             is_asleep: false,
         }
@@ -205,12 +206,6 @@ impl BackupMember {
         let (role, reclaimed_index) = (self.role(now), self.reclaimed_index);
         let log = MemberLog { history, reclaimed_index };
         let state_machine = real.map_or(&self.state_machine, |real| &real.state_machine);
-        let membership = state_machine.membership();
-        let origin = history.origin.as_ref().or(membership.origin());
-        let mut owner = Owner::new(history.cluster_id, membership.members().values(), origin);
-        if real.is_none() {
-            owner.directories.clone_from(&history.directories);
-        }
         let view = MemberView {
             now: self.process.uptime(now),
             role,
@@ -219,7 +214,8 @@ impl BackupMember {
             digest: state_machine.state().digest() ^ u64::from(role == MemberRole::Quarantined),
             cluster_time: state_machine.time(),
             has_leader: now >= self.isolated_until,
-            owner,
+            cluster_id: history.cluster_id,
+            ancestry: history.ancestry(state_machine),
             backlog: (real.and_then(|real| real.backlog.as_ref())).unwrap_or(&self.process.backlog),
             log: real.map_or(&log as &dyn Values, |real| &real.values),
         };

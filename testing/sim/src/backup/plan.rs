@@ -91,6 +91,7 @@ fn draw_writer(rng: &mut Rng, round_ms: u64) -> WriterConfig {
         retention: (!rng.one_in(5)).then(|| rounds(*rng.pick(&[0, 4, 10, 20, 40]))),
         is_directory: rng.one_in(2),
         may_share_location: false,
+        seed: 0,
         upload_interval: rounds(1),
         heartbeat_interval: rounds(HEARTBEAT_ROUNDS),
         follower_interval: rounds(1) / 2,

@@ -94,7 +94,7 @@ impl BackupWorld {
         self.histories[0].follow(cluster.ledger());
         for (id, node) in cluster.nodes() {
             while member_id(self.members.len()) <= id {
-                let mut member = BackupMember::new(0, &self.plan, self.now);
+                let mut member = BackupMember::new(0, &self.plan, self.now, self.rng.next());
                 member.is_asleep = true;
                 self.members.push(member);
             }
@@ -130,7 +130,7 @@ impl BackupWorld {
     pub(super) fn confirm_by_raft(
         &mut self,
         id: usize,
-        barrier: Barrier,
+        barrier: &Barrier,
         wait: &mut Confirmation,
     ) -> Option<bool> {
         let cluster = self.raft.as_mut().expect("the run has Raft");

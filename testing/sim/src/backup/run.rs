@@ -1,12 +1,10 @@
 //! The phases of a run: writes with faults, catching up without them, and then one more incident.
 
 use quorate_backup::{Input, MemberRole, RecoveryTarget, verify};
-use quorate_store::Operation;
 
 use super::audit::empty_journal;
 use super::bucket::MAX_LATE_ROUNDS;
-use super::history::FIRST_INDEX;
-use super::member::{BackupMember, ORIGINAL_KEY, Process};
+use super::member::{BackupMember, ORIGINAL_KEY};
 use super::stats::BackupStats;
 use super::world::BackupWorld;
 use crate::tally::Fault;
@@ -33,12 +31,13 @@ pub fn backup(seed: u64, trace: Trace) -> BackupStats {
     let count = *world.rng.pick(&[4, 4, 4, 4, 4, 4, 4, usize::MAX]);
     world.audit(count);
     world.restart_follower_with_other_key();
-    match world.rng.below(6) {
+    match world.rng.below(7) {
         0 => world.corrupt_copies(),
         1 => world.roll_back_cluster(),
         2 => world.clone_cluster(),
         3 => world.lose_clusters(),
         4 => world.hang_copy(),
+        5 => world.shorten_listings(),
         _ => world.fill_store(),
     }
     world.final_stats()
@@ -56,10 +55,11 @@ impl BackupWorld {
     pub(super) fn run_until(&mut self, end: u64) {
         loop {
             let members = self.members.iter().enumerate();
-            // Of two clusters that find a location empty, both would write.
-            let is_empty = self.bucket.borrow().objects.is_empty();
-            let awake = members
-                .filter(|(_, member)| !member.is_asleep && (member.cluster == 0 || !is_empty));
+            // Of two clusters that find a location unused, both would write.
+            let is_waiting = |member: &BackupMember| {
+                self.plan.has_rival && member.cluster == 1 && !self.is_location_used
+            };
+            let awake = members.filter(|(_, member)| !member.is_asleep && !is_waiting(member));
             let threads = awake.flat_map(|(id, member)| {
                 let jobs = member.process.jobs.iter().enumerate();
                 let jobs = jobs.map(move |(position, (at, ..))| (*at, id, Some(position)));
@@ -103,7 +103,7 @@ impl BackupWorld {
     pub(super) fn write(&mut self) {
         // The other cluster needs only a few.
         let cluster = match self.owner() {
-            Some(owner) if self.bucket.borrow().has_clone || !self.rng.one_in(10) => owner,
+            Some(owner) if !self.rng.one_in(10) => owner,
             Some(_) | None => self.rng.below(self.histories.len() as u64) as usize,
         };
         let members = self.members.iter_mut();
@@ -178,8 +178,12 @@ impl BackupWorld {
                         && status.end.index == history.last_index()
                         && self.now - history.entry(status.copy.index).time_ms <= max_age_ms
                 }
-                (true, false) if status.other_history.is_some() => true,
-                (true, false) if status.newer_write.is_some() => true,
+                (true, false) if status.other_timeline.is_some() => true,
+                (true, false)
+                    if member.cluster == 1 && self.plan.has_rival && !self.is_location_used =>
+                {
+                    true
+                }
                 (true, false) => status.error.contains("backups of another cluster"),
                 // BACKUP-14: no false alarm outlasts the faults.
                 (false, true) if !status.error.is_empty() => false,
@@ -230,32 +234,32 @@ impl BackupWorld {
         self.audit(1);
     }
 
-    /// Restarts the owner as one member that has lost its last writes. It must never continue the
-    /// backup, even when it has more entries than that, and no longer has those that differ.
-    fn roll_back_cluster(&mut self) {
+    /// The store stops listing the last uploads. No restore may end before them in silence, and the
+    /// leader must notice (BACKUP-3).
+    fn shorten_listings(&mut self) {
         let cluster = self.owner().expect("it has caught up");
+        let leader = self.histories[cluster].leader;
+        self.plan.is_lossless = false;
+        self.write_marker(cluster);
+        let index = self.histories[cluster].last_index();
+        self.catch_up();
+        self.is_damaged = true;
+        self.is_damage_recent = true;
+        self.promises.clear();
+        self.is_location_used = false;
+        self.bucket.borrow_mut().unlisted_from = Some(index);
         let catalog = self.repository().catalog().expect("no faults");
-        self.stats.refused_rollbacks += 1;
-        let history = &mut self.histories[cluster];
-        // With the entry of the new term, it has as many entries as the backup's log, or one fewer.
-        let log_end = catalog.log.last().expect("it has caught up").end.index;
-        let count = log_end - FIRST_INDEX - self.rng.below(2);
-        history.entries.truncate(count as usize);
-        let mut member = BackupMember::new(cluster, &self.plan, self.now);
-        member.leads_until = u64::MAX;
-        history.elect(0, self.now);
-        self.members = vec![member];
-        for _ in 0..2 {
-            self.run_rounds(3);
-            let status = self.members[0].status(self.now);
-            let end = status.newer_write.map(|end| end.index);
-            assert!(end >= Some(log_end), "BACKUP-4: {status:?}");
-            for _ in 0..3 {
-                let wall = self.members[0].wall(self.now);
-                self.histories[cluster].commit(&Operation::Tick, self.now, wall);
-            }
-            self.members[0].catch_up(&self.histories[cluster], self.now);
-            self.members[0].process = Process::new(&self.plan, self.now, ORIGINAL_KEY);
-        }
+        let restored = self.restore(&catalog, RecoveryTarget::Latest);
+        assert!(restored.is_err(), "BACKUP-3: {restored:?} lacks entry {index}");
+        let survey = self.location(false).survey();
+        assert!(survey.is_err(), "BACKUP-3: {survey:?} lacks entry {index}");
+        let has_noticed = (0..MAX_CATCH_UP_ROUNDS).any(|_| {
+            self.run_rounds(1);
+            self.members[leader].status(self.now).error.contains("does not list")
+        });
+        assert!(has_noticed, "BACKUP-3: the leader does not report a short listing");
+        self.bucket.borrow_mut().unlisted_from = None;
+        self.catch_up();
+        self.stats.short_listings += 1;
     }
 }

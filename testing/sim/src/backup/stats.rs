@@ -32,7 +32,7 @@ pub struct BackupStats {
     /// Clusters that were restored as a new history.
     pub restored_clusters: u64,
     /// Restores that skipped the history of a cluster without a full copy.
-    pub skipped_histories: u64,
+    pub skipped_timelines: u64,
     /// Clusters that continued although another one had replaced them.
     pub superseded_clusters: u64,
     /// Rounds that were refused the location of another cluster.
@@ -40,7 +40,15 @@ pub struct BackupStats {
     /// Rounds that reported a changed key file.
     pub key_reports: u64,
     /// Clusters that were refused because they had lost writes.
-    pub refused_rollbacks: u64,
+    pub branched_rollbacks: u64,
     /// Clusters whose backup was restored after a clone had written to it.
     pub survived_clones: u64,
+    /// Revisions that a member has read from the backup after a fork.
+    pub undo_reads: u64,
+    /// Those that it has refused to read, because the folder may be a copy's.
+    pub refused_undo_reads: u64,
+    /// Listings that lacked the last uploads.
+    pub short_listings: u64,
+    /// Restores that refused to skip lost uploads, or a newer timeline.
+    pub refused_restores: u64,
 }

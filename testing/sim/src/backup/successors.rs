@@ -1,16 +1,16 @@
 //! The cluster loses all its data, up to three times in a row, and its founders restore it as a new
-//! history of the same location.
+//! timeline of the same location.
 //!
 //! The founders call the production code, as `quorate_daemon::restore::restore_founder` does. The
 //! model cannot skip revisions, so a restored cluster continues with those that it has restored,
 //! and the bump is only added to the revisions that it counts as served.
 
-use quorate_backup::{BackupError, HistoryId, Repository, restore_index};
+use quorate_backup::{BackupError, Repository, restore_index};
 use quorate_member::DiskValues;
 use quorate_member::join::{Backup, RestorePoint};
 use quorate_rescue::{Past, Restoration, RestoreSettings};
-use quorate_store::Origin;
-use quorate_store::command::Operation;
+use quorate_store::command::{Blob, Operation, Put};
+use quorate_store::{Ancestry, Requester, Timeline};
 
 use super::audit::empty_journal;
 use super::bucket::{MAX_LATE_ROUNDS, Sender};
@@ -19,6 +19,10 @@ use super::plan::{HEARTBEAT_ROUNDS, StoreFaults};
 use super::run::MAX_CATCH_UP_ROUNDS;
 use super::world::BackupWorld;
 use crate::compare::check_revision;
+use crate::workload;
+
+/// The lease that expires in a cluster that was replaced.
+const LEASE: i64 = 1 << 40;
 
 /// Founders restore once the activity has not changed for this number of heartbeats.
 const SILENT_HEARTBEATS: u64 = 4;
@@ -35,6 +39,8 @@ impl BackupWorld {
     pub(super) fn lose_clusters(&mut self) {
         self.plan.is_lossless = false;
         let mut cluster = self.owner().expect("it has caught up");
+        self.write_marker(cluster);
+        self.catch_up();
         let mut succession = Succession { clusters: vec![(cluster, 0)], promised: (cluster, 0) };
         self.check_heartbeats();
         for _ in 0..=self.rng.below(3) {
@@ -50,6 +56,8 @@ impl BackupWorld {
         }
         self.settle();
         if self.rng.one_in(3) {
+            self.put_leased_key(cluster);
+            self.settle();
             // It was only cut off from the store while the founders waited.
             self.found_cluster(&mut succession);
             self.settle();
@@ -60,18 +68,48 @@ impl BackupWorld {
     /// Whether a later cluster has taken the place of this one.
     pub(super) fn is_superseded(&self, cluster: usize) -> bool {
         let audited = self.bucket.borrow().audited;
-        self.histories[audited].origin.is_some() && audited != cluster
+        self.histories[audited].timeline.is_some() && audited != cluster
     }
 
     /// The whole location, as a founder of the next cluster sees it.
-    fn location(&self, has_faults: bool) -> Repository {
+    pub(super) fn location(&self, has_faults: bool) -> Repository {
         let (cluster, key) = (self.histories.len(), ORIGINAL_KEY);
         Repository(self.client(Sender { cluster, key }, has_faults))
     }
 
-    fn survey(&self) -> Backup {
-        let survey = self.location(false).survey().expect("FOLDER-2: there is a latest history");
-        survey.expect("the first cluster has taken a full copy")
+    /// `None` if founders would wait, because the backup lacks uploads or a full copy.
+    fn survey(&self) -> Option<Backup> {
+        match self.location(false).survey() {
+            Ok(survey) => Some(survey.expect("the first cluster has backed up a write")),
+            Err(BackupError::EndsEarly { .. } | BackupError::Unrestorable(..)) => None,
+            Err(error) => panic!("FOLDER-2: {error}"),
+        }
+    }
+
+    /// What the founders restore, or else the operator: the end of the newest timeline that has one.
+    fn choose_point(&mut self) -> RestorePoint {
+        let timelines = self.location(false).timelines().expect("no faults");
+        let current = timelines.get(self.bucket.borrow().timeline()).expect("it was announced");
+        if let Some(Backup { end, .. }) = self.survey() {
+            let is_skipped = end.timeline != current.id();
+            assert!(
+                !is_skipped || !current.has_own_writes(),
+                "FOLDER-2: {end:?} is not the newest"
+            );
+            return end;
+        }
+        self.stats.refused_restores += 1;
+        let restorable = timelines.iter().filter_map(|folder| Some((folder.id(), folder.end()?)));
+        let (timeline, end) = restorable.last().expect("the first cluster has taken a full copy");
+        RestorePoint { timeline, index: end.index, predecessors: timelines.predecessors(None) }
+    }
+
+    fn put_leased_key(&mut self, cluster: usize) {
+        let history = &mut self.histories[cluster];
+        let wall = self.members[history.leader].wall(self.now);
+        let put = workload::put("leased".to_owned(), Blob::new("holder".into()));
+        history.commit(&Operation::LeaseGrant { id: LEASE, ttl_s: 1 << 20 }, self.now, wall);
+        history.commit(&Operation::Put(Put { lease: LEASE, ..put }), self.now, wall);
     }
 
     fn settle(&mut self) {
@@ -114,6 +152,10 @@ impl BackupWorld {
     }
 
     fn await_silence(&mut self) {
+        // A late write may still complete the backup.
+        if self.survey().is_none() {
+            self.run_rounds(MAX_LATE_ROUNDS);
+        }
         let (mut activity, mut silent_rounds) = (self.survey(), 0);
         for round in 0.. {
             self.run_rounds(1);
@@ -130,10 +172,10 @@ impl BackupWorld {
 
     /// Restores the end of the backup as a new cluster, starts it, and returns it.
     fn found_cluster(&mut self, succession: &mut Succession) -> usize {
-        let point = self.survey().end;
+        let point = self.choose_point();
         let bucket = self.bucket.borrow();
         let current = bucket.audited;
-        let source = bucket.folders.iter().find(|(_, folder)| folder.0 == point.history);
+        let source = bucket.folders.iter().find(|(_, folder)| **folder == point.timeline);
         let source = *source.expect("a cluster has written it").0;
         drop(bucket);
         let promised = self.promises.values().map(|(last, _)| (current, *last));
@@ -143,29 +185,29 @@ impl BackupWorld {
             "BACKUP-8: {point:?} lacks {:?}",
             succession.promised
         );
-        let revision = self.restore_point(&point, source);
+        let (revision, ancestry) = self.restore_point(&point, source);
         let cluster_id = self.rng.next();
-        let origin = self.announce(cluster_id, &point, revision);
-        self.note(format_args!("restores {point:?} as {origin:?}"));
+        let timeline = self.announce(cluster_id, &point, revision, &ancestry);
+        self.note(format_args!("restores {point:?} as {timeline:?}"));
         let clusters = succession.clusters.iter();
         let served = clusters.map(|(cluster, bump)| self.histories[*cluster].model.revision + bump);
         let served = served.max().expect("there was a cluster");
         assert!(
-            origin.first_revision > served,
-            "FOLDER-5: {origin:?}, but revision {served} was served"
+            timeline.first_revision > served,
+            "FOLDER-5: {timeline:?}, but revision {served} was served"
         );
         self.stats.restored_clusters += 1;
-        self.stats.skipped_histories += u64::from(source < current);
-        let bump = origin.first_revision - revision;
-        let cluster = self.start_restored(source, point.index, cluster_id, origin);
+        self.stats.skipped_timelines += u64::from(source < current);
+        let bump = timeline.first_revision - revision;
+        let cluster = self.start_restored(source, point.index, cluster_id, timeline);
         succession.clusters.push((cluster, bump));
         cluster
     }
 
-    /// Compares the restored keys with the model's, and returns their revision.
-    fn restore_point(&mut self, point: &RestorePoint, source: usize) -> u64 {
+    /// Compares the restored keys with the model's, and returns their revision and ancestry.
+    fn restore_point(&mut self, point: &RestorePoint, source: usize) -> (u64, Ancestry) {
         let (mut journal, history) = (empty_journal(), &self.histories[source]);
-        let repository = self.location(false).history(HistoryId(point.history));
+        let repository = self.location(false).timeline(point.timeline);
         let restored = restore_index(&repository, point.index, &mut journal);
         let restored = restored.unwrap_or_else(|error| panic!("BACKUP-8: {point:?}: {error}"));
         journal.sync().expect("memory does not fail");
@@ -174,11 +216,17 @@ impl BackupWorld {
         let values = DiskValues(journal.disk().clone());
         let store = restored.state_machine.store();
         check_revision(&history.model, store, &values, revision);
-        revision
+        (revision, history.ancestry(&restored.state_machine))
     }
 
-    /// Each founder announces the history. After an error, it starts again.
-    fn announce(&mut self, cluster_id: u64, point: &RestorePoint, revision: u64) -> Origin {
+    /// Each founder announces the timeline. After an error, it starts again.
+    fn announce(
+        &mut self,
+        cluster_id: u64,
+        point: &RestorePoint,
+        revision: u64,
+        ancestry: &Ancestry,
+    ) -> Timeline {
         let settings = RestoreSettings {
             protects_clients: true,
             continues_backup: true,
@@ -186,16 +234,17 @@ impl BackupWorld {
         };
         let past = Past::Agreed(point.predecessors.clone());
         let restoration = Restoration::new(settings, cluster_id, Vec::new(), past);
-        let (first, _) = restoration.first_state(revision, Vec::new()).expect("no bump is chosen");
-        let origin = first.origin.expect("it continues the backup");
+        let (first, _) =
+            restoration.first_state(revision, ancestry, Vec::new()).expect("no bump is chosen");
+        let timeline = first.timeline.expect("it continues the backup");
         let mut bucket = self.bucket.borrow_mut();
         bucket.faults = self.plan.store_faults;
-        bucket.folders.insert(self.histories.len(), HistoryId(origin.history));
+        bucket.folders.insert(self.histories.len(), timeline.id);
         drop(bucket);
         for _ in 0..self.plan.members {
-            while self.location(true).announce(cluster_id, origin.clone()).is_err() {}
+            while self.location(true).announce(cluster_id, timeline.clone()).is_err() {}
         }
-        origin
+        timeline
     }
 
     fn start_restored(
@@ -203,16 +252,15 @@ impl BackupWorld {
         source: usize,
         index: u64,
         cluster_id: u64,
-        origin: Origin,
+        timeline: Timeline,
     ) -> usize {
         let (cluster, leader) = (self.histories.len(), self.members.len());
         let mut history = self.histories[source].up_to(index);
         history.cluster_id = cluster_id;
-        history.origin = Some(origin);
-        history.directories = vec![u128::from(self.rng.next())];
+        history.timeline = Some(timeline);
         history.elect(leader, self.now);
         for _ in 0..self.plan.members {
-            let mut member = BackupMember::new(cluster, &self.plan, self.now);
+            let mut member = BackupMember::new(cluster, &self.plan, self.now, self.rng.next());
             member.catch_up(&history, self.now);
             self.members.push(member);
         }
@@ -223,25 +271,36 @@ impl BackupWorld {
         cluster
     }
 
-    /// A cluster that has a successor continues its own history. Both report the other, and a
+    /// A cluster that has a successor continues its own timeline. As long as only its lease expires,
+    /// that blocks nothing (TIMELINE-2). After a client's write, both report the other, and a
     /// restore no longer chooses by itself.
     fn check_superseded(&mut self, cluster: usize) {
         let successor = self.owner().expect("it has settled");
         let leaders = [cluster, successor].map(|cluster| self.histories[cluster].leader);
         let wall = self.members[leaders[0]].wall(self.now);
-        self.histories[cluster].commit(&Operation::Tick, self.now, wall);
-        let index = self.histories[cluster].last_index();
-        let history = self.bucket.borrow().folders[&cluster];
-        let repository = self.location(false).history(history);
-        let has_continued = (0..MAX_CATCH_UP_ROUNDS).any(|_| {
+        let expiry = Operation::LeaseRevoke { id: LEASE };
+        self.histories[cluster].commit_as(&Requester::Member, &expiry, self.now, wall);
+        self.await_upload(cluster);
+        assert!(self.survey().is_some(), "TIMELINE-2: an idle cluster blocks a restore");
+        self.write_marker(cluster);
+        self.await_upload(cluster);
+        let have_noticed = (0..MAX_CATCH_UP_ROUNDS).any(|_| {
             self.run_rounds(1);
-            let statuses = leaders.map(|leader| self.members[leader].status(self.now));
-            statuses.iter().all(|status| status.other_history.is_some())
-                && repository.catalog().expect("no faults").last_index() >= index
+            leaders.iter().all(|id| self.members[*id].status(self.now).other_timeline.is_some())
         });
-        assert!(has_continued, "BACKUP-9, FOLDER-2: history {history} has ended, or is ignored");
+        assert!(have_noticed, "FOLDER-2: cluster {cluster} is ignored");
         let survey = self.location(false).survey();
-        assert!(matches!(survey, Err(BackupError::NoLatestHistory(_))), "FOLDER-2: {survey:?}");
+        assert!(matches!(survey, Err(BackupError::NoLatestTimeline(_))), "FOLDER-2: {survey:?}");
         self.stats.superseded_clusters += 1;
+    }
+
+    fn await_upload(&mut self, cluster: usize) {
+        let leader = self.histories[cluster].leader;
+        let index = self.histories[cluster].last_index();
+        let has_uploaded = (0..MAX_CATCH_UP_ROUNDS).any(|_| {
+            self.run_rounds(1);
+            self.members[leader].status(self.now).end.index >= index
+        });
+        assert!(has_uploaded, "BACKUP-9: the backup of cluster {cluster} has ended");
     }
 }

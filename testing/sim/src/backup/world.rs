@@ -33,8 +33,10 @@ pub(super) struct BackupWorld {
     pub(super) is_damaged: bool,
     /// Whether a status may not yet know of that.
     pub(super) is_damage_recent: bool,
-    /// Whether a cluster and its clone may both write, so that no status is a promise.
-    pub(super) has_two_writers: bool,
+    /// Whether a cluster and its copy may both have written, so that no status is a promise.
+    pub(super) has_fork: bool,
+    /// Whether the location is known to have clients' writes, which keep other clusters out.
+    pub(super) is_location_used: bool,
     pub(super) stats: BackupStats,
     trace: Trace,
 }
@@ -46,15 +48,12 @@ impl BackupWorld {
     }
 
     pub(super) fn new(plan: BackupPlan, mut rng: Rng, trace: Trace) -> Self {
-        let directories: Vec<_> = (0..plan.members).map(|_| u128::from(rng.next())).collect();
         let mut members: Vec<_> =
-            (0..plan.members).map(|_| BackupMember::new(0, &plan, 0)).collect();
-        let mut histories = vec![History::new(1, directories.clone(), 0)];
+            (0..plan.members).map(|_| BackupMember::new(0, &plan, 0, rng.next())).collect();
+        let mut histories = vec![History::new(1, 0)];
         if plan.has_rival {
-            // It has the same settings, or was forced from a member of the first cluster.
-            let (id, directory) = *rng.pick(&[(1, u128::MAX), (2, directories[0])]);
-            histories.push(History::new(id, vec![directory], members.len()));
-            members.push(BackupMember::new(1, &plan, 0));
+            histories.push(History::new(2, members.len()));
+            members.push(BackupMember::new(1, &plan, 0, rng.next()));
         }
         for history in &histories {
             members[history.leader].leads_until = u64::MAX;
@@ -70,7 +69,8 @@ impl BackupWorld {
             promises: BTreeMap::new(),
             is_damaged: false,
             is_damage_recent: false,
-            has_two_writers: false,
+            has_fork: false,
+            is_location_used: false,
             stats: BackupStats::default(),
             trace,
         };

@@ -8,25 +8,23 @@ use crate::ledger::Ledger;
 use crate::node::{ReadKey, SimNode};
 
 /// A request after which a member has applied all entries that were committed before.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Barrier {
     /// A linearizable read.
     Read,
     /// An empty command.
     Write,
-    /// The command that gives the history this id.
-    NameHistory(u64),
+    /// The command that begins a new timeline.
+    Branch(MemberChange),
 }
 
 impl Barrier {
     /// Its command; `None` for a read.
-    pub(crate) fn operation(self) -> Option<Operation> {
+    pub(crate) fn operation(&self) -> Option<Operation> {
         match self {
             Self::Read => None,
             Self::Write => Some(Operation::Tick),
-            Self::NameHistory(history) => {
-                Some(Operation::Member { id: 0, change: MemberChange::NameHistory { history } })
-            }
+            Self::Branch(change) => Some(Operation::Member { id: 0, change: change.clone() }),
         }
     }
 }
@@ -64,10 +62,10 @@ impl Cluster {
     }
 
     /// Returns `None` if the member refuses the request.
-    pub(crate) fn send_barrier(&mut self, id: u64, barrier: Barrier) -> Option<Ticket> {
+    pub(crate) fn send_barrier(&mut self, id: u64, barrier: &Barrier) -> Option<Ticket> {
         match barrier {
             Barrier::Read => self.start_read(id).map(Ticket::Read),
-            Barrier::Write | Barrier::NameHistory(_) => {
+            Barrier::Write | Barrier::Branch(_) => {
                 let request = self.propose_as(&Requester::Member, id, &barrier.operation()?);
                 request.map(Ticket::Write)
             }

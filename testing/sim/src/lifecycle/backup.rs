@@ -7,18 +7,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_backup::{
-    Backlog, BackupError, BackupWriter, CopyUpload, Effect, HistoryId, Input, MemberRole,
-    MemberView, ObjectStore, Owner, Point, Repository, Request, Response, StoreResult,
-    WriterConfig,
+    Backlog, BackupError, BackupWriter, CopyUpload, Effect, Input, MemberRole, MemberView,
+    ObjectStore, Point, Repository, Request, Response, StoreResult, WriterConfig,
 };
 use quorate_log::scan;
 use quorate_member::transfer::Sending;
 use quorate_member::{Committed, DiskValues, HoldPurpose, StateMachine};
-use quorate_store::{Origin, UnixMs, ValueAt, Values as _};
+use quorate_store::{UnixMs, ValueAt, Values as _};
 
 use super::promise::keys_of;
 use super::site::Site;
-use crate::cluster::Barrier;
 use crate::disk::{Crash, SimDisk};
 use crate::folders::folders_in;
 
@@ -33,16 +31,16 @@ impl Site {
         let (values, cluster_id) = (DiskValues(disk), self.hosts[index].identity().cluster);
         let new_repository = || Repository(Rc::new(MemoryStore::default()));
         let repository = self.promise().backup.get_or_insert_with(new_repository).clone();
-        let membership = state_machine.membership();
-        let owner = Owner::new(cluster_id, membership.members().values(), membership.origin());
-        let mut member = MemberView {
+        let ancestry = state_machine.ancestry().clone();
+        let member = MemberView {
             now: Duration::ZERO,
             role: MemberRole::Leader,
             applied: Point::of(&state_machine, UnixMs(self.now_ms)),
             digest: state_machine.state().digest(),
             cluster_time: state_machine.time(),
             has_leader: true,
-            owner: owner.clone(),
+            cluster_id,
+            ancestry: ancestry.clone(),
             backlog: &backlog(&values, state_machine.applied().0),
             log: &values,
         };
@@ -52,19 +50,10 @@ impl Site {
             input = match writer.step(input, &member) {
                 Effect::Store(request) => Input::Response(repository.0.execute(request)),
                 Effect::ReadIndex | Effect::CheckKey => Input::Response(Ok(Response::Done)),
-                Effect::NameHistory(_) if !self.hosts[index].is_ready() => {
-                    Input::Response(Err(BackupError::NotLeader))
-                }
-                // The round does not wait for the commit, so the survivors of a disaster may lack
-                // the name, as a member that lags does.
-                Effect::NameHistory(HistoryId(history)) => {
-                    let operation = Barrier::NameHistory(history).operation();
-                    self.submit(index, operation.expect("it is a command"));
-                    member.owner.origin.get_or_insert(Origin { history, ..Origin::default() });
-                    Input::Response(Ok(Response::Done))
-                }
-                Effect::TakeFullCopy(_, history) => {
-                    let repository = repository.history(history);
+                // The state on the disk may be behind an earlier upload, without a fork.
+                Effect::Branch(_) => Input::Response(Err(BackupError::NotLeader)),
+                Effect::TakeFullCopy(_, timeline) => {
+                    let repository = repository.timeline(timeline);
                     let upload =
                         CopyUpload::new(repository, member.applied, member.digest, 1 << 16);
                     break copy(upload, &mut state_machine, &values);
@@ -72,7 +61,7 @@ impl Site {
                 Effect::Expire(..) | Effect::Wait(_) | Effect::Exit => break,
             };
         }
-        let catalog = repository.of_cluster(&owner).and_then(|backup| backup.catalog());
+        let catalog = repository.of_cluster(&ancestry).and_then(|backup| backup.catalog());
         let period = catalog.ok().and_then(|catalog| catalog.periods().pop());
         if let Some((start, end)) = period.filter(|(_, end)| end.index == member.applied.index) {
             self.count(if start.index < end.index { "backs up the log" } else { "takes a copy" });

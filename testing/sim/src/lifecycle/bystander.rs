@@ -4,10 +4,11 @@
 //! advice on both, and knows only which data belongs to which cluster. The bystander must keep
 //! serving its own data, and the usual checks of P11 apply to the cluster that is struck.
 
-use quorate_backup::{HistoryId, Owner, RecoveryTarget, Repository, Request, restore};
+use quorate_backup::{RecoveryTarget, Repository, Request, prefix_of, restore};
 use quorate_rescue::{
     ClusterId, NewMember, Options, Outcome, Past, Refusal, Restoration, RestoreSettings,
 };
+use quorate_store::TimelineId;
 use quorate_store::{MemberChange, MemberInfo, Operation};
 
 use super::disaster::{DISASTERS, Damage, put};
@@ -89,17 +90,17 @@ impl Site {
     pub(super) fn is_of_bystander(&self, name: &str) -> bool {
         let server = name.split(['/', '+']).next().unwrap_or_default();
         let location = self.promise.as_ref().and_then(|promise| promise.backup.as_ref());
-        let count = location.map_or(0, |all| all.histories().expect("memory").iter().count());
+        let count = location.map_or(0, |all| all.timelines().expect("memory").iter().count());
         let is_folder =
-            |id: HistoryId| name == format!("backup/{id}") || name == "backup" && count == 1;
+            |id: TimelineId| name == format!("backup/{id}") || name == "backup" && count == 1;
         self.bystander.hosts.iter().any(|index| self.name(*index) == server)
             || self.bystander.folder.is_some_and(is_folder)
     }
 
     /// The operator mistakes the bystander's history for the right one. Unless the settings lead to
     /// its servers, no printed command may stop them (RESCUE-6).
-    pub(super) fn try_history_of_bystander(&mut self, index: usize, name: &str) {
-        let options = Options { history: Some(name.to_owned()), ..Options::default() };
+    pub(super) fn try_timeline_of_bystander(&mut self, index: usize, name: &str) {
+        let options = Options { timeline: Some(name.to_owned()), ..Options::default() };
         let Ok(Outcome { plan, .. }) = self.rescue(index, &options) else { return };
         if matches!(plan.refusal, Some(Refusal::Elsewhere(_))) {
             self.count("is kept from a cluster that is elsewhere");
@@ -149,12 +150,10 @@ impl Site {
         let backed_up = self.promise().backed_up.clone();
         self.back_up(leader);
         self.promise().backed_up = backed_up;
-        let host = &self.hosts[leader];
-        let membership = host.state().membership();
-        let owner =
-            Owner::new(host.identity().cluster, membership.members().values(), membership.origin());
-        let histories = self.location().histories().expect("a store in memory");
-        self.bystander.folder = histories.of(&owner).map(|history| history.id);
+        let timeline = self.hosts[leader].state().ancestry().timeline.as_ref();
+        let id = timeline.expect("TIMELINE-1").id;
+        let timelines = self.location().timelines().expect("a store in memory");
+        self.bystander.folder = timelines.get(id).map(|folder| folder.id());
         assert_eq!(self.bystander.folder.is_none(), location == Location::OfStruck, "FOLDER-1");
     }
 
@@ -165,15 +164,15 @@ impl Site {
     /// `quorate restore --continue-backup`, for the only member of the bystander.
     fn restore_trial(&mut self, empty_id: u64, members: &[MemberInfo]) -> SimDisk {
         let location = self.location();
-        let histories = location.histories().expect("a store in memory");
+        let timelines = location.timelines().expect("a store in memory");
         let at = RecoveryTarget::Latest;
-        let (history, catalog) = location.select(&histories, None, at).expect("it has a copy");
+        let (timeline, catalog) = location.select(&timelines, None, at).expect("it has a copy");
         let settings = RestoreSettings {
             protects_clients: true,
             continues_backup: true,
             ..Default::default()
         };
-        let past = Past::Location(Ok(histories));
+        let past = Past::Location(Ok(timelines));
         let restoration = Restoration::new(settings, empty_id, members.to_vec(), past);
         let disk = SimDisk::new();
         let member = NewMember {
@@ -184,7 +183,7 @@ impl Site {
             id: members[0].id,
         };
         let written = member.write(|journal| {
-            let restored = restore(&location.history(history), &catalog, at, journal)?;
+            let restored = restore(&location.timeline(timeline), &catalog, at, journal)?;
             restoration.write_backup(restored, journal)
         });
         written.expect("an intact backup").announce(&location).expect("a store in memory");
@@ -227,8 +226,8 @@ impl Site {
     /// A lifecycle rule deletes the record of each history.
     fn delete_records(&mut self) {
         let Some(location) = self.promise().backup.clone() else { return };
-        let histories = location.histories().expect("a store in memory");
-        let names = histories.iter().map(|history| history.id.prefix() + "record").collect();
+        let timelines = location.timelines().expect("a store in memory");
+        let names = timelines.iter().map(|folder| prefix_of(folder.id()) + "record").collect();
         location.0.execute(Request::Delete(names)).expect("a store in memory");
     }
 
@@ -238,7 +237,7 @@ impl Site {
         self.call(leader, Operation::Member { id: 0, change });
     }
 
-    /// Its status reports another history, and advises a rescue. The operator keeps its own data.
+    /// Its status reports another timeline, and advises a rescue. The operator keeps its own data.
     fn follow_advice_on_bystander(&mut self) {
         let index = *self.rng.pick(&self.bystander.hosts);
         let mut options = Options::default();
@@ -261,7 +260,7 @@ impl Site {
                     return;
                 }
                 None | Some(Refusal::HasLeader(_)) => outcome.next_options(&options),
-                Some(Refusal::Fork(_)) => Options { history: Some(self.name(index)), ..options },
+                Some(Refusal::Fork(_)) => Options { timeline: Some(self.name(index)), ..options },
                 Some(_) if outcome.fenced.is_empty() && !options.applies => return,
                 Some(_) => Options { applies: false, ..options },
             };

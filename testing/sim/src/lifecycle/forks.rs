@@ -1,6 +1,6 @@
-//! The operator passes a directory of another history with `--from` (RESCUE-2).
+//! The operator passes a directory of another timeline with `--from` (RESCUE-2).
 //!
-//! Random disasters rarely leave two histories that only one check tells apart.
+//! Random disasters rarely leave two timelines that only one check tells apart.
 
 use quorate_log::Disk as _;
 use quorate_rescue::{Options, Refusal};
@@ -14,8 +14,8 @@ use crate::plan::Plan;
 use crate::trace::Trace;
 
 /// # Panics
-/// If a rescue takes the two histories for one.
-pub(crate) fn rescue_with_other_history(seed: u64, trace: Trace) -> LifecycleStats {
+/// If a rescue takes the two timelines for one.
+pub(crate) fn rescue_with_other_timeline(seed: u64, trace: Trace) -> LifecycleStats {
     let mut site = Site::new(Plan { chunk_keys: 16, ..Plan::draw(seed) }, 3, 20, trace);
     site.promise = Some(Promise::default());
     site.promise().may_fork = true;

@@ -291,8 +291,12 @@ impl Site {
     fn force(&mut self, index: usize) {
         self.count("recovers");
         let (history, name) = (self.hosts[index].history, self.server(index).name.clone());
-        let options =
-            Options { mode: Mode::Force, applies: true, history: Some(name), ..Options::default() };
+        let options = Options {
+            mode: Mode::Force,
+            applies: true,
+            timeline: Some(name),
+            ..Options::default()
+        };
         for attempt in 0.. {
             let outcome = self.rescue(index, &options);
             if outcome.as_ref().is_ok_and(|outcome| outcome.cluster.is_some()) {

@@ -252,6 +252,7 @@ fn name(refusal: &PeerRefusal) -> &'static str {
         PeerRefusal::OlderProtocol => "refuses an older protocol",
         PeerRefusal::Cluster { .. } => "refuses another cluster",
         PeerRefusal::Lineage { .. } => "refuses another lineage",
+        PeerRefusal::Timeline { .. } => "refuses another timeline",
         PeerRefusal::Rescued(_) => "proves a rescue",
         PeerRefusal::WrongMember { .. } => "refuses a call for another member",
         PeerRefusal::Unknown { .. } => "refuses an unknown member",

@@ -67,8 +67,8 @@ impl Site {
         };
         match outcome.plan.refusal.clone() {
             None if outcome.cluster.is_some() => self.count("rescues"),
-            // The only history is the other cluster's.
-            None if options.history.is_none() && self.is_of_bystander(&outcome.plan.history) => {}
+            // The only timeline is the other cluster's.
+            None if options.timeline.is_none() && self.is_of_bystander(&outcome.plan.timeline) => {}
             None => {
                 // Reading the plan takes a while.
                 let reading_ms = self.rng.below(500);
@@ -83,25 +83,29 @@ impl Site {
                 }
                 self.follow(index, next, servers);
             }
-            Some(Refusal::Fork(mut names)) if options.history.is_none() => {
+            Some(Refusal::Fork(mut names)) if options.timeline.is_none() => {
                 if let Some(name) = names.iter().find(|name| self.is_of_bystander(name)) {
-                    self.try_history_of_bystander(index, name);
+                    self.try_timeline_of_bystander(index, name);
                 }
                 names.retain(|name| !self.is_of_bystander(name));
                 if names.is_empty() {
                     return;
                 }
-                self.count("chooses a history");
-                // An earlier disaster may have left another history, which the operator may prefer.
+                self.count("chooses a timeline");
+                // An earlier disaster may have left another timeline, which the operator may prefer.
                 if self.stats.decisions.contains_key("strikes again") {
                     self.promise().required.clear();
                 }
-                let history = Some(self.rng.pick(&names).clone());
-                self.follow(index, Options { history, ..options }, servers);
+                let timeline = Some(self.rng.pick(&names).clone());
+                self.follow(index, Options { timeline, ..options }, servers);
             }
-            Some(Refusal::Works { .. }) if self.is_of_bystander(&outcome.plan.history) => {}
+            Some(Refusal::LostUploads { kept, .. }) if !self.is_of_bystander(&kept) => {
+                self.count("gives up lost uploads");
+                self.follow(index, Options { timeline: Some(kept), ..options }, servers);
+            }
+            Some(Refusal::Works { .. }) if self.is_of_bystander(&outcome.plan.timeline) => {}
             Some(Refusal::Works { advice: Some(Advice::Rejoin), .. }) => {
-                if options.history.is_some() {
+                if options.timeline.is_some() {
                     self.check_revisions_rise(index, servers);
                 }
                 self.rejoin(index, servers)
@@ -143,7 +147,7 @@ impl Site {
         }
     }
 
-    /// RESCUE-7: the clients of a history that the operator gives up never see their revision fall.
+    /// RESCUE-7: the clients of a timeline that the operator gives up never see their revision fall.
     fn check_revisions_rise(&self, index: usize, servers: &[usize]) {
         let revision = |index: usize| {
             let host = Some(&self.hosts[index]).filter(|host| host.is_ready())?;

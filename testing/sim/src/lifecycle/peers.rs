@@ -335,8 +335,8 @@ impl Site {
             }
         }
         if let Some(other) = other {
-            let other_history = self.next_number();
-            self.restore(stale[0], other, other_history);
+            let other_timeline = self.next_number();
+            self.restore(stale[0], other, other_timeline);
         }
         self.run_with_faults();
         self.settle(history);

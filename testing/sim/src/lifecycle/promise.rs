@@ -5,9 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_backup::{HistoryId, Repository};
+use quorate_backup::Repository;
 use quorate_log::Identity;
 use quorate_member::StateMachine;
+use quorate_store::TimelineId;
 use quorate_store::{Command, KeyEnd, KeyRange, Operation, Revision};
 
 use crate::member::{MemberEvent, SimMember};
@@ -39,7 +40,7 @@ pub(super) struct Promise {
     pub(super) unsurveyed: BTreeSet<usize>,
     /// The directories that must never run again.
     pub(super) fenced: BTreeSet<[u8; 16]>,
-    /// A disaster may have left two histories with one cluster id.
+    /// A disaster may have left two timelines with one cluster id.
     pub(super) may_fork: bool,
     /// A rescue has succeeded, in this disaster or an earlier one.
     pub(super) has_rescued: bool,
@@ -78,7 +79,7 @@ impl Promise {
                 *digest == state.digest() || member.is_paused() || member.is_quarantined();
             assert!(
                 is_same,
-                "FORK-1: host {index} has appended entry {} to another history",
+                "FORK-1: host {index} has appended entry {} to another timeline",
                 entry.index
             );
             let cluster = Identity::load(&member.values.0)
@@ -124,5 +125,5 @@ pub(super) struct Bystander {
     /// The highest revision that it has served.
     pub(super) revision: u64,
     /// Its folder in the backup location, if it has one.
-    pub(super) folder: Option<HistoryId>,
+    pub(super) folder: Option<TimelineId>,
 }

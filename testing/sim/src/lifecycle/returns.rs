@@ -132,7 +132,7 @@ impl Site {
         self.write_for(2_000);
         self.cuts.clear();
         self.write_for(5_000);
-        // Both sides report two histories, so the operator may begin on the rescued one.
+        // Both sides report two timelines, so the operator may begin on the rescued one.
         let mut servers = vec![0, 1, 2];
         if self.rng.one_in(2) {
             self.follow(0, Options::default(), &mut servers);

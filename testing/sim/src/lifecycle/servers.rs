@@ -42,7 +42,7 @@ impl Site {
             }
             return;
         }
-        // A server with another history waits for the operator.
+        // A server with another timeline waits for the operator.
         let is_joining = host.server.as_ref().is_some_and(|server| server.joiner.is_some());
         if host.node.paused_ms > now_ms || host.process.is_none() && !is_joining {
             return;

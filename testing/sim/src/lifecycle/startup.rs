@@ -127,7 +127,7 @@ impl Site {
             Obstacle::MovedAside => "waits instead of founding",
             Obstacle::PeerHasData { .. } => "waits for a peer with data",
             Obstacle::BackupHasData => "waits for a backup with data",
-            Obstacle::Fork(_) => "waits with another history",
+            Obstacle::Fork(_) => "waits with another timeline",
             Obstacle::Fence(fence) if fence.has_later_entries() => "waits with later entries",
             Obstacle::Fence(_) => "waits behind a fence",
         });
@@ -195,7 +195,7 @@ impl Site {
         if self.rng.one_in(3) {
             return Event::ReadBackup(None);
         }
-        let histories = location.histories().expect("a store in memory");
+        let histories = location.timelines().expect("a store in memory");
         Event::ReadBackup(Some(histories.highest_revision() > 1))
     }
 

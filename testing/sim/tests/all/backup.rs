@@ -11,7 +11,7 @@ fn every_promised_moment_is_restored_despite_faults() {
     };
     // FOLDER-1, FOLDER-2, FOLDER-3, FOLDER-4, FOLDER-5
     check("restored clusters", |run| run.restored_clusters);
-    check("skipped histories", |run| run.skipped_histories);
+    check("skipped timelines", |run| run.skipped_timelines);
     check("superseded clusters", |run| run.superseded_clusters);
     check("restores by revision", |run| run.revision_restores);
     check("restores by time", |run| run.time_restores);
@@ -28,7 +28,13 @@ fn every_promised_moment_is_restored_despite_faults() {
     check("a refused cluster", |run| run.refused_strangers);
     check("a clone", |run| run.survived_clones);
     check("a replaced key", |run| run.key_reports);
-    check("a cluster that has lost writes", |run| run.refused_rollbacks);
+    check("a cluster that has lost writes", |run| run.branched_rollbacks);
+    // FOLDER-6
+    check("an undo after a fork", |run| run.undo_reads);
+    check("an undo that is refused", |run| run.refused_undo_reads);
+    // BACKUP-3, BACKUP-18, TIMELINE-2
+    check("a short listing", |run| run.short_listings);
+    check("a restore that is refused", |run| run.refused_restores);
 }
 
 /// BACKUP-8, BACKUP-9, BACKUP-12

@@ -56,11 +56,11 @@ fn join_scenario_reaches_every_step_of_a_server() {
 fn the_operator_meets_every_obstacle_and_follows_every_advice() {
     let decisions = [
         "waits with damaged files",
-        "waits with another history",
+        "waits with another timeline",
         "waits behind a fence",
         "rescues",
         "repeats a failed rescue",
-        "chooses a history",
+        "chooses a timeline",
         "is asked to stop a working cluster",
         "renews a certificate",
         "stops a server that cannot be surveyed",
@@ -78,7 +78,7 @@ fn the_operator_meets_every_obstacle_and_follows_every_advice() {
 /// The scenario checks the other cluster (RESCUE-6), which proves nothing unless a rescue runs.
 #[test]
 fn a_rescue_succeeds_beside_a_cluster_that_shares_its_backup_location() {
-    let decisions = ["chooses a history", "rescues", "is kept from a cluster that is elsewhere"];
+    let decisions = ["chooses a timeline", "rescues", "is kept from a cluster that is elsewhere"];
     assert_reached(disaster_beside_other_cluster, 32, &decisions);
 }
 

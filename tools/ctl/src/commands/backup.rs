@@ -37,7 +37,7 @@ impl Backup {
         let report = Report::fetch(&context.client).await.map_err(inspect_failure)?;
         let leader = report.cluster.members.iter().find(|member| member.is_leader);
         let concerns_backup = |finding: &&Finding| {
-            Check::Backups.has_found(finding) || Check::History.has_found(finding)
+            Check::Backups.has_found(finding) || Check::Timeline.has_found(finding)
         };
         let findings = report.findings.iter().filter(concerns_backup);
         let mut problems: Vec<_> = findings

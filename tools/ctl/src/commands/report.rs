@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
 use quorate_client::cli::failure::Failure;
 use quorate_client::{Client, Error, Reason, Settings};
-use quorate_diagnosis::{Check, TWO_HISTORIES_ADVICE, note_running};
+use quorate_diagnosis::{Check, TWO_TIMELINES_ADVICE, note_running};
 use quorate_member::handshake::Lineage;
 use quorate_proto::inspect::{
     Finding, LastWrite, Member, MembersRequest, MembersResponse, Severity,
@@ -92,7 +92,7 @@ pub(super) fn describe(Finding { check, problem, action, .. }: &Finding) -> Stri
 }
 
 pub(super) fn split_brain(problem: String) -> Finding {
-    Check::History.finding(Severity::Error, problem, TWO_HISTORIES_ADVICE)
+    Check::Timeline.finding(Severity::Error, problem, TWO_TIMELINES_ADVICE)
 }
 
 /// A client that sends its password with each `Members` request. A login would write its token to
@@ -106,7 +106,7 @@ fn without_token(client: &Client) -> Result<Client, Error> {
     Client::new(Settings { token: format!("Basic {credentials}"), ..settings.clone() })
 }
 
-/// The endpoints that have one history.
+/// The endpoints that have one timeline.
 struct Side<'a> {
     endpoints: Vec<&'a str>,
     last_write: LastWrite,
@@ -142,7 +142,7 @@ async fn ask_each(client: &Client) -> Vec<(String, MembersResponse)> {
     join_all(responses).await.into_iter().flatten().collect()
 }
 
-/// Describes the histories of the endpoints; `None` if they have only one.
+/// Describes the timelines of the endpoints; `None` if they have only one.
 fn compare(responses: &[(String, MembersResponse)]) -> Option<String> {
     let sides = responses.iter().filter_map(|(endpoint, response)| Side::of(endpoint, response));
     describe_sides(sides)
@@ -157,7 +157,7 @@ impl<'a> Side<'a> {
         Some(Self { endpoints: vec![endpoint], last_write, lineage })
     }
 
-    fn is_same_history(&self, other: &Self) -> bool {
+    fn is_same_timeline(&self, other: &Self) -> bool {
         self.last_write.cluster_id == other.last_write.cluster_id
             && self.lineage.conflict(&other.lineage).is_none()
     }
@@ -169,7 +169,7 @@ fn describe_sides<'a>(members: impl Iterator<Item = Side<'a>>) -> Option<String>
     members.sort_by_key(|member| std::cmp::Reverse(member.last_write.revision));
     let mut sides = Vec::<Side<'_>>::new();
     for member in members {
-        match sides.iter_mut().find(|side| side.is_same_history(&member)) {
+        match sides.iter_mut().find(|side| side.is_same_timeline(&member)) {
             Some(side) => side.endpoints.extend(member.endpoints),
             None => sides.push(member),
         }

@@ -54,11 +54,10 @@ fn restore(file: &Path, data_dir: &Path) {
         mark_compacted: false,
         without_auth: false,
         without_leased_keys: false,
-        alone: false,
         continue_backup: false,
         backup_key_file: None,
-        backup_to: String::new(),
-        join: String::new(),
+        backup_to: None,
+        join: None,
     };
     let command = UtilCommand::Snapshot(SnapshotCommand::Restore {
         file: file.to_owned(),

@@ -239,7 +239,7 @@ fn leases_of_a_snapshot_can_be_left_out_with_their_keys() {
 fn restore_rejects_a_missing_source_and_flags_that_do_not_apply() {
     for (source, flag, expected) in [
         (SNAPSHOT, "--at=3", "--at requires a continuous backup"),
-        (SNAPSHOT, "--history=1", "--history requires"),
+        (SNAPSHOT, "--timeline=1", "--timeline requires"),
         (SNAPSHOT, "--list", "--list requires"),
         ("/", "--skip-hash-check", "requires a snapshot file"),
         ("s3://a/b", "--skip-hash-check", "requires a snapshot file"),

@@ -42,7 +42,7 @@ fn sample(flag: &Flag) -> &'static str {
         "initial-advertise-peer-urls" => "http://b.example:7002",
         "initial-cluster" => "default=http://localhost:2380,b=http://b.example:2380",
         "heartbeat-interval" => "50",
-        "client-threads" | "restore-at" | "restore-history" => "3",
+        "client-threads" | "restore-at" | "restore-timeline" => "3",
         "log-level" => "warn",
         "log-outputs" => "stdout",
         "auto-compaction-retention" => "8",
@@ -101,7 +101,7 @@ fn companions(flag: &Flag) -> Vec<&'static str> {
         "restore-if-empty" => vec!["--join=x", "--join-secret-file=s", "--backup-to=b"],
         "restore-from" => vec!["--join=x", "--join-secret-file=s", "--restore-at=1"],
         "restore-at" => vec!["--join=x", "--join-secret-file=s", "--restore-from=b"],
-        "restore-history" => {
+        "restore-timeline" => {
             vec!["--join=x", "--join-secret-file=s", "--restore-from=b", "--restore-at=1"]
         }
         "discovery-srv-name" => vec!["--discovery-srv=d.example"],

@@ -8,47 +8,37 @@ use crate::cluster::Cluster;
 use crate::finding::Check;
 
 /// What to do about two clusters that should be one.
-pub const TWO_HISTORIES_ADVICE: &str = "each side may have writes that the other lacks, and a \
+pub const TWO_TIMELINES_ADVICE: &str = "each side may have writes that the other lacks, and a \
     damaged or restarted member may have later ones than it reports. Run `quorate rescue \
     --data-dir=DIR` on a server that has the data you want. It compares the two, changes nothing, \
     and prints the command that keeps one. If the clusters are unrelated, check --initial-cluster \
     and the peer URLs";
 
 const OTHER_BACKUP_ADVICE: &str = "this cluster is still backed up, but a restore may not choose \
-    it. To compare the two, run `quorate rescue --data-dir=DIR` on a member's host, which changes \
-    nothing. If the other one was a trial or is given up, stop its cluster or change its \
-    --backup-to, and move its folder out of the location";
-
-const NEWER_BACKUP_ADVICE: &str = "new writes are not backed up. Stop the clients if you can, and \
-    keep the backup. To compare the two and bring those writes back, run `quorate rescue \
-    --data-dir=DIR` on a member's host; it changes nothing without --apply";
+    it. Run `quorate rescue --data-dir=DIR` on a member's host: it compares the two, changes \
+    nothing, and prints the command that keeps one. After a rollback, use that command even to keep \
+    this cluster's data, because clients may have seen its revisions before. If the other one was a \
+    trial or a clone, stop it or change its --backup-to, and move its folder out of the location";
 
 pub(super) fn check(cluster: &Cluster<'_>) -> Vec<Finding> {
     let statuses = || cluster.statuses().map(|(_, status)| status);
     let writes = statuses().filter_map(|status| status.last_write);
     let ours = writes.max_by_key(|write| write.revision).unwrap_or_default();
     let mut others = BTreeMap::<u64, BTreeMap<u64, LastWrite>>::new();
-    for theirs in statuses().flat_map(|status| &status.other_histories) {
+    for theirs in statuses().flat_map(|status| &status.other_timelines) {
         others.entry(theirs.cluster_id).or_default().insert(theirs.member_id, *theirs);
     }
     let splits = others.values().map(|members| other_cluster(cluster, ours, members));
     let mut findings: Vec<_> = splits.collect();
-    let backups = || statuses().flat_map(|status| &status.backup);
-    if let Some(end) = backups().find_map(|backup| backup.newer_write) {
-        let cause = format!(
-            "the backup has newer writes, up to {end}, which this cluster lacks; its own last \
-             write is {ours}. Its disks may have been rolled back, or a copy of it may be running"
-        );
-        findings.push(two_histories(&cause, NEWER_BACKUP_ADVICE));
-    }
-    if let Some(backup) = backups().find(|backup| !backup.other_history.is_empty()) {
-        findings.push(two_histories(&backup.other_history, OTHER_BACKUP_ADVICE));
+    let mut backups = statuses().flat_map(|status| &status.backup);
+    if let Some(backup) = backups.find(|backup| !backup.other_timeline.is_empty()) {
+        findings.push(two_timelines(&backup.other_timeline, OTHER_BACKUP_ADVICE));
     }
     findings
 }
 
-fn two_histories(cause: &str, action: &str) -> Finding {
-    Check::History.finding(Severity::Error, format!("Two histories: {cause}"), action)
+fn two_timelines(cause: &str, action: &str) -> Finding {
+    Check::Timeline.finding(Severity::Error, format!("Two timelines: {cause}"), action)
 }
 
 /// `members` are those of one other cluster, by id.
@@ -76,5 +66,5 @@ fn other_cluster(
         names.join(", "),
         ours.cluster_id
     );
-    two_histories(&cause, TWO_HISTORIES_ADVICE)
+    two_timelines(&cause, TWO_TIMELINES_ADVICE)
 }

@@ -1,8 +1,8 @@
-//! Sorts sources into histories.
+//! Sorts sources into timelines.
 //!
-//! Two sources belong to different histories if their cluster ids differ, or if they cannot both be
+//! Two sources belong to different timelines if their cluster ids differ, or if they cannot both be
 //! right about what was committed. That happens after disks were rolled back, or after a cluster
-//! was created twice with one id. Sources in which members have started belong to one history only
+//! was created twice with one id. Sources in which members have started belong to one timeline only
 //! with a proof. A source from before the fork belongs to both sides, and so does the part of any
 //! other one that precedes the fork.
 
@@ -11,16 +11,17 @@ use std::collections::BTreeSet;
 
 use quorate_log::{FoundEntry, Run};
 use quorate_planted::planted;
+use quorate_store::Ownership;
 
 use crate::WriteError;
 use crate::rebuild::{Rebuilt, Replay};
 use crate::source::{Mark, Source};
 
-/// The sources of one history.
-pub(crate) struct History {
+/// The sources of one timeline.
+pub(crate) struct FoundTimeline {
     /// The name of one of its sources, by which the operator chooses it.
     pub(crate) name: String,
-    /// The position of the source with its newest entry. No earlier history has it.
+    /// The position of the source with its newest entry. No earlier timeline has it.
     pub(crate) newest: usize,
     /// The positions of all its sources, in ascending order.
     pub(crate) sources: Vec<usize>,
@@ -30,39 +31,39 @@ pub(crate) struct History {
     pub(crate) is_optional: bool,
 }
 
-/// Finds all histories, newest first. Rebuilds those that are not optional, or have the source with
+/// Finds all timelines, newest first. Rebuilds those that are not optional, or have the source with
 /// the name `chosen`.
-pub(crate) fn histories(
+pub(crate) fn timelines(
     sources: &[Source],
     chosen: Option<&str>,
-) -> Result<Vec<History>, WriteError> {
+) -> Result<Vec<FoundTimeline>, WriteError> {
     let pairs = (0..sources.len()).flat_map(|one| (0..sources.len()).map(move |two| (one, two)));
     let is_fork = |(one, two): &(usize, usize)| contradicts(&sources[*one], &sources[*two]);
     let mut forks: BTreeSet<_> = pairs.filter(|(one, two)| one != two).filter(is_fork).collect();
     loop {
-        let mut histories = group(sources, &forks);
+        let mut timelines = group(sources, &forks);
         let count = forks.len();
-        let are_all_optional = histories.iter().all(|history| history.is_optional);
-        for history in &mut histories {
-            history.is_optional &= !are_all_optional;
-            let is_chosen = history.sources.iter().any(|at| Some(&*sources[*at].name) == chosen);
-            if is_chosen || !history.is_optional {
-                history.rebuilt = Replay::new(sources, &history.sources).best()?;
-                forks.extend(history.contradictions(sources));
+        let are_all_optional = timelines.iter().all(|timeline| timeline.is_optional);
+        for timeline in &mut timelines {
+            timeline.is_optional &= !are_all_optional;
+            let is_chosen = timeline.sources.iter().any(|at| Some(&*sources[*at].name) == chosen);
+            if is_chosen || !timeline.is_optional {
+                timeline.rebuilt = Replay::new(sources, &timeline.sources).best()?;
+                forks.extend(timeline.contradictions(sources));
             }
         }
         if forks.len() == count {
-            return Ok(histories);
+            return Ok(timelines);
         }
     }
 }
 
-fn group(sources: &[Source], forks: &BTreeSet<(usize, usize)>) -> Vec<History> {
+fn group(sources: &[Source], forks: &BTreeSet<(usize, usize)>) -> Vec<FoundTimeline> {
     let mut order: Vec<_> = (0..sources.len()).collect();
     order.sort_by_key(|at| Reverse(sources[*at].tip()));
-    let mut histories: Vec<History> = Vec::new();
+    let mut timelines: Vec<FoundTimeline> = Vec::new();
     for newest in order.iter().copied() {
-        if histories.iter().any(|history| history.sources.contains(&newest)) {
+        if timelines.iter().any(|timeline| timeline.sources.contains(&newest)) {
             continue;
         }
         let mut group = vec![newest];
@@ -76,12 +77,12 @@ fn group(sources: &[Source], forks: &BTreeSet<(usize, usize)>) -> Vec<History> {
         let is_optional = group.iter().all(|at| sources[*at].is_optional)
             || has_no_writes_after_rescue(sources, &group);
         let name = String::new();
-        histories.push(History { name, newest, sources: group, rebuilt: None, is_optional });
+        timelines.push(FoundTimeline { name, newest, sources: group, rebuilt: None, is_optional });
     }
-    for position in 0..histories.len() {
-        histories[position].name = name(sources, &histories, &histories[position]);
+    for position in 0..timelines.len() {
+        timelines[position].name = name(sources, &timelines, &timelines[position]);
     }
-    histories
+    timelines
 }
 
 /// Whether a finished rescue has read all entries of these sources. A member that it missed, and
@@ -94,18 +95,18 @@ fn has_no_writes_after_rescue(sources: &[Source], group: &[usize]) -> bool {
     group().all(|source| source.tip() <= rescued_tip && source.tip().1 <= rescued_tip.1)
 }
 
-/// Names a history after the first source that no other history has. Which source is the newest
+/// Names a timeline after the first source that no other timeline has. Which source is the newest
 /// changes with each write, but the name must last from the plan to `--apply`.
-fn name(sources: &[Source], histories: &[History], history: &History) -> String {
+fn name(sources: &[Source], timelines: &[FoundTimeline], timeline: &FoundTimeline) -> String {
     let is_shared = |position: &usize| {
-        histories.iter().filter(|other| other.sources.contains(position)).count() > 1
+        timelines.iter().filter(|other| other.sources.contains(position)).count() > 1
     };
-    let exclusive = history.sources.iter().copied().filter(|position| !is_shared(position));
+    let exclusive = timeline.sources.iter().copied().filter(|position| !is_shared(position));
     let first = exclusive.min_by_key(|position| (sources[*position].is_optional, *position));
-    sources[first.unwrap_or(history.newest)].name.clone()
+    sources[first.unwrap_or(timeline.newest)].name.clone()
 }
 
-impl History {
+impl FoundTimeline {
     /// The forks that only its state reveals, because the logs of the sources do not overlap.
     fn contradictions(&self, sources: &[Source]) -> Vec<(usize, usize)> {
         let Some(Rebuilt { state_machine, values, .. }) = &self.rebuilt else {
@@ -116,8 +117,11 @@ impl History {
         }
         let foreign = self.sources.iter().copied().filter(|at| {
             let summary = &sources[*at].summary;
+            let ownership =
+                state_machine.ancestry().epochs.ownership(summary.ancestry.epochs.last());
             summary.applied <= state_machine.applied().0
-                && summary.writes.are_missing_from(state_machine.store())
+                && (ownership == Ownership::Foreign
+                    || summary.writes.are_missing_from(state_machine.store()))
         });
         let pairs =
             foreign.map(|at| (at, if at == values.base { self.newest } else { values.base }));
@@ -129,7 +133,7 @@ impl History {
         self.sources.iter().map(|at| sources[*at].committed()).max().unwrap_or_default()
     }
 
-    /// The part of a directory of another history that precedes the fork. It ends with the last
+    /// The part of a directory of another timeline that precedes the fork. It ends with the last
     /// command that both have: commands have a request id and a time, so none arises twice.
     pub(crate) fn common_past(&self, sources: &[Source], other: &Source) -> Option<Source> {
         if other.backup.is_some() {
@@ -148,7 +152,7 @@ impl History {
     }
 }
 
-/// Whether `other` cannot belong to the history in which the entries of `one` were committed.
+/// Whether `other` cannot belong to the timeline in which the entries of `one` were committed.
 fn contradicts(one: &Source, other: &Source) -> bool {
     if !is_same_cluster(one, other) {
         return true;

@@ -1,0 +1,389 @@
+//! Decides from the folders of a location where a cluster may write, and which timeline a restore
+//! takes.
+//!
+//! A timeline is *closed* once another one has replaced it, and clients have not written to it
+//! since. All others that have data are *open*. Usually only one is, the *latest*. After a branch,
+//! or if a replaced cluster is still in use, there are several, and only the operator can choose.
+//! No clock decides (BACKUP-6).
+//!
+//! FOLDER-1: a cluster begins no folder beside the data of only unrelated timelines, unless the
+//!     operator has allowed that.
+//! FOLDER-2: without a choice, a restore takes only a timeline that replaces all others, none of
+//!     which has had a client's write since. It fails if that timeline cannot be restored.
+//! FOLDER-3: a cluster keeps its folder, whichever objects are deleted.
+
+use std::collections::BTreeSet;
+
+use quorate_planted::planted;
+use quorate_store::{
+    Ancestry, Ownership, Predecessors, Relation, Replaced, Revision, Timeline, TimelineId,
+};
+
+use crate::catalog::{Catalog, Point, UploadEnd};
+use crate::error::BackupError;
+use crate::record::Record;
+use crate::repository::Repository;
+use crate::restore::check_end;
+use crate::target::RecoveryTarget;
+
+/// What a location has of one timeline.
+#[derive(Clone, Debug, Default)]
+pub struct Folder {
+    /// Its timeline. Without a record, only the id is known.
+    pub timeline: Timeline,
+    /// Its newest full copy, and a summary of the log from there on ([`Catalog::summarize`]). These
+    /// are only names, which anybody may have written.
+    pub(crate) tail: Catalog,
+    /// `None` if the object is missing or unreadable.
+    pub(crate) record: Option<Record>,
+    /// The newest upload that the record or a valid log chunk shows.
+    pub(crate) last_upload: Option<UploadEnd>,
+    /// The newest state that any valid object shows; zeros if there is none.
+    pub(crate) verified: Point,
+    /// Why the key cannot read its objects.
+    pub(crate) key_error: Option<&'static str>,
+}
+
+/// All folders of a location, by their first revisions.
+#[derive(Clone, Debug, Default)]
+pub struct Timelines {
+    folders: Vec<Folder>,
+    /// Describes the first invalid object that the scan has skipped.
+    pub(crate) invalid_object: Option<String>,
+}
+
+impl Folder {
+    /// The id of its timeline.
+    pub fn id(&self) -> TimelineId {
+        self.timeline.id
+    }
+
+    /// The highest log index in the name of an object; 0 if there is none.
+    pub fn last_index(&self) -> u64 {
+        self.tail.last_index()
+    }
+
+    /// The last state that the listed objects can restore; `None` without a full copy.
+    pub fn end(&self) -> Option<Point> {
+        self.tail.periods().pop().map(|(_, end)| end)
+    }
+
+    /// The newest state that its cluster is known to have uploaded; zeros if there is none.
+    pub fn last_upload(&self) -> Point {
+        self.verified
+    }
+
+    /// Checks that [`Self::end`] reaches the last upload.
+    ///
+    /// # Errors
+    /// [`BackupError::EndsEarly`].
+    pub fn check_end(&self) -> Result<(), BackupError> {
+        check_end(self.end().unwrap_or_default(), self.last_upload.map(|upload| upload.point))
+    }
+
+    /// The id of its cluster, if that is known.
+    pub fn cluster_id(&self) -> Option<u64> {
+        self.record.as_ref().map(|record| record.cluster_id)
+    }
+
+    /// Whether a leader has written to it. Otherwise, a restore has only announced it.
+    pub fn is_used(&self) -> bool {
+        self.last_index() > 0 || self.record.as_ref().is_none_or(Record::is_from_leader)
+    }
+
+    /// The number of clients' writes that it is known to have had, with those of its ancestors.
+    pub fn client_writes(&self) -> u64 {
+        let uploaded = self.last_upload.map_or(0, |upload| upload.client_writes);
+        uploaded.max(self.timeline.inherited_writes)
+    }
+
+    /// Whether clients are known to have written to it since it began.
+    pub fn has_own_writes(&self) -> bool {
+        self.client_writes() > self.timeline.inherited_writes
+    }
+
+    /// Whether its last upload belongs to the past of the state with this ancestry.
+    pub fn ownership(&self, ancestry: &Ancestry) -> Ownership {
+        let epoch = self.last_upload.map(|upload| upload.epoch);
+        epoch.map_or(Ownership::Unknown, |epoch| ancestry.epochs.ownership(epoch))
+    }
+
+    /// Whether `successor` replaces it, and no client has written to it since.
+    pub fn is_closed_by(&self, successor: &Timeline) -> bool {
+        let Relation::Replaces(client_writes) = successor.relation(&self.timeline) else {
+            return false;
+        };
+        if planted!(IgnoresWritesOfReplacedTimeline) {
+            return true;
+        }
+        self.client_writes() <= client_writes
+    }
+
+    /// Whether it may have a client's write. Objects that show no count may have any.
+    pub fn has_data(&self) -> bool {
+        let is_unknown = self.last_upload.is_none() && self.last_index() > 0;
+        self.client_writes() > 0 || self.verified.revision > Revision::FIRST.get() || is_unknown
+    }
+
+    /// Its id and its last upload, for a message.
+    pub fn describe(&self) -> String {
+        if self.verified.index == 0 {
+            return format!("{}, without a readable upload", self.id());
+        }
+        format!("{}, up to {}", self.id(), self.verified)
+    }
+
+    fn highest_revision(&self) -> u64 {
+        if planted!(ForgetsTimelineWithoutCopy) {
+            return self.verified.revision;
+        }
+        // Its cluster may have served, and be lost, before it could upload anything.
+        self.timeline.first_revision.max(self.verified.revision)
+    }
+}
+
+impl Timelines {
+    pub(crate) fn new(mut folders: Vec<Folder>, invalid_object: Option<String>) -> Self {
+        folders.sort_by_key(|folder| (folder.timeline.first_revision, folder.id()));
+        Self { folders, invalid_object }
+    }
+
+    /// All of them, also those without data.
+    pub fn iter(&self) -> impl Iterator<Item = &Folder> + Clone {
+        self.folders.iter()
+    }
+
+    /// The one with this id.
+    pub fn get(&self, id: TimelineId) -> Option<&Folder> {
+        self.iter().find(|folder| folder.id() == id)
+    }
+
+    /// Those that a restore of the latest writes may mean, even if they cannot be restored.
+    pub fn open(&self) -> Vec<&Folder> {
+        self.open_at(RecoveryTarget::Latest)
+    }
+
+    fn open_at(&self, at: RecoveryTarget) -> Vec<&Folder> {
+        let mut folders: Vec<_> = self.iter().filter(|folder| folder.has_data()).collect();
+        folders.retain(|folder| !self.can_skip(folder, at));
+        let mut open = folders.clone();
+        open.retain(|folder| {
+            !is_closed(folder, &folders) && !self.is_idle_branch(folder, &folders)
+        });
+        open
+    }
+
+    /// Whether a timeline that cannot be restored has nothing that the restore needs.
+    fn can_skip(&self, folder: &Folder, at: RecoveryTarget) -> bool {
+        if folder.end().is_some() {
+            return false;
+        }
+        if planted!(SkipsUnusableTimeline) {
+            return true;
+        }
+        if folder.record.is_none() || folder.has_own_writes() {
+            return false;
+        }
+        // It has no point in time of its own. Other members of its cluster restore the same source.
+        if at != RecoveryTarget::Latest {
+            return true;
+        }
+        // It has begun with all writes of its parent, so the operator has given up none.
+        let Timeline { ancestors, replaced, inherited_writes, .. } = &folder.timeline;
+        let parent = ancestors.first().map(|parent| parent.id);
+        let parent = replaced.iter().find(|replaced| Some(replaced.id) == parent);
+        parent.is_some_and(|parent| {
+            parent.client_writes.max(1) == *inherited_writes && self.get(parent.id).is_some()
+        })
+    }
+
+    /// Whether a folder is from a copy that has only booted, and makes no difference to a restore.
+    fn is_idle_branch(&self, folder: &Folder, folders: &[&Folder]) -> bool {
+        let timeline = &folder.timeline;
+        let Some(parent) = timeline.ancestors.first().and_then(|parent| self.get(parent.id)) else {
+            return false;
+        };
+        if timeline.relation(&parent.timeline) != Relation::Branch || folder.has_own_writes() {
+            return false;
+        }
+        // If the parent has later writes, this side may be the original, and those a clone's.
+        let has_same_writes = parent.client_writes() == timeline.inherited_writes;
+        is_closed(parent, folders) || has_same_writes && parent.end().is_some()
+    }
+
+    /// The timeline that a restore takes by default (FOLDER-2); `None` if the location has neither
+    /// data nor a full copy.
+    ///
+    /// # Errors
+    /// [`BackupError::NoLatestTimeline`], [`BackupError::Unrestorable`], [`BackupError::Key`].
+    pub fn latest(&self, at: RecoveryTarget) -> Result<Option<&Folder>, BackupError> {
+        let open = self.open_at(at);
+        match open[..] {
+            [] => Ok(self.iter().filter(|folder| folder.end().is_some()).last()),
+            [only] if only.end().is_some() => Ok(Some(only)),
+            [only] => {
+                self.check_key()?;
+                let others = self.iter().filter(|folder| folder.end().is_some());
+                Err(BackupError::Unrestorable(only.id(), others.last().map(Folder::id)))
+            }
+            _ => {
+                self.check_key()?;
+                Err(BackupError::NoLatestTimeline(open.into_iter().map(Folder::describe).collect()))
+            }
+        }
+    }
+
+    /// The highest revision that any of them is known to have reached; 0 if there is none.
+    pub fn highest_revision(&self) -> u64 {
+        self.iter().map(Folder::highest_revision).max().unwrap_or(0)
+    }
+
+    /// Whether any of them may have clients' writes.
+    pub fn has_writes(&self) -> bool {
+        self.iter().any(Folder::has_data)
+    }
+
+    /// What a new timeline needs that replaces all of them. Ignores an announcement of `id` itself.
+    pub fn predecessors(&self, id: Option<TimelineId>) -> Predecessors {
+        let mut predecessors = Predecessors::default();
+        for folder in self.iter().filter(|folder| Some(folder.id()) != id) {
+            let replaced = Replaced { id: folder.id(), client_writes: folder.client_writes() };
+            predecessors.replaced.push(replaced);
+            predecessors.highest_revision =
+                predecessors.highest_revision.max(folder.highest_revision());
+        }
+        predecessors.replaced.sort_unstable();
+        predecessors
+    }
+
+    /// The folders that are related to one of these timelines, directly or through other folders.
+    pub fn related<'a>(&'a self, mut pending: Vec<&'a Timeline>) -> BTreeSet<TimelineId> {
+        let mut related = BTreeSet::new();
+        while let Some(timeline) = pending.pop() {
+            for folder in self.iter() {
+                if !related.contains(&folder.id())
+                    && timeline.relation(&folder.timeline) != Relation::Unrelated
+                {
+                    related.insert(folder.id());
+                    pending.push(&folder.timeline);
+                }
+            }
+        }
+        related
+    }
+
+    /// Whether a cluster with one of these timelines would be refused here (FOLDER-1).
+    pub fn is_foreign_to(&self, timelines: Vec<&Timeline>) -> bool {
+        self.has_writes() && self.related(timelines).is_empty()
+    }
+
+    /// Checks that a cluster may use this location. `is_allowed`: it has written here before, or
+    /// the operator has created it beside the other data.
+    ///
+    /// # Errors
+    /// [`BackupError::OtherCluster`] (FOLDER-1), [`BackupError::Key`].
+    pub(crate) fn check_access(
+        &self,
+        timeline: &Timeline,
+        is_allowed: bool,
+    ) -> Result<(), BackupError> {
+        // The name of its folder is enough to recognize it (FOLDER-3).
+        if let Some(folder) = self.get(timeline.id) {
+            if planted!(NeedsRecordForIdentity) && folder.record.is_none() {
+                return Err(BackupError::OtherCluster);
+            }
+            return folder.key_error.map(BackupError::Key).map_or(Ok(()), Err);
+        }
+        if planted!(SharesLocationWithStranger) {
+            return Ok(());
+        }
+        if is_allowed || !self.is_foreign_to(vec![timeline]) {
+            return Ok(());
+        }
+        self.check_key()?;
+        Err(BackupError::OtherCluster)
+    }
+
+    /// Says why a restore would not take a cluster's timeline.
+    pub(crate) fn describe_rival(&self, timeline: &Timeline) -> Option<String> {
+        let mut rivals = self.open();
+        // Its own folder may have lost its record, and a folder of mere names is no cluster's.
+        rivals.retain(|other| other.id() != timeline.id && !other.is_closed_by(timeline));
+        rivals.retain(|other| {
+            other.record.is_some() || other.verified.index > 0 || other.key_error.is_some()
+        });
+        let other = rivals.last()?;
+        let relation = match timeline.relation(&other.timeline) {
+            Relation::ReplacedBy => {
+                "which a restore or a rescue has created to replace this cluster"
+            }
+            Relation::Replaces(_) => "to which clients have written since this cluster replaced it",
+            Relation::Branch => {
+                "which has diverged from this one: disks were rolled back, or a copy of this \
+                 cluster has run"
+            }
+            Relation::Same | Relation::Sibling | Relation::Unrelated => {
+                "which another cluster has written"
+            }
+        };
+        Some(format!(
+            "besides this cluster's timeline {}, the backup location has timeline {}, {relation}",
+            timeline.id,
+            other.describe()
+        ))
+    }
+
+    fn check_key(&self) -> Result<(), BackupError> {
+        let reason = self.iter().find_map(|folder| folder.key_error);
+        reason.map_or(Ok(()), |reason| Err(BackupError::Key(reason)))
+    }
+}
+
+fn is_closed(folder: &Folder, successors: &[&Folder]) -> bool {
+    successors.iter().any(|successor| folder.is_closed_by(&successor.timeline))
+}
+
+/// These methods are for the repository of a whole location.
+impl Repository {
+    /// Chooses a timeline that has a full copy, to restore `at`. The default is the latest one,
+    /// except for a point before it began: then it is the ancestor that has this point.
+    ///
+    /// # Errors
+    /// [`BackupError::NoCopy`], [`BackupError::NoTimeline`], [`BackupError::NoTimelineAt`], and
+    /// those of [`Timelines::latest`] and of the store.
+    pub fn select(
+        &self,
+        timelines: &Timelines,
+        choice: Option<TimelineId>,
+        at: RecoveryTarget,
+    ) -> Result<(TimelineId, Catalog), BackupError> {
+        let chosen = match choice {
+            Some(id) => timelines.get(id).ok_or(BackupError::NoTimeline(id))?,
+            None => timelines.latest(at)?.ok_or(BackupError::NoCopy)?,
+        };
+        let catalog = self.timeline(chosen.id()).catalog()?;
+        let start = catalog.copies.first().ok_or(BackupError::NoCopy)?.point;
+        let Timeline { first_revision, ancestors, replaced, .. } = &chosen.timeline;
+        let is_earlier = match at {
+            RecoveryTarget::Latest => false,
+            RecoveryTarget::Revision(revision) => revision < *first_revision,
+            RecoveryTarget::Time(time) => time < start.time,
+        };
+        // The history in its first copy may reach further back.
+        if choice.is_some() || !is_earlier || replaced.is_empty() {
+            return Ok((chosen.id(), catalog));
+        }
+        // Of all timelines that it replaces, one may be a trial that the operator has given up.
+        let mut candidates: Vec<_> = ancestors.iter().map(|ancestor| ancestor.id).collect();
+        if let [only] = replaced[..] {
+            candidates = vec![only.id];
+        }
+        for id in candidates {
+            let catalog = self.timeline(id).catalog()?;
+            if catalog.covers(at) {
+                return Ok((id, catalog));
+            }
+        }
+        Err(BackupError::NoTimelineAt(at))
+    }
+}

@@ -1,0 +1,73 @@
+//! Notices restore points that vanish before the end of their retention, for example because of a
+//! lifecycle rule. The leader repairs the end of the backup by itself, but not its past.
+//!
+//! BACKUP-18: a leader reports that its oldest full copy, or the way from its newest one to its
+//!     last upload, has vanished, and says since when the backup is restorable.
+
+use std::time::Duration;
+
+use quorate_store::{UnixMs, wire};
+
+use crate::catalog::Point;
+use crate::target::rfc3339;
+
+/// A loss is reported for this long, or until it would have expired anyway.
+const REPORT_PERIOD: Duration = Duration::from_secs(24 * 3600);
+
+/// How far back a folder should reach. The record passes it on to the next leader.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) struct RestoreWindow {
+    /// The log index of the oldest full copy at the last check; 0 if there was none.
+    oldest_copy: u64,
+    loss: Option<Loss>,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+struct Loss {
+    noticed_ms: u64,
+    /// The backup is complete from the first full copy with at least this log index on.
+    first_index: u64,
+}
+
+wire! { struct RestoreWindow { oldest_copy, loss } }
+wire! { struct Loss { noticed_ms, first_index } }
+
+impl RestoreWindow {
+    /// Takes the full copies that a check has listed, oldest first.
+    pub(crate) fn check(&mut self, copies: &[Point], wall: UnixMs, retention: Option<Duration>) {
+        let oldest = copies.first();
+        let has_vanished = oldest.is_none_or(|copy| copy.index > self.oldest_copy);
+        // An expiry always keeps one copy from before the retention period (BACKUP-5).
+        let has_expired = oldest.is_some_and(|copy| {
+            retention.is_some_and(|retention| age(copy.time.0, wall) >= retention)
+        });
+        if self.oldest_copy > 0 && has_vanished && !has_expired {
+            self.note_loss(0, wall);
+        }
+        self.oldest_copy = oldest.map_or(0, |copy| copy.index);
+        let period = retention.map_or(REPORT_PERIOD, |retention| retention.min(REPORT_PERIOD));
+        self.loss.take_if(|loss| age(loss.noticed_ms, wall) > period);
+    }
+
+    /// Notes that points before the full copy at or after `first_index` are gone.
+    pub(crate) fn note_loss(&mut self, first_index: u64, wall: UnixMs) {
+        tracing::warn!("restore points have vanished from the backup location");
+        let first_index = first_index.max(self.loss.map_or(0, |loss| loss.first_index));
+        self.loss = Some(Loss { noticed_ms: wall.0, first_index });
+    }
+
+    /// The finding, if there was a recent loss.
+    pub(crate) fn describe_loss(&self, copies: &[Point]) -> Option<String> {
+        let loss = self.loss?;
+        let rest = match copies.iter().find(|copy| copy.index >= loss.first_index) {
+            Some(first) => format!("It is restorable since {first}"),
+            None => "It is restorable again after the next full copy".to_owned(),
+        };
+        let noticed = rfc3339(UnixMs(loss.noticed_ms));
+        Some(format!("objects were deleted or lost before their time, as of {noticed}. {rest}"))
+    }
+}
+
+fn age(time_ms: u64, wall: UnixMs) -> Duration {
+    Duration::from_millis(wall.0.abs_diff(time_ms))
+}
