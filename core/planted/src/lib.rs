@@ -384,10 +384,8 @@ bugs! {
     IgnoresChunksOfClone,
     /// A leader that no longer has the last uploaded entry takes a rollback for a gap.
     TakesRollbackForGap,
-    /// A branch claims all revisions of its parent's folder up to its own.
-    BranchesTooLate,
-    /// An undo reads the cluster's folder without a proof that the cluster has written it.
-    TrustsOwnFolder,
+    /// An undo takes all that its cluster's folder has for that cluster's past.
+    ReadsWritesOfCopy,
     /// A restore ignores a newer timeline that has no full copy.
     SkipsUnusableTimeline,
     /// A restore takes the end of a listing for the end of the backup.

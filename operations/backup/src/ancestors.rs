@@ -5,12 +5,10 @@
 //!
 //! FOLDER-6: the ancestors of a cluster have only writes that have led to its state.
 
-use quorate_planted::planted;
 use quorate_store::{Ancestor, Ancestry, Ownership, Revision};
 
 use crate::error::BackupError;
 use crate::repository::Repository;
-use crate::timelines::Folder;
 
 /// These methods are for the repository of a whole location.
 impl Repository {
@@ -35,7 +33,8 @@ impl Repository {
         timelines.check_access(timeline, false)?;
         // The leader may not have noticed a fork yet.
         if let Some(folder) = timelines.get(timeline.id)
-            && !is_proven(folder, ancestry)
+            && folder.last_index() > 0
+            && folder.ownership(ancestry) != Ownership::Own
         {
             return Err(BackupError::Unproven(timeline.id));
         }
@@ -53,11 +52,4 @@ impl Repository {
 /// The position of the one of [`Repository::ancestors`] whose folder has this revision.
 pub fn position_of_revision(ancestors: &[Ancestor], revision: u64) -> usize {
     ancestors.iter().rposition(|ancestor| revision <= ancestor.last_revision).unwrap_or(0)
-}
-
-fn is_proven(folder: &Folder, ancestry: &Ancestry) -> bool {
-    if planted!(TrustsOwnFolder) {
-        return true;
-    }
-    folder.last_index() == 0 || folder.ownership(ancestry) == Ownership::Own
 }

@@ -60,7 +60,7 @@ pub struct Catalog {
     /// The last upload that the record has named before the listing. A restore of the latest state
     /// must reach it (BACKUP-3).
     pub recorded_end: Option<Point>,
-    /// The running cluster that reads its own past here. A copy's full copies count as corrupt.
+    /// The running cluster that reads its own past here. What a copy of it has written counts as corrupt.
     pub reader: Option<Ancestry>,
 }
 

@@ -14,7 +14,7 @@ use quorate_log::{CopiedValue, Disk, EntryAt, Journal, LogError};
 use quorate_member::{Committed, DiskValues, Halt, Purged, Recipients, StateMachine};
 use quorate_planted::planted;
 use quorate_store::{
-    Ancestry, BytesError, Command, Head, LeaseTime, Ownership, Relation, Revision, Store, UnixMs,
+    BytesError, Command, Head, LeaseTime, Ownership, Relation, Revision, Store, UnixMs,
     ValueAt, Values,
 };
 
@@ -166,15 +166,6 @@ pub(crate) fn check_end(listed: Point, recorded: Option<Point>) -> Result<(), Ba
     }
 }
 
-/// Whether a state is from the same cluster as the reader's, but has diverged from it.
-fn is_from_copy(state: &Ancestry, reader: &Ancestry) -> bool {
-    let (Some(theirs), Some(ours)) = (&state.timeline, &reader.timeline) else {
-        return false;
-    };
-    matches!(ours.relation(theirs), Relation::Same | Relation::Branch)
-        && reader.epochs.ownership(state.epochs.last()) == Ownership::Foreign
-}
-
 /// The first result that is not about a corrupt object. Adds those before it to `errors`.
 fn first_intact<T>(
     mut results: impl Iterator<Item = Result<T, BackupError>>,
@@ -257,15 +248,25 @@ impl<'a, D: Disk> Recovery<'a, D> {
     fn load(&mut self, copy: &FullCopy) -> Result<StateMachine, BackupError> {
         let repository = self.repository;
         let state_machine = repository.load_copy(copy, &mut |values| Ok(self.append(values)?))?;
-        if let Some(reader) = &self.catalog.reader
-            && is_from_copy(state_machine.ancestry(), reader)
-        {
-            return Err(BackupError::corrupt(
-                &copy.name(),
-                "a copy of this cluster has written it",
-            ));
-        }
+        self.check_reader(&state_machine, &copy.name())?;
         Ok(state_machine)
+    }
+
+    /// Refuses a state that the object `name` has led to, if it is from the reader's cluster, but
+    /// has diverged from the reader's past (FOLDER-6).
+    fn check_reader(&self, state_machine: &StateMachine, name: &str) -> Result<(), BackupError> {
+        let Some(reader) = &self.catalog.reader else { return Ok(()) };
+        let state = state_machine.ancestry();
+        let (Some(theirs), Some(ours)) = (&state.timeline, &reader.timeline) else { return Ok(()) };
+        if planted!(ReadsWritesOfCopy) {
+            return Ok(());
+        }
+        if matches!(ours.relation(theirs), Relation::Same | Relation::Branch)
+            && reader.epochs.ownership(state.epochs.last()) == Ownership::Foreign
+        {
+            return Err(BackupError::corrupt(name, "a copy of this cluster has written it"));
+        }
+        Ok(())
     }
 
     fn append(&mut self, values: &[CopiedValue]) -> Result<Vec<EntryAt>, LogError> {
@@ -340,6 +341,7 @@ impl<'a, D: Disk> Recovery<'a, D> {
                 }
                 Err(error) => return Err(BackupError::corrupt(&name, error)),
             }
+            self.check_reader(state_machine, &name)?;
             if let RecoveryTarget::Revision(revision) = self.target
                 && revision <= state_machine.store().revision().get()
             {

@@ -123,7 +123,7 @@ pub(crate) struct Comparison {
     /// The overlapping chunks that are left to compare.
     pending: Vec<LogChunk>,
     later_chunks: usize,
-    /// What the last chunk has shown.
+    /// The result so far.
     resumption: Resumption,
 }
 
@@ -143,8 +143,8 @@ pub(crate) enum Resumption {
     NewLog,
     /// The member cannot continue the log in the folder, and needs a new full copy.
     Gap,
-    /// The folder has entries that the member does not have.
-    Fork,
+    /// The folder has entries that the member does not have. None was seen before this index.
+    Fork(u64),
 }
 
 impl Comparison {
@@ -166,31 +166,44 @@ impl Comparison {
         member: &MemberView<'_>,
     ) -> Result<Exchange<Resumption>, BackupError> {
         let chunk = match self.state {
-            ComparisonState::Start if self.has_foreign_end(member) => {
-                return Ok(Exchange::Done(Resumption::Fork));
+            ComparisonState::Start => {
+                if self.has_foreign_end(member) {
+                    self.note_fork(u64::MAX);
+                }
+                return Ok(self.get_last(member));
             }
-            ComparisonState::Start => return Ok(self.get_last(member)),
             ComparisonState::GetLast(chunk) | ComparisonState::GetOverlapping(chunk) => chunk,
         };
         let entries = decode(&chunk, response)?;
         let is_later = chunk.end.index > self.applied.index;
         let ownership = entries.as_ref().map(|entries| ownership(&chunk, entries, member));
         if ownership == Some(Ownership::Foreign) || is_later && entries.is_some() {
-            return Ok(Exchange::Done(Resumption::Fork));
+            self.note_fork(chunk.first);
         }
-        if is_later {
+        if matches!(self.state, ComparisonState::GetOverlapping(_)) {
+            return Ok(self.get_overlapping(member));
+        }
+        if is_later && entries.is_none() {
             // Anybody can write a name. The chunk before it may be valid.
             self.tail.catalog.log.pop();
             self.later_chunks += 1;
             return Ok(self.get_last(member));
         }
-        if matches!(self.state, ComparisonState::GetLast(_)) {
+        if self.resumption == Resumption::NewLog {
             let can_continue = entries.is_some() && member.backlog.get(chunk.end.index).is_some();
             self.resumption =
                 if can_continue { Resumption::After(chunk.end) } else { Resumption::Gap };
-            self.pending = self.overlapping_chunks();
         }
+        // After a fork, too: the cluster must branch before the first of the other entries.
+        self.pending = self.overlapping_chunks();
         Ok(self.get_overlapping(member))
+    }
+
+    fn note_fork(&mut self, index: u64) {
+        self.resumption = match self.resumption {
+            Resumption::Fork(known) => Resumption::Fork(known.min(index)),
+            Resumption::After(_) | Resumption::NewLog | Resumption::Gap => Resumption::Fork(index),
+        };
     }
 
     /// Whether the record or the newest copy shows entries that the member does not have.
@@ -211,7 +224,7 @@ impl Comparison {
             log.retain(|chunk| chunk.end.index <= self.applied.index);
         }
         let Some(chunk) = log.last() else {
-            return Exchange::Done(Resumption::NewLog);
+            return Exchange::Done(self.resumption);
         };
         self.state = ComparisonState::GetLast(*chunk);
         Exchange::Send(get(chunk, member))
@@ -244,6 +257,8 @@ pub(crate) struct BranchSearch {
     /// The chunks between the last own one and the first other one that were read so far.
     chunks: Vec<LogChunk>,
     found: Option<UploadEnd>,
+    /// See [`Resumption::Fork`].
+    fork_index: u64,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -256,6 +271,10 @@ enum SearchState {
 }
 
 impl BranchSearch {
+    pub(crate) fn before(fork_index: u64) -> Self {
+        Self { fork_index, ..Self::default() }
+    }
+
     /// Ends with `None` if no upload is known to be the member's.
     pub(crate) fn step(
         &mut self,
@@ -269,7 +288,8 @@ impl BranchSearch {
             }
             SearchState::ListLog => {
                 self.chunks = LogChunk::listed(response?);
-                self.chunks.retain(|chunk| chunk.end.index <= member.applied.index);
+                let end = self.fork_index.min(member.applied.index + 1);
+                self.chunks.retain(|chunk| chunk.end.index < end);
             }
             SearchState::GetChunk(position) => self.narrow(position, response, member)?,
         }
@@ -292,11 +312,7 @@ impl BranchSearch {
             self.chunks.truncate(position);
             return Ok(());
         };
-        let mut ownership = ownership(&chunk, &entries, member);
-        if planted!(BranchesTooLate) {
-            ownership = Ownership::Own;
-        }
-        match (ownership, entries.upload_end(&chunk)) {
+        match (ownership(&chunk, &entries, member), entries.upload_end(&chunk)) {
             (Ownership::Own, Some(end)) => {
                 self.found = Some(end);
                 self.chunks.drain(..=position);

@@ -294,9 +294,9 @@ impl Uploader {
                 self.damaged_index = member.applied.index;
                 start_of_new_log(member)
             }
-            Resumption::Fork => {
+            Resumption::Fork(index) => {
                 self.has_forked = true;
-                return Ok(Phase::Searching(BranchSearch::default()));
+                return Ok(Phase::Searching(BranchSearch::before(index)));
             }
         };
         self.end_check(tail, end, member);

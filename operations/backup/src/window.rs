@@ -19,6 +19,8 @@ const REPORT_PERIOD: Duration = Duration::from_secs(24 * 3600);
 pub(crate) struct RestoreWindow {
     /// The log index of the oldest full copy at the last check; 0 if there was none.
     oldest_copy: u64,
+    /// The retention at that check, by which copies may have expired since.
+    retention_ms: Option<u64>,
     loss: Option<Loss>,
 }
 
@@ -29,7 +31,7 @@ struct Loss {
     first_index: u64,
 }
 
-wire! { struct RestoreWindow { oldest_copy, loss } }
+wire! { struct RestoreWindow { oldest_copy, retention_ms, loss } }
 wire! { struct Loss { noticed_ms, first_index } }
 
 impl RestoreWindow {
@@ -38,13 +40,14 @@ impl RestoreWindow {
         let oldest = copies.first();
         let has_vanished = oldest.is_none_or(|copy| copy.index > self.oldest_copy);
         // An expiry always keeps one copy from before the retention period (BACKUP-5).
-        let has_expired = oldest.is_some_and(|copy| {
-            retention.is_some_and(|retention| age(copy.time.0, wall) >= retention)
-        });
+        let retentions = [retention, self.retention_ms.map(Duration::from_millis)];
+        let shortest = retentions.into_iter().flatten().min().unwrap_or(Duration::MAX);
+        let has_expired = oldest.is_some_and(|copy| age(copy.time.0, wall) >= shortest);
         if self.oldest_copy > 0 && has_vanished && !has_expired {
             self.note_loss(0, wall);
         }
         self.oldest_copy = oldest.map_or(0, |copy| copy.index);
+        self.retention_ms = retention.map(|retention| retention.as_millis() as u64);
         let period = retention.map_or(REPORT_PERIOD, |retention| retention.min(REPORT_PERIOD));
         self.loss.take_if(|loss| age(loss.noticed_ms, wall) > period);
     }

@@ -117,6 +117,8 @@ impl BackupWriter {
                 if let Err(error) = &result {
                     tracing::warn!(%error, "could not delete expired backups");
                 }
+                // A store may list less once objects are deleted.
+                self.uploader.check_soon();
                 self.schedule.expiry_ended(&job, result, member.now);
             }
         }

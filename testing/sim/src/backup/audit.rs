@@ -65,7 +65,7 @@ impl BackupWorld {
             self.plan.faults.contains(&BackupFault::ClockJump) || self.raft.is_some();
         let lost_points = member.status(self.now).lost_points;
         assert!(
-            lost_points.is_none() || self.is_damaged || has_wrong_clock,
+            lost_points.is_none() || self.is_damaged || has_wrong_clock || self.has_new_retention,
             "BACKUP-18: nothing was lost, but {lost_points:?}"
         );
         self.stats.lost_entries += u64::from(error.contains("removed from the log"));

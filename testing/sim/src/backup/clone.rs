@@ -9,6 +9,7 @@ use quorate_backup::{
     Backlog, BackupError, Catalog, RecoveryTarget, Repository, position_of_revision, restore,
 };
 use quorate_member::DiskValues;
+use quorate_store::AlarmBy;
 use quorate_store::command::{Blob, Operation};
 
 use super::audit::empty_journal;
@@ -125,7 +126,14 @@ impl BackupWorld {
         let value = Blob::new(self.rng.next().to_string().into());
         let operation = Operation::Put(workload::put("marker".to_owned(), value));
         let history = &mut self.histories[cluster];
-        history.commit(&operation, self.now, self.members[history.leader].wall(self.now));
+        let wall = self.members[history.leader].wall(self.now);
+        while let Some(alarm) = history.model.alarms.keys().next().copied() {
+            let disarm = Operation::Alarm { alarm, raise: false, by: AlarmBy::Client };
+            history.commit(&disarm, self.now, wall);
+        }
+        let revision = history.model.revision;
+        history.commit(&operation, self.now, wall);
+        assert!(history.model.revision > revision, "the marker is refused");
         self.members[history.leader].catch_up(history, self.now);
     }
 

@@ -79,6 +79,7 @@ impl BackupWorld {
 
     /// The audit keeps the shortest period so far, because earlier expiries have used it.
     fn restart_with_retention(&mut self, retention: Option<Duration>) {
+        self.has_new_retention = true;
         let before = std::mem::replace(&mut self.plan.writer.retention, retention);
         for id in 0..self.members.len() {
             self.restart(id);

@@ -59,8 +59,9 @@ impl BackupWorld {
             self.put_leased_key(cluster);
             self.settle();
             // It was only cut off from the store while the founders waited.
-            self.found_cluster(&mut succession);
-            self.settle();
+            let successor = self.found_cluster(&mut succession);
+            self.bucket.borrow_mut().faults = StoreFaults::default();
+            self.await_upload(successor);
             self.check_superseded(cluster);
         }
     }
@@ -105,6 +106,7 @@ impl BackupWorld {
     }
 
     fn put_leased_key(&mut self, cluster: usize) {
+        self.write_marker(cluster);
         let history = &mut self.histories[cluster];
         let wall = self.members[history.leader].wall(self.now);
         let put = workload::put("leased".to_owned(), Blob::new("holder".into()));

@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use std::fmt::Arguments;
 use std::rc::Rc;
 
+use quorate_store::{Operation, UnixMs};
+
 use super::bucket::{Bucket, BucketClient, Sender};
-use super::history::History;
+use super::history::{EPOCH_MS, History};
 use super::member::BackupMember;
 use super::plan::BackupPlan;
 use super::stats::BackupStats;
@@ -37,6 +39,8 @@ pub(super) struct BackupWorld {
     pub(super) has_fork: bool,
     /// Whether the location is known to have clients' writes, which keep other clusters out.
     pub(super) is_location_used: bool,
+    /// Whether the retention has changed. A late delete may then remove what it should keep.
+    pub(super) has_new_retention: bool,
     pub(super) stats: BackupStats,
     trace: Trace,
 }
@@ -52,7 +56,10 @@ impl BackupWorld {
             (0..plan.members).map(|_| BackupMember::new(0, &plan, 0, rng.next())).collect();
         let mut histories = vec![History::new(1, 0)];
         if plan.has_rival {
-            histories.push(History::new(2, members.len()));
+            let mut rival = History::new(2, members.len());
+            // Its first command names its timeline.
+            rival.commit(&Operation::Tick, 0, UnixMs(EPOCH_MS));
+            histories.push(rival);
             members.push(BackupMember::new(1, &plan, 0, rng.next()));
         }
         for history in &histories {
@@ -70,6 +77,7 @@ impl BackupWorld {
             is_damaged: false,
             is_damage_recent: false,
             has_fork: false,
+            has_new_retention: false,
             is_location_used: false,
             stats: BackupStats::default(),
             trace,
