@@ -48,6 +48,9 @@ pub struct LogChunk {
     /// The state after the last entry. If the leader had more entries to upload, revision and time
     /// are lower bounds.
     pub end: Point,
+    /// A random number of the process that has written it. So a copy of the cluster, which may
+    /// upload the same indexes at the same time, replaces no chunk.
+    pub(crate) writer: u32,
 }
 
 /// The full copies and log chunks of a repository, oldest first.
@@ -117,16 +120,17 @@ impl FullCopy {
 impl LogChunk {
     /// The chunks in a listing of their folder, by their last index.
     pub(crate) fn listed(response: Response) -> Vec<Self> {
-        let chunk = |[index, revision, time, first]: [u64; 4]| Self {
+        let chunk = |[index, revision, time, first, writer]: [u64; 5]| Self {
             first,
+            writer: writer as u32,
             end: Point::new(index, revision, time),
         };
         response.numbers(LOG).into_iter().map(chunk).collect()
     }
 
     pub(crate) fn name(&self) -> String {
-        let Self { first, end } = *self;
-        name(LOG, &[end.index, end.revision, end.time.0, first])
+        let Self { first, end, writer } = *self;
+        name(LOG, &[end.index, end.revision, end.time.0, first, writer.into()])
     }
 }
 
@@ -198,7 +202,7 @@ impl Catalog {
     pub(crate) fn summarize(&mut self) {
         let period = self.copies.last().and_then(|copy| {
             let end = self.log_after(copy.point.index).last()?.end;
-            Some(LogChunk { first: copy.point.index, end })
+            Some(LogChunk { first: copy.point.index, end, writer: 0 })
         });
         let last = self.log.last().copied();
         self.log = [period, last].into_iter().flatten().collect();

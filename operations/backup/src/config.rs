@@ -40,7 +40,7 @@ pub struct WriterConfig {
     /// Approximate size of an object. One with a single long value is larger. Must be well
     /// below 8 MiB (BACKUP-16).
     pub object_bytes: usize,
-    /// A random number of this process. Its copies must choose other ids for their branches.
+    /// A random number of this process. It tells its log chunks and its branches from a copy's.
     pub seed: u64,
 }
 

@@ -14,8 +14,8 @@ use quorate_log::{CopiedValue, Disk, EntryAt, Journal, LogError};
 use quorate_member::{Committed, DiskValues, Halt, Purged, Recipients, StateMachine};
 use quorate_planted::planted;
 use quorate_store::{
-    BytesError, Command, Head, LeaseTime, Ownership, Relation, Revision, Store, UnixMs,
-    ValueAt, Values,
+    BytesError, Command, Head, LeaseTime, Ownership, Relation, Revision, Store, UnixMs, ValueAt,
+    Values,
 };
 
 use crate::BackupError::{Corrupt, NotCovered, Older};

@@ -185,7 +185,7 @@ impl Source {
         let Ancestry { client_writes, epochs, .. } = self.state_machine.ancestry();
         let digest = self.state_machine.state().digest();
         let trailer = Trailer { digest, client_writes: *client_writes, epoch: epochs.last() };
-        let request = LogEntries::put(&LogChunk { first, end }, content, Some(trailer));
+        let request = LogEntries::put(&LogChunk { writer: 0, first, end }, content, Some(trailer));
         self.repository.0.execute(request).unwrap();
         self.uploaded = end.index;
     }

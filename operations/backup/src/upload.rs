@@ -398,7 +398,7 @@ impl Uploader {
         let is_last = end.index == upload.end.index;
         let end = if is_last { upload.end } else { end };
         test_assert!(first <= end.index, "BACKUP-9: each chunk advances the log");
-        let chunk = LogChunk { first, end };
+        let chunk = LogChunk { first, end, writer: self.config.seed as u32 };
         position.end = end;
         self.sizes.add_chunk(end.index + 1 - first, content.len() as u64);
         let Trailer { client_writes, epoch, .. } = upload.trailer;

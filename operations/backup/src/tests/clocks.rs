@@ -105,7 +105,11 @@ fn upload_ticks(source: &Source, first: u64, clock: u64, times: &[u64]) {
         let proposal = Proposal::new(RequestId::default(), end.time, &Operation::Tick);
         LogEntries::encode(1, &proposal.stamp(ClusterTime(*time)), &mut content);
     }
-    source.repository.0.execute(LogEntries::put(&LogChunk { first, end }, content, None)).unwrap();
+    source
+        .repository
+        .0
+        .execute(LogEntries::put(&LogChunk { writer: 0, first, end }, content, None))
+        .unwrap();
 }
 
 fn locate(source: &Source, time: u64) -> search::Boundary {

@@ -172,7 +172,8 @@ fn a_name_beyond_the_log_causes_no_branch() {
     let mut owner = cluster(1);
     assert_eq!(leader().round(&source, &mut owner), "");
     for index in 100..200 {
-        let name = LogChunk { first: index, end: Point { index, ..source.now() } }.name();
+        let name =
+            LogChunk { writer: 0, first: index, end: Point { index, ..source.now() } }.name();
         source.location.timeline(owner.id).put(&name, Vec::new()).unwrap();
     }
     assert_eq!(leader().round(&source, &mut owner), "");

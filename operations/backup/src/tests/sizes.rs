@@ -18,7 +18,7 @@ fn plant(source: &Source, name: String, object: Result<Bytes, ReadError>) {
 }
 
 fn chunk(first: u64, index: u64) -> LogChunk {
-    LogChunk { first, end: Point { index, revision: index, time: UnixMs(0) } }
+    LogChunk { writer: 0, first, end: Point { index, revision: index, time: UnixMs(0) } }
 }
 
 /// Lets a leader begin its timeline, and calls `damage` with that. Checks that neither this leader,
@@ -61,7 +61,7 @@ fn members_do_not_routinely_read_a_long_chunk() {
         let finding = finding_after(|source, own| {
             let timeline = if is_own { own } else { OTHER };
             let end = Point { time: UnixMs(99), ..source.now() };
-            let name = prefix_of(timeline) + &LogChunk { first: 2, end }.name();
+            let name = prefix_of(timeline) + &LogChunk { writer: 0, first: 2, end }.name();
             plant(source, name, Ok(content.clone()));
         });
         assert!(finding.contains("/log/") && finding.contains("exceeds the limit"), "{finding}");

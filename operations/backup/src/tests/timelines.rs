@@ -108,7 +108,7 @@ fn an_unused_timeline_is_skipped_only_if_it_has_given_up_nothing() {
 fn no_revision_is_taken_from_a_name_without_a_valid_object() {
     let source = Source::filled();
     let end = Point { index: 1 << 40, revision: 1 << 60, time: UnixMs(0) };
-    source.truncate(&LogChunk { first: end.index, end }.name());
+    source.truncate(&LogChunk { writer: 0, first: end.index, end }.name());
     source.truncate(&FullCopy { point: end, parts: 1, bytes: 1 }.name());
     assert_eq!(source.location.timelines().unwrap().highest_revision(), 30);
 }
