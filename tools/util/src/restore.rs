@@ -6,13 +6,13 @@ use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_backup::{BackupError, Catalog, RecoveryTarget, Repository};
+use quorate_backup::{BackupError, Catalog, RecoveryTarget, Repository, Timelines};
 use quorate_client::cli::progress::Progress;
 use quorate_daemon::config::parse_recovery_target;
 use quorate_daemon::rescue::{Task, is_running};
 use quorate_daemon::restore::{RestoreError, is_beyond_end, write};
 use quorate_daemon::{bootstrap, layout};
-use quorate_rescue::{Options, Restoration, RestoreSettings, explain};
+use quorate_rescue::{Options, Past, Restoration, explain};
 
 use crate::arguments::{Restore, RestoreBackup};
 use crate::commands::{
@@ -145,10 +145,10 @@ fn restore_backup(command: &RestoreBackup, url: &str) -> Done {
     }
     check_is_past(at, &catalog)?;
     let plan = with_new_id_if_alone(plan);
-    let source_revision = timelines.highest_revision();
-    let settings = RestoreSettings { source_revision, ..command.member.settings(true) };
+    let mut settings = command.member.settings(true);
     let (location, past) =
         read_backup_location(&command.member, settings, command.timeline, &owner)?;
+    settings.source_revision = source_revision(&timelines, &past);
     let restoration =
         Restoration::new(settings, plan.cluster_id, plan.first_members().collect(), past);
     let restore = |journal: &mut _| {
@@ -183,6 +183,19 @@ fn restore_backup(command: &RestoreBackup, url: &str) -> Done {
         config.member.data_dir.display(),
         Restore::next_step(&config.member.name, plan.first_members().count())
     ))
+}
+
+/// The revision that the new cluster must exceed because of its source, or 0 if its own location
+/// shows the same. That location may be the source, and have the timeline that another machine of
+/// this restore has announced. All machines must start at that timeline's revision (FOLDER-5).
+fn source_revision(source: &Timelines, past: &Past) -> u64 {
+    let revision = source.highest_revision();
+    if let Past::Location(Ok(own)) = past
+        && own.highest_revision() == revision
+    {
+        return 0;
+    }
+    revision
 }
 
 /// The periods of all timelines, with headings if there are several.

@@ -329,3 +329,23 @@ fn a_lost_or_damaged_last_chunk_is_reported() {
     restored.wait_ready();
     assert_eq!(restored.get("key").as_deref(), Some("value"));
 }
+
+/// FOLDER-5: each machine finds the timeline that the one before it has announced.
+#[test]
+fn static_members_restore_their_own_backup_location_to_the_same_revision() {
+    let (mut original, backup) = start();
+    original.put("key", "original");
+    wait_for_backup(&original);
+    original.stop();
+    let backup_to = format!("--backup-to={}", backup.display());
+    let members = Member::group::<3>();
+    for member in &members {
+        let mut restore = program("quorate");
+        restore.args(["restore", "--continue-backup", &backup_to]).args(member.identity_flags());
+        let output = run(&mut restore).success();
+        assert!(output.contains("at revision 20000000000 "), "{output}");
+    }
+    for member in &quorate_testkit::start_all(members, &[&backup_to]) {
+        assert_eq!(member.get("key").as_deref(), Some("original"));
+    }
+}
