@@ -90,7 +90,8 @@ const CLIENTS: [&str; 4] = [
 ];
 
 /// The tests that need little more software than [`CLIENTS`], but optimised programs or more time.
-const INTEROP: [&str; 13] = [
+const INTEROP: [&str; 14] = [
+    "backup::versioned",
     "commands::",
     "console::",
     "examples::",
@@ -274,6 +275,6 @@ fn e2e() -> Result<()> {
 
 fn interop() -> Result<()> {
     setup::install(&NEEDS)?;
-    setup::install(&[needs::NODE, needs::PYTEST])?;
+    setup::install(&[needs::MINIO, needs::NODE, needs::PYTEST, needs::SEAWEEDFS])?;
     run(tiers::command("interop", &build_release()?).args(INTEROP))
 }

@@ -47,6 +47,8 @@ pub(crate) struct TailListing {
     tail: Tail,
     /// The log index at which the listing of the log starts.
     from: u64,
+    /// The log index of the last known upload; 0 if there is none.
+    uploaded_index: u64,
     /// The record is missing, so only the copy can show that the key is wrong (BACKUP-7).
     checks_key: bool,
 }
@@ -62,8 +64,8 @@ enum ListingState {
 }
 
 impl TailListing {
-    pub(crate) fn new(checks_key: bool) -> Self {
-        Self { checks_key, ..Self::default() }
+    pub(crate) fn new(checks_key: bool, uploaded_index: u64) -> Self {
+        Self { uploaded_index, checks_key, ..Self::default() }
     }
 
     pub(crate) fn step(&mut self, response: StoreResult) -> Result<Exchange<Tail>, BackupError> {
@@ -85,9 +87,12 @@ impl TailListing {
             }
             ListingState::ListLog => {
                 *log = LogChunk::listed(response?);
-                if log.is_empty() && mem::take(&mut self.from) > 0 {
-                    // The copy was uploaded before the entries that lead to it.
-                    (ListingState::ListLog, Request::list(LOG, 0))
+                if log.is_empty() && self.from > 0 {
+                    // The copy was uploaded before the entries that lead to it. A listing from the
+                    // start comes last, because SeaweedFS 4.18 ends it at a page of delete markers.
+                    let is_earlier = self.uploaded_index < self.from;
+                    self.from = if is_earlier { self.uploaded_index } else { 0 };
+                    (ListingState::ListLog, Request::list(LOG, self.from))
                 } else if let Some(copy) = copies.first() {
                     (ListingState::GetCopy, Request::Get(copy.name()))
                 } else {

@@ -259,7 +259,8 @@ impl Uploader {
                 self.window = record.window;
             }
         }
-        Ok(Phase::Listing(TailListing::new(record.is_none())))
+        let uploaded_index = self.last_upload.map_or(0, |upload| upload.point.index);
+        Ok(Phase::Listing(TailListing::new(record.is_none(), uploaded_index)))
     }
 
     fn catch_up(

@@ -3,6 +3,8 @@
 //!
 //! History is compacted often, so a restore succeeds only if the uploaded log has no gap.
 
+mod versioned;
+
 use std::path::PathBuf;
 use std::time::SystemTime;
 
@@ -206,7 +208,7 @@ impl Test {
         self.write()?;
         self.await_backup()?;
         self.members.clear();
-        self.members = self.restore::<3>(&["--continue-backup"]).into();
+        self.members = self.restore::<3>(&["--continue-backup", "--backup-to", URL]).into();
         self.restart_all(&[]);
         self.write()?;
         self.await_backup()?;
