@@ -155,7 +155,7 @@ def restore(database, nodes, location):
     stale = settled("start")
     primary, other = (stale + 1) % 3, (stale + 2) % 3
     if location:
-        source = [f"--from={location}", f"--at={database.await_backup()}", "--continue-backup"]
+        source = [f"--backup-to={location}", f"--at={database.await_backup()}", "--continue-backup"]
     else:
         database.etcdctl("snapshot", "save", "backup.db", program=os.environ["QUORATECTL"])
         source = ["--from=backup.db"]

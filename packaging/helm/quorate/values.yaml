@@ -120,8 +120,8 @@ restore:
   from: ""
   # A revision, or a time such as "2026-12-24T18:30:00Z".
   at: ""
-  # An ID that `quorate restore --list` prints. Default: the latest history.
-  history: ""
+  # An ID that `quorate restore --list` prints. Default: the latest timeline.
+  timeline: ""
 
 # A Job that copies a running etcd with `quorate migrate`.
 migration:

@@ -214,7 +214,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: '{{ $labels.job }}: the backup has another timeline, with writes that the cluster may lack'
-          action: Keep the backup. Run `quoratectl status` for the time, and `quorate rescue` for a plan to bring them back.
+          action: Keep the backup. Run `quoratectl status` for the cause, and `quorate rescue` to compare the two.
       - alert: QuorateMemberQuarantined
         expr: quorate_quarantined{job=~".*(etcd|quorate).*"} == 1
         for: 5m

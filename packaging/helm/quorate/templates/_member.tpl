@@ -53,7 +53,7 @@ Without a checksum in the context, it is the text of which quorate.checksum is t
 {{- if .Values.restore.from }}
 {{- $_ := set $settings "ETCD_RESTORE_FROM" .Values.restore.from }}
 {{- $_ := set $settings "ETCD_RESTORE_AT" (toJson .Values.restore.at | trimAll "\"") }}
-{{- with .Values.restore.history }}
+{{- with .Values.restore.timeline }}
 {{- $_ := set $settings "ETCD_RESTORE_TIMELINE" (toString .) }}
 {{- end }}
 {{- end }}

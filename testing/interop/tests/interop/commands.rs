@@ -93,7 +93,7 @@ fn root_continues_a_backup_as_the_owner_of_its_directory() {
         restore.args(["restore", "--continue-backup", "--from", &source, "--data-dir", name]);
         run(restore.env("ETCD_BACKUP_TO", &backup).current_dir(parent.path())).success();
         let files = walk(&backup).unwrap();
-        assert!(files.len() > count, "the restore has begun a history");
+        assert!(files.len() > count, "the restore has begun a timeline");
         for path in files.iter().flat_map(|file| [&**file, file.parent().unwrap()]) {
             assert_eq!(path.metadata().unwrap().uid(), SERVICE, "{}", path.display());
         }

@@ -44,7 +44,7 @@ fn helm_lint_passes() {
     for values in [
         "",
         EVERYTHING,
-        "restore.from=s3://a/c,restore.at=7,backup.encryptionSecret=key",
+        "restore.from=s3://a/c,restore.at=7,restore.timeline=c1,backup.encryptionSecret=key",
         "persistence.enabled=false,auth.rbac.create=false",
     ] {
         helm(&["lint", "--strict", CHART, "--set", values]).success();
@@ -89,7 +89,8 @@ fn invalid_values_are_refused_with_their_name() {
         ("logLevel=debug", "ETCD_LOG_LEVEL"),
         ("networkPolicy.allowExternalEgress=false", "for egress"),
         ("restore.from=/a", "restore.at"),
-        ("restore.from=/a,restore.at=1,restore.generation=2", "set restore.history"),
+        ("restore.from=/a,restore.at=1,restore.generation=2", "set restore.timeline"),
+        ("restore.from=/a,restore.at=1,restore.history=c1", "set restore.timeline"),
         ("restore.from=/a,restore.at=1,backup.to=/a", "another backup.to"),
         ("restore.from=s3://a/b/,restore.at=1,backup.to=s3://a/b", "another backup.to"),
         ("restore.from=/a,restore.at=1,migration.from=b", "only one of them"),
