@@ -23,7 +23,7 @@ const JOURNEY_START: [Step; 1] = [("cluster", Part::Before("## Replace a machine
 /// It continues: replace a machine, undo, restore and upgrade. Then come the pages that it links.
 const JOURNEY_END: [Step; 5] = [
     ("cluster", Part::From("## Replace a machine"), INSTALL_CHECKS_AND_LOSS),
-    ("restore", Part::Before("## Restore a snapshot"), ""),
+    ("restore", Part::Before("## Restore a static cluster"), ""),
     ("upgrade", Part::All, NEXT),
     ("users", Part::From("## Grant access to a prefix"), ""),
     ("tls", Part::Cluster, ""),
@@ -39,7 +39,7 @@ const PAGES: [Step; 13] = [
     ("monitoring", Part::All, ""),
     ("tls", Part::SingleServer, ""),
     ("backup", Part::Cluster, ""),
-    ("restore", Part::From("## Restore a snapshot"), ""),
+    ("restore", Part::From("## Restore a static cluster"), ""),
     ("tuning", Part::All, ""),
     ("upgrade", Part::All, NEXT),
     ("members", Part::All, ""),
