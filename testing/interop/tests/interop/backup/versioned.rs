@@ -186,7 +186,7 @@ impl Bucket {
     /// A leader that does not find its last chunk starts the log anew, and skips entries.
     fn assert_log_has_no_gap(&self, after: &str) {
         let names = self.objects_after(after);
-        let chunk = Regex::new(r"/log/(\d+)-\d+-\d+-(\d+)$").expect("a valid pattern");
+        let chunk = Regex::new(r"/log/(\d+)-\d+-\d+-(\d+)-\d+$").expect("a valid pattern");
         let mut previous = None;
         for captures in names.iter().filter_map(|name| chunk.captures(name)) {
             let last: u64 = captures[1].parse().expect("an index");
@@ -194,6 +194,7 @@ impl Bucket {
             assert!(previous.is_none_or(|previous| first <= previous + 1), "a gap in {names:#?}");
             previous = Some(last);
         }
+        assert!(previous.is_some(), "no log chunk in {names:#?}");
     }
 
     /// Asks for the object itself, because a listing may omit it.
