@@ -10,7 +10,7 @@ use std::fmt;
 use quorate_backup::Folder;
 use quorate_member::Advice;
 use quorate_planted::planted;
-use quorate_store::{Ancestor, Key, MemberInfo, Replaced};
+use quorate_store::{Ancestor, Ancestry, Key, MemberInfo, Replaced, Timeline};
 
 use crate::losses::{Items, Losses, expiring_keys};
 use crate::rebuild::Rebuilt;
@@ -359,6 +359,7 @@ impl Planner<'_> {
             plan.ancestors = backups::ancestors(location, ancestry, revision);
             given_up.extend(ancestry.timeline.as_ref().map(|one| (one, ancestry.client_writes)));
         }
+        given_up.extend(self.discarded_states(relatives, rebuilt));
         if let Some(point) = &survey.restored_point {
             plan.restored_timeline = Some(point.timeline.to_string());
             plan.lines.extend(point.notes.iter().map(|note| format!("Note: {note}.")));
@@ -375,6 +376,21 @@ impl Planner<'_> {
         if is_copy && !plan.replaced.is_empty() {
             plan.lines.push(report::TAKES_OVER_BACKUP.to_owned());
         }
+    }
+
+    /// The related timelines other than that of `kept`, each with its clients' writes at the end of
+    /// its log. A replaced machine commits that end when it boots, without any client (FOLDER-2).
+    fn discarded_states(&self, relatives: &Relatives, kept: &Rebuilt) -> Vec<(&Timeline, u64)> {
+        let mut states = Vec::new();
+        for found in self.timelines.iter().filter(|found| relatives.has_timeline(found)) {
+            if let Some(rebuilt) = &found.rebuilt
+                && !std::ptr::eq(rebuilt, kept)
+            {
+                let Ancestry { timeline, client_writes, .. } = rebuilt.state_machine.ancestry();
+                states.extend(timeline.as_ref().map(|timeline| (timeline, *client_writes)));
+            }
+        }
+        states
     }
 
     fn list_leased_keys(&self, plan: &mut Plan, rebuilt: &Rebuilt) {
