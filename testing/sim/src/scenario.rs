@@ -9,8 +9,8 @@ use crate::backup::{backup, backup_on_raft};
 use crate::cluster::{ClusterPlan, defrag, failure_during_transfer, keep_alive_streams};
 use crate::lifecycle::{
     disaster, disaster_beside_other_cluster, full_quota_after_restarts, join, peer_admission,
-    rescue_with_other_timeline, retention_with_restarts, return_after_rescue, small_newcomer,
-    sweep_case, write_admission,
+    rescue_with_other_timeline, retention_with_restarts, return_after_rescue,
+    return_to_earlier_state, shared_backup_location, small_newcomer, sweep_case, write_admission,
 };
 use crate::migration;
 use crate::runs::{self, KINDS};
@@ -30,9 +30,9 @@ pub enum Scenario {
     Join,
     /// Members and backups that are damaged or lost, and an operator who follows all advice.
     Rescue,
-    /// The same beside a second cluster, with which the first shares a backup location.
+    /// The same beside a second cluster, or a clone, that shares its backup location.
     TwoClusters,
-    /// The members that a rescue has missed come back, with or without a leader.
+    /// The members that a rescue has missed come back; machines and data go back in time.
     Returns,
     /// Writes that fill the quota or a disk.
     Space,
@@ -75,7 +75,9 @@ impl Scenario {
             Self::Join => join(seed, trace).tally,
             Self::Rescue if seed % 41 == 40 => rescue_with_other_timeline(seed, trace).tally,
             Self::Rescue => disaster(seed, trace).tally,
+            Self::TwoClusters if seed % 3 == 2 => shared_backup_location(seed, trace).tally,
             Self::TwoClusters => disaster_beside_other_cluster(seed, trace).tally,
+            Self::Returns if seed % 3 == 2 => return_to_earlier_state(seed, trace).tally,
             Self::Returns => return_after_rescue(seed, trace).tally,
             Self::Space => write_admission(seed, trace).tally,
             Self::Maintenance => maintenance(seed, trace),
@@ -197,18 +199,18 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::ComparesOnlyIndexes => (Rescue, 46),
         Bug::MergesForks => (Rescue, 163),
         Bug::GuessesCluster => (Rescue, 40),
-        Bug::ForgetsOtherLog => (Rescue, 431),
+        Bug::ForgetsOtherLog => (Rescue, 437),
         Bug::IgnoresMovedFiles => (Rescue, 9400016),
         Bug::TakesFailedHandshakeForLoss => (Rescue, 5290),
         Bug::RescueKeepsRevisions => (Rescue, 40),
         Bug::SkipsFence => (Rescue, 156921),
         Bug::ForgetsFence => (Rescue, 156921),
-        Bug::StopsUnrelatedServers => (TwoClusters, 0),
-        Bug::StopsDistantServers => (TwoClusters, 0),
+        Bug::StopsUnrelatedServers => (TwoClusters, 820010275),
+        Bug::StopsDistantServers => (TwoClusters, 38084),
         Bug::StopsUnnamedServers => (Rescue, 6463),
         Bug::KeepsChosenCluster => (Returns, 16),
         Bug::IgnoresProofOfRescue => (Returns, 10),
-        Bug::StopsForAnyRescue => (Returns, 11),
+        Bug::StopsForAnyRescue => (Returns, 108027),
         Bug::StopsDespiteLeader => (Returns, 0),
         Bug::HidesLaterEntries => (Returns, 5290),
         Bug::VotesBeforeDialling => (Returns, 502),
@@ -246,7 +248,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::NeedsRecordForIdentity => (Backup, 3),
         Bug::FollowerIgnoresKey => (Backup, 40),
         Bug::IgnoresWritesOfReplacedTimeline => (Backup, 9600112),
-        Bug::RescueReadsLatestBackup => (TwoClusters, 161),
+        Bug::RescueReadsLatestBackup => (TwoClusters, 810000398),
         Bug::ComparesBackupWhileBehind => (Backup, 8),
         Bug::IgnoresGapInBackup => (Backup, 810000749),
         Bug::WaitsForHungCopy => (Backup, 5290),
@@ -277,7 +279,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         // Members.
         Bug::LyingDisk => (Members, 0),
         Bug::TornTreatedAsCorrupt => (Members, 336),
-        Bug::CorruptTreatedAsTorn => (Sweep, 9200005),
+        Bug::CorruptTreatedAsTorn => (Sweep, 33),
         Bug::AcceptsOldBatches => (Members, 329),
         Bug::ChecksumWithoutKey => (Members, 80),
         Bug::TrustsHeaderOfSpare => (Members, 1423),

@@ -59,6 +59,8 @@ impl Site {
         };
         let losses = outcome.plan.items.iter().filter(|items| items.are_lost);
         promise.listed.extend(listed_keys(losses));
+        let corrupt = outcome.plan.items.iter().filter(|list| list.heading.contains("intact copy"));
+        promise.lost_values.extend(listed_keys(corrupt));
         let min_jump = if options.bump_revision.is_some() { 1 } else { REVISION_BUMP };
         self.check_first_revision(cluster.revision, min_jump, surveyed, index);
         let promise = self.promise.as_ref().expect("it was checked");
@@ -91,7 +93,9 @@ impl Site {
             .chain(moved)
             .flat_map(|disk| &self.keys_on(disk, false) | &logged_keys(disk))
             .collect();
-        if clusters.contains(&promise.backed_up.1) {
+        let mut lines = outcome.plan.items.iter().flat_map(|items| &items.lines);
+        let gives_up_uploads = lines.any(|line| line.starts_with("the last writes of"));
+        if clusters.contains(&promise.backed_up.1) && !gives_up_uploads {
             keys.extend(promise.backed_up.0.iter().cloned());
         }
         let missing = &keys - &accounted;
@@ -204,7 +208,7 @@ impl Site {
 }
 
 /// The keys that these lists of a plan name.
-fn listed_keys<'a>(lists: impl Iterator<Item = &'a Items>) -> Keys {
+pub(super) fn listed_keys<'a>(lists: impl Iterator<Item = &'a Items>) -> Keys {
     let keys = lists.flat_map(|items| &items.lines).filter_map(|line| line.strip_prefix("key "));
     keys.map(|key| key.replace('"', "")).collect()
 }

@@ -1,36 +1,110 @@
-//! The backup of a cluster that a disaster strikes. It has no faults: `crate::backup` has those.
+//! The backup of a cluster that a disaster strikes. Each round of its writer runs at once.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_backup::{
-    Backlog, BackupError, BackupWriter, CopyUpload, Effect, Input, MemberRole, MemberView,
-    ObjectStore, Point, Repository, Request, Response, StoreResult, WriterConfig,
+    Backlog, BackupWriter, CopyUpload, Effect, Input, MemberRole, MemberView, Point, Repository,
+    Response, WriterConfig,
 };
 use quorate_log::scan;
 use quorate_member::transfer::Sending;
 use quorate_member::{Committed, DiskValues, HoldPurpose, StateMachine};
-use quorate_store::{UnixMs, ValueAt, Values as _};
+use quorate_store::{MemberChange, Operation, UnixMs, ValueAt, Values as _};
 
+use super::host;
+use super::object_store::StoreFault;
 use super::promise::keys_of;
 use super::site::Site;
 use crate::disk::{Crash, SimDisk};
-use crate::folders::folders_in;
+use crate::tally::Fault;
 
 impl Site {
     /// Runs one round of a backup writer, with the state that is committed on this host's disk.
     pub(super) fn back_up(&mut self, index: usize) {
+        // That state may be behind an earlier upload, so a proposed branch proves no fork.
+        self.run_writer(index);
+    }
+
+    /// Backs up all that the cluster on these hosts has committed. Returns whether it has branched.
+    pub(super) fn back_up_leader(&mut self, hosts: &[usize]) -> bool {
+        let leader = self.current_leader(hosts);
+        let Some(change) = self.run_writer(leader) else { return false };
+        self.note(format_args!("host {leader} proposes {change:?}"));
+        self.commit(hosts, &Operation::Member { id: 0, change });
+        self.count("branches");
+        let leader = self.current_leader(hosts);
+        assert!(self.run_writer(leader).is_none(), "BACKUP-11: a new timeline has a fork");
+        true
+    }
+
+    /// The leader of these hosts, once its disk shows all that was committed before this call. That
+    /// is what [`Effect::ReadIndex`] gives a real writer.
+    pub(super) fn current_leader(&mut self, hosts: &[usize]) -> usize {
+        let leader = self.commit(hosts, &Operation::Tick);
+        let read_index = self.hosts[leader].member().state_machine.applied().0;
+        loop {
+            // A write makes the commit index of the earlier ones durable.
+            let leader = self.commit(hosts, &Operation::Tick);
+            let disk = self.hosts[leader].node.disk.survivors(Crash::Clean);
+            if self.read_state(&disk).applied().0 >= read_index {
+                return leader;
+            }
+        }
+    }
+
+    /// Sends a write to the leader of these hosts until it is applied. Returns that leader.
+    pub(super) fn commit(&mut self, hosts: &[usize], operation: &Operation) -> usize {
+        loop {
+            self.wait("HANDSHAKE-4: a leader", |site| site.leader_of(hosts).is_some());
+            let leader = self.leader_of(hosts).expect("it was awaited");
+            let response = self.call(leader, operation.clone());
+            if matches!(response, host::Response::Applied(_)) && self.hosts[leader].is_ready() {
+                return leader;
+            }
+        }
+    }
+
+    fn leader_of(&self, hosts: &[usize]) -> Option<usize> {
+        let mut ready = hosts.iter().copied().filter(|index| self.hosts[*index].is_ready());
+        ready.find(|index| self.hosts[*index].member().leads())
+    }
+
+    /// The hosts of the initial members.
+    pub(super) fn cluster_hosts(&self) -> Vec<usize> {
+        (0..self.size).collect()
+    }
+
+    pub(super) fn location(&mut self) -> Repository {
+        self.promise().backup.clone().expect("there is a backup")
+    }
+
+    /// The last revision in the folder of this host's timeline.
+    pub(super) fn uploaded_revision(&mut self, index: usize) -> u64 {
+        let timelines = self.location().timelines().expect("a store in memory");
+        let folder = timelines.get(self.timeline_of(index).id).expect("it is backed up");
+        folder.last_upload().revision
+    }
+
+    /// Injects a random fault into the store, and returns it.
+    pub(super) fn inject_store_fault(&mut self) -> StoreFault {
+        let fault = *self.rng.pick(&StoreFault::ALL);
+        self.inject_into_store(fault);
+        fault
+    }
+
+    pub(super) fn inject_into_store(&mut self, fault: StoreFault) {
+        self.note(format_args!("the store has a fault: {fault:?}"));
+        self.stats.tally.add(Fault::ObjectStore, 1);
+        self.promise().store.clone().inject(fault, &mut self.rng);
+    }
+
+    /// Returns the branch that the round has proposed, if any.
+    fn run_writer(&mut self, index: usize) -> Option<MemberChange> {
         let disk = self.hosts[index].node.disk.survivors(Crash::Clean);
-        let Some(mut state_machine) = self.intact_state(&disk).map(|opened| opened.state_machine)
-        else {
-            return;
-        };
+        let mut state_machine = self.intact_state(&disk)?.state_machine;
         let (values, cluster_id) = (DiskValues(disk), self.hosts[index].identity().cluster);
-        let new_repository = || Repository(Rc::new(MemoryStore::default()));
-        let repository = self.promise().backup.get_or_insert_with(new_repository).clone();
+        let repository = Repository(self.promise().store.clone());
+        self.promise().backup = Some(repository.clone());
         let ancestry = state_machine.ancestry().clone();
         let member = MemberView {
             now: Duration::ZERO,
@@ -50,8 +124,7 @@ impl Site {
             input = match writer.step(input, &member) {
                 Effect::Store(request) => Input::Response(repository.0.execute(request)),
                 Effect::ReadIndex | Effect::CheckKey => Input::Response(Ok(Response::Done)),
-                // The state on the disk may be behind an earlier upload, without a fork.
-                Effect::Branch(_) => Input::Response(Err(BackupError::NotLeader)),
+                Effect::Branch(change) => return Some(change),
                 Effect::TakeFullCopy(_, timeline) => {
                     let repository = repository.timeline(timeline);
                     let upload =
@@ -67,6 +140,7 @@ impl Site {
             self.count(if start.index < end.index { "backs up the log" } else { "takes a copy" });
             self.promise().backed_up = (keys_of(&state_machine), cluster_id);
         }
+        None
     }
 }
 
@@ -99,30 +173,4 @@ fn copy(mut upload: CopyUpload, state_machine: &mut StateMachine, values: &DiskV
         upload.add(&frame).expect("a store in memory");
     }
     upload.finish(&|| {}).expect("a store in memory");
-}
-
-#[derive(Default)]
-struct MemoryStore(RefCell<BTreeMap<String, Bytes>>);
-
-impl ObjectStore for MemoryStore {
-    fn execute(&self, request: Request) -> StoreResult {
-        let mut objects = self.0.borrow_mut();
-        match request {
-            Request::Put(name, content) => drop(objects.insert(name, content.into())),
-            Request::ListFolders(folder) => {
-                return Ok(Response::Names(folders_in(&folder, objects.keys())));
-            }
-            Request::Get(name) | Request::GetAtMost(name, _) => {
-                return Ok(Response::Object(objects.get(&name).cloned()));
-            }
-            Request::List(folder, after) | Request::ListPage(folder, after) => {
-                let names = objects.range(after..).map(|(name, _)| name.clone());
-                return Ok(Response::Names(
-                    names.filter(|name| name.starts_with(&folder)).collect(),
-                ));
-            }
-            Request::Delete(names) => objects.retain(|name, _| !names.contains(name)),
-        }
-        Ok(Response::Done)
-    }
 }

@@ -4,7 +4,7 @@
 //! advice on both, and knows only which data belongs to which cluster. The bystander must keep
 //! serving its own data, and the usual checks of P11 apply to the cluster that is struck.
 
-use quorate_backup::{RecoveryTarget, Repository, Request, prefix_of, restore};
+use quorate_backup::{RecoveryTarget, Request, prefix_of, restore};
 use quorate_rescue::{
     ClusterId, NewMember, Options, Outcome, Past, Refusal, Restoration, RestoreSettings,
 };
@@ -76,7 +76,45 @@ pub fn disaster_beside_other_cluster(seed: u64, trace: Trace) -> LifecycleStats 
     for index in site.bystander.hosts.clone() {
         site.kill(index, site.now_ms);
     }
-    site.use_bystander();
+    let other_leader = site.use_bystander();
+    for index in leader.into_iter().chain([other_leader]) {
+        if site.hosts[index].is_ready() {
+            site.check_undo(index);
+        }
+    }
+    site.stats.tally.ms = site.now_ms;
+    site.stats
+}
+
+/// Runs two clusters with one backup location. The second is a clone of the first, or a bystander
+/// while the first goes back to a point in its backup.
+///
+/// # Panics
+/// If either reads the other one's writes as its own past (FOLDER-6), or the operator's command
+/// stops or replaces the second one without saying so (RESCUE-6, FOLDER-7).
+pub fn shared_backup_location(seed: u64, trace: Trace) -> LifecycleStats {
+    let has_clone = seed.is_multiple_of(2);
+    let size = if has_clone { 1 } else { SIZE };
+    let mut site = Site::new(Plan { chunk_keys: 16, ..Plan::draw(seed) }, size, 20, trace);
+    site.promise = Some(Promise::default());
+    let has_join = site.rng.one_in(2);
+    site.form_cluster(has_join);
+    if has_clone {
+        site.run_beside_clone();
+    } else {
+        use Location::{Continued, OfBystander, OfStruck};
+        let location = *site.rng.pick(&[OfStruck, Continued, OfBystander]);
+        if location == OfBystander {
+            site.start_bystander(location, has_join);
+            site.restore_backup_of_bystander();
+        } else {
+            site.back_up_leader(&site.cluster_hosts());
+            site.start_bystander(location, has_join);
+            site.go_back();
+        }
+        let leader = site.use_bystander();
+        site.check_undo(leader);
+    }
     site.stats.tally.ms = site.now_ms;
     site.stats
 }
@@ -155,10 +193,6 @@ impl Site {
         let timelines = self.location().timelines().expect("a store in memory");
         self.bystander.folder = timelines.get(id).map(|folder| folder.id());
         assert_eq!(self.bystander.folder.is_none(), location == Location::OfStruck, "FOLDER-1");
-    }
-
-    fn location(&mut self) -> Repository {
-        self.promise().backup.clone().expect("there is a backup")
     }
 
     /// `quorate restore --continue-backup`, for the only member of the bystander.

@@ -318,7 +318,7 @@ impl Site {
         servers
     }
 
-    fn damage(&mut self, index: usize, damage: Damage, copy: SimDisk) {
+    pub(super) fn damage(&mut self, index: usize, damage: Damage, copy: SimDisk) {
         let disk = self.hosts[index].node.disk.clone();
         self.stats.tally.add(Fault::Disk, u64::from(damage != Damage::None));
         self.hosts[index].node.is_corrupt |= [Damage::Value, Damage::Random].contains(&damage);

@@ -172,7 +172,7 @@ impl Site {
     }
 
     /// Follows [`Advice::Rejoin`].
-    fn rejoin(&mut self, index: usize, servers: &[usize]) {
+    pub(super) fn rejoin(&mut self, index: usize, servers: &[usize]) {
         if self.hosts[index].server.is_some() {
             self.count("moves files aside");
             self.kill(index, self.now_ms);

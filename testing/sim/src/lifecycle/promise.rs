@@ -3,6 +3,7 @@
 //! Each write has a key of its own, so a set of keys describes what a directory holds.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use bytes::Bytes;
 use quorate_backup::Repository;
@@ -11,13 +12,16 @@ use quorate_member::StateMachine;
 use quorate_store::TimelineId;
 use quorate_store::{Command, KeyEnd, KeyRange, Operation, Revision};
 
+use super::object_store::MemoryStore;
 use crate::member::{MemberEvent, SimMember};
 
 pub(super) type Keys = BTreeSet<String>;
 
 #[derive(Default)]
 pub(super) struct Promise {
+    /// The location in `store`, once a cluster has used it.
     pub(super) backup: Option<Repository>,
+    pub(super) store: Rc<MemoryStore>,
     /// The keys that the backup has, and their cluster.
     pub(super) backed_up: (Keys, u64),
     /// The keys whose puts were committed, in any history.
@@ -36,6 +40,8 @@ pub(super) struct Promise {
     pub(super) kept: Keys,
     /// The keys that the plan of any rescue has listed as lost.
     pub(super) listed: Keys,
+    /// Those of them that it has dropped from its own timeline, because their values were corrupt.
+    pub(super) lost_values: Keys,
     /// The hosts that some rescue could not survey.
     pub(super) unsurveyed: BTreeSet<usize>,
     /// The directories that must never run again.
@@ -111,9 +117,16 @@ impl Promise {
 }
 
 pub(super) fn keys_of(state_machine: &StateMachine) -> Keys {
+    keys_at(state_machine, u64::MAX)
+}
+
+/// The keys of a state that were created up to `revision`.
+pub(super) fn keys_at(state_machine: &StateMachine, revision: u64) -> Keys {
     let store = state_machine.store();
     let all = KeyRange { start: Default::default(), end: KeyEnd::Open };
-    store.scan(&all, store.revision()).map(|row| row.key.escape_ascii().to_string()).collect()
+    let rows = store.scan(&all, store.revision());
+    let rows = rows.filter(|row| row.version.create().get() <= revision);
+    rows.map(|row| row.key.escape_ascii().to_string()).collect()
 }
 
 /// The truth about the second cluster.

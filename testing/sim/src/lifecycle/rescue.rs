@@ -116,6 +116,12 @@ impl Site {
         }
     }
 
+    pub(super) fn scratch_journal(&self) -> Result<Journal<SimDisk>, LogError> {
+        let disk = SimDisk::new();
+        let identity = Identity::create(&disk, self.log_config(), [1; 16], 0, 0)?;
+        Ok(Journal::open(disk, identity.directory, self.log_config(), None)?.0)
+    }
+
     pub(super) fn name(&self, index: usize) -> String {
         let server = self.hosts[index].server.as_ref();
         server.map_or(format!("m{index}"), |server| server.name.clone())
@@ -191,9 +197,7 @@ impl quorate_rescue::Site for Rescuer {
     }
 
     fn scratch(&mut self) -> Result<Journal<SimDisk>, LogError> {
-        let (disk, config) = (SimDisk::new(), self.0.site.borrow().log_config());
-        let identity = Identity::create(&disk, config, [1; 16], 0, 0)?;
-        Ok(Journal::open(disk, identity.directory, config, None)?.0)
+        self.0.site.borrow().scratch_journal()
     }
 
     fn pause(&mut self) {

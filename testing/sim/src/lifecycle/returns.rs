@@ -38,6 +38,27 @@ pub fn return_after_rescue(seed: u64, trace: Trace) -> LifecycleStats {
     site.stats
 }
 
+/// Machines return with earlier disks, or the operator returns to the data in the backup.
+///
+/// # Panics
+/// If a branch stops a member, undo reads another timeline's writes (FOLDER-6), a rescue drops
+/// recorded writes in silence (RESCUE-9), or a replaced machine blocks a restore (FOLDER-2).
+pub fn return_to_earlier_state(seed: u64, trace: Trace) -> LifecycleStats {
+    let mut site = Site::new(Plan { chunk_keys: 16, ..Plan::draw(seed) }, 3, 20, trace);
+    site.promise = Some(Promise::default());
+    let has_join = site.rng.one_in(2);
+    site.form_cluster(has_join);
+    site.back_up_leader(&site.cluster_hosts());
+    match seed % 4 {
+        0 => site.roll_back_all(),
+        1 => site.rescue_with_hidden_uploads(),
+        2 => site.boot_replaced_machines(),
+        _ => (0..1 + site.rng.below(2)).for_each(|_| site.go_back()),
+    }
+    site.stats.tally.ms = site.now_ms;
+    site.stats
+}
+
 impl Site {
     /// The operator may choose the jump, and pass a copy of a lost directory, or a wrong one.
     fn draw_options(&mut self) -> Options {

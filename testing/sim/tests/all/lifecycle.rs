@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use quorate_sim::{
     LifecycleStats, Trace, disaster, disaster_beside_other_cluster, join, loss_during_promotion,
-    lost_end_of_log, peer_admission, return_after_rescue, write_admission,
+    lost_end_of_log, peer_admission, return_after_rescue, return_to_earlier_state,
+    shared_backup_location, write_admission,
 };
 
 fn assert_reached(run: fn(u64, Trace) -> LifecycleStats, seeds: u64, decisions: &[&str]) {
@@ -87,6 +88,36 @@ fn a_rescue_succeeds_beside_a_cluster_that_shares_its_backup_location() {
 fn members_that_return_meet_their_successor_or_a_stranger() {
     let decisions = ["learns of a rescue", "waits with later entries", "meets a rescued stranger"];
     assert_reached(return_after_rescue, 32, &decisions);
+}
+
+/// BACKUP-11, FOLDER-2, FOLDER-6, RESCUE-9
+#[test]
+fn a_cluster_branches_after_a_rollback_and_goes_back_with_a_restore() {
+    let decisions = [
+        "branches",
+        "refuses to read a forked folder",
+        "reads an ancestor's past",
+        "keeps one side of a branch",
+        "is told of lost uploads",
+        "boots replaced machines",
+        "loses all disks",
+        "goes back",
+    ];
+    assert_reached(return_to_earlier_state, 32, &decisions);
+}
+
+/// RESCUE-6, FOLDER-6, FOLDER-7
+#[test]
+fn a_cluster_shares_its_backup_location_with_a_clone_or_a_trial_restore() {
+    let decisions = [
+        "branches",
+        "boots a clone without clients",
+        "refuses to read a forked folder",
+        "keeps one side of a branch",
+        "goes back",
+        "restores another cluster's backup",
+    ];
+    assert_reached(shared_backup_location, 40, &decisions);
 }
 
 /// FORK-1: in this run, a leader that was rolled back sends its state to a quarantined member.
