@@ -346,6 +346,11 @@ impl Site {
     }
 
     fn restore_once(&mut self, history: u64) -> u64 {
+        if self.plan.seed % 5 == 1 {
+            let snapshot = self.snapshot_with_lease(history);
+            let other = self.snapshot_with_lease(history);
+            return self.restore_majority(&snapshot, Some(&other));
+        }
         let snapshot = self.snapshot(history);
         let other = self.rng.one_in(2).then(|| self.snapshot(history));
         self.restore_majority(&snapshot, other.as_ref())

@@ -2,8 +2,8 @@
 
 use quorate_log::{Config, Identity};
 use quorate_member::{DiskValues, Opened, StateMachine};
-use quorate_rescue::{ClusterId, FirstState, NewMember};
-use quorate_store::MemberInfo;
+use quorate_rescue::{ClusterId, NewMember, Past, Restoration, RestoreSettings};
+use quorate_store::{MemberInfo, Operation};
 
 use super::site::Site;
 use crate::disk::{Crash, SimDisk};
@@ -14,6 +14,15 @@ impl Site {
         // After this write, it differs from all earlier snapshots.
         self.settle(history);
         let leader = self.leader(history).expect("it has settled");
+        self.read_state(&self.hosts[leader].node.disk.survivors(Crash::Clean))
+    }
+
+    /// The state after a new lease. Two of these have the same revision, and so their restores have
+    /// the same timeline. Only their cluster ids differ.
+    pub(super) fn snapshot_with_lease(&mut self, history: u64) -> StateMachine {
+        let grant = Operation::LeaseGrant { id: self.next_number() as i64, ttl_s: 1 << 20 };
+        self.execute(history, &grant);
+        let leader = self.current_leader(&self.members(history));
         self.read_state(&self.hosts[leader].node.disk.survivors(Crash::Clean))
     }
 
@@ -40,7 +49,11 @@ impl Site {
             id: member,
         };
         let head = snapshot.state().head();
-        let first = FirstState { members, ..FirstState::default() };
+        // As in `etcdutl snapshot restore`, equal settings and data give an equal timeline.
+        let restoration =
+            Restoration::new(RestoreSettings::default(), empty_id, members, Past::Unknown);
+        let first = restoration.first_state(head.revision.get(), &head.ancestry, Vec::new());
+        let (first, _) = first.expect("it has no backup location");
         new_member
             .write(|journal| first.write_head(snapshot, head, journal))
             .expect("an intact disk");
