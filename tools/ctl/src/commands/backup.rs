@@ -51,6 +51,8 @@ impl Backup {
                 let backup = leader.and_then(|leader| leader.status.as_ref()?.backup.as_ref());
                 let uploaded = backup.map_or(0, |backup| backup.revision);
                 let revision = response.restored_revision;
+                // A finding, such as lost restore points, must not hide this result.
+                let finding_count = problems.len();
                 problems.extend(response.problems);
                 if (1..uploaded).contains(&revision) {
                     problems.push(format!(
@@ -58,7 +60,8 @@ impl Backup {
                         has uploaded {uploaded}"
                     ));
                 }
-                if problems.is_empty() && matches!(context.print.format, Format::Simple) {
+                let is_intact = problems.len() == finding_count;
+                if is_intact && matches!(context.print.format, Format::Simple) {
                     let text = "all objects are intact and a trial restore succeeded";
                     context.print.line(format_args!("{text}: revision {revision}"))?;
                 }
