@@ -107,6 +107,14 @@ fn restore_cluster(command: &RestoreBackup, data_dir: &Path) -> Done {
                     Restore into one, run `quorate util export` on it, and restore that snapshot"
             .into());
     }
+    if data_dir.try_exists().is_ok_and(|exists| !exists) {
+        return Err(format!(
+            "{} does not exist: check --data-dir. On a new machine, start the server, which \
+             creates it, and repeat this command",
+            data_dir.display()
+        )
+        .into());
+    }
     let at = parse_recovery_target(&command.at, false)?;
     check_is_past(at, &Catalog::default())?;
     // The server reads its own location with its own key and credentials.
