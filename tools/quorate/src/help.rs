@@ -90,17 +90,22 @@ usual; see 'quorate --help'. Those for directories, URLs, clustering and backups
 ";
 
 /// Command flags that `-h` omits, so that it fits on one screen.
-const ADVANCED_FLAGS: [&str; 15] = [
-    "alone",
+const ADVANCED_FLAGS: [&str; 20] = [
+    "accept-split-brain",
     "backup-key-file",
     "force",
     "from-cacert",
     "from-cert",
     "from-key",
+    "ignore-backup",
     "initial-cluster-token",
     "listen-metrics",
+    "lost",
+    "mark-compacted",
     "show-values",
+    "skip-hash-check",
     "stall-timeout",
+    "stop",
     "to-cacert",
     "to-cert",
     "to-key",

@@ -69,8 +69,8 @@ fn the_help_command_prints_the_help_of_any_command() {
 
 #[test]
 fn advanced_flags_are_only_in_the_long_help() {
-    assert!(!help("restore -h").contains("--alone"));
-    assert!(help("restore --help").contains("--alone"));
+    assert!(!help("restore -h").contains("--backup-key-file"));
+    assert!(help("restore --help").contains("--backup-key-file"));
 }
 
 #[test]
