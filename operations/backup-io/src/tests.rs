@@ -103,7 +103,7 @@ fn a_long_object_is_compressed() {
 fn an_object_in_another_format_is_not_taken_for_corrupt() {
     let directory = TempDir::new().unwrap();
     let repository = open(&directory, Some("a"));
-    for (format, flags, is_older) in [(1, 0, true), (2, 1, true), (3, 4, false), (4, 0, false)] {
+    for (format, flags, is_older) in [(1, 0, true), (3, 1, true), (4, 4, false), (5, 0, false)] {
         let mut stored = [&b"QRTBACK\0"[..], &[format, flags]].concat();
         stored.extend(checksum(&[b"record", &stored]));
         fs::write(directory.path().join("record"), stored).unwrap();
@@ -191,8 +191,8 @@ fn a_url_has_a_known_scheme_and_no_credentials() {
 }
 
 #[test]
-fn the_sample_of_format_3_is_restored() {
-    let url = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/format-3").to_owned();
+fn the_sample_of_format_4_is_restored() {
+    let url = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/format-4").to_owned();
     let key_file = Some(KeyFile::new(format!("{url}/key").into()));
     let location = Location { url, key_file }.open().unwrap();
     let timelines = location.timelines().unwrap();

@@ -385,15 +385,18 @@ impl BackupReader {
 
 #[cfg(test)]
 mod tests {
+    use quorate_store::{Timeline, TimelineId};
+
     use super::*;
 
     /// LOOKBACK-4.
     #[tokio::test(start_paused = true)]
     async fn a_hanging_backup_store_takes_one_thread_and_fails_each_search() {
         let directory = tempfile::tempdir().unwrap();
+        let timeline = Some(Timeline::new(TimelineId::derive([1])));
         let access = BackupAccess {
             location: Location { url: directory.path().display().to_string(), key_file: None },
-            ancestry: Ancestry::default(),
+            ancestry: Ancestry { timeline, ..Ancestry::default() },
             data_dir: directory.path().to_owned(),
             max_memory_bytes: u64::MAX,
             is_failing: false,

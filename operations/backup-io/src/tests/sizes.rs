@@ -56,7 +56,7 @@ fn open_with_pool(location: &Location, max_bytes: u64) -> (Repository, Arc<Pool>
 
 /// Writes an unencrypted object with a valid checksum.
 fn forge(directory: &TempDir, name: &str, is_compressed: bool, body: &[u8]) {
-    let mut stored = [&b"QRTBACK\0"[..], &[3, 2 * u8::from(is_compressed)], body].concat();
+    let mut stored = [&b"QRTBACK\0"[..], &[4, 2 * u8::from(is_compressed)], body].concat();
     stored.extend(checksum(&[name.as_bytes(), &stored]));
     let path = directory.path().join(name);
     fs::create_dir_all(path.parent().unwrap()).unwrap();

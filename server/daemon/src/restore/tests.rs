@@ -12,7 +12,7 @@ use super::*;
 /// A copy of the sample backup, which ends with revision 30.
 fn sample_location(directory: &Path) -> Location {
     let sample =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../operations/backup-io/testdata/format-3");
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../operations/backup-io/testdata/format-4");
     let copied = Command::new("cp").arg("-R").arg(sample.join(".")).arg(directory).status();
     assert!(copied.unwrap().success());
     Location {

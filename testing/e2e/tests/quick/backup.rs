@@ -22,24 +22,25 @@ fn start() -> (Member, PathBuf) {
     (member, backup)
 }
 
-/// The IDs of the histories in a location, which may not exist yet.
-fn history_ids(backup: &Path) -> Vec<String> {
+/// The IDs of the timelines in a location, which may not exist yet.
+fn timeline_ids(backup: &Path) -> Vec<String> {
     let entries = fs::read_dir(backup).into_iter().flatten().flatten();
     entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
 }
 
-/// Waits until a location has a history, and returns its ID. It must be the only one.
+/// Waits until a location has a timeline, and returns its ID. It must be the only one.
 #[track_caller]
-fn history_id(backup: &Path) -> String {
-    let mut ids = wait_for("a history", || Some(history_ids(backup)).filter(|ids| !ids.is_empty()));
+fn timeline_id(backup: &Path) -> String {
+    let mut ids =
+        wait_for("a timeline", || Some(timeline_ids(backup)).filter(|ids| !ids.is_empty()));
     assert_eq!(ids.len(), 1, "{ids:?}");
     ids.remove(0)
 }
 
-/// The folder of that history.
+/// The folder of that timeline.
 #[track_caller]
-pub(crate) fn history_folder(backup: &Path) -> PathBuf {
-    backup.join(history_id(backup))
+pub(crate) fn timeline_folder(backup: &Path) -> PathBuf {
+    backup.join(timeline_id(backup))
 }
 
 /// Sends random writes, waits until they are backed up, and returns the state after each.
@@ -95,7 +96,7 @@ fn a_restored_cluster_continues_the_backup_only_if_asked_and_two_timelines_need_
     let (original, backup) = start();
     original.put("key", "original");
     wait_for_backup(&original);
-    let old_id = history_id(&backup);
+    let old_id = timeline_id(&backup);
     let record = backup.join(&old_id).join("record");
     let heartbeat = fs::read(&record)?;
     let backup_to = format!("--backup-to={}", backup.display());
@@ -115,21 +116,21 @@ fn a_restored_cluster_continues_the_backup_only_if_asked_and_two_timelines_need_
     let has_changed = || fs::read(&record).is_ok_and(|new| new != heartbeat);
     wait_until("a heartbeat of the idle cluster", has_changed);
 
-    // Its next heartbeat would make `verify` report that both histories continue.
+    // Its next heartbeat would make `verify` report that both timelines continue.
     original.signal(Signal::STOP);
-    let successor = restore(&["--continue-backup"]);
+    let successor = restore(&["--continue-backup", &backup_to]);
     let revision = successor.put("key", "successor");
     ensure!(revision > 10_000_000_000);
     wait_for_backup(&successor);
     wait_for_output(&successor, "verify", &format!("succeeded: revision {revision}"));
-    let new_id = history_ids(&backup).into_iter().find(|id| *id != old_id).unwrap();
+    let new_id = timeline_ids(&backup).into_iter().find(|id| *id != old_id).unwrap();
     ensure!(fs::metadata(backup.join(&new_id))?.permissions().mode() & 0o077 == 0);
     original.signal(Signal::CONT);
-    wait_for_output(&original, "status", &format!("history {new_id}, which a restore"));
+    wait_for_output(&original, "status", &format!("timeline {new_id}, up to revision"));
 
-    // Even without clients' writes, a cluster that keeps running is not given up.
-    let list = || run(command().arg("--list")).success();
-    wait_until("an upload of the idle cluster", || !list().contains("(the latest)"));
+    // Only a client's write opens the replaced timeline again.
+    let list = run(command().arg("--list")).success();
+    ensure!(list.contains(&format!("{new_id} (the latest)")), "{list}");
     original.put("key", "continued");
     wait_for_backup(&original);
     let [undecided] = Member::group();
@@ -139,7 +140,7 @@ fn a_restored_cluster_continues_the_backup_only_if_asked_and_two_timelines_need_
     }
     let [mut empty] = servers(&["--cluster-size=1", "--restore-if-empty", &backup_to]);
     empty.restart();
-    wait_for_reason(&empty, "several histories, and none replaces all the others");
+    wait_for_reason(&empty, "several timelines, and none replaces all the others");
     let second = restore(&[&format!("--timeline={old_id}")]);
     ensure!(second.get("key").as_deref() == Some("continued"));
     ensure!(second.revision() >= revision + 10_000_000_000, "it reuses revisions");
@@ -147,7 +148,7 @@ fn a_restored_cluster_continues_the_backup_only_if_asked_and_two_timelines_need_
 }
 
 #[test]
-fn a_second_restore_by_time_reads_the_history_of_that_time() {
+fn a_second_restore_by_time_reads_the_timeline_of_that_time() {
     let (mut original, backup) = start();
     wait_for_output(&original, "status", "verified by a trial restore");
     let [early, later] = ["early", "later"].map(|value| {
@@ -158,16 +159,17 @@ fn a_second_restore_by_time_reads_the_history_of_that_time() {
     original.put("key", "mistake");
     wait_for_backup(&original);
     original.kill();
-    let old_history = format!("--backup-timeline={}", history_id(&backup));
+    let old_timeline = format!("--backup-timeline={}", timeline_id(&backup));
     let restore = |member: &Member, flags: &[&str]| {
         let mut command = program("quorate");
         command.args(["restore", "--from"]).arg(&backup);
         run(command.args(member.identity_flags()).args(flags))
     };
+    let backup_to = format!("--backup-to={}", backup.display());
     let restored = |flags: &[&str]| {
         let [mut member] = Member::group();
         restore(&member, flags).success();
-        member.start(&[&format!("--backup-to={}", backup.display())]);
+        member.start(&[&backup_to]);
         member.wait_ready();
         member
     };
@@ -178,14 +180,14 @@ fn a_second_restore_by_time_reads_the_history_of_that_time() {
     let refusal = restore(&one, &["--at=0s"]).failure();
     assert!(refusal.contains("a different time for each member: use 2"), "{refusal}");
 
-    let first = restored(&["--at", &early, "--continue-backup"]);
+    let first = restored(&["--at", &early, "--continue-backup", &backup_to]);
     assert_eq!(first.get("key").as_deref(), Some("early"));
     wait_for_backup(&first);
     assert_eq!(restored(&["--at", &later]).get("key").as_deref(), Some("later"));
     let from = format!("--from-backup={}", backup.display());
     let refusal = first.ctl(&["recover", "--namespace=a", "--at", &later, &from]).failure();
     assert!(refusal.contains("choose an earlier one with --backup-timeline"), "{refusal}");
-    let get = first.ctl(&["get", "key", "--rev", &later, &from, &old_history]);
+    let get = first.ctl(&["get", "key", "--rev", &later, &from, &old_timeline]);
     assert!(get.success().contains("key\nlater\n"));
 }
 
@@ -193,7 +195,7 @@ fn a_second_restore_by_time_reads_the_history_of_that_time() {
 fn a_backup_directory_that_is_created_again_is_private() -> Result<()> {
     let (member, backup) = start();
     wait_for_output(&member, "status", "verified by a trial restore");
-    let folder = history_folder(&backup);
+    let folder = timeline_folder(&backup);
     fs::rename(&backup, member.path("moved"))?;
     member.ctl(&["put", "secret", "value"]).success();
     wait_until("a new directory", || folder.join("log").exists());
@@ -207,13 +209,14 @@ fn a_deleted_record_or_folder_is_repaired_under_the_same_id() -> Result<()> {
     let (member, backup) = start();
     let revision = member.put("key", "value");
     wait_for_backup(&member);
-    let folder = history_folder(&backup);
+    let folder = timeline_folder(&backup);
     fs::remove_file(folder.join("record"))?;
     wait_until("a new record", || folder.join("record").exists());
 
     fs::rename(&folder, member.path("deleted"))?;
     join::wait_for_backup(&backup, revision);
-    ensure!(history_folder(&backup) == folder);
+    ensure!(timeline_folder(&backup) == folder);
+    wait_for_output(&member, "status", "has lost restore points");
     wait_for_output(&member, "verify", &format!("succeeded: revision {revision}"));
     Ok(())
 }
@@ -255,7 +258,7 @@ fn a_huge_object_in_another_folder_is_a_finding_and_the_backup_continues() -> Re
 }
 
 #[test]
-fn the_leader_replaces_damaged_copies_unless_it_has_lost_writes() -> Result<()> {
+fn the_leader_replaces_damaged_copies_and_branches_if_it_has_lost_writes() -> Result<()> {
     let ((mut member, backup), mut rng) = (start(), Rng::with_seed(seed()));
     write(&member, &mut rng)?;
     let (data, old) = (member.data_dir(), member.path("old"));
@@ -265,7 +268,7 @@ fn the_leader_replaces_damaged_copies_unless_it_has_lost_writes() -> Result<()> 
     member.wait_ready();
     wait_for_backup(&member);
 
-    let folder = history_folder(&backup);
+    let folder = timeline_folder(&backup);
     let wait_for_copies = |count| {
         let has_copies = || walk(&folder.join("full")).is_ok_and(|copies| copies.len() >= count);
         wait_until("a new full copy", has_copies);
@@ -282,13 +285,15 @@ fn the_leader_replaces_damaged_copies_unless_it_has_lost_writes() -> Result<()> 
     fs::remove_dir_all(&data)?;
     fs::rename(old, data)?;
     member.restart();
-    wait_for_output(&member, "verify", "has newer writes");
+    wait_for_output(&member, "status", "has diverged from this one");
     for command in ["status", "doctor"] {
         let text = member.ctl(&[command]).failure();
-        ensure!(text.contains(&format!("newer writes, up to revision {revision} at 2")), "{text}");
-        ensure!(text.contains("quorate rescue") && !text.contains("location"), "{text}");
+        ensure!(text.contains(&format!("up to revision {revision} (2")), "{text}");
+        ensure!(text.contains("Two timelines") && text.contains("quorate rescue"), "{text}");
     }
-    ensure!(member.metric("quorate_backup_newer_revision") == Some(revision as f64));
+    ensure!(member.metric("quorate_backup_other_timeline") == Some(1.0));
+    wait_for_backup(&member);
+    ensure!(timeline_ids(&backup).len() == 2);
     Ok(())
 }
 
@@ -300,7 +305,7 @@ fn a_lost_or_damaged_last_chunk_is_reported() {
         member.put("key", "value");
         wait_for_backup(&member);
     };
-    let log = history_folder(&backup).join("log");
+    let log = timeline_folder(&backup).join("log");
     let last_chunk = || walk(&log).unwrap().into_iter().max().unwrap();
     // The leader also looks for lost objects, and may be first.
     wait_until("a failed verification", || {
@@ -310,7 +315,7 @@ fn a_lost_or_damaged_last_chunk_is_reported() {
         fs::rename(&chunk, &moved).unwrap();
         let text = member.ctl(&["backup", "verify"]).text;
         fs::rename(moved, chunk).unwrap();
-        text.contains("this member uploaded")
+        text.contains("but its cluster has uploaded")
     });
 
     (0..3).for_each(|_| upload());

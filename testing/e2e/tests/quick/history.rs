@@ -10,7 +10,7 @@ use quorate_testkit::{
 };
 use serde_json::json;
 
-use crate::backup::history_folder;
+use crate::backup::timeline_folder;
 
 const KEY: &str = "/registry/deployments/shop/web";
 
@@ -138,7 +138,7 @@ fn a_backup_has_the_compacted_history_of_several_full_copies() -> anyhow::Result
     assert!(read(&["recover", KEY, "--at=3"]).success().contains("replicas: 1"));
 
     // SCAN-1: without the log, the copies show what is missing.
-    for file in walk(&history_folder(&backup).join("log"))? {
+    for file in walk(&timeline_folder(&backup).join("log"))? {
         fs::write(file, "damaged")?;
     }
     let damaged = read(&["changes"]).text;
@@ -174,7 +174,7 @@ fn objects(backup: &Path, folder: &str) -> anyhow::Result<Vec<(PathBuf, u64, u64
         let (index, revision) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
         Some((file, index, revision))
     };
-    Ok(walk(&history_folder(backup).join(folder))?.into_iter().filter_map(parse).collect())
+    Ok(walk(&timeline_folder(backup).join(folder))?.into_iter().filter_map(parse).collect())
 }
 
 /// Ends the log of a backup with a damaged chunk that is dated some hours from now.
@@ -182,7 +182,7 @@ fn append_damage(backup: &Path, revision: u64, hours: u128) -> anyhow::Result<Pa
     let all = [objects(backup, "log")?, objects(backup, "full")?].concat();
     let index = all.iter().map(|(_, index, _)| index + 1).max().unwrap_or(1);
     let time = SystemTime::UNIX_EPOCH.elapsed()?.as_millis() + hours * 3_600_000;
-    let file = history_folder(backup).join(format!("log/{index:020}-{revision}-{time}-{index}"));
+    let file = timeline_folder(backup).join(format!("log/{index:020}-{revision}-{time}-{index}"));
     fs::write(&file, "damaged")?;
     Ok(file)
 }
@@ -247,7 +247,7 @@ fn history_fills_a_gap_in_the_log_from_a_later_copy_or_names_it() -> anyhow::Res
     member.put(KEY, &deployment(8));
     wait_for_copy(&member);
     member.kill();
-    fs::remove_dir_all(history_folder(&backup).join("log"))?;
+    fs::remove_dir_all(timeline_folder(&backup).join("log"))?;
     for (file, _, revision) in objects(&backup, "full")? {
         if ![1, 4, 8].contains(&revision) {
             fs::remove_file(file)?;
@@ -281,7 +281,7 @@ fn damage_before_the_first_write_of_a_period_is_not_taken_for_a_young_backup() -
     member.ctl(&["del", other]).success();
     wait_for_copy(&member);
     member.kill();
-    fs::remove_dir_all(history_folder(&backup).join("log"))?;
+    fs::remove_dir_all(timeline_folder(&backup).join("log"))?;
     for (file, _, revision) in objects(&backup, "full")? {
         if ![1, 5].contains(&revision) {
             fs::remove_file(file)?;

@@ -10,7 +10,8 @@ use quorate_testkit::{
 };
 use serde_json::json;
 
-use crate::backup::history_folder;
+use crate::backup::timeline_folder;
+use crate::rescue::restore;
 
 pub(crate) const SECRET: &str = "this secret is only for tests, and long enough";
 
@@ -340,16 +341,9 @@ fn a_snapshot_is_restored_on_one_server_and_the_others_join() {
     let snapshot = servers[0].path("backup.db").display().to_string();
     servers[0].ctl(&["snapshot", "save", &snapshot]).success();
     servers.iter_mut().for_each(wipe);
-    let restore = |flags: &[&str]| {
-        let mut command = program("quorate");
-        command.args(["restore", "--from", &snapshot]).args(flags);
-        run(command.env("ETCD_DATA_DIR", servers[1].data_dir()).env("ETCD_JOIN", "m1,m2,m3"))
-    };
-    assert!(restore(&[]).failure().contains("--alone"));
-    restore(&["--alone"]).success();
     servers.iter_mut().for_each(Member::restart);
-    servers[1].process().wait_for_log("quoratectl cluster resize 3");
-    servers[1].ctl(&["cluster", "resize", "3"]).success();
+    wait_complete(&mut servers);
+    restore(&servers[1], &["--from", &snapshot]);
     wait_complete(&mut servers);
     assert_eq!(servers[0].get("key").as_deref(), Some("value"));
 }
@@ -384,8 +378,10 @@ fn founders_give_up_a_corrupt_backup_when_they_get_an_empty_location() {
     let [mut server] =
         servers(&["--cluster-size=1", "--restore-if-empty", &backup_to(location.path())]);
     server.restart();
-    let history = history_folder(location.path());
-    let files = |folder| fs::read_dir(history.join(folder)).into_iter().flatten();
+    server.wait_ready();
+    wait_for_backup(location.path(), server.put("key", "value"));
+    let timeline = timeline_folder(location.path());
+    let files = |folder| fs::read_dir(timeline.join(folder)).into_iter().flatten();
     wait_until("a full copy", || {
         files("full").any(|file| !file.unwrap().path().to_string_lossy().contains('#'))
     });
@@ -393,7 +389,7 @@ fn founders_give_up_a_corrupt_backup_when_they_get_an_empty_location() {
     files("parts").for_each(|part| fs::write(part.unwrap().path(), "corrupt").unwrap());
     server.restart();
     let error = server.process().wait().failure();
-    assert!(error.contains("quorate restore --list"), "{error}");
+    assert!(error.contains("quorate restore --data-dir=DIR --list"), "{error}");
     *server.flags.last_mut().unwrap() = backup_to(empty.path());
     server.restart();
     wait_complete(&mut [server]);
@@ -494,19 +490,24 @@ fn a_cluster_that_is_restored_from_a_snapshot_continues_the_backup() {
         wait_until("a backup", || server.ctl(&["backup", "status"]).code == Some(0));
     };
     start(&mut server);
+    wait_for_backup(location.path(), server.put("key", "value"));
     let snapshot = server.path("snapshot").display().to_string();
     server.ctl(&["snapshot", "save", &snapshot]).success();
     wipe(&mut server);
-    let restore = |flags: &[&str]| {
-        run(program("quorate")
-            .args(["restore", "--from", &snapshot, "--alone"])
-            .args(flags)
-            .env("ETCD_DATA_DIR", server.data_dir())
-            .env("ETCD_JOIN", "127.0.0.1")
-            .env("ETCD_BACKUP_TO", location.path()))
-    };
-    assert!(restore(&[]).failure().contains("--continue-backup"));
-    assert!(restore(&["--continue-backup"]).success().contains("continues in the same location"));
+    let mut command = program("quorate");
+    command.args(["restore", "--from", &snapshot, "--apply"]);
+    command.env("ETCD_DATA_DIR", server.data_dir()).env("ETCD_BACKUP_TO", location.path());
+    for flag in &server.flags {
+        let (name, value) = flag.split_once('=').unwrap();
+        command.env(format!("ETCD{}", name[1..].replace('-', "_").to_uppercase()), value);
+    }
+    command.env("ETCD_NAME", &server.name);
+    let refusal = run(&mut command).failure();
+    assert!(refusal.contains("start the server, which creates it"), "{refusal}");
+    server.restart();
+    wait_for_reason(&server, "the backup location has data");
+    let result = run(&mut command).success();
+    assert!(result.contains("In the backup location, it replaces"), "{result}");
     start(&mut server);
 }
 

@@ -55,7 +55,7 @@ fn the_tools_refuse_it() {
     for line in [
         "restore --from=backup --list",
         "restore --from=backup --data-dir=restored",
-        "restore --from=backup --data-dir=restored --continue-backup",
+        "restore --from=backup --data-dir=restored --continue-backup --backup-to=backup",
         "rescue --from=backup --data-dir=empty --apply --lost=m0",
     ] {
         let mut command = program("quorate");

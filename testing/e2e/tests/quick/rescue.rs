@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 
 use quorate_testkit::damage::{copy_data, flip};
-use quorate_testkit::{Member, Output, base64, cluster, program, run, wait_until};
+use quorate_testkit::{Member, Output, base64, cluster, program, run, start_all, wait_until};
 use serde_json::json;
 
 use crate::join::{
@@ -17,15 +17,30 @@ const FAST: &str = "--election-timeout=500";
 const KEYS: usize = 20;
 
 fn rescue(member: &Member, flags: &[&str]) -> Output {
-    run(program("quorate").args(["rescue", "--data-dir"]).arg(member.data_dir()).args(flags))
+    run_on(member, "rescue", flags)
+}
+
+fn run_on(member: &Member, command: &str, flags: &[&str]) -> Output {
+    run(program("quorate").args([command, "--data-dir"]).arg(member.data_dir()).args(flags))
 }
 
 /// Waits for a plan that is not refused, and runs its command. Returns the plan.
 #[track_caller]
 fn follow_plan(member: &Member, flags: &[&str]) -> String {
+    follow(member, "rescue", flags)
+}
+
+/// The same for `quorate restore`.
+#[track_caller]
+pub(crate) fn restore(member: &Member, flags: &[&str]) -> String {
+    follow(member, "restore", flags)
+}
+
+#[track_caller]
+fn follow(member: &Member, command: &str, flags: &[&str]) -> String {
     let mut plan = String::new();
     wait_until("a rescue", || {
-        let output = rescue(member, flags);
+        let output = run_on(member, command, flags);
         println!("{}", output.text);
         plan = output.text;
         if output.code != Some(0) {
@@ -38,7 +53,7 @@ fn follow_plan(member: &Member, flags: &[&str]) -> String {
             return false;
         }
         let result = output.success();
-        assert!(result.contains("Rescued: "), "{result}");
+        assert!(result.contains("is now the only member"), "{result}");
         true
     });
     plan
@@ -447,10 +462,10 @@ fn a_rescue_leaves_a_cluster_alone_whose_backup_location_was_copied() {
     let location = tempfile::tempdir().unwrap();
     let backup_to = format!("--backup-to={}", location.path().display());
     let [production] = cluster(&[&backup_to]);
-    wait_for_backup(location.path(), production.revision());
-    // Staging would wait if the backup had writes already.
-    let [staging, stopped, mut lost @ ..] = cluster::<4>(&[FAST, &backup_to]);
     wait_for_backup(location.path(), production.put("owner", "production"));
+    // Empty servers would wait beside this backup.
+    let members = start_all(cluster::<4>(&[FAST]), &[FAST, &backup_to]);
+    let [staging, stopped, mut lost @ ..] = members;
     staging.put("owner", "staging");
     lost.iter_mut().for_each(Member::kill);
     let timeline = format!("--timeline={}", staging.name);

@@ -11,7 +11,7 @@ use quorate_programs::workspace::walk;
 use quorate_testkit::{Member, Output, base64, cluster, grpc, int, program, run, seed, wait_until};
 use serde_json::{Value, json};
 
-use crate::backup::{history_folder, wait_for_backup, wait_for_output};
+use crate::backup::{timeline_folder, wait_for_backup, wait_for_output};
 
 /// All keys with their values.
 type Keys = BTreeMap<String, String>;
@@ -43,7 +43,7 @@ fn start_with_backup(flag: &str) -> Member {
 
 /// The files in a folder of the backup, except one that is still being written.
 fn objects(member: &Member, folder: &str) -> Vec<PathBuf> {
-    let mut files = walk(&history_folder(&member.path("backup")).join(folder)).unwrap();
+    let mut files = walk(&timeline_folder(&member.path("backup")).join(folder)).unwrap();
     let is_final = |name: &str| name.split('-').all(|part| part.parse::<u64>().is_ok());
     files.retain(|file| is_final(&file.file_name().unwrap().to_string_lossy()));
     files
@@ -150,7 +150,7 @@ impl World {
         self.discarded.extend(self.states.split_off(&(at + 1)).keys());
         fs::remove_dir_all(self.member.data_dir()).unwrap();
         let mut restore = program("quorate");
-        restore.args(["restore", "--continue-backup", &format!("--at={at}"), "--from"]);
+        restore.args(["restore", "--continue-backup", &format!("--at={at}"), "--backup-to"]);
         run(restore.arg(self.member.path("backup")).args(self.member.identity_flags())).success();
         self.restart();
         wait_for_output(&self.member, "status", "verified by a trial restore");

@@ -219,7 +219,7 @@ fn force_new_cluster_changes_nothing_on_a_healthy_member() {
     let data_dir = member.data_dir();
     let force = |name: &str| {
         let text = run(quorate().args(["util", name, "--data-dir"]).arg(&data_dir)).failure();
-        assert!(text.contains("Nothing was changed: this history needs no rescue"), "{text}");
+        assert!(text.contains("Nothing was changed: this timeline needs no rescue"), "{text}");
     };
     force("force-new-cluster");
     member.stop().success();

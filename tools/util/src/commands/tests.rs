@@ -190,12 +190,17 @@ fn machines_agree_on_a_restore_and_the_next_one_starts_above_it() {
     let backup_to = format!("--backup-to={}", location.path().display());
     let members = "--initial-cluster=default=http://localhost:2380,other=http://localhost:2381";
     let restore = |flag| restore_sample(&[&backup_to, members, flag]).unwrap();
-    let trial = restore("--name=default");
-    assert_eq!(location.path().read_dir().unwrap().count(), 0);
-    let first = restore("--continue-backup");
+    let first = restore("--name=default");
+    assert_eq!(restore("--name=default"), first);
     assert_eq!(restore("--continue-backup"), first);
-    assert_eq!(first.1, trial.1);
-    assert!(restore("--initial-cluster-token=other").1 >= trial.1 + REVISION_BUMP);
+
+    // FOLDER-7
+    let other = [&backup_to, members, "--initial-cluster-token=other"];
+    let refusal = restore_sample(&other).unwrap_err();
+    assert!(refusal.contains("add --continue-backup"), "{refusal}");
+    assert_eq!(location.path().read_dir().unwrap().count(), 1);
+    let next = restore_sample(&[&other[..], &["--continue-backup"]].concat()).unwrap();
+    assert!(next.1 >= first.1 + REVISION_BUMP);
 }
 
 #[test]
@@ -203,7 +208,8 @@ fn a_bump_is_refused_if_the_backup_location_shows_that_it_reuses_revisions() {
     let location = tempfile::tempdir().unwrap();
     let backup_to = format!("--backup-to={}", location.path().display());
     restore_sample(&[&backup_to, "--bump-revision=100", "--continue-backup"]).unwrap();
-    let restore = |bump| restore_sample(&[&backup_to, "--initial-cluster-token=other", bump]);
+    let token = "--initial-cluster-token=other";
+    let restore = |bump| restore_sample(&[&backup_to, token, "--continue-backup", bump]);
     let error = restore("--bump-revision=100").unwrap_err();
     assert!(error.contains("would reuse revisions") && error.contains("at least 101"), "{error}");
     assert_eq!(restore("--bump-revision=101").unwrap().1, 107);
@@ -218,9 +224,9 @@ fn a_single_member_gets_a_new_cluster_id_at_each_restore() {
 }
 
 #[test]
-fn a_restore_asks_for_the_bump_if_it_cannot_read_the_backup_location() {
+fn a_restore_that_cannot_read_its_backup_location_needs_a_chosen_bump() {
     let error = restore_sample(&["--backup-to=/not/mounted"]).unwrap_err();
-    assert!(error.contains("/not/mounted") && error.contains("--bump-revision"), "{error}");
+    assert!(error.contains("/not/mounted") && error.contains("mount it"), "{error}");
     restore_sample(&["--backup-to=/not/mounted", "--bump-revision=1"]).unwrap();
 }
 
