@@ -14,10 +14,8 @@ use crate::compression::compress;
 const TIMELINE: &str = "f000000000000001";
 
 /// The name of each kind of object, and the maximum size of its content.
-const KINDS: [(&str, u64); 10] = [
+const KINDS: [(&str, u64); 8] = [
     ("record", 20 << 10),
-    ("parent", 256),
-    ("conflict", 256),
     ("probe", 0),
     ("full/1-1-1-1-1", 256),
     ("parts/1-1-0", 8 << 20),
