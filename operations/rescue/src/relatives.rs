@@ -45,6 +45,15 @@ impl<'a> Relatives<'a> {
             let positions = 0..survey.sources.len();
             relatives.sources.extend(positions.filter(|at| survey.sources[*at].backup.is_some()));
         }
+        // So does a restore of an unrelated cluster's timeline from there.
+        if let Some(point) = &survey.restored_point {
+            for (position, source) in survey.sources.iter().enumerate() {
+                let id = source.timeline().map(|timeline| timeline.id);
+                if source.backup.is_some() && id == Some(point.timeline) {
+                    relatives.sources.insert(position);
+                }
+            }
+        }
         // A corrupt fence names no cluster.
         relatives.successors.remove(&0);
         while relatives.grow() {}
