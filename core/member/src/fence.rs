@@ -119,7 +119,8 @@ impl fmt::Display for Fence {
         if self.has_later_entries() {
             out.write_str(
                 ". It has log entries that the rescue has not seen, which may be acknowledged \
-                 writes. To give them up, run `quorate util move-aside`, which keeps the files",
+                 writes. To give them up, run `quorate util move-aside --data-dir=DIR`, which \
+                 keeps the files",
             )?;
         }
         Ok(())

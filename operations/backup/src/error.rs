@@ -111,7 +111,8 @@ pub enum BackupError {
     #[error(
         "the backup has several timelines, and none replaces all the others: {}. Choose one with \
          `quorate restore --timeline=ID` (quoratectl: --backup-timeline; a server: --restore-from \
-         with --restore-timeline), or move the folders of the others out of the location",
+         with --restore-timeline and --restore-at), or move the folders of the others out of the \
+         location",
         .0.join("; ")
     )]
     NoLatestTimeline(Vec<String>),

@@ -78,10 +78,10 @@ pub enum Refusal {
          unrelated cluster, or is only a proxy, leave it alone, and run `quorate rescue` with \
          --accept-split-brain. Otherwise it may have newer data, so run `quorate rescue` there, \
          too, and compare. To keep that data, follow the plan there. If that cluster works and this \
-         server's data belongs to it, run `quorate util move-aside` here, and join it. If this \
-         server has served another cluster, copy its data directory there and pass it with --from, \
-         so that the revisions rise above both. To keep the data shown here, fix that error or stop \
-         that server, and repeat the command"
+         server's data belongs to it, run `quorate util move-aside --data-dir=DIR` here, and join \
+         it. If this server has served another cluster, copy its data directory there and pass it \
+         with --from, so that the revisions rise above both. To keep the data shown here, fix that \
+         error or stop that server, and repeat the command"
     )]
     Alive {
         /// The peer URL.
@@ -103,8 +103,8 @@ pub enum Refusal {
     Unnamed(String),
     /// The operator has not named these servers, which have a leader.
     #[error(
-        "the rescue would stop a working cluster on {0}. Run `quorate rescue` without --apply to \
-         see what that loses, and the command that confirms it with --stop={0}"
+        "this command would stop a working cluster on {0}. Run it without --apply to see what that \
+         loses, and the command that confirms it with --stop={0}"
     )]
     HasLeader(String),
     /// The chosen data has no members, and this listed server has data that is not related to it.

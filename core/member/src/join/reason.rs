@@ -67,7 +67,7 @@ pub enum WaitReason {
     #[error(
         "this server has had data, so it forms no cluster, and no member that could admit it is \
          responding. Start them. {advice}. To give up that data and form an empty cluster, run \
-         `quorate util move-aside --new-cluster` on all servers",
+         `quorate util move-aside --new-cluster --data-dir=DIR` on all servers",
         advice = Advice::Rescue
     )]
     NoMember,
@@ -103,8 +103,8 @@ pub enum WaitReason {
     #[error(
         "all servers are empty, but the backup location has data. Are their volumes not mounted? \
          To restore the backup, restart them with --restore-if-empty. To start without data, \
-         choose an empty --backup-to location, or run `quorate util move-aside --new-cluster` on \
-         each"
+         choose an empty --backup-to location, or run `quorate util move-aside --new-cluster \
+         --data-dir=DIR` on each"
     )]
     RestoreNotAllowed,
     #[error(

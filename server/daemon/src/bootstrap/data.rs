@@ -89,8 +89,8 @@ fn check_size(
         Some(format!(
             "--cluster-size is ignored because the data belongs to a single-member cluster. To \
              let empty servers join, run `quoratectl cluster resize {founders}`. Any other server \
-             that already has data is a separate cluster: run `quorate util move-aside` there \
-             first"
+             that already has data is a separate cluster: run `quorate util move-aside \
+             --data-dir=DIR` there first"
         ))
     } else {
         // The founders are now a minority, so the rest could keep a quorum while they start over.

@@ -116,8 +116,8 @@ impl OpenError {
             }
             Obstacle::PeerHasData { conflict: Some(_), .. } => {
                 advice += ". Only to give up that cluster with all its keys, run `quorate util \
-                           move-aside --new-cluster` on all servers, which allows an empty one \
-                           once";
+                           move-aside --new-cluster --data-dir=DIR` on all servers, which allows \
+                           an empty one once";
             }
             Obstacle::Fork(_) | Obstacle::Fence(_) => {}
         }
