@@ -66,3 +66,6 @@ pub use restoration::{Past, Restoration, RestoreSettings};
 pub use revisions::{REVISION_BUMP, ReusedRevisions};
 pub use server::{Activity, Host, Request, Transport, proof, respond};
 pub use survey::{Mode, Options, Settings, Site};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,198 @@
+//! Plans as golden texts, without processes. `UPDATE=1` writes them to `testdata`.
+//!
+//! All data comes from the sample backup, which has written the key `k` up to revision 30.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::rc::Rc;
+
+use quorate_backup::{BackupError, KeyFile, RecoveryTarget, Repository};
+use quorate_backup_io::Location;
+use quorate_log::{Config, DiskError, Identity, Journal, LogError, MemoryDisk};
+use quorate_member::Fence;
+use tempfile::TempDir;
+
+use super::*;
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+/// A server without a running member.
+#[derive(Clone)]
+struct MemoryServer {
+    name: &'static str,
+    disk: MemoryDisk,
+}
+
+/// The servers that are up, and their backup location.
+struct MemorySite {
+    servers: BTreeMap<String, MemoryServer>,
+    /// The peer URL of the server on which the command runs.
+    local: String,
+    backup: TempDir,
+}
+
+fn url(name: &str) -> String {
+    format!("https://{name}:2380")
+}
+
+fn log_config() -> Config {
+    Config::fixed(1 << 16)
+}
+
+impl Host for MemoryServer {
+    type Disk = MemoryDisk;
+
+    fn introduce(&self) -> (String, u64, Activity) {
+        (self.name.to_owned(), self.name.as_bytes()[0].into(), Activity::Stopped)
+    }
+
+    fn moved_directories(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn open(&self, _: &str) -> Result<MemoryDisk, DiskError> {
+        Ok(self.disk.clone())
+    }
+
+    fn fence(&self, fence: &Fence, expected: Option<&Fence>) -> Result<bool, WriteError> {
+        Ok(fence.replace(&self.disk, expected)?)
+    }
+}
+
+impl Site for MemorySite {
+    type Disk = MemoryDisk;
+    type Scratch = MemoryDisk;
+
+    fn local(&mut self) -> Transport {
+        self.remote(&self.local.clone())
+    }
+
+    fn remote(&mut self, url: &str) -> Transport {
+        let server = self.servers[url].clone();
+        Rc::new(move |request| Ok(respond(&server, request.into(), true).into()))
+    }
+
+    fn probe(&mut self, urls: &[String]) -> Vec<Result<(), String>> {
+        let mut results = Vec::new();
+        for url in urls {
+            let is_up = self.servers.contains_key(url);
+            results.push(if is_up { Ok(()) } else { Err("connection refused".to_owned()) });
+        }
+        results
+    }
+
+    fn backup(&mut self) -> Option<Result<Repository, BackupError>> {
+        let key_file = Some(KeyFile::new(self.backup.path().join("key")));
+        Some(Location { url: self.backup.path().display().to_string(), key_file }.open())
+    }
+
+    fn command(&mut self) -> Result<Transport, WriteError> {
+        Err("these tests have no --from".into())
+    }
+
+    fn scratch(&mut self) -> Result<Journal<MemoryDisk>, LogError> {
+        let disk = MemoryDisk::default();
+        let identity = Identity::create(&disk, log_config(), [1; 16], 0, 0)?;
+        Ok(Journal::open(disk, identity.directory, log_config(), None)?.0)
+    }
+
+    fn pause(&mut self) {}
+
+    fn install(
+        &mut self,
+        fence: &Fence,
+        member: u64,
+        write: &mut dyn FnMut(NewMember<MemoryDisk>) -> Result<NewCluster, WriteError>,
+    ) -> Result<NewCluster, WriteError> {
+        let disk = MemoryDisk::default();
+        self.servers.get_mut(&self.local).unwrap().disk = disk.clone();
+        let directory = u128::from(member).to_be_bytes();
+        let cluster = ClusterId::Given(fence.successor);
+        write(NewMember { disk, journal: log_config(), directory, cluster, id: member })
+    }
+}
+
+impl MemorySite {
+    /// One empty server, and a copy of the sample backup.
+    fn new(name: &'static str) -> Self {
+        let backup = TempDir::new().unwrap();
+        let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/../backup-io/testdata/format-4/.");
+        let copied = Command::new("cp").arg("-R").arg(sample).arg(backup.path()).status();
+        assert!(copied.unwrap().success());
+        let server = MemoryServer { name, disk: MemoryDisk::default() };
+        Self { servers: BTreeMap::from([(url(name), server)]), local: url(name), backup }
+    }
+
+    /// Runs a command whose new cluster would have the ID `random`.
+    fn run(&mut self, options: &Options, random: u64) -> (Outcome, String) {
+        let settings = Settings {
+            data_dir: "/var/lib/quorate".to_owned(),
+            peer_urls: vec![self.local.clone()],
+            other_urls: NAMES.map(url).into_iter().filter(|url| *url != self.local).collect(),
+            cluster_size: Some(3),
+            free_bytes: 1 << 30,
+            random,
+            ..Settings::default()
+        };
+        let outcome = rescue(self, &settings, options).unwrap();
+        let text = outcome.text(&settings, options);
+        (outcome, text)
+    }
+
+    /// Carries out the plan for these options. Returns the plan and the result.
+    fn follow_plan(&mut self, options: &Options, random: u64) -> String {
+        let (outcome, plan) = self.run(options, random);
+        let (outcome, result) = self.run(&outcome.next_options(options), random);
+        assert!(outcome.cluster.is_some(), "{result}");
+        format!("{plan}\n\n---\n{}", result.replace(&outcome.plan.to_string(), ""))
+    }
+}
+
+fn restore_to(revision: u64) -> Options {
+    Options { restore: Some(RecoveryTarget::Revision(revision)), ..Options::default() }
+}
+
+#[track_caller]
+fn assert_golden(name: &str, text: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(name);
+    let text = format!("{text}\n");
+    if std::env::var_os("UPDATE").is_some() {
+        fs::write(&path, &text).unwrap();
+    }
+    assert!(fs::read_to_string(&path).unwrap() == text, "{name} is now:\n{text}");
+}
+
+#[test]
+fn a_restore_lists_what_it_loses_and_whom_it_cannot_reach() {
+    assert_golden("restore.txt", &MemorySite::new("a").follow_plan(&restore_to(20), 0xa));
+}
+
+/// RESCUE-9
+#[test]
+fn lost_uploads_are_given_up_only_by_name() {
+    let mut site = MemorySite::new("a");
+    let paths = fs::read_dir(site.backup.path()).unwrap().map(|entry| entry.unwrap().path());
+    let folder = paths.filter(|path| path.is_dir()).last().unwrap();
+    let chunks = fs::read_dir(folder.join("log")).unwrap().map(|entry| entry.unwrap().path());
+    fs::remove_file(chunks.max().unwrap()).unwrap();
+    let (outcome, refusal) = site.run(&Options::default(), 0xa);
+    let Some(Refusal::LostUploads { kept, .. }) = outcome.plan.refusal else { panic!("{refusal}") };
+    let plan = site.follow_plan(&Options { timeline: Some(kept), ..Options::default() }, 0xa);
+    assert_golden("lost-uploads.txt", &format!("{refusal}\n\n---\n{plan}"));
+}
+
+/// RESCUE-2, RESCUE-7
+#[test]
+fn two_clusters_that_were_restored_apart_need_a_choice() {
+    let mut site = MemorySite::new("a");
+    site.follow_plan(&restore_to(20), 0xa);
+    let mut other = MemorySite::new("b");
+    other.follow_plan(&restore_to(25), 0xb);
+    site.servers.append(&mut other.servers);
+    let (_, refusal) = site.run(&Options::default(), 0xc);
+    let keep = Options { timeline: Some("a".to_owned()), ..Options::default() };
+    let plan = site.follow_plan(&keep, 0xc);
+    assert_golden("fork.txt", &format!("{refusal}\n\n---\n{plan}"));
+}
