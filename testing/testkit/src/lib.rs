@@ -41,6 +41,7 @@ pub mod golden;
 pub mod grpc;
 pub mod hostile;
 pub mod http;
+mod init;
 mod member;
 pub mod minio;
 pub mod os;
@@ -61,6 +62,7 @@ use tempfile::TempDir;
 
 pub use crate::http::Response;
 pub use gate::Gate;
+pub use init::{InitCluster, suggested_flag, suggestion};
 pub use member::{Member, cluster, etcd_cluster, single, start_all, three, wait_for_rest};
 pub use port::{Port, url};
 pub use process::{Output, Process, ProcessGroup, program, program_path, run, server, tail};

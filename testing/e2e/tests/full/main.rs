@@ -2,6 +2,8 @@
 //!
 //! `cargo xtask e2e` runs them with optimised programs. Without root, add `--skip root::`.
 
+#[cfg(target_os = "linux")]
+mod advice;
 mod applications;
 mod backup;
 mod bulk;
@@ -19,3 +21,5 @@ mod peer_connections;
 mod replication;
 mod root;
 mod undo;
+#[cfg(target_os = "linux")]
+mod way_back;

@@ -1,6 +1,7 @@
 //! Tests with real processes that `cargo test` runs: they are short, and need only our programs.
 
 mod activity;
+mod advice;
 mod backup;
 mod bad_input;
 mod conformance;
@@ -34,4 +35,6 @@ mod startup;
 mod undo;
 #[cfg(target_os = "linux")]
 mod unmappable;
+#[cfg(target_os = "linux")]
+mod way_back;
 mod websocket;
