@@ -1,7 +1,7 @@
 //! Reaches a message on a cluster from `quorate init`, and does what it says (`../advice.txt`).
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use quorate_testkit::{InitCluster, Signal, suggested_flag, suggestion, wait_until};
 
@@ -20,20 +20,29 @@ fn set(cluster: &InitCluster, machine: usize, flag: &str, value: &str) {
     cluster.shell(&format!("echo \"ETCD{variable}={value}\" >> cluster/{host}/settings")).success();
 }
 
-fn last_chunk(timeline: &Path) -> PathBuf {
-    let chunks = fs::read_dir(timeline.join("log")).expect("a log").flatten();
-    let paths = chunks.map(|chunk| chunk.path());
-    paths.filter(|path| !path.to_string_lossy().contains('#')).max().expect("a chunk")
+/// The log chunks of the only timeline that end after a revision.
+fn chunks_after(cluster: &InitCluster, revision: i64) -> Vec<PathBuf> {
+    let mut chunks = Vec::new();
+    for entry in fs::read_dir(cluster.timelines()[0].join("log")).expect("a log").flatten() {
+        let name = entry.file_name().display().to_string();
+        let end = name.split('-').nth(1).and_then(|number| number.parse::<i64>().ok());
+        if end > Some(revision) {
+            chunks.push(entry.path());
+        }
+    }
+    chunks
 }
 
-/// A single server that has lost its disk. The last chunk in its backup, which has the value
-/// `last`, is missing.
+/// A single server that has lost its disk. Its backup lacks the upload of its last write.
 fn without_last_upload() -> InitCluster {
     let mut cluster = backed_up(1);
+    let good = cluster.revision();
     cluster.put("key", "last");
     cluster.wait_for_backup();
     cluster.wipe_all();
-    fs::remove_file(last_chunk(&cluster.timelines()[0])).expect("a chunk");
+    for chunk in chunks_after(&cluster, good) {
+        fs::remove_file(chunk).expect("a chunk");
+    }
     cluster.start_all();
     cluster.wait_for_log(0, "not a member yet");
     cluster
@@ -98,7 +107,9 @@ fn founders_that_cannot_restore_the_end_find_an_earlier_point() {
     cluster.put("key", "last");
     cluster.wait_for_backup();
     cluster.wipe_all();
-    fs::write(last_chunk(&cluster.timelines()[0]), "damaged").unwrap();
+    for chunk in chunks_after(&cluster, good) {
+        fs::write(chunk, "damaged").unwrap();
+    }
     cluster.start(0, "--restore-if-empty");
     let advice = cluster.wait_for_log(0, "--at");
     let list = cluster.run_on(0, &suggestion(&advice, "quorate restore")).success();
@@ -341,4 +352,17 @@ fn founders_form_a_cluster_once_their_sizes_agree() {
     set(&cluster, 2, "--cluster-size", "3");
     cluster.start(2, "");
     wait_healthy(&cluster);
+}
+
+#[test]
+fn a_server_with_a_new_name_joins_once_the_lost_member_is_removed() {
+    let mut cluster = backed_up(3);
+    cluster.kill(2);
+    fs::remove_dir_all(cluster.data_dir(2)).unwrap();
+    set(&cluster, 2, "--name", "new");
+    cluster.start(2, "");
+    let advice = cluster.wait_for_log(2, "to replace a lost member");
+    cluster.retry(&format!("{} {}", suggestion(&advice, "member remove"), InitCluster::host(2)));
+    wait_healthy(&cluster);
+    assert_eq!(cluster.get("key"), "good");
 }

@@ -6,10 +6,13 @@ use quorate_testkit::{InitCluster, suggested_flag, suggestion, wait_for, wait_un
 
 const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
 
-/// Forms a cluster whose backup has the key `key` with the value `good`.
+/// Forms a cluster whose members and backup have the key `key` with the value `good`.
 pub(crate) fn backed_up(size: usize) -> InitCluster {
     let cluster = InitCluster::form(size);
     cluster.put("key", "good");
+    for machine in 0..size {
+        wait_until("the key", || cluster.ctl_on(machine, "get key").text.contains("good"));
+    }
     cluster.wait_for_backup();
     cluster
 }
