@@ -128,7 +128,7 @@ impl InitCluster {
         let programs = ["quorate", "quoratectl"].map(|name| program_path(name).with_file_name(""));
         let mut shell = Command::new("sh");
         shell.args(["-ec", script]).current_dir(self.scratch.path());
-        shell.env("PATH", search_path(&programs.each_ref().map(|path| Path::new(path))));
+        shell.env("PATH", search_path(&programs.each_ref().map(Path::new)));
         shell
     }
 

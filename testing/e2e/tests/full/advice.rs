@@ -346,6 +346,7 @@ fn a_restore_without_its_plan_names_the_confirmations_that_it_needs() {
 fn founders_form_a_cluster_once_their_sizes_agree() {
     let mut cluster = InitCluster::form(3);
     cluster.wipe_all();
+    cluster.shell("rm -rf backup; mkdir backup").success();
     set(&cluster, 2, "--cluster-size", "2");
     cluster.start_all();
     cluster.wait_for_log(0, "use the same value on all servers");

@@ -1,6 +1,7 @@
 //! Restores and rescues of a cluster from `quorate init`, after disasters (decision 031).
 
 use std::fs;
+use std::path::Path;
 
 use quorate_testkit::{InitCluster, suggested_flag, suggestion, wait_for, wait_until};
 
@@ -201,11 +202,26 @@ fn a_permitted_new_cluster_gets_a_folder_of_its_own() {
     assert_eq!(cluster.get("key"), "good");
 }
 
+/// The highest log index in the names of the finished objects in a folder.
+fn last_index(folder: &Path) -> Option<u64> {
+    let mut last = None;
+    for entry in fs::read_dir(folder).expect("a folder").flatten() {
+        let name = entry.file_name().display().to_string();
+        if !name.contains('#') {
+            last = last.max(name.split('-').next().and_then(|index| index.parse().ok()));
+        }
+    }
+    last
+}
+
 /// FOLDER-1
 #[test]
 fn a_first_attempt_without_writes_blocks_nothing() {
     let mut cluster = InitCluster::form(3);
     cluster.wait_for_backup();
+    // Only the log shows that the full copy has no client's write.
+    let folder = cluster.timelines().remove(0);
+    wait_until("the log", || last_index(&folder.join("log")) >= last_index(&folder.join("full")));
     cluster.wipe_all();
     cluster.start_all();
     cluster.put("key", "good");
