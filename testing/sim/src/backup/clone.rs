@@ -1,7 +1,7 @@
 //! Forks: a clone of the owner that writes to the same location, and an owner that is rolled back.
 //!
-//! Checks BACKUP-11: each side ends with a backup of its own writes, and a restore asks which one is
-//! meant. Checks FOLDER-6: neither side ever reads the other one's writes as its own past.
+//! Checks BACKUP-11: each side ends with a backup of its own writes, and a restore asks which one
+//! is meant. Checks FOLDER-6: neither side ever reads the other one's writes as its own past.
 
 use std::time::Duration;
 
@@ -127,6 +127,10 @@ impl BackupWorld {
         let operation = Operation::Put(workload::put("marker".to_owned(), value));
         let history = &mut self.histories[cluster];
         let wall = self.members[history.leader].wall(self.now);
+        if !history.model.alarms.is_empty() {
+            // It may be refused, but the first command of a term must be unique, as a real one is.
+            history.commit(&operation, self.now, wall);
+        }
         while let Some(alarm) = history.model.alarms.keys().next().copied() {
             let disarm = Operation::Alarm { alarm, raise: false, by: AlarmBy::Client };
             history.commit(&disarm, self.now, wall);
