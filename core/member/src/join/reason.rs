@@ -102,9 +102,9 @@ pub enum WaitReason {
     BackupUnreadable(String),
     #[error(
         "all servers are empty, but the backup location has data. Are their volumes not mounted? \
-         To restore the backup, restart them with --restore-if-empty. To start without data, \
-         choose an empty --backup-to location, or run `quorate util move-aside --new-cluster \
-         --data-dir=DIR` on each"
+         To restore the backup, run `quorate restore --data-dir=DIR` on one of them, or restart \
+         all with --restore-if-empty. To start without data, choose an empty --backup-to location, \
+         or run `quorate util move-aside --new-cluster --data-dir=DIR` on each"
     )]
     RestoreNotAllowed,
     #[error(
