@@ -1,23 +1,10 @@
 //! The contents of a repository, as far as the names of its objects describe them.
 
-use std::fmt;
-
-use quorate_member::StateMachine;
-use quorate_store::{Ancestry, Epoch, UnixMs};
+use quorate_store::{Ancestry, Epoch};
 
 use crate::object::{FULL, LOG, PARTS, Response, name};
-use crate::target::{RecoveryTarget, rfc3339};
-
-/// A state in the timeline of a cluster.
-#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
-pub struct Point {
-    /// Index of the last applied log entry.
-    pub index: u64,
-    /// The revision after it.
-    pub revision: u64,
-    /// When the leader had this state, by its clock.
-    pub time: UnixMs,
-}
+use crate::point::Point;
+use crate::target::RecoveryTarget;
 
 /// The state with which an upload of the log ends.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -63,26 +50,9 @@ pub struct Catalog {
     /// The last upload that the record has named before the listing. A restore of the latest state
     /// must reach it (BACKUP-3).
     pub recorded_end: Option<Point>,
-    /// The running cluster that reads its own past here. What a copy of it has written counts as corrupt.
+    /// The running cluster that reads its own past here. What a copy of it has written counts as
+    /// corrupt.
     pub reader: Option<Ancestry>,
-}
-
-impl Point {
-    /// The state that a state machine has at `time`.
-    pub fn of(state_machine: &StateMachine, time: UnixMs) -> Self {
-        let revision = state_machine.store().revision().get();
-        Self::new(state_machine.applied().0, revision, time.0)
-    }
-
-    pub(crate) fn new(index: u64, revision: u64, time: u64) -> Self {
-        Self { index, revision, time: UnixMs(time) }
-    }
-}
-
-impl fmt::Display for Point {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "revision {} ({})", self.revision, rfc3339(self.time))
-    }
 }
 
 impl FullCopy {

@@ -5,11 +5,11 @@ use std::time::Duration;
 use quorate_store::{Ancestry, ClusterTime, MemberChange, TimelineId, Values};
 
 use crate::backlog::Backlog;
-use crate::catalog::Point;
 use crate::error::BackupError;
 use crate::expiry::Expiry;
 use crate::job::BackupJob;
 use crate::object::{Request, StoreResult};
+use crate::point::Point;
 
 /// What the driver must do next. Each variant names the [`Input`] that follows it.
 #[derive(Debug)]

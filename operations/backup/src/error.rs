@@ -6,7 +6,7 @@ use quorate_log::LogError;
 use quorate_store::TimelineId;
 use quorate_store::codec::OLDER_FORMAT_ADVICE;
 
-use crate::catalog::Point;
+use crate::point::Point;
 use crate::target::RecoveryTarget;
 
 /// Why a backup cannot be written or restored.
@@ -127,8 +127,8 @@ pub enum BackupError {
     NoTimeline(TimelineId),
     /// It is unknown which cluster served at this time.
     #[error(
-        "the latest timeline of the backup begins after {0}. Find the one that was in use then with \
-         `quorate restore --list`, and choose it with --timeline (server: --restore-timeline)"
+        "the latest timeline of the backup begins after {0}. Find the one that was in use then \
+         with `quorate restore --list`, and choose it with --timeline (server: --restore-timeline)"
     )]
     NoTimelineAt(RecoveryTarget),
     /// The moment is before or after the backup, or in a gap.

@@ -1,11 +1,13 @@
-//! The object that says how a timeline has begun and where it ends, and shows that its cluster still runs.
+//! The object that says how a timeline has begun and where it ends, and shows that its cluster
+//! still runs.
 //!
 //! A restore or a rescue writes it before the cluster serves, so the next one starts above that
 //! cluster even if it has uploaded nothing. The leader then replaces it every few seconds, from its
 //! state. That repairs a deleted record, and serves as a heartbeat: a reader only notices that the
 //! content changes, so no clocks need to agree (BACKUP-6).
 //!
-//! A listing may lack objects, so the leader also replaces it after each upload of a client's write.
+//! A listing may lack objects, so the leader also replaces it after each upload of a client's
+//! write.
 //!
 //! FOLDER-4: while a cluster has a leader that reaches the store, its record changes within each
 //!     [`WriterConfig::heartbeat_interval`].
@@ -13,10 +15,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_store::codec::{DecodeError, Read, Wire, Write as _};
+use quorate_store::codec::{Read, Wire};
 use quorate_store::{Timeline, wire};
 
-use crate::catalog::{Point, UploadEnd};
+use crate::catalog::UploadEnd;
 use crate::config::WriterConfig;
 use crate::effect::{MemberRole, MemberView};
 use crate::error::BackupError;
@@ -40,18 +42,6 @@ pub(crate) struct Record {
 
 wire! { struct Record { cluster_id, timeline, last_upload, window, wall_ms, uptime_us } }
 wire! { struct UploadEnd { point, client_writes, epoch } }
-
-impl Wire for Point {
-    fn encode(&self, out: &mut Vec<u8>) {
-        out.u64(self.index);
-        out.u64(self.revision);
-        out.u64(self.time.0);
-    }
-
-    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        Ok(Self::new(read.u64()?, read.u64()?, read.u64()?))
-    }
-}
 
 /// Decides when a leader writes the record.
 #[derive(Default)]

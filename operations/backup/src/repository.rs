@@ -4,52 +4,15 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use crate::catalog::{Catalog, FullCopy, LogChunk};
+use crate::catalog::FullCopy;
 use crate::error::BackupError;
-use crate::object::{
-    Exchange, FULL, LOG, ObjectStore, RECORD, Request, Response, StoreResult, if_readable,
-};
-use crate::record::Record;
+use crate::object::{Exchange, FULL, ObjectStore, Request, Response, StoreResult};
 
 /// The objects of one backup. Its methods block, and must not be called from an async task.
 #[derive(Clone)]
 pub struct Repository(pub Rc<dyn ObjectStore>);
 
 impl Repository {
-    /// Lists everything.
-    ///
-    /// # Errors
-    /// [`BackupError::Store`], [`BackupError::Older`], [`BackupError::Newer`].
-    pub fn catalog(&self) -> Result<Catalog, BackupError> {
-        // First, so that the listing has all that it names.
-        let record = if_readable(self.0.execute(Request::Get(RECORD.into())))?;
-        let record = record.and_then(Response::object).and_then(Record::decode);
-        let recorded_end = record.and_then(|record| record.last_upload).map(|end| end.point);
-        let copies = self.copies()?;
-        let mut log = self.list_log(0)?;
-        // SeaweedFS 4.18 ends the listing of a versioned bucket at a page of deleted objects.
-        for copy in [copies.first(), copies.last()].into_iter().flatten() {
-            if log.last().map(|chunk| chunk.end.index) < recorded_end.map(|end| end.index) {
-                log.retain(|chunk| chunk.end.index < copy.point.index);
-                log.extend(self.list_log(copy.point.index)?);
-            }
-        }
-        Ok(Catalog { copies, log, recorded_end, reader: None })
-    }
-
-    /// Lists the log from the first of these copies on.
-    ///
-    /// # Errors
-    /// [`BackupError::Store`].
-    pub fn catalog_of(&self, copies: Vec<FullCopy>) -> Result<Catalog, BackupError> {
-        let first = copies.first().map_or(0, |copy| copy.point.index);
-        Ok(Catalog { copies, log: self.list_log(first)?, ..Catalog::default() })
-    }
-
-    fn list_log(&self, from: u64) -> Result<Vec<LogChunk>, BackupError> {
-        self.0.execute(Request::list(LOG, from)).map(LogChunk::listed)
-    }
-
     /// Executes the requests of a state machine until it is done.
     ///
     /// # Errors

@@ -363,8 +363,9 @@ impl<'a, D: Disk> Recovery<'a, D> {
         Ok(None)
     }
 
-    /// The first index at which another chunk has another entry than `chunk`; `u64::MAX` if there is
-    /// none. A cluster and its copy have then both written, and nothing shows which one is meant.
+    /// The first index at which another chunk has another entry than `chunk`; `u64::MAX` if there
+    /// is none. A cluster and its copy have then both written, and nothing shows which one is
+    /// meant.
     fn first_disputed(
         &self,
         chunk: &LogChunk,

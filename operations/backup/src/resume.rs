@@ -20,12 +20,13 @@ use std::mem;
 use quorate_planted::planted;
 use quorate_store::{Ownership, Value};
 
-use crate::catalog::{Catalog, FullCopy, LogChunk, Point, UploadEnd};
+use crate::catalog::{Catalog, FullCopy, LogChunk, UploadEnd};
 use crate::effect::MemberView;
 use crate::error::BackupError;
 use crate::limits::ROUTINE_BYTES;
 use crate::log::LogEntries;
 use crate::object::{Exchange, FULL, LOG, PARTS, Request, StoreResult, if_readable};
+use crate::point::Point;
 
 /// The most chunks beyond the member's log that a comparison reads. Any valid one is a fork.
 const MAX_LATER_CHUNKS: usize = 16;

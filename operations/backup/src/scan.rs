@@ -4,8 +4,8 @@
 //! format is refused (BACKUP-15). Every member scans routinely, so a scan needs little memory
 //! whatever the location contains: it lists in pages, and keeps only a summary of each timeline.
 //!
-//! Anybody who can write to the location can write a name. So a scan takes revisions and counts only
-//! from a record, or from an object that it has read.
+//! Anybody who can write to the location can write a name. So a scan takes revisions and counts
+//! only from a record, or from an object that it has read.
 
 use std::mem;
 

@@ -15,11 +15,11 @@ use std::time::Duration;
 use quorate_planted::planted;
 use quorate_store::{ClusterTime, UnixMs};
 
-use crate::catalog::Point;
 use crate::config::WriterConfig;
 use crate::error::BackupError;
 use crate::expiry::Expiry;
 use crate::job::{BackupJob, Leftovers};
+use crate::point::Point;
 
 /// A job is retried after this multiple of the time that it has worked, so that failures cost
 /// little CPU.

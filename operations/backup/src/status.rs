@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_store::UnixMs;
 
-use crate::catalog::Point;
+use crate::point::Point;
 use crate::sizes::Sizes;
 use crate::upload::Upload;
 

@@ -19,8 +19,9 @@ use quorate_store::{
     Ancestry, Ownership, Predecessors, Relation, Replaced, Revision, Timeline, TimelineId,
 };
 
-use crate::catalog::{Catalog, Point, UploadEnd};
+use crate::catalog::{Catalog, UploadEnd};
 use crate::error::BackupError;
+use crate::point::Point;
 use crate::record::Record;
 use crate::repository::Repository;
 use crate::restore::check_end;

@@ -19,13 +19,14 @@ use std::time::Duration;
 use quorate_planted::{planted, test_assert};
 use quorate_store::{MemberChange, Timeline, TimelineId};
 
-use crate::catalog::{LogChunk, Point, UploadEnd};
+use crate::catalog::{LogChunk, UploadEnd};
 use crate::config::WriterConfig;
 use crate::effect::{Effect, MemberRole, MemberView};
 use crate::error::BackupError;
 use crate::limits::MAX_CHUNK_ENTRIES;
 use crate::log::{LogEntries, Trailer};
 use crate::object::{Exchange, Request, Response, StoreResult};
+use crate::point::Point;
 use crate::prefix::{add_prefix, strip_prefix};
 use crate::record::Heartbeat;
 use crate::resume::{BranchSearch, Comparison, Resumption, Tail, TailListing};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_store::{UnixMs, wire};
 
-use crate::catalog::Point;
+use crate::point::Point;
 use crate::target::rfc3339;
 
 /// A loss is reported for this long, or until it would have expired anyway.

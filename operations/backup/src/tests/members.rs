@@ -198,7 +198,8 @@ fn a_leader_reports_full_copies_that_vanish_before_their_time() {
     }
 }
 
-/// Another cluster may take a location that was emptied, but does not lock its owner out (FOLDER-3).
+/// Another cluster may take a location that was emptied, but does not lock its owner out
+/// (FOLDER-3).
 #[test]
 fn a_leader_continues_after_all_its_objects_were_deleted() {
     let source = one_write();
