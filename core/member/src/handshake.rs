@@ -13,10 +13,11 @@
 //!
 //! The order of the checks matters. The first question is whether both belong to the same cluster:
 //! by its id, and by its timeline and its [`Lineage`] if a cluster was created twice with one id.
-//! If they do not, neither knows which of them the operator wants, so both keep running, unless one proves that a
-//! rescue has replaced the other's cluster (`rescued`). Only within a cluster does the recipient
-//! compare the caller with its records: removed members, the id of each directory, the number of
-//! its starts, and the entries that it has acknowledged. These refusals stop the caller.
+//! If they do not, neither knows which of them the operator wants, so both keep running, unless one
+//! proves that a rescue has replaced the other's cluster (`rescued`). Only within a cluster does
+//! the recipient compare the caller with its records: removed members, the id of each directory,
+//! the number of its starts, and the entries that it has acknowledged. These refusals stop the
+//! caller.
 //!
 //! [`Handshake`] makes these decisions, and chooses the peers to connect to. Its owner has the
 //! sockets. [`Announcement`] creates the records, and [`restored_cluster_id`] gives a cluster that
@@ -563,9 +564,8 @@ impl Handshake {
         if let Some(member) = ours.conflict(&theirs.lineage) {
             return Err(PeerRefusal::Lineage { member });
         }
-        let (Some(ours), Some((id, root))) = (view.timeline(), theirs.timeline) else {
-            return Ok(());
-        };
+        let Some(ours) = view.timeline() else { return Ok(()) };
+        let Some((id, root)) = theirs.timeline else { return Ok(()) };
         // Either member may not have applied a branch yet.
         match ours.relation(&Timeline { root, ..Timeline::new(id) }) {
             Relation::Same | Relation::Branch => Ok(()),

@@ -43,9 +43,9 @@ pub enum Refusal {
     NoSuchTimeline(String),
     /// The backup has recorded writes that no source has (RESCUE-9).
     #[error(
-        "the backup has had newer writes than any source: {folder}. Its objects are missing, or the \
-         store does not list them. If the location is a copy, wait until it is complete. To give \
-         those writes up, repeat the command with --timeline={kept}"
+        "the backup has had newer writes than any source: {folder}. Its objects are missing, or \
+         the store does not list them. If the location is a copy, wait until it is complete. To \
+         give those writes up, repeat the command with --timeline={kept}"
     )]
     LostUploads {
         /// Describes the folder.
@@ -66,10 +66,10 @@ pub enum Refusal {
     },
     /// The server with this name is related, but no neighbour.
     #[error(
-        "this data is that of the cluster on {0}, and may be a copy: nothing shows that this server \
-         belongs to that cluster. If it does, start it or load its settings. To replace the cluster \
-         from here, stop its servers first. To start a separate cluster with a copy of the data, \
-         run `quorate rescue` with --accept-split-brain"
+        "this data is that of the cluster on {0}, and may be a copy: nothing shows that this \
+         server belongs to that cluster. If it does, start it or load its settings. To replace the \
+         cluster from here, stop its servers first. To start a separate cluster with a copy of the \
+         data, run `quorate rescue` with --accept-split-brain"
     )]
     Elsewhere(String),
     /// A missing voter may be at this URL.
@@ -77,11 +77,11 @@ pub enum Refusal {
         "something accepts connections at {url}, but cannot be read: {reason}. If it belongs to an \
          unrelated cluster, or is only a proxy, leave it alone, and run `quorate rescue` with \
          --accept-split-brain. Otherwise it may have newer data, so run `quorate rescue` there, \
-         too, and compare. To keep that data, follow the plan there. If that cluster works and this \
-         server's data belongs to it, run `quorate util move-aside --data-dir=DIR` here, and join \
-         it. If this server has served another cluster, copy its data directory there and pass it \
-         with --from, so that the revisions rise above both. To keep the data shown here, fix that \
-         error or stop that server, and repeat the command"
+         too, and compare. To keep that data, follow the plan there. If that cluster works and \
+         this server's data belongs to it, run `quorate util move-aside --data-dir=DIR` here, and \
+         join it. If this server has served another cluster, copy its data directory there and \
+         pass it with --from, so that the revisions rise above both. To keep the data shown here, \
+         fix that error or stop that server, and repeat the command"
     )]
     Alive {
         /// The peer URL.
@@ -443,8 +443,8 @@ impl Planner<'_> {
         let summary = Summary::of(&rebuilt.state_machine);
         let keys = rebuilt.current_keys().filter(|key| !plan.omitted.contains(*key)).count();
         plan.lines.push(format!(
-            "Result: the timeline of {}, up to {}, with {keys} {}.\nThe new cluster starts on {} at \
-             revision {}, with compacted history. Leases get their full TTL, and logins end.",
+            "Result: the timeline of {}, up to {}, with {keys} {}.\nThe new cluster starts on {} \
+             at revision {}, with compacted history. Leases get their full TTL, and logins end.",
             chosen.name,
             report::moment(&summary),
             if keys == 1 { "key" } else { "keys" },

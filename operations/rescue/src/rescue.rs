@@ -112,8 +112,8 @@ impl Survivor {
         !is_stopped || self.fence.as_ref().is_none_or(|current| !current.is_same_rescue(fence))
     }
 
-    /// Up to which entry the plan keeps or lists the writes of this server's timeline. A member that
-    /// returns with later ones may have the only copy of them.
+    /// Up to which entry the plan keeps or lists the writes of this server's timeline. A member
+    /// that returns with later ones may have the only copy of them.
     fn last_rescued_entry(&self, timelines: &[FoundTimeline], chosen: usize) -> EntryId {
         let has_server =
             |timeline: &&FoundTimeline| self.source.is_none_or(|at| timeline.sources.contains(&at));
@@ -280,9 +280,9 @@ fn done(cluster: &NewCluster, settings: &Settings, options: &Options) -> String 
     let notes: String = cluster.notes.iter().map(|note| format!("Note: {note}.\n")).collect();
     let action = if options.restore.is_some() { "Restored" } else { "Rescued" };
     format!(
-        "{notes}{action}: this server is now the only member of a new cluster, at {}. Its old files \
-         were moved aside.\n{others}. If another server cannot join because of its old data, run \
-         `quorate rescue` there: it shows what only that server has, and what to do.",
+        "{notes}{action}: this server is now the only member of a new cluster, at {}. Its old \
+         files were moved aside.\n{others}. If another server cannot join because of its old data, \
+         run `quorate rescue` there: it shows what only that server has, and what to do.",
         cluster.summary()
     )
 }

@@ -11,8 +11,8 @@
 //! FOLDER-5: the founders of a restored cluster agree on its timeline and its first revision, which
 //!     is above all revisions that earlier clusters of the location have served, unless one has
 //!     made [`REVISION_BUMP`] writes that it did not upload.
-//! FOLDER-7: a restore writes only to the new cluster's own backup location, and replaces data there
-//!     only if the operator has confirmed that.
+//! FOLDER-7: a restore writes only to the new cluster's own backup location, and replaces data
+//!     there only if the operator has confirmed that.
 
 use quorate_backup::{Folder, Restored, Timelines};
 use quorate_etcd_files::{Import, Imported, Options};

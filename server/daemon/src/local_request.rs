@@ -79,8 +79,8 @@ impl Received {
     }
 }
 
-/// Whether a server runs on this directory. It holds the lock, except for a moment while it restarts
-/// its member.
+/// Whether a server runs on this directory. It holds the lock, except for a moment while it
+/// restarts its member.
 pub(crate) fn is_in_use(disk: &FsDisk) -> bool {
     if DirLock::take_to_read(disk).is_err() {
         return true;

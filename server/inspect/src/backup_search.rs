@@ -215,8 +215,8 @@ fn has_reached(archive: &Archive<ScratchDisk>, moment: Moment) -> bool {
 
 fn discarded(moment: Moment, restored: Revision) -> BackupError {
     BackupError::member(format!(
-        "{} is after revision {restored}, from which this cluster was restored or has branched: use \
-         that revision, or one that `quoratectl changes` lists",
+        "{} is after revision {restored}, from which this cluster was restored or has branched: \
+         use that revision, or one that `quoratectl changes` lists",
         RecoveryTarget::from(moment)
     ))
 }

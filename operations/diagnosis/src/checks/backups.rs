@@ -12,13 +12,13 @@ const SUSPECT_LEADER_ADVICE: &str = "the leader may be the one that differs. Che
     Keep the leader's key file: the backup so far needs it. To change the key, restart all members \
     with an empty --backup-to location";
 
-const INVALID_OBJECT_ADVICE: &str = "the backup continues without it. Check this cluster's timeline \
-    with `quoratectl backup verify`, and find out who else can write to the location. If no \
-    cluster needs the object, move it out of the location";
+const INVALID_OBJECT_ADVICE: &str = "the backup continues without it. Check this cluster's \
+    timeline with `quoratectl backup verify`, and find out who else can write to the location. If \
+    no cluster needs the object, move it out of the location";
 
-const LOST_POINTS_ADVICE: &str = "new writes are backed up, and `quoratectl backup list` shows what \
-    can be restored. Find out what has deleted the objects, such as a lifecycle rule. This warning \
-    ends after a day";
+const LOST_POINTS_ADVICE: &str = "new writes are backed up, and `quoratectl backup list` shows \
+    what can be restored. Find out what has deleted the objects, such as a lifecycle rule. This \
+    warning ends after a day";
 
 pub(super) fn check(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut findings = failures(cluster);

@@ -16,10 +16,10 @@ pub const TWO_TIMELINES_ADVICE: &str = "each side may have writes that the other
 
 const OTHER_BACKUP_ADVICE: &str = "this cluster is still backed up, but a restore may not choose \
     it. Run `quorate rescue --data-dir=DIR` on a member's host: it compares the two, changes \
-    nothing, and prints the command that keeps one. After a rollback, use that command even to keep \
-    this cluster's data, because clients may have seen its revisions before. If the other one is a \
-    trial, a clone or an unrelated cluster, stop it or change its --backup-to, and move its folder \
-    out of the location";
+    nothing, and prints the command that keeps one. After a rollback, use that command even to \
+    keep this cluster's data, because clients may have seen its revisions before. If the other one \
+    is a trial, a clone or an unrelated cluster, stop it or change its --backup-to, and move its \
+    folder out of the location";
 
 pub(super) fn check(cluster: &Cluster<'_>) -> Vec<Finding> {
     let statuses = || cluster.statuses().map(|(_, status)| status);

@@ -231,8 +231,8 @@ fn hello_request(
     Ok(request)
 }
 
-/// Tells the member at `url`, which has another timeline, that a stopped one has `ours`. That member
-/// only reports it, for some seconds.
+/// Tells the member at `url`, which has another timeline, that a stopped one has `ours`. That
+/// member only reports it, for some seconds.
 pub async fn report_stop(tls: &Arc<Tls>, url: &str, ours: &LastWrite) {
     let hello = Hello { cluster: ours.cluster_id, member: ours.member_id, ..Hello::default() };
     let report = async {

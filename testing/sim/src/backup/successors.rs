@@ -87,7 +87,8 @@ impl BackupWorld {
         }
     }
 
-    /// What the founders restore, or else the operator: the end of the newest timeline that has one.
+    /// What the founders restore, or else the operator: the end of the newest timeline that has
+    /// one.
     fn choose_point(&mut self) -> RestorePoint {
         let timelines = self.location(false).timelines().expect("no faults");
         let current = timelines.get(self.bucket.borrow().timeline()).expect("it was announced");
@@ -273,9 +274,9 @@ impl BackupWorld {
         cluster
     }
 
-    /// A cluster that has a successor continues its own timeline. As long as only its lease expires,
-    /// that blocks nothing (TIMELINE-2). After a client's write, both report the other, and a
-    /// restore no longer chooses by itself.
+    /// A cluster that has a successor continues its own timeline. As long as only its lease
+    /// expires, that blocks nothing (TIMELINE-2). After a client's write, both report the other,
+    /// and a restore no longer chooses by itself.
     fn check_superseded(&mut self, cluster: usize) {
         let successor = self.owner().expect("it has settled");
         let leaders = [cluster, successor].map(|cluster| self.histories[cluster].leader);

@@ -1,7 +1,8 @@
 //! The operator replaces a cluster with data from its backup.
 //!
 //! A restore goes back to a point while the servers run, are partly down, or are all empty. A
-//! rescue meets a store that hides its last objects. Afterwards, the replaced machines may boot again.
+//! rescue meets a store that hides its last objects. Afterwards, the replaced machines may boot
+//! again.
 
 use quorate_backup::RecoveryTarget;
 use quorate_log::Identity;

@@ -92,7 +92,8 @@ impl Site {
                     return;
                 }
                 self.count("chooses a timeline");
-                // An earlier disaster may have left another timeline, which the operator may prefer.
+                // An earlier disaster may have left another timeline, which the operator may
+                // prefer.
                 if self.stats.decisions.contains_key("strikes again") {
                     self.promise().required.clear();
                 }
@@ -147,7 +148,8 @@ impl Site {
         }
     }
 
-    /// RESCUE-7: the clients of a timeline that the operator gives up never see their revision fall.
+    /// RESCUE-7: the clients of a timeline that the operator gives up never see their revision
+    ///     fall.
     fn check_revisions_rise(&self, index: usize, servers: &[usize]) {
         let revision = |index: usize| {
             let host = Some(&self.hosts[index]).filter(|host| host.is_ready())?;
