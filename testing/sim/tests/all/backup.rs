@@ -5,7 +5,8 @@ use quorate_sim::{BackupStats, Trace, backup, backup_on_raft};
 /// BACKUP-4, BACKUP-5, BACKUP-6, BACKUP-7, BACKUP-8, BACKUP-9, BACKUP-10, BACKUP-11
 #[test]
 fn every_promised_moment_is_restored_despite_faults() {
-    let runs: Vec<_> = (0..80).map(|seed| backup(seed, Trace::Silent)).collect();
+    // The last seed is the first in which a restore is refused.
+    let runs: Vec<_> = (0..80).chain([153]).map(|seed| backup(seed, Trace::Silent)).collect();
     let check = |event: &str, count: fn(&BackupStats) -> u64| {
         assert!(runs.iter().any(|run| count(run) > 0), "no run has {event}");
     };
