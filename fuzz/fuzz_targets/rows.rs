@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_store::{Loader, Revision};
 
 /// One row a line: a name, then hex.
-const GOLDEN: &str = include_str!("../../core/store/testdata/golden_v2/state");
+const GOLDEN: &str = include_str!("../../core/store/testdata/golden_v6/keys");
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     static ORIGINAL: OnceLock<Vec<u8>> = OnceLock::new();

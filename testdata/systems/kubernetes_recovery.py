@@ -85,7 +85,7 @@ def check_changes(api):
     for text in ["created Deployment  [kubectl-client-side-apply]", "spec.replicas 3 → 0",
                  "spec.template.spec.containers[web].image web:1 → web:2  [kubectl-set]", "[kube-controller-manager]"]:
         assert text in changes, changes
-    wait_for("renewal", lambda: "spec.renewTime" in quoratectl(api, "changes", "--renewals"))
+    wait_for("renewal", lambda: "spec.renewTime" in quoratectl(api, "changes", "--all"))
     changes = quoratectl(api, "changes", "--limit=10000")
     assert "spec.renewTime" not in changes and "created Secret" in changes, changes
 

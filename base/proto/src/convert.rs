@@ -114,6 +114,7 @@ fn level(request: TxnRequest, budget: usize) -> Result<command::Txn, Refusal> {
         compare: comparisons.collect::<Result<_, _>>()?,
         success: ops(success)?,
         failure: ops(failure)?,
+        undo: None,
     })
 }
 

@@ -47,6 +47,8 @@ reasons! {
     NotMember = "NOT_MEMBER",
     /// The same, because an operator or a resize has removed its member.
     MemberRemoved = "MEMBER_REMOVED",
+    /// An undo has found that a key was written after the preview.
+    KeyChanged = "KEY_CHANGED",
     /// Between members: the caller belongs to another cluster.
     OtherCluster = "OTHER_CLUSTER",
 

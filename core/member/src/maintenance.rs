@@ -131,6 +131,14 @@ impl StateLimits {
         refusal.map_or(Ok(self.raised_by(reserve_bytes)), Err)
     }
 
+    /// How many more bytes `store` accepts from ordinary puts that add `growth_bytes` in all. That
+    /// includes their part of the reserve.
+    pub fn free_bytes(&self, kinds: &KindSizes, store: &Store, growth_bytes: u64) -> u64 {
+        let Some(quota) = self.quota() else { return u64::MAX };
+        let reserve_bytes = kinds.ordinary_reserve_bytes(quota, store, growth_bytes);
+        quota.bytes.saturating_add(reserve_bytes).saturating_sub(store.live_bytes_after_purge())
+    }
+
     fn quota(&self) -> Option<Quota> {
         self.quota_bytes.map(|bytes| Quota { bytes, compacts: self.compacts_for_quota })
     }

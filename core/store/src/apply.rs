@@ -121,7 +121,11 @@ impl Store {
                 let deletion = Deletion::new(delete, V2Event::visible(Action::Delete));
                 return run(Ok(Remainder::Delete(deletion)));
             }
-            Operation::Txn(txn) => return run(self.begin_txn(*txn, values)?.map(Remainder::Txn)),
+            Operation::Txn(txn) => {
+                batch.undo = txn.undo;
+                batch.by_v2 = txn.undo.is_some_and(|mark| mark.is_for_v2);
+                return run(self.begin_txn(*txn, values)?.map(Remainder::Txn));
+            }
             Operation::Compact { revision } => self.compact(revision),
             Operation::LeaseGrant { id, ttl_s } => self.grant(id, ttl_s),
             Operation::LeaseRevoke { id } => {
@@ -139,6 +143,7 @@ impl Store {
             }
             Operation::Alarm { alarm, raise, by } => Ok(self.alarm(alarm, raise, by)),
             Operation::Tree(request) => {
+                batch.by_v2 = true;
                 if let Some((path, keys)) = tree::recursive_deletion(self, &request) {
                     let deletion = Deletion::new(keys, V2Event::covered(Action::Delete));
                     return run(Ok(Remainder::DeleteTree(path, deletion)));

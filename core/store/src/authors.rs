@@ -1,4 +1,4 @@
-//! Who requested the recent revisions. Not part of the replicated state.
+//! Who requested the recent revisions, and which are undos. Not part of the replicated state.
 //!
 //! The log has the user of each command, so a store knows this for the commands that it has applied
 //! itself, also in a replay. Only a change of the user takes memory, and only up to a limit.
@@ -6,6 +6,7 @@
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 
+use crate::command::UndoMark;
 use crate::{Requester, Revision};
 
 /// The number of changes of the user that are kept, at 24 bytes each.
@@ -14,10 +15,16 @@ const MAX_RUNS: usize = 1 << 16;
 const SHARED_RUNS: usize = 16;
 /// A longer name is not kept, in bytes.
 const MAX_NAME_BYTES: usize = 128;
+/// The number of revisions of undos that are kept, at 40 bytes each.
+const MAX_UNDO_REVISIONS: usize = 1 << 14;
 
-/// The first revision of each run of revisions by one user, in order.
+/// Both lists are ordered by revision.
 #[derive(Debug, Default)]
-pub(crate) struct Authors(VecDeque<(Revision, Option<Arc<str>>)>);
+pub(crate) struct Authors {
+    /// The first revision of each run of revisions by one user.
+    runs: VecDeque<(Revision, Option<Arc<str>>)>,
+    undos: VecDeque<(Revision, UndoMark)>,
+}
 
 impl Authors {
     /// Notes the requester of a command that may write `revision`.
@@ -28,21 +35,34 @@ impl Authors {
             Requester::Anonymous | Requester::Member | Requester::Guest => None,
         };
         // The previous command has written nothing.
-        self.0.pop_back_if(|(first, _)| *first == revision);
-        if self.0.back().and_then(|(_, last)| last.as_ref()) == name {
+        self.runs.pop_back_if(|(first, _)| *first == revision);
+        if self.runs.back().and_then(|(_, last)| last.as_ref()) == name {
             return;
         }
-        let mut recent = self.0.iter().rev().take(SHARED_RUNS).flat_map(|(_, name)| name);
+        let mut recent = self.runs.iter().rev().take(SHARED_RUNS).flat_map(|(_, name)| name);
         let name = recent.find(|recent| Some(*recent) == name).or(name).cloned();
-        if self.0.len() == MAX_RUNS {
-            self.0.pop_front();
+        if self.runs.len() == MAX_RUNS {
+            self.runs.pop_front();
         }
-        self.0.push_back((revision, name));
+        self.runs.push_back((revision, name));
     }
 
     pub(crate) fn get(&self, revision: Revision) -> Option<&str> {
-        let position = self.0.partition_point(|(first, _)| *first <= revision).checked_sub(1)?;
-        self.0[position].1.as_deref()
+        let position = self.runs.partition_point(|(first, _)| *first <= revision).checked_sub(1)?;
+        self.runs[position].1.as_deref()
+    }
+
+    /// Notes that an undo has written `revision`.
+    pub(crate) fn note_undo(&mut self, revision: Revision, mark: UndoMark) {
+        if self.undos.len() == MAX_UNDO_REVISIONS {
+            self.undos.pop_front();
+        }
+        self.undos.push_back((revision, mark));
+    }
+
+    pub(crate) fn undo_mark(&self, revision: Revision) -> Option<UndoMark> {
+        let position = self.undos.binary_search_by_key(&revision, |(written, _)| *written).ok()?;
+        Some(self.undos[position].1)
     }
 }
 

@@ -57,17 +57,19 @@ pub struct V2Event {
     pub covered: bool,
     /// A v2 refresh: v3 watchers receive a put, v2 watchers nothing.
     pub refresh: bool,
+    /// A v2 request wrote it, or an undo of one.
+    pub by_v2: bool,
 }
 
 impl V2Event {
     /// A change with its own v2 event.
     pub const fn visible(action: Action) -> Self {
-        Self { action, covered: false, refresh: false }
+        Self { action, covered: false, refresh: false, by_v2: false }
     }
 
     /// A change without a v2 event.
     pub const fn covered(action: Action) -> Self {
-        Self { action, covered: true, refresh: false }
+        Self { action, covered: true, refresh: false, by_v2: false }
     }
 
     /// The event of a v3 write, after which its key has the version `count`.
@@ -79,10 +81,13 @@ impl V2Event {
         })
     }
 
-    /// Three bits for the action, then one each for `covered` and `refresh`.
+    /// Three bits for the action, then one each for `covered`, `refresh` and `by_v2`.
     #[inline]
     pub(crate) fn to_bits(self) -> u8 {
-        self.action as u8 | u8::from(self.covered) << 3 | u8::from(self.refresh) << 4
+        self.action as u8
+            | u8::from(self.covered) << 3
+            | u8::from(self.refresh) << 4
+            | u8::from(self.by_v2) << 5
     }
 
     /// Reverses [`Self::to_bits`].
@@ -91,7 +96,8 @@ impl V2Event {
         let action = Action::from_number(bits & 7)?;
         let covered = bits & 1 << 3 != 0;
         let refresh = bits & 1 << 4 != 0;
-        (bits >> 5 == 0).then_some(Self { action, covered, refresh })
+        let by_v2 = bits & 1 << 5 != 0;
+        (bits >> 6 == 0).then_some(Self { action, covered, refresh, by_v2 })
     }
 }
 

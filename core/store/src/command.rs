@@ -23,7 +23,9 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use crate::{Alarm, AlarmBy, ClusterTime, KeyRange, MemberChange, Requester, UnixMs, auth};
+use crate::{
+    Alarm, AlarmBy, ClusterTime, KeyRange, MemberChange, Requester, Revision, UnixMs, auth,
+};
 
 /// A command in the log.
 #[derive(Clone, Debug, PartialEq)]
@@ -152,6 +154,30 @@ pub struct Txn {
     pub success: Vec<Op>,
     /// Run otherwise.
     pub failure: Vec<Op>,
+    /// Set if a member has built it for an undo. Ignored in a nested txn.
+    pub undo: Option<UndoMark>,
+}
+
+/// Says that a txn is a part of an undo, or of a bulk write from the console.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct UndoMark {
+    /// The state that the keys get.
+    pub target: UndoTarget,
+    /// The revision of the preview. With `target`, it identifies the txns of one undo.
+    pub shown: Revision,
+    /// The txn writes one key on behalf of v2: see [`V2Event::by_v2`](crate::V2Event::by_v2).
+    pub is_for_v2: bool,
+}
+
+/// The state that an undo gives its keys.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum UndoTarget {
+    /// The state before this revision.
+    Before(Revision),
+    /// The state at this revision.
+    At(Revision),
+    /// Imported values, or deletion.
+    Bulk,
 }
 
 /// One operation of a txn.

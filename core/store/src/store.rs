@@ -20,7 +20,7 @@ use quorate_planted::planted;
 use crate::auth::Auth;
 use crate::authors::Authors;
 use crate::chain::{Chain, Versioned};
-use crate::command::Blob;
+use crate::command::{Blob, UndoMark};
 use crate::digest::{self, mix};
 use crate::history::History;
 use crate::map::{KeyMap, Slot};
@@ -156,6 +156,9 @@ pub(crate) struct WriteBatch {
     pub(crate) wall: UnixMs,
     pub(crate) time: ClusterTime,
     pub(crate) position: LogPosition,
+    /// See [`V2Event::by_v2`].
+    pub(crate) by_v2: bool,
+    pub(crate) undo: Option<UndoMark>,
     next_sub: u32,
     took_revision: bool,
 }
@@ -168,6 +171,8 @@ impl WriteBatch {
             wall,
             time: ClusterTime::default(),
             position,
+            by_v2: false,
+            undo: None,
             next_sub: sub,
             took_revision: false,
         }
@@ -323,6 +328,11 @@ impl Store {
         self.authors.get(revision)
     }
 
+    /// The undo that has written a revision; `None` if none has, or if that is not known.
+    pub fn undo_mark(&self, revision: Revision) -> Option<UndoMark> {
+        self.authors.undo_mark(revision)
+    }
+
     /// The revision of the last change up to `revision`.
     pub fn last_change_up_to(&self, revision: Revision) -> Option<Revision> {
         let end = Position::start_of(revision.min(self.revision).next());
@@ -426,6 +436,9 @@ impl Store {
             self.revision = batch.revision;
             let last = self.history.last().map(|last| last.revision);
             assert!(last <= Some(self.revision), "STORE-2: {last:?} is newer");
+            if let Some(mark) = batch.undo {
+                self.authors.note_undo(batch.revision, mark);
+            }
         }
     }
 
@@ -448,7 +461,7 @@ impl Store {
             create: batch.revision,
             count: 1,
             sub: self.record(batch, KeyKind::Key, key),
-            v2_event: new.v2_event,
+            v2_event: V2Event { by_v2: batch.by_v2, ..new.v2_event },
             value: new.value,
             expiry: new.expiry,
         };
@@ -467,7 +480,7 @@ impl Store {
             create: batch.revision,
             count: 0,
             sub: self.record(batch, KeyKind::Key, key),
-            v2_event,
+            v2_event: V2Event { by_v2: batch.by_v2, ..v2_event },
             value: Value::empty(),
             expiry: Expiry::NONE,
         };

@@ -177,6 +177,15 @@ impl Value {
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
+
+    /// The CRC-32C of its bytes.
+    pub(crate) fn crc(&self) -> u32 {
+        match self {
+            Self::Inline(bytes) => crc_fast::crc32_iscsi(bytes),
+            Self::Logged(at) => at.crc,
+            Self::Unsynced(value) => value.within.crc,
+        }
+    }
 }
 
 /// Reads values from the log.

@@ -14,7 +14,7 @@ use core::fmt;
 
 use crate::chain::Versioned;
 use crate::{
-    BytesError, CorruptValue, Expiry, InlineValue, Key, Revision, V2Event, Value, ValueAt,
+    Action, BytesError, CorruptValue, Expiry, InlineValue, Key, Revision, V2Event, Value, ValueAt,
     ValueError, Values,
 };
 
@@ -86,8 +86,8 @@ struct BitField {
 const REVISION: BitField = BitField { shift: 0, bits: 48 };
 /// Revisions since the creation. Each restore adds about 2^34.
 const AGE: BitField = REVISION.followed_by(43);
-const COUNT: BitField = AGE.followed_by(32);
-const V2_EVENT: BitField = COUNT.followed_by(5);
+const COUNT: BitField = AGE.followed_by(31);
+const V2_EVENT: BitField = COUNT.followed_by(6);
 
 const CRC: BitField = BitField { shift: 0, bits: 32 };
 const LEN: BitField = CRC.followed_by(24);
@@ -242,6 +242,18 @@ impl KeyVersion {
             }
             Layout::Boxed(fields) => fields.v2_event,
         }
+    }
+
+    /// Whether a v2 request wrote it, here or in the cluster that it was imported from.
+    pub fn is_from_v2(&self) -> bool {
+        let event = self.v2_event();
+        // An import has no `by_v2`, but no v3 request sets a key.
+        event.by_v2 || event.action == Action::Set
+    }
+
+    /// Whether its value has the same length and checksum as that of `other`. Reads neither.
+    pub fn has_same_checksum(&self, other: &Self) -> bool {
+        self.value_len() == other.value_len() && self.value().crc() == other.value().crc()
     }
 
     /// See [`VersionFields::expiry`].

@@ -246,6 +246,8 @@ pub(crate) struct V2Row {
 pub(crate) const ROW_KEY_BYTES: usize = 9;
 pub(crate) const V2_KEY_BYTES: usize = 13;
 pub(crate) const V2_ROW_BYTES: usize = 20;
+/// The bit beside the action in a [`V2Row`].
+const BY_V2: u8 = 32;
 
 /// The key of a row of the state (docs/formats/state.md). Keys keep the rows in order.
 pub(crate) fn row_key(number: u64) -> [u8; ROW_KEY_BYTES] {
@@ -287,7 +289,7 @@ impl V2Row {
     /// Returns [`V2_ROW_BYTES`] bytes.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(V2_ROW_BYTES);
-        bytes.u8(self.v2_event.action as u8);
+        bytes.u8(self.v2_event.action as u8 | if self.v2_event.by_v2 { BY_V2 } else { 0 });
         bytes.bool(self.v2_event.covered);
         bytes.bool(self.v2_event.refresh);
         bytes.bool(self.deadline.is_some());
@@ -299,8 +301,13 @@ impl V2Row {
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut read = Read::new(Bytes::copy_from_slice(bytes));
-        let action = Action::from_number(read.u8()?).ok_or(DecodeError::Bad("action"))?;
-        let v2_event = V2Event { action, covered: read.bool()?, refresh: read.bool()? };
+        let first_byte = read.u8()?;
+        let v2_event = V2Event {
+            action: Action::from_number(first_byte & !BY_V2).ok_or(DecodeError::Bad("action"))?,
+            covered: read.bool()?,
+            refresh: read.bool()?,
+            by_v2: first_byte & BY_V2 != 0,
+        };
         let has_deadline = read.bool()?;
         let deadline = Deadline { at: ClusterTime(read.u64()?), expiration: UnixMs(read.u64()?) };
         read.finish()?;

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use quorate_kubernetes::{Error, Object, decode};
-use quorate_proto::inspect::{self, DeletionsRequest, DeletionsResponse, Gap, Incident};
+use quorate_proto::inspect::{self, DeletionsRequest, DeletionsResponse, Gap};
 use quorate_proto::list::limit;
 use quorate_store::{Key, KeyRange, Revision, ValueError};
 
@@ -58,8 +58,6 @@ pub struct Deletions {
     releases: BTreeMap<Release, (u64, Stamp)>,
     /// The first and last of the latest updates of each namespace and CRD.
     updates: BTreeMap<Key, (Stamp, Stamp)>,
-    /// The commands for incidents after this revision do not name the backup.
-    backup_until: Option<Revision>,
     gaps: Vec<Gap>,
     /// Records up to this write were dropped.
     forgotten: Option<Stamp>,
@@ -96,12 +94,6 @@ impl Deletions {
     /// Ends an open period at a revision, so that new writes cannot prolong it.
     pub fn end_at(&mut self, revision: Revision) {
         self.scan.until.get_or_insert(Moment::Revision(revision));
-    }
-
-    /// Recovers the incidents after the store's oldest revision without the backup, which may not
-    /// have them.
-    pub fn avoid_backup_after(&mut self, oldest: Revision) {
-        self.backup_until = Some(oldest);
     }
 
     /// Copies the next writes.
@@ -153,7 +145,9 @@ impl Deletions {
         groups.retain(|group| group.records.iter().any(is_selected));
         let newest = groups.iter().rev().take(self.limit);
         DeletionsResponse {
-            incidents: newest.map(|group| self.describe(group, flags)).collect(),
+            incidents: newest
+                .map(|group| describe::incident(group, &self.filter, flags, self.is_in_past))
+                .collect(),
             more: groups.len() > self.limit || self.forgotten.is_some(),
             incomplete_until: (self.forgotten).map(|Stamp { revision, time }| inspect::Moment {
                 revision: revision.to_wire(),
@@ -162,18 +156,6 @@ impl Deletions {
             gaps: self.gaps.clone(),
             ..DeletionsResponse::default()
         }
-    }
-
-    fn describe(&self, group: &group::Group<'_>, flags: &[String]) -> Incident {
-        let began = group.began.revision;
-        if self.backup_until.is_none_or(|last| began <= last) {
-            return describe::incident(group, &self.filter, flags, self.is_in_past);
-        }
-        let mut incident = describe::incident(group, &self.filter, &[], self.is_in_past);
-        let note = "The backup may not include this deletion. Recover the objects before the next \
-             compaction.";
-        incident.notes.push(note.into());
-        incident
     }
 
     fn follow(&mut self, write: &Write) {

@@ -11,26 +11,27 @@
 
 mod archive;
 mod cascade;
-mod changes;
 mod deletions;
 mod filter;
+mod fold;
 mod query;
+mod range;
 mod recovery;
 mod revisions;
 mod scan;
 mod selection;
 mod source;
+mod summary;
 mod undo;
-mod versions;
 
 pub use archive::{Archive, ArchivedState, Damage, Visitor};
-pub use changes::{Changes, summarize};
 pub use deletions::{Deletions, backup_flags};
+pub use fold::{Rows, common_prefix};
 pub use query::{ObjectPattern, Query};
-pub use recovery::{MAX_VERSIONS, Recovery, TooLarge};
-pub use revisions::{RevisionBatch, Revisions};
+pub use range::{RangeError, read_range};
+pub use recovery::{Recovery, TooLarge};
+pub use revisions::{RevisionBatch, Revisions, add_hidden};
 pub use scan::{Batch, Scan};
 pub use selection::InvalidSelection;
-pub use source::{Moment, Source, version};
+pub use source::{Moment, Source, UnknownTime, time_of};
 pub use undo::{Difference, TargetKey, UndoRules, UndoneObjects};
-pub use versions::Versions;

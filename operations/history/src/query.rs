@@ -1,6 +1,10 @@
 //! Selects objects in kubectl's words.
 
 use quorate_kubernetes::{LabelSelector, ObjectKey, Resource};
+use quorate_proto::inspect::RawSearch;
+
+/// A member compares each key with each pattern, while its store is locked.
+pub(crate) const MAX_PATTERNS: usize = 1_000;
 
 /// What `quoratectl recover` can ask beyond a `RecoverRequest`. With `objects` or `release`, the
 /// request's namespace only says where they are.
@@ -24,6 +28,33 @@ impl Query {
             && self.labels.is_none()
             && self.release.is_none()
             && !self.is_for_apply
+    }
+
+    /// Asks a member for the writes that the query needs. Labels are only in the values.
+    pub fn to_wire(&self) -> RawSearch {
+        RawSearch {
+            objects: self.objects.iter().map(|pattern| pattern.text.clone()).collect(),
+            release: self.release.clone().unwrap_or_default(),
+            with_rollout_history: self.is_for_apply,
+            next: None,
+        }
+    }
+
+    /// Reverses [`Self::to_wire`]. Returns `None` if an object is invalid, or there are too many.
+    pub(crate) fn from_wire(search: &RawSearch) -> Option<Self> {
+        if search.objects.len() > MAX_PATTERNS {
+            return None;
+        }
+        let objects = search.objects.iter().map(|text| match text.split_once('/') {
+            Some((resource, name)) => ObjectPattern::new(resource, Some(name)),
+            None => ObjectPattern::new(text, None),
+        });
+        Some(Self {
+            objects: objects.collect::<Option<_>>()?,
+            labels: None,
+            release: (!search.release.is_empty()).then(|| search.release.clone()),
+            is_for_apply: search.with_rollout_history,
+        })
     }
 }
 

@@ -10,13 +10,14 @@
 //! RECOVER-5: a Helm release returns as it was before `helm uninstall`, without the objects and
 //!     records that its upgrades had removed.
 
+mod raw;
 mod report;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_kubernetes::{Object, decode};
-use quorate_proto::inspect::{self, ChangesRequest, Gap, RecoverRequest};
+use quorate_proto::inspect::{Gap, RecoverRequest};
 use quorate_store::{KeyRange, Position, Revision, UnixMs, ValueError};
 
 use crate::cascade::Cascade;
@@ -24,13 +25,14 @@ use crate::query::Query;
 use crate::scan::{Batch, MIN_KEY_BYTES, STEP_BYTES, Scan, Write};
 use crate::selection::{InvalidSelection, Selection};
 use crate::source::{Moment, Source};
+use raw::RawPage;
 
 /// Maximum size of the collected keys and values, and of the manifests, in bytes.
 const MAX_BYTES: usize = 64 << 20;
 /// The memory for each of those bytes: the values, and the manifests while their buffer doubles.
 const MEMORY_FACTOR: usize = 4;
 /// The number of versions that are searched for one that is not terminating.
-pub const MAX_VERSIONS: usize = 64;
+const MAX_VERSIONS: usize = 64;
 /// The start of a scan that reports the compacted revisions as a gap.
 const ALL_HISTORY: Moment = Moment::Revision(Revision::ZERO);
 
@@ -95,6 +97,8 @@ pub struct Recovery {
     bytes: usize,
     /// A lower limit than [`MAX_BYTES`].
     memory_limit: Option<usize>,
+    /// If set, the writes are only collected here.
+    raw: Option<RawPage>,
 }
 
 impl Recovery {
@@ -103,7 +107,16 @@ impl Recovery {
     /// # Errors
     /// [`InvalidSelection`].
     pub fn new(request: &RecoverRequest) -> Result<Self, InvalidSelection> {
-        Self::with_query(request, Query::default())
+        let Some(search) = &request.raw else {
+            return Self::with_query(request, Query::default());
+        };
+        let query = Query::from_wire(search).ok_or(InvalidSelection::Patterns)?;
+        let mut recovery = Self::with_query(request, query)?;
+        let next = search.next.clone().unwrap_or_default();
+        let revision = Revision::from_wire(next.revision);
+        recovery.scan.next = revision.map(|revision| Position { revision, sub: next.sub });
+        recovery.raw = Some(RawPage::new(next));
+        Ok(recovery)
     }
 
     /// Lowers its limits so that it takes at most about `bytes`, with its encoded response.
@@ -114,8 +127,17 @@ impl Recovery {
         self
     }
 
+    /// Whether it collects a page of raw writes, and that is full.
+    pub fn is_page_full(&self) -> bool {
+        self.raw.as_ref().is_some_and(|page| page.bytes > self.max_bytes() / 2)
+    }
+
+    fn max_bytes(&self) -> usize {
+        MAX_BYTES.min(self.memory_limit.unwrap_or(MAX_BYTES))
+    }
+
     fn check_size(&self, bytes: usize) -> Result<(), TooLarge> {
-        let max_bytes = MAX_BYTES.min(self.memory_limit.unwrap_or(MAX_BYTES));
+        let max_bytes = self.max_bytes();
         if bytes > max_bytes { Err(TooLarge { max_bytes }) } else { Ok(()) }
     }
 
@@ -156,7 +178,15 @@ impl Recovery {
 
     /// Reads the objects as they were at a revision, which each source must have.
     pub fn read_at(&mut self, revision: Revision) {
-        self.at = Some((revision, self.range()));
+        let mut rest = self.range();
+        if let Some(page) = &mut self.raw {
+            page.next.revision = revision.to_wire();
+            // The permission check has covered only the range.
+            if rest.contains(&page.next.key) {
+                rest = rest.after(&page.next.key);
+            }
+        }
+        self.at = Some((revision, rest));
     }
 
     /// Ends the search for deletions at a revision, so that new writes cannot prolong it.
@@ -164,23 +194,8 @@ impl Recovery {
         self.scan.until = Some(Moment::Revision(revision));
     }
 
-    /// The request that lists the writes to search, for a client that builds its own batches.
-    pub fn changes_request(&self) -> ChangesRequest {
-        let since = self.scan.since.map(|since| match since {
-            Moment::Revision(revision) => {
-                inspect::Moment { revision: revision.to_wire().max(1), time: 0 }
-            }
-            Moment::Time(time) => inspect::Moment { revision: 0, time: time.0 },
-        });
-        ChangesRequest {
-            prefix: format!("{}/", self.selection.root).into(),
-            since,
-            ..ChangesRequest::default()
-        }
-    }
-
     /// Whether batches must include this key.
-    pub fn wants(&self, key: &[u8]) -> bool {
+    fn wants(&self, key: &[u8]) -> bool {
         self.may_recover(key) || (self.at.is_none() && self.selection.is_dependent(key))
     }
 
@@ -264,22 +279,30 @@ impl Recovery {
         Ok(batch)
     }
 
-    /// Adds the batch from [`Self::read`]. Returns whether its source has more.
+    /// Adds the batch from [`Self::read`]. Returns whether it needs more from the same source.
     ///
     /// # Errors
     /// [`TooLarge`].
     pub fn add(&mut self, batch: Batch) -> Result<bool, TooLarge> {
-        if let Some((_, rest)) = &mut self.at {
-            *rest = batch.last_key.map_or(rest.clone(), |key| rest.after(&key));
+        let has_more = batch.has_more;
+        match (&mut self.at, &batch.last_key) {
+            (Some((_, rest)), Some(key)) => *rest = rest.after(key),
+            (Some(_), None) => {}
+            (None, _) => self.scan.advance(&batch),
+        }
+        if let Some(page) = &mut self.raw {
+            page.add(batch);
+            return Ok(has_more && !self.is_page_full());
+        }
+        if self.at.is_some() {
             let keys = batch.writes.chunk_by(|a, b| a.key == b.key);
             keys.for_each(|versions| self.add_versions(versions));
         } else {
-            self.scan.advance(&batch);
             self.gaps.extend(batch.gap);
             batch.writes.iter().for_each(|write| self.follow(write));
         }
         self.check_size(self.bytes + self.cascade.bytes)?;
-        Ok(batch.has_more)
+        Ok(has_more)
     }
 
     /// Adds what [`Self::read_keys`] has returned for one key.

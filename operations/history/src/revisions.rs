@@ -1,4 +1,4 @@
-//! Lists the revisions of a period, the newest first, each with a summary.
+//! Lists the revisions of a period or of one key, the newest first, each with a summary.
 //!
 //! A store's history is read backward. A backup can only be replayed forward, so each of its states
 //! puts its new revisions in front of the page, and the oldest ones drop out.
@@ -6,32 +6,33 @@
 //! REVISIONS-1: the pages have each selected revision once and in order, or report it as a gap.
 //! REVISIONS-2: a row counts only the keys that the user may read, and only root sees its user.
 
+mod step;
+
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quorate_backup::{BackupError, FullCopy};
 use quorate_log::Disk;
 use quorate_proto::inspect::{
-    Gap, KeyChange, RevisionSummary, RevisionsRequest, RevisionsResponse,
+    Gap, HiddenWrites, KeyChange, RevisionSummary, RevisionsRequest, RevisionsResponse, Version,
 };
 use quorate_proto::list::limit;
 use quorate_store::auth::Rights;
-use quorate_store::{Change, Key, KeyKind, KeyVersion, Position, Revision, UnixMs, ValueError};
+use quorate_store::{Revision, UnixMs, ValueError};
 
 use crate::archive::{Archive, Damage};
-use crate::changes::summarize_write;
 use crate::filter::Filter;
-use crate::scan::{MIN_KEY_BYTES, STEP_BYTES};
+use crate::fold::Rows;
+use crate::scan::MIN_KEY_BYTES;
 use crate::source::{Moment, Source};
+use crate::summary::{summarize_counts, summarize_write, undo_label};
+pub use step::RevisionBatch;
+use step::{Cursor, MAX_BYTES, Step, key_count};
 
 /// The default number of revisions in a page.
 const LIMIT: usize = 100;
-/// A page ends once it has this many bytes of keys and values, and so do the keys of a row.
-const MAX_BYTES: usize = 1 << 20;
 /// A page of a store ends after this many steps, even if it is empty, so that no call takes long.
 const MAX_STEPS: usize = 32;
-/// The number of rows in a step, at most.
-const STEP_ROWS: usize = 256;
 
 /// Collects one page of revisions.
 #[derive(Debug)]
@@ -39,43 +40,13 @@ pub struct Revisions {
     request: RevisionsRequest,
     filter: Filter,
     cursor: Cursor,
-    page: RevisionsResponse,
+    rows: Rows,
+    hidden: HiddenWrites,
+    gaps: Vec<Gap>,
+    compacted_version: Option<Version>,
     page_bytes: usize,
     steps: usize,
 }
-
-/// Where a search continues.
-#[derive(Clone, Debug)]
-enum Cursor {
-    /// With this revision, or the last one before it.
-    At(Revision),
-    /// Within a revision that needs several steps.
-    Within(Box<Row>),
-    /// The same as `At`, but the source does not have that revision.
-    Missing(Revision),
-    /// The whole period was read.
-    End,
-}
-
-/// What one step has copied out of a store.
-#[derive(Debug)]
-pub struct RevisionBatch {
-    rows: Vec<Row>,
-    cursor: Cursor,
-}
-
-/// A revision that is not described yet. Its `key` is the longest common prefix.
-#[derive(Clone, Debug)]
-struct Row {
-    summary: RevisionSummary,
-    /// The next change to read.
-    position: Position,
-    /// The size of the keys that it lists, with their values.
-    bytes: usize,
-}
-
-/// The versions before and after each key that the rows of a step list.
-type ListedVersions<'a> = Vec<(&'a Key, Option<&'a KeyVersion>)>;
 
 impl Revisions {
     /// Begins the page that a request asks for.
@@ -86,7 +57,10 @@ impl Revisions {
             request: request.clone(),
             filter: Filter::new(request.filter.as_ref()),
             cursor: Cursor::At(limits.fold(Revision::MAX_LOADED, Revision::min)),
-            page: RevisionsResponse::default(),
+            rows: Rows::default(),
+            hidden: HiddenWrites::default(),
+            gaps: Vec::new(),
+            compacted_version: None,
             page_bytes: 0,
             steps: 0,
         }
@@ -115,10 +89,17 @@ impl Revisions {
     /// period is a gap.
     pub fn finish(mut self) -> RevisionsResponse {
         if let Cursor::Missing(last) = self.cursor {
-            self.page.gaps.push(self.gap(Revision::ZERO, last));
+            self.gaps.push(self.gap(Revision::ZERO, last));
             self.cursor = Cursor::End;
         }
-        RevisionsResponse { next_revision: self.next_revision().to_wire(), ..self.page }
+        RevisionsResponse {
+            next_revision: self.next_revision().to_wire(),
+            revisions: self.rows.into_vec(),
+            hidden: (self.hidden != HiddenWrites::default()).then_some(self.hidden),
+            gaps: self.gaps,
+            compacted_version: self.compacted_version,
+            ..RevisionsResponse::default()
+        }
     }
 
     /// Copies the next revisions, as a user with these rights may see them.
@@ -126,36 +107,21 @@ impl Revisions {
     /// # Errors
     /// [`ValueError`].
     pub fn read(&self, source: Source<'_>, rights: &Rights) -> Result<RevisionBatch, ValueError> {
-        let mut rows = Vec::new();
-        let mut versions = Vec::new();
-        let mut bytes = 0;
         let first = self.first_revision(source);
         let mut cursor = self.cursor.clone();
         if let Cursor::At(revision) = &mut cursor
             && let Some(until) = Moment::from_wire(self.request.until)
         {
-            *revision = source.revision_at(until).unwrap_or(source.oldest).min(*revision);
+            let Some(last) = source.revision_at(until) else {
+                let oldest = source.oldest.min(*revision);
+                let end = if oldest < first { Cursor::End } else { Cursor::Missing(oldest) };
+                return Ok(RevisionBatch::ending_at(end));
+            };
+            *revision = last.min(*revision);
         }
-        while bytes < STEP_BYTES && rows.len() < STEP_ROWS {
-            cursor = cursor.enter(source, first);
-            let Cursor::Within(row) = &mut cursor else { break };
-            let revision = row.position.revision;
-            let changes = source.store.changes_from(row.position);
-            let mut changes = changes.take_while(|change| change.revision == revision);
-            while bytes < STEP_BYTES
-                && let Some(change) = changes.next()
-            {
-                bytes += change.key.len().max(MIN_KEY_BYTES);
-                bytes += self.add_change(row, change, source, rights, &mut versions);
-            }
-            if changes.next().is_none() {
-                rows.extend((row.count() > 0).then(|| Row::clone(row)));
-                cursor = Cursor::At(revision.previous());
-            }
-        }
-        let mut batch = RevisionBatch { rows, cursor };
-        batch.load(source, &versions)?;
-        Ok(batch)
+        let page = if self.request.fold { self.rows.clone() } else { Rows::default() };
+        let step = Step { request: &self.request, filter: &self.filter, source, rights, first };
+        step.read(cursor, page)
     }
 
     /// Adds the batch from [`Self::read`]. Returns whether the page needs another step.
@@ -163,12 +129,16 @@ impl Revisions {
         self.steps += 1;
         self.cursor = batch.cursor;
         for row in batch.rows {
-            if let Some(summary) = self.describe(row)
+            add_hidden(&mut self.hidden, row.hidden);
+            if !self.fold(&row.summary)
+                && let Some(summary) = self.describe(row.summary)
                 && !self.push(summary)
             {
                 return false;
             }
         }
+        add_hidden(&mut self.hidden, batch.hidden);
+        self.compacted_version = batch.compacted_version;
         match self.cursor {
             Cursor::At(_) => self.steps < MAX_STEPS,
             // A page cannot begin within a revision.
@@ -193,7 +163,7 @@ impl Revisions {
         archive: &Archive<D>,
         damage: &mut Vec<Damage>,
     ) -> Result<(), BackupError> {
-        assert!(self.page.revisions.is_empty(), "REVISIONS-1: a replay adds newer revisions");
+        assert!(self.rows.as_slice().is_empty(), "REVISIONS-1: a replay adds newer revisions");
         let copies = &archive.catalog.copies;
         let position = self.copy_before(copies);
         let last = self.next_revision();
@@ -220,9 +190,9 @@ impl Revisions {
             Ok(if has_all { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
         if !is_complete && covered < last && last < Revision::MAX_LOADED {
-            self.page.gaps.insert(0, self.gap(covered.next(), last));
+            self.gaps.insert(0, self.gap(covered.next(), last));
         } else if let Some(gap) = damage.last().and_then(|damage| damage.final_gap) {
-            self.page.gaps.insert(0, self.gap(covered.next(), revision_of(gap.last_revision)));
+            self.gaps.insert(0, self.gap(covered.next(), revision_of(gap.last_revision)));
         }
         Ok(())
     }
@@ -244,18 +214,23 @@ impl Revisions {
             return Ok(());
         };
         if missing > covered {
-            self.page.gaps.push(self.gap(covered.next(), missing));
+            self.gaps.push(self.gap(covered.next(), missing));
         }
-        self.cursor = older.cursor;
-        self.page.renewals += older.page.renewals;
-        for summary in older.page.revisions {
-            if !self.push(summary) {
+        // A single key may have had its last write long before.
+        self.cursor = match older.cursor {
+            Cursor::At(revision) => Cursor::At(revision.min(missing)),
+            Cursor::Missing(revision) => Cursor::Missing(revision.min(missing)),
+            cursor @ (Cursor::Within(_) | Cursor::End) => cursor,
+        };
+        add_hidden(&mut self.hidden, older.hidden);
+        for summary in older.rows.into_vec() {
+            if !self.fold(&summary) && !self.push(summary) {
                 break;
             }
         }
         // The next page reports the others.
         let next = self.next_revision().to_wire();
-        self.page.gaps.extend(older.page.gaps.iter().filter(|gap| gap.last_revision > next));
+        self.gaps.extend(older.gaps.iter().filter(|gap| gap.last_revision > next));
         Ok(())
     }
 
@@ -276,75 +251,38 @@ impl Revisions {
         before.unwrap_or_default().max(Revision::FIRST).next()
     }
 
-    /// Adds a change to its row if it is selected. Returns the bytes that this will copy.
-    fn add_change<'a>(
-        &self,
-        row: &mut Row,
-        change: Change<'a>,
-        Source { store, .. }: Source<'a>,
-        rights: &Rights,
-        versions: &mut ListedVersions<'a>,
-    ) -> usize {
-        let Change { key, revision, .. } = change;
-        row.position.sub = change.sub + 1;
-        let is_selected = key.starts_with(&self.request.prefix) && self.filter.matches(key);
-        if change.kind != KeyKind::Key || !is_selected || !rights.may_read_key(key) {
-            return 0;
-        }
-        let before = store.version_at(key, revision.previous());
-        let after = store.version_at(key, revision);
-        let summary = &mut row.summary;
-        match (before, after) {
-            (None, None) => return 0,
-            (Some(_), None) => summary.deleted += 1,
-            (_, Some(_)) if self.request.only_deletions => return 0,
-            (None, Some(_)) => summary.created += 1,
-            (Some(_), Some(_)) => summary.updated += 1,
-        }
-        if summary.keys.is_empty() {
-            summary.revision = revision.to_wire();
-            summary.written_at = change.wall.0;
-            summary.key = Bytes::copy_from_slice(key);
-            if rights.is_root() {
-                summary.user = store.author(revision).unwrap_or_default().to_owned();
-            }
-        }
-        summary.key.truncate(common_prefix(&summary.key, key).len());
-        // The description needs the first key.
-        if summary.keys.len() >= self.request.key_limit.max(1) as usize || row.bytes >= MAX_BYTES {
-            return 0;
-        }
-        summary.keys.push(KeyChange { key: Bytes::copy_from_slice(key), ..KeyChange::default() });
-        versions.extend([(key, before), (key, after)]);
-        let value_bytes: usize = before.into_iter().chain(after).map(KeyVersion::value_len).sum();
-        row.bytes += key.len().max(MIN_KEY_BYTES) + value_bytes;
-        value_bytes
+    /// Returns whether a row was folded into a newer one.
+    fn fold(&mut self, row: &RevisionSummary) -> bool {
+        self.request.fold && self.rows.fold(row)
     }
 
     /// Decodes the first key of a row. Returns `None` if the request leaves the row out.
-    fn describe(&mut self, row: Row) -> Option<RevisionSummary> {
-        let count = row.count();
-        let mut summary = row.summary;
-        let KeyChange { before, after, .. } = &summary.keys[0];
+    fn describe(&mut self, mut row: RevisionSummary) -> Option<RevisionSummary> {
+        let KeyChange { before, after, .. } = &row.keys[0];
         let before = before.as_ref().map(|version| &version.value[..]);
         let after = after.as_ref().map(|version| &version.value[..]);
         let (write, is_object) = summarize_write(before, after);
-        let is_in_root = summary.key.starts_with(self.filter.root.as_bytes());
+        let is_in_root = row.key.starts_with(self.filter.root.as_bytes());
         if is_object && is_in_root && self.request.without_objects {
+            self.hidden.objects += key_count(&row);
             return None;
         }
-        summary.is_object = is_object;
-        summary.keys.truncate(self.request.key_limit as usize);
-        if count > 1 {
-            summary.key.truncate(folder(&summary.key).len());
-            summary.summary = describe_counts(&summary);
-            return Some(summary);
+        row.is_object = is_object;
+        // Each update of an object changes other fields, which its row names.
+        if is_object {
+            row.previous_revision = 0;
+        }
+        row.keys.truncate(self.request.key_limit as usize);
+        if key_count(&row) > 1 {
+            row.summary = summarize_counts(&row);
+            return Some(row);
         }
         if write.is_renewal && !self.request.with_renewals {
-            self.page.renewals += 1;
+            self.hidden.renewals += 1;
             return None;
         }
-        Some(RevisionSummary { summary: write.text, manager: write.manager, ..summary })
+        let summary = undo_label(row.undo) + &write.text;
+        Some(RevisionSummary { summary, manager: write.manager, ..row })
     }
 
     /// Adds a row. Returns whether the page has room for more, or else ends it there.
@@ -357,7 +295,7 @@ impl Revisions {
             let values = before.iter().chain(after).map(|version| version.value.len());
             self.page_bytes += key.len().max(MIN_KEY_BYTES) + values.sum::<usize>();
         }
-        self.page.revisions.push(summary);
+        self.rows.push(summary);
         if self.is_full() {
             self.cursor = Cursor::At(revision.previous());
         }
@@ -365,91 +303,20 @@ impl Revisions {
     }
 
     fn is_full(&self) -> bool {
-        self.page.revisions.len() >= limit(self.request.limit, LIMIT)
+        self.rows.as_slice().len() >= limit(self.request.limit, LIMIT)
             || self.page_bytes >= MAX_BYTES
     }
 }
 
-impl Cursor {
-    /// Moves into the next revision that has a change, unless that is before `first`.
-    fn enter(self, source: Source<'_>, first: Revision) -> Self {
-        let revision = match &self {
-            // Not every revision has a change: a restore skips some.
-            Self::At(revision) if *revision > source.oldest => {
-                source.store.last_change_up_to(*revision).unwrap_or_default().max(source.oldest)
-            }
-            Self::At(revision) => *revision,
-            Self::Within(row) => row.position.revision,
-            Self::Missing(_) | Self::End => return self,
-        };
-        if revision < first {
-            return Self::End;
-        }
-        // A write at `oldest` has lost the version before it.
-        if revision <= source.oldest {
-            return Self::Missing(revision);
-        }
-        if matches!(self, Self::Within(_)) {
-            return self;
-        }
-        let position = Position::start_of(revision);
-        Self::Within(Box::new(Row { summary: RevisionSummary::default(), position, bytes: 0 }))
-    }
-}
-
-impl RevisionBatch {
-    /// Gives the keys that this step has listed their values.
-    fn load(
-        &mut self,
-        source: Source<'_>,
-        versions: &ListedVersions<'_>,
-    ) -> Result<(), ValueError> {
-        let mut versions = source.read_versions(versions)?.into_iter();
-        let unfinished = match &mut self.cursor {
-            Cursor::Within(row) => Some(&mut **row),
-            Cursor::At(_) | Cursor::Missing(_) | Cursor::End => None,
-        };
-        let keys = self.rows.iter_mut().chain(unfinished).flat_map(|row| &mut row.summary.keys);
-        for key in keys.filter(|key| key.before.is_none() && key.after.is_none()) {
-            key.before = versions.next().flatten();
-            key.after = versions.next().flatten();
-        }
-        Ok(())
-    }
-}
-
-impl Row {
-    fn count(&self) -> i64 {
-        self.summary.created + self.summary.updated + self.summary.deleted
-    }
+/// Adds the numbers of a step or a page to `total`.
+pub fn add_hidden(total: &mut HiddenWrites, more: HiddenWrites) {
+    let HiddenWrites { renewals, objects, unchanged, leased } = more;
+    total.renewals += renewals;
+    total.objects += objects;
+    total.unchanged += unchanged;
+    total.leased += leased;
 }
 
 fn revision_of(number: i64) -> Revision {
     Revision::new(number.cast_unsigned())
-}
-
-/// The longest prefix of both keys.
-pub(crate) fn common_prefix<'a>(one: &'a [u8], other: &[u8]) -> &'a [u8] {
-    &one[..one.iter().zip(other).take_while(|(a, b)| a == b).count()]
-}
-
-/// A prefix up to its last slash, or all of it if it has none.
-fn folder(prefix: &[u8]) -> &[u8] {
-    prefix.iter().rposition(|byte| *byte == b'/').map_or(prefix, |slash| &prefix[..=slash])
-}
-
-/// Such as "deleted 2 keys, created 1 key under /app/".
-fn describe_counts(summary: &RevisionSummary) -> String {
-    let counts =
-        [("deleted", summary.deleted), ("updated", summary.updated), ("created", summary.created)];
-    let parts = counts
-        .into_iter()
-        .filter(|(_, count)| *count > 0)
-        .map(|(verb, count)| format!("{verb} {count} {}", if count == 1 { "key" } else { "keys" }));
-    let text = parts.collect::<Vec<_>>().join(", ");
-    match str::from_utf8(&summary.key) {
-        Ok("") => text,
-        Ok(prefix) => format!("{text} under {}", prefix.escape_debug()),
-        Err(_) => format!("{text} under {}", summary.key.escape_ascii()),
-    }
 }

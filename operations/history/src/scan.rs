@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use quorate_planted::test_assert;
-use quorate_proto::inspect::{Gap, Version};
+use quorate_proto::inspect::{Gap, RawValue, RawWrite};
 use quorate_store::{Key, KeyKind, Position, Revision, UnixMs, ValueError};
 
 use crate::source::{Moment, Source};
@@ -172,28 +172,15 @@ impl Scan {
     }
 }
 
-/// A client has no store, and builds its batches from the responses of `Changes` and `History`.
 impl Batch {
     /// Revisions that cannot be searched.
     pub fn of_gap(gap: Gap) -> Self {
         Self { gap: Some(gap), ..Self::default() }
     }
 
-    /// The write of the first version. Returns `None` if the version before it is missing.
-    pub fn of_write(key: &[u8], versions: &[Version]) -> Option<Self> {
-        let newest = versions.first()?;
-        let before = match newest.version {
-            1 => None,
-            _ => Some(versions.get(1)?.value.clone()),
-        };
-        Some(Self { writes: vec![Write { before, ..Write::of(key, newest) }], ..Self::default() })
-    }
-
-    /// A key at a moment: its version then, followed by older ones.
-    pub fn of_versions(key: &[u8], versions: &[Version]) -> Self {
-        let versions = versions.iter().take_while(|version| !version.is_deletion);
-        let writes = versions.map(|version| Write::of(key, version)).collect();
-        Self { writes, ..Self::default() }
+    /// The writes that a member has copied for a client.
+    pub fn of_writes(writes: Vec<RawWrite>) -> Self {
+        Self { writes: writes.into_iter().map(Write::from).collect(), ..Self::default() }
     }
 
     /// Replaces each value for which `decrypt`, given its key and the value, returns a plaintext.
@@ -208,14 +195,26 @@ impl Batch {
     }
 }
 
-impl Write {
-    fn of(key: &[u8], version: &Version) -> Self {
+impl From<RawWrite> for Write {
+    fn from(write: RawWrite) -> Self {
         Self {
-            key: Key::from(key),
-            position: Position::start_of(Revision::new(version.revision.cast_unsigned())),
-            time: UnixMs(version.written_at),
-            before: None,
-            after: (!version.is_deletion).then(|| version.value.clone()),
+            key: Key::from(&write.key[..]),
+            position: Position::start_of(Revision::new(write.revision.cast_unsigned())),
+            time: UnixMs(write.written_at),
+            before: write.before.map(|before| before.value),
+            after: write.after.map(|after| after.value),
+        }
+    }
+}
+
+impl From<Write> for RawWrite {
+    fn from(write: Write) -> Self {
+        Self {
+            key: Bytes::copy_from_slice(&write.key),
+            revision: write.position.revision.to_wire(),
+            written_at: write.time.0,
+            before: write.before.map(|value| RawValue { value }),
+            after: write.after.map(|value| RawValue { value }),
         }
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_kubernetes::{DEFAULT_ROOT, ObjectKey};
 use quorate_proto::inspect::RecoverRequest;
 
-use crate::query::{ObjectPattern, Query};
+use crate::query::{MAX_PATTERNS, ObjectPattern, Query};
 
 const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions";
 
@@ -16,6 +16,9 @@ pub enum InvalidSelection {
     /// It has no key, prefix or namespace.
     #[error("specify an object, a namespace or a Helm release")]
     Empty,
+    /// One of its objects is not in kubectl's words, or there are too many.
+    #[error("specify at most {MAX_PATTERNS} objects, each as RESOURCE/NAME or RESOURCE")]
+    Patterns,
     /// It has both `at` and `since`.
     #[error("specify either a point in time (--at) or a time range (--since), not both")]
     TwoMoments,

@@ -27,6 +27,21 @@ pub enum Moment {
     Time(UnixMs),
 }
 
+/// Why a store cannot say which revision it had at a time.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum UnknownTime {
+    /// The time is before its history.
+    #[error("that time is compacted")]
+    Compacted,
+    /// The time is before the first write after this revision, and earlier writes have no time.
+    #[error(
+        "the state at that time is not known, because the revisions up to {0} were imported \
+         without their times. Specify a revision instead: {0} for the last imported state, or an \
+         earlier one from `quoratectl history KEY`"
+    )]
+    Imported(Revision),
+}
+
 impl Moment {
     /// Returns `None` if neither a revision nor a time is set.
     pub fn from_wire(moment: Option<inspect::Moment>) -> Option<Self> {
@@ -43,7 +58,29 @@ impl<'a> Source<'a> {
         Self { store, values, oldest: store.oldest() }
     }
 
-    /// Returns the last revision up to a moment; `None` if that is a time before `oldest`.
+    /// Returns the revision whose state the store had at a moment, which may be a compacted one.
+    ///
+    /// # Errors
+    /// [`UnknownTime`].
+    pub fn resolve(&self, moment: Moment) -> Result<Revision, UnknownTime> {
+        let revision = self.revision_at(moment).ok_or(UnknownTime::Compacted)?;
+        let last_change = self.store.last_change_up_to(revision);
+        match (moment, last_change) {
+            (Moment::Time(_), Some(last)) if self.written_at(last).is_none() => {
+                Err(UnknownTime::Imported(revision))
+            }
+            _ => Ok(revision),
+        }
+    }
+
+    /// The time of the last write up to a revision; `None` if that is compacted or was imported.
+    pub fn written_at(&self, revision: Revision) -> Option<UnixMs> {
+        let change = self.store.changes(self.store.last_change_up_to(revision)?).next()?;
+        (change.wall.0 > 0).then_some(change.wall)
+    }
+
+    /// Returns the last revision up to a moment; `None` if that is a time before `oldest`. Imported
+    /// revisions count as older than any time.
     pub fn revision_at(&self, moment: Moment) -> Option<Revision> {
         let time = match moment {
             Moment::Revision(revision) => return Some(revision),
@@ -105,20 +142,20 @@ impl<'a> Source<'a> {
     }
 }
 
+/// The time at which a version was written; 0 if that is compacted, or if it was imported.
+pub fn time_of(store: &Store, version: &KeyVersion) -> UnixMs {
+    let position = Position { revision: version.revision(), sub: version.sub() };
+    let change = store.changes_from(position).next();
+    change.filter(|change| change.position() == position).map_or(UnixMs(0), |change| change.wall)
+}
+
 /// Returns a version of `key` with its value and its time.
-///
-/// # Errors
-/// As [`KeyVersion::read`].
-pub fn version(
+pub(crate) fn version(
     store: &Store,
     key: &Key,
     version: &KeyVersion,
     values: &dyn Values,
 ) -> Result<Version, ValueError> {
-    let revision = version.revision();
-    let sub = version.sub();
-    let change = store.changes_from(Position { revision, sub }).next();
-    let change = change.filter(|change| (change.revision, change.sub) == (revision, sub));
     let value = version.read(key, values)?.into_owned().into();
     Ok(Version {
         revision: version.revision().to_wire(),
@@ -127,7 +164,6 @@ pub fn version(
         version: i64::try_from(version.count()).unwrap_or(i64::MAX),
         create_revision: version.create().to_wire(),
         lease: version.expiry().lease(),
-        written_at: change.map_or(0, |change| change.wall.0),
-        summary: String::new(),
+        written_at: time_of(store, version).0,
     })
 }

@@ -16,12 +16,15 @@ use quorate_store::command::{Blob, Compare, DeleteRange, Op, Operand, Put, Relat
 use quorate_store::tree::View;
 use quorate_store::{Key, KeyRange, KeyVersion, Revision, Store, ValueError};
 
-use crate::revisions::common_prefix;
+use crate::fold::common_prefix;
 use crate::scan::{MIN_KEY_BYTES, STEP_BYTES};
 use crate::source::Source;
 
 /// A `recover` command names up to this many keys, and otherwise their prefix.
 const MAX_NAMED_OBJECTS: usize = 20;
+/// Kubernetes' API server keeps this key outside its prefix. An earlier value would make it compact
+/// at the wrong revision.
+const COMPACTOR_KEY: &[u8] = b"compact_rev_key";
 const PREFIX_WARNING: &str = "  # includes objects that were deleted later: check its plan";
 
 /// What an undo compares.
@@ -47,6 +50,8 @@ pub struct TargetKey {
     is_leased: bool,
     /// Whether it existed directly after the undone revision.
     existed_afterwards: bool,
+    /// Whether v2 wrote that version, or the one of the undone revision.
+    is_from_v2: bool,
 }
 
 /// A key that differs from its target.
@@ -56,6 +61,8 @@ pub struct Difference {
     pub details: KeyDifference,
     /// It may be written only while a directory above it has a TTL (UNDO-2).
     pub needs_expiring_directory: bool,
+    /// v2 wrote its target state, the undone change, or its current state.
+    pub is_from_v2: bool,
     keeps_ttl: bool,
 }
 
@@ -77,6 +84,7 @@ impl TargetKey {
             is_in_expiring_directory: false,
             is_leased: false,
             existed_afterwards: false,
+            is_from_v2: false,
         }
     }
 
@@ -95,6 +103,7 @@ impl TargetKey {
         let versions = source.read_versions(&found)?;
         let targets = found.into_iter().zip(versions).map(|((key, before), version)| {
             let after = undone.and_then(|undone| store.version_at(key, undone));
+            let change = undone.and_then(|undone| store.version_written_at(key, undone));
             Self {
                 key: key.clone(),
                 version,
@@ -103,13 +112,17 @@ impl TargetKey {
                     && View::new(store, revision).expires_with_directory(key),
                 is_leased: before.into_iter().chain(after).any(is_leased),
                 existed_afterwards: after.is_some(),
+                is_from_v2: before.into_iter().chain(change).any(KeyVersion::is_from_v2),
             }
         });
         Ok(targets.collect())
     }
 
-    /// Why the key would never expire if it was restored (UNDO-2).
+    /// Why no option restores the key. Most would never expire (UNDO-2).
     fn reason_to_skip(&self, store: &Store, now: Option<&KeyVersion>) -> Option<String> {
+        if self.key[..] == *COMPACTOR_KEY {
+            return Some("Kubernetes' API server records its compactions in this key".to_owned());
+        }
         let lease = self.version.as_ref()?.lease;
         if lease != 0 && !store.leases().contains_key(&lease) {
             return Some(format!("the key's lease {lease:x} no longer exists"));
@@ -179,6 +192,7 @@ impl Difference {
                 left_out: left_out.unwrap_or_default(),
             },
             needs_expiring_directory: target.is_in_expiring_directory,
+            is_from_v2: target.is_from_v2 || versions().next().is_some_and(KeyVersion::is_from_v2),
             keeps_ttl: target.has_ttl,
         })
     }
@@ -222,16 +236,15 @@ impl UndoneObjects {
         }
     }
 
-    /// The command that recovers them as they were at `revision`; empty if there are none. `flags`
-    /// select a backup.
-    pub fn recover_command(&self, revision: Revision, flags: &[String]) -> String {
+    /// The command that recovers them as they were at `revision`; empty if there are none.
+    pub fn recover_command(&self, revision: Revision) -> String {
         let (words, warning): (Vec<&[u8]>, _) = match self.keys.len() {
             0 => return String::new(),
             1..=MAX_NAMED_OBJECTS => (self.keys.iter().map(|key| &key[..]).collect(), ""),
             _ => (vec![b"--prefix", &self.prefix], PREFIX_WARNING),
         };
-        let words = words.into_iter().chain(flags.iter().map(String::as_bytes));
-        let words: Vec<_> = words.map(|word| quote(&String::from_utf8_lossy(word))).collect();
+        let words: Vec<_> =
+            words.iter().map(|word| quote(&String::from_utf8_lossy(word))).collect();
         let words = words.join(" ").replace(char::is_control, "\u{fffd}");
         format!("quoratectl recover {words} --at {revision} --apply{warning}")
     }

@@ -337,6 +337,7 @@ mod tests {
             compare: Vec::new(),
             success: success.into_iter().collect(),
             failure: failure.into_iter().collect(),
+            undo: None,
         }
     }
 

@@ -29,6 +29,7 @@ use quorate_proto::shell::quote;
 use quorate_store::{Ancestor, Ancestry, Requester, Revision, Store};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
+use tonic::Status;
 
 /// How long a call waits for its turn, and then for each object.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -53,8 +54,6 @@ pub(crate) struct BackupAccess {
     data_dir: PathBuf,
     /// A replay ends once the process has more anonymous memory, in bytes.
     max_memory_bytes: u64,
-    /// Whether this member's uploads fail.
-    pub(crate) is_failing: bool,
 }
 
 /// Why a backup was not read to the end.
@@ -95,6 +94,15 @@ pub(crate) struct BackupReader {
     pub(crate) problems: Vec<String>,
 }
 
+impl SearchError {
+    /// The error of a call that needs a compacted state.
+    pub(crate) fn into_status(self) -> Status {
+        Status::out_of_range(format!(
+            "that state is compacted and could not be read from the backup: {self}"
+        ))
+    }
+}
+
 impl BackupAccess {
     /// Returns `None` if there is no backup, or if the requester is not root (LOOKBACK-3).
     pub(crate) async fn of(api: &Api, requester: &Requester) -> Option<Self> {
@@ -109,13 +117,11 @@ impl BackupAccess {
             data_dir: node.config().data_dir.clone(),
             // Well before the member begins to close connections.
             max_memory_bytes: MemoryBudget::of(node.config()).bytes / 4 * 3,
-            is_failing: (node.backups().backup_status())
-                .is_some_and(|backup| !backup.error.is_empty()),
         })
     }
 
     /// The flags with which `quoratectl` reads the same backup.
-    pub(crate) fn flags(&self) -> Vec<String> {
+    fn flags(&self) -> Vec<String> {
         let Location { url, key_file } = &self.location;
         backup_flags(url, key_file.as_ref().map(KeyFile::path))
     }
@@ -229,12 +235,6 @@ fn too_large(resource: &str, command: &str) -> BackupError {
 }
 
 impl BackupReader {
-    /// The flags with which `quoratectl` reads the selected timeline.
-    pub(crate) fn flags(&self) -> Vec<String> {
-        let id = self.ancestors[self.selected].id;
-        [self.access.flags(), vec!["--backup-timeline".to_owned(), id.to_string()]].concat()
-    }
-
     /// The last revision that may be read from the timeline at this position.
     fn last_revision(&self, position: usize) -> Revision {
         Revision::new(self.ancestors[position].last_revision.min(Revision::MAX_LOADED.get()))
@@ -257,7 +257,7 @@ impl BackupReader {
     }
 
     /// Lists the selected timeline from one full copy on, whose position `choose` returns.
-    pub(crate) fn archive(
+    fn archive(
         &self,
         choose: impl Fn(&[FullCopy]) -> usize,
     ) -> Result<Archive<ScratchDisk>, BackupError> {
@@ -300,35 +300,22 @@ impl BackupReader {
         self.archive(choose)
     }
 
-    /// Calls `visit` with each state in the periods of the first `copies` full copies. Damage is
+    /// Calls `visit` with each state, starting at the last full copy before `since`. Damage is
     /// added to `problems`.
-    pub(crate) fn replay(
-        &mut self,
-        archive: &Archive<ScratchDisk>,
-        copies: usize,
-        visit: &mut Visitor<'_>,
-    ) -> Result<(), BackupError> {
-        let mut damage = Vec::new();
-        let result = archive.replay(0..copies, &mut damage, visit);
-        damage.into_iter().for_each(|damage| self.note(damage.error));
-        result.map(drop)
-    }
-
-    /// Calls `visit` with each state, starting at the last full copy before `since`.
     pub(crate) fn replay_since(
         &mut self,
         since: Moment,
         visit: &mut Visitor<'_>,
     ) -> Result<(), BackupError> {
         let archive = self.archive(|copies| since.copy_before(copies))?;
-        self.replay(&archive, archive.catalog.copies.len(), visit)
+        let mut damage = Vec::new();
+        let result = archive.replay(0..archive.catalog.copies.len(), &mut damage, visit);
+        damage.into_iter().for_each(|damage| self.note(damage.error));
+        result.map(drop)
     }
 
     /// Restores a moment of the cluster's past, and selects its timeline (FOLDER-6).
-    pub(crate) fn restore(
-        &mut self,
-        moment: Moment,
-    ) -> Result<ArchivedState<ScratchDisk>, BackupError> {
+    fn restore(&mut self, moment: Moment) -> Result<ArchivedState<ScratchDisk>, BackupError> {
         if let Moment::Revision(revision) = moment {
             self.selected = position_of_revision(&self.ancestors, revision.get());
             if revision.get() < self.ancestors[self.selected].first_revision
@@ -355,6 +342,18 @@ impl BackupReader {
                 result => return result,
             }
         }
+    }
+
+    /// Restores a moment. Refuses the state of a migration that did not have all keys yet.
+    pub(crate) fn restore_complete(
+        &mut self,
+        moment: Moment,
+    ) -> Result<ArchivedState<ScratchDisk>, BackupError> {
+        let state = self.restore(moment)?;
+        if state.source().store.is_incomplete() {
+            return Err(BackupError::NotCovered(moment.into()));
+        }
+        Ok(state)
     }
 
     /// Also tries some earlier full copies than those of `archive`, if an object is corrupt.
@@ -399,7 +398,6 @@ mod tests {
             ancestry: Ancestry { timeline, ..Ancestry::default() },
             data_dir: directory.path().to_owned(),
             max_memory_bytes: u64::MAX,
-            is_failing: false,
         };
         let (release, released) = std::sync::mpsc::channel::<()>();
         let hanging = access.clone().run("", move |_| Ok(released.recv())).await;

@@ -1,4 +1,4 @@
-//! Runs [`quorate_history`] on the member's store, and before that on its backup.
+//! Finds deleted Kubernetes objects in the member's store, and before that in its backup.
 //!
 //! Each step copies a batch under the store's lock, and passes it to the decoder's thread. So the
 //! threads that serve clients never decode.
@@ -12,18 +12,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_api::grpc::{framed, status};
 use quorate_backup::BackupError;
-use quorate_history::{Changes, Deletions, Moment, Recovery, Scan, Source};
+use quorate_history::{Deletions, Moment, Recovery, Scan, Source};
 use quorate_node::Unavailable;
 use quorate_proto::inspect::{
-    BackupSearch, ChangesRequest, ChangesResponse, DeletionsRequest, DeletionsResponse,
-    RecoverRequest, RecoverResponse,
+    BackupSearch, DeletionsRequest, DeletionsResponse, RecoverRequest, RecoverResponse,
 };
-use quorate_proto::recipes::below;
 use quorate_store::{ReadError, Refusal, Requester, Revision, Store, Values};
 use tokio::runtime::Handle;
 use tonic::Status;
 
-use crate::backup_search::BackupAccess;
+use crate::backup_search::SearchError;
 use crate::handlers::InspectApi;
 
 /// Longer than an election, and shorter than the default timeout of `quoratectl`.
@@ -34,13 +32,11 @@ struct Searched<S> {
     search: S,
     /// `None` if the backup was not needed, or not available.
     report: Option<BackupSearch>,
-    /// Whether the backup could not be read at all.
-    is_unreachable: bool,
 }
 
 impl<S> Searched<S> {
     fn without_backup(search: S) -> Self {
-        Self { search, report: None, is_unreachable: false }
+        Self { search, report: None }
     }
 }
 
@@ -71,25 +67,20 @@ impl InspectApi<'_> {
         };
         let runtime = Handle::current();
         let searched = access.run(command, move |mut backup| {
-            let mut is_reached = false;
             let replayed = backup.replay_since(since, &mut |source| {
-                is_reached = true;
                 let flow = add_all(&mut search, source)?;
                 // Read each time, because the store may compact during a long search.
                 let oldest = runtime.block_on(reader.view(Store::oldest));
                 let has_rest = oldest <= source.store.revision();
                 Ok(if has_rest { ControlFlow::Break(()) } else { flow })
             });
-            let is_unreachable =
-                !is_reached && !matches!(replayed, Ok(()) | Err(BackupError::Member(_)));
             replayed.unwrap_or_else(|error| backup.note(error));
             let report = Some(BackupSearch { problems: backup.problems });
-            Ok(Searched { search, report, is_unreachable })
+            Ok(Searched { search, report })
         });
         Ok(searched.await.unwrap_or_else(|error| Searched {
             search: begin(),
             report: Some(BackupSearch { problems: vec![error.to_string()] }),
-            is_unreachable: true,
         }))
     }
 
@@ -110,27 +101,6 @@ impl InspectApi<'_> {
         }
     }
 
-    /// Answers `Changes`.
-    pub(crate) async fn changes(
-        &self,
-        requester: &Requester,
-        request: ChangesRequest,
-    ) -> Result<Bytes, Status> {
-        let is_stale = !self.try_linearize().await?;
-        self.api.permit_read(requester, &below(&request.prefix)).await?;
-        let mut changes = Changes::new(&request);
-        let mut has_more = true;
-        while has_more {
-            let read =
-                |store: &Store, values: &dyn Values| Ok(changes.read(Source::of(store, values))?);
-            let batch = self.api.node.reader().read_in_turn(read).await;
-            let batch = batch.map_err(status::read)?;
-            (has_more, changes) = self.run_decoder(move || (changes.add(batch), changes)).await?;
-        }
-        let header = self.api.latest_header();
-        Ok(framed(&ChangesResponse { header, is_stale, ..changes.take_page() }))
-    }
-
     /// Answers `Deletions`.
     pub(crate) async fn deletions(
         &self,
@@ -147,13 +117,13 @@ impl InspectApi<'_> {
             deletions
         };
         let searched = self.search_backup(
-            "deletions",
+            "changes --deleted",
             request.with_backup,
             begin,
             Deletions::scan,
             |deletions, source| deletions.add_all(source).map_err(BackupError::member),
         );
-        let Searched { search: mut deletions, report, is_unreachable } = searched.await?;
+        let Searched { search: mut deletions, report } = searched.await?;
         let mut has_more = !deletions.is_done();
         while has_more {
             let read =
@@ -162,16 +132,7 @@ impl InspectApi<'_> {
             (has_more, deletions) =
                 self.run_decoder(move || (deletions.add(batch), deletions)).await?;
         }
-        let is_failing = self.backup.as_ref().is_some_and(|backup| backup.is_failing);
-        if is_failing || report.as_ref().is_some_and(|report| !report.problems.is_empty()) {
-            deletions.avoid_backup_after(self.api.view(Store::oldest).await);
-        }
-        // The commands name the backup, because the history may be compacted before they run. But
-        // one that is unreachable would not help.
-        let flags =
-            if is_unreachable { None } else { self.backup.as_ref().map(BackupAccess::flags) };
-        let response =
-            self.run_decoder(move || deletions.finish(&flags.unwrap_or_default())).await?;
+        let response = self.run_decoder(move || deletions.finish(&[])).await?;
         Ok(framed(&DeletionsResponse {
             header: Some(self.api.header(revision)),
             is_stale,
@@ -193,29 +154,29 @@ impl InspectApi<'_> {
         self.api.permit_read(requester, &recovery.range()).await?;
         let at = Moment::from_wire(request.at);
         let access = if request.with_backup { self.backup.clone() } else { None };
+        let is_compacted = match at {
+            Some(at) => self.revision_in_store(at).await?.is_none(),
+            None => false,
+        };
         let (recovery, revision, report) = match (at, access) {
             // The store cannot supply the rest, so the backup must be read completely.
-            (Some(at), Some(access)) if self.is_compacted(at).await? => {
+            (Some(at), Some(access)) if is_compacted => {
                 let read = access.run("recover", move |mut backup| {
-                    let state = backup.restore(at)?;
+                    let state = backup.restore_complete(at)?;
                     recovery.read_at(state.revision());
                     add_all(&mut recovery, state.source()).map(|_| recovery)
                 });
-                let recovery = read.await.map_err(|error| {
-                    Status::out_of_range(format!(
-                        "that point in time has been compacted and could not be read from the \
-                         backup: {error}"
-                    ))
-                })?;
+                let recovery = read.await.map_err(SearchError::into_status)?;
                 (recovery, self.api.revision(), Some(BackupSearch::default()))
             }
+            _ if is_compacted => return Err(self.compacted().await),
             _ => {
                 let begin = || {
                     let recovery = Recovery::new(&request).expect("it was accepted above");
                     recovery.with_memory(self.memory_bytes)
                 };
                 let with_backup = request.with_backup && at.is_none();
-                let Searched { search, report, .. } = self
+                let Searched { search, report } = self
                     .search_backup("recover", with_backup, begin, Recovery::scan, add_all)
                     .await?;
                 let (recovery, revision) = self.recover_from_store(search, at).await?;
@@ -229,14 +190,6 @@ impl InspectApi<'_> {
             backup: report,
             ..response.map_err(too_large)?
         }))
-    }
-
-    async fn is_compacted(&self, at: Moment) -> Result<bool, Status> {
-        let read = self.api.node.reader().read(|store, values| {
-            // `None` sorts before every revision, so a time before the history counts as compacted.
-            Ok(Source::of(store, values).revision_at(at) < Some(store.oldest()))
-        });
-        read.await.map_err(status::read)
     }
 
     /// Also returns the revision that was read.
@@ -258,7 +211,8 @@ impl InspectApi<'_> {
             Some(_) => recovery.read_at(pinned.revision()),
             None => recovery.end_at(pinned.revision()),
         }
-        loop {
+        // The backup may have filled it.
+        while !recovery.is_page_full() {
             let read =
                 |store: &Store, values: &dyn Values| recovery.read(Source::of(store, values));
             let batch = pinned.read_in_turn(read).await.map_err(unreadable)?;
@@ -266,20 +220,21 @@ impl InspectApi<'_> {
             (has_more, recovery) =
                 self.run_decoder(move || (recovery.add(batch), recovery)).await?;
             if !has_more.map_err(too_large)? {
-                return Ok((recovery, pinned.revision()));
+                break;
             }
         }
+        Ok((recovery, pinned.revision()))
     }
 }
 
 /// Adds the writes or keys in one state of a backup.
 fn add_all(recovery: &mut Recovery, source: Source<'_>) -> Result<ControlFlow<()>, BackupError> {
-    loop {
+    let mut has_more = true;
+    while has_more {
         let batch = recovery.read(source).map_err(BackupError::member)?;
-        if !recovery.add(batch).map_err(BackupError::member)? {
-            return Ok(ControlFlow::Continue(()));
-        }
+        has_more = recovery.add(batch).map_err(BackupError::member)?;
     }
+    Ok(if recovery.is_page_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
 }
 
 fn too_large(error: impl ToString) -> Status {
@@ -289,8 +244,7 @@ fn too_large(error: impl ToString) -> Status {
 fn unreadable(error: ReadError) -> Status {
     match error {
         ReadError::Refused(Refusal::Compacted { oldest, .. }) => Status::out_of_range(format!(
-            "that point in time has been compacted (history starts at revision {oldest}): use \
-             `quoratectl recover --from-backup`"
+            "the history up to revision {oldest} was compacted during the search: try again"
         )),
         ReadError::Refused(refusal) => status::refused(refusal),
         ReadError::Value(error) => status::value(error),

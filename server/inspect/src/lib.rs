@@ -16,11 +16,12 @@ mod changes;
 mod clients;
 pub mod console;
 mod decode;
+mod details;
 mod handlers;
-mod history;
 mod members;
 mod names;
 mod prefixes;
+mod range_at;
 mod revisions;
 mod search;
 mod undo;
@@ -52,7 +53,7 @@ async fn execute(
     requester: &Requester,
     message: Bytes,
 ) -> Result<Bytes, Status> {
-    use InspectMethod::{Deletions, History, Recover, Revisions, Undo};
+    use InspectMethod::{Deletions, RangeAt, Recover, Revisions, Undo};
     let memory_bytes = memory_bytes(api, method).await;
     if memory_bytes > 0 {
         // A refusal waits for the leader, and would keep the memory meanwhile.
@@ -60,7 +61,7 @@ async fn execute(
         memory::reserve(memory_bytes).await.map_err(status::no_memory)?;
     }
     let backup = match method {
-        History | Revisions | Deletions | Recover | Undo => BackupAccess::of(api, requester).await,
+        RangeAt | Revisions | Deletions | Recover | Undo => BackupAccess::of(api, requester).await,
         _ => None,
     };
     let inspect = InspectApi { api, backup, memory_bytes };
@@ -68,10 +69,9 @@ async fn execute(
         InspectMethod::Names => inspect.names(requester, decode(message)?).await?,
         InspectMethod::Usage => inspect.usage(requester, decode(message)?).await?,
         InspectMethod::Writes => inspect.writes(requester, decode(message)?).await?,
-        InspectMethod::History => inspect.history(requester, decode(message)?).await?,
+        InspectMethod::RangeAt => inspect.range_at(requester, decode(message)?).await?,
         InspectMethod::Decode => inspect.decode(decode(message)?).await?,
         InspectMethod::Revisions => inspect.revisions(requester, decode(message)?).await?,
-        InspectMethod::Changes => inspect.changes(requester, decode(message)?).await?,
         InspectMethod::Deletions => inspect.deletions(requester, decode(message)?).await?,
         InspectMethod::Recover => inspect.recover(requester, decode(message)?).await?,
         InspectMethod::Undo => inspect.undo(requester, decode(message)?).await?,
@@ -99,7 +99,8 @@ async fn memory_bytes(api: &Api, method: InspectMethod) -> u64 {
         M::Members | M::Resize | M::CloseClient | M::Clients | M::Activity => return 0,
         M::Backups | M::BackupPeriods => return 0,
         M::Watches | M::Names | M::Usage | M::Writes | M::Decode => 3 * page_bytes,
-        M::History | M::Changes | M::Revisions => 3 * page_bytes,
+        M::Revisions => 3 * page_bytes,
+        M::RangeAt => 32 * MIB,
         M::Deletions => 32 * MIB + 2 * page_bytes,
         M::Recover => 256 * MIB,
         // The plan lists the keys that differ, which may be all.

@@ -28,7 +28,7 @@ impl InspectApi<'_> {
         requester: &Requester,
         request: NamesRequest,
     ) -> Result<Bytes, Status> {
-        let groups = Groups::new(request.prefix, request.delimiter, 1)?;
+        let groups = Groups::new(request.prefix.clone(), request.delimiter.clone(), 1)?;
         let mut rest = groups.range();
         if request.contains.is_empty() {
             self.api.permit_read(requester, &rest).await?;
@@ -40,11 +40,11 @@ impl InspectApi<'_> {
                     "`from` must start with the prefix: pass `next` from the previous response";
                 return Err(Status::invalid_argument(reason));
             }
-            rest.start = request.from;
+            rest.start = request.from.clone();
         }
         let max_names = limit(request.limit, LIMIT);
         if !request.contains.is_empty() {
-            return self.search(requester, rest, &request.contains, max_names).await;
+            return self.search(requester, rest, &request, max_names).await;
         }
         let mut names = Vec::new();
         let mut more = true;
@@ -61,9 +61,12 @@ impl InspectApi<'_> {
             more = step.ok_or_else(|| status::unavailable(Unavailable::Incomplete))?;
             bytes += names[count..].iter().map(Bytes::len).sum::<usize>();
         }
+        let details =
+            if request.with_details { self.details(requester, &names).await? } else { Vec::new() };
         Ok(framed(&NamesResponse {
             header: self.api.latest_header(),
             names,
+            details,
             next: if more { rest.start } else { Bytes::new() },
         }))
     }

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use quorate_api::grpc::{framed, status};
 use quorate_backup::BackupError;
-use quorate_history::{Moment, Revisions, Source};
+use quorate_history::{Moment, Revisions, Source, UnknownTime};
 use quorate_proto::inspect::{BackupSearch, RevisionsRequest, RevisionsResponse};
-use quorate_store::{Refusal, Requester, Revision, Store, Values};
+use quorate_store::{KeyRange, Refusal, Requester, Revision, Store, Values};
 use tonic::Status;
 
 use crate::backup_search::BackupReader;
@@ -19,6 +19,11 @@ impl InspectApi<'_> {
         request: RevisionsRequest,
     ) -> Result<Bytes, Status> {
         let is_stale = !self.try_linearize().await?;
+        if request.is_single_key {
+            let key = KeyRange::from_wire(request.prefix.clone(), Bytes::new());
+            self.api.permit_read(requester, &key.map_err(status::refused)?).await?;
+        }
+        let untimed_revision = self.check_times(&request).await?.to_wire();
         let revisions = Revisions::new(&request);
         let start = revisions.next_revision();
         let mut revisions = self.revisions_in_store(requester, revisions).await?;
@@ -31,7 +36,8 @@ impl InspectApi<'_> {
                 RevisionsResponse { is_backup_next: true, ..revisions.finish() }
             }
             Some(access) => {
-                let page = access.run("changes", move |backup| backup_page(backup, &request)).await;
+                let command = if request.is_single_key { "history" } else { "changes" };
+                let page = access.run(command, move |backup| backup_page(backup, &request)).await;
                 // The search may have taken minutes.
                 self.api.permit(requester, |_, rights| rights.is_root()).await?;
                 page.unwrap_or_else(|error| RevisionsResponse {
@@ -40,7 +46,22 @@ impl InspectApi<'_> {
                 })
             }
         };
-        Ok(framed(&RevisionsResponse { header: self.api.latest_header(), is_stale, ..page }))
+        let header = self.api.latest_header();
+        Ok(framed(&RevisionsResponse { header, is_stale, untimed_revision, ..page }))
+    }
+
+    /// Fails if the end of the period is not known. If its beginning is not, returns the last
+    /// revision without a time, and otherwise zero.
+    async fn check_times(&self, request: &RevisionsRequest) -> Result<Revision, Status> {
+        if let Some(until) = Moment::from_wire(request.until) {
+            self.revision_in_store(until).await?;
+        }
+        if let Some(since) = Moment::from_wire(request.since)
+            && let Err(UnknownTime::Imported(revision)) = self.resolve(since).await?
+        {
+            return Ok(revision);
+        }
+        Ok(Revision::ZERO)
     }
 
     async fn revisions_in_store(

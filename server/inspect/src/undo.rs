@@ -1,7 +1,7 @@
 //! Restores keys to an earlier state, and deletes or imports them in the same way.
 //!
 //! The difference becomes ordinary transactions, so permissions, the quota and watches work as for
-//! any other write, and older members can apply them. The [`planner`] computes it from the store's
+//! any other write. The [`planner`] computes it from the store's
 //! history or from the backup. A client first gets a preview, and then has it written: at once if
 //! it fits into one transaction, and otherwise with one call for each step.
 //!
@@ -20,26 +20,29 @@ mod cache;
 mod plan;
 mod planner;
 mod scope;
+mod step;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use prost::Message as _;
 use quorate_api::grpc::{framed, status};
 use quorate_net::memory;
-use quorate_node::common_command_bytes;
 use quorate_proto::Reason;
+use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::inspect::{BulkWriteRequest, UndoRequest, UndoResponse};
 use quorate_proto::list::limit;
 use quorate_proto::size::size;
 use quorate_store::command::Op;
-use quorate_store::{Operation, Reply, Requester, Store};
+use quorate_store::{Operation, Reply, Requester, TxnReply};
 use tonic::{Code, Status};
 
 use crate::handlers::InspectApi;
-use plan::{MAX_COMMAND_BYTES, Plan, Step};
+use plan::Plan;
 use scope::Scope;
+use step::{KeyWrite, Step, transaction};
 
 /// Number of keys in a response.
 const LIMIT: usize = 100;
@@ -53,6 +56,9 @@ impl InspectApi<'_> {
         requester: &Requester,
         request: UndoRequest,
     ) -> Result<Bytes, Status> {
+        if request.overwrite && request.keep_newer {
+            return Err(Status::invalid_argument("set either `overwrite` or `keep_newer`"));
+        }
         let scope = Scope::of_undo(requester, &request)?;
         Ok(framed(&self.preview_or_write(scope, &request).await?))
     }
@@ -69,8 +75,9 @@ impl InspectApi<'_> {
             return Err(Reason::RequestTooLarge.attach(Status::invalid_argument(reason)));
         }
         let scope = Scope::of_bulk_write(requester, &request)?;
-        let BulkWriteRequest { limit, in_steps, next_key, .. } = request;
-        let options = UndoRequest { limit, in_steps, next_key, ..UndoRequest::default() };
+        let BulkWriteRequest { limit, in_steps, next_key, keep_newer, .. } = request;
+        let options =
+            UndoRequest { limit, in_steps, next_key, keep_newer, ..UndoRequest::default() };
         Ok(framed(&self.preview_or_write(scope, &options).await?))
     }
 
@@ -97,9 +104,10 @@ impl InspectApi<'_> {
             Some(plan) => (plan, Vec::new()),
             None => self.plan(scope, next_key, limit(options.limit, LIMIT)).await?,
         };
-        let needs_steps = !next_key.is_empty() || !self.fits_one_command(&plan).await;
+        let needs_steps = !next_key.is_empty() || !fits_one_command(&plan);
         let header = plan.scope.shown.map(|shown| self.api.header(shown));
-        let response = UndoResponse { header, keys, needs_steps, ..plan.summary.clone() };
+        let response =
+            UndoResponse { header, keys, needs_steps, ..plan.summary(options.keep_newer) };
         if plan.step_count() == 0 {
             return Ok(response);
         }
@@ -112,35 +120,31 @@ impl InspectApi<'_> {
         plan.check_overrides(options)?;
         if needs_steps && !options.in_steps {
             return Err(Status::resource_exhausted(
-                "the changes are too large for one transaction, so nothing was written: set \
+                "the changes need more than one transaction, so nothing was written: set \
                  `in_steps` to write them in several, which is not atomic",
             ));
         }
-        self.write(&plan, next_key, response).await
+        self.write(&plan, options, response).await
     }
 
     /// Writes all of a plan, or the step at `next_key` if the response says that it needs steps.
     async fn write(
         &self,
         plan: &Arc<Plan>,
-        next_key: &[u8],
+        options: &UndoRequest,
         mut response: UndoResponse,
     ) -> Result<UndoResponse, Status> {
+        let next_key = &options.next_key;
         let first = plan.step_at(next_key).expect("the plan was made or chosen for this key");
         let end = if response.needs_steps { first + 1 } else { plan.step_count() };
         self.check_quota(plan, first).await?;
         memory::reserve(plan.write_memory_bytes(first..end)).await.map_err(status::no_memory)?;
         let step = plan.clone().load(first..end).await?;
         if response.needs_steps {
-            let writes = &step.txn.success;
-            response.restored = writes.iter().filter(|op| matches!(op, Op::Put(_))).count() as i64;
-            response.deleted = writes.len() as i64 - response.restored;
             response.keys.clear();
         }
-        let outcome =
-            if next_key.is_empty() { "nothing was written" } else { "the rest was not written" };
         let began = Instant::now();
-        self.commit(&plan.scope.requester, step, outcome, &mut response).await?;
+        self.write_step(plan, step, options, &mut response).await?;
         match plan.first_key_of(end) {
             Some(key) => {
                 response.next_key = key;
@@ -153,48 +157,81 @@ impl InspectApi<'_> {
         Ok(response)
     }
 
+    /// Proposes the transactions of a step, and sets the counts of the response to what they did.
+    async fn write_step(
+        &self,
+        plan: &Plan,
+        mut step: Step,
+        options: &UndoRequest,
+        response: &mut UndoResponse,
+    ) -> Result<(), Status> {
+        response.restored = 0;
+        response.deleted = 0;
+        response.changed_again =
+            step.writes.iter().filter(|write| write.is_conflict).count() as i64;
+        if options.keep_newer {
+            step.writes.retain(|write| !write.is_conflict);
+        }
+        let groups = step.groups();
+        let is_first = options.next_key.is_empty() && groups.len() <= 1;
+        let outcome = if is_first { "nothing was written" } else { "the undo is incomplete" };
+        if self.api.view(|store| step.has_lost_directory(store)).await {
+            return Err(changed("a directory with a TTL expired or was changed", outcome));
+        }
+        let commits = groups.iter().map(|writes| self.commit(plan, writes, options, outcome));
+        for (writes, result) in groups.iter().zip(join_all(commits).await) {
+            let (header, reply) = result?;
+            for (write, (_, reply)) in writes.iter().zip(&reply.responses) {
+                if matches!(reply, Reply::Txn(own) if !own.succeeded) {
+                    response.changed_again += 1;
+                } else if matches!(write.operation, Op::Put(_)) {
+                    response.restored += 1;
+                } else {
+                    response.deleted += 1;
+                }
+            }
+            if response.header.is_none_or(|newest| newest.revision <= header.revision) {
+                response.header = Some(header);
+            }
+        }
+        response.is_done = response.restored + response.deleted > 0;
+        Ok(())
+    }
+
     /// Proposes one transaction. `outcome` describes the undo if that is refused.
     async fn commit(
         &self,
-        requester: &Requester,
-        step: Step,
+        plan: &Plan,
+        writes: &[&KeyWrite],
+        options: &UndoRequest,
         outcome: &str,
-        response: &mut UndoResponse,
-    ) -> Result<(), Status> {
-        let changed = |change: &str| {
-            Status::failed_precondition(format!(
-                "{change} after the preview, so {outcome}: preview the undo again"
-            ))
-        };
-        if self.api.view(|store| step.has_lost_directory(store)).await {
-            return Err(changed("a directory with a TTL expired or was changed"));
-        }
-        let operation = Operation::Txn(Box::new(step.txn.clone()));
-        // A size of 0 bypasses `--max-request-bytes`. The plan has its own limit.
-        match self.api.propose(requester, 0, operation).await {
-            Ok((header, Reply::Txn(reply))) if reply.succeeded => {
-                response.header = Some(header);
-                response.is_done = true;
-                Ok(())
+    ) -> Result<(ResponseHeader, TxnReply), Status> {
+        let txn = transaction(writes, plan.scope.mark(), options.keep_newer);
+        // A size of 0 bypasses `--max-request-bytes`, which only a single key can exceed (UNDO-8).
+        match self.api.propose(&plan.scope.requester, 0, Operation::Txn(Box::new(txn))).await {
+            Ok((header, Reply::Txn(reply))) if reply.succeeded => Ok((header, reply)),
+            // The reply does not name the key.
+            Ok((_, Reply::Txn(_))) => {
+                let write = self.api.view(|store| writes.iter().find(|one| one.has_changed(store)));
+                let key = match write.await {
+                    Some(write) => format!("key \"{}\"", write.key().escape_ascii()),
+                    None => "a key".to_owned(),
+                };
+                Err(Reason::KeyChanged.attach(changed(&format!("{key} was changed"), outcome)))
             }
-            Ok((_, Reply::Txn(_))) => match self.api.view(|store| step.changed_key(store)).await {
-                Some(key) => Err(changed(&format!("key \"{}\" was changed", key.escape_ascii()))),
-                None => Err(changed("a key was changed")),
-            },
             Ok((_, other)) => Err(status::mismatch(&other)),
             Err(status) if status.code() == Code::NotFound => {
-                Err(changed("a lease expired or was revoked"))
+                Err(changed("a lease expired or was revoked", outcome))
             }
             Err(status) => Err(status),
         }
     }
 
-    /// Refuses writes that would fill the quota: the alarm would stop all other clients, too.
+    /// Refuses writes that would fill the quota and its reserve: the alarm would stop all other
+    /// clients, too.
     async fn check_quota(&self, plan: &Plan, first_step: usize) -> Result<(), Status> {
         let growth_bytes = plan.growth_bytes_from(first_step);
-        let quota_bytes = self.api.node.config().quota_bytes.unwrap_or(u64::MAX);
-        let used_bytes = self.api.view(Store::live_bytes_after_purge).await;
-        let free_bytes = quota_bytes.saturating_sub(used_bytes);
+        let free_bytes = self.api.node.proposer().free_quota_bytes(growth_bytes).await;
         if growth_bytes <= free_bytes {
             return Ok(());
         }
@@ -213,18 +250,17 @@ impl InspectApi<'_> {
             size(free_bytes)
         ))))
     }
+}
 
-    /// Whether this member has the memory for the plan as one command, and every member can log it.
-    async fn fits_one_command(&self, plan: &Plan) -> bool {
-        let bytes = plan.command_bytes;
-        // A single step is never divided, however little memory there is.
-        let memory_bytes = plan.write_memory_bytes(0..plan.step_count());
-        if plan.step_count() > 1 && memory_bytes > memory::share_bytes() / 2 {
-            return false;
-        }
-        // Ask the other members only if the common limit is not enough.
-        bytes <= common_command_bytes(self.api.node.config())
-            || bytes <= MAX_COMMAND_BYTES
-                && bytes as u64 <= self.api.node.inspector().longest_command().await
-    }
+/// Whether the plan may be one command, and this member has the memory for that.
+fn fits_one_command(plan: &Plan) -> bool {
+    let memory_bytes = plan.write_memory_bytes(0..plan.step_count());
+    // A single step is never divided, however little memory there is.
+    plan.fits_one_revision && (plan.step_count() <= 1 || memory_bytes <= memory::share_bytes() / 2)
+}
+
+fn changed(change: &str, outcome: &str) -> Status {
+    Status::failed_precondition(format!(
+        "{change} after the preview, so {outcome}: preview the undo again"
+    ))
 }

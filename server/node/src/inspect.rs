@@ -246,20 +246,6 @@ impl Inspector {
         Some(PeerStatus { clock_ahead_ms: clock_ahead(clock, sent_ms, wall_clock().0), status })
     }
 
-    /// Length in bytes of the longest command that every member can log now. A member that does not
-    /// respond may have a small disk, so it counts as 0.
-    pub async fn longest_command(self: &Arc<Self>) -> u64 {
-        let ids = self.base.state.view(|state_machine| {
-            state_machine.membership().members().keys().copied().collect::<Vec<_>>()
-        });
-        let reports = join_all(ids.await.into_iter().map(|id| self.status_of(id))).await;
-        let lengths = reports.into_iter().map(|report| {
-            let status = report.and_then(|report| report.status);
-            status.map_or(0, |status| status.longest_command)
-        });
-        lengths.min().unwrap_or(0)
-    }
-
     pub(crate) async fn encoded_status(self: &Arc<Self>) -> Option<Bytes> {
         Some(self.local_status().await.encode_to_vec().into())
     }
@@ -300,7 +286,6 @@ impl Inspector {
             clock: now,
             heartbeat_interval_ms: ms(config.heartbeat_interval),
             election_timeout_ms: ms(config.election_timeout),
-            longest_command: self.base.space.longest_entry as u64,
             backup: self.backups.backup_status(),
             network_listeners: config.network_listeners.clone(),
             work_problems: self.background().problems.into_iter().map(work_problem).collect(),

@@ -90,9 +90,7 @@ pub use leases::{Leases, MAX_RENEWALS};
 pub use login::{IdentifyError, LoginError, Logins};
 pub use members::Members;
 pub use node::Node;
-pub use open::{
-    MemberDir, OpenError, Plan, Running, SEGMENTS_NEEDED, common_command_bytes, journal_config,
-};
+pub use open::{MemberDir, OpenError, Plan, Running, SEGMENTS_NEEDED, journal_config};
 pub use process::Process;
 pub use proposer::{Proposer, Waiting};
 pub use quarantine::describe;

@@ -24,7 +24,7 @@ use crate::disk::DirLock;
 use crate::error::Unavailable;
 use crate::node::Node;
 pub use error::OpenError;
-pub use member_dir::{MemberDir, SEGMENTS_NEEDED, common_command_bytes, journal_config};
+pub use member_dir::{MemberDir, SEGMENTS_NEEDED, journal_config};
 pub use quorate_member::startup::Plan;
 use replayed::ReplayedMember;
 

@@ -159,6 +159,13 @@ fn log_result(pending: &mut PendingWrite, result: Result<&Outcome, &Unavailable>
 }
 
 impl Proposer {
+    /// See [`StateLimits::free_bytes`].
+    pub async fn free_quota_bytes(&self, growth_bytes: u64) -> u64 {
+        let space = &self.base.space;
+        let kinds = space.shortages.kinds();
+        self.reader.view(|store| space.limits.free_bytes(&kinds, store, growth_bytes)).await
+    }
+
     pub(crate) fn new(reader: Arc<Reader>) -> Arc<Self> {
         Arc::new(Self { base: reader.base.clone(), reader })
     }

@@ -39,7 +39,8 @@ pub(super) fn measure(server: &Path) -> Result<()> {
         let request = json!({"prefix": base64(prefix), "since": {"time": times[10]}, "limit": 50});
         let began = Instant::now();
         let page = side.member.call("inspect/revisions", request);
-        let (time, renewals) = (began.elapsed(), page["renewals"].as_str().unwrap_or("0"));
+        let time = began.elapsed();
+        let renewals = page["hidden"]["renewals"].as_str().unwrap_or("0");
         let changes = page["revisions"].as_array().map_or(0, Vec::len);
         println!("  prefix {prefix:18} {time:.2?}: {changes} changes, {renewals} renewals");
     }

@@ -186,6 +186,7 @@ impl Generator<'_> {
             compare: vec![Compare { range, relation, operand }],
             success,
             failure: vec![Op::Put(also)],
+            undo: None,
         }))
     }
 

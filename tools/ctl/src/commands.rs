@@ -20,6 +20,7 @@ mod endpoint;
 mod get;
 mod history;
 mod lease;
+mod listing;
 mod lock;
 mod make_mirror;
 mod member;
@@ -58,6 +59,7 @@ pub(crate) enum Command {
     Watch(watch::Watch),
     History(history::History),
     Changes(changes::Changes),
+    #[command(hide = true)]
     Deletions(deletions::Deletions),
     Undo(undo::Undo),
     Recover(recover::Recover),

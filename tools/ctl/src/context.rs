@@ -64,10 +64,9 @@ pub(crate) fn inspect_failure(error: Error) -> Failure {
     if error.reason() != Some(Reason::UnknownMethod) {
         return error.into();
     }
-    Failure::feature(
-        "the server does not support this command: it is running etcd or an older version of \
-         Quorate",
-    )
+    let text = "the server does not support this command: it is running etcd or an older version of \
+                Quorate";
+    Failure { reason: error.reason(), ..Failure::feature(text) }
 }
 
 /// Returns a client for requests that may take `timeout`. It first connects within the usual

@@ -22,8 +22,8 @@ use crate::print::note;
 pub(crate) struct FromBackup {
     /// Read from the continuous backup at this location.
     ///
-    /// Takes the same value as --backup-to. The backup includes compacted history, and can be read
-    /// while the cluster is down.
+    /// Takes the same value as --backup-to. Use it while the cluster is down: a running member
+    /// reads its own backup for root.
     #[arg(long, value_name = "URL")]
     from_backup: Option<String>,
     /// Key file for an encrypted backup.
@@ -145,10 +145,7 @@ impl Backup {
     }
 
     /// Restores a moment, and returns it with its values. Prints no notes.
-    pub(crate) fn restore(
-        &self,
-        moment: Option<Moment>,
-    ) -> Result<ArchivedState<ScratchDisk>, Failure> {
+    fn restore(&self, moment: Option<Moment>) -> Result<ArchivedState<ScratchDisk>, Failure> {
         let start = self.start().time;
         let target = match moment {
             None => RecoveryTarget::Latest,
@@ -173,8 +170,8 @@ impl Backup {
         let result = revisions.read_archive(&self.archive, &mut damage);
         self.note_damage(&damage);
         result.map_err(|error| self.explain(error))?;
-        let page = revisions.finish();
-        self.note_predecessors(&page.gaps);
+        let mut page = revisions.finish();
+        self.blame_damage(&mut page.gaps);
         Ok(RevisionsResponse { backup: Some(BackupSearch::default()), ..page })
     }
 
@@ -189,13 +186,6 @@ impl Backup {
             },
             _ => failed(error),
         }
-    }
-
-    /// Returns the revision at which [`Self::replay`] begins for a moment; `None` if the backup has
-    /// nothing older.
-    pub(crate) fn replay_start(&self, since: Moment) -> Option<Revision> {
-        let position = self.archive.copies_since(since).start;
-        (position > 0).then(|| Revision::new(self.archive.catalog.copies[position].point.revision))
     }
 
     /// Shows `visit` the states from the last full copy before a moment to the end of the backup.
@@ -230,11 +220,6 @@ impl Backup {
             self.first_damaged.set(Some(first.min(*revision)));
             note(format_args!("continuing with the next full copy because {error}"));
         }
-    }
-
-    /// The first revision that a replay has skipped because of damage.
-    pub(crate) fn first_damaged(&self) -> Option<Revision> {
-        self.first_damaged.get()
     }
 
     /// A gap without a first revision means that the backup is younger than the requested time.

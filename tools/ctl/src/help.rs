@@ -9,7 +9,7 @@ pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Read and write keys", &["get", "put", "del", "txn", "watch", "lease"]),
     ("Check the cluster", &["status", "doctor", "endpoint", "alarm"]),
     ("Analyze load and usage", &["top", "du", "clients", "check"]),
-    ("See what changed", &["history", "changes", "deletions"]),
+    ("See what changed", &["history", "changes"]),
     ("Get data back", &["undo", "recover"]),
     ("Back up", &["backup", "snapshot"]),
     ("Manage members", &["member", "cluster", "move-leader"]),

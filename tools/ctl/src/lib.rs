@@ -18,6 +18,7 @@ mod from_backup;
 mod help;
 mod message;
 mod print;
+mod prompt;
 
 use std::io::Write as _;
 use std::process::ExitCode;

@@ -277,6 +277,11 @@ fn cells<T: Default>(
 /// The cells of one item, each with the name of its column.
 pub(crate) type Row = Vec<(&'static str, String)>;
 
+/// Such as "1 key" or "2 keys".
+pub(crate) fn count(number: i64, singular: &str, plural: &str) -> String {
+    format!("{number} {}", if number == 1 { singular } else { plural })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -43,6 +43,9 @@ use crate::ages::Ages;
 use crate::clocks::Monotonic;
 use crate::state_machine::StateMachine;
 
+/// The part of the reserve that is open to all writes, if the store has Kubernetes objects.
+const ORDINARY_EIGHTHS: u64 = 6;
+
 /// The maximum growth of a value in a small update, in bytes. Marking an object as deleted adds up
 /// to 319 in Kubernetes 1.34.
 const SMALL_GROWTH_BYTES: usize = 512;
@@ -176,6 +179,20 @@ impl KindSizes {
         if has_reserve { quota.bytes / 4 } else { 0 }
     }
 
+    /// The part of [`Self::reserve_bytes`] that any put may use, in bytes.
+    pub(crate) fn ordinary_reserve_bytes(
+        &self,
+        quota: Quota,
+        store: &Store,
+        growth_bytes: u64,
+    ) -> u64 {
+        let reserve_bytes = self.reserve_bytes(quota, store, growth_bytes);
+        if self.policy.has_objects(store) {
+            return reserve_bytes / 8 * ORDINARY_EIGHTHS;
+        }
+        reserve_bytes
+    }
+
     /// Why a write may not use the reserve of a store that has one.
     pub(crate) fn refusal(
         &self,
@@ -196,7 +213,7 @@ impl KindSizes {
         let large_share_bytes =
             (reserve_bytes / 4).saturating_sub(self.unexplained_bytes / 3).max(reserve_bytes / 32);
         // Events need a lease.
-        let mut eighths = if matches!(write, Operation::Tree(_)) { 6 } else { 8 };
+        let mut eighths = if matches!(write, Operation::Tree(_)) { ORDINARY_EIGHTHS } else { 8 };
         for put in write.puts() {
             let is_small = is_small_update(store, put);
             let is_vital = self.policy.vital.iter().any(|prefix| put.key.starts_with(prefix));
@@ -214,7 +231,7 @@ impl KindSizes {
                 return Some(Refusal::ReserveFull);
             }
             if !is_vital {
-                eighths = eighths.min(if is_small { 7 } else { 6 });
+                eighths = eighths.min(if is_small { 7 } else { ORDINARY_EIGHTHS });
             }
         }
         (eighths < 8 && used_bytes > reserve_bytes / 8 * eighths).then_some(Refusal::ReserveFull)

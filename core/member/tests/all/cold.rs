@@ -89,7 +89,7 @@ fn three_keys() -> (StateMachine, ColdLog) {
 /// One operation for each way to read a value.
 fn reading_operations() -> Vec<Operation> {
     let keys = || KeyRange::from_parts("/a".into(), "/d".into());
-    let txn = |compare, success| Txn { compare, success, failure: Vec::new() };
+    let txn = |compare, success| Txn { compare, success, failure: Vec::new(), undo: None };
     let after_a_write = |op| Operation::Txn(Box::new(txn(vec![], vec![Op::Put(put("/x")), op])));
     let compare = Compare {
         range: keys(),

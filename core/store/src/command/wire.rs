@@ -15,7 +15,7 @@ use crate::{ClusterTime, KeyEnd, KeyRange, MemberChange, Requester, UnixMs, wire
 use super::check::MAX_DEPTH;
 use super::{
     Blob, Command, Compare, DeleteRange, Op, Operand, Operation, Put, Range, Relation, RequestId,
-    RequestLimits, Sort, SortTarget, Txn,
+    RequestLimits, Sort, SortTarget, Txn, UndoMark, UndoTarget,
 };
 
 /// The newest format that this program reads. A command is written in the oldest format that
@@ -66,6 +66,11 @@ impl Proposal {
         out.u64(wall.0);
         requester.encode(&mut out);
         operation.encode_fields(&mut out);
+        if let Operation::Txn(txn) = operation
+            && let Some(mark) = &txn.undo
+        {
+            mark.encode(&mut out);
+        }
         // Raft's queues count only its length.
         if out.capacity() - out.len() > MAX_SPARE_BYTES {
             out.shrink_to_fit();
@@ -195,7 +200,12 @@ impl Command {
         let time = ClusterTime(read.u64()?);
         let wall = UnixMs(read.u64()?);
         let requester = Requester::decode(&mut read)?;
-        let operation = Operation::decode_fields(kind, &mut read)?;
+        let mut operation = Operation::decode_fields(kind, &mut read)?;
+        if let Operation::Txn(txn) = &mut operation
+            && !read.is_empty()
+        {
+            txn.undo = Some(UndoMark::decode(&mut read)?);
+        }
         // Trailing bytes are refused: they could be a field whose meaning this version would
         // ignore.
         read.finish()?;
@@ -297,6 +307,16 @@ wire! {
     } else "operation"
 }
 
+wire! { struct UndoMark { target, shown, is_for_v2 } }
+wire! {
+    enum UndoTarget {
+        1 => Before(revision),
+        2 => At(revision),
+        3 => Bulk,
+    } else "undo target"
+}
+
+/// Without its [`UndoMark`], which ends the command.
 impl Wire for Txn {
     fn encode(&self, out: &mut Vec<u8>) {
         self.compare.encode(out);
@@ -314,7 +334,7 @@ impl Wire for Txn {
         let success = Vec::decode(read)?;
         let failure = Vec::decode(read)?;
         read.depth -= 1;
-        Ok(Self { compare, success, failure })
+        Ok(Self { compare, success, failure, undo: None })
     }
 }
 

@@ -127,7 +127,7 @@ fn apply(world: &mut World, entry: &Bytes) -> bool {
 #[test]
 fn extreme_integers_in_commands_are_applied_or_refused() {
     let mut applied = 0;
-    for format in ["golden_v1", "golden_v2", "golden_v3"] {
+    for format in ["golden_v1", "golden_v2", "golden_v3", "golden_v6"] {
         for (name, bytes) in golden(&format!("{format}/commands")) {
             let mut entries = variants(&bytes);
             entries.retain(|entry| Command::decode(entry).is_ok());
@@ -154,7 +154,7 @@ fn extreme_integers_in_commands_are_applied_or_refused() {
 #[test]
 fn extreme_integers_in_a_state_are_loaded_or_refused() {
     let mut loaded = 0;
-    for file in ["golden_v2/state", "golden_v2/users"] {
+    for file in ["golden_v6/keys", "golden_v2/users"] {
         let valid: Vec<_> = golden(file).into_iter().map(|(_, row)| row).collect();
         for (position, row) in valid.iter().enumerate() {
             let mut changed = valid.clone();

@@ -15,7 +15,7 @@ use quorate_store::auth::tree::{Patterns, Write};
 use quorate_store::auth::{Access, Change, Login};
 use quorate_store::command::{
     Blob, Compare, DeleteRange, Op, Operand, Operation, Proposal, Put, Range, Relation, RequestId,
-    Sort, SortTarget, Txn,
+    Sort, SortTarget, Txn, UndoMark, UndoTarget,
 };
 use quorate_store::{
     Alarm, AlarmBy, AlarmKind, ClusterTime, Command, KeyRange, MemberChange, Requester, Revision,
@@ -54,7 +54,12 @@ fn command_encoding_is_stable() {
     commands_are(Golden::open("golden_v4/commands"), changes.into());
     commands_are(
         Golden::open("golden_v6/commands"),
-        vec![("branch", branch(TimelineId(0xfeed_0000_0000_0001)))],
+        vec![
+            ("branch", branch(TimelineId(0xfeed_0000_0000_0001))),
+            ("undo of a revision", undo(UndoTarget::Before(Revision::new(5)), true)),
+            ("rollback", undo(UndoTarget::At(Revision::new(5)), false)),
+            ("bulk write", undo(UndoTarget::Bulk, false)),
+        ],
     );
 }
 
@@ -124,16 +129,16 @@ fn user_rows_are_stable() {
         world.requester = Requester::Member;
         world.apply(&Operation::Auth(change));
     }
-    rows_are("users", &world);
+    rows_are("golden_v2/users", &world);
 }
 
 #[test]
 fn state_rows_are_stable() {
-    rows_are("state", &lived());
+    rows_are("golden_v6/keys", &lived());
 }
 
 fn rows_are(name: &str, world: &World) {
-    let mut golden = Golden::open(&format!("golden_v2/{name}"));
+    let mut golden = Golden::open(name);
     let written = rows(&world.state, 100);
     for (row, number) in written.iter().zip(1_u32..) {
         assert_eq!(*row, golden.line(&format!("row {number}"), row), "row {number}");
@@ -474,6 +479,11 @@ fn tree_bodies() -> Vec<(&'static str, Operation)> {
     ]
 }
 
+fn undo(target: UndoTarget, is_for_v2: bool) -> Operation {
+    let mark = UndoMark { target, shown: Revision::new(9), is_for_v2 };
+    Operation::Txn(Box::new(Txn { undo: Some(mark), ..Txn::default() }))
+}
+
 fn txn() -> Txn {
     let key = || KeyRange::point(text("key"));
     let compare = |relation, operand| Compare { range: key(), relation, operand };
@@ -514,6 +524,7 @@ fn txn() -> Txn {
             Op::Put(put("key", "value in a txn")),
         ],
         failure: vec![Op::DeleteRange(delete("a", "b")), Op::Txn(Box::new(inner))],
+        undo: None,
     }
 }
 

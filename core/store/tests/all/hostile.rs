@@ -238,12 +238,14 @@ fn nested(depth: usize) -> Operation {
         compare: vec![compare.clone()],
         success: vec![Op::Put(put("k"))],
         failure: Vec::new(),
+        undo: None,
     };
     for _ in 0..depth {
         txn = Txn {
             compare: vec![compare.clone()],
             success: vec![Op::Txn(Box::new(txn))],
             failure: Vec::new(),
+            undo: None,
         };
     }
     Operation::Txn(Box::new(txn))

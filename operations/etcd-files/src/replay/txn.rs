@@ -53,6 +53,7 @@ fn without_writes(txn: &Txn) -> Txn {
         compare: txn.compare.clone(),
         success: txn.success.iter().map(read).collect(),
         failure: txn.failure.iter().map(read).collect(),
+        undo: None,
     }
 }
 

@@ -18,11 +18,15 @@ const STILL_TERMINATING: &str = "is still terminating, so its objects cannot be 
     deletion is waiting for";
 
 impl Recovery {
-    /// Returns the manifests and notes, without a header.
+    /// Returns the manifests and notes, or the page of raw writes, without a header.
     ///
     /// # Errors
     /// [`TooLarge`].
-    pub fn finish(self) -> Result<RecoverResponse, TooLarge> {
+    pub fn finish(mut self) -> Result<RecoverResponse, TooLarge> {
+        let more = self.is_page_full();
+        if let Some(page) = self.raw.take() {
+            return Ok(page.finish(more));
+        }
         self.finish_with_blueprints().map(|(response, _)| response)
     }
 

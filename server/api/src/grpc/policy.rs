@@ -263,12 +263,11 @@ const fn inspect(method: InspectMethod) -> Policy {
         InspectMethod::Names => read(Keys, &["inspect/names"]),
         InspectMethod::Usage => read(Keys, &["inspect/usage"]).requires(AllKeys),
         InspectMethod::Writes => read(Keys, &["inspect/writes"]).requires(AllKeys),
-        InspectMethod::History => read(Keys, &["inspect/history"]).requires(AllKeys),
         // It leaves out the keys that the user may not read.
         InspectMethod::Revisions => read(User, &["inspect/revisions"]).requires(AllKeys).may_wait(),
-        InspectMethod::Changes => read(Keys, &["inspect/changes"]).requires(AllKeys),
+        InspectMethod::RangeAt => read(Keys, &["inspect/range-at"]).requires(AllKeys).may_wait(),
         InspectMethod::Deletions => read(Keys, &["inspect/deletions"]).requires(AllKeys).may_wait(),
-        InspectMethod::Recover => read(Keys, &["inspect/recover"]).requires(AllKeys),
+        InspectMethod::Recover => read(Keys, &["inspect/recover"]).requires(AllKeys).may_wait(),
         // A preview is not logged.
         InspectMethod::Undo => {
             other(Keys, &["inspect/undo"]).requires(AllKeys).audited().may_wait()

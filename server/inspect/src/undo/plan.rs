@@ -2,6 +2,11 @@
 //!
 //! A small plan is in memory. A larger one is in a file without a name in the data directory, so
 //! nothing is left if the process is killed.
+//!
+//! UNDO-8: no revision is larger than a client's request may be, and its events fit into the
+//!     message that a gRPC client accepts by default, unless it has only one key.
+//! UNDO-9: each key of v2 gets a revision of its own, because a v2 watcher sees only one event of a
+//!     revision.
 
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::ops::Range;
@@ -9,31 +14,35 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use quorate_history::{Difference, UndoneObjects};
+use quorate_history::{Difference, UndoneObjects, common_prefix};
 use quorate_kubernetes::is_object;
 use quorate_proto::inspect::{KeyDifference, UndoRequest, UndoResponse, Version};
 use quorate_store::codec::{Read, Wire as _};
-use quorate_store::command::{Blob, Operand, Txn};
-use quorate_store::tree::View;
-use quorate_store::{Operation, Revision, Store, wire};
+use quorate_store::command::Blob;
+use quorate_store::{Operation, Revision};
 use tempfile::SpooledTempFile;
 use tonic::Status;
 
 use super::scope::Scope;
+use super::step::{KeyWrite, Step, transaction};
 use crate::backup_search::ScratchSpace;
 
-/// Longest transaction, in bytes. Members also send each other batches of this length under load.
-pub(super) const MAX_COMMAND_BYTES: usize = 16 << 20;
+/// The events of a revision, in bytes. Clients accept 4 MiB, and a message may have earlier events.
+const MAX_EVENT_BYTES: usize = (4 << 20) - (256 << 10);
+/// Bytes of an event with its previous version, without keys and values, at most.
+const EVENT_BYTES: usize = 128;
+/// A plan of more bytes is refused if the disk is short of space.
+const SMALL_PLAN_BYTES: usize = 16 << 20;
+/// The number of v2 keys in a step. Their transactions are in flight together.
+const STEP_V2_KEYS: usize = 64;
 /// A longer plan moves to a file, in bytes.
 const MAX_MEMORY_BYTES: usize = 2 << 20;
 /// A step has at most this many bytes, unless it has only one key.
 const STEP_BYTES: usize = 512 << 10;
-/// Bytes of an operation and a comparison without keys and values, at most; also those of a command
-/// without them.
+/// Bytes of an operation and a comparison without keys and values, at most.
 const OP_BYTES: usize = 64;
-const HEADER_BYTES: usize = 1 << 10;
 /// The memory of an operation and a comparison that are decoded, copied and answered, in bytes.
-const OP_MEMORY_BYTES: usize = 768;
+const OP_MEMORY_BYTES: usize = 1_536;
 /// A preview ends once it has this many bytes of keys and values.
 const MAX_PREVIEW_BYTES: usize = 1 << 20;
 
@@ -43,8 +52,10 @@ pub(super) struct Plan {
     pub(super) scope: Scope,
     /// The counts and the source.
     pub(super) summary: UndoResponse,
-    /// Its length as one command, at most.
-    pub(super) command_bytes: usize,
+    /// Whether it may be written as one transaction (UNDO-8, UNDO-9).
+    pub(super) fits_one_revision: bool,
+    /// How many of the conflicts would be restored. The others would be deleted.
+    restored_conflicts: i64,
     /// It covers the keys from this one on.
     start: Bytes,
     first_object: Option<Bytes>,
@@ -54,15 +65,23 @@ pub(super) struct Plan {
     file: Mutex<SpooledTempFile>,
 }
 
-/// One transaction.
-#[derive(Default)]
-pub(super) struct Step {
-    pub(super) txn: Txn,
-    /// The keys that need a directory with a TTL (UNDO-2).
-    expiring_keys: Vec<Bytes>,
+/// What a plan is made for.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    /// The number of keys in the preview.
+    pub(super) preview_keys: usize,
+    /// `--max-request-bytes`.
+    pub(super) request_bytes: usize,
 }
 
-wire! { struct Step { txn, expiring_keys } }
+/// The size of some writes.
+#[derive(Clone, Copy, Default)]
+struct Size {
+    /// As a request, and as the events for a watcher with `prev_kv`, at most.
+    request_bytes: usize,
+    event_bytes: usize,
+    v2_keys: usize,
+}
 
 /// Where a step is in the file.
 struct StoredStep {
@@ -79,12 +98,13 @@ struct StoredStep {
 pub(super) struct PlanWriter {
     plan: Plan,
     step: Step,
-    step_bytes: usize,
+    step_size: Size,
+    total_size: Size,
     space: ScratchSpace,
     objects: UndoneObjects,
     /// The first keys that are left out, that are conflicts, and of the others.
     previews: [Preview; 3],
-    limit: usize,
+    limits: Limits,
 }
 
 #[derive(Default)]
@@ -131,6 +151,16 @@ impl Plan {
         (buffer_bytes + steps_bytes + self.scope.target.memory_bytes()) as u64
     }
 
+    /// The counts and the source, with or without the keys that were changed again.
+    pub(super) fn summary(&self, keeps_newer: bool) -> UndoResponse {
+        let mut summary = self.summary.clone();
+        if keeps_newer {
+            summary.restored -= self.restored_conflicts;
+            summary.deleted -= summary.changed_again - self.restored_conflicts;
+        }
+        summary
+    }
+
     /// Fails if the plan needs an option that is not set (UNDO-3).
     pub(super) fn check_overrides(&self, options: &UndoRequest) -> Result<(), Status> {
         if let Some(key) = &self.first_object
@@ -144,9 +174,11 @@ impl Plan {
         }
         if let Some((key, revision)) = &self.first_conflict
             && !options.overwrite
+            && !options.keep_newer
         {
             return Err(Status::failed_precondition(format!(
-                "revision {revision} changed \"{}\" again: set `overwrite` to undo that change too",
+                "revision {revision} changed \"{}\" again: set `keep_newer` to leave such keys \
+                 alone, or `overwrite` to undo those changes too",
                 key.escape_ascii()
             )));
         }
@@ -171,12 +203,8 @@ impl Plan {
                 return Err(io::Error::other("checksum mismatch"));
             }
             let step = Step::decode(&mut Read::new(content.bytes)).map_err(io::Error::other)?;
-            all.txn.compare.extend(step.txn.compare);
-            all.txn.success.extend(step.txn.success);
-            all.expiring_keys.extend(step.expiring_keys);
+            all.writes.extend(step.writes);
         }
-        let Txn { compare, success, .. } = &all.txn;
-        assert_eq!(compare.len(), success.len(), "UNDO-1: each write has its comparison");
         Ok(all)
     }
 }
@@ -192,35 +220,46 @@ impl Drop for Plan {
     }
 }
 
-impl Step {
-    /// Whether one of its keys would no longer expire with its directory.
-    pub(super) fn has_lost_directory(&self, store: &Store) -> bool {
-        let view = View::new(store, store.revision());
-        !self.expiring_keys.iter().all(|key| view.expires_with_directory(key))
+impl Size {
+    fn of(difference: &Difference) -> Self {
+        let KeyDifference { key, before, now, .. } = &difference.details;
+        let new_bytes = before.as_ref().map_or(0, |version| version.value.len());
+        let old_bytes = now.as_ref().map_or(0, |version| version.value.len());
+        // The key appears twice: in the comparison and the operation, and in both versions.
+        Self {
+            request_bytes: OP_BYTES + 2 * key.len() + new_bytes,
+            event_bytes: EVENT_BYTES + 2 * key.len() + new_bytes + old_bytes,
+            v2_keys: difference.is_from_v2.into(),
+        }
     }
 
-    /// A key whose comparison fails. The reply to a transaction does not name it.
-    pub(super) fn changed_key(&self, store: &Store) -> Option<Bytes> {
-        let changed = self.txn.compare.iter().find(|compare| {
-            let now = store.live_version(&compare.range.start);
-            compare.operand != Operand::Mod(now.map_or(0, |now| now.revision().to_wire()))
-        });
-        changed.map(|compare| compare.range.start.clone())
+    fn plus(self, other: Self) -> Self {
+        Self {
+            request_bytes: self.request_bytes + other.request_bytes,
+            event_bytes: self.event_bytes + other.event_bytes,
+            v2_keys: self.v2_keys + other.v2_keys,
+        }
+    }
+
+    fn fits_request(self, max_bytes: usize) -> bool {
+        self.request_bytes <= max_bytes && self.event_bytes <= MAX_EVENT_BYTES
     }
 }
 
 impl PlanWriter {
-    /// Begins a plan for the keys from `start` on, whose preview has up to `limit` keys.
+    /// Begins a plan for the keys from `start` on. `summary` describes its target.
     pub(super) fn new(
         scope: Scope,
         start: Bytes,
-        limit: usize,
+        summary: UndoResponse,
+        limits: Limits,
         data_dir: &Path,
     ) -> Result<Self, Status> {
         let plan = Plan {
             scope,
-            summary: UndoResponse::default(),
-            command_bytes: HEADER_BYTES,
+            summary,
+            fits_one_revision: false,
+            restored_conflicts: 0,
             start,
             first_object: None,
             first_conflict: None,
@@ -230,11 +269,12 @@ impl PlanWriter {
         Ok(Self {
             plan,
             step: Step::default(),
-            step_bytes: 0,
+            step_size: Size::default(),
+            total_size: Size::default(),
             space: ScratchSpace::of(data_dir).map_err(file_error)?,
             objects: UndoneObjects::default(),
             previews: Default::default(),
-            limit,
+            limits,
         })
     }
 
@@ -246,35 +286,35 @@ impl PlanWriter {
         let details = &difference.details;
         if !details.left_out.is_empty() {
             self.plan.summary.left_out += 1;
-            self.previews[0].add(difference.details, self.limit);
+            self.previews[0].add(difference.details, self.limits.preview_keys);
             return Ok(());
         }
         self.add_write(&difference)?;
         if details.changed_again == 0 {
-            self.previews[2].add(difference.details, self.limit);
+            self.previews[2].add(difference.details, self.limits.preview_keys);
             return Ok(());
         }
         self.plan.summary.changed_again += 1;
+        self.plan.restored_conflicts += i64::from(details.before.is_some());
         self.plan.first_conflict.get_or_insert((details.key.clone(), details.changed_again));
-        self.previews[1].add(difference.details, self.limit);
+        self.previews[1].add(difference.details, self.limits.preview_keys);
         Ok(())
     }
 
-    /// Returns the plan, which restores the state at `revision`, and its preview. `backup_flags`
-    /// are empty unless that state is from the backup.
+    /// Returns the plan, which restores the state at `revision`, and its preview.
     pub(super) fn finish(
         mut self,
         revision: Revision,
-        backup_flags: &[String],
     ) -> Result<(Arc<Plan>, Vec<KeyDifference>), Status> {
         self.end_step()?;
         let summary = &mut self.plan.summary;
-        summary.to_revision = revision.to_wire();
-        summary.is_from_backup = !backup_flags.is_empty();
-        summary.recover_command = self.objects.recover_command(revision, backup_flags);
+        summary.v2_keys = self.total_size.v2_keys as i64;
+        summary.recover_command = self.objects.recover_command(revision);
+        self.plan.fits_one_revision = summary.restored + summary.deleted <= 1
+            || (summary.v2_keys == 0 && self.total_size.fits_request(self.limits.request_bytes));
         let mut preview = Preview::default();
         for details in self.previews.into_iter().flat_map(|preview| preview.keys) {
-            preview.add(details, self.limit);
+            preview.add(details, self.limits.preview_keys);
         }
         Ok((Arc::new(self.plan), preview.keys))
     }
@@ -299,37 +339,41 @@ impl PlanWriter {
 
     fn add_write(&mut self, difference: &Difference) -> Result<(), Status> {
         let KeyDifference { key, before, .. } = &difference.details;
-        // The key appears twice: in the comparison and in the operation.
-        let mut bytes = OP_BYTES + 2 * key.len();
-        if let Some(before) = before {
-            bytes += before.value.len();
-            self.plan.summary.restored += 1;
-        } else {
-            self.plan.summary.deleted += 1;
+        let summary = &mut self.plan.summary;
+        if summary.restored + summary.deleted == 0 {
+            summary.prefix = Bytes::copy_from_slice(key);
         }
-        if self.step_bytes + bytes > STEP_BYTES {
+        summary.prefix.truncate(common_prefix(&summary.prefix, key).len());
+        if before.is_some() {
+            summary.restored += 1;
+        } else {
+            summary.deleted += 1;
+        }
+        let size = Size::of(difference);
+        let grown = self.step_size.plus(size);
+        let max_bytes = STEP_BYTES.min(self.limits.request_bytes);
+        if !grown.fits_request(max_bytes) || grown.v2_keys > STEP_V2_KEYS {
             self.end_step()?;
         }
-        self.step_bytes += bytes;
-        self.plan.command_bytes += bytes;
-        self.step.txn.compare.push(difference.condition());
-        self.step.txn.success.push(difference.operation());
-        if difference.needs_expiring_directory {
-            self.step.expiring_keys.push(key.clone());
-        }
+        self.step_size = self.step_size.plus(size);
+        self.total_size = self.total_size.plus(size);
+        self.step.writes.push(KeyWrite::new(difference));
         Ok(())
     }
 
     fn end_step(&mut self) -> Result<(), Status> {
         let step = std::mem::take(&mut self.step);
-        let Some(first) = step.txn.compare.first() else { return Ok(()) };
-        if self.plan.command_bytes > MAX_COMMAND_BYTES && self.space.is_used_up() {
+        let size = std::mem::take(&mut self.step_size);
+        let Some(first) = step.writes.first() else { return Ok(()) };
+        if self.total_size.request_bytes > SMALL_PLAN_BYTES && self.space.is_used_up() {
             return Err(Status::resource_exhausted(
                 "this member does not have enough disk space for a copy of the values: select \
                  fewer keys, or use another member",
             ));
         }
-        let mut bytes = Vec::with_capacity(std::mem::take(&mut self.step_bytes));
+        let writes: Vec<_> = step.writes.iter().collect();
+        let txn = transaction(&writes, self.plan.scope.mark(), false);
+        let mut bytes = Vec::with_capacity(size.request_bytes);
         step.encode(&mut bytes);
         let content = Blob::new(bytes.into());
         let file = self.plan.file.get_mut().unwrap_or_else(PoisonError::into_inner);
@@ -337,12 +381,12 @@ impl PlanWriter {
         file.write_all(&content.bytes).map_err(file_error)?;
         self.plan.steps.push(StoredStep {
             // A copy, because the key may be a part of a long request.
-            first_key: Bytes::copy_from_slice(&first.range.start),
-            op_count: step.txn.success.len(),
+            first_key: Bytes::copy_from_slice(first.key()),
+            op_count: step.writes.len(),
             offset,
             len: content.bytes.len(),
             crc: content.crc,
-            growth_bytes: Operation::Txn(Box::new(step.txn)).growth_bytes().unwrap_or(0),
+            growth_bytes: Operation::Txn(Box::new(txn)).growth_bytes().unwrap_or(0),
         });
         Ok(())
     }

@@ -16,7 +16,7 @@ use quorate_history::{ArchivedState, Difference, Moment, Source, TargetKey};
 use quorate_kubernetes::with_memory;
 use quorate_net::memory;
 use quorate_node::{Pace, Pinned, Reader};
-use quorate_proto::inspect::KeyDifference;
+use quorate_proto::inspect::{KeyDifference, UndoResponse};
 use quorate_store::command::Txn;
 use quorate_store::{
     Key, KeyKind, KeyRange, KeyVersion, Operation, Position, ReadError, Refusal, Revision, Store,
@@ -25,9 +25,9 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 use tonic::Status;
 
-use super::plan::{Plan, PlanWriter};
+use super::plan::{Limits, Plan, PlanWriter};
 use super::scope::{Scope, Target};
-use crate::backup_search::BackupReader;
+use crate::backup_search::{BackupReader, SearchError};
 use crate::handlers::InspectApi;
 
 /// Limits the threads that plan from the store at the same time.
@@ -46,6 +46,7 @@ struct Planner {
     runtime: Handle,
     data_dir: PathBuf,
     memory_bytes: u64,
+    max_request_bytes: usize,
 }
 
 /// The keys at one revision.
@@ -66,6 +67,9 @@ impl InspectApi<'_> {
     pub(super) async fn plan(&self, scope: Scope, start: &Bytes, limit: usize) -> PlanResult {
         let node = &self.api.node;
         let undone = scope.target.undone();
+        if let Some(time @ Moment::Time(_)) = scope.target.moment() {
+            self.revision_in_store(time).await?;
+        }
         let pinned = pin_target(node.reader(), &scope.target).await;
         let planner = Planner {
             scope,
@@ -75,16 +79,14 @@ impl InspectApi<'_> {
             runtime: Handle::current(),
             data_dir: node.config().data_dir.clone(),
             memory_bytes: self.memory_bytes,
+            max_request_bytes: usize::try_from(node.config().max_request_bytes)
+                .unwrap_or(usize::MAX),
         };
         match (pinned, self.backup.clone()) {
             (Ok(pinned), _) => planner.plan_from_store(pinned).await,
             (Err(Refusal::Compacted { .. }), Some(access)) => {
                 let result = access.run("get", |backup| planner.plan_from_backup(backup)).await;
-                result.map_err(|error| {
-                    Status::out_of_range(format!(
-                        "that state is compacted and could not be read from the backup: {error}"
-                    ))
-                })?
+                result.map_err(SearchError::into_status)?
             }
             (Err(refusal), _) => Err(refused(undone, &refusal, node.config().backup.is_some())),
         }
@@ -117,7 +119,7 @@ impl Planner {
             let permit = self.runtime.block_on(PLANNERS.acquire());
             let is_needed = || !sender.is_closed();
             let earlier = pinned.map(|pinned| self.snapshot(pinned, &is_needed));
-            let result = self.plan(earlier, &[], &is_needed);
+            let result = self.plan(earlier, &is_needed);
             drop((permit, reservations));
             let _ = sender.send(result);
         });
@@ -128,26 +130,20 @@ impl Planner {
         let target = &self.scope.target;
         let moment = target.moment().expect("a bulk write reads no history");
         // The state after a revision also has its keys, and their versions before it.
-        let state = backup.restore(target.undone().map_or(moment, Moment::Revision))?;
+        let state = backup.restore_complete(target.undone().map_or(moment, Moment::Revision))?;
         let revision = match moment {
             Moment::Revision(revision) => revision,
             Moment::Time(_) => state.revision(),
         };
-        // A migration's target did not have all keys yet.
-        if revision < state.source().oldest || state.source().store.is_incomplete() {
+        if revision < state.source().oldest {
             return Err(BackupError::NotCovered(RecoveryTarget::Revision(revision.get())));
         }
         let is_needed = &*backup.is_needed;
         let earlier = Snapshot { revision, store: SnapshotStore::Backup(&state), is_needed };
-        Ok(self.plan(Some(earlier), &backup.flags(), is_needed))
+        Ok(self.plan(Some(earlier), is_needed))
     }
 
-    fn plan(
-        mut self,
-        earlier: Option<Snapshot<'_>>,
-        backup_flags: &[String],
-        is_needed: &dyn Fn() -> bool,
-    ) -> PlanResult {
+    fn plan(mut self, earlier: Option<Snapshot<'_>>, is_needed: &dyn Fn() -> bool) -> PlanResult {
         let earlier = earlier.as_ref();
         let revision = earlier.map_or(Revision::ZERO, |earlier| earlier.revision);
         let now = self.snapshot(self.pin_shown(revision)?, is_needed);
@@ -156,8 +152,15 @@ impl Planner {
         if let Target::At(moment, _) = &mut self.scope.target {
             *moment = Moment::Revision(revision);
         }
-        let mut writer =
-            PlanWriter::new(self.scope.clone(), self.start.clone(), self.limit, &self.data_dir)?;
+        let summary = self.describe_target(earlier)?;
+        let limits = Limits { preview_keys: self.limit, request_bytes: self.max_request_bytes };
+        let mut writer = PlanWriter::new(
+            self.scope.clone(),
+            self.start.clone(),
+            summary,
+            limits,
+            &self.data_dir,
+        )?;
         let keys = self.keys(earlier, &now)?;
         let mut rest = &keys[..];
         while !rest.is_empty() {
@@ -167,7 +170,20 @@ impl Planner {
             with_memory(self.memory_bytes, || self.compare(&now, step, &targets, &mut writer))?;
             rest = later;
         }
-        writer.finish(revision, backup_flags)
+        writer.finish(revision)
+    }
+
+    /// The fields of the preview that say where the earlier state is from.
+    fn describe_target(&self, earlier: Option<&Snapshot<'_>>) -> Result<UndoResponse, Status> {
+        let Some(earlier) = earlier else { return Ok(UndoResponse::default()) };
+        let written = self.scope.target.undone().unwrap_or(earlier.revision);
+        let written_at = earlier.read(|source| Ok(source.written_at(written)))?;
+        Ok(UndoResponse {
+            to_revision: earlier.revision.to_wire(),
+            target_written_at: written_at.map_or(0, |time| time.0),
+            is_from_backup: matches!(earlier.store, SnapshotStore::Backup(_)),
+            ..UndoResponse::default()
+        })
     }
 
     fn snapshot<'a>(&self, pinned: Pinned, is_needed: &'a dyn Fn() -> bool) -> Snapshot<'a> {

@@ -7,6 +7,7 @@ use quorate_api::grpc::status;
 use quorate_history::{Moment, UndoRules};
 use quorate_proto::inspect::{BulkWriteRequest, UndoRequest};
 use quorate_proto::recipes::below;
+use quorate_store::command::{UndoMark, UndoTarget};
 use quorate_store::{Key, KeyRange, Refusal, Requester, Revision, UnixMs};
 use tonic::Status;
 
@@ -25,8 +26,8 @@ pub(super) struct Scope {
     pub(super) target: Target,
     /// The revision of the preview; `None` in the request for one.
     pub(super) shown: Option<Revision>,
-    /// The revision of the first preview, if an interrupted undo is resumed.
-    resumed: Option<Revision>,
+    /// Later changes are conflicts; `None` for those after the undone revision.
+    newer_than: Option<Revision>,
     with_leased_keys: bool,
 }
 
@@ -58,9 +59,9 @@ impl Scope {
                 return Err(Status::invalid_argument(reason));
             }
         };
-        let resumed = Revision::from_wire(request.resumed_revision);
+        let newer_than = Revision::from_wire(request.newer_than_revision);
         let with_leased_keys = request.with_leased_keys;
-        Ok(Self { requester: requester.clone(), target, shown, resumed, with_leased_keys })
+        Ok(Self { requester: requester.clone(), target, shown, newer_than, with_leased_keys })
     }
 
     pub(super) fn of_bulk_write(
@@ -90,16 +91,28 @@ impl Scope {
             requester: requester.clone(),
             target,
             shown,
-            resumed: None,
+            newer_than: None,
             with_leased_keys: false,
         })
+    }
+
+    /// The mark of the transactions that write the plan.
+    pub(super) fn mark(&self) -> UndoMark {
+        let target = match self.target {
+            Target::Before(undone, _) => UndoTarget::Before(undone),
+            Target::At(Moment::Revision(revision), _) => UndoTarget::At(revision),
+            Target::At(Moment::Time(_), _) => unreachable!("the planner resolves the time"),
+            Target::Deleted(_) | Target::Values(_) => UndoTarget::Bulk,
+        };
+        let shown = self.shown.expect("a plan has the revision of its preview");
+        UndoMark { target, shown, is_for_v2: false }
     }
 
     /// How keys are compared with their state at `now`.
     pub(super) fn rules(&self, now: Revision) -> UndoRules {
         let reason = if self.target.is_bulk_write() { LEASED_IN_BULK } else { LEASED };
         let leased_reason = (!self.with_leased_keys).then_some(reason);
-        UndoRules { conflicts_after: self.resumed.or(self.target.undone()), now, leased_reason }
+        UndoRules { conflicts_after: self.newer_than.or(self.target.undone()), now, leased_reason }
     }
 }
 

@@ -189,13 +189,6 @@ fn min_segment_bytes(config: &Config) -> u64 {
     MIN_SEGMENT_BYTES.max((2 * config.max_request_bytes).next_power_of_two())
 }
 
-/// Length in bytes of the longest command that fits into the log of every member, also on a small
-/// disk.
-pub fn common_command_bytes(config: &Config) -> usize {
-    let segment_bytes = u32::try_from(min_segment_bytes(config)).unwrap_or(u32::MAX);
-    JournalConfig::fixed(segment_bytes).longest_entry()
-}
-
 /// The lengths of new segments. They grow to the default, or to less if a small disk would have
 /// room for only a few.
 ///

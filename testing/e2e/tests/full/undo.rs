@@ -59,3 +59,26 @@ fn undo_without_arguments_asks_which_change_to_revert() {
     undo.wait().success();
     assert_eq!([member.get("mistake"), member.get("later")], [None, Some("1".to_owned())]);
 }
+
+#[test]
+fn the_prompt_offers_to_keep_newer_values_to_overwrite_them_or_to_cancel() {
+    let [member] = cluster(&[]);
+    needs([SCRIPT]);
+    let ctl = program("quoratectl").get_program().display().to_string();
+    let old = Some("old".to_owned());
+    let new = Some("new".to_owned());
+    for (input, expected) in
+        [("\n", [new.clone(), None]), ("k\n", [new, old.clone()]), ("o\n", [old.clone(), old])]
+    {
+        member.put("k/a", "old");
+        member.put("k/b", "old");
+        member.ctl(&["del", "--prefix", "k/"]).success();
+        let mistake = member.put("k/a", "new") - 1;
+        let line = format!("'{ctl}' --endpoints {} undo --revision {mistake}", member.url());
+        let mut undo = Process::spawn(Command::new("script").args(["-qec", &line, "/dev/null"]));
+        undo.wait_for_log("[C]ancel?");
+        undo.write(input);
+        undo.wait();
+        assert_eq!([member.get("k/a"), member.get("k/b")], expected, "{input}");
+    }
+}

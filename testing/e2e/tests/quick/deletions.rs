@@ -1,4 +1,4 @@
-//! `quoratectl deletions`, and the filters of `changes`.
+//! `quoratectl changes --deleted`, also under its old name `deletions`, and the filters.
 
 use quorate_testkit::{Member, base64, int, wait_until};
 use serde_json::{Value, json};
@@ -90,18 +90,19 @@ fn deletions_are_the_same_in_the_store_and_the_backup_which_only_root_reads() {
     ];
     assert_eq!(titles(&list), expected);
     for command in [
-        format!("--release zoo -n ops --from-backup {backup} --since {began} --encryption"),
-        format!("service/web -n shop --from-backup {backup} --at 3 --apply"),
+        format!("--release zoo -n ops --since {began} --encryption"),
+        "service/web -n shop --at 3 --apply".to_owned(),
     ] {
         assert!(list.contains(&command), "{list}");
     }
-    assert_eq!(ctl("changes -n shop --deleted").lines().count(), 4);
-    assert_eq!(ctl("changes --kind svc --deleted").lines().count(), 2);
+    assert_eq!(ctl("changes -n shop --deleted --all").lines().count(), 4);
+    assert_eq!(ctl("changes --kind svc --deleted --all").lines().count(), 2);
 
     upload();
     ctl(&format!("compaction {}", member.revision()));
-    assert_eq!(ctl("deletions"), list);
-    assert!(ctl(&format!("deletions --from-backup={backup}")).contains(&list));
+    assert_eq!(ctl("changes --deleted"), list);
+    assert!(ctl("recover service/web -n shop --at 3").contains("kind: Thing"));
+    assert_eq!(titles(&ctl(&format!("deletions --from-backup={backup}"))), expected);
     assert_eq!(titles(&ctl("deletions -n shop --since=1d")), expected[1..]);
     assert_eq!(titles(&ctl("deletions --until=4")), expected[2..]);
 
@@ -147,16 +148,11 @@ fn a_member_pages_through_its_backup_after_a_v2_write() {
     let revisions = |list: &Value| -> Vec<i64> {
         list.as_array().into_iter().flatten().map(|item| int(&item["revision"])).collect()
     };
-    // The limit of a page of versions is that of its bytes.
-    let mut request = json!({"key": base64("k"), "from_backup": true, "limit": 1_000});
-    let (mut versions, mut pages) = (Vec::new(), 0);
-    while pages == 0 || !request["before_revision"].is_null() {
-        let page = member.call("inspect/history", request.clone());
-        versions.extend(revisions(&page["versions"]));
-        (request["before_revision"], pages) = (page["next_before_revision"].clone(), pages + 1);
-    }
-    versions.dedup();
-    assert!(pages > 2 && versions.iter().copied().eq((3..303).rev()), "{versions:?}");
+    let history = member.ctl(&["history", "k", "--limit=1000"]).success();
+    let versions =
+        history.lines().filter_map(|line| line.strip_prefix("revision ")?.split_once(','));
+    let versions: Vec<i64> = versions.map(|(revision, _)| revision.parse().unwrap()).collect();
+    assert!(versions.iter().copied().eq((3..303).rev()), "{versions:?}");
     let mut request =
         json!({"prefix": base64("k"), "since": {"revision": 2}, "with_backup": true, "limit": 50});
     let mut changes = Vec::new();
@@ -181,7 +177,7 @@ fn a_search_that_does_not_fit_the_memory_names_the_command_of_the_client() {
     member.restart();
     member.wait_ready();
     let command =
-        format!("`quoratectl deletions --from-backup {}`", member.path("backup").display());
+        format!("`quoratectl changes --deleted --from-backup {}`", member.path("backup").display());
     let text = member.ctl(&["deletions"]).failure();
     assert!(text.contains("not have enough memory") && text.contains(&command), "{text}");
 }
@@ -226,5 +222,6 @@ fn deletions_are_recovered_from_the_store_while_the_backup_fails() {
     wait_for("is failing on");
     let list = member.ctl(&["deletions"]).success();
     assert!(list.contains("web -n shop --since 3 --apply"), "{list}");
-    assert!(list.contains("before the next compaction"), "{list}");
+    let manifest = member.ctl(&["recover", "configmap/web", "-n", "shop", "--since=3"]).success();
+    assert!(manifest.contains("kind: Thing"), "{manifest}");
 }

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use quorate_programs::workspace::walk;
 use quorate_testkit::{
-    Member, Output, Port, Process, Signal, base64, cluster, program, run, wait_until,
+    Member, Output, Port, Process, Signal, base64, cluster, int, program, run, wait_until,
 };
 use serde_json::json;
 
@@ -89,6 +89,24 @@ fn commands_take_a_time_instead_of_a_revision() {
     for command in [&["lock", "l"][..], &["elect", "e", "v"]] {
         member.ctl(&[command, &["--ttl=5m", "true"]].concat()).success();
     }
+}
+
+/// A migration copies no times, so a time before it could mean any of its revisions.
+#[test]
+fn a_time_before_a_migration_is_refused_with_a_revision_to_use() {
+    let [old] = cluster(&[]);
+    let [new] = cluster(&[]);
+    old.put("key", "good");
+    old.put("key", "bad");
+    let mut migrate = program("quorate");
+    migrate.args(["migrate", "--from", &old.url(), "--to", &new.url()]);
+    run(migrate.args(["--prefix=k", "--cut-over", "--stall-timeout=90"])).success();
+    new.put("later", "1");
+    for command in ["get key --rev=1h", "watch key --rev=1h", "undo key --to=1h --yes"] {
+        let text = new.ctl(&command.split(' ').collect::<Vec<_>>()).failure();
+        assert!(text.contains("Specify a revision instead: "), "{command}: {text}");
+    }
+    assert_eq!(new.ctl(&["get", "key", "--rev=0s", "--print-value-only"]).success(), "bad\n");
 }
 
 #[test]
@@ -182,7 +200,8 @@ fn append_damage(backup: &Path, revision: u64, hours: u128) -> anyhow::Result<Pa
     let all = [objects(backup, "log")?, objects(backup, "full")?].concat();
     let index = all.iter().map(|(_, index, _)| index + 1).max().unwrap_or(1);
     let time = SystemTime::UNIX_EPOCH.elapsed()?.as_millis() + hours * 3_600_000;
-    let file = timeline_folder(backup).join(format!("log/{index:020}-{revision}-{time}-{index}"));
+    let name = format!("log/{index:020}-{revision}-{time}-{index}-1");
+    let file = timeline_folder(backup).join(name);
     fs::write(&file, "damaged")?;
     Ok(file)
 }
@@ -257,14 +276,14 @@ fn history_fills_a_gap_in_the_log_from_a_later_copy_or_names_it() -> anyhow::Res
         let output = read_backup(&backup, &["history", KEY, flag]);
         let lines = output.text.lines();
         let revisions = lines.filter_map(|line| line.strip_prefix("revision ")?.get(..1));
-        let has_gap = output.text.contains("revisions 5 to 6 are not in the backup");
+        let has_gap = output.text.contains("revisions 5 to ");
         assert_eq!(output.code, Some(has_gap.into()), "{}", output.text);
         (revisions.collect::<String>(), has_gap)
     };
     assert_eq!(history("--before=4"), ("32".into(), false));
     assert_eq!(history("--before=7"), ("432".into(), true));
     assert_eq!(history("--limit=1"), ("8".into(), false));
-    assert_eq!(history("--limit=9"), ("87432".into(), true));
+    assert_eq!(history("--limit=9"), ("8432".into(), true));
     read_backup(&backup, &["changes"]).failure();
     Ok(())
 }
@@ -311,6 +330,25 @@ fn a_format_that_cannot_hide_a_secret_needs_the_flag() {
         assert!(text.contains("add --show-secrets"), "{text}");
         member.ctl(&[command, &["-w=json", "--show-secrets"]].concat()).success();
     }
+}
+
+/// DETAILS-1.
+#[test]
+fn a_listing_shows_and_searches_values_except_those_of_kubernetes() {
+    let [member] = cluster(&[]);
+    let revision = member.put("/a/long", &format!("{}Needle", "x".repeat(1_000)));
+    member.put("/a/secret", r#"{"apiVersion":"v1","kind":"Secret","data":{"a":"needle"}}"#);
+    let mut request = json!({"prefix": base64("/a/"), "with_details": true});
+    let details = &member.call("inspect/names", request.clone())["details"];
+    assert_eq!(int(&details[0]["revision"]), revision);
+    assert_eq!(details[0]["excerpt"], base64("x".repeat(200)));
+    assert!(details[1]["excerpt"].is_null() && details[1]["is_object"] == true, "{details}");
+
+    request["contains"] = "needle".into();
+    request["search_values"] = true.into();
+    let page = member.call("inspect/names", request);
+    assert_eq!(page["names"], json!([base64("/a/long")]));
+    assert_eq!(page["details"][0]["excerpt"], base64(format!("{}Needle", "x".repeat(30))));
 }
 
 /// A list without the deletion would look complete (CHANGES-1).

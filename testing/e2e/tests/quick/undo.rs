@@ -2,13 +2,17 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
+mod busy;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 
 use fastrand::Rng;
 use quorate_programs::workspace::walk;
-use quorate_testkit::{Member, Output, base64, cluster, grpc, int, program, run, seed, wait_until};
+use quorate_testkit::{
+    Member, Output, base64, bytes, cluster, grpc, int, program, run, seed, wait_until,
+};
 use serde_json::{Value, json};
 
 use crate::backup::{timeline_folder, wait_for_backup, wait_for_output};
@@ -58,6 +62,18 @@ fn delete_prefix(member: &Member, prefix: &str) -> i64 {
     int(&member.call("kv/deleterange", range)["header"]["revision"])
 }
 
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8(bytes.to_vec()).unwrap()
+}
+
+/// Reads all keys at a revision; 0 is the latest.
+fn keys_at(member: &Member, revision: i64) -> Keys {
+    let range = json!({"key": "AA==", "range_end": "AA==", "revision": revision});
+    let all = member.call("kv/range", range);
+    let pairs = all["kvs"].as_array().into_iter().flatten();
+    pairs.map(|pair| (text(&bytes(&pair["key"])), text(&bytes(&pair["value"])))).collect()
+}
+
 fn differing(one: &Keys, other: &Keys) -> BTreeSet<String> {
     one.keys().chain(other.keys()).filter(|key| one.get(*key) != other.get(*key)).cloned().collect()
 }
@@ -71,16 +87,17 @@ impl World {
         self.states.range(..revision).last().unwrap().1
     }
 
-    /// Checks that the member has these keys, and records them if they have changed.
+    /// Checks that the member has these keys, and records them if they have changed. An undo of
+    /// v2's keys takes several revisions, whose states only the member knows.
     #[track_caller]
     fn expect(&mut self, keys: Keys) {
-        let all = self.member.call("kv/range", json!({"key": "AA==", "range_end": "AA=="}));
-        let found = all["kvs"].as_array().into_iter().flatten();
-        let found: Vec<_> = found.map(|pair| json!([pair["key"], pair["value"]])).collect();
-        let expected = keys.iter().map(|(key, value)| json!([base64(key), base64(value)]));
-        assert_eq!(found, expected.collect::<Vec<_>>(), "{keys:?}");
-        if keys != self.keys() {
-            self.states.insert(int(&all["header"]["revision"]), keys);
+        assert_eq!(keys_at(&self.member, 0), keys);
+        let last_state = *self.states.keys().last().unwrap();
+        for revision in last_state.max(self.compacted) + 1..=self.member.revision() {
+            let state = keys_at(&self.member, revision);
+            if state != self.keys() {
+                self.states.insert(revision, state);
+            }
         }
     }
 
@@ -119,10 +136,10 @@ impl World {
         selected.retain(|key| key.starts_with(prefix) && keys.get(key) != target.get(key));
 
         let flag = if is_rollback { "--to" } else { "--overwrite --revision" };
-        let command = format!("undo --yes --prefix {prefix} {flag} {revision}");
+        let command = format!("undo --yes --in-steps --prefix {prefix} {flag} {revision}");
         if !is_rollback && selected.iter().any(|key| keys.get(key) != after.get(key)) {
             let text = ctl(&self.member, &command.replace("--overwrite ", "")).failure();
-            assert!(text.contains("use --overwrite"), "{command}: {text}");
+            assert!(text.contains("or --overwrite"), "{command}: {text}");
         }
         let text = ctl(&self.member, &command).success();
         let is_compacted = revision - i64::from(!is_rollback) < self.compacted;
@@ -294,6 +311,8 @@ fn a_user_sees_and_undoes_only_own_keys_and_never_reads_the_backup() {
     assert_eq!(page["names"], json!([base64("/a/Bill")]));
     let page = member.call("inspect/names", json!({"contains": "BILL", "from": page["next"]}));
     assert_eq!((&page["names"], &page["next"]), (&json!([base64("/c/bills")]), &Value::Null));
+    let page = member.call("inspect/names", json!({"contains": "1", "search_values": true}));
+    assert_eq!(page["names"], json!(["/a/Bill", "/a/z", "/c/bills"].map(base64)));
     member.put("/a/z", "2");
     member.log_in("root", "r");
     let mistake = delete_prefix(&member, "/");
@@ -317,6 +336,11 @@ fn a_user_sees_and_undoes_only_own_keys_and_never_reads_the_backup() {
     });
     assert!(as_ann(&format!("{undo} --prefix /a/")).failure().contains("the root role can undo"));
     assert!(!as_ann("changes").success().contains("/a/"));
+    for command in [format!("get /a/Bill --rev {}", mistake - 1), "history /a/Bill".to_owned()] {
+        assert!(ctl(&member, &format!("--user=root:r {command}")).success().contains("1\n"));
+        let text = as_ann(&command).text;
+        assert!(text.contains("compacted") && !text.contains("1\n"), "{text}");
+    }
 }
 
 #[test]
@@ -337,7 +361,7 @@ fn a_large_undo_needs_consent_and_quota_and_resumes_after_a_kill() {
         ctl(&member, &undo).failure().contains("not be atomic: to accept that, use --in-steps")
     );
     let text = ctl(&member, &format!("{undo} --in-steps")).failure();
-    let resume = format!("undo --to {} --in-steps --resume {mistake} --prefix k/", mistake - 1);
+    let resume = format!("undo --to {} --in-steps --keep-newer={mistake} --prefix k/", mistake - 1);
     assert!(text.contains("of the quota is free") && text.contains(&resume), "{text}");
     assert_eq!(member.revision(), mistake);
 
@@ -350,10 +374,9 @@ fn a_large_undo_needs_consent_and_quota_and_resumes_after_a_kill() {
         request["next_key"] = member.call("inspect/undo", request.clone())["next_key"].clone();
     }
     member.put("k/new", "1");
-    let text = ctl(&member, &format!("{resume} --yes")).failure();
-    assert!(text.contains("1 key was changed again"), "{text}");
-    let text = ctl(&member, &format!("{resume} --yes --overwrite")).success();
-    assert!(text.contains(": 190 keys restored, 1 key deleted"), "{text}");
+    let text = ctl(&member, &format!("{resume} --yes")).success();
+    assert!(text.contains(": 190 keys restored, 1 key left at the newer value"), "{text}");
+    assert_eq!(member.get("k/new").as_deref(), Some("1"));
     assert_eq!(ctl(&member, &format!("undo --revision {mistake}")).success(), "nothing to undo\n");
     assert_eq!(member.get("k/199"), Some(value));
 }

@@ -68,6 +68,7 @@ pub(super) fn names(store: &Store, request: &NamesRequest) -> NamesResponse {
     let mut names = names.filter(|name| *name >= request.from);
     NamesResponse {
         header: None,
+        details: Vec::new(),
         names: names.by_ref().take(request.limit as usize).collect(),
         next: names.next().unwrap_or_default(),
     }

@@ -186,6 +186,7 @@ impl Clients {
             }],
             success: vec![Op::Put(put(LOCK, id, id))],
             failure: Vec::new(),
+            undo: None,
         };
         let result = world.apply(side, Operation::Txn(Box::new(txn)));
         if matches!(result, Ok(Reply::Txn(txn)) if txn.succeeded) {

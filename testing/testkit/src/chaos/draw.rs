@@ -185,6 +185,7 @@ fn transaction(drawn: &mut Drawn, shared: &Shared, key: &str, rng: &mut Rng) -> 
         compare: compare.into_iter().collect(),
         success: vec![Op::Range(all(0)), first, second, last],
         failure,
+        undo: None,
     }
 }
 

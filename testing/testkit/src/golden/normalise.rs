@@ -24,6 +24,7 @@ const RULES: &[(&str, &str)] = &[
     (r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?( ?Z|[+-]\d\d:\d\d| [+-]\d{4} [A-Z]+)?", "<time>"),
     (r"\b[A-Z][a-z]{2}, \d\d [A-Z][a-z]{2} \d{4} \d\d:\d\d:\d\d GMT\b", "<time>"),
     (r"(took (?:= )?)[\d.]+[nµm]?s", "${1}<duration>"),
+    (r"(written )\d+ seconds?( ago)", "${1}<duration>${2}"),
     (r#"("took":")[\d.]+[nµm]?s"#, "${1}<duration>"),
     (r"\b3\.\d+\.\d+\b", "<version>"),
     (r"\b\d+(\.\d+)? [kMG]?B\b", "<size>"),

@@ -212,11 +212,14 @@ impl Generator {
             I::Names => ("inspect/names", encode!(NamesRequest; limit: 10_000)),
             I::Usage => ("inspect/usage", encode!(UsageRequest; depth: 1_000)),
             I::Writes => ("inspect/writes", encode!(WritesRequest; depth: 1_000)),
-            I::History => ("inspect/history", encode!(HistoryRequest; key: "/x0")),
             I::Decode => ("inspect/decode", encode!(DecodeRequest; value: object)),
             I::Revisions => ("inspect/revisions", encode!(RevisionsRequest; key_limit: 1_000_u32)),
             I::BulkWrite => ("inspect/bulk-write", encode!(BulkWriteRequest; delete_prefix: "/")),
-            I::Changes => ("inspect/changes", encode!(ChangesRequest; limit: 1_000)),
+            I::RangeAt => {
+                let range = RangeRequest::of("/x0");
+                let at = Moment { revision, time: 0 };
+                ("inspect/range-at", encode!(RangeAtRequest; range: range, at: at))
+            }
             I::Deletions => ("inspect/deletions", encode!(DeletionsRequest; with_backup: true)),
             I::Recover => ("inspect/recover", recover),
             I::Undo => ("inspect/undo", encode!(UndoRequest; revision: revision)),

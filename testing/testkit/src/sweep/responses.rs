@@ -118,6 +118,8 @@ fn inspect(method: InspectMethod, fixture: &Fixture, copy: usize) -> Vec<Request
         let value = fixture::dense_object(items);
         message!(DecodeRequest; value: value.clone(), previous: value.replace('0', "1"))
     };
+    let recover = message!(RecoverRequest; keys: ["/registry/".into()], is_prefix: true);
+    let versions = |key: &'static str| message!(RevisionsRequest; prefix: key, is_single_key: true, key_limit: 1_u32);
     let undo = |revision: i64, shown_revision: i64| {
         message!(UndoRequest; revision: revision, shown_revision: shown_revision, limit: 10_000,
             in_steps: true)
@@ -141,31 +143,32 @@ fn inspect(method: InspectMethod, fixture: &Fixture, copy: usize) -> Vec<Request
                 LONG_BYTES,
                 &message!(NamesRequest; contains: "kk", prefix: "/long/"),
             ),
+            request("details", 1, &message!(NamesRequest; prefix: "/large/", with_details: true)),
+            request("values", 1, &message!(NamesRequest; contains: "?", search_values: true)),
         ],
         I::Usage => one("all keys", encode!(UsageRequest; grouping: by_key, limit: 10_000)),
         I::Writes => one(
             "all keys",
             encode!(WritesRequest; grouping: by_key, limit: 10_000, since_revision: 1),
         ),
-        I::History => vec![
-            request("a long value", LONG_BYTES, &message!(HistoryRequest; key: "/large/1")),
-            request(
-                "objects",
-                1,
-                &message!(HistoryRequest; key: fixture::OBJECT_KEY,
-                with_summaries: true),
-            ),
-        ],
         I::Decode => vec![
             request("nearly too many items", 1, &decode(30_000)),
             request("the most items", 1, &decode(250_000)),
         ],
-        I::Revisions => one("all keys", encode!(RevisionsRequest; key_limit: 1_000_u32)),
-        I::Changes => one("objects", encode!(ChangesRequest; prefix: "/registry/", limit: 1_000)),
+        I::Revisions => vec![
+            request("all keys", 1, &message!(RevisionsRequest; key_limit: 1_000_u32)),
+            request("a long value", LONG_BYTES, &versions("/large/1")),
+            request("objects", 1, &versions(fixture::OBJECT_KEY)),
+        ],
         I::Deletions => one("objects", Vec::new()),
-        I::Recover => {
-            one("objects", encode!(RecoverRequest; keys: ["/registry/".into()], is_prefix: true))
-        }
+        I::Recover => vec![
+            request("objects", 1, &recover),
+            request(
+                "raw writes",
+                1,
+                &RecoverRequest { raw: Some(RawSearch::default()), ..recover },
+            ),
+        ],
         I::Undo => vec![
             request("preview of many keys", 100_000, &undo(small, 0)),
             request("preview of long values", LONG_BYTES, &undo(large, 0)),
@@ -178,6 +181,8 @@ fn inspect(method: InspectMethod, fixture: &Fixture, copy: usize) -> Vec<Request
         // Their responses do not depend on the keys.
         I::Members | I::Resize | I::Activity | I::Backups | I::BackupPeriods => Vec::new(),
         I::Clients | I::CloseClient | I::Watches => Vec::new(),
+        // Only a range from the backup has keys.
+        I::RangeAt => Vec::new(),
     }
 }
 

@@ -69,7 +69,8 @@ fn typo_suggestions_omit_hidden_commands_and_aliases() {
 #[test]
 fn every_command_is_in_exactly_one_group() {
     let root = command();
-    let mut names: Vec<_> = root.get_subcommands().map(Command::get_name).collect();
+    let visible = root.get_subcommands().filter(|command| !command.is_hide_set());
+    let mut names: Vec<_> = visible.map(Command::get_name).collect();
     let mut grouped: Vec<_> = GROUPS.iter().flat_map(|group| group.1).copied().collect();
     names.sort_unstable();
     grouped.sort_unstable();

@@ -2,41 +2,75 @@ use quorate_backup::BackupError;
 use quorate_client::Reason;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::time::{MOMENT, moment};
+use quorate_kubernetes::DEFAULT_ROOT;
 use quorate_proto::inspect::{
-    DeletionsRequest, DeletionsResponse, Incident, Moment, RevisionsRequest,
+    DeletionsRequest, DeletionsResponse, Incident, Moment, ObjectFilter, RevisionsRequest,
 };
 use quorate_proto::time::rfc3339;
 
-use super::changes::{
-    Filter, Listing, check_complete, check_period, check_problems, describe_empty, note_gap,
-    note_gaps, refuse_stale,
+use super::listing::{
+    Listing, check_complete, check_period, check_problems, describe_empty, note_gap, note_gaps,
+    refuse_stale,
 };
 use crate::context::Context;
 use crate::from_backup::{self, Backup, FromBackup};
 use crate::print::{Format, Text, note};
 
-/// List recent deletions and how to revert them.
+/// Same as `changes --deleted`.
 ///
-/// Same as `changes --deleted`, except that Kubernetes objects come last, grouped into incidents
-/// with the commands to recover them. A namespace, Helm release or CRD counts as one incident.
-/// Output formats other than `simple` contain only the incidents.
+/// Output formats other than `simple` contain only the incidents of Kubernetes objects.
 ///
 /// --since and --until take a duration (10m, 1d), a timestamp (2026-12-24T18:30:00Z) or a revision.
 #[derive(clap::Args)]
 pub(crate) struct Deletions {
     /// Start of the time range.
     #[arg(long, value_name = MOMENT, value_parser = moment, default_value = "1h")]
-    since: Moment,
+    pub(super) since: Moment,
     /// End of the time range [default: now].
     #[arg(long, value_name = MOMENT, value_parser = moment)]
-    until: Option<Moment>,
+    pub(super) until: Option<Moment>,
     #[command(flatten)]
-    filter: Filter,
+    pub(super) filter: Filter,
     /// Maximum revisions and incidents to list.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(i64).range(1..=10_000))]
-    limit: i64,
+    pub(super) limit: i64,
     #[command(flatten)]
-    backup: FromBackup,
+    pub(super) backup: FromBackup,
+}
+
+/// The flags that select Kubernetes objects.
+#[derive(clap::Args)]
+pub(super) struct Filter {
+    /// Only this Kubernetes namespace and its objects.
+    #[arg(short, long, value_name = "NAME")]
+    namespace: Option<String>,
+    /// Only Kubernetes objects of this kind.
+    ///
+    /// Examples: deployment, svc, widgets.example.com.
+    #[arg(long)]
+    kind: Option<String>,
+    /// Kubernetes key prefix.
+    ///
+    /// Same as kube-apiserver's --etcd-prefix.
+    #[arg(long, value_name = "PREFIX", default_value = DEFAULT_ROOT)]
+    etcd_prefix: String,
+}
+
+impl Filter {
+    /// Whether it selects only Kubernetes objects.
+    pub(super) fn is_set(&self) -> bool {
+        self.namespace.is_some() || self.kind.is_some()
+    }
+}
+
+impl From<Filter> for ObjectFilter {
+    fn from(filter: Filter) -> Self {
+        Self {
+            namespace: filter.namespace.unwrap_or_default(),
+            kind: filter.kind.unwrap_or_default(),
+            root: filter.etcd_prefix,
+        }
+    }
 }
 
 impl Deletions {
@@ -50,13 +84,14 @@ impl Deletions {
             limit: self.limit,
             only_deletions: true,
             without_objects: true,
+            fold: true,
             ..RevisionsRequest::default()
         };
         let mut listing = None;
         if !has_filter && context.print.format == Format::Simple {
             listing = Some(Listing::print(context, request.clone(), self.backup.location()).await?);
         }
-        let has_rows = listing.as_ref().is_some_and(|listing| listing.rows > 0);
+        let has_rows = listing.as_ref().is_some_and(|listing| listing.row_count > 0);
         if has_rows {
             note("to revert one of these rows, use `undo --revision REVISION`");
             listing.iter().for_each(Listing::note_limit);
@@ -66,7 +101,8 @@ impl Deletions {
             // Incidents need the permission to read all Kubernetes objects.
             (Err(failure), Some(_)) if failure.reason == Some(Reason::PermissionDenied) => {
                 note(
-                    "Kubernetes objects are not listed here for this user: use `changes --deleted`",
+                    "Kubernetes objects are not listed here for this user: use `changes --deleted \
+                     --all`",
                 );
                 DeletionsResponse::default()
             }
@@ -85,8 +121,8 @@ impl Deletions {
         {
             let text = describe_empty(&request, response.backup.is_some());
             note(format_args!(
-                "{text}: use --since to look further back, or `changes --deleted` to include \
-                 objects that Kubernetes recreates"
+                "{text}: use --since to look further back, or `changes --deleted --all` to \
+                 include objects that Kubernetes recreates"
             ));
         }
         Ok(())
@@ -150,7 +186,7 @@ fn report(response: &DeletionsResponse, listing: Option<&Listing>) -> Result<(),
         // Only the rows continue before a restore.
         Some(listing) => {
             for gap in response.gaps.iter().filter(|gap| !listing.gaps.contains(gap)) {
-                note_gap(gap, "not searched for Kubernetes objects: use `changes --deleted`");
+                note_gap(gap, "not searched for Kubernetes objects: use `changes --deleted --all`");
             }
         }
     }

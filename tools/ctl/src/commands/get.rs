@@ -1,15 +1,15 @@
+use bytes::Bytes;
+use quorate_client::Reason;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::time::{MOMENT, optional_moment};
-use quorate_history::{Moment, Source};
+use quorate_history::{Moment, read_range};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
-use quorate_proto::{convert, inspect};
-use quorate_store::Store;
+use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use quorate_proto::inspect::{self, RangeAtRequest, RangeAtResponse};
 
-use super::changes::resolve;
 use crate::arguments::{Keys, is_serializable};
-use crate::context::Context;
+use crate::context::{Context, is_etcdctl};
 use crate::from_backup::{self, Backup, FromBackup, failed};
 use crate::print::{Format, Text};
 
@@ -34,7 +34,8 @@ pub(crate) struct Get {
     limit: i64,
     /// Read at this revision or time (0 = latest).
     ///
-    /// 5m means five minutes ago.
+    /// 5m means five minutes ago. If you are root, compacted history is read from the cluster's
+    /// continuous backup.
     #[arg(long, default_value = "0", value_name = MOMENT, value_parser = optional_moment)]
     pub(super) rev: inspect::Moment,
     /// Print only keys.
@@ -89,11 +90,33 @@ impl Get {
             let read = move |backup: &Backup| read_backup(backup, request, self.rev);
             return show(&from_backup::read(location, read).await?);
         }
-        request.revision = resolve(context, &request.key, &request.range_end, self.rev).await?;
-        if !self.stream {
-            return show(&client.read(request).await?);
+        if self.rev.time > 0 {
+            let past = range_at(context, request.clone(), self.rev).await?;
+            if let Some(response) = past.range {
+                return show(&response);
+            }
+            request.revision = past.revision;
         }
-        client.check_length(&request)?;
+        if self.stream {
+            return self.read_stream(context, &request, show).await;
+        }
+        match client.read(request.clone()).await.map_err(Failure::from) {
+            // Scripts for etcdctl expect its error.
+            Err(failure) if failure.reason == Some(Reason::Compacted) && !is_etcdctl() => {
+                show(&read_compacted(context, request, failure).await?)
+            }
+            result => show(&result?),
+        }
+    }
+
+    async fn read_stream(
+        &self,
+        context: &Context,
+        request: &RangeRequest,
+        show: impl Fn(&RangeResponse) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let Context { client, print } = context;
+        client.check_length(request)?;
         let rpc = async |connection| {
             let kv = KvClient::new(connection);
             let mut kv = kv.max_decoding_message_size(client.settings().receive_limit());
@@ -167,25 +190,56 @@ fn read_backup(
     request: RangeRequest,
     at: inspect::Moment,
 ) -> Result<RangeResponse, Failure> {
-    let mut range = convert::range(request).map_err(failed)?;
-    backup.at(Moment::from_wire(Some(at)), |Source { store, values, .. }, revision| {
-        range.revision = revision.to_wire();
-        let result = store.range(&range, values).map_err(failed)?;
-        let pairs = result.rows.iter().map(|row| {
-            if range.keys_only {
-                Ok(Store::without_value(row.key, row.version))
-            } else {
-                Store::key_value(row.key, row.version, values).map_err(failed)
-            }
-        });
-        let pairs = pairs.map(|pair| pair.map(convert::key_value));
-        Ok(RangeResponse {
-            header: Some(ResponseHeader { revision: range.revision, ..ResponseHeader::default() }),
-            kvs: pairs.collect::<Result<_, _>>()?,
-            more: result.more,
-            count: result.count.cast_signed(),
-        })
+    backup.at(Moment::from_wire(Some(at)), |source, revision| {
+        read_range(source, revision, request, usize::MAX).map_err(failed)
     })
+}
+
+/// Has a member resolve a moment, and read the range from its backup if that is compacted.
+async fn range_at(
+    context: &Context,
+    range: RangeRequest,
+    at: inspect::Moment,
+) -> Result<RangeAtResponse, Failure> {
+    let request = RangeAtRequest { range: Some(range), at: Some(at), with_backup: true };
+    context.for_backup_search().await?.inspect(request).await
+}
+
+/// Reads a range that has failed with `compacted` from the member's backup.
+async fn read_compacted(
+    context: &Context,
+    range: RangeRequest,
+    mut compacted: Failure,
+) -> Result<RangeResponse, Failure> {
+    let at = inspect::Moment { revision: range.revision, time: 0 };
+    match range_at(context, range, at).await {
+        Ok(past) => past.range.ok_or(compacted),
+        // There is no backup for this user, or the server is etcd.
+        Err(failure)
+            if matches!(failure.reason, Some(Reason::Compacted | Reason::UnknownMethod)) =>
+        {
+            Err(compacted)
+        }
+        Err(failure) => {
+            compacted.text += &format!("\n{}", failure.text);
+            Err(compacted)
+        }
+    }
+}
+
+/// Returns the number in `at`, or the revision at the time in `at`, which must not be compacted.
+pub(super) async fn resolve(
+    context: &Context,
+    key: &Bytes,
+    range_end: &Bytes,
+    at: inspect::Moment,
+) -> Result<i64, Failure> {
+    if at.time == 0 {
+        return Ok(at.revision);
+    }
+    let range = RangeRequest { range_end: range_end.clone(), ..RangeRequest::of(key.clone()) };
+    let request = RangeAtRequest { range: Some(range), at: Some(at), with_backup: false };
+    Ok(context.inspect(request).await?.revision)
 }
 
 /// Checks the bounds of a revision filter. A negative one is no bound, like 0.

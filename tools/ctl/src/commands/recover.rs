@@ -16,15 +16,13 @@ use quorate_proto::inspect::{self, RecoverRequest, RecoverResponse};
 use self::encryption::Keyring;
 use self::kubectl::Kubectl;
 use self::search::{Findings, Search};
-use super::changes::{COMPACTED, NOT_IN_BACKUP, check_complete, note_gap, refuse_stale};
-use super::undo::confirm;
+use super::listing::{check_complete, check_problems, note_gaps, refuse_stale};
 use crate::arguments::bytes;
-use crate::context::{Context, with_min_timeout};
+use crate::context::Context;
 use crate::from_backup::{self, FromBackup, failed};
 use crate::print::{Format, Printer, key, note};
+use crate::prompt::{QUESTION, ask_for_consent};
 
-/// A member searches its whole history in one request.
-const MIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(600);
 const MANIFEST_WARNING: &str = "passing these manifests to `kubectl apply` records all their \
                                 fields as last-applied and makes kubectl their field manager. The \
                                 owner's next `kubectl apply` can then reset fields such as \
@@ -36,7 +34,8 @@ const REPEAT: &str = "run the same command again to continue";
 ///
 /// Prints their manifests, or recreates them with --apply. Each object comes back as it was just
 /// before it was deleted. Objects that a controller would recreate are skipped unless you list them
-/// explicitly. Exits with 1 if nothing is found or an object cannot be recovered.
+/// explicitly. If you are root, compacted history is read from the cluster's continuous backup.
+/// Exits with 1 if nothing is found or an object cannot be recovered.
 ///
 /// --at and --since take a duration (10m, 1d), a timestamp (2026-12-24T18:30:00Z) or a revision.
 #[derive(clap::Args)]
@@ -72,7 +71,7 @@ pub(crate) struct Recover {
     at: Option<inspect::Moment>,
     /// Only objects deleted since this point in time.
     ///
-    /// Defaults to the cluster's entire history, or the last 24 hours of a backup.
+    /// Defaults to the cluster's entire history, and the last 24 hours of its backup.
     #[arg(long, value_name = MOMENT, value_parser = moment, conflicts_with = "at")]
     since: Option<inspect::Moment>,
     /// Recreate the objects with kubectl, after confirmation.
@@ -153,6 +152,7 @@ impl Recover {
                 since: self.since,
                 with_secrets: print.view.secrets,
                 root: self.etcd_prefix.clone(),
+                with_backup: true,
                 ..RecoverRequest::default()
             },
             query: Query {
@@ -161,7 +161,7 @@ impl Recover {
                 release: self.release.clone(),
                 is_for_apply: self.apply,
             },
-            keyring: keyring.transpose()?.unwrap_or_default(),
+            keyring: keyring.transpose()?,
             origin: None,
         })
     }
@@ -170,19 +170,11 @@ impl Recover {
         if let Some(location) = self.backup.location() {
             return from_backup::read(location, |backup| search.in_backup(backup)).await;
         }
-        let client = with_min_timeout(&context.client, MIN_TIMEOUT).await?;
-        let context = Context { client, print: context.print };
-        // If the request contains the whole query, the member searches without sending its history.
-        if search.query.is_empty() && self.encryption_provider_config.is_none() {
-            let response = context.inspect(search.request).await?;
-            return Ok(Findings { response, blueprints: Vec::new(), origin: None });
-        }
-        search.in_cluster(&context).await
+        search.in_cluster(&context.for_backup_search().await?).await
     }
 
     fn print_notes(&self, response: &RecoverResponse) {
-        let reason = self.backup.location().map_or(COMPACTED, |_| NOT_IN_BACKUP);
-        response.gaps.iter().for_each(|gap| note_gap(gap, reason));
+        note_gaps(&response.gaps, backup_problems(response));
         for remark in &response.notes {
             match ObjectKey::parse(&self.etcd_prefix, &remark.key) {
                 Some(object) => note(format_args!("{object}: {}", remark.text)),
@@ -210,10 +202,11 @@ impl Recover {
         if response.is_stale {
             refuse_stale(response.header)?;
         }
-        let advice = match (self.at, self.backup.location()) {
+        check_problems(backup_problems(response))?;
+        let advice = match (self.at, &response.backup) {
             (Some(_), _) => "check --at and --etcd-prefix",
             (None, Some(_)) => "to search more of the backup, use --since",
-            (None, None) => "if the deletion has been compacted, use --from-backup",
+            (None, None) => "if the deletion has been compacted, root can find it in a backup",
         };
         let errors = response.notes.iter().filter(|note| note.is_error).count();
         match (response.objects, errors) {
@@ -276,7 +269,7 @@ impl Recover {
             )));
         }
         if !self.yes {
-            confirm("recover")?;
+            ask_for_consent("recover", QUESTION)?;
         }
         // A closed pipe is no reason to stop halfway.
         let mut report = |line| drop(print.line(line));
@@ -288,4 +281,9 @@ impl Recover {
             }
         }
     }
+}
+
+/// `None` if no backup was searched.
+fn backup_problems(response: &RecoverResponse) -> Option<&[String]> {
+    response.backup.as_ref().map(|backup| &backup.problems[..])
 }

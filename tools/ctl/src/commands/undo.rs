@@ -1,4 +1,9 @@
-use std::io::{BufRead as _, IsTerminal as _, Write as _, stderr, stdin};
+mod chooser;
+mod preview;
+
+use std::ffi::OsString;
+use std::io::{IsTerminal as _, stdin};
+use std::os::unix::ffi::OsStringExt as _;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -6,36 +11,25 @@ use quorate_client::Reason;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::progress::Progress;
 use quorate_client::cli::time::{MOMENT, moment};
-use quorate_proto::inspect::{KeyDifference, Moment, RevisionsRequest, UndoRequest, UndoResponse};
+use quorate_proto::inspect::{Moment, UndoRequest, UndoResponse};
 use quorate_proto::shell::quote;
 
-use super::changes::Listing;
-use super::diff::{check_secrets, show_changes};
+use self::chooser::Choice;
+use self::preview::{Preview, kept_keys, left_out_line, summary};
+use super::diff::check_secrets;
 use crate::arguments::{Keys, bytes};
 use crate::context::Context;
-use crate::print::{Format, Text, key, note};
+use crate::print::{Format, count, note};
+use crate::prompt::{QUESTION, ask, ask_for_consent};
 
-/// Without a revision, the command lists this many changes, from this period.
-const LISTED_REVISIONS: i64 = 10;
-const LISTED_PERIOD: &str = "1d";
 /// After this long, the terminal shows what the command is waiting for.
 const SLOW_PREVIEW: Duration = Duration::from_secs(3);
-const QUESTION: &str = "Apply these changes? [y/N]";
 const QUESTION_IN_STEPS: &str = "Apply these changes in steps? This is not atomic. [y/N]";
-
-/// What can happen when objects are written into the database of a running Kubernetes.
-const RISKS: &str = "\
-Writing them here bypasses the API server:
-  - An object that was terminating is deleted again, and a namespace takes its contents with it.
-  - A Service can get an IP address or node port that is now used by another Service.
-  - The garbage collector deletes an object whose owner is missing.
-  - If a value was encrypted with a retired key, all list requests for that kind will fail.
-  - A deletion skips finalizers, so volumes and load balancers are left behind.";
 
 /// Undo accidental writes or deletes (for Kubernetes objects, use `recover`).
 ///
-/// Shows a diff, asks for confirmation, and writes in one transaction. If another client changes
-/// one of the keys in the meantime, nothing is written. Keys that have or had a lease or TTL are
+/// Shows a diff, asks for confirmation, and writes in one transaction if a client could. It never
+/// overwrites a key that changes after the diff was shown. Keys that have or had a lease or TTL are
 /// listed and skipped, because they may be locks. If you are root, compacted history is read from
 /// the cluster's continuous backup.
 ///
@@ -58,8 +52,14 @@ pub(crate) struct Undo {
     /// Roll back to this point, deleting keys created since.
     #[arg(long, group = "state", value_name = MOMENT, value_parser = moment)]
     to: Option<Moment>,
-    /// With --revision or --resume, also undo later changes.
-    #[arg(long)]
+    /// Leave keys alone that were changed again.
+    ///
+    /// That is after the undone revision, or with --to, after the diff was shown. To resume an
+    /// interrupted undo, give the revision at which it began.
+    #[arg(long, value_name = "REVISION", num_args = 0..=1, require_equals = true, value_parser = clap::value_parser!(i64).range(1..))]
+    keep_newer: Option<Option<i64>>,
+    /// Also undo keys that were changed again.
+    #[arg(long, conflicts_with = "keep_newer")]
     overwrite: bool,
     /// Also change Kubernetes objects, bypassing the API server.
     ///
@@ -73,19 +73,15 @@ pub(crate) struct Undo {
     /// or TTL has run out are still skipped, because restoring them would make them permanent.
     #[arg(long)]
     with_leased_keys: bool,
-    /// With --yes, allow an undo that is too large for one transaction.
+    /// With --yes, allow an undo that needs several transactions.
     ///
-    /// It is not atomic: other clients see the keys come back step by step.
+    /// That is the case for more data than a request may have, and for v2's keys. It is not
+    /// atomic: other clients see the keys come back step by step.
     #[arg(long)]
     in_steps: bool,
-    /// Continue an undo in steps that began at this revision.
-    ///
-    /// Keys that other clients have changed since then require --overwrite.
-    #[arg(long, value_name = "REVISION", requires = "state", value_parser = clap::value_parser!(i64).range(1..))]
-    resume: Option<i64>,
     /// Maximum keys to show in the diff.
     #[arg(long, default_value_t = 40)]
-    limit: i64,
+    limit: u32,
     /// Only show the diff.
     #[arg(long)]
     dry_run: bool,
@@ -101,64 +97,106 @@ impl Undo {
         if !is_text && !self.dry_run && !self.yes {
             return Err(Failure::arguments("this output format requires --yes or --dry-run"));
         }
-        let mut request = self.request()?;
+        // Mistakes are reported before the list.
+        self.request()?;
         if self.revision.is_none() && self.to.is_none() {
-            request.revision = self.choose(context).await?;
-            self.revision = Some(request.revision);
+            self.choose(context).await?;
         }
+        let mut request = self.request()?;
         let context = &context.for_backup_search().await?;
-        let preview = preview(context, &request).await?;
+        let preview = read_preview(context, &request).await?;
         if is_text || self.dry_run {
-            print.response(&preview, |out| self.show(out, &preview))?;
+            let text = Preview { request: &request, response: &preview, limit: self.limit };
+            print.response(&preview, |out| text.show(out))?;
         }
         if self.dry_run || is_text && preview.restored + preview.deleted == 0 {
             return Ok(());
         }
-        self.check_overrides(&preview)?;
-        if !self.yes {
-            let question = if preview.needs_steps { QUESTION_IN_STEPS } else { QUESTION };
-            ask_for_consent("undo", question)?;
-        }
+        self.confirm(&mut request, &preview)?;
         request.shown_revision = preview.header.map_or(0, |header| header.revision);
         if request.to_time > 0 {
             request.to_revision = preview.to_revision;
         }
-        if preview.needs_steps {
-            return self.write_in_steps(context, request, &preview).await;
-        }
-        write_at_once(context, request, &preview).await
+        let result = if preview.needs_steps {
+            self.write_in_steps(context, request, &preview).await
+        } else {
+            write_at_once(context, request, &preview).await
+        };
+        result.map_err(|mut failure| {
+            if failure.reason == Some(Reason::KeyChanged) {
+                failure.text += "\nto leave the keys alone that others write, use --keep-newer";
+            }
+            failure
+        })
     }
 
-    /// Lists the latest changes, and asks for one.
-    async fn choose(&self, context: &Context) -> Result<i64, Failure> {
+    /// Lists the latest changes, and selects the one that the user chooses.
+    async fn choose(&mut self, context: &Context) -> Result<(), Failure> {
         let prefix = match &self.keys.keys[..] {
             [key] if !self.keys.from_key => bytes(key),
             _ => Default::default(),
         };
-        let request = RevisionsRequest {
-            prefix,
-            since: moment(LISTED_PERIOD).ok(),
-            limit: LISTED_REVISIONS,
-            ..RevisionsRequest::default()
-        };
-        let listing = Listing::print(context, request, None).await?;
-        // A row can be undone even if older ones are missing.
-        listing.check().unwrap_or_else(|failure| note(failure.text));
-        if listing.rows == 0 {
-            let text = listing.nothing_found();
-            return Err(Failure::error(format!("{text}: for older ones, use `changes --since`")));
+        match chooser::choose(context, prefix).await? {
+            Choice::Revision(revision) => self.revision = Some(revision),
+            Choice::Steps { prefix, before } => {
+                self.to = Some(Moment { revision: before, time: 0 });
+                if self.keys.keys.is_empty() {
+                    self.keys.keys = vec![OsString::from_vec(prefix.into())];
+                    self.keys.prefix = true;
+                }
+            }
         }
-        let input = if stdin().is_terminal() {
-            ask("Revision to undo (second column; Enter to cancel):")?
-        } else {
-            String::new()
-        };
-        input.parse().ok().filter(|revision| *revision > 0).ok_or_else(|| {
-            Failure::error(
-                "nothing was written: choose a revision with --revision, or list more with \
-                 `changes`",
-            )
-        })
+        Ok(())
+    }
+
+    /// Fails unless the flags or the user allow what the preview shows. The user may choose what
+    /// happens to keys that were changed again.
+    fn confirm(&self, request: &mut UndoRequest, preview: &UndoResponse) -> Result<(), Failure> {
+        if preview.kubernetes_objects > 0 && !self.bypass_kubernetes {
+            return Err(Failure::error(format!(
+                "nothing was written because {} to Kubernetes: use `quoratectl recover`, or accept \
+                 the risks with --bypass-kubernetes",
+                count(preview.kubernetes_objects, "key belongs", "keys belong"),
+            )));
+        }
+        if preview.changed_again > 0 && !request.overwrite && !request.keep_newer {
+            return self.ask_about_conflicts(request, preview);
+        }
+        if !self.yes {
+            let question = if preview.needs_steps { QUESTION_IN_STEPS } else { QUESTION };
+            return ask_for_consent("undo", question);
+        }
+        if preview.needs_steps && !self.in_steps {
+            return Err(Failure::error(
+                "nothing was written because the undo would not be atomic: to accept that, use \
+                 --in-steps",
+            ));
+        }
+        Ok(())
+    }
+
+    fn ask_about_conflicts(
+        &self,
+        request: &mut UndoRequest,
+        preview: &UndoResponse,
+    ) -> Result<(), Failure> {
+        let keys = count(preview.changed_again, "key was", "keys were");
+        let conflict = format!("{keys} changed again after revision {}", request.revision);
+        if self.yes || !stdin().is_terminal() {
+            return Err(Failure::error(format!(
+                "nothing was written because {conflict}: use --keep-newer to leave such keys \
+                 alone, or --overwrite to also undo those changes"
+            )));
+        }
+        let steps = if preview.needs_steps { " The undo is not atomic." } else { "" };
+        let question =
+            format!("{conflict}.{steps}\n[k]eep the newer values, [o]verwrite them, or [C]ancel?");
+        match &ask(&question)?.to_lowercase()[..] {
+            "k" | "keep" => request.keep_newer = true,
+            "o" | "overwrite" => request.overwrite = true,
+            _ => return Err(Failure::error("nothing was written")),
+        }
+        Ok(())
     }
 
     async fn write_in_steps(
@@ -167,15 +205,21 @@ impl Undo {
         mut request: UndoRequest,
         preview: &UndoResponse,
     ) -> Result<(), Failure> {
+        let revert = self.revert_command(&request, preview);
         let advice =
             format!("resume with the same connection flags and: {}", self.resume_command(&request));
+        note(format_args!("to revert what this command writes: {revert}"));
         note(format_args!("if this is interrupted, {advice}"));
-        let total = preview.restored + preview.deleted;
-        let mut outcome = UndoResponse { restored: 0, deleted: 0, ..preview.clone() };
+        // With --keep-newer, the preview has not counted the conflicts as writes.
+        let conflicts = if self.keep_newer.is_some() { preview.changed_again } else { 0 };
+        let total = preview.restored + preview.deleted + conflicts;
+        let mut outcome =
+            UndoResponse { restored: 0, deleted: 0, changed_again: 0, ..preview.clone() };
+        let mut done = 0;
         let mut progress = Progress::new("");
         request.in_steps = true;
         loop {
-            let status = format!("{} of {total} keys", outcome.restored + outcome.deleted);
+            let status = format!("{done} of {total} keys");
             progress.report(|| format!("undone: {status}"));
             let step = context.client.write(request.clone()).await.map_err(|error| {
                 let mut failure = Failure::from(error);
@@ -184,6 +228,8 @@ impl Undo {
             })?;
             outcome.restored += step.restored;
             outcome.deleted += step.deleted;
+            outcome.changed_again += step.changed_again;
+            done += step.restored + step.deleted + kept_keys(&request, &step);
             if step.is_done {
                 outcome.is_done = true;
                 outcome.header = step.header;
@@ -195,63 +241,57 @@ impl Undo {
         }
         progress.clear();
         // A member that has taken over skips the keys whose lease has ended since the preview.
-        outcome.left_out += (total - outcome.restored - outcome.deleted).max(0);
+        outcome.left_out += (total - done).max(0);
         context.print.response(&outcome, |out| {
             let revision = outcome.header.map_or(0, |header| header.revision);
-            let counts = summary(&outcome, "restored", "deleted");
+            let counts = summary(&outcome, kept_keys(&request, &outcome), "restored", "deleted");
             out.line(format_args!("done at revision {revision}: {counts}"));
-            let began = self.resume.unwrap_or(request.shown_revision);
-            out.line(format_args!("to revert this, roll the same keys back with --to {began}"));
+            out.line(format_args!("to revert this: {revert}"));
         })
     }
 
-    /// The same undo with a revision instead of a time, which would mean a later state by then.
+    /// The same undo with a revision instead of a time, which would mean a later state by then. It
+    /// keeps what others write from now on.
     fn resume_command(&self, request: &UndoRequest) -> String {
         let mut command = match self.revision {
             Some(revision) => format!("quoratectl undo --revision {revision} --in-steps"),
             None => format!("quoratectl undo --to {} --in-steps", request.to_revision),
         };
-        command += &format!(" --resume {}", request.shown_revision);
-        let has_dash = self.keys.keys.iter().any(|key| bytes(key).starts_with(b"-"));
+        let newer_than = match (request.newer_than_revision, self.revision) {
+            (revision @ 1.., _) => revision,
+            (_, Some(revision)) if request.keep_newer => revision,
+            _ => request.shown_revision,
+        };
+        command += &format!(" --keep-newer={newer_than}");
+        command + &self.selection_arguments(&self.keys)
+    }
+
+    /// Rolls the keys back to their state in the preview.
+    fn revert_command(&self, request: &UndoRequest, preview: &UndoResponse) -> String {
+        let prefix = OsString::from_vec(preview.prefix.to_vec());
+        let written = Keys { keys: vec![prefix], prefix: true, from_key: false };
+        let keys = if self.keys.keys.is_empty() { &written } else { &self.keys };
+        format!("quoratectl undo --to {}{}", request.shown_revision, self.selection_arguments(keys))
+    }
+
+    /// The arguments that select `keys`, each after a space.
+    fn selection_arguments(&self, keys: &Keys) -> String {
+        let has_dash = keys.keys.iter().any(|key| bytes(key).starts_with(b"-"));
         let flags = [
             (" --bypass-kubernetes", self.bypass_kubernetes),
             (" --with-leased-keys", self.with_leased_keys),
-            (" --prefix", self.keys.prefix),
-            (" --from-key", self.keys.from_key),
+            (" --prefix", keys.prefix),
+            (" --from-key", keys.from_key),
             (" --", has_dash),
         ];
-        command.extend(flags.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| *flag));
-        command.extend(self.keys.keys.iter().map(|key| match key.to_str() {
+        let mut arguments = String::new();
+        arguments.extend(flags.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| *flag));
+        arguments.extend(keys.keys.iter().map(|key| match key.to_str() {
             Some("") => " ''".to_owned(),
             Some(text) => format!(" {}", quote(text)),
             None => format!(" $'{}'", bytes(key).escape_ascii()),
         }));
-        command
-    }
-
-    /// Fails if the difference needs a flag that is missing.
-    fn check_overrides(&self, preview: &UndoResponse) -> Result<(), Failure> {
-        if preview.kubernetes_objects > 0 && !self.bypass_kubernetes {
-            return Err(Failure::error(format!(
-                "nothing was written because {} to Kubernetes: use `quoratectl recover`, or accept \
-                 the risks with --bypass-kubernetes",
-                count(preview.kubernetes_objects, "key belongs", "keys belong"),
-            )));
-        }
-        if preview.changed_again > 0 && !self.overwrite {
-            return Err(Failure::error(format!(
-                "{} changed again after revision {}: use --overwrite to also undo those changes",
-                count(preview.changed_again, "key was", "keys were"),
-                self.resume.or(self.revision).unwrap_or(0)
-            )));
-        }
-        if preview.needs_steps && self.yes && !self.in_steps {
-            return Err(Failure::error(
-                "nothing was written because the undo would not be atomic: to accept that, use \
-                 --in-steps",
-            ));
-        }
-        Ok(())
+        arguments
     }
 
     fn request(&self) -> Result<UndoRequest, Failure> {
@@ -268,50 +308,19 @@ impl Undo {
             to_time: self.to.map_or(0, |to| to.time),
             key,
             range_end,
-            resumed_revision: self.resume.unwrap_or(0),
+            newer_than_revision: self.keep_newer.flatten().unwrap_or(0),
+            keep_newer: self.keep_newer.is_some(),
             overwrite: self.overwrite,
             bypass_kubernetes: self.bypass_kubernetes,
             with_leased_keys: self.with_leased_keys,
-            limit: self.limit,
+            // The server takes 0 for its default.
+            limit: self.limit.max(1).into(),
             ..UndoRequest::default()
         })
     }
-
-    fn show(&self, out: &mut Text, preview: &UndoResponse) {
-        preview.keys.iter().for_each(|difference| show(out, difference));
-        let all = preview.restored + preview.deleted + preview.left_out;
-        let more = all - preview.keys.len() as i64;
-        if more > 0 {
-            out.line(format_args!("and {}", count(more, "more key", "more keys")));
-        }
-        out.line(summary(preview, "to restore", "to delete"));
-        let is_folder = matches!(&self.keys.keys[..], [key] if bytes(key).ends_with(b"/"));
-        if all == 0 && is_folder && !self.keys.prefix && !self.keys.from_key {
-            out.line("to undo the keys under this one, use --prefix");
-        }
-        if all > 0 {
-            let source =
-                if preview.is_from_backup { "the backup" } else { "the cluster's history" };
-            out.line(format_args!("source: {source}, at revision {}", preview.to_revision));
-        }
-        if preview.needs_steps {
-            out.line("too large for one transaction: clients will see the keys change in steps");
-        }
-        if preview.kubernetes_objects > 0 {
-            let keys = count(preview.kubernetes_objects, "key belongs", "keys belong");
-            out.line(format_args!(
-                "{keys} to Kubernetes: use `quoratectl recover` to bring objects back \
-                 safely."
-            ));
-            if !preview.recover_command.is_empty() {
-                out.line(format_args!("  {}", preview.recover_command));
-            }
-            out.line(RISKS);
-        }
-    }
 }
 
-async fn preview(context: &Context, request: &UndoRequest) -> Result<UndoResponse, Failure> {
+async fn read_preview(context: &Context, request: &UndoRequest) -> Result<UndoResponse, Failure> {
     let mut call = pin!(context.inspect(request.clone()));
     let result = match tokio::time::timeout(SLOW_PREVIEW, &mut call).await {
         Ok(result) => result,
@@ -336,8 +345,9 @@ async fn write_at_once(
     request: UndoRequest,
     preview: &UndoResponse,
 ) -> Result<(), Failure> {
-    let outcome = context.client.write(request).await?;
-    if !outcome.is_done && preview.restored + preview.deleted > 0 {
+    let outcome = context.client.write(request.clone()).await?;
+    let kept = kept_keys(&request, &outcome);
+    if !outcome.is_done && kept == 0 && preview.restored + preview.deleted > 0 {
         let left_out = outcome.keys.iter().filter_map(left_out_line);
         let reasons = left_out.collect::<Vec<_>>().join("\n");
         return Err(Failure::error(format!(
@@ -349,80 +359,15 @@ async fn write_at_once(
         if outcome.left_out != preview.left_out {
             let left_out = outcome.keys.iter().filter_map(left_out_line);
             left_out.for_each(|line| out.line(line));
-            out.line(summary(&outcome, "restored", "deleted"));
         }
-        let revision = outcome.header.map_or(0, |header| header.revision);
-        out.line(format_args!(
-            "done at revision {revision}; to revert this: undo --revision {revision}"
-        ));
+        if outcome.left_out != preview.left_out || kept > 0 {
+            out.line(summary(&outcome, kept, "restored", "deleted"));
+        }
+        if outcome.is_done {
+            let revision = outcome.header.map_or(0, |header| header.revision);
+            out.line(format_args!(
+                "done at revision {revision}; to revert this: undo --revision {revision}"
+            ));
+        }
     })
-}
-
-/// The numbers of keys by what happens to them.
-fn summary(preview: &UndoResponse, restore_label: &str, delete_label: &str) -> String {
-    let mut parts = Vec::new();
-    let mut add = |number, label: &str| {
-        if number > 0 {
-            parts.push(format!("{} {label}", count(number, "key", "keys")));
-        }
-    };
-    add(preview.restored, restore_label);
-    add(preview.deleted, delete_label);
-    add(preview.left_out, "skipped");
-    if preview.restored + preview.deleted == 0 {
-        parts.push("nothing to undo".to_owned());
-    }
-    parts.join(", ")
-}
-
-fn left_out_line(difference: &KeyDifference) -> Option<String> {
-    let name = key(&difference.key);
-    let reason = &difference.left_out;
-    (!reason.is_empty()).then(|| format!("{name}: skipped, {reason}"))
-}
-
-/// Asks on the terminal.
-pub(super) fn confirm(verb: &str) -> Result<(), Failure> {
-    ask_for_consent(verb, QUESTION)
-}
-
-fn ask_for_consent(verb: &str, question: &str) -> Result<(), Failure> {
-    if !stdin().is_terminal() {
-        let text = format!("nothing was written: use --yes to {verb} non-interactively");
-        return Err(Failure::error(text));
-    }
-    match &ask(question)?[..] {
-        "y" | "Y" | "yes" => Ok(()),
-        _ => Err(Failure::error("nothing was written")),
-    }
-}
-
-fn ask(question: &str) -> Result<String, Failure> {
-    write!(stderr(), "{question} ")?;
-    let mut input = String::new();
-    stdin().lock().read_line(&mut input)?;
-    Ok(input.trim().to_owned())
-}
-
-/// Prints what happens to a key.
-fn show(out: &mut Text, difference: &KeyDifference) {
-    let before = &difference.before;
-    let now = &difference.now;
-    let name = key(&difference.key);
-    if let Some(line) = left_out_line(difference) {
-        return out.line(line);
-    }
-    let mut line = match before {
-        None => format!("{name}: deleted"),
-        Some(before) => format!("{name}: back to revision {}", before.revision),
-    };
-    if difference.changed_again > 0 {
-        line += &format!("; changed again by revision {}", difference.changed_again);
-    }
-    out.line(line);
-    show_changes(out, now.as_ref(), before.as_ref());
-}
-
-fn count(number: i64, singular: &str, plural: &str) -> String {
-    format!("{number} {}", if number == 1 { singular } else { plural })
 }

@@ -11,7 +11,7 @@ use quorate_proto::inspect::Moment;
 use quorate_proto::mvccpb::Event;
 use quorate_proto::mvccpb::event::EventType;
 
-use super::changes::resolve;
+use super::get::resolve;
 use super::words;
 use crate::arguments::{bytes, open_range};
 use crate::context::Context;

@@ -8,8 +8,8 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::inspect::inspect_client::InspectClient;
 use quorate_proto::inspect::{
-    Client, ClientsRequest, CloseClientRequest, HistoryRequest, MembersRequest, NamesRequest,
-    Usage, UsageRequest, Version, WatchesRequest, WritesRequest,
+    Client, ClientsRequest, CloseClientRequest, MembersRequest, NamesRequest, RevisionsRequest,
+    Usage, UsageRequest, WatchesRequest, WritesRequest,
 };
 use quorate_testkit::TIMEOUT;
 use quorate_testkit::grpc::{self, by, log_in, put};
@@ -281,44 +281,6 @@ fn space_and_writes_are_summed_by_prefix() {
     });
 }
 
-#[test]
-fn the_history_of_a_key_ends_at_the_compaction() {
-    block_on(async {
-        let member = Member::start().await;
-        let channel = member.channel().await;
-        let (mut kv, mut inspect) = (KvClient::new(channel.clone()), InspectClient::new(channel));
-        for value in ["1", "2"] {
-            kv.put(put("k", value)).await.expect("a put");
-        }
-        kv.delete_range(grpc::delete("k")).await.expect("a delete");
-        kv.put(put("k", "long ".repeat(100))).await.expect("a put");
-
-        let mut read = async |limit, before_revision| {
-            let request = HistoryRequest {
-                key: "k".into(),
-                limit,
-                before_revision,
-                ..HistoryRequest::default()
-            };
-            let response = inspect.history(request).await.expect("a history");
-            let response = response.into_inner();
-            let version = |version: &Version| {
-                assert!(version.written_at > 0, "{version:?}");
-                (version.revision, version.version, version.value.len())
-            };
-            let versions = response.versions.iter().map(version);
-            (versions.collect::<Vec<_>>(), response.more)
-        };
-        let all = [(5, 1, 500), (4, 0, 0), (3, 2, 1), (2, 1, 1)];
-        assert_eq!(read(0, 0).await, (all.to_vec(), false));
-        assert_eq!(read(2, 0).await, (all[..2].to_vec(), true));
-        assert_eq!(read(2, 4).await, (all[2..].to_vec(), false));
-        kv.compact(grpc::compaction(3)).await.expect("a compaction");
-        assert_eq!(read(0, 0).await, (all[..3].to_vec(), false));
-        member.stop().await;
-    });
-}
-
 /// Creates root, and a user `ann` who has this permission for the keys below `a/`; then enables
 /// authentication.
 pub(crate) async fn add_users(channel: Channel, permission: Type) {
@@ -340,15 +302,18 @@ fn users_see_the_keys_that_they_may_read_and_only_root_sees_clients() {
             prefix: prefix.to_owned().into(),
             ..UsageRequest::default()
         };
-        let history =
-            |key: &str| HistoryRequest { key: key.to_owned().into(), ..HistoryRequest::default() };
+        let history = |key: &str| RevisionsRequest {
+            prefix: key.to_owned().into(),
+            is_single_key: true,
+            ..RevisionsRequest::default()
+        };
         assert!(inspect.usage(by(&ann, below("a/"))).await.is_ok());
-        assert!(inspect.history(by(&ann, history("a/1"))).await.is_ok());
+        assert!(inspect.revisions(by(&ann, history("a/1"))).await.is_ok());
         let denied = [
             inspect.usage(by(&ann, below("a"))).await.map(drop),
             inspect.usage(by(&ann, below(""))).await.map(drop),
             inspect.writes(by(&ann, WritesRequest::default())).await.map(drop),
-            inspect.history(by(&ann, history("b"))).await.map(drop),
+            inspect.revisions(by(&ann, history("b"))).await.map(drop),
             inspect.members(by(&ann, MembersRequest {})).await.map(drop),
             inspect.watches(by(&ann, WatchesRequest::default())).await.map(drop),
             inspect.close_client(by(&ann, CloseClientRequest::default())).await.map(drop),

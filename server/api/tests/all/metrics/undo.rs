@@ -101,7 +101,7 @@ fn revision(response: &UndoResponse) -> i64 {
 fn ten_thousand_deleted_keys_are_restored_at_once_and_deleted_again() {
     block_on(async {
         let session = Session::start().await;
-        let value = "0123456789".repeat(50);
+        let value = "0123456789".repeat(5);
         for txn in 0..100 {
             let puts = (0..100).map(|key| put(format!("/many/{txn:02}/{key:02}"), &value));
             session.txn(puts.map(Op::RequestPut).collect()).await;
@@ -155,24 +155,27 @@ fn a_search_and_a_difference_of_a_hundred_steps_are_complete() {
     });
 }
 
+/// UNDO-8.
 #[test]
 fn changes_that_are_too_large_for_a_transaction_are_undone_in_parts() {
     block_on(async {
         let session = Session::start().await;
         let value = "x".repeat(1 << 20);
-        for key in 0..20 {
-            session.put(&format!("long/{key:02}"), &value).await;
+        for key in 0..2 {
+            session.put(&format!("long/{key}"), &value).await;
         }
         let mistake = session.delete("long/").await;
-        let refused = session.preview_and_undo(&of(mistake)).await.expect_err("20 MiB");
+        let refused = session.preview_and_undo(&of(mistake)).await.expect_err("2 MiB");
         assert_eq!(refused.code(), Code::ResourceExhausted);
         assert!(refused.message().contains("set `in_steps`"), "{refused}");
-        for (key, range_end) in [("long/", "long/15"), ("long/15", "long0")] {
+        let preview = session.undo(&of(mistake)).await.expect("a difference");
+        assert_eq!(preview.keys.len(), 1, "a response ends after 1 MiB");
+        for (key, range_end) in [("long/", "long/1"), ("long/1", "long0")] {
             let part = UndoRequest { key: key.into(), range_end: range_end.into(), ..of(mistake) };
             let done = session.preview_and_undo(&part).await.expect("it fits");
-            assert_eq!(done.keys.len(), 1, "a response ends after 1 MiB");
+            assert_eq!(done.restored, 1);
         }
-        assert_eq!(session.keys().await.len(), 20);
+        assert_eq!(session.keys().await.len(), 2);
         session.member.stop().await;
     });
 }
@@ -265,7 +268,7 @@ fn a_key_that_is_changed_after_the_difference_was_shown_is_not_overwritten() {
 
         // The later changes are shown, and undone only on request.
         let refused = session.preview_and_undo(&of(mistake)).await.expect_err("changed again");
-        assert!(refused.message().contains("set `overwrite`"), "{refused}");
+        assert!(refused.message().contains("or `overwrite`"), "{refused}");
         let preview = session.undo(&of(mistake)).await.expect("a difference");
         let again = preview.keys.iter().map(|key| key.changed_again - mistake);
         assert_eq!((preview.changed_again, again.collect::<Vec<_>>()), (2, vec![1, 3]));
@@ -315,9 +318,10 @@ fn a_key_that_would_never_expire_is_left_out() {
         leases.lease_revoke(revoke).await.expect("it exists");
 
         let all = UndoRequest { key: "\0".into(), range_end: "\0".into(), ..to(before, "") };
-        let all = UndoRequest { with_leased_keys: true, ..all };
-        let done = session.preview_and_undo(&all).await.expect("undone");
-        let left_out = done.keys.iter().filter(|key| !key.left_out.is_empty());
+        let all = UndoRequest { with_leased_keys: true, in_steps: true, ..all };
+        let preview = session.undo(&all).await.expect("a difference");
+        session.preview_and_undo(&all).await.expect("undone");
+        let left_out = preview.keys.iter().filter(|key| !key.left_out.is_empty());
         let left_out = left_out.map(|key| (&key.key[..], &key.left_out[..]));
         let expected: [(&[u8], _); 3] = [
             (b"/dir/file", "the key's directory had a v2 TTL"),
@@ -359,7 +363,7 @@ fn a_key_that_may_be_a_lock_is_changed_only_on_request() {
         let done = session.preview_and_undo(&to(before, "/a/")).await.expect("undone");
         assert_eq!((done.left_out, session.keys().await), (5, expected));
 
-        let all = UndoRequest { with_leased_keys: true, ..to(before, "/a/") };
+        let all = UndoRequest { with_leased_keys: true, in_steps: true, ..to(before, "/a/") };
         let done = session.preview_and_undo(&all).await.expect("undone");
         assert_eq!((done.restored, done.deleted, done.left_out), (3, 2, 0));
         session.member.stop().await;

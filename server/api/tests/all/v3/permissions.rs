@@ -30,7 +30,8 @@ fn request(method: Method) -> Value {
     let key = base64("x");
     let leader = json!({"name": key, "key": key, "rev": 2, "lease": LEASE});
     match method.name() {
-        "Range" | "RangeStream" | "Put" | "DeleteRange" | "History" => json!({"key": key}),
+        "Range" | "RangeStream" | "Put" | "DeleteRange" => json!({"key": key}),
+        "RangeAt" => json!({"range": {"key": key}, "at": {"revision": 1}}),
         "Txn" => json!({"success": [{"request_put": {"key": key}}]}),
         "Recover" => json!({"namespace": "x"}),
         "BulkWrite" => json!({"delete_prefix": key}),

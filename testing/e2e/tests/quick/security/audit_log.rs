@@ -264,7 +264,7 @@ fn the_revocation_of_a_lease_names_its_first_keys() {
 fn an_undo_names_every_key() {
     let dir = scratch();
     let path = dir.path().join("audit.log");
-    let [member] = cluster(&[&flag(&path), "--max-txn-ops=10000"]);
+    let [member] = cluster(&[&flag(&path), "--max-txn-ops=10000", "--max-request-bytes=3000000"]);
     for prefix in ["/app/a/", "/app/b/"] {
         member.call("kv/txn", puts(prefix, 10_000, 0));
     }

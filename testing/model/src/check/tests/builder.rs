@@ -189,6 +189,7 @@ pub(super) fn pair(before: &str) -> Operation {
         compare: vec![compare],
         success: vec![Op::Put(put_op("/k", "k2", 0)), Op::Put(put_op("/l", "l2", 0))],
         failure: vec![Op::DeleteRange(delete_op("/m"))],
+        undo: None,
     }))
 }
 

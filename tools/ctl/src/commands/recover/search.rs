@@ -1,31 +1,26 @@
 //! Feeds a [`Recovery`] in this process, where values can be decrypted, from a backup or a cluster.
 
 use std::ops::ControlFlow;
+use std::time::SystemTime;
 
-use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quorate_backup::BackupError;
 use quorate_client::cli::failure::Failure;
-use quorate_history::{Batch, MAX_VERSIONS, Moment, Query, Recovery, Source};
+use quorate_history::{Batch, Moment, Query, Recovery, Source};
 use quorate_kubernetes::{Blueprint, decode};
 use quorate_proto::etcdserverpb::RangeRequest;
-use quorate_proto::inspect::{
-    self, ChangesRequest, HistoryRequest, RecoverRequest, RecoverResponse, Version,
-};
+use quorate_proto::inspect::{self, RawSearch, RecoverRequest, RecoverResponse};
+use quorate_proto::time::unix_ms;
 use quorate_store::{Revision, UnixMs};
 
 use super::encryption::Keyring;
-use crate::arguments::open_range;
-use crate::commands::changes::{HISTORY_COMPACTED, revision_at};
 use crate::context::Context;
 use crate::from_backup::{Backup, failed};
 use crate::print::note;
 
 /// The last part of a backup that is searched for deletions by default, in milliseconds.
 const BACKUP_PERIOD_MS: u64 = 24 * 60 * 60 * 1_000;
-/// The number of keys in a page, and of requests for their versions that are in flight.
-const PAGE_KEYS: i64 = 1_000;
-const CONCURRENT_READS: usize = 8;
+const ONLY_ONE_DAY: &str =
+    "only the last 24 hours of the backup were searched: for earlier deletions, use --since";
 
 /// The result of a search.
 pub(super) struct Findings {
@@ -40,7 +35,7 @@ pub(super) struct Findings {
 pub(super) struct Search {
     pub(super) request: RecoverRequest,
     pub(super) query: Query,
-    pub(super) keyring: Keyring,
+    pub(super) keyring: Option<Keyring>,
     /// The UID of the namespace `kube-system`, once it is read. It identifies the cluster.
     pub(super) origin: Option<String>,
 }
@@ -53,7 +48,7 @@ impl Search {
 
     /// Returns whether the batch's source has more.
     fn add(&self, recovery: &mut Recovery, mut batch: Batch) -> Result<bool, Failure> {
-        batch.decrypt(|key, value| self.keyring.decrypt(key, value));
+        batch.decrypt(|key, value| self.keyring.as_ref()?.decrypt(key, value));
         recovery.add(batch).map_err(failed)
     }
 
@@ -63,7 +58,8 @@ impl Search {
     }
 
     fn decode_origin(&self, value: &[u8]) -> Option<String> {
-        let plaintext = self.keyring.decrypt(self.origin_key().as_bytes(), value);
+        let key = self.origin_key();
+        let plaintext = self.keyring.as_ref().and_then(|keys| keys.decrypt(key.as_bytes(), value));
         let namespace = decode(plaintext.as_deref().unwrap_or(value))?.ok()?;
         Some(namespace.uid().to_owned())
     }
@@ -74,9 +70,9 @@ impl Search {
         Ok(response.kvs.first().and_then(|entry| self.decode_origin(&entry.value)))
     }
 
-    fn finish(self, recovery: Recovery) -> Result<Findings, Failure> {
+    fn finish(&self, recovery: Recovery) -> Result<Findings, Failure> {
         let (response, blueprints) = recovery.finish_with_blueprints().map_err(failed)?;
-        Ok(Findings { response, blueprints, origin: self.origin })
+        Ok(Findings { response, blueprints, origin: self.origin.clone() })
     }
 
     fn read_source(&mut self, recovery: &mut Recovery, source: Source<'_>) -> Result<(), Failure> {
@@ -95,7 +91,9 @@ impl Search {
                 recovery.read_at(revision);
                 self.read_source(&mut recovery, source)
             })?;
-            return self.finish(recovery);
+            let mut findings = self.finish(recovery)?;
+            findings.response.backup.get_or_insert_default();
+            return Ok(findings);
         }
         let time = backup.end().time.0.saturating_sub(BACKUP_PERIOD_MS).max(1);
         let since = Moment::from_wire(self.request.since).unwrap_or(Moment::Time(UnixMs(time)));
@@ -109,9 +107,10 @@ impl Search {
         let (mut response, blueprints) = recovery.finish_with_blueprints().map_err(failed)?;
         backup.blame_damage(&mut response.gaps);
         if is_default && backup.start().time.0 < time {
-            note("only the last 24 hours were searched: for earlier deletions, use --since");
+            note(ONLY_ONE_DAY);
         }
         response.gaps.extend(end.gap);
+        response.backup.get_or_insert_default();
         Ok(Findings { response, blueprints, origin: self.origin })
     }
 
@@ -119,104 +118,69 @@ impl Search {
         if self.query.is_for_apply {
             self.origin = self.read_origin(context).await?;
         }
-        let mut recovery = self.begin()?;
-        let mut request = ChangesRequest { limit: PAGE_KEYS, ..recovery.changes_request() };
-        if let Some(at) = self.request.at {
-            let revision = revision_at(context, request.prefix.clone(), at).await?;
-            self.read_keys(context, &mut recovery, request.prefix, revision).await?;
-            return self.finish(recovery);
+        if self.request.at.or(self.request.since).is_some() {
+            return self.ask_member(context).await;
         }
-        let mut page = context.inspect(request.clone()).await?;
-        let header = page.header;
-        let mut is_stale = false;
-        // New writes must not prolong the search.
-        request.until = header.map(|header| inspect::Moment { revision: header.revision, time: 0 });
+        // Most deletions are recent, and a replay of the backup takes long.
+        self.request.with_backup = false;
+        let recent = self.ask_member(context).await?;
+        if is_complete(&recent.response) {
+            return Ok(recent);
+        }
+        let time = unix_ms(SystemTime::now()).saturating_sub(BACKUP_PERIOD_MS);
+        self.request.since = Some(inspect::Moment { revision: 0, time });
+        self.request.with_backup = true;
+        let older = self.ask_member(context).await?;
+        if older.response.backup.is_none() {
+            return Ok(recent);
+        }
+        note(ONLY_ONE_DAY);
+        Ok(older)
+    }
+
+    async fn ask_member(&self, context: &Context) -> Result<Findings, Failure> {
+        // If the request contains the whole query, the member searches without sending its history.
+        if self.query.is_empty() && self.keyring.is_none() {
+            let response = context.inspect(self.request.clone()).await?;
+            return Ok(Findings { response, blueprints: Vec::new(), origin: None });
+        }
+        let mut recovery = self.begin()?;
+        let mut request =
+            RecoverRequest { raw: Some(self.query.to_wire()), ..self.request.clone() };
+        // Has the fields that describe the search, and no objects.
+        let mut report = RecoverResponse::default();
         loop {
-            is_stale |= page.is_stale;
+            let page = context.inspect(request.clone()).await?;
+            if let Some(next) = &page.next
+                && request.at.is_some()
+            {
+                // A time could mean another revision on the next page.
+                request.at = Some(inspect::Moment { revision: next.revision, time: 0 });
+                recovery.read_at(Revision::new(next.revision.cast_unsigned()));
+            }
+            report.header = page.header;
+            report.is_stale |= page.is_stale;
+            if let Some(backup) = page.backup {
+                report.backup.get_or_insert_default().problems.extend(backup.problems);
+            }
             for gap in page.gaps {
                 self.add(&mut recovery, Batch::of_gap(gap))?;
             }
-            page.changes.retain(|change| recovery.wants(&change.key));
-            let reads = stream::iter(page.changes).map(|change| async move {
-                let versions = versions(context, &change.key, change.revision, 2).await?;
-                Batch::of_write(&change.key, &versions).ok_or_else(|| failed(HISTORY_COMPACTED))
-            });
-            let mut batches = reads.buffered(CONCURRENT_READS);
-            while let Some(batch) = batches.try_next().await? {
-                self.add(&mut recovery, batch)?;
-            }
+            self.add(&mut recovery, Batch::of_writes(page.writes))?;
             if !page.more {
                 break;
             }
-            request.next_revision = page.next_revision;
-            request.next_sub = page.next_sub;
-            page = context.inspect(request.clone()).await?;
+            request.raw = Some(RawSearch { next: page.next, ..self.query.to_wire() });
         }
-        let (response, blueprints) = recovery.finish_with_blueprints().map_err(failed)?;
-        let response = RecoverResponse { header, is_stale, ..response };
-        Ok(Findings { response, blueprints, origin: self.origin })
-    }
-
-    /// Adds the keys as they were at a revision.
-    async fn read_keys(
-        &self,
-        context: &Context,
-        recovery: &mut Recovery,
-        prefix: Bytes,
-        revision: i64,
-    ) -> Result<(), Failure> {
-        recovery.read_at(Revision::new(revision.cast_unsigned()));
-        let (key, range_end) = open_range(prefix, true);
-        let mut request = RangeRequest {
-            key,
-            range_end,
-            revision,
-            limit: PAGE_KEYS,
-            keys_only: true,
-            ..RangeRequest::default()
-        };
-        loop {
-            let mut page = context.client.read(request.clone()).await?;
-            let Some(last) = page.kvs.last() else {
-                return Ok(());
-            };
-            request.key = [&last.key[..], b"\0"].concat().into();
-            page.kvs.retain(|entry| recovery.wants(&entry.key));
-            let reads = stream::iter(page.kvs).map(|entry| async move {
-                let versions =
-                    versions(context, &entry.key, entry.mod_revision, MAX_VERSIONS).await;
-                versions.map(|versions| Batch::of_versions(&entry.key, &versions))
-            });
-            let mut batches = reads.buffered(CONCURRENT_READS);
-            while let Some(batch) = batches.try_next().await? {
-                self.add(recovery, batch)?;
-            }
-        }
+        let mut findings = self.finish(recovery)?;
+        let RecoverResponse { header, is_stale, backup, .. } = report;
+        findings.response = RecoverResponse { header, is_stale, backup, ..findings.response };
+        Ok(findings)
     }
 }
 
-/// Returns the version that a revision has written, followed by older ones.
-async fn versions(
-    context: &Context,
-    key: &Bytes,
-    revision: i64,
-    limit: usize,
-) -> Result<Vec<Version>, Failure> {
-    let read = |before_revision| {
-        context.inspect(HistoryRequest {
-            key: key.clone(),
-            limit: limit as i64,
-            before_revision,
-            ..HistoryRequest::default()
-        })
-    };
-    let mut page = read(revision + 1).await?;
-    if page.versions.first().is_none_or(|newest| newest.revision != revision) {
-        return Err(failed(HISTORY_COMPACTED));
-    }
-    // One large value can fill a response.
-    if page.more && page.versions.len() == 1 {
-        page.versions.extend(read(revision).await?.versions);
-    }
-    Ok(page.versions)
+/// Whether compacted history cannot add to a response.
+fn is_complete(response: &RecoverResponse) -> bool {
+    let has_errors = response.notes.iter().any(|note| note.is_error);
+    response.objects > 0 && !has_errors && response.gaps.is_empty()
 }

@@ -48,7 +48,8 @@ fn no_call_and_no_probe_presents_an_incomplete_copy_as_complete() {
         "inspect/names",
         "inspect/usage",
         "inspect/writes",
-        "inspect/history",
+        "inspect/range-at",
+        "inspect/revisions",
         "inspect/undo",
     ] {
         assert_contains(&pair.new.stream(path, "{}").unwrap().text(), "does not have all keys yet");

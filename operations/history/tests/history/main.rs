@@ -1,13 +1,15 @@
 //! Changes and recoveries, read from a store in memory.
 
+mod revisions;
+mod scan;
+
 use std::borrow::Cow;
 
 use quorate_history::{
-    Changes, InvalidSelection, ObjectPattern, Query, Recovery, Revisions, Source, TooLarge,
+    InvalidSelection, ObjectPattern, Query, Recovery, Revisions, Source, TooLarge,
 };
 use quorate_proto::inspect::{
-    Change, ChangesRequest, ChangesResponse, Gap, Moment, RecoverRequest, RecoverResponse,
-    RevisionsRequest, RevisionsResponse,
+    Gap, Moment, RecoverRequest, RecoverResponse, RevisionsRequest, RevisionsResponse,
 };
 use quorate_store::auth::Rights;
 use quorate_store::command::{Blob, DeleteRange, Put, RequestId};
@@ -29,10 +31,14 @@ impl Values for Cluster {
 
 impl Cluster {
     fn apply(&mut self, operation: Operation) -> i64 {
+        self.apply_at(UnixMs(10 * self.0.revision().next().get()), operation)
+    }
+
+    fn apply_at(&mut self, wall: UnixMs, operation: Operation) -> i64 {
         let command = Command {
             id: RequestId::default(),
             time: ClusterTime(0),
-            wall: UnixMs(10 * self.0.revision().next().get()),
+            wall,
             requester: Requester::default(),
             operation,
         };
@@ -42,14 +48,7 @@ impl Cluster {
     }
 
     fn put(&mut self, key: &str, value: impl ToString) -> i64 {
-        self.apply(Operation::Put(Put {
-            key: key.to_owned().into(),
-            value: Blob { at: 1, ..Blob::new(value.to_string().into()) },
-            lease: 0,
-            prev_kv: false,
-            ignore_value: false,
-            ignore_lease: false,
-        }))
+        self.apply(Operation::Put(put(key, value)))
     }
 
     /// Deletes all keys with a prefix.
@@ -64,11 +63,6 @@ impl Cluster {
         while self.0.purge(1_000) {}
     }
 
-    fn page(&self, changes: &mut Changes) -> ChangesResponse {
-        while changes.add(changes.read(Source::of(&self.0, self)).expect("values are in memory")) {}
-        changes.take_page()
-    }
-
     fn revision_pages(&self, mut request: RevisionsRequest) -> Vec<RevisionsResponse> {
         let source = Source::of(&self.0, self);
         let mut pages = Vec::new();
@@ -80,24 +74,6 @@ impl Cluster {
             pages.push(page);
         }
         pages
-    }
-
-    /// Returns all pages, each from a request of its own.
-    fn pages(&self, mut request: ChangesRequest) -> Vec<ChangesResponse> {
-        let mut pages = Vec::new();
-        loop {
-            let page = self.page(&mut Changes::new(&request));
-            (request.next_revision, request.next_sub) = (page.next_revision, page.next_sub);
-            pages.push(page);
-            if !pages[pages.len() - 1].more {
-                return pages;
-            }
-        }
-    }
-
-    fn changes(&self, request: ChangesRequest) -> Vec<Change> {
-        let pages = self.pages(request).into_iter();
-        pages.flat_map(|page| page.changes).collect()
     }
 
     fn try_recover(&self, request: &RecoverRequest) -> Result<RecoverResponse, TooLarge> {
@@ -128,12 +104,15 @@ fn time(time: u64) -> Option<Moment> {
     Some(Moment { revision: 0, time })
 }
 
-fn period(since: Option<Moment>, until: Option<Moment>) -> ChangesRequest {
-    ChangesRequest { since, until, ..ChangesRequest::default() }
-}
-
-fn revisions(changes: &[Change]) -> Vec<i64> {
-    changes.iter().map(|change| change.revision).collect()
+fn put(key: &str, value: impl ToString) -> Put {
+    Put {
+        key: key.to_owned().into(),
+        value: Blob { at: 1, ..Blob::new(value.to_string().into()) },
+        lease: 0,
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: false,
+    }
 }
 
 fn object(kind: &str, spec: impl Into<Value>) -> Value {
@@ -144,122 +123,6 @@ fn terminating(kind: &str) -> Value {
     let mut object = object(kind, "terminating");
     object["metadata"]["deletionTimestamp"] = "now".into();
     object
-}
-
-#[test]
-fn a_period_is_given_by_revisions_or_times_and_includes_both_ends() {
-    let mut cluster = Cluster::default();
-    (2..=9).for_each(|number| _ = cluster.put("k", number));
-    for (since, until, expected) in [
-        (None, None, 2..10),
-        (revision(1), revision(3), 2..4),
-        (revision(4), revision(99), 4..10),
-        (time(40), time(60), 4..7),
-        (time(41), time(59), 5..6),
-        (time(1), time(19), 0..0),
-        (time(91), None, 0..0),
-        (revision(7), time(50), 0..0),
-    ] {
-        let pages = cluster.pages(period(since, until));
-        assert_eq!(revisions(&pages[0].changes), expected.into_iter().collect::<Vec<_>>());
-        assert_eq!((pages.len(), pages[0].gaps.len()), (1, 0));
-    }
-}
-
-/// SCAN-1.
-#[test]
-fn compacted_writes_are_reported_as_a_gap() {
-    let mut cluster = Cluster::default();
-    (2..=9).for_each(|number| _ = cluster.put("k", number));
-    let mut running = Changes::new(&ChangesRequest { limit: 1, ..period(None, None) });
-    assert_eq!(revisions(&cluster.page(&mut running).changes), [2]);
-    cluster.compact(6);
-    let gap = |first_revision| vec![Gap { first_revision, last_revision: 6 }];
-    let page = cluster.page(&mut running);
-    assert_eq!((revisions(&page.changes), page.gaps), (vec![7], gap(3)));
-    for (since, gaps) in
-        [(time(30), gap(0)), (revision(6), gap(6)), (time(61), vec![]), (None, vec![])]
-    {
-        let page = cluster.pages(period(since, None)).remove(0);
-        assert_eq!((revisions(&page.changes), page.gaps), (vec![7, 8, 9], gaps));
-    }
-}
-
-/// SCAN-1.
-#[test]
-fn a_scan_continues_in_the_later_stores_of_a_backup() {
-    let store_at = |last: i64| {
-        let mut cluster = Cluster::default();
-        (2..=last).for_each(|number| _ = cluster.put("k", number));
-        cluster.compact((last - 6).max(1));
-        cluster
-    };
-    let mut changes = Changes::new(&period(time(75), time(175)));
-    let mut found = Vec::new();
-    for last in [5, 10, 10, 8, 15, 20] {
-        let page = store_at(last).page(&mut changes);
-        assert_eq!(page.gaps, []);
-        found.extend(revisions(&page.changes));
-    }
-    assert_eq!(found, (8..=17).collect::<Vec<_>>());
-}
-
-/// SCAN-1.
-#[test]
-fn pages_far_beyond_the_limits_have_each_write_once() {
-    let mut cluster = Cluster::default();
-    let keys: Vec<_> = (0..30_000).map(|number| format!("a{number:05}")).collect();
-    keys.iter().for_each(|key| _ = cluster.put(key, ""));
-    let deletion = cluster.delete("a");
-    let request = ChangesRequest { limit: i64::MAX, ..period(revision(deletion), None) };
-    assert_eq!(cluster.pages(request.clone()).len(), 3);
-    assert!(cluster.changes(request).iter().map(|change| &change.key).eq(&keys));
-
-    let long = "b".repeat(100_000);
-    let first = cluster.put(&long, "");
-    (1..200).for_each(|_| _ = cluster.put(&long, ""));
-    let pages = cluster.pages(period(revision(first), None));
-    assert!(pages.iter().all(|page| page.changes.len() <= 11));
-    assert_eq!(cluster.changes(period(revision(first), None)).len(), 200);
-}
-
-#[test]
-fn a_page_ends_after_bounded_work_even_if_it_is_empty() {
-    let mut cluster = Cluster::default();
-    let long = "a".repeat(600_000);
-    (0..1_000).for_each(|_| _ = cluster.put(&long, ""));
-    let mut lease = object("Lease", json!({"padding": long}));
-    for number in 0..40 {
-        lease["spec"]["renewTime"] = number.into();
-        cluster.put("lease", &lease);
-    }
-    let request = ChangesRequest { prefix: "lease".into(), ..period(None, None) };
-    let pages = cluster.pages(request.clone());
-    assert!(pages[..3].iter().all(|page| page.changes.is_empty()));
-    assert!(pages.iter().all(|page| page.renewals <= 16));
-    assert_eq!(pages.iter().map(|page| page.renewals).sum::<i64>(), 39);
-    let unfolded = ChangesRequest { with_renewals: true, ..request };
-    assert_eq!(cluster.changes(unfolded).len(), 40);
-}
-
-#[test]
-fn any_value_gets_a_summary_and_a_secret_is_never_quoted() {
-    let mut cluster = Cluster::default();
-    let long = |middle| format!("{0}{middle}{0}", "é".repeat(10_000));
-    let secret = json!({"apiVersion": "v1", "kind": "Secret", "data": {"a": "hunter2"}});
-    let values = ["1", "{\"a\":\x1b}", &long("è"), &long("ê"), &long("ê"), &secret.to_string()];
-    values.iter().for_each(|value| _ = cluster.put("k", value));
-    cluster.put("k", "text");
-    cluster.put("k", "k8s:enc:kms:v2:vault:");
-    cluster.delete("k");
-    let summaries = cluster.changes(period(None, None)).into_iter();
-    let summaries: Vec<_> = summaries.map(|change| change.summary).collect();
-    assert_eq!(summaries[..2], ["created '1'", r#"'1' → '{"a":\u{1b}}'"#]);
-    let part = |middle| format!("…'{}{middle}{}'…", "é".repeat(16), "é".repeat(23));
-    assert_eq!(summaries[3], format!("{} → {}", part("è"), part("ê")));
-    let encrypted = r#"replaced (encrypted by provider "kms" with key "vault")"#;
-    let expected = ["value unchanged", "replaced", "replaced", encrypted, "deleted"];
-    assert_eq!(summaries[4..], expected);
 }
 
 const NAMESPACE: &str = "/registry/namespaces/shop";
@@ -611,42 +474,6 @@ fn a_recovery_with_apply_names_its_oldest_deletion() {
     let notes = cluster.query(&request, query).unwrap().notes;
     assert_eq!(notes[0].key, keys[0]);
     assert!(notes[0].text.contains("starting with this one"), "{notes:?}");
-}
-
-#[test]
-fn revisions_between_the_end_of_a_backup_and_the_store_are_a_gap_also_for_a_time() {
-    let written = |last: i64, compacted| {
-        let mut cluster = Cluster::default();
-        (2..=last).for_each(|number| _ = cluster.put("k", number));
-        cluster.compact(compacted);
-        cluster
-    };
-    let gap = Gap { first_revision: 4, last_revision: 6 };
-    for (compacted, expected) in [(6, vec![gap]), (3, Vec::new())] {
-        let since = Some(Moment { revision: 0, time: 35 });
-        let mut changes = Changes::new(&ChangesRequest { since, ..ChangesRequest::default() });
-        assert!(written(3, 1).page(&mut changes).changes.is_empty());
-        assert_eq!(written(9, compacted).page(&mut changes).gaps, expected);
-    }
-}
-
-#[test]
-fn a_revision_far_beyond_a_page_is_one_row_with_a_bounded_list_of_keys() {
-    let mut cluster = Cluster::default();
-    let first = cluster.put("/other", "1");
-    (0..300_000).for_each(|number| _ = cluster.put(&format!("/a/k{number}"), number));
-    cluster.delete("/a/");
-    let request =
-        RevisionsRequest { only_deletions: true, key_limit: u32::MAX, ..Default::default() };
-    let row = &cluster.revision_pages(request)[0].revisions[0];
-    assert_eq!(row.summary, "deleted 300000 keys under /a/");
-    assert!((5_000..10_000).contains(&row.keys.len()), "{}", row.keys.len());
-    assert!(row.keys.iter().all(|one| one.key[4..] == one.before.as_ref().unwrap().value));
-
-    let pages =
-        cluster.revision_pages(RevisionsRequest { prefix: "/o".into(), ..Default::default() });
-    let rows: Vec<_> = pages.iter().flat_map(|page| &page.revisions).collect();
-    assert!(pages.len() > 2 && rows.len() == 1 && rows[0].revision == first, "{pages:?}");
 }
 
 #[test]

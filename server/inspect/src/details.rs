@@ -1,0 +1,127 @@
+//! What a listing shows of a key beside its name.
+//!
+//! DETAILS-1: a listing never shows or searches the value of a Kubernetes object, which may be a
+//!     Secret.
+
+use bytes::Bytes;
+use quorate_api::grpc::status;
+use quorate_history::time_of;
+use quorate_kubernetes::is_object;
+use quorate_node::Pace;
+use quorate_proto::inspect::KeyDetails;
+use quorate_store::{Refusal, Requester, Store, ValueError, Values, prefetch};
+use tonic::Status;
+
+use crate::handlers::InspectApi;
+
+/// The length of an excerpt, and how much of it is before the text that a search has found, in
+/// bytes.
+const EXCERPT_BYTES: usize = 200;
+const CONTEXT_BYTES: usize = 30;
+/// A step ends once it has copied this many bytes of values.
+pub(crate) const STEP_BYTES: usize = 512 << 10;
+
+/// What one step has found out about a key.
+pub(crate) struct Inspected {
+    pub(crate) details: KeyDetails,
+    /// Whether its value contains the text.
+    pub(crate) is_match: bool,
+}
+
+impl InspectApi<'_> {
+    /// Returns the details of each of `names`.
+    pub(crate) async fn details(
+        &self,
+        requester: &Requester,
+        names: &[Bytes],
+    ) -> Result<Vec<KeyDetails>, Status> {
+        let mut details = Vec::new();
+        while details.len() < names.len() {
+            let step = self.inspect_keys(requester, &names[details.len()..], String::new()).await?;
+            details.extend(step.into_iter().map(|key| key.details));
+        }
+        Ok(details)
+    }
+
+    /// Reads as many of the first `keys` as fit into a step, and at least one. Searches their
+    /// values for `text`, which must be in lower case.
+    pub(crate) async fn inspect_keys(
+        &self,
+        requester: &Requester,
+        keys: &[Bytes],
+        text: String,
+    ) -> Result<Vec<Inspected>, Status> {
+        let read = |store: &Store, values: &dyn Values| {
+            let rights = store.auth().rights(requester).map_err(Refusal::from)?;
+            let mut pace = Pace::default();
+            let mut step = Vec::new();
+            let mut bytes = 0;
+            for (position, key) in keys.iter().enumerate() {
+                if bytes >= STEP_BYTES || !pace.admit(key) {
+                    break;
+                }
+                // The permissions may have changed since the key was listed.
+                if !rights.may_read_key(key) {
+                    step.push(KeyDetails::default());
+                    continue;
+                }
+                let details = copy(store, values, key).inspect_err(|_| {
+                    let rest = keys[position..].iter();
+                    prefetch(rest.filter_map(|key| store.live_version(key)), values);
+                })?;
+                bytes += details.excerpt.len();
+                step.push(details);
+            }
+            Ok(step)
+        };
+        let step = self.api.node.reader().read_in_turn(read).await.map_err(status::read)?;
+        self.run_decoder(move || step.into_iter().map(|key| shorten(key, &text)).collect()).await
+    }
+}
+
+/// The details of a key, with its whole value as the excerpt.
+fn copy(store: &Store, values: &dyn Values, key: &[u8]) -> Result<KeyDetails, ValueError> {
+    let Some(version) = store.live_version(key) else {
+        return Ok(KeyDetails::default());
+    };
+    let value = match version.read(key, values) {
+        Ok(value) => value.into_owned().into(),
+        // The read has started a repair. One corrupt value must not hide the other keys.
+        Err(ValueError::Corrupt(_)) => Bytes::new(),
+        Err(error) => return Err(error),
+    };
+    Ok(KeyDetails {
+        revision: version.revision().to_wire(),
+        written_at: time_of(store, version).0,
+        value_bytes: version.value_len() as u64,
+        excerpt: value,
+        lease: version.expiry().lease(),
+        ..KeyDetails::default()
+    })
+}
+
+/// Reduces the result of [`copy`] to the part around `text`, or else to its beginning.
+fn shorten(mut details: KeyDetails, text: &str) -> Inspected {
+    let value = std::mem::take(&mut details.excerpt);
+    if is_object(&value) {
+        return Inspected { details: KeyDetails { is_object: true, ..details }, is_match: false };
+    }
+    let found = if text.is_empty() { None } else { find(&value, text) };
+    let start = found.unwrap_or(0).saturating_sub(CONTEXT_BYTES);
+    details.excerpt_offset = start as u64;
+    details.excerpt = Bytes::copy_from_slice(&value[start..value.len().min(start + EXCERPT_BYTES)]);
+    Inspected { details, is_match: found.is_some() }
+}
+
+/// The position of a lower-case text in a value, in upper or lower case. It may be a few bytes off
+/// after letters whose two cases differ in length.
+fn find(value: &[u8], text: &str) -> Option<usize> {
+    let mut offset = 0;
+    for chunk in value.utf8_chunks() {
+        if let Some(position) = chunk.valid().to_lowercase().find(text) {
+            return Some(offset + position.min(chunk.valid().len()));
+        }
+        offset += chunk.valid().len() + chunk.invalid().len();
+    }
+    None
+}
