@@ -1,5 +1,7 @@
 """Other users of etcd. Each function starts one, and returns functions that write a number, read it, and restart the system."""
 
+import contextlib
+import json
 import os
 import socket
 import statistics
@@ -87,12 +89,12 @@ def traefik(database):
     return write, lambda number: http("GET", f"8000/{number}").headers["Number"], process.restart
 
 
-def vault(database):
+def vault(database, has_cache=False):
     """Stores its secrets, and the lock of the active server."""
     settings = write_json("vault.json", {
         "storage": {"etcd": {"address": ",".join(database.urls), "etcd_api": "v3", "ha_enabled": "true"}},
         "listener": {"tcp": {"address": "127.0.0.1:8200", "tls_disable": True}},
-        "api_addr": "http://127.0.0.1:8200", "disable_mlock": True, "disable_cache": True,
+        "api_addr": "http://127.0.0.1:8200", "disable_mlock": True, "disable_cache": not has_cache,
     })
     process = Process("vault", "vault", "server", f"-config={settings}")
     secrets = wait_for("Vault", lambda: http("PUT", "8200/v1/sys/init", json={"secret_shares": 1, "secret_threshold": 1}).json())
@@ -114,6 +116,25 @@ def vault(database):
         lambda number: call("GET", f"kv/{number}").json()["data"]["number"],
         restart,
     )
+
+
+def check_undo(program):
+    """Follows "Clients after an undo or a restore" in docs/guide/undo.md, with Vault's cache on."""
+    database = Database(program)
+    write, read, restart = vault(database, has_cache=True)
+    quoratectl = os.environ["QUORATECTL"]
+    write(0)
+    before = json.loads(database.etcdctl("get", "none", "--write-out=json", program=quoratectl))["header"]["revision"]
+    write(1)
+    assert read(1) == "1"
+    preview = database.etcdctl("undo", "--prefix", "/vault/logical/", f"--to={before}", "--yes", program=quoratectl)
+    assert "1 key to delete" in preview and "Stop or restart clients" in preview, preview
+    assert read(1) == "1", "Vault has noticed the undo by itself"
+    restart()
+    wait_for("the first secret", lambda: read(0) == "0")
+    with contextlib.suppress(requests.HTTPError):
+        assert not read(1), "the undone secret is still there"
+    return {}
 
 
 def seaweedfs(database):

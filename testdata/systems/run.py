@@ -42,11 +42,12 @@ scenario = {
     "patroni-restore-v2": lambda program: postgres.check_restore(program, "etcd"),
     "patroni-restore-v3": lambda program: postgres.check_restore(program, "etcd3"),
     "patroni-restore-s3": lambda program: postgres.check_restore(program, "etcd3", backup_to="s3://backups/patroni"),
+    "vault-undo": others.check_undo,
 }.get(system) or (lambda program: others.check(program, getattr(others, system)))
 only_quorate = ["kubernetes-migration", "kubernetes-recovery", "kubernetes-redeployment", "kubernetes-replicas",
                 "kubernetes-rescue", "kubernetes-trial", "kubernetes-verification", "patroni-restore-v2",
                 "patroni-restore-v3", "patroni-guide", "trial", "kubernetes-restore-s3", "patroni-restore-s3",
-                "kubernetes-events"]
+                "kubernetes-events", "vault-undo"]
 programs = [quorate] if system in only_quorate else [quorate, *etcd]
 
 # etcd 3.6 refuses the flag, but ignores the variable.

@@ -34,6 +34,11 @@ fn locks() -> Result<()> {
     check("docs/guide/locks.md")
 }
 
+#[test]
+fn undo() -> Result<()> {
+    check("docs/guide/undo.md")
+}
+
 fn check(page: &str) -> Result<()> {
     use_own_network();
     let (scratch, programs) = (scratch(), server().with_file_name(""));

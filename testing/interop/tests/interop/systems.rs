@@ -191,6 +191,11 @@ fn vault() {
 }
 
 #[test]
+fn vault_sees_an_undo_only_after_a_restart() {
+    run_with("vault-undo", VAULT);
+}
+
+#[test]
 fn seaweedfs() {
     run_with("seaweedfs", SEAWEEDFS);
 }
