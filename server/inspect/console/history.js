@@ -6,11 +6,11 @@ import { swap } from "./editor.js";
 import { number, size } from "./format.js";
 import { confirmBypass, hasObject, recoverLink } from "./kubernetes.js";
 import { attempt, Failure, keyLink, mayWrite, say, Time } from "./parts.js";
-import { BackupProblems, Searching, useBackup } from "./search.js";
-import { useLive } from "./state.js";
+import { BackupProblems, queueBackupSearch, Searching } from "./search.js";
+import { useLive, usePages } from "./state.js";
 import { Lines } from "./text.js";
 import { Comparison, Value } from "./value.js";
-import { html, useMemo, useRef, useState } from "./vendor/preact.js";
+import { html, useEffect, useMemo, useState } from "./vendor/preact.js";
 
 const PAGE = 50;
 /** Calls for one page from the backup. Each searches the time between two full copies. */
@@ -18,48 +18,91 @@ const MAX_BACKUP_CALLS = 4;
 /** The number of fields that the label of a JSON value names. */
 const MAX_FIELDS = 3;
 
-/** A page of versions, and as `following` the one before them, with which the last is compared. */
-async function load(name, before, signal) {
-  const request = { key: toBase64(name), before_revision: before, limit: PAGE + 1, with_summaries: true };
-  const response = await call("/v3/inspect/history", request, signal);
-  const versions = (response.versions ?? []).map((one) => ({ ...one, value: fromBase64(one.value) }));
-  // Large values end a page early.
-  const following = versions.length > (response.more ? 1 : PAGE) ? versions.pop() : undefined;
-  return { versions, following, more: Boolean(response.more || following) };
+const NO_HISTORY = { writes: [], problems: [] };
+
+/** Reads a page of a key's writes. `options`: further fields of the `RevisionsRequest`. */
+export function readWrites(name, options, signal) {
+  const request = { prefix: toBase64(name), is_single_key: true, with_renewals: true, limit: PAGE };
+  return call("/v3/inspect/revisions", { ...request, key_limit: 1, ...options }, signal);
 }
 
-/** Continues the versions of `known` from the backup. Without any, it begins with `wanted`. */
-async function extendFromBackup(name, known, wanted, signal) {
-  let { versions, next, problems = [] } = known;
-  // Each page repeats the last version, which only then gets its time and its label.
-  next ??= Number(versions.at(-1)?.revision ?? wanted ?? -1) + 1;
-  for (let calls = 0; calls < MAX_BACKUP_CALLS; calls++) {
-    const request = { key: toBase64(name), before_revision: next, limit: PAGE, with_summaries: true, from_backup: true };
-    const page = await call("/v3/inspect/history", request, signal);
-    const older = (page.versions ?? []).map((one) => ({ ...one, value: fromBase64(one.value), isCompacted: true }));
-    const last = versions.at(-1);
-    if (last && older[0]?.revision === last.revision) versions = versions.with(-1, { ...last, ...older.shift(), isCompacted: last.isCompacted });
-    versions = versions.concat(older);
-    problems = [...new Set(problems.concat(page.backup?.problems ?? []))];
-    next = page.next_before_revision;
-    if (!next || older.length) break;
+const decoded = (version) => version && { ...version, value: fromBase64(version.value) };
+
+/** The version that each row has written, with the one `before` it. */
+const writesOf = ({ revisions = [], backup }) => revisions.map((row) => ({
+  ...decoded(row.keys[0].after ?? { is_deletion: true }),
+  revision: row.revision,
+  written_at: row.written_at,
+  before: decoded(row.keys[0].before),
+  summary: row.is_object && row.summary,
+  isCompacted: Boolean(backup),
+}));
+
+/** Adds the next page to a history. */
+async function extend(name, history, signal) {
+  const load = () => readWrites(name, { next_revision: history.next, with_backup: true }, signal);
+  const page = await (history.isBackupNext ? queueBackupSearch(load) : load());
+  return {
+    ...history,
+    revision: history.revision ?? page.header.revision,
+    writes: history.writes.concat(writesOf(page)),
+    compactedVersion: history.compactedVersion ?? decoded(page.compacted_version),
+    problems: [...new Set(history.problems.concat(page.backup?.problems ?? []))],
+    next: page.next_revision,
+    isBackupNext: page.is_backup_next,
+  };
+}
+
+/** The writes, and the version before them if its write is compacted. */
+function versionsOf({ writes, compactedVersion, next, isBackupNext }) {
+  if (next && !isBackupNext) return writes;
+  const last = writes.at(-1);
+  if (!last) return compactedVersion ? [compactedVersion] : [];
+  // The cluster can no longer read the revision that wrote this version.
+  return last.before ? [...writes, { ...last.before, readableAt: last.revision - 1 }] : writes;
+}
+
+const hasVersion = (history, revision) =>
+  versionsOf(history).some((version) => version.revision === revision);
+
+/** Adds pages until one has a write. In the backup, most may be empty. */
+async function* findOlder(name, previous, signal) {
+  let history = previous;
+  for (let calls = 0; calls < MAX_BACKUP_CALLS && history.next; calls++) {
+    history = await extend(name, history, signal);
+    yield history;
+    if (history.writes.length > previous.writes.length) return;
   }
-  return { ...known, versions, next, problems, isAtStart: !next };
 }
 
-/** Continues `page` with the versions of `held`, unless there would be a hole between them. */
-function join(page, held) {
-  const at = held?.versions.findIndex((one) => one.revision === page.following?.revision) ?? -1;
-  return at < 0 ? page : { ...held, versions: [...page.versions, ...held.versions.slice(at)] };
+/** Finds the newest versions, or else those from the revision `linked` back. */
+async function* findFirst(name, linked, signal) {
+  const newest = await extend(name, NO_HISTORY, signal);
+  if (linked && newest.next && !hasVersion(newest, linked)) {
+    yield { ...NO_HISTORY, isBackupNext: newest.isBackupNext };
+    let older = { ...NO_HISTORY, next: linked, isOlder: true };
+    for await (const history of findOlder(name, older, signal)) older = history;
+    yield hasVersion(older, linked) ? older : { ...newest, problems: older.problems };
+    return;
+  }
+  yield newest;
+  const hasValue = versionsOf(newest).some((version) => !version.is_deletion);
+  if (!hasValue) yield* findOlder(name, newest, signal);
 }
 
-/** The newest versions; or the page that begins with the version `wanted`, if it is older. */
-async function loadFirst(name, { wanted, held }, signal) {
-  const page = join(await load(name, undefined, signal), held);
-  const mayBeOlder = wanted && page.more && Number(wanted) < Number(page.versions.at(-1).revision);
-  const older = mayBeOlder && (await load(name, Number(wanted) + 1, signal));
-  const isOlder = older?.versions?.[0]?.revision === wanted;
-  return { ...(isOlder ? older : page), isOlder };
+/** The writes since a history was read; null if they do not fit into a page. */
+function useNewerWrites(name, { revision, isOlder }, current) {
+  const load = async (signal) => {
+    if (!revision) return null;
+    const page = await readWrites(name, { since: { revision: Number(revision) + 1 } }, signal);
+    return { writes: page.next_revision || page.gaps ? null : writesOf(page) };
+  };
+  const { data, reload } = useLive((signal) => !isOlder && load(signal), [revision]);
+  useEffect(() => {
+    reload();
+  }, [current?.mod_revision]);
+  if (isOlder) return null;
+  return data ? data.writes : [];
 }
 
 /** The top-level fields in which two JSON objects differ. Empty for other values. */
@@ -74,23 +117,27 @@ function changedFields(...values) {
   }
 }
 
-function summary(version, older) {
+function summary(version) {
+  const older = version.before;
   if (version.is_deletion) return "deleted";
-  if (!older || older.is_deletion) return version.version === "1" ? "created" : size(version.value.length);
-  const fields = version.summary ?? changedFields(older.value, version.value);
+  if (!older) return version.version === "1" ? "created" : size(version.value.length);
+  const fields = version.summary || changedFields(older.value, version.value);
   if (fields) return fields;
   const grown = version.value.length - older.value.length;
   return grown ? `${grown > 0 ? "+" : "−"}${size(Math.abs(grown))}` : "same size";
 }
 
-function Label({ version, older }) {
-  const text = useMemo(() => summary(version, older), [version, older]);
+function Label({ version }) {
+  const text = useMemo(() => summary(version), [version]);
   return html`<span title=${text}><${Lines} text=${text} /></span>`;
 }
 
+const undoRequest = (name, version) =>
+  ({ key: toBase64(name), to_revision: version.readableAt ?? version.revision });
+
 /** Creates a deleted key again, unless it had a lease or a TTL. */
 async function undelete(name, version, isObject) {
-  const request = { key: toBase64(name), to_revision: version.revision, bypass_kubernetes: isObject };
+  const request = { ...undoRequest(name, version), bypass_kubernetes: isObject };
   const preview = await call("/v3/inspect/undo", request);
   // The user saw a deleted key, so one that exists again must not be overwritten.
   const existsAgain = !preview.keys || preview.keys[0].now;
@@ -102,8 +149,7 @@ async function undelete(name, version, isObject) {
 /** Refuses to overwrite a key that may be a lock, as `undo` does. */
 async function checkNotLeased(name, version, current) {
   // Only the member knows v2 TTLs.
-  const request = { key: toBase64(name), to_revision: version.revision };
-  const preview = await call("/v3/inspect/undo", request).catch(() => ({}));
+  const preview = await call("/v3/inspect/undo", undoRequest(name, version)).catch(() => ({}));
   if (preview.keys?.[0]?.left_out || [version, current].some(({ lease = "0" }) => lease !== "0")) {
     throw new Error("nothing was written: the key has or had a lease or TTL and may be a lock. Use `quoratectl undo --with-leased-keys`.");
   }
@@ -123,48 +169,37 @@ async function restore(name, version, current, onChanged) {
 }
 
 /** `linked`: the revision to select at first. */
-export function History({ name, linked = null, current, onChanged }) {
-  const revision = current?.mod_revision ?? "0";
-  const [chosen, setChosen] = useState(linked);
+export function History({ linked, ...props }) {
   const [resets, setResets] = useState(0);
-  const shown = useRef({ wanted: linked });
-  const { data: first, error } = useLive((signal) => loadFirst(name, shown.current, signal), [name, revision, resets]);
-  const [extended, setExtended] = useState(null);
+  const reset = () => setResets(resets + 1);
+  return html`<${Versions} key=${resets} ...${props} linked=${!resets && linked} reset=${reset} />`;
+}
+
+function Versions({ name, linked, current, onChanged, reset }) {
+  const [chosen, setChosen] = useState(linked);
   const [isWhole, setWhole] = useState(false);
-  const [isBusy, setBusy] = useState(false);
   const [isRestoring, setRestoring] = useState(false);
-  const backup = useBackup();
-  const isCompacted = Boolean(backup && first) && (linked ? !first.versions.some((one) => one.revision === linked) : first.versions.every((one) => one.is_deletion));
-  const start = { versions: linked ? [] : first?.versions, isOlder: Boolean(linked) };
-  const old = useLive(async (signal) => isCompacted && extendFromBackup(name, start, linked, signal), [name, isCompacted]);
-  if (!first) return html`<${Failure} error=${error} />`;
-  if (isCompacted && !old.data && !old.error) return html`<${Searching} />`;
-  const base = isCompacted && old.data && (old.data.versions.length || !linked) ? old.data : first;
-  const data = extended?.base === base ? extended : base;
-  const searchBackup = async () => {
-    setBusy(true);
-    await attempt(async () => setExtended({ ...(await extendFromBackup(name, data)), base }));
-    setBusy(false);
-  };
-  const backupButton = backup && !data.more && !data.isAtStart && html`
-    <button disabled=${isBusy} onClick=${searchBackup}>${isBusy ? "Searching…" : "Search backup"}</button>`;
-  const problems = html`<${Failure} error=${old.error} /><${BackupProblems} problems=${data.problems} />`;
-  shown.current = { wanted: chosen, held: data };
-  const showNewest = () => {
-    setChosen(null);
-    setResets(resets + 1);
-  };
-  const { versions } = data;
+  const search = (history, signal) =>
+    (history.next ? findOlder(name, history, signal) : findFirst(name, linked, signal));
+  const { data, error, isBusy, more } = usePages(search, NO_HISTORY);
+  const newerWrites = useNewerWrites(name, data, current);
+  const versions = [...(newerWrites ?? []), ...versionsOf(data)];
+  const moreLabel = data.isBackupNext ? "Search backup" : "Older versions";
+  const moreButton = data.next && html`
+    <button disabled=${isBusy} onClick=${more}>${isBusy ? "Searching…" : moreLabel}</button>`;
+  const problems = html`
+    <${Failure} error=${error} /><${BackupProblems} problems=${data.problems} />`;
   if (!versions.length) {
-    return html`${problems}<p class="empty">No history found. This key never existed, or its history has been compacted. ${backupButton}</p>`;
+    if (isBusy) return data.isBackupNext && html`<${Searching} />`;
+    if (error) return html`${problems}<p><button onClick=${more}>Retry</button></p>`;
+    return html`
+      ${problems}
+      <p class="empty">
+        No history found. This key never existed, or its history has been compacted. ${moreButton}
+      </p>`;
   }
   const at = Math.max(0, versions.findIndex((version) => version.revision === chosen));
-  const previous = (index) => versions[index + 1] ?? data.following;
-  const [version, before] = [versions[at], previous(at)];
-  const more = async () => {
-    const page = await load(name, versions.at(-1).revision);
-    setExtended({ ...data, ...page, base, versions: [...versions, ...page.versions] });
-  };
+  const version = versions[at];
   const restoreVersion = async () => {
     setRestoring(true);
     await attempt(() => restore(name, version, current, onChanged));
@@ -176,15 +211,15 @@ export function History({ name, linked = null, current, onChanged }) {
     ${chosen && version.revision !== chosen && html`<p class="notice">Revision ${number(chosen)} has been compacted. Showing the latest version.</p>`}
     <div class="history">
       <ol class="versions" aria-label="Versions">
-        ${data.isOlder && html`<li><a href="${keyLink(name)}?history" onClick=${showNewest}>Newer versions</a></li>`}
+        ${!newerWrites && html`
+          <li><a href="${keyLink(name)}?history" onClick=${reset}>Newer versions</a></li>`}
         ${versions.map((one, index) => html`
           <li key=${one.revision}>
             <button aria-pressed=${String(index === at)} onClick=${() => setChosen(one.revision)}>
-              <b>${number(one.revision)}</b><${Label} version=${one} older=${previous(index)} /><${Time} ms=${one.written_at} />
+              <b>${number(one.revision)}</b><${Label} version=${one} /><${Time} ms=${one.written_at} />
             </button>
           </li>`)}
-        ${data.more && html`<li><button onClick=${() => attempt(more)}>Older versions</button></li>`}
-        ${backupButton && html`<li>${backupButton}</li>`}
+        ${moreButton && html`<li>${moreButton}</li>`}
       </ol>
       <div class="version">
         <div class="toolbar">
@@ -197,14 +232,15 @@ export function History({ name, linked = null, current, onChanged }) {
           ${canRestore && html`
             <button class="primary" disabled=${isRestoring} onClick=${restoreVersion}>${isRestoring ? "Restoring…" : "Restore this version"}</button>`}
         </div>
-        <${Version} version=${version} before=${before} isWhole=${isWhole} />
+        <${Version} version=${version} isWhole=${isWhole} />
       </div>
     </div>`;
 }
 
-function Version({ version, before, isWhole }) {
+function Version({ version, isWhole }) {
+  const { before } = version;
   if (version.is_deletion) return html`<p class="empty">The key was deleted at this revision.</p>`;
-  const older = before && !before.is_deletion ? before.value : "";
+  const older = before?.value ?? "";
   if (isWhole || !(older || version.value)) return html`<${Value} bytes=${version.value} revision=${version.revision} />`;
   if (!before && version.version !== "1") {
     return html`

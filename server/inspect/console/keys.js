@@ -1,9 +1,9 @@
 // The Keys page: the tree or the search results, and the key or folder that is selected.
 
-import { call } from "./api.js";
-import { fromText, fromUrl, toBase64 } from "./bytes.js";
+import { fromText, fromUrl } from "./bytes.js";
 import { NewKey } from "./editor.js";
 import { Folder } from "./folder.js";
+import { readWrites } from "./history.js";
 import { Key } from "./key.js";
 import { Matches } from "./matches.js";
 import { folderLink, Heading, keyLink, mayWrite } from "./parts.js";
@@ -22,14 +22,18 @@ function Results({ text, selected, version }) {
     <//>`;
 }
 
+async function hasHistory(name) {
+  const page = await readWrites(name, { limit: 1 }).catch(() => ({}));
+  return Boolean(page.revisions || page.compacted_version);
+}
+
 /** Opens the folder or key of this name. A word that names no key only shows its matches. */
 async function openName(name) {
   if (name.endsWith("/")) {
     location.hash = folderLink(name);
     return;
   }
-  const hasHistory = () => call("/v3/inspect/history", { key: toBase64(name), limit: 1 }).then(({ versions }) => Boolean(versions), () => false);
-  if (name.startsWith("/") || (await hasHistory())) location.hash = keyLink(name);
+  if (name.startsWith("/") || (await hasHistory(name))) location.hash = keyLink(name);
 }
 
 export function Keys({ rest }) {
