@@ -33,8 +33,6 @@ function command(values, backup, { manifests = "", notes }) {
   const linked = values.deleted && revisions.length > 0 && { revision: revisions.reduce((a, b) => Math.min(a, b)) - 1 };
   return [
     "quoratectl", "recover", ...(namespace ? ["-n", namespace] : [values.subject]),
-    ...(backup ? ["--from-backup", backup.url] : []),
-    ...(backup?.is_encrypted ? ["--backup-key-file", "FILE"] : []),
     ...(at || linked ? flag("--at", at ?? linked) : flag("--since", since)),
     ...(needsKeys({ notes }) ? [ENCRYPTION_FLAG, "FILE"] : []),
     "--apply",
