@@ -6,7 +6,7 @@ import { id, number } from "./format.js";
 import { confirmBypass, hasObject } from "./kubernetes.js";
 import { confirm, Form, keyLink, say } from "./parts.js";
 import { Comparison, formatJson, formats } from "./value.js";
-import { html, useRef, useState } from "./vendor/preact.js";
+import { html, useMemo, useRef, useState } from "./vendor/preact.js";
 
 /**
  * Writes a key unless it was changed after `revision`; 0: it must not exist. Returns the row that
@@ -49,11 +49,42 @@ function Expiry({ lease }) {
       <label class="field">Lease ID<input name="lease" pattern="[0-9a-f]{1,16}" title="Lease ID in hexadecimal" required /></label>`}`;
 }
 
-/** Reads the text of the form as bytes: binary values are edited as hexadecimal digits. */
-function bytesOf(text, isHex) {
-  const bytes = isHex ? fromHex(text) : fromText(text);
+/**
+ * The ways to edit a text. A textarea turns each carriage return into a line feed, so a text with
+ * one needs another notation. `show` converts to that, and `read` back.
+ */
+const TEXT_NOTATIONS = [
+  { label: "Value", show: (text) => text, read: (text) => text },
+  {
+    label: "Value (CRLF line ends)",
+    show: (text) => text.replaceAll("\r\n", "\n"),
+    read: (text) => text.replaceAll("\n", "\r\n"),
+  },
+  {
+    label: "Value (␍ is a carriage return)",
+    show: (text) => text.replaceAll("\r", "␍"),
+    read: (text) => text.replaceAll("␍", "\r"),
+  },
+];
+
+function parseHex(text) {
+  const bytes = fromHex(text);
   if (bytes === null) throw new Error("Invalid hex value. Enter two hex digits per byte.");
   return bytes;
+}
+
+/**
+ * The `label` and `text` of a value's field, and how to `parse` it. Uses the first notation that
+ * gives back the same bytes, so that an edit changes only what the user has touched.
+ */
+function fieldOf(bytes) {
+  const original = toText(bytes);
+  for (const { label, show, read } of original === null ? [] : TEXT_NOTATIONS) {
+    const text = show(original);
+    if (text.includes("\r") || read(text) !== original) continue;
+    return { label, text, parse: (edited) => fromText(read(edited)) };
+  }
+  return { label: "Value (hex)", text: toHex(bytes), parse: parseHex, isHex: true };
 }
 
 /** Why a text is not JSON; null if it is. */
@@ -81,15 +112,15 @@ async function confirmSyntax(oldValue, newValue) {
  * Kubernetes. `current`: the row now.
  */
 export function Editor({ name, base, current, onSaved, onCancel }) {
-  const isHex = toText(base.value) === null;
-  const isJson = formats(base.value)[0] === "JSON";
+  const field = useMemo(() => fieldOf(base.value), [base.value]);
+  const isJson = !field.isHex && formats(base.value)[0] === "JSON";
   const [conflict, setConflict] = useState(null);
   const area = useRef();
   const revision = conflict?.mod_revision ?? base.mod_revision;
   const cause = Number(revision) ? "this key was changed while you were editing it" : "this key was deleted while you were editing it";
   const hasChanged = (current?.mod_revision ?? "0") !== revision;
   const submit = async (values) => {
-    const value = bytesOf(values.value, isHex);
+    const value = field.parse(values.value);
     if (!(await confirmSyntax((conflict ?? base).value, value))) return false;
     if (!base.isObject && (await hasObject(value, conflict?.value)) && !(await confirmBypass("edit"))) return false;
     const found = await swap(name, value, revision, await leaseOf(values, base.lease));
@@ -101,8 +132,9 @@ export function Editor({ name, base, current, onSaved, onCancel }) {
   };
   const format = () => {
     try {
-      JSON.parse(area.current.value);
-      const formatted = formatJson(area.current.value);
+      const text = toText(field.parse(area.current.value));
+      JSON.parse(text);
+      const formatted = formatJson(text);
       if (formatted === null) say("This value is too large or too deeply nested to format.");
       else area.current.value = formatted;
     } catch (error) {
@@ -117,9 +149,9 @@ export function Editor({ name, base, current, onSaved, onCancel }) {
           <${Comparison} older=${base.value} newer=${conflict.value} revision=${conflict.mod_revision} />
         </div>`}
       ${!conflict && hasChanged && html`<p class="notice" role="status">This key was changed while you were editing it.</p>`}
-      <label class="field wide">${isHex ? "Value (hex)" : "Value"}
+      <label class="field wide">${field.label}
         <textarea ref=${area} name="value" rows="16" spellcheck=${false} autofocus
-          defaultValue=${isHex ? toHex(base.value) : toText(base.value)}></textarea>
+          defaultValue=${field.text}></textarea>
       </label>
       <div class="fields">
         <${Expiry} lease=${base.lease} />
