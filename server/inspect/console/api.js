@@ -29,14 +29,15 @@ let token = storedLogin().token ?? null;
 let isInUse = false;
 
 /**
- * A call that failed. `isOffline`: the member did not answer. Decide by that or by `status`,
- * never by the message.
+ * A call that failed. `isOffline`: the member did not answer. Decide by that, `status` or
+ * `reason`, never by the message.
  */
 class CallError extends Error {
-  constructor(message, { isOffline = false, status = 0 } = {}) {
+  constructor(message, { isOffline = false, status = 0, reason = null } = {}) {
     super(message);
     this.isOffline = isOffline;
     this.status = status;
+    this.reason = reason;
   }
 }
 
@@ -88,7 +89,9 @@ async function send(path, request, signal) {
     }
     const message = messageOf(await response.text());
     const reason = response.headers.get("quorate-reason");
-    if (!LOGIN_REASONS.includes(reason)) throw failure(message, { status: response.status });
+    if (!LOGIN_REASONS.includes(reason)) {
+      throw failure(message, { status: response.status, reason });
+    }
     expire(used);
     await nextLogin();
   }

@@ -8,15 +8,18 @@
 // - for an undo, `command(options)`: the equivalent command line.
 
 import { call } from "./api.js";
-import { number, plural } from "./format.js";
+import { commonPrefix, fromBase64 } from "./bytes.js";
+import { ago, date, number, plural } from "./format.js";
 import { KeyDiffs } from "./key-diffs.js";
 import { Alert, Dialog, say } from "./parts.js";
 import { Command } from "./search.js";
 import { usePages, useUnmountSignal } from "./state.js";
+import { prefixArguments } from "./text.js";
 import { html, useRef, useState } from "./vendor/preact.js";
 
 const MAX_LISTED_KEYS = 100;
-const NO_PROGRESS = { restored: 0, deleted: 0 };
+/** The numbers of keys so far, and where the write continues: a `part`, and its `nextKey`. */
+const NO_PROGRESS = { restored: 0, deleted: 0, kept: 0, part: 0 };
 
 const sum = (responses, field) => responses.reduce((total, response) => total + Number(response[field] ?? 0), 0);
 
@@ -27,50 +30,73 @@ async function* loadPreview({ path, requests }, signal) {
   const keys = parts.flatMap((part) => part.keys ?? []);
   // Skipped keys come first, as they do within each part.
   keys.sort((a, b) => Boolean(b.left_out) - Boolean(a.left_out));
+  const changedParts = parts.filter((part) => part.restored || part.deleted);
   yield {
     parts,
+    revision: parts[0]?.header.revision,
+    prefix: commonPrefix(changedParts.map((part) => fromBase64(part.prefix))),
     keys: keys.slice(0, MAX_LISTED_KEYS),
     restored: sum(parts, "restored"),
     deleted: sum(parts, "deleted"),
     skipped: sum(parts, "left_out"),
     conflicts: sum(parts, "changed_again"),
     objects: sum(parts, "kubernetes_objects"),
+    v2Keys: sum(parts, "v2_keys"),
     isAtomic: parts.length <= 1 && !parts[0]?.needs_steps,
   };
 }
 
-/** Writes what the preview has shown, and yields the totals after each transaction. */
-async function* write({ path, requests }, preview, overwrite) {
-  let progress = NO_PROGRESS;
-  for (const [index, part] of preview.parts.entries()) {
-    const request = { ...requests[index], shown_revision: part.header.revision, in_steps: part.needs_steps, limit: 1 };
-    if (overwrite) request.overwrite = true;
-    do {
-      const response = await call(path, request);
-      request.next_key = response.next_key;
-      progress = {
-        restored: sum([progress, response], "restored"),
-        deleted: sum([progress, response], "deleted"),
-        revision: response.header.revision,
-        isComplete: !response.next_key && index === requests.length - 1,
-      };
-      yield progress;
-    } while (request.next_key);
+/**
+ * Writes the rest of what the preview has shown, and yields the progress after each transaction.
+ * `choice` has the field `keep_newer` or `overwrite` of the request, or neither.
+ */
+async function* write({ path, requests }, preview, choice, start) {
+  let progress = start;
+  while (!progress.isComplete) {
+    const { header, needs_steps: inSteps } = preview.parts[progress.part];
+    const step = { shown_revision: header.revision, in_steps: inSteps, next_key: progress.nextKey };
+    const response = await call(path, { ...requests[progress.part], ...choice, ...step, limit: 1 });
+    const part = response.next_key ? progress.part : progress.part + 1;
+    progress = {
+      restored: sum([progress, response], "restored"),
+      deleted: sum([progress, response], "deleted"),
+      kept: progress.kept + (choice.keep_newer ? Number(response.changed_again ?? 0) : 0),
+      revision: response.is_done ? response.header.revision : progress.revision,
+      part,
+      nextKey: response.next_key,
+      isComplete: part === requests.length,
+    };
+    yield progress;
   }
 }
 
+/** Such as "delete 3 keys", for each verb whose count is not zero. */
+const phrases = (counts) =>
+  counts.filter(([, count]) => count > 0).map(([verb, count]) => `${verb} ${plural(count, "key")}`);
+
 /** Such as "Restored 3 keys. Skipped 1 key." */
-function resultText(operation, { restored, deleted }, skipped) {
-  const counts = [[operation.pastVerb, restored], ["Deleted", deleted], ["Skipped", skipped]];
-  const sentences = counts.filter(([, count]) => count > 0).map(([verb, count]) => `${verb} ${plural(count, "key")}.`);
-  return sentences.join(" ") || "No keys were changed.";
+function resultText(operation, { restored, deleted, kept }, skipped) {
+  const sentences = phrases([
+    ["Deleted", deleted],
+    [operation.pastVerb, restored],
+    ["Kept the newer value of", kept],
+    ["Skipped", skipped],
+  ]);
+  return `${sentences.join(". ") || "No keys were changed"}.`;
 }
 
+/** Deletions come first, because they reveal a wrong target. */
 function planText(operation, { restored, deleted, skipped }) {
   if (!restored && !deleted) return skipped || operation.note ? "Nothing to change." : "Nothing to change: the keys are already in this state.";
-  const counts = [[operation.verb, restored], ["delete", deleted]];
-  const phrases = counts.filter(([, count]) => count > 0).map(([verb, count]) => `${verb} ${plural(count, "key")}`);
-  return `This will ${phrases.join(" and ")}.`;
+  return `This will ${phrases([["delete", deleted], [operation.verb, restored]]).join(" and ")}.`;
+}
+
+/** The age of an undo's target, and where its values come from. */
+function targetText({ revision }, { to_revision: toRevision, target_written_at: time, ...part }) {
+  const source = part.is_from_backup ? "the continuous backup" : "the cluster's history";
+  let age = time ? `was written ${ago(time)} (${date(time)})` : "is of unknown age";
+  if (!revision && toRevision === "1") age = "is the empty store";
+  return `Revision ${number(revision ?? toRevision)} ${age}. Source: ${source}.`;
 }
 
 function labelOf({ before: target, now, left_out: reason, changed_again: conflict }) {
@@ -92,99 +118,134 @@ function Preview({ operation, preview, isBlocked }) {
       </p>
       ${first.recover_command && html`<${Command} text=${first.recover_command} />`}` : html`<p><b>${planText(operation, preview)}</b></p>`}
     ${operation.command && html`
-      <p class="quiet">Source: ${first.is_from_backup ? "the continuous backup" : "the cluster's history"}, at revision ${number(first.to_revision)}.</p>`}
+      <p class="quiet">${targetText(operation.requests[0], first)}</p>`}
     ${operation.note && html`<p class="notice">${operation.note}</p>`}
     ${skipped > 0 && html`<p class="notice">${plural(skipped, "key")} will be skipped. The list shows why.</p>`}
     <${KeyDiffs} diffs=${diffs} total=${restored + deleted + skipped} />`;
 }
 
-/** The risks that the user must accept before the write. */
-function Risks({ preview, options, setOptions }) {
-  const checkbox = (name, label) => html`
-    <label><input type="checkbox" checked=${options[name]} onChange=${(event) => setOptions({ ...options, [name]: event.target.checked })} /> ${label}</label>`;
-  return html`
-    ${preview.conflicts > 0 && html`
-      <div class="notice">
-        Later writes changed ${plural(preview.conflicts, "key")} again.
-        ${checkbox("overwrite", "Overwrite the later changes")}
-      </div>`}
-    ${!preview.isAtomic && html`
-      <div class="notice">
-        This change is too large for one transaction, so it is not atomic. Clients will see partial results until it finishes.
-        ${checkbox("inSteps", "Write in steps")}
-      </div>`}`;
+function stepsReason({ v2Keys }) {
+  if (!v2Keys) return "it is too large for one transaction";
+  return `v2 watchers need a revision for each of ${plural(v2Keys, "key")} written through v2`;
 }
 
-/** Runs the write. `progress` is null before it begins. */
-function useWrite(operation, onWritten, onClose) {
+/** What the user must know before the write. */
+const Risks = ({ preview, isUndo, inSteps, setInSteps }) => html`
+  <p class="quiet">
+    Stop or restart clients that cache these keys without watching them, such as Vault.
+    ${isUndo && " Data outside the store does not come back."}
+  </p>
+  ${preview.conflicts > 0 && html`
+    <p class="notice">
+      Later writes changed ${plural(preview.conflicts, "key")} again. Keep the newer values to undo
+      ${" only the other keys, or overwrite them."}
+    </p>`}
+  ${!preview.isAtomic && html`
+    <div class="notice">
+      This change is not atomic: ${stepsReason(preview)}. Clients will see the keys change in steps.
+      <label>
+        <input type="checkbox" checked=${inSteps} onChange=${() => setInSteps(!inSteps)} />
+        ${" Write in steps"}
+      </label>
+    </div>`}`;
+
+/** The commands that repeat or resume the write, and that revert it. */
+function Commands({ operation, preview, choice }) {
+  const [{ revision, newer_than_revision: newerThan }] = operation.requests;
+  const isResumable = choice && !preview.isAtomic;
+  // Conflicts that the user has not chosen to overwrite must stay conflicts.
+  const keepNewerThan = (!choice?.overwrite && (newerThan ?? revision)) || preview.revision;
+  const options = isResumable ? { inSteps: true, keepNewerThan } : { keepNewerThan: newerThan };
+  const revert = `quoratectl undo --to ${preview.revision} ${prefixArguments(preview.prefix)}`;
+  return html`
+    ${operation.command && html`
+      <p class="quiet">
+        ${isResumable ? "To resume after an interruption, run:" : "Equivalent command:"}
+      </p>
+      <${Command} text=${operation.command(options)} />`}
+    ${!preview.isAtomic && html`
+      <p class="quiet">To revert these steps, even after an interruption, run:</p>
+      <${Command} text=${revert} />`}`;
+}
+
+/** Runs the write. `progress` and `choice` are null before it begins. */
+function useWrite(operation, preview, onWritten, onClose) {
   const [progress, setProgress] = useState(null);
+  const [choice, setChoice] = useState(null);
   const [failure, setFailure] = useState(null);
   const isStopped = useRef(false);
   const unmounted = useUnmountSignal();
-  const start = async (preview, { overwrite }) => {
+  const start = async (newChoice) => {
     const warn = (event) => event.preventDefault();
     addEventListener("beforeunload", warn);
-    let totals = NO_PROGRESS;
+    let totals = progress ?? NO_PROGRESS;
+    isStopped.current = false;
     setProgress(totals);
+    setChoice(newChoice);
+    setFailure(null);
     try {
-      for await (totals of write(operation, preview, overwrite)) {
+      for await (totals of write(operation, preview, newChoice, totals)) {
         setProgress(totals);
         // The step in flight is never aborted, so that the totals are exact.
         if (isStopped.current || unmounted.aborted) break;
       }
-      if (!totals.isComplete) setFailure("Stopped. The completed steps remain in effect.");
+      if (!totals.isComplete) setFailure(new Error("Stopped. Completed steps remain in effect."));
     } catch (error) {
-      setFailure(error.isOffline ? `${error.message} The last write may have succeeded.` : error.message);
+      const doubt = error.isOffline ? " The last write may have succeeded." : "";
+      setFailure({ message: error.message + doubt, isConflict: error.reason === "KEY_CHANGED" });
     }
     removeEventListener("beforeunload", warn);
     const text = `${totals.isComplete ? "" : "Incomplete. "}${resultText(operation, totals, preview.skipped)}`;
     if (totals.isComplete || unmounted.aborted) say(text);
-    if (totals.restored + totals.deleted > 0) {
-      onWritten({ ...totals, text, isAtomic: preview.isAtomic, previewRevision: preview.parts[0].header.revision });
-    }
+    if (totals.restored + totals.deleted > 0) onWritten({ ...totals, text, preview });
     if (totals.isComplete) onClose();
   };
   const stop = () => {
     isStopped.current = true;
   };
-  return { progress, failure, start, stop };
+  return { progress, choice, failure, start, stop };
 }
 
-const Progress = ({ count, total }) => html`
-  <p role="status">Changed ${number(count)} of ${plural(total, "key")}.</p>
-  <progress aria-label="Progress" value=${count} max=${total} />`;
+const Progress = ({ progress: { restored, deleted, kept }, total }) => html`
+  <p role="status">Changed ${number(restored + deleted)} of ${plural(total - kept, "key")}.</p>
+  <progress aria-label="Progress" value=${restored + deleted} max=${total - kept} />`;
 
 /** One preview, and its write. */
 function Attempt({ operation, onWritten, onClose, onRetry }) {
   const { data: preview, error } = usePages((_, signal) => loadPreview(operation, signal), null);
-  const [options, setOptions] = useState({ overwrite: false, inSteps: false });
-  const { progress, failure, start, stop } = useWrite(operation, onWritten, onClose);
-  const errorText = failure ?? error?.message;
+  const [inSteps, setInSteps] = useState(false);
+  const { progress, choice, failure, start, stop } =
+    useWrite(operation, preview, onWritten, onClose);
+  const errorText = (failure ?? error)?.message;
   const isWriting = progress && !failure;
   const total = preview ? preview.restored + preview.deleted : 0;
+  const isUndo = Boolean(operation.command);
   // An undo refuses Kubernetes objects. The other operations skip them.
-  const isBlocked = operation.command && preview?.objects > 0;
-  // The writes of other clients after this revision are conflicts in the next attempt.
-  const resume = progress && !preview.isAtomic && preview.parts[0].header.revision;
+  const isBlocked = isUndo && preview?.objects > 0;
   const isPossible = total > 0 && !isBlocked;
-  const isAccepted = isPossible && (!preview.conflicts || options.overwrite) && (preview.isAtomic || options.inSteps);
+  const isAsking = isPossible && !progress;
+  const hasConflicts = isAsking && preview.conflicts > 0;
+  const button = (label, kind, newChoice) => html`
+    <button class=${kind} disabled=${!preview.isAtomic && !inSteps}
+      onClick=${() => start(newChoice)}>${label}</button>`;
   return html`
     <${Dialog} title=${operation.title} onClose=${isWriting ? undefined : onClose}>
       <div class="bulk">
-        ${!preview && !error && html`<p role="status">Preparing the preview…${operation.command && " This can take minutes if it needs the backup."}</p>`}
+        ${!preview && !error && html`<p role="status">Preparing the preview…${isUndo && " This can take minutes if it needs the backup."}</p>`}
         ${preview && !progress && html`<${Preview} operation=${operation} preview=${preview} isBlocked=${isBlocked} />`}
-        ${isPossible && !progress && html`<${Risks} preview=${preview} options=${options} setOptions=${setOptions} />`}
-        ${progress && html`<${Progress} count=${progress.restored + progress.deleted} total=${total} />`}
+        ${isAsking && html`<${Risks} ...${{ preview, isUndo, inSteps, setInSteps }} />`}
+        ${progress && html`<${Progress} progress=${progress} total=${total} />`}
         ${errorText && html`<${Alert} text=${errorText} />`}
-        ${isPossible && operation.command && html`
-          <p class="quiet">${resume ? "To resume after an interruption, run:" : "Equivalent command:"}</p>
-          <${Command} text=${operation.command(resume ? { resume } : { overwrite: options.overwrite, resume: operation.requests[0].resumed_revision })} />`}
+        ${isPossible && html`<${Commands} ...${{ operation, preview, choice }} />`}
       </div>
       <footer>
         ${isWriting ? html`<button disabled=${preview.isAtomic} onClick=${stop}>Stop</button>` : html`<button onClick=${onClose}>${progress ? "Close" : "Cancel"}</button>`}
-        ${errorText && html`<button class="primary" onClick=${() => onRetry(resume)}>Preview again</button>`}
-        ${isPossible && !progress && html`
-          <button class=${preview.deleted ? "danger" : "primary"} disabled=${!isAccepted} onClick=${() => start(preview, options)}>${operation.action}</button>`}
+        ${errorText && html`<button onClick=${() => onRetry(preview)}>Preview again</button>`}
+        ${hasConflicts && button("Overwrite", "danger", { overwrite: true })}
+        ${(hasConflicts || failure?.isConflict)
+          && button("Keep newer values", "primary", { keep_newer: true })}
+        ${isAsking && !hasConflicts
+          && button(operation.action, preview.deleted ? "danger" : "primary", {})}
       </footer>
     <//>`;
 }
@@ -192,9 +253,12 @@ function Attempt({ operation, onWritten, onClose, onRetry }) {
 /** `onWritten` gets the result of each attempt that has changed keys, even an incomplete one. */
 export function BulkDialog({ operation, ...props }) {
   const [{ attempts, requests }, setState] = useState({ attempts: 0, requests: operation.requests });
-  const onRetry = (resume) => setState({
-    attempts: attempts + 1,
-    requests: resume && operation.command ? [{ ...requests[0], resumed_revision: resume }] : requests,
-  });
+  const onRetry = (preview) => {
+    // A rollback must not silently overwrite what others have written since its first preview.
+    const [first] = requests;
+    const newerThan = first.newer_than_revision ?? preview?.revision;
+    const resumed = first.to_revision ? [{ ...first, newer_than_revision: newerThan }] : requests;
+    setState({ attempts: attempts + 1, requests: resumed });
+  };
   return html`<${Attempt} key=${attempts} ...${props} operation=${{ ...operation, requests }} onRetry=${onRetry} />`;
 }

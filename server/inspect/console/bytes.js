@@ -40,6 +40,17 @@ export function prefixEnd(prefix) {
 /** The fields of a request that select all keys with a prefix. */
 export const prefixRange = (prefix) => ({ key: toBase64(prefix || "\0"), range_end: toBase64(prefixEnd(prefix)) });
 
+/** The longest prefix of all `keys`; empty if there are none. */
+export function commonPrefix(keys) {
+  let [prefix = ""] = keys;
+  for (const key of keys) {
+    let length = 0;
+    while (length < prefix.length && prefix[length] === key[length]) length += 1;
+    prefix = prefix.slice(0, length);
+  }
+  return prefix;
+}
+
 /** Bytes as part of a URL. Slashes stay readable. */
 export const toUrl = (bytes) =>
   bytes.replace(/[^\w/.~-]/g, (byte) => "%" + byte.charCodeAt(0).toString(16).padStart(2, "0"));

@@ -93,13 +93,17 @@ function ImportButton({ prefix, onRead, onError }) {
 }
 
 /** The undo to offer after `result`. `previous`: the offer after the last write. */
-function offerAfter(result, operation, prefix, previous) {
+function offerAfter({ preview, revision, text }, operation, previous) {
   // The undo of a resumed operation includes its earlier attempts.
-  if (previous?.operation === operation) return { ...previous, text: `${result.text} Undo includes the earlier steps.` };
-  if (result.isAtomic) return { operation, text: result.text, target: { revision: result.revision } };
+  if (previous?.operation === operation) {
+    const target = { ...previous.target, newerThan: revision };
+    return { operation, text: `${text} Undo includes the earlier steps.`, target };
+  }
+  if (preview.isAtomic) return { operation, text, target: { revision } };
   // Rolling back all keys would revert the writes of every other client.
-  if (!prefix) return null;
-  return { operation, text: result.text, target: { toRevision: result.previewRevision, prefix } };
+  if (!preview.prefix) return null;
+  const target = { toRevision: preview.revision, prefix: preview.prefix, newerThan: revision };
+  return { operation, text, target };
 }
 
 const Facts = ({ total }) => html`
@@ -116,7 +120,7 @@ export function Folder({ prefix, version, onChanged }) {
   const [importError, setImportError] = useState(null);
   const [offer, setOffer] = useState(null);
   const onWritten = (result) => {
-    setOffer((previous) => offerAfter(result, operation, prefix, previous));
+    setOffer((previous) => offerAfter(result, operation, previous));
     onChanged();
   };
   const onUndone = ({ isComplete }) => {

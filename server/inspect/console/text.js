@@ -46,6 +46,10 @@ export function plain(bytes) {
   return shortened(text).replace(/[\p{C}\p{Zl}\p{Zp}]/gu, escaped);
 }
 
+/** The arguments of a command that select the keys with a prefix. */
+export const prefixArguments = (prefix) =>
+  `--prefix ${prefix.startsWith("-") ? "-- " : ""}${shellWord(prefix)}`;
+
 /** Bytes as one argument of a shell command. */
 export function shellWord(bytes) {
   if (/^[\w/.:-]+$/.test(bytes)) return bytes;

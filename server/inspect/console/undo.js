@@ -1,33 +1,36 @@
 // Undo, as `quoratectl undo` does it. A target has either the `revision` to undo or a `toRevision`
-// to roll back to, and optionally the `prefix` to which it is limited.
+// to roll back to, and optionally the `prefix` to which it is limited. In a rollback, the keys that
+// were written after the revision `newerThan` are conflicts.
 
 import { BulkDialog } from "./bulk.js";
 import { prefixRange } from "./bytes.js";
 import { number } from "./format.js";
 import { mayWrite } from "./parts.js";
-import { plain, shellWord } from "./text.js";
+import { plain, prefixArguments } from "./text.js";
 import { html, useState } from "./vendor/preact.js";
 
-/** `resume` is the revision of the preview of an undo in steps. */
-export function undoCommand({ revision, toRevision, prefix }, { overwrite, resume } = {}) {
+/** With `keepNewerThan`, the command leaves the keys alone that were written after it. */
+export function undoCommand({ revision, toRevision, prefix, newerThan }, options = {}) {
+  const { inSteps, keepNewerThan = newerThan } = options;
   const words = ["quoratectl undo", revision ? `--revision ${revision}` : `--to ${toRevision}`];
-  if (overwrite) words.push("--overwrite");
-  if (resume) words.push(`--in-steps --resume ${resume}`);
-  if (prefix) words.push(prefix.startsWith("-") ? "--prefix --" : "--prefix", shellWord(prefix));
+  if (inSteps) words.push("--in-steps");
+  if (keepNewerThan) words.push(`--keep-newer=${keepNewerThan}`);
+  if (prefix || toRevision) words.push(prefixArguments(prefix));
   return words.join(" ");
 }
 
 export function UndoDialog({ target, onWritten, onClose }) {
-  const { revision, toRevision, prefix } = target;
+  const { revision, toRevision, prefix, newerThan } = target;
   const title = revision ? `Undo revision ${number(revision)}` : `Roll back to revision ${number(toRevision)}`;
+  const range = prefix || toRevision ? prefixRange(prefix) : {};
   const operation = {
     title: prefix ? `${title} under ${plain(prefix)}` : title,
-    note: toRevision && "This also reverts any other changes made to this folder since that revision.",
+    note: toRevision && "This also reverts what other clients wrote here between the steps.",
     action: "Undo",
     verb: "restore",
     pastVerb: "Restored",
     path: "/v3/inspect/undo",
-    requests: [{ revision, to_revision: toRevision, ...(prefix ? prefixRange(prefix) : {}) }],
+    requests: [{ revision, to_revision: toRevision, newer_than_revision: newerThan, ...range }],
     command: (options) => undoCommand(target, options),
   };
   return html`<${BulkDialog} operation=${operation} onWritten=${onWritten} onClose=${onClose} />`;
