@@ -1,19 +1,23 @@
-// The Changes page: one row for each revision, the newest first, with its diff and its undo.
+// The Changes page: one row for each change, the newest first, with its diff and its undo.
+//
+// Routine writes are left out or folded, but a busy cluster can still fill any list with updates.
+// So the latest deletions get a table of their own.
 
 import { call } from "./api.js";
 import { fromBase64, fromText, fromUrl, toBase64 } from "./bytes.js";
 import { Incidents } from "./deletions.js";
+import { joinPage } from "./fold.js";
 import { date, number, plural } from "./format.js";
 import { KeyDiffs } from "./key-diffs.js";
 import { recoverLink } from "./kubernetes.js";
 import { Failure, Heading, keyLink, mayWrite, Table } from "./parts.js";
 import { Recover } from "./recover.js";
 import { hasKeys } from "./rights.js";
-import { Command, Coverage, moment, ObjectFields, objectFilter, queueBackupSearch, Stale, TimeField } from "./search.js";
+import { Command, Coverage, HOUR_MS, moment, ObjectFields, objectFilter, queueBackupSearch, Stale, TimeField } from "./search.js";
 import { useLive, usePages } from "./state.js";
-import { Bytes, Lines, plain } from "./text.js";
+import { Bytes, fromField, Lines, plain } from "./text.js";
 import { undoCommand, UndoDialog } from "./undo.js";
-import { html, useState } from "./vendor/preact.js";
+import { html, useRef, useState } from "./vendor/preact.js";
 
 const KUBERNETES = "/registry/";
 const PAGE = 100;
@@ -22,38 +26,71 @@ const MAX_CALLS = 50;
 /** Of these, the calls that read the backup. Each searches one full copy and its log. */
 const MAX_BACKUP_CALLS = 4;
 const MAX_DIFF_KEYS = 100;
+/** The table of deletions has this many rows, from this period. */
+const DELETION_ROWS = 5;
+const DELETION_PERIOD_MS = 24 * HOUR_MS;
+/** Its search ends after this many calls, of about 130,000 writes each. */
+const MAX_DELETION_CALLS = 8;
+/** The rows of the list that are visible without scrolling. */
+const VISIBLE_ROWS = 5;
 
-const NO_RESULT = { revisions: [], gaps: [], renewals: 0 };
+const HIDDEN_LABELS = {
+  unchanged: "that changed no value",
+  leased: "of keys with a lease or TTL",
+  objects: "of Kubernetes objects",
+  renewals: "that renewed a Kubernetes Lease",
+};
+const NO_RESULT = { revisions: [], gaps: [], hidden: {} };
 
-/** Adds up to `count` revisions to `previous`. */
-async function* search(filter, count, previous, signal) {
+function addPage(result, page, isFolded) {
+  const { revisions = [], gaps = [], hidden = {} } = page;
+  const totals = Object.keys(HIDDEN_LABELS).map((name) =>
+    [name, (result.hidden[name] ?? 0) + Number(hidden[name] ?? 0)]);
+  return {
+    revisions: isFolded ? joinPage(result.revisions, revisions) : [...result.revisions, ...revisions],
+    gaps: result.gaps.concat(gaps),
+    hidden: Object.fromEntries(totals),
+    untimedRevision: page.untimed_revision ?? result.untimedRevision,
+    isStale: result.isStale || page.is_stale,
+    backup: result.backup?.problems ? result.backup : page.backup ?? result.backup,
+    next: page.next_revision,
+    isBackupNext: page.is_backup_next,
+  };
+}
+
+/** Adds up to `count` rows to `previous`. */
+async function* search(filter, count, previous, signal, maxCalls = MAX_CALLS) {
   const maxRows = previous.revisions.length + count;
   let result = previous;
   let backupCalls = 0;
-  for (let calls = 0; calls < MAX_CALLS && backupCalls < MAX_BACKUP_CALLS; calls++) {
-    const request = { ...filter, with_backup: true, next_revision: result.next, limit: maxRows - result.revisions.length };
+  for (let calls = 0; calls < maxCalls && backupCalls < MAX_BACKUP_CALLS; calls++) {
+    const limit = maxRows - result.revisions.length;
+    const request = { with_backup: true, ...filter, next_revision: result.next, limit };
     const load = () => call("/v3/inspect/revisions", request, signal);
     const page = await (result.isBackupNext ? queueBackupSearch(load) : load());
     if (page.backup) backupCalls += 1;
-    result = {
-      revisions: result.revisions.concat(page.revisions ?? []),
-      gaps: result.gaps.concat(page.gaps ?? []),
-      renewals: result.renewals + Number(page.renewals ?? 0),
-      isStale: result.isStale || page.is_stale,
-      backup: result.backup?.problems ? result.backup : page.backup ?? result.backup,
-      next: page.next_revision,
-      isBackupNext: page.is_backup_next,
-    };
+    result = addPage(result, page, filter.fold);
     yield result;
     if (!result.next || result.revisions.length >= maxRows) return;
     // Searching further would delay the diff or the undo of these rows.
     if (page.backup && page.revisions) return;
+    // The history of a busy cluster takes several calls, and its backup would take minutes.
+    if (calls > 0 && !page.backup && result.isBackupNext && result.revisions.length > 0) return;
   }
 }
 
 const keyCount = ({ created = 0, updated = 0, deleted = 0 }) => Number(created) + Number(updated) + Number(deleted);
 
-const undoTarget = ({ revision }, filter) => ({ revision, prefix: fromBase64(filter.prefix) });
+/** A row with the steps of an undo or a bulk write is reverted as a whole. */
+function undoTarget({ revision, key, undo, folded }, filter) {
+  const prefix = fromBase64(filter.prefix);
+  if (!undo || !folded) return { revision, prefix };
+  const folder = fromBase64(key);
+  const narrower = folder.length > prefix.length ? folder : prefix;
+  return { toRevision: folded.first_revision - 1, prefix: narrower, newerThan: revision };
+}
+
+const foldedWrites = ({ undo, folded }) => plural(folded.count, undo ? "step" : "update");
 
 function diffOf({ key, before, after }) {
   const diff = { key, older: before, newer: after };
@@ -72,13 +109,21 @@ function Details({ row, filter }) {
     ${isBusy && !data.isBackupNext && html`<p class="quiet">Loading…</p>`}
     <${Failure} error=${error} />
     <${Coverage} data=${data} isSearching=${isBusy && data.isBackupNext} />
+    ${row.folded && html`<p class="quiet">Showing the last of ${foldedWrites(row)}.</p>`}
     ${revision && keyCount(revision) > keyCount(row) && html`<p class="notice">This revision also changed keys that your filters hide. Undo includes them.</p>`}
     ${revision && html`<${KeyDiffs} diffs=${(revision.keys ?? []).map(diffOf)} total=${keyCount(revision)} />`}
     <${Command} text=${undoCommand(undoTarget(row, filter))} />`;
 }
 
 function Summary({ row, toggle }) {
-  const summary = html`<button ...${toggle}><span class=${row.deleted ? "summary deleted" : "summary"}><${Lines} text=${row.summary ?? "updated"} /></span></button>`;
+  const summary = html`
+    <button ...${toggle}>
+      <span class=${row.deleted ? "summary deleted" : "summary"}>
+        <${Lines} text=${row.summary ?? "updated"} />
+      </span>
+    </button>
+    ${row.folded && html`
+      ${" "}<small>${foldedWrites(row)} since revision ${number(row.folded.first_revision)}</small>`}`;
   if (keyCount(row) > 1) return summary;
   const key = fromBase64(row.key);
   return html`
@@ -110,33 +155,72 @@ function emptyText(filter, { next, backup }) {
   return `No ${subject} found${scope}${period}. Searched the cluster's history${backup ? " and the backup" : ""}.`;
 }
 
-function List({ filter, onUndo }) {
+const Rows = ({ label, rows, filter, onUndo, empty }) => html`
+  <${Table} label=${label} columns=${columns(rows, onUndo)} rows=${rows} empty=${empty}
+    id=${({ revision }) => revision}
+    details=${(row) => html`<${Details} row=${row} filter=${filter} />`} />`;
+
+/** The latest deletions, unless all of them are among the first of the `changes`. */
+function Deletions({ filter, changes, onUndo }) {
+  const since = filter.since ?? { time: (filter.until?.time ?? Date.now()) - DELETION_PERIOD_MS };
+  const request = { ...filter, since, only_deletions: true, with_backup: false };
+  const load = (previous, signal) =>
+    search(request, DELETION_ROWS, previous, signal, MAX_DELETION_CALLS);
+  const rows = usePages(load, NO_RESULT).data.revisions;
+  const lastVisible = Number(changes.slice(0, VISIBLE_ROWS).at(-1)?.revision ?? 0);
+  return rows.some(({ revision }) => Number(revision) < lastVisible) && html`
+    <h2>Recent deletions</h2>
+    <${Rows} label="Recent deletions" rows=${rows} filter=${filter} onUndo=${onUndo} />
+    <h2>All changes</h2>`;
+}
+
+function Hidden({ hidden, onShow }) {
+  const counts = Object.entries(hidden).filter(([, count]) => count > 0);
+  const phrases = counts.map(([name, count]) => `${plural(count, "write")} ${HIDDEN_LABELS[name]}`);
+  return counts.length > 0 && html`
+    <p class="quiet">Not listed: ${phrases.join(", ")}. <button onClick=${onShow}>Show</button></p>`;
+}
+
+function List({ filter, onUndo, onShowHidden }) {
   const { data, error, isBusy, more } = usePages((previous, signal) => search(filter, PAGE, previous, signal), NO_RESULT);
   const { data: hasLiveObjects } = useLive(hasKeys(KUBERNETES), []);
   const hasObjects = hasLiveObjects || data.revisions.some((row) => row.is_object);
-  const includesObjects = !filter.without_objects && KUBERNETES.startsWith(fromBase64(filter.prefix));
+  const includesObjects = KUBERNETES.startsWith(fromBase64(filter.prefix));
+  const moreLabel = data.isBackupNext ? "Search backup" : "Load more";
   return html`
     ${filter.only_deletions && hasObjects && includesObjects && html`<${Incidents} filter=${filter} /><h2>All deletions</h2>`}
     ${data.isStale && html`<${Stale} />`}
-    <${Table} label="Changes" columns=${columns(data.revisions, onUndo)} rows=${data.revisions} id=${({ revision }) => revision}
-      details=${(row) => html`<${Details} row=${row} filter=${filter} />`} empty=${isBusy ? "Searching…" : !error && emptyText(filter, data)} />
+    ${!filter.only_deletions && html`
+      <${Deletions} filter=${filter} changes=${data.revisions} onUndo=${onUndo} />`}
+    <${Hidden} hidden=${data.hidden} onShow=${onShowHidden} />
+    <${Rows} label="Changes" rows=${data.revisions} filter=${filter} onUndo=${onUndo}
+      empty=${isBusy ? "Searching…" : !error && emptyText(filter, data)} />
     <${Failure} error=${error} />
     <${Coverage} data=${data} isSearching=${isBusy && data.isBackupNext} />
-    <div class="toolbar">
-      ${(data.next || error) && html`<button disabled=${isBusy} onClick=${more}>${error ? "Retry" : "Load more"}</button>`}
-      ${data.renewals > 0 && html`<span class="quiet">${plural(data.renewals, "Lease renewal")} hidden.</span>`}
-    </div>`;
+    ${data.untimedRevision && !data.next && html`
+      <p class="notice">
+        The revisions up to ${number(data.untimedRevision)} were imported without their times.
+        ${" To list them, clear Since."}
+      </p>`}
+    ${(data.next || error) && html`
+      <button disabled=${isBusy} onClick=${more}>${error ? "Retry" : moreLabel}</button>`}`;
 }
 
-const filterOf = (values) => ({
-  prefix: toBase64(values.prefix),
-  since: moment(values.since),
-  until: moment(values.until, 999),
-  filter: objectFilter(values),
-  only_deletions: Boolean(values.deletions),
-  with_renewals: Boolean(values.renewals),
-  without_objects: Boolean(values.withoutObjects),
-});
+function filterOf(values) {
+  const filter = objectFilter(values);
+  const selectsObjects = filter.namespace || filter.kind || values.prefix.startsWith(KUBERNETES);
+  return {
+    prefix: toBase64(values.prefix),
+    since: moment(values.since),
+    until: moment(values.until, 999),
+    filter,
+    only_deletions: Boolean(values.deletions),
+    without_objects: !values.objects && !values.deletions && !selectsObjects,
+    without_routine: !values.routine,
+    with_renewals: Boolean(values.routine),
+    fold: !values.routine,
+  };
+}
 
 /** `rest`: `?deletions` or `?prefix=PREFIX` presets a filter. */
 function Search({ rest }) {
@@ -148,10 +232,14 @@ function Search({ rest }) {
   const onSubmit = (event) => {
     event.preventDefault();
     const values = Object.fromEntries(new FormData(event.target));
-    // The field shows a binary prefix with escapes.
-    const prefix = values.prefix === plain(preset.prefix) ? preset.prefix : fromText(values.prefix);
-    setFilter(filterOf({ ...values, prefix }));
+    setFilter(filterOf({ ...values, prefix: fromField(values.prefix, preset.prefix) }));
     refresh();
+  };
+  const form = useRef();
+  const showHidden = () => {
+    form.current.elements.objects.checked = true;
+    form.current.elements.routine.checked = true;
+    form.current.requestSubmit();
   };
   const checkbox = (name, label) => html`
     <label class="check"><input type="checkbox" name=${name} defaultChecked=${preset[name]} onChange=${(event) => event.target.form.requestSubmit()} /> ${label}</label>`;
@@ -159,17 +247,18 @@ function Search({ rest }) {
     <${Heading} title="Changes" note="Newest first. Expand a change to see its diff and the command that undoes it.">
       <a class="button" href="#/changes/recover">Recover Kubernetes objects</a>
     <//>
-    <form class="fields filter" onSubmit=${onSubmit}>
+    <form ref=${form} class="fields filter" onSubmit=${onSubmit}>
       <label class="field">Prefix<input name="prefix" class="key" defaultValue=${plain(preset.prefix)} placeholder="all keys" autocomplete="off" spellcheck=${false} /></label>
       <${ObjectFields} />
       <${TimeField} label="Since" name="since" />
       <${TimeField} label="Until" name="until" />
       ${checkbox("deletions", "Deletions only")}
-      ${checkbox("withoutObjects", "Hide Kubernetes objects")}
-      ${checkbox("renewals", "Include Lease renewals")}
+      ${checkbox("objects", "Include Kubernetes objects")}
+      ${checkbox("routine", "Include routine writes")}
       <button class="primary">Search</button>
     </form>
-    <${List} key=${searches} filter=${filter} onUndo=${(row) => setTarget(undoTarget(row, filter))} />
+    <${List} key=${searches} filter=${filter} onShowHidden=${showHidden}
+      onUndo=${(row) => setTarget(undoTarget(row, filter))} />
     ${target && html`<${UndoDialog} key="dialog" target=${target} onWritten=${refresh} onClose=${() => setTarget(null)} />`}`;
 }
 

@@ -1,7 +1,7 @@
 // Shows text from the cluster. It can contain anything: what is invisible or changes the direction
 // is shown escaped.
 
-import { toHex, toText } from "./bytes.js";
+import { fromText, toHex, toText } from "./bytes.js";
 import { html } from "./vendor/preact.js";
 
 /**
@@ -45,6 +45,9 @@ export function plain(bytes) {
   const text = toText(bytes) ?? bytes.replace(/[^ -~]/g, (byte) => "\\x" + byte.charCodeAt(0).toString(16).padStart(2, "0"));
   return shortened(text).replace(/[\p{C}\p{Zl}\p{Zp}]/gu, escaped);
 }
+
+/** The bytes of a field that has shown `original` as plain text, perhaps with escapes. */
+export const fromField = (text, original) => (text === plain(original) ? original : fromText(text));
 
 /** The arguments of a command that select the keys with a prefix. */
 export const prefixArguments = (prefix) =>

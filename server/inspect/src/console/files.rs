@@ -33,6 +33,7 @@ const FILES: &[(&str, &[u8])] = files! {
     "editor.js"
     "events.js"
     "export.js"
+    "fold.js"
     "folder.js"
     "format.js"
     "frame.css"
