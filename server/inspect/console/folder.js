@@ -5,36 +5,75 @@ import { BulkDialog } from "./bulk.js";
 import { fromBase64, toBase64, toUrl } from "./bytes.js";
 import { exportKeys, readImport } from "./export.js";
 import { number, plural, size } from "./format.js";
-import { attempt, Failure, folderLink, keyLink, mayWrite, save, say, Table } from "./parts.js";
+import { attempt, Failure, folderLink, keyLink, mayWrite, save, say, Table, Time } from "./parts.js";
 import { useLive, useUnmountSignal } from "./state.js";
-import { Bytes, plain } from "./text.js";
+import { Bytes, Excerpt, plain } from "./text.js";
 import { UndoOffer } from "./undo.js";
 import { html, useRef, useState } from "./vendor/preact.js";
 
 const BULK_WRITE = "/v3/inspect/bulk-write";
-/** Rows of the table: by default, and after "Show more". The tree lists all keys. */
-const ROWS = 100;
-const MAX_ROWS = 2_000;
+const PAGE = 100;
+/** The number of subfolders whose size is shown: the largest ones. */
+const MAX_SIZES = 2_000;
 
-async function load(prefix, limit, signal) {
-  const { groups = [], total = {}, more } = await call("/v3/inspect/usage", { prefix: toBase64(prefix), limit }, signal);
-  // Deleted keys use space until they are compacted, so the response has them too.
-  const rows = groups.filter(({ keys }) => keys > 0).map((group) => ({ ...group, name: fromBase64(group.name) }));
-  rows.sort((a, b) => (a.name < b.name ? -1 : 1));
-  const listedKeys = rows.reduce((count, { keys }) => count + Number(keys), 0);
-  return { rows, total, more: more && listedKeys < total.keys };
+async function loadUsage(prefix, signal) {
+  const request = { prefix: toBase64(prefix), limit: MAX_SIZES };
+  const { groups = [], total = {} } = await call("/v3/inspect/usage", request, signal);
+  return { total, groups: new Map(groups.map((group) => [fromBase64(group.name), group])) };
 }
 
-function Entry({ row: { name, keys }, prefix }) {
-  const label = html`<${Bytes} bytes=${name.slice(prefix.length) || name} />`;
-  if (!name.endsWith("/") || name === prefix) return html`<a class="key" href=${keyLink(name)}>${label}</a>`;
-  return html`<a class="key" href=${folderLink(name)}>${label}</a> <small>${plural(keys, "key")}</small>`;
+async function loadPage(prefix, from, signal) {
+  const request = { prefix: toBase64(prefix), from, limit: PAGE, with_details: true };
+  const { names = [], details, next } = await call("/v3/inspect/names", request, signal);
+  const rows = names.map(fromBase64).map((name, index) => {
+    const isFolder = name.endsWith("/") && name !== prefix;
+    return { name, isFolder, details: isFolder ? {} : details[index] };
+  });
+  return { rows, next };
 }
 
-const columns = (prefix) => [
-  { name: "Name", cell: (row) => html`<${Entry} row=${row} prefix=${prefix} />` },
-  { name: "Size", kind: "number", cell: (row) => size(row.value_bytes) },
-];
+function columns(prefix, usage) {
+  const nameCell = ({ name, isFolder }) => html`
+    <a class="key" href=${isFolder ? folderLink(name) : keyLink(name)}>
+      <${Bytes} bytes=${name.slice(prefix.length) || name} />
+    </a>`;
+  const valueCell = ({ name, isFolder, details }) => {
+    const group = usage?.groups.get(name);
+    if (isFolder) return group && html`<small>${plural(group.keys, "key")}</small>`;
+    if (details.is_object) return html`<small>Kubernetes object</small>`;
+    return html`<${Excerpt} details=${details} />`;
+  };
+  const sizeCell = ({ name, isFolder, details }) => {
+    const entry = isFolder ? usage?.groups.get(name) : details;
+    return entry && size(entry.value_bytes);
+  };
+  return [
+    { name: "Name", cell: nameCell },
+    { name: "Value", kind: "wide", cell: valueCell },
+    { name: "Size", kind: "number", cell: sizeCell },
+    { name: "Modified", cell: ({ details }) => html`<${Time} ms=${details.written_at} />` },
+  ];
+}
+
+/** The keys and subfolders, in the order of their names. */
+function Contents({ prefix, usage, version }) {
+  // Where each page after the first begins, up to the one that is shown.
+  const [starts, setStarts] = useState([]);
+  const from = starts.at(-1);
+  const { data, error } = useLive((signal) => loadPage(prefix, from, signal), [from, version]);
+  const next = () => setStarts([...starts, data.next]);
+  return html`
+    <${Failure} error=${error} />
+    ${(from || data?.next) && html`
+      <nav class="actions pages" aria-label="Pages of this folder">
+        <button disabled=${!from} onClick=${() => setStarts(starts.slice(0, -1))}>Previous</button>
+        <span>Page ${number(starts.length + 1)}</span>
+        <button disabled=${!data?.next} onClick=${next}>Next</button>
+      </nav>`}
+    ${data && html`
+      <${Table} label="Folder contents" columns=${columns(prefix, usage)} rows=${data.rows}
+        id=${({ name }) => name} empty=${from ? "No more keys." : "This folder is empty."} />`}`;
+}
 
 const deleteOperation = (prefix) => ({
   title: `Delete ${plain(prefix)}`,
@@ -114,8 +153,7 @@ const Facts = ({ total }) => html`
   </dl>`;
 
 export function Folder({ prefix, version, onChanged }) {
-  const [limit, setLimit] = useState(ROWS);
-  const { data, error } = useLive((signal) => load(prefix, limit, signal), [limit, version]);
+  const { data, error } = useLive((signal) => loadUsage(prefix, signal), [version]);
   const [operation, setOperation] = useState(null);
   const [importError, setImportError] = useState(null);
   const [offer, setOffer] = useState(null);
@@ -138,8 +176,6 @@ export function Folder({ prefix, version, onChanged }) {
     </div>
     <${Failure} error=${importError ?? error} />
     ${offer && html`<${UndoOffer} key="offer" text=${offer.text} target=${offer.target} onWritten=${onUndone} />`}
-    ${data?.more && html`
-      <p class="quiet">Showing the ${number(data.rows.length)} largest entries. ${limit < MAX_ROWS && html`<button onClick=${() => setLimit(MAX_ROWS)}>Show more</button>`}</p>`}
-    ${data && html`<${Table} label="Folder contents" columns=${columns(prefix)} rows=${data.rows} id=${({ name }) => name} empty=${!data.more && "This folder is empty."} />`}
+    ${!error && html`<${Contents} prefix=${prefix} usage=${data} version=${version} />`}
     ${operation && html`<${BulkDialog} key="dialog" operation=${operation} onWritten=${onWritten} onClose=${() => setOperation(null)} />`}`;
 }

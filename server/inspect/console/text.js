@@ -1,7 +1,7 @@
 // Shows text from the cluster. It can contain anything: what is invisible or changes the direction
 // is shown escaped.
 
-import { fromText, toHex, toText } from "./bytes.js";
+import { fromBase64, fromText, toHex, toText } from "./bytes.js";
 import { html } from "./vendor/preact.js";
 
 /**
@@ -38,6 +38,23 @@ export function Bytes({ bytes }) {
     const digits = Array.from(part, (byte) => "\\x" + byte.charCodeAt(0).toString(16).padStart(2, "0"));
     return html`<i class="escaped">${digits.join("")}</i>`;
   });
+}
+
+/**
+ * The excerpt of a `KeyDetails`, with an ellipsis where it is cut. `Content` shows its `bytes`, and
+ * gets the other properties.
+ */
+export function Excerpt({ details, Content = Bytes, ...props }) {
+  const { excerpt, excerpt_offset: offset = 0, value_bytes: length = 0 } = details;
+  let bytes = fromBase64(excerpt);
+  const isCut = Number(offset) + bytes.length < Number(length);
+  // Either end may be within a character.
+  if (offset > 0) bytes = bytes.replace(/^[\x80-\xbf]{1,3}/, "");
+  if (isCut) bytes = bytes.replace(/[\xc2-\xf4][\x80-\xbf]{0,3}$/, "");
+  return html`
+    <span class="excerpt key">
+      ${offset > 0 && "…"}<${Content} bytes=${bytes} ...${props} />${isCut && "…"}
+    </span>`;
 }
 
 /** The same as plain text, for titles and questions. */
