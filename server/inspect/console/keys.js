@@ -11,10 +11,16 @@ import { plain } from "./text.js";
 import { Tree } from "./tree.js";
 import { html, useEffect, useRef, useState } from "./vendor/preact.js";
 
-/** A path narrows the tree if keys start with it. Any other text is searched in all names. */
+/** A path narrows the tree if keys start with it. Any other text is searched in all keys. */
 function Results({ text, selected, version }) {
   const [substring, setSubstring] = useState(null);
-  const matches = text && html`<${Matches} key="${version} ${text}" text=${text} selected=${selected} />`;
+  const [withValues, setWithValues] = useState(true);
+  const matches = text && html`
+    <label class="note">
+      <input type="checkbox" checked=${withValues} onChange=${() => setWithValues(!withValues)} />
+      ${" Search values, too"}
+    </label>
+    <${Matches} key="${version} ${withValues} ${text}" ...${{ text, withValues, selected }} />`;
   if (text && (!text.startsWith("/") || text === substring)) return matches;
   return html`
     <${Tree} root=${text} selected=${selected} version=${version} fallback=${matches}>
@@ -67,7 +73,8 @@ export function Keys({ rest }) {
         <//>
         <form class="search" role="search" onSubmit=${onSubmit}>
           <input ref=${search} type="search" id="search" value=${typed} onInput=${(event) => setTyped(event.target.value)}
-            placeholder="Search key names" aria-label="Search key names" autocomplete="off" spellcheck=${false} />
+            placeholder="Search keys and values" aria-label="Search keys and values"
+            autocomplete="off" spellcheck=${false} />
         </form>
         <${Results} text=${prefix} selected=${selected} version=${version} />
       </section>

@@ -1,27 +1,30 @@
-// The keys whose names contain a text. The member searches in bounded steps, and only the keys that
-// the user may read.
+// The keys whose names or values contain a text. The member searches in bounded steps, and only the
+// keys that the user may read.
 
 import { call } from "./api.js";
-import { fromBase64, toText } from "./bytes.js";
+import { fromBase64, toArray, toText } from "./bytes.js";
 import { plural } from "./format.js";
 import { Failure, keyLink } from "./parts.js";
 import { usePages } from "./state.js";
-import { Bytes } from "./text.js";
+import { Bytes, Excerpt } from "./text.js";
 import { html } from "./vendor/preact.js";
 
 const PAGE = 200;
-/** Calls for one page. A call ends early if it finds few matches among many keys. */
-const MAX_CALLS = 50;
+/** Calls for one page. A call ends after about 130,000 keys, or 32 MiB of values. */
+const MAX_CALLS = 10;
 
 /** Adds the next page of matches to `previous`. */
-async function* search(text, previous, signal) {
-  let { names, next } = previous;
-  const maxNames = names.length + PAGE;
-  for (let calls = 0; calls < MAX_CALLS && names.length < maxNames; calls++) {
-    const page = await call("/v3/inspect/names", { contains: toText(text), from: next, limit: maxNames - names.length }, signal);
-    names = names.concat((page.names ?? []).map(fromBase64));
+async function* search(text, withValues, previous, signal) {
+  const request = { contains: toText(text), search_values: withValues, with_details: withValues };
+  let { rows, next } = previous;
+  const maxRows = rows.length + PAGE;
+  for (let calls = 0; calls < MAX_CALLS && rows.length < maxRows; calls++) {
+    const limit = maxRows - rows.length;
+    const page = await call("/v3/inspect/names", { ...request, from: next, limit }, signal);
+    const names = (page.names ?? []).map(fromBase64);
+    rows = rows.concat(names.map((name, index) => ({ name, details: page.details?.[index] })));
     next = page.next;
-    yield { names, next, isComplete: !next };
+    yield { rows, next, isComplete: !next };
     if (!next) return;
   }
 }
@@ -29,26 +32,40 @@ async function* search(text, previous, signal) {
 /** Changes only ASCII letters: the other characters are bytes of UTF-8. */
 const lowerCase = (bytes) => bytes.replace(/[A-Z]/g, (letter) => letter.toLowerCase());
 
-function Highlighted({ name, text }) {
-  const start = lowerCase(name).indexOf(lowerCase(text));
-  if (start < 0) return html`<${Bytes} bytes=${name} />`;
+function Highlighted({ bytes, text }) {
+  const start = lowerCase(bytes).indexOf(lowerCase(text));
+  if (start < 0) return html`<${Bytes} bytes=${bytes} />`;
   const end = start + text.length;
-  return html`<${Bytes} bytes=${name.slice(0, start)} /><mark><${Bytes} bytes=${name.slice(start, end)} /></mark><${Bytes} bytes=${name.slice(end)} />`;
+  return html`
+    <${Bytes} bytes=${bytes.slice(0, start)} />
+    <mark><${Bytes} bytes=${bytes.slice(start, end)} /></mark>
+    <${Bytes} bytes=${bytes.slice(end)} />`;
 }
 
-export function Matches({ text, selected }) {
-  const { data: { names, isComplete }, error, isBusy, more } = usePages((previous, signal) => search(text, previous, signal), { names: [] });
-  const count = names.length ? plural(names.length, "key") : "No keys";
+const contains = (bytes, text) =>
+  new TextDecoder().decode(toArray(bytes)).toLowerCase().includes(toText(text).toLowerCase());
+
+/** A key, with the part of its value that has the text. */
+const Match = ({ name, details, text, selected }) => html`
+  <li>
+    <a class="key" href=${keyLink(name)} aria-current=${name === selected ? "true" : undefined}>
+      <${Highlighted} bytes=${name} text=${text} />
+      ${contains(fromBase64(details?.excerpt), text) && html`
+        <${Excerpt} details=${details} Content=${Highlighted} text=${text} />`}
+    </a>
+  </li>`;
+
+export function Matches({ text, withValues, selected }) {
+  const load = (previous, signal) => search(text, withValues, previous, signal);
+  const { data: { rows, isComplete }, error, isBusy, more } = usePages(load, { rows: [] });
+  const count = rows.length ? plural(rows.length, "key") : "No keys";
   return html`
     <p class="note" role="status">${isBusy ? "Searching…" : `${count} found${isComplete ? "" : " so far"}.`}</p>
     <${Failure} error=${error} />
     <ul class="matches" aria-label="Search results">
-      ${names.map((name) => html`
-        <li key=${name}>
-          <a class="key" href=${keyLink(name)} aria-current=${name === selected ? "true" : undefined}><${Highlighted} name=${name} text=${text} /></a>
-        </li>`)}
+      ${rows.map((row) => html`<${Match} key=${row.name} ...${{ ...row, text, selected }} />`)}
     </ul>
     ${!isComplete && !isBusy && html`<p class="note"><button onClick=${more}>Continue search</button></p>`}
-    ${isComplete && !names.length && html`
+    ${isComplete && !rows.length && html`
       <p class="note">Was it deleted? See <a href="#/deletions">recent deletions</a> or <a href=${keyLink(text)}>this key's versions</a>.</p>`}`;
 }
