@@ -1,7 +1,7 @@
 // Writes and reads the JSON file of a folder's keys. Format: docs/guide/console.md.
 
 import { call } from "./api.js";
-import { fromBase64, fromText, prefixRange, toBase64, toText } from "./bytes.js";
+import { commonPrefix, fromBase64, fromText, prefixRange, toBase64, toText } from "./bytes.js";
 import { id } from "./format.js";
 import { plain } from "./text.js";
 
@@ -34,18 +34,23 @@ export async function exportKeys(prefix, averageBytes, onProgress, signal) {
     if (!more) break;
     request.key = toBase64(`${fromBase64(kvs.at(-1).key)}\0`);
   }
-  const blob = new Blob([`{"revision": ${request.revision}, "keys": [`, ...chunks, "\n]}\n"]);
+  const folder = JSON.stringify(encodeField("prefix", toBase64(prefix))).slice(1, -1);
+  const head = `{"revision": ${request.revision}, ${folder}, "keys": [`;
+  const blob = new Blob([head, ...chunks, "\n]}\n"]);
   return { blob, count, revision: request.revision };
 }
 
-function decodeField(entry, name, index) {
-  if (typeof entry?.[name] === "string") return fromText(entry[name]);
-  const base64 = entry?.[`${name}_base64`];
-  if (typeof base64 !== "string") throw new Error(`entry ${index + 1} needs a "${name}" or "${name}_base64" string`);
+/** `subject` names the object in an error. */
+function decodeField(object, name, subject) {
+  if (typeof object?.[name] === "string") return fromText(object[name]);
+  const base64 = object?.[`${name}_base64`];
+  if (typeof base64 !== "string") {
+    throw new Error(`${subject} needs a "${name}" or "${name}_base64" string`);
+  }
   try {
     return fromBase64(base64);
   } catch {
-    throw new Error(`entry ${index + 1} has an invalid "${name}_base64"`);
+    throw new Error(`${subject} has an invalid "${name}_base64"`);
   }
 }
 
@@ -66,22 +71,39 @@ function split(puts) {
 }
 
 /**
- * Returns the requests that import a file into a folder, and the number of keys that they omit
- * because of a lease. Throws if the file is invalid, or has a key outside the folder.
+ * Returns the `entries` of a file, the `prefix` that it was exported from, and the number of keys
+ * that are omitted because of a lease. Throws if the file is invalid.
  */
-export async function readImport(file, prefix) {
+export async function readImport(file) {
   // `file.text()` would silently replace invalid UTF-8.
-  const entries = JSON.parse(new TextDecoder("utf-8", { fatal: true }).decode(await file.arrayBuffer()))?.keys;
-  if (!Array.isArray(entries)) throw new Error('expected {"keys": [{"key": "…", "value": "…"}]}');
+  const text = new TextDecoder("utf-8", { fatal: true }).decode(await file.arrayBuffer());
+  const content = JSON.parse(text);
+  if (!Array.isArray(content?.keys)) {
+    throw new Error('expected {"keys": [{"key": "…", "value": "…"}]}');
+  }
   const keys = new Set();
-  const puts = [];
-  for (const [index, entry] of entries.entries()) {
-    const key = decodeField(entry, "key", index);
-    if (!key.startsWith(prefix)) throw new Error(`${plain(key)} is outside this folder`);
+  const entries = [];
+  for (const [index, entry] of content.keys.entries()) {
+    const subject = `entry ${index + 1}`;
+    const key = decodeField(entry, "key", subject);
     if (keys.has(key)) throw new Error(`${plain(key)} appears twice`);
     keys.add(key);
     // Only the file knows that the key had a lease. Without one, it would never expire.
-    if (!entry.lease) puts.push({ key: toBase64(key), value: toBase64(decodeField(entry, "value", index)) });
+    if (!entry.lease) entries.push({ key, value: decodeField(entry, "value", subject) });
   }
-  return { requests: split(puts), leasedCount: entries.length - puts.length };
+  const hasPrefix = "prefix" in content || "prefix_base64" in content;
+  const common = commonPrefix([...keys]);
+  const folder = common.slice(0, common.lastIndexOf("/") + 1);
+  const prefix = hasPrefix ? decodeField(content, "prefix", "the file") : folder;
+  return { entries, prefix, leasedCount: keys.size - entries.length };
+}
+
+/** The requests that import `entries`, with the prefix `source` replaced by `destination`. */
+export function importRequests(entries, source, destination) {
+  return split(entries.map(({ key, value }) => {
+    if (!key.startsWith(source)) {
+      throw new Error(`${plain(key)} does not start with the prefix ${plain(source)}.`);
+    }
+    return { key: toBase64(destination + key.slice(source.length)), value: toBase64(value) };
+  }));
 }

@@ -3,11 +3,13 @@
 import { call } from "./api.js";
 import { BulkDialog } from "./bulk.js";
 import { fromBase64, toBase64, toUrl } from "./bytes.js";
-import { exportKeys, readImport } from "./export.js";
+import { exportKeys, importRequests, readImport } from "./export.js";
 import { number, plural, size } from "./format.js";
-import { attempt, Failure, folderLink, keyLink, mayWrite, save, say, Table, Time } from "./parts.js";
+import {
+  attempt, Dialog, Failure, folderLink, Form, keyLink, mayWrite, save, say, Table, Time,
+} from "./parts.js";
 import { useLive, useUnmountSignal } from "./state.js";
-import { Bytes, Excerpt, plain } from "./text.js";
+import { Bytes, Excerpt, fromField, plain } from "./text.js";
 import { UndoOffer } from "./undo.js";
 import { html, useRef, useState } from "./vendor/preact.js";
 
@@ -82,17 +84,40 @@ const deleteOperation = (prefix) => ({
   requests: [{ delete_prefix: toBase64(prefix) }],
 });
 
-async function importOperation(file, prefix) {
-  const { requests, leasedCount } = await readImport(file, prefix);
+function importOperation({ name, entries, leasedCount }, source, destination) {
   return {
-    title: `Import ${file.name}`,
+    title: destination ? `Import ${name} to ${plain(destination)}` : `Import ${name}`,
     note: leasedCount > 0 && `${plural(leasedCount, "key")} had a lease when exported and will be skipped. Imported keys never expire.`,
     action: "Import",
     verb: "import",
     pastVerb: "Imported",
     path: BULK_WRITE,
-    requests,
+    requests: importRequests(entries, source, destination),
   };
+}
+
+/** Asks where the keys of a file go. By default, those of another folder go into this one. */
+function ImportDialog({ file, folder, onChosen, onClose }) {
+  const isInside = file.entries.every(({ key }) => key.startsWith(folder));
+  const defaults = { source: file.prefix, destination: isInside ? file.prefix : folder };
+  const submit = (values) => {
+    const source = fromField(values.source, defaults.source);
+    onChosen(importOperation(file, source, fromField(values.destination, defaults.destination)));
+    onClose();
+  };
+  const field = (name, label) => html`
+    <label class="field wide">${label}
+      <input name=${name} class="key" defaultValue=${plain(defaults[name])} autocomplete="off"
+        spellcheck=${false} autofocus=${name === "destination"} />
+    </label>`;
+  return html`
+    <${Dialog} title="Import ${file.name}" onClose=${onClose}>
+      <p>The destination replaces the source prefix in ${plural(file.entries.length, "key")}.</p>
+      <${Form} submit=${submit} action="Preview" onCancel=${onClose} isEdit=${false}>
+        ${field("source", "Source prefix")}
+        ${field("destination", "Destination prefix")}
+      <//>
+    <//>`;
 }
 
 function ExportButton({ prefix, total }) {
@@ -113,7 +138,7 @@ function ExportButton({ prefix, total }) {
     <button disabled=${!total?.keys || progress !== null} onClick=${onClick}>${progress === null ? "Export" : `Exporting… ${number(progress)}`}</button>`;
 }
 
-function ImportButton({ prefix, onRead, onError }) {
+function ImportButton({ onRead, onError }) {
   const input = useRef();
   const onChange = async ({ target }) => {
     const [file] = target.files;
@@ -121,7 +146,7 @@ function ImportButton({ prefix, onRead, onError }) {
     target.value = "";
     onError(null);
     try {
-      onRead(await importOperation(file, prefix));
+      onRead({ name: file.name, ...(await readImport(file)) });
     } catch (error) {
       onError(new Error(`Cannot import ${file.name}: ${error.message}`));
     }
@@ -155,6 +180,7 @@ const Facts = ({ total }) => html`
 export function Folder({ prefix, version, onChanged }) {
   const { data, error } = useLive((signal) => loadUsage(prefix, signal), [version]);
   const [operation, setOperation] = useState(null);
+  const [file, setFile] = useState(null);
   const [importError, setImportError] = useState(null);
   const [offer, setOffer] = useState(null);
   const onWritten = (result) => {
@@ -171,11 +197,14 @@ export function Folder({ prefix, version, onChanged }) {
     <div class="actions">
       <a class="button" href="#/changes/?prefix=${toUrl(prefix)}">View changes</a>
       <${ExportButton} prefix=${prefix} total=${data?.total} />
-      ${mayWrite && html`<${ImportButton} prefix=${prefix} onRead=${setOperation} onError=${setImportError} />`}
+      ${mayWrite && html`<${ImportButton} onRead=${setFile} onError=${setImportError} />`}
       ${mayWrite && prefix && html`<button disabled=${!data?.total.keys} onClick=${() => setOperation(deleteOperation(prefix))}>Delete folder</button>`}
     </div>
     <${Failure} error=${importError ?? error} />
     ${offer && html`<${UndoOffer} key="offer" text=${offer.text} target=${offer.target} onWritten=${onUndone} />`}
     ${!error && html`<${Contents} prefix=${prefix} usage=${data} version=${version} />`}
+    ${file && html`
+      <${ImportDialog} key="import" file=${file} folder=${prefix} onChosen=${setOperation}
+        onClose=${() => setFile(null)} />`}
     ${operation && html`<${BulkDialog} key="dialog" operation=${operation} onWritten=${onWritten} onClose=${() => setOperation(null)} />`}`;
 }
