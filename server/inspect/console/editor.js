@@ -61,9 +61,9 @@ const TEXT_NOTATIONS = [
     read: (text) => text.replaceAll("\n", "\r\n"),
   },
   {
-    label: "Value (␍ is a carriage return)",
-    show: (text) => text.replaceAll("\r", "␍"),
-    read: (text) => text.replaceAll("␍", "\r"),
+    label: "Value (\\r is a carriage return)",
+    show: (text) => text.replaceAll("\r", "\\r"),
+    read: (text) => text.replaceAll("\\r", "\r"),
   },
 ];
 
