@@ -42,9 +42,11 @@ const writesOf = ({ revisions = [], backup }) => revisions.map((row) => ({
 async function extend(name, history, signal) {
   const load = () => readWrites(name, { next_revision: history.next, with_backup: true }, signal);
   const page = await (history.isBackupNext ? queueBackupSearch(load) : load());
+  // The header's revision may be later than the state that the page was read from.
+  const newest = page.revisions?.[0] ?? page.compacted_version ?? page.header;
   return {
     ...history,
-    revision: history.revision ?? page.header.revision,
+    revision: history.revision ?? newest.revision,
     writes: history.writes.concat(writesOf(page)),
     compactedVersion: history.compactedVersion ?? decoded(page.compacted_version),
     problems: [...new Set(history.problems.concat(page.backup?.problems ?? []))],
@@ -216,7 +218,8 @@ function Versions({ name, linked, current, onChanged, reset }) {
         ${versions.map((one, index) => html`
           <li key=${one.revision}>
             <button aria-pressed=${String(index === at)} onClick=${() => setChosen(one.revision)}>
-              <b>${number(one.revision)}</b><${Label} version=${one} /><${Time} ms=${one.written_at} />
+              <b>${number(one.revision)}</b><${Label} version=${one} />
+              <${Time} ms=${one.written_at} />
             </button>
           </li>`)}
         ${moreButton && html`<li>${moreButton}</li>`}
