@@ -231,7 +231,10 @@ function Attempt({ operation, onWritten, onClose, onRetry }) {
   return html`
     <${Dialog} title=${operation.title} onClose=${isWriting ? undefined : onClose}>
       <div class="bulk">
-        ${!preview && !error && html`<p role="status">Preparing the preview…${isUndo && " This can take minutes if it needs the backup."}</p>`}
+        ${!preview && !error && html`
+          <p role="status">
+            Preparing the preview…${isUndo && " This can take minutes if it needs the backup."}
+          </p>`}
         ${preview && !progress && html`<${Preview} operation=${operation} preview=${preview} isBlocked=${isBlocked} />`}
         ${isAsking && html`<${Risks} ...${{ preview, isUndo, inSteps, setInSteps }} />`}
         ${progress && html`<${Progress} progress=${progress} total=${total} />`}

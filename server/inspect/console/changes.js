@@ -13,7 +13,10 @@ import { recoverLink } from "./kubernetes.js";
 import { Failure, Heading, keyLink, mayWrite, Table } from "./parts.js";
 import { Recover } from "./recover.js";
 import { hasKeys } from "./rights.js";
-import { Command, Coverage, HOUR_MS, moment, ObjectFields, objectFilter, queueBackupSearch, Stale, TimeField } from "./search.js";
+import {
+  Command, Coverage, HOUR_MS, moment, ObjectFields, objectFilter, queueBackupSearch, Stale,
+  TimeField,
+} from "./search.js";
 import { useLive, usePages } from "./state.js";
 import { Bytes, fromField, Lines, plain } from "./text.js";
 import { undoCommand, UndoDialog } from "./undo.js";
@@ -44,10 +47,11 @@ const NO_RESULT = { revisions: [], gaps: [], hidden: {} };
 
 function addPage(result, page, isFolded) {
   const { revisions = [], gaps = [], hidden = {} } = page;
+  const rows = result.revisions;
   const totals = Object.keys(HIDDEN_LABELS).map((name) =>
     [name, (result.hidden[name] ?? 0) + Number(hidden[name] ?? 0)]);
   return {
-    revisions: isFolded ? joinPage(result.revisions, revisions) : [...result.revisions, ...revisions],
+    revisions: isFolded ? joinPage(rows, revisions) : rows.concat(revisions),
     gaps: result.gaps.concat(gaps),
     hidden: Object.fromEntries(totals),
     untimedRevision: page.untimed_revision ?? result.untimedRevision,
@@ -123,7 +127,9 @@ function Summary({ row, toggle }) {
       </span>
     </button>
     ${row.folded && html`
-      ${" "}<small>${foldedWrites(row)} since revision ${number(row.folded.first_revision)}</small>`}`;
+      ${" "}<small>
+        (${foldedWrites(row)} since revision ${number(row.folded.first_revision)})
+      </small>`}`;
   if (keyCount(row) > 1) return summary;
   const key = fromBase64(row.key);
   return html`
@@ -171,14 +177,16 @@ function Deletions({ filter, changes, onUndo }) {
   return rows.some(({ revision }) => Number(revision) < lastVisible) && html`
     <h2>Recent deletions</h2>
     <${Rows} label="Recent deletions" rows=${rows} filter=${filter} onUndo=${onUndo} />
-    <h2>All changes</h2>`;
+    <h2>Recent changes</h2>`;
 }
 
 function Hidden({ hidden, onShow }) {
   const counts = Object.entries(hidden).filter(([, count]) => count > 0);
   const phrases = counts.map(([name, count]) => `${plural(count, "write")} ${HIDDEN_LABELS[name]}`);
   return counts.length > 0 && html`
-    <p class="quiet">Not listed: ${phrases.join(", ")}. <button onClick=${onShow}>Show</button></p>`;
+    <p class="quiet">
+      Not listed: ${phrases.join(", ")}. <button onClick=${onShow}>Show</button>
+    </p>`;
 }
 
 function List({ filter, onUndo, onShowHidden }) {

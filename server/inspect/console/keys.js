@@ -73,7 +73,7 @@ export function Keys({ rest }) {
         <//>
         <form class="search" role="search" onSubmit=${onSubmit}>
           <input ref=${search} type="search" id="search" value=${typed} onInput=${(event) => setTyped(event.target.value)}
-            placeholder="Search keys and values" aria-label="Search keys and values"
+            placeholder="Search keys and values" aria-label="Search"
             autocomplete="off" spellcheck=${false} />
         </form>
         <${Results} text=${prefix} selected=${selected} version=${version} />

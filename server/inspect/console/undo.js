@@ -25,7 +25,7 @@ export function UndoDialog({ target, onWritten, onClose }) {
   const range = prefix || toRevision ? prefixRange(prefix) : {};
   const operation = {
     title: prefix ? `${title} under ${plain(prefix)}` : title,
-    note: toRevision && "This also reverts what other clients wrote here between the steps.",
+    note: toRevision && "This also reverts what others wrote under this prefix during the steps.",
     action: "Undo",
     verb: "restore",
     pastVerb: "Restored",
