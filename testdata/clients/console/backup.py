@@ -7,7 +7,8 @@ import re
 
 from playwright.sync_api import expect
 
-from browser import HOME, SCREENSHOTS, authentication, call, deployment, go, json_object, log_in, main, put
+from browser import (HOME, SCREENSHOTS, authentication, call, change_rows, deployment, go,
+                     json_object, log_in, main, put)
 
 WEB = "/registry/deployments/shop/web"
 
@@ -51,7 +52,7 @@ def test_a_namespace_is_one_deletion_and_a_failed_txn_is_none(page):
     expect(titles).to_have_text(["secret/db in blog", "namespace/shop"])
     expect(page.locator(".command code")).to_have_text([
         re.compile("recover secret/db -n blog .* --encryption-provider-config FILE"),
-        f"quoratectl recover namespace/shop --from-backup {backup()['url']} --since {began} --apply"])
+        f"quoratectl recover namespace/shop --since {began} --apply"])
     expect(page.locator(".notice")).to_have_count(0)
     page.get_by_text("124 objects").click()
     expect(page.get_by_text("and 74 more")).to_be_visible()
@@ -65,9 +66,11 @@ def test_a_namespace_is_one_deletion_and_a_failed_txn_is_none(page):
 
 def test_compacted_changes_are_paged_filtered_and_recovered(page):
     go(page, "Changes")
-    rows = page.locator("tbody tr")
+    expect(page.get_by_text(re.compile("Not listed: .* of Kubernetes objects"))).to_be_visible()
+    page.get_by_label("Include Kubernetes objects").check()
+    rows = change_rows(page)
     expect(rows).to_have_count(100)
-    page.get_by_role("button", name="Load more").click()
+    page.get_by_role("button", name="Search backup").click()
     expect(rows).to_have_count(132)
     # This member's console is read-only, so it shows only the command.
     page.get_by_role("button", name="deleted 122 keys").click()
@@ -84,7 +87,7 @@ def test_compacted_changes_are_paged_filtered_and_recovered(page):
     expect(rows).to_have_text([re.compile(WEB)])
     page.get_by_role("link", name="Recover", exact=True).click()
     expect(page.locator("pre.value")).to_contain_text("replicas: 7")
-    expect(page.locator(".command code")).to_have_text(re.compile(rf"recover {WEB} --from-backup \S+ --at 128 --apply"))
+    expect(page.locator(".command code")).to_have_text(f"quoratectl recover {WEB} --at 128 --apply")
     page.screenshot(path=f"{SCREENSHOTS}/recover.png")
 
 

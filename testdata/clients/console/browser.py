@@ -63,6 +63,10 @@ def open_key(page, key):
     page.get_by_role("searchbox").press("Enter")
 
 
+def change_rows(page, table="Changes"):
+    return page.get_by_role("table", name=table, exact=True).locator("tbody tr")
+
+
 def test_unused_pages_are_hidden_but_can_be_opened(page):
     page.goto(HOME + "#/reboot")
     page.reload()
@@ -415,14 +419,17 @@ def test_changes_are_listed_in_pages_and_link_to_their_version(page):
         put("/listed/web", deployment("web", replicas, "web:1"))
     go(page, "Changes")
     page.get_by_label("Prefix").fill("/listed/")
-    show, rows = page.get_by_role("button", name="Search", exact=True), page.locator("tbody tr")
+    show, rows = page.get_by_role("button", name="Search", exact=True), change_rows(page)
     show.click()
+    expect(rows).to_have_count(5)
+    expect(rows.nth(3)).to_contain_text("129 updates since revision")
+    expect(page.get_by_text("Not listed: 2 writes that renewed a Kubernetes Lease")).to_be_visible()
+    page.get_by_label("Include routine writes").check()
     expect(rows.first).to_contain_text("spec.replicas 3 → 0")
     expect(rows).to_have_count(100)
     page.get_by_role("button", name="Load more").click()
-    expect(rows).to_have_count(133)
+    expect(rows).to_have_count(135)
     expect(rows.last).to_contain_text("/listed/count")
-    expect(page.get_by_text("2 Lease renewals hidden")).to_be_visible()
     rows.first.get_by_role("button", expanded=False).click()
     expect(page.locator(".added")).to_have_text("+0")
     page.get_by_label("Until").fill("2001-01-01T00:00:01")
@@ -430,7 +437,7 @@ def test_changes_are_listed_in_pages_and_link_to_their_version(page):
     expect(page.get_by_text("No changes found under /listed/ in this time range.")).to_be_visible()
     page.get_by_label("Until").fill("")
     show.click()
-    rows.nth(92).get_by_role("link").click()
+    rows.nth(94).get_by_role("link").click()
     expect(page.locator(".added")).to_have_text("+40")
 
 
@@ -438,6 +445,8 @@ def test_a_search_for_changes_pauses_after_its_calls_and_a_stale_member_is_named
     starts = []
 
     def empty_page(route):
+        if route.request.post_data_json["only_deletions"]:
+            return route.fulfill(json={})
         starts.append(route.request.post_data_json.get("next_revision", 0))
         route.fulfill(json={"next_revision": len(starts), "is_stale": len(starts) > 50})
 
@@ -478,7 +487,7 @@ def test_the_manifests_of_deleted_objects_are_downloaded(page):
     go(page, "Changes")
     page.get_by_label("Prefix").fill("/registry/namespaces/gone")
     page.get_by_role("button", name="Search", exact=True).click()
-    expect(page.locator("tbody tr")).to_have_count(3)
+    expect(change_rows(page)).to_have_count(3)
     page.get_by_role("link", name="Recover", exact=True).click()
     expect(page.get_by_role("list", name="Warnings")).to_contain_text("/registry/secrets/gone/b")
     for count in (2, 3):
@@ -500,7 +509,7 @@ def test_each_deletion_links_to_its_own_manifest(page):
         go(page, "Changes")
         page.get_by_label("Prefix").fill(key)
         page.get_by_role("button", name="Search", exact=True).click()
-        expect(page.locator("tbody tr")).to_have_count(4)
+        expect(change_rows(page)).to_have_count(4)
         page.get_by_role("link", name="Recover", exact=True).nth(position).click()
         expect(page.locator("pre.value")).to_contain_text(text)
     page.get_by_label("Time").fill("2030-01-01T00:00:01")

@@ -3,11 +3,13 @@
 import base64
 import json
 import re
+import urllib.request
 
 from playwright.sync_api import expect
 
 from backup import wait_for_backup
-from browser import HOME, agree, authentication, call, go, json_object, log_in, main, open_key, put, read
+from browser import (HOME, URLS, agree, authentication, call, change_rows, go, json_object, log_in,
+                     main, open_key, put, read)
 
 
 def encode(text):
@@ -42,21 +44,29 @@ def button(parent, name):
 
 def preview_undo(page, revision, prefix=""):
     page.goto(f"{HOME}#/changes/?prefix={prefix}")
-    button(page, f"Undo revision {revision}").click()
+    button(change_rows(page), f"Undo revision {revision}").click()
+    return page.get_by_role("dialog")
+
+
+def choose_file(page, content):
+    with page.expect_file_chooser() as chooser:
+        button(page, "Import").click()
+    buffer = json.dumps(content).encode()
+    chooser.value.set_files({"name": "keys.json", "mimeType": "application/json", "buffer": buffer})
     return page.get_by_role("dialog")
 
 
 def preview_import(page, entries):
-    with page.expect_file_chooser() as chooser:
-        button(page, "Import").click()
-    chooser.value.set_files({"name": "keys.json", "mimeType": "application/json", "buffer": json.dumps({"keys": entries}).encode()})
-    return page.get_by_role("dialog")
+    dialog = choose_file(page, {"keys": entries})
+    button(dialog, "Preview").click()
+    expect(page.get_by_label("Source prefix")).to_have_count(0)
+    return dialog
 
 
 def export(page):
     with page.expect_download() as download:
         button(page, "Export").click()
-    return json.loads(download.value.path().read_bytes())["keys"]
+    return json.loads(download.value.path().read_bytes())
 
 
 def search(page, text):
@@ -109,17 +119,119 @@ def test_an_undo_overwrites_only_conflicts_that_were_shown_and_accepted(page):
     button(dialog, "Undo").click()
     button(dialog, "Preview again").click()
     expect(dialog).to_contain_text("conflict: changed again")
-    expect(button(dialog, "Undo")).to_be_disabled()
+    choices = dialog.locator("footer button")
+    expect(choices).to_have_text(["Cancel", "Overwrite", "Keep newer values"])
     assert count("/conflict/") == 1
-    dialog.get_by_label("Overwrite the later changes").check()
-    expect(dialog.locator("code")).to_contain_text("--overwrite")
-    agree(page, "Undo")
+    agree(page, "Overwrite")
     assert read("/conflict/a") == "1"
+
+
+def test_an_undo_keeps_newer_values(page):
+    put_all(["/keep/a", "/keep/b", "/keep/c"])
+    revision = delete("/keep/")
+    put("/keep/a", "newer")
+    expect(preview_undo(page, revision)).to_contain_text("Later writes changed 1 key again")
+    put("/keep/b", "after the preview")
+    agree(page, "Keep newer values")
+    expect(page.get_by_text("Restored 1 key. Kept the newer value of 2 keys.")).to_be_visible()
+    assert [read(f"/keep/{name}") for name in "abc"] == ["newer", "after the preview", "1"]
+
+
+def test_a_folder_is_deleted_beside_a_writer(page):
+    put_all(["/written/cold", "/written/hot"])
+    page.goto(HOME + "#/keys//written/")
+    button(page, "Delete folder").click()
+    dialog = page.get_by_role("dialog")
+    expect(dialog).to_contain_text("This will delete 2 keys.")
+    put("/written/hot", "2")
+    button(dialog, "Delete").click()
+    expect(dialog.get_by_role("alert")).to_contain_text("nothing was written")
+    agree(page, "Keep newer values")
+    assert list(contents("/written/")) == [encode("/written/hot")]
+
+
+def test_the_preview_leads_with_deletions_and_says_what_it_cannot_undo(page):
+    put("/preview/old", "0")
+    dialog = preview_undo(page, put_all(["/preview/old", "/preview/a", "/preview/b"]))
+    expect(dialog).to_contain_text("This will delete 2 keys and restore 1 key.")
+    expect(dialog).to_contain_text(re.compile(r"Revision \d+ was written (just now|.* ago)"))
+    expect(dialog).to_contain_text("clients that cache these keys without watching them")
+    expect(dialog).to_contain_text("Data outside the store does not come back.")
+
+
+def test_an_undo_of_v2_keys_has_steps_and_is_one_row(page):
+    for name in "abc":
+        url = f"{URLS[0]}/v2/keys/v2/{name}"
+        urllib.request.urlopen(urllib.request.Request(url, b"value=1", method="PUT"))
+    revision = delete("/v2/")
+    dialog = preview_undo(page, revision)
+    expect(dialog).to_contain_text("not atomic: v2 watchers need a revision for each of 3 keys")
+    revert = dialog.locator("code").last
+    expect(revert).to_have_text(f"quoratectl undo --to {revision} --prefix /v2/")
+    dialog.get_by_label("Write in steps").check()
+    agree(page, "Undo")
+    row = change_rows(page).first
+    expect(row).to_contain_text(f"undo of {revision}: restored 3 keys under /v2/ (3 steps")
+    put("/v2/a", "newer")
+    row.get_by_role("button", name="Undo revision").click()
+    expect(dialog).to_contain_text("This will delete 3 keys.")
+    dialog.get_by_label("Write in steps").check()
+    agree(page, "Keep newer values")
+    assert list(contents("/v2/")) == [encode("/v2/a")]
+
+
+def test_rows_are_folded_across_pages(page):
+    def shorten_page(route):
+        """Ends each page after one revision, as the member does on a busy cluster."""
+        request = route.request.post_data_json
+        route.continue_(post_data=json.dumps({**request, "limit": 1}))
+
+    for number in range(5):
+        put("/v2/hot", str(number))
+    page.goto(HOME + "#/changes/?prefix=/v2/")
+    rows = change_rows(page)
+    expect(rows).to_have_count(9)
+    expect(rows.first).to_contain_text("4 updates since")
+    texts = rows.all_text_contents()
+    page.route("**/v3/inspect/revisions", shorten_page)
+    page.reload()
+    expect(rows).to_have_text(texts)
+
+
+def test_a_deletion_is_on_the_first_screen_beside_routine_writes(page):
+    put_all(["/flags/a", "/flags/b"])
+    revision = delete("/flags/")
+    for number in range(120):
+        put(f"/busy/{number}", "1")
+    lease = call("lease/grant", TTL=600)["ID"]
+    for number in range(3):
+        put("/busy/0", "1")
+        put("/busy/lock", str(number), lease=lease)
+    put("/registry/configmaps/busy/a", json_object("ConfigMap", "a"))
+    go(page, "Changes")
+    expect(page.get_by_text("Not listed")).to_contain_text(
+        "3 writes that changed no value, 3 writes of keys with a lease or TTL, "
+        "1 write of Kubernetes objects")
+    expect(change_rows(page).first).to_contain_text("/busy/119")
+    undo = button(change_rows(page, "Recent deletions"), f"Undo revision {revision}")
+    expect(undo).to_be_in_viewport()
+    undo.click()
+    agree(page, "Undo")
+    assert count("/flags/") == 2
+    button(page, "Show").click()
+    expect(change_rows(page).filter(has_text="/busy/lock")).to_have_count(3)
+    expect(change_rows(page).filter(has_text="/registry/configmaps/busy/a")).to_have_count(1)
+
+
+def test_revisions_without_a_time_are_reported(page):
+    page.route("**/v3/inspect/revisions", lambda route: route.fulfill(json={"untimed_revision": 7}))
+    go(page, "Changes")
+    expect(page.locator(".notice")).to_contain_text("up to 7 were imported without their times")
 
 
 def test_kubernetes_objects_get_the_recover_command_instead_of_an_undo(page):
     put("/registry/configmaps/shop/a", json_object("ConfigMap", "a"))
-    dialog = preview_undo(page, delete("/registry/"))
+    dialog = preview_undo(page, delete("/registry/"), "/registry/")
     expect(dialog.locator("code")).to_contain_text("quoratectl recover")
     expect(button(dialog, "Undo")).to_have_count(0)
     # No object is left, but the incident is still listed.
@@ -158,7 +270,7 @@ def test_an_import_restores_the_exported_bytes_but_no_leased_keys(page):
     original = contents("/bytes/")
     put("/bytes/lock", "", lease=call("lease/grant", TTL=600)["ID"])
     page.goto(HOME + "#/keys//bytes/")
-    entries = export(page)
+    entries = export(page)["keys"]
     delete("/bytes/")
     dialog = preview_import(page, entries + [{"key": "/bytes/object", "value": json_object("ConfigMap", "a")}])
     for text in ("This will import 3 keys.", "1 key had a lease", "1 key will be skipped"):
@@ -171,12 +283,48 @@ def test_an_import_restores_the_exported_bytes_but_no_leased_keys(page):
 def test_an_invalid_file_is_refused_before_the_preview(page):
     page.goto(HOME + "#/keys//invalid/")
     for entries, reason in (
-        ([{"key": "/other", "value": ""}], "/other is outside this folder"),
         ([{"key": "/invalid/a", "value": ""}] * 2, "appears twice"),
         ([{"key": "/invalid/a", "value": 1}], 'entry 1 needs a "value"'),
     ):
-        preview_import(page, entries)
+        choose_file(page, {"keys": entries})
         expect(page.get_by_role("alert")).to_contain_text(reason)
+
+
+def test_an_export_is_imported_to_another_prefix(page):
+    put_all(["/test/db/host", "/test/db/port"])
+    page.goto(HOME + "#/keys//test/")
+    content = export(page)
+    page.goto(HOME + "#/keys//production/")
+    expect(page.get_by_text("This folder is empty.")).to_be_visible()
+    dialog = choose_file(page, content)
+    expect(dialog.get_by_label("Source prefix")).to_have_value("/test/")
+    expect(dialog.get_by_label("Destination prefix")).to_have_value("/production/")
+    dialog.get_by_label("Source prefix").fill("/other/")
+    button(dialog, "Preview").click()
+    expect(dialog.get_by_role("alert")).to_contain_text("/test/db/host does not start with")
+    dialog.get_by_label("Source prefix").fill("/test/")
+    button(dialog, "Preview").click()
+    expect(page.get_by_text("/production/db/host")).to_be_visible()
+    agree(page, "Import")
+    assert list(contents("/production/")) == [
+        encode("/production/db/host"), encode("/production/db/port")]
+
+
+def test_a_folder_lists_values_and_times_in_pages_by_name(page):
+    for first in range(0, 250, 50):
+        put_all([f"/list/{number:03}" for number in range(first, first + 50)], "x" * first)
+    put("/list/001", "x" + "é" * 200)
+    put("/list/002", json_object("Secret", "db", data={"a": "cHJpdmF0"}))
+    page.goto(HOME + "#/keys//list/")
+    table = page.get_by_role("table", name="Folder contents")
+    expect(table.get_by_role("link")).to_have_text([f"{number:03}" for number in range(100)])
+    rows = table.locator("tbody tr")
+    expect(rows.nth(1).locator(".excerpt")).to_have_text(re.compile("^xé+…$"))
+    expect(rows.nth(1).locator("time")).to_have_text(re.compile("just now|ago"))
+    expect(rows.nth(2)).to_contain_text("Kubernetes object")
+    for name, first in (("Next", "100"), ("Next", "200"), ("Previous", "100")):
+        button(page, name).click()
+        expect(table.get_by_role("link").first).to_have_text(first)
 
 
 def test_a_large_import_has_steps_and_its_export_has_one_revision(page):
@@ -194,7 +342,7 @@ def test_a_large_import_has_steps_and_its_export_has_one_revision(page):
         route.continue_()
 
     page.route("**/v3/kv/range", change_last_key)
-    assert export(page) == entries
+    assert export(page)["keys"] == entries
     assert read("/large/4999") == "changed during the export"
 
 
@@ -209,13 +357,17 @@ def test_an_interrupted_undo_in_steps_is_resumed(page):
     expect(dialog.get_by_role("alert")).to_contain_text("not responding")
     restored = count("/large/")
     expect(dialog).to_contain_text(f"Changed {restored:,} of 5,000 keys.")
-    expect(dialog.locator("code")).to_contain_text(f"quoratectl undo --revision {revision} --in-steps --resume ")
+    expect(dialog.locator("code")).to_have_text([
+        f"quoratectl undo --revision {revision} --in-steps --keep-newer={revision}",
+        f"quoratectl undo --to {revision} --prefix /large/"])
+    put("/large/4999", "newer")
     page.unroute("**/v3/inspect/undo")
     button(dialog, "Preview again").click()
     expect(dialog).to_contain_text(f"This will restore {5_000 - restored:,} keys.")
     dialog.get_by_label("Write in steps").check()
-    agree(page, "Undo")
+    agree(page, "Keep newer values")
     assert count("/large/") == 5_000
+    assert read("/large/4999") == "newer"
 
 
 def test_a_folder_that_was_deleted_in_steps_is_rolled_back(page):
@@ -229,7 +381,8 @@ def test_a_folder_that_was_deleted_in_steps_is_rolled_back(page):
     assert count("/long/") == 0
     put("/outside", "1")
     button(page, "Undo").click()
-    expect(page.locator(".command code")).to_have_text(re.compile(r"undo --to \d+ --prefix /long/$"))
+    command = re.compile(r"undo --to \d+ --keep-newer=\d+ --prefix /long/sub/$")
+    expect(page.locator(".command code").first).to_have_text(command)
     page.get_by_label("Write in steps").check()
     agree(page, "Undo")
     assert count("/long/") == 2_500
@@ -254,6 +407,17 @@ def test_search_finds_substrings_in_pages(page):
     expect(page.get_by_text("No keys found.")).to_be_visible()
 
 
+def test_search_finds_values_but_not_those_of_secrets(page):
+    put("/hosts/a", "é" * 300 + " host=DB7.internal port=1")
+    put("/hosts/secret", json_object("Secret", "db7.internal"))
+    go(page, "Keys")
+    results = search(page, "db7.internal")
+    expect(results).to_have_text([re.compile("^/hosts/a…é+ host=DB7.internal port=1$")])
+    expect(results.locator("mark")).to_have_text("DB7.internal")
+    page.get_by_label("Search values, too").uncheck()
+    expect(page.get_by_text("No keys found.")).to_be_visible()
+
+
 def test_a_user_searches_imports_and_undoes_only_permitted_keys(page):
     for name in ("root", "alice"):
         call("auth/role/add", name=name)
@@ -261,6 +425,7 @@ def test_a_user_searches_imports_and_undoes_only_permitted_keys(page):
         call("auth/user/grant", user=name, role=name)
     for name, access in (("app", "READWRITE"), ("billing", "READ")):
         call("auth/role/grant", name="alice", perm={"permType": access, "key": encode(f"/{name}/"), "range_end": encode(f"/{name}0")})
+    put("/private/note", "billing")
     with authentication() as root:
         page.reload()
         log_in(page, "alice")
@@ -283,7 +448,7 @@ def test_a_user_searches_imports_and_undoes_only_permitted_keys(page):
         agree(page, "Undo")
         button(page, "Sign out").click()
         log_in(page, "root")
-        expect(page.locator("tbody tr").first).to_contain_text("alice")
+        expect(change_rows(page).first).to_contain_text("alice")
     assert read("/app/new") == "imported"
     assert count("/billing/") == 0
 
@@ -299,6 +464,30 @@ def test_the_editor_warns_before_it_breaks_json(page):
     button(page, "Save").click()
     agree(page, "Save anyway")
     expect(page.locator("pre.value")).to_have_text('{"pool": 5,, }')
+
+
+def test_the_editor_changes_only_the_bytes_that_were_touched(page):
+    # The value, and the bytes that the typed text becomes.
+    cases = [
+        (b"a=1\r\nb=2\r\n", "x\n", b"x\r\n"),
+        (b"a\rb\r", "x", b"x"),
+        (b"\na\r\nb\nc\r\r\n", "x\n", b"x\n"),
+        ("\ufeffa\0\x85\u2028e\u0301\n".encode(), "x", b"x"),
+        (b"\\r\r\n\n", " 78 ", b"x"),
+        (b"a\xff\r\n", " 78 ", b"x"),
+    ]
+    for number, (value, typed, added) in enumerate(cases):
+        put(f"/exact/{number}/a", value)
+        page.goto(f"{HOME}#/keys//exact/{number}/a")
+        expect(page.locator("h2.key")).to_have_text(f"/exact/{number}/a")
+        button(page, "Edit").click()
+        for position in ("Control+Home", "Control+End"):
+            page.locator("textarea").press(position)
+            page.keyboard.type(typed)
+        button(page, "Save").click()
+        expect(button(page, "Edit")).to_be_visible()
+        [saved] = contents(f"/exact/{number}/").values()
+        assert base64.b64decode(saved) == added + value + added, (value, base64.b64decode(saved))
 
 
 def test_a_forecast_needs_a_day_of_new_keys_unless_it_is_urgent(page):

@@ -51,17 +51,32 @@ fn an_operator_undoes_imports_and_searches() -> Result<()> {
     run_with_backup("editing", "--console=write")
 }
 
+/// With `UPDATE=1`, this rewrites the pictures in `docs/guide`.
+#[test]
+fn the_pages_reach_the_states_that_the_guide_pictures() -> Result<()> {
+    run_pages("pictures", &three(&server(), &["--console=write"]))
+}
+
 /// Runs a script of browser tests against one member with a continuous backup.
 fn run_with_backup(script: &str, console_flag: &str) -> Result<()> {
-    let [chromium, python] = needs([CHROMIUM, PLAYWRIGHT]);
     let [mut member] = Member::group();
     let backup = member.path("backup");
-    member.start(&[&format!("--backup-to={}", backup.display()), "--bcrypt-cost=4", console_flag]);
+    let backup_flag = format!("--backup-to={}", backup.display());
+    member.start(&[&backup_flag, "--bcrypt-cost=4", "--enable-v2", console_flag]);
     member.wait_ready();
+    run_pages(script, &[member])
+}
+
+/// Runs a script of browser tests against members without keys.
+fn run_pages(script: &str, members: &[Member]) -> Result<()> {
+    let [chromium, python] = needs([CHROMIUM, PLAYWRIGHT]);
     let mut test = Command::new(python.join("python"));
     test.arg("-B").arg(root().join(format!("testdata/clients/console/{script}.py")));
     test.arg(chromium).arg(empty_dir(&format!("console-{script}"))?).arg("0");
-    run_script(test.arg(member.url()).arg(member.pid().to_string()));
+    for member in members {
+        test.arg(member.url()).arg(member.pid().to_string());
+    }
+    run_script(&mut test);
     Ok(())
 }
 
