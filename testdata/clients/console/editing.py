@@ -236,7 +236,7 @@ def test_kubernetes_objects_get_the_recover_command_instead_of_an_undo(page):
     expect(button(dialog, "Undo")).to_have_count(0)
     # No object is left, but the incident is still listed.
     page.goto(HOME + "#/deletions")
-    expect(page.locator(".incidents code")).to_contain_text("quoratectl recover")
+    expect(page.locator(".incidents")).to_contain_text("quoratectl recover configmap/a -n shop")
 
 
 def test_deleting_a_folder_skips_protected_keys_and_offers_the_undo(page):
