@@ -24,7 +24,7 @@ use crate::archive::{Archive, Damage};
 use crate::filter::Filter;
 use crate::fold::Rows;
 use crate::scan::MIN_KEY_BYTES;
-use crate::source::{Moment, Source};
+use crate::source::{Moment, Source, UnknownTime};
 use crate::summary::{summarize_counts, summarize_write, undo_label};
 pub use step::RevisionBatch;
 use step::{Cursor, MAX_BYTES, Step, key_count};
@@ -174,6 +174,7 @@ impl Revisions {
         self.cursor = rest(copied.min(last));
         let mut covered = copied;
         let mut is_first = true;
+        let mut unknown_time = None;
         let is_complete = archive.replay(position..copies.len(), damage, &mut |source| {
             let revision = source.store.revision();
             // The history within any other copy is left to the log before it, which has the users.
@@ -185,10 +186,14 @@ impl Revisions {
                 self.prepend(source, covered, last).map_err(BackupError::member)?;
                 covered = revision;
             }
+            unknown_time = until.and_then(|until| source.resolve(until).err());
             let is_after = |until| source.revision_at(until) < Some(revision);
             let has_all = revision >= last || until.is_some_and(is_after);
             Ok(if has_all { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
+        if let Some(error @ UnknownTime::Imported(_)) = unknown_time {
+            return Err(BackupError::member(error));
+        }
         if !is_complete && covered < last && last < Revision::MAX_LOADED {
             self.gaps.insert(0, self.gap(covered.next(), last));
         } else if let Some(gap) = damage.last().and_then(|damage| damage.final_gap) {

@@ -91,22 +91,44 @@ fn commands_take_a_time_instead_of_a_revision() {
     }
 }
 
-/// A migration copies no times, so a time before it could mean any of its revisions.
+/// A migration copies no times, so a time before its end could mean any of its revisions.
 #[test]
 fn a_time_before_a_migration_is_refused_with_a_revision_to_use() {
     let [old] = cluster(&[]);
-    let [new] = cluster(&[]);
-    old.put("key", "good");
-    old.put("key", "bad");
-    let mut migrate = program("quorate");
-    migrate.args(["migrate", "--from", &old.url(), "--to", &new.url()]);
-    run(migrate.args(["--prefix=k", "--cut-over", "--stall-timeout=90"])).success();
+    let (new, _) = member_with_backup();
+    let migrate = || {
+        let mut command = program("quorate");
+        command.args(["migrate", "--from", &old.url(), "--to", &new.url(), "--prefix=k"]);
+        command.arg("--stall-timeout=90");
+        command
+    };
+    let write = |value| {
+        old.put("key", value);
+        old.ctl(&["changes"]).success().split(' ').next().unwrap().to_owned()
+    };
+    let before_the_copy = write("first");
+    let mut follower = Process::spawn(&mut migrate());
+    follower.wait_for_log("the copy is complete");
+    follower.kill();
+    let during_a_pause = write("second");
+    write("third");
+    run(migrate().arg("--cut-over")).success();
     new.put("later", "1");
-    for command in ["get key --rev=1h", "watch key --rev=1h", "undo key --to=1h --yes"] {
-        let text = new.ctl(&command.split(' ').collect::<Vec<_>>()).failure();
-        assert!(text.contains("Specify a revision instead: "), "{command}: {text}");
-    }
-    assert_eq!(new.ctl(&["get", "key", "--rev=0s", "--print-value-only"]).success(), "bad\n");
+    let assert_refused = || {
+        for time in [&before_the_copy, &during_a_pause] {
+            for command in ["get key --rev", "undo key --yes --to", "history key --before"] {
+                let line = format!("{command} {time}");
+                let text = new.ctl(&line.split(' ').collect::<Vec<_>>()).failure();
+                assert!(text.contains("Specify a revision instead: "), "{line}: {text}");
+            }
+        }
+    };
+    assert_refused();
+    assert_eq!(new.ctl(&["get", "key", "--rev=0s", "--print-value-only"]).success(), "third\n");
+    let revision = new.put("later", "2");
+    wait_for_copy(&new);
+    new.ctl(&["compaction", &revision.to_string()]).success();
+    assert_refused();
 }
 
 #[test]
