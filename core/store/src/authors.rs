@@ -24,6 +24,8 @@ pub(crate) struct Authors {
     /// The first revision of each run of revisions by one user.
     runs: VecDeque<(Revision, Option<Arc<str>>)>,
     undos: VecDeque<(Revision, UndoMark)>,
+    /// `undos` is complete from this revision on; `None` before the first command.
+    first_complete: Option<Revision>,
 }
 
 impl Authors {
@@ -34,6 +36,7 @@ impl Authors {
             Requester::User { name, .. } => Some(name).filter(|name| name.len() <= MAX_NAME_BYTES),
             Requester::Anonymous | Requester::Member | Requester::Guest => None,
         };
+        self.first_complete.get_or_insert(revision);
         // The previous command has written nothing.
         self.runs.pop_back_if(|(first, _)| *first == revision);
         if self.runs.back().and_then(|(_, last)| last.as_ref()) == name {
@@ -55,9 +58,13 @@ impl Authors {
     /// Notes that an undo has written `revision`.
     pub(crate) fn note_undo(&mut self, revision: Revision, mark: UndoMark) {
         if self.undos.len() == MAX_UNDO_REVISIONS {
-            self.undos.pop_front();
+            self.first_complete = self.undos.pop_front().map(|(forgotten, _)| forgotten.next());
         }
         self.undos.push_back((revision, mark));
+    }
+
+    pub(crate) fn first_complete(&self) -> Option<Revision> {
+        self.first_complete
     }
 
     pub(crate) fn undo_mark(&self, revision: Revision) -> Option<UndoMark> {
@@ -71,6 +78,21 @@ mod tests {
     use std::format;
 
     use super::*;
+    use crate::command::UndoTarget;
+
+    #[test]
+    fn undos_are_complete_only_after_the_first_command_and_the_last_forgotten_one() {
+        let mark = UndoMark { target: UndoTarget::Bulk, shown: Revision::FIRST, is_for_v2: false };
+        let mut authors = Authors::default();
+        assert_eq!(authors.first_complete(), None);
+        for revision in (7..).take(MAX_UNDO_REVISIONS).map(Revision::new) {
+            authors.note(revision, &Requester::Anonymous);
+            authors.note_undo(revision, mark);
+        }
+        assert_eq!(authors.first_complete(), Some(Revision::new(7)));
+        authors.note_undo(Revision::MAX_LOADED, mark);
+        assert_eq!(authors.first_complete(), Some(Revision::new(8)));
+    }
 
     #[test]
     fn old_authors_are_forgotten_and_never_confused() {

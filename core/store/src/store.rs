@@ -333,6 +333,11 @@ impl Store {
         self.authors.undo_mark(revision)
     }
 
+    /// Whether [`Self::undo_mark`] knows all undos after a revision.
+    pub fn knows_undos_after(&self, revision: Revision) -> bool {
+        revision.next() >= self.authors.first_complete().unwrap_or(self.revision.next())
+    }
+
     /// The revision of the last change up to `revision`.
     pub fn last_change_up_to(&self, revision: Revision) -> Option<Revision> {
         let end = Position::start_of(revision.min(self.revision).next());

@@ -103,7 +103,7 @@ fn add_step(row: &mut RevisionSummary, step: &RevisionSummary) {
 }
 
 /// The longest prefix of both keys.
-pub fn common_prefix<'a>(one: &'a [u8], other: &[u8]) -> &'a [u8] {
+pub(crate) fn common_prefix<'a>(one: &'a [u8], other: &[u8]) -> &'a [u8] {
     &one[..one.iter().zip(other).take_while(|(a, b)| a == b).count()]
 }
 

@@ -26,7 +26,7 @@ mod undo;
 
 pub use archive::{Archive, ArchivedState, Damage, Visitor};
 pub use deletions::{Deletions, backup_flags};
-pub use fold::{Rows, common_prefix};
+pub use fold::Rows;
 pub use query::{ObjectPattern, Query};
 pub use range::{RangeError, read_range};
 pub use recovery::{Recovery, TooLarge};

@@ -32,6 +32,8 @@ const PREFIX_WARNING: &str = "  # includes objects that were deleted later: chec
 pub struct UndoRules {
     /// Changes after this revision are conflicts.
     pub conflicts_after: Option<Revision>,
+    /// Except those of the undo that was previewed at this revision.
+    pub reverted: Option<Revision>,
     /// The revision of the current state.
     pub now: Revision,
     /// Why a key that may be a lock is left out (UNDO-4); `None` if it is not.
@@ -182,7 +184,10 @@ impl Difference {
             None if target.existed_afterwards => store.oldest(),
             None => Revision::ZERO,
         };
-        let is_conflict = rules.conflicts_after.is_some_and(|revision| last_change > revision);
+        let undo = store.undo_mark(last_change);
+        let is_reverted = undo.is_some_and(|mark| Some(mark.shown) == rules.reverted);
+        let is_later = rules.conflicts_after.is_some_and(|revision| last_change > revision);
+        let is_conflict = is_later && !is_reverted;
         Some(Self {
             details: KeyDifference {
                 key: Bytes::copy_from_slice(key),

@@ -8,13 +8,11 @@
 // - for an undo, `command(options)`: the equivalent command line.
 
 import { call } from "./api.js";
-import { commonPrefix, fromBase64 } from "./bytes.js";
 import { ago, date, number, plural } from "./format.js";
 import { KeyDiffs } from "./key-diffs.js";
 import { Alert, Dialog, say } from "./parts.js";
 import { Command } from "./search.js";
 import { usePages, useUnmountSignal } from "./state.js";
-import { prefixArguments } from "./text.js";
 import { html, useRef, useState } from "./vendor/preact.js";
 
 const MAX_LISTED_KEYS = 100;
@@ -30,11 +28,9 @@ async function* loadPreview({ path, requests }, signal) {
   const keys = parts.flatMap((part) => part.keys ?? []);
   // Skipped keys come first, as they do within each part.
   keys.sort((a, b) => Boolean(b.left_out) - Boolean(a.left_out));
-  const changedParts = parts.filter((part) => part.restored || part.deleted);
   yield {
     parts,
     revision: parts[0]?.header.revision,
-    prefix: commonPrefix(changedParts.map((part) => fromBase64(part.prefix))),
     keys: keys.slice(0, MAX_LISTED_KEYS),
     restored: sum(parts, "restored"),
     deleted: sum(parts, "deleted"),
@@ -53,8 +49,9 @@ async function* loadPreview({ path, requests }, signal) {
 async function* write({ path, requests }, preview, choice, start) {
   let progress = start;
   while (!progress.isComplete) {
-    const { header, needs_steps: inSteps } = preview.parts[progress.part];
-    const step = { shown_revision: header.revision, in_steps: inSteps, next_key: progress.nextKey };
+    const { needs_steps: inSteps } = preview.parts[progress.part];
+    // All parts name the first one's revision, so that they can be reverted together.
+    const step = { shown_revision: preview.revision, in_steps: inSteps, next_key: progress.nextKey };
     const response = await call(path, { ...requests[progress.part], ...choice, ...step, limit: 1 });
     const part = response.next_key ? progress.part : progress.part + 1;
     progress = {
@@ -151,12 +148,12 @@ const Risks = ({ preview, isUndo, inSteps, setInSteps }) => html`
 
 /** The commands that repeat or resume the write, and that revert it. */
 function Commands({ operation, preview, choice }) {
-  const [{ revision, newer_than_revision: newerThan }] = operation.requests;
+  const [{ revision, revert_revision: reverted }] = operation.requests;
   const isResumable = choice && !preview.isAtomic;
   // Conflicts that the user has not chosen to overwrite must stay conflicts.
-  const keepNewerThan = (!choice?.overwrite && (newerThan ?? revision)) || preview.revision;
-  const options = isResumable ? { inSteps: true, keepNewerThan } : { keepNewerThan: newerThan };
-  const revert = `quoratectl undo --to ${preview.revision} ${prefixArguments(preview.prefix)}`;
+  const keepNewerThan = (!choice?.overwrite && (revision ?? reverted)) || preview.revision;
+  const options = isResumable ? { inSteps: true, keepNewerThan } : {};
+  const revert = `quoratectl undo --revert ${preview.revision} --in-steps`;
   return html`
     ${operation.command && html`
       <p class="quiet">
@@ -243,7 +240,7 @@ function Attempt({ operation, onWritten, onClose, onRetry }) {
       </div>
       <footer>
         ${isWriting ? html`<button disabled=${preview.isAtomic} onClick=${stop}>Stop</button>` : html`<button onClick=${onClose}>${progress ? "Close" : "Cancel"}</button>`}
-        ${errorText && html`<button onClick=${() => onRetry(preview)}>Preview again</button>`}
+        ${errorText && html`<button onClick=${onRetry}>Preview again</button>`}
         ${hasConflicts && button("Overwrite", "danger", { overwrite: true })}
         ${(hasConflicts || failure?.isConflict)
           && button("Keep newer values", "primary", { keep_newer: true })}
@@ -255,13 +252,6 @@ function Attempt({ operation, onWritten, onClose, onRetry }) {
 
 /** `onWritten` gets the result of each attempt that has changed keys, even an incomplete one. */
 export function BulkDialog({ operation, ...props }) {
-  const [{ attempts, requests }, setState] = useState({ attempts: 0, requests: operation.requests });
-  const onRetry = (preview) => {
-    // A rollback must not silently overwrite what others have written since its first preview.
-    const [first] = requests;
-    const newerThan = first.newer_than_revision ?? preview?.revision;
-    const resumed = first.to_revision ? [{ ...first, newer_than_revision: newerThan }] : requests;
-    setState({ attempts: attempts + 1, requests: resumed });
-  };
-  return html`<${Attempt} key=${attempts} ...${props} operation=${{ ...operation, requests }} onRetry=${onRetry} />`;
+  const [attempts, setAttempts] = useState(0);
+  return html`<${Attempt} key=${attempts} ...${props} operation=${operation} onRetry=${() => setAttempts(attempts + 1)} />`;
 }

@@ -86,12 +86,9 @@ async function* search(filter, count, previous, signal, maxCalls = MAX_CALLS) {
 const keyCount = ({ created = 0, updated = 0, deleted = 0 }) => Number(created) + Number(updated) + Number(deleted);
 
 /** A row with the steps of an undo or a bulk write is reverted as a whole. */
-function undoTarget({ revision, key, undo, folded }, filter) {
+function undoTarget({ revision, undo }, filter) {
   const prefix = fromBase64(filter.prefix);
-  if (!undo || !folded) return { revision, prefix };
-  const folder = fromBase64(key);
-  const narrower = folder.length > prefix.length ? folder : prefix;
-  return { toRevision: folded.first_revision - 1, prefix: narrower, newerThan: revision };
+  return undo ? { reverts: [undo.shown_revision], prefix } : { revision, prefix };
 }
 
 const foldedWrites = ({ undo, folded }) => plural(folded.count, undo ? "step" : "update");

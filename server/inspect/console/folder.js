@@ -159,15 +159,10 @@ function ImportButton({ onRead, onError }) {
 /** The undo to offer after `result`. `previous`: the offer after the last write. */
 function offerAfter({ preview, revision, text }, operation, previous) {
   // The undo of a resumed operation includes its earlier attempts.
-  if (previous?.operation === operation) {
-    const target = { ...previous.target, newerThan: revision };
-    return { operation, text: `${text} Undo includes the earlier steps.`, target };
-  }
-  if (preview.isAtomic) return { operation, text, target: { revision } };
-  // Rolling back all keys would revert the writes of every other client.
-  if (!preview.prefix) return null;
-  const target = { toRevision: preview.revision, prefix: preview.prefix, newerThan: revision };
-  return { operation, text, target };
+  const earlier = previous?.operation === operation ? previous.reverts : [];
+  const reverts = [...earlier, preview.revision];
+  if (earlier.length) return { operation, reverts, text: `${text} Undo includes the earlier steps.`, target: { reverts } };
+  return { operation, reverts, text, target: preview.isAtomic ? { revision } : { reverts } };
 }
 
 const Facts = ({ total }) => html`

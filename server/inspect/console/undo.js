@@ -1,6 +1,5 @@
-// Undo, as `quoratectl undo` does it. A target has either the `revision` to undo or a `toRevision`
-// to roll back to, and optionally the `prefix` to which it is limited. In a rollback, the keys that
-// were written after the revision `newerThan` are conflicts.
+// Undo, as `quoratectl undo` does it. A target has either the `revision` to undo, or in `reverts`
+// the revisions of previews whose steps are reverted, and optionally a `prefix` that limits it.
 
 import { BulkDialog } from "./bulk.js";
 import { prefixRange } from "./bytes.js";
@@ -10,27 +9,26 @@ import { plain, prefixArguments } from "./text.js";
 import { html, useState } from "./vendor/preact.js";
 
 /** With `keepNewerThan`, the command leaves the keys alone that were written after it. */
-export function undoCommand({ revision, toRevision, prefix, newerThan }, options = {}) {
-  const { inSteps, keepNewerThan = newerThan } = options;
-  const words = ["quoratectl undo", revision ? `--revision ${revision}` : `--to ${toRevision}`];
+export function undoCommand({ revision, reverts, prefix }, { inSteps, keepNewerThan } = {}) {
+  const words = [];
   if (inSteps) words.push("--in-steps");
   if (keepNewerThan) words.push(`--keep-newer=${keepNewerThan}`);
-  if (prefix || toRevision) words.push(prefixArguments(prefix));
-  return words.join(" ");
+  if (prefix) words.push(prefixArguments(prefix));
+  const targets = reverts?.map((shown) => `--revert ${shown}`) ?? [`--revision ${revision}`];
+  return targets.map((target) => ["quoratectl undo", target, ...words].join(" ")).join(" && ");
 }
 
 export function UndoDialog({ target, onWritten, onClose }) {
-  const { revision, toRevision, prefix, newerThan } = target;
-  const title = revision ? `Undo revision ${number(revision)}` : `Roll back to revision ${number(toRevision)}`;
-  const range = prefix || toRevision ? prefixRange(prefix) : {};
+  const { revision, reverts, prefix } = target;
+  const title = reverts ? `Revert the steps after revision ${number(reverts[0])}` : `Undo revision ${number(revision)}`;
+  const range = prefix ? prefixRange(prefix) : {};
   const operation = {
     title: prefix ? `${title} under ${plain(prefix)}` : title,
-    note: toRevision && "This also reverts what others wrote under this prefix during the steps.",
     action: "Undo",
     verb: "restore",
     pastVerb: "Restored",
     path: "/v3/inspect/undo",
-    requests: [{ revision, to_revision: toRevision, newer_than_revision: newerThan, ...range }],
+    requests: reverts?.map((shown) => ({ revert_revision: shown, ...range })) ?? [{ revision, ...range }],
     command: (options) => undoCommand(target, options),
   };
   return html`<${BulkDialog} operation=${operation} onWritten=${onWritten} onClose=${onClose} />`;

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use quorate_history::{Difference, UndoneObjects, common_prefix};
+use quorate_history::{Difference, UndoneObjects};
 use quorate_kubernetes::is_object;
 use quorate_proto::inspect::{KeyDifference, UndoRequest, UndoResponse, Version};
 use quorate_store::codec::{Read, Wire as _};
@@ -338,13 +338,8 @@ impl PlanWriter {
     }
 
     fn add_write(&mut self, difference: &Difference) -> Result<(), Status> {
-        let KeyDifference { key, before, .. } = &difference.details;
         let summary = &mut self.plan.summary;
-        if summary.restored + summary.deleted == 0 {
-            summary.prefix = Bytes::copy_from_slice(key);
-        }
-        summary.prefix.truncate(common_prefix(&summary.prefix, key).len());
-        if before.is_some() {
+        if difference.details.before.is_some() {
             summary.restored += 1;
         } else {
             summary.deleted += 1;

@@ -5,6 +5,7 @@
 //! UNDO-6: a plan has only keys that the user may read now, and writes that the user may make now.
 //!     The permissions in a backup count for nothing.
 
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -71,6 +72,15 @@ impl InspectApi<'_> {
             self.revision_in_store(time).await?;
         }
         let pinned = pin_target(node.reader(), &scope.target).await;
+        if let Some(shown) = scope.target.reverted() {
+            // The pin has refused a future revision.
+            let is_known =
+                |store: &Store| shown > store.revision() || store.knows_undos_after(shown);
+            let is_known = self.api.view(is_known).await;
+            if !is_known || matches!(pinned, Err(Refusal::Compacted { .. })) {
+                return Err(unknown_steps(shown));
+            }
+        }
         let planner = Planner {
             scope,
             start: start.clone(),
@@ -209,7 +219,16 @@ impl Planner {
     fn keys(&self, earlier: Option<&Snapshot<'_>>, now: &Snapshot<'_>) -> Result<Vec<Key>, Status> {
         let earlier = || earlier.expect("an undo has an earlier state");
         let mut keys = match &self.scope.target {
-            Target::Before(undone, range) => earlier().changed_by(*undone, range.as_ref())?,
+            Target::Before(undone, range) => {
+                earlier().changed_in(*undone..=*undone, range.as_ref(), |_, _| true)?
+            }
+            Target::Reverted(shown, range) => {
+                let is_step = |store: &Store, revision| {
+                    store.undo_mark(revision).is_some_and(|mark| mark.shown == *shown)
+                };
+                // The earlier state is pinned, so no compaction removes these revisions.
+                earlier().changed_in(shown.next()..=now.revision, range.as_ref(), is_step)?
+            }
             Target::At(_, range) => {
                 let mut keys = earlier().keys_not_in(Some(now), range)?;
                 keys.extend(now.keys_not_in(Some(earlier()), range)?);
@@ -238,7 +257,7 @@ impl Planner {
         }
         let value = |key| match target {
             Target::Values(values) => values.get(key).cloned(),
-            Target::Before(..) | Target::At(..) | Target::Deleted(_) => None,
+            Target::Before(..) | Target::Reverted(..) | Target::At(..) | Target::Deleted(_) => None,
         };
         let mut pace = Pace::default();
         let keys = keys.iter().take_while(|key| pace.admit(key));
@@ -310,19 +329,25 @@ impl Snapshot<'_> {
         })
     }
 
-    /// The keys that the next revision, `undone`, has changed.
-    fn changed_by(&self, undone: Revision, range: Option<&KeyRange>) -> Result<Vec<Key>, Status> {
+    /// The keys that some of the revisions after this snapshot's have changed.
+    fn changed_in(
+        &self,
+        revisions: RangeInclusive<Revision>,
+        range: Option<&KeyRange>,
+        is_included: impl Fn(&Store, Revision) -> bool,
+    ) -> Result<Vec<Key>, Status> {
         let mut keys = Vec::new();
-        let mut next = Position::start_of(undone);
+        let mut next = Position::start_of(*revisions.start());
         let mut step = |source: Source<'_>| {
             let mut pace = Pace::default();
             let changes = source.store.changes_from(next);
-            for change in changes.take_while(|change| change.revision == undone) {
+            for change in changes.take_while(|change| revisions.contains(&change.revision)) {
                 if !pace.admit(change.key) {
                     return Ok(true);
                 }
-                next.sub = change.sub + 1;
-                let is_selected = range.is_none_or(|range| range.contains(change.key));
+                next = Position { revision: change.revision, sub: change.sub + 1 };
+                let is_selected = range.is_none_or(|range| range.contains(change.key))
+                    && is_included(source.store, change.revision);
                 if change.kind == KeyKind::Key && is_selected {
                     keys.push(change.key.clone());
                 }
@@ -366,6 +391,14 @@ impl Snapshot<'_> {
 
 fn written(version: Option<&KeyVersion>) -> Option<Revision> {
     version.map(KeyVersion::revision)
+}
+
+fn unknown_steps(shown: Revision) -> Status {
+    Status::out_of_range(format!(
+        "this member no longer knows which writes after revision {shown} belong to that undo, \
+         because of a restart, a compaction or their number: try another member. `quoratectl undo \
+         --to {shown} --prefix PREFIX` also reverts them, but with all that others have written there"
+    ))
 }
 
 fn compacted_meanwhile() -> Status {

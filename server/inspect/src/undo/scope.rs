@@ -36,6 +36,8 @@ pub(super) struct Scope {
 pub(super) enum Target {
     /// That before a revision, for the keys that it has changed: all, or those in a range.
     Before(Revision, Option<KeyRange>),
+    /// That at the preview of an earlier undo, for the keys that this undo has written.
+    Reverted(Revision, Option<KeyRange>),
     /// That at a moment.
     At(Moment, KeyRange),
     Deleted(KeyRange),
@@ -51,11 +53,13 @@ impl Scope {
         if request.to_time > 0 && shown.is_none() {
             moment.get_or_insert(Moment::Time(UnixMs(request.to_time)));
         }
-        let target = match (Revision::from_wire(request.revision), moment, range) {
-            (Some(undone), None, range) => Target::Before(undone, range),
-            (None, Some(moment), Some(range)) => Target::At(moment, range),
+        let reverted = Revision::from_wire(request.revert_revision);
+        let target = match (Revision::from_wire(request.revision), reverted, moment, range) {
+            (Some(undone), None, None, range) => Target::Before(undone, range),
+            (None, Some(shown), None, range) => Target::Reverted(shown, range),
+            (None, None, Some(moment), Some(range)) => Target::At(moment, range),
             _ => {
-                let reason = "set either `revision`, or `to_revision` and `key`";
+                let reason = "set either `revision`, `revert_revision`, or `to_revision` and `key`";
                 return Err(Status::invalid_argument(reason));
             }
         };
@@ -100,7 +104,9 @@ impl Scope {
     pub(super) fn mark(&self) -> UndoMark {
         let target = match self.target {
             Target::Before(undone, _) => UndoTarget::Before(undone),
-            Target::At(Moment::Revision(revision), _) => UndoTarget::At(revision),
+            Target::At(Moment::Revision(revision), _) | Target::Reverted(revision, _) => {
+                UndoTarget::At(revision)
+            }
             Target::At(Moment::Time(_), _) => unreachable!("the planner resolves the time"),
             Target::Deleted(_) | Target::Values(_) => UndoTarget::Bulk,
         };
@@ -112,7 +118,9 @@ impl Scope {
     pub(super) fn rules(&self, now: Revision) -> UndoRules {
         let reason = if self.target.is_bulk_write() { LEASED_IN_BULK } else { LEASED };
         let leased_reason = (!self.with_leased_keys).then_some(reason);
-        UndoRules { conflicts_after: self.newer_than.or(self.target.undone()), now, leased_reason }
+        let reverted = self.target.reverted();
+        let conflicts_after = self.newer_than.or(self.target.undone()).or(reverted);
+        UndoRules { conflicts_after, reverted, now, leased_reason }
     }
 }
 
@@ -126,7 +134,7 @@ impl Target {
     /// The range that the request names, if any.
     pub(super) fn range(&self) -> Option<&KeyRange> {
         match self {
-            Self::Before(_, range) => range.as_ref(),
+            Self::Before(_, range) | Self::Reverted(_, range) => range.as_ref(),
             Self::At(_, range) | Self::Deleted(range) => Some(range),
             Self::Values(_) => None,
         }
@@ -135,7 +143,15 @@ impl Target {
     pub(super) fn undone(&self) -> Option<Revision> {
         match self {
             Self::Before(undone, _) => Some(*undone),
-            Self::At(..) | Self::Deleted(_) | Self::Values(_) => None,
+            Self::Reverted(..) | Self::At(..) | Self::Deleted(_) | Self::Values(_) => None,
+        }
+    }
+
+    /// The revision of the preview whose steps are reverted.
+    pub(super) fn reverted(&self) -> Option<Revision> {
+        match self {
+            Self::Reverted(shown, _) => Some(*shown),
+            Self::Before(..) | Self::At(..) | Self::Deleted(_) | Self::Values(_) => None,
         }
     }
 
@@ -146,6 +162,7 @@ impl Target {
             Self::Before(undone, _) => {
                 Some(Moment::Revision(undone.previous().max(Revision::FIRST)))
             }
+            Self::Reverted(shown, _) => Some(Moment::Revision(*shown)),
             Self::At(moment, _) => Some(*moment),
             Self::Deleted(_) | Self::Values(_) => None,
         }

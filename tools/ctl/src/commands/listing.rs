@@ -147,7 +147,9 @@ impl Listing {
         let keys = page.revisions.iter().flat_map(|row| &row.keys);
         check_secrets(print, keys.flat_map(|key| key.before.iter().chain(&key.after)))?;
         if !page.revisions.is_empty() || !page.gaps.is_empty() {
-            print.response(&page, |out| page.revisions.iter().for_each(|row| show(out, row)))?;
+            print.response(&page, |out| {
+                page.revisions.iter().for_each(|row| show(out, row, page.next_revision))
+            })?;
         }
         Ok(page.revisions)
     }
@@ -273,8 +275,9 @@ pub(super) fn check_problems(problems: Option<&[String]>) -> Result<(), Failure>
     }
 }
 
-/// Prints a row, and the differences of the keys that it lists.
-fn show(out: &mut Text, row: &RevisionSummary) {
+/// Prints a row, and the differences of the keys that it lists. The revisions up to `unread`
+/// were not read.
+fn show(out: &mut Text, row: &RevisionSummary, unread: i64) {
     let key_count = row.created + row.updated + row.deleted;
     let time = if row.written_at == 0 { "(time unknown)".into() } else { rfc3339(row.written_at) };
     let mut line = format!("{time}  {}", row.revision);
@@ -288,6 +291,9 @@ fn show(out: &mut Text, row: &RevisionSummary) {
             None => count(folded.count, "update", "updates"),
         };
         line += &format!("  ({writes} since revision {})", folded.first_revision);
+    }
+    if row.undo.is_some_and(|undo| undo.shown_revision < unread) {
+        line += "  (and perhaps earlier steps)";
     }
     if !row.manager.is_empty() {
         line += &format!("  [{}]", row.manager);

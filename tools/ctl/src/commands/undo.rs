@@ -1,9 +1,7 @@
 mod chooser;
 mod preview;
 
-use std::ffi::OsString;
 use std::io::{IsTerminal as _, stdin};
-use std::os::unix::ffi::OsStringExt as _;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -52,6 +50,9 @@ pub(crate) struct Undo {
     /// Roll back to this point, deleting keys created since.
     #[arg(long, group = "state", value_name = MOMENT, value_parser = moment)]
     to: Option<Moment>,
+    /// Revert the steps of an earlier undo, which prints this number.
+    #[arg(long, group = "state", value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
+    revert: Option<i64>,
     /// Leave keys alone that were changed again.
     ///
     /// That is after the undone revision, or with --to, after the diff was shown. To resume an
@@ -99,7 +100,7 @@ impl Undo {
         }
         // Mistakes are reported before the list.
         self.request()?;
-        if self.revision.is_none() && self.to.is_none() {
+        if self.revision.is_none() && self.to.is_none() && self.revert.is_none() {
             self.choose(context).await?;
         }
         let mut request = self.request()?;
@@ -120,7 +121,7 @@ impl Undo {
         let result = if preview.needs_steps {
             self.write_in_steps(context, request, &preview).await
         } else {
-            write_at_once(context, request, &preview).await
+            self.write_at_once(context, request, &preview).await
         };
         result.map_err(|mut failure| {
             if failure.reason == Some(Reason::KeyChanged) {
@@ -138,13 +139,7 @@ impl Undo {
         };
         match chooser::choose(context, prefix).await? {
             Choice::Revision(revision) => self.revision = Some(revision),
-            Choice::Steps { prefix, before } => {
-                self.to = Some(Moment { revision: before, time: 0 });
-                if self.keys.keys.is_empty() {
-                    self.keys.keys = vec![OsString::from_vec(prefix.into())];
-                    self.keys.prefix = true;
-                }
-            }
+            Choice::Steps(shown) => self.revert = Some(shown),
         }
         Ok(())
     }
@@ -181,7 +176,10 @@ impl Undo {
         preview: &UndoResponse,
     ) -> Result<(), Failure> {
         let keys = count(preview.changed_again, "key was", "keys were");
-        let conflict = format!("{keys} changed again after revision {}", request.revision);
+        let conflict = match request.revision {
+            0 => format!("{keys} changed again after that undo"),
+            revision => format!("{keys} changed again after revision {revision}"),
+        };
         if self.yes || !stdin().is_terminal() {
             return Err(Failure::error(format!(
                 "nothing was written because {conflict}: use --keep-newer to leave such keys \
@@ -199,13 +197,48 @@ impl Undo {
         Ok(())
     }
 
+    async fn write_at_once(
+        &self,
+        context: &Context,
+        request: UndoRequest,
+        preview: &UndoResponse,
+    ) -> Result<(), Failure> {
+        let outcome = context.client.write(request.clone()).await?;
+        let kept = kept_keys(&request, &outcome);
+        if !outcome.is_done && kept == 0 && preview.restored + preview.deleted > 0 {
+            let left_out = outcome.keys.iter().filter_map(left_out_line);
+            let reasons = left_out.collect::<Vec<_>>().join("\n");
+            return Err(Failure::error(format!(
+                "nothing was written because the keys can no longer be restored:\n{reasons}"
+            )));
+        }
+        context.print.response(&outcome, |out| {
+            // A lease may have ended since the difference was printed.
+            if outcome.left_out != preview.left_out {
+                let left_out = outcome.keys.iter().filter_map(left_out_line);
+                left_out.for_each(|line| out.line(line));
+            }
+            if outcome.left_out != preview.left_out || kept > 0 {
+                out.line(summary(&outcome, kept, "restored", "deleted"));
+            }
+            if outcome.is_done {
+                let revision = outcome.header.map_or(0, |header| header.revision);
+                let revert =
+                    format!("quoratectl undo --revision {revision}{}", self.selection_arguments());
+                out.line(format_args!("done at revision {revision}; to revert this: {revert}"));
+            }
+        })
+    }
+
     async fn write_in_steps(
         &self,
         context: &Context,
         mut request: UndoRequest,
         preview: &UndoResponse,
     ) -> Result<(), Failure> {
-        let revert = self.revert_command(&request, preview);
+        let arguments = self.selection_arguments();
+        let revert =
+            format!("quoratectl undo --revert {} --in-steps{arguments}", request.shown_revision);
         let advice =
             format!("resume with the same connection flags and: {}", self.resume_command(&request));
         note(format_args!("to revert what this command writes: {revert}"));
@@ -253,29 +286,23 @@ impl Undo {
     /// The same undo with a revision instead of a time, which would mean a later state by then. It
     /// keeps what others write from now on.
     fn resume_command(&self, request: &UndoRequest) -> String {
-        let mut command = match self.revision {
-            Some(revision) => format!("quoratectl undo --revision {revision} --in-steps"),
-            None => format!("quoratectl undo --to {} --in-steps", request.to_revision),
+        let target = match (self.revision, self.revert) {
+            (Some(revision), _) => format!("--revision {revision}"),
+            (None, Some(shown)) => format!("--revert {shown}"),
+            (None, None) => format!("--to {}", request.to_revision),
         };
-        let newer_than = match (request.newer_than_revision, self.revision) {
+        let newer_than = match (request.newer_than_revision, self.revision.or(self.revert)) {
             (revision @ 1.., _) => revision,
             (_, Some(revision)) if request.keep_newer => revision,
             _ => request.shown_revision,
         };
-        command += &format!(" --keep-newer={newer_than}");
-        command + &self.selection_arguments(&self.keys)
+        let arguments = self.selection_arguments();
+        format!("quoratectl undo {target} --in-steps --keep-newer={newer_than}{arguments}")
     }
 
-    /// Rolls the keys back to their state in the preview.
-    fn revert_command(&self, request: &UndoRequest, preview: &UndoResponse) -> String {
-        let prefix = OsString::from_vec(preview.prefix.to_vec());
-        let written = Keys { keys: vec![prefix], prefix: true, from_key: false };
-        let keys = if self.keys.keys.is_empty() { &written } else { &self.keys };
-        format!("quoratectl undo --to {}{}", request.shown_revision, self.selection_arguments(keys))
-    }
-
-    /// The arguments that select `keys`, each after a space.
-    fn selection_arguments(&self, keys: &Keys) -> String {
+    /// The arguments that select the keys, each after a space.
+    fn selection_arguments(&self) -> String {
+        let keys = &self.keys;
         let has_dash = keys.keys.iter().any(|key| bytes(key).starts_with(b"-"));
         let flags = [
             (" --bypass-kubernetes", self.bypass_kubernetes),
@@ -305,6 +332,7 @@ impl Undo {
         Ok(UndoRequest {
             revision: self.revision.unwrap_or(0),
             to_revision: self.to.map_or(0, |to| to.revision),
+            revert_revision: self.revert.unwrap_or(0),
             to_time: self.to.map_or(0, |to| to.time),
             key,
             range_end,
@@ -338,36 +366,4 @@ async fn read_preview(context: &Context, request: &UndoRequest) -> Result<UndoRe
     let versions = preview.keys.iter().flat_map(|key| [&key.before, &key.now]);
     check_secrets(context.print, versions.flatten())?;
     Ok(preview)
-}
-
-async fn write_at_once(
-    context: &Context,
-    request: UndoRequest,
-    preview: &UndoResponse,
-) -> Result<(), Failure> {
-    let outcome = context.client.write(request.clone()).await?;
-    let kept = kept_keys(&request, &outcome);
-    if !outcome.is_done && kept == 0 && preview.restored + preview.deleted > 0 {
-        let left_out = outcome.keys.iter().filter_map(left_out_line);
-        let reasons = left_out.collect::<Vec<_>>().join("\n");
-        return Err(Failure::error(format!(
-            "nothing was written because the keys can no longer be restored:\n{reasons}"
-        )));
-    }
-    context.print.response(&outcome, |out| {
-        // A lease may have ended since the difference was printed.
-        if outcome.left_out != preview.left_out {
-            let left_out = outcome.keys.iter().filter_map(left_out_line);
-            left_out.for_each(|line| out.line(line));
-        }
-        if outcome.left_out != preview.left_out || kept > 0 {
-            out.line(summary(&outcome, kept, "restored", "deleted"));
-        }
-        if outcome.is_done {
-            let revision = outcome.header.map_or(0, |header| header.revision);
-            out.line(format_args!(
-                "done at revision {revision}; to revert this: undo --revision {revision}"
-            ));
-        }
-    })
 }

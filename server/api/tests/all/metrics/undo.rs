@@ -437,7 +437,7 @@ fn a_revision_that_cannot_be_read_is_refused() {
         let compaction = grpc::compaction(6);
         let mut kv = KvClient::new(session.channel.clone());
         kv.compact(compaction).await.expect("a compaction");
-        let nothing = "set either `revision`, or `to_revision` and `key`";
+        let nothing = "set either `revision`, `revert_revision`, or `to_revision` and `key`";
         for (request, code, text) in [
             (
                 of(6),

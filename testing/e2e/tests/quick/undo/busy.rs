@@ -11,7 +11,7 @@ use quorate_testkit::{Member, base64, cluster, grpc, int, seed};
 use serde_json::json;
 use tokio_stream::StreamExt as _;
 
-use super::{Keys, ctl, delete_prefix, keys_at, text};
+use super::{Keys, compact, ctl, delete_prefix, keys_at, text};
 
 /// Each folder has this many keys. Other clients write only the first few again.
 const KEY_COUNT: usize = 40;
@@ -187,7 +187,7 @@ fn the_chooser_finds_a_deletion_behind_routine_writes() {
 }
 
 #[test]
-fn the_steps_of_an_undo_are_one_row_and_the_printed_command_reverts_them() {
+fn the_steps_of_an_undo_are_one_row_and_the_printed_command_reverts_only_them() {
     let [member] = cluster(&[]);
     for name in ["a", "b", "c"] {
         write(&member, &format!("/small/{name}"), "1");
@@ -201,9 +201,16 @@ fn the_steps_of_an_undo_are_one_row_and_the_printed_command_reverts_them() {
     let row = rows.lines().next().unwrap();
     assert!(row.contains(&format!("undo of {mistake}")) && row.contains("(3 steps"), "{row}");
 
+    write(&member, "/small/c", "newer");
+    write(&member, "/small/other", "1");
     let (_, rest) = text.split_once("to revert what this command writes: quoratectl ").unwrap();
-    ctl(&member, &format!("{} --yes --in-steps", rest.lines().next().unwrap())).success();
-    assert_eq!(keys_at(&member, 0), Keys::new());
+    let revert = format!("{} --yes", rest.lines().next().unwrap());
+    assert!(ctl(&member, &revert).failure().contains("1 key was changed again"));
+    ctl(&member, &format!("{revert} --keep-newer")).success();
+    assert_eq!(keys_at(&member, 0).into_keys().collect::<Vec<_>>(), ["/small/c", "/small/other"]);
+
+    compact(&member);
+    assert!(ctl(&member, &revert).failure().contains("no longer knows which writes"));
 }
 
 #[test]

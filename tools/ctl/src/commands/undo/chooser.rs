@@ -26,11 +26,8 @@ const DELETION_PAGES: usize = 8;
 /// What the user wants to undo.
 pub(super) enum Choice {
     Revision(i64),
-    /// An earlier undo in steps, whose keys have this prefix. It began after revision `before`.
-    Steps {
-        prefix: Bytes,
-        before: i64,
-    },
+    /// All steps of the undo that was previewed at this revision.
+    Steps(i64),
 }
 
 /// Lists the changes of the keys with a prefix, and asks for one.
@@ -47,8 +44,8 @@ pub(super) async fn choose(context: &Context, prefix: Bytes) -> Result<Choice, F
         ));
     };
     let row = rows.into_iter().find(|row| row.revision == revision);
-    if let Some(RevisionSummary { key, undo: Some(_), folded: Some(folded), .. }) = row {
-        return Ok(Choice::Steps { prefix: key, before: folded.first_revision - 1 });
+    if let Some(undo) = row.and_then(|row| row.undo) {
+        return Ok(Choice::Steps(undo.shown_revision));
     }
     Ok(Choice::Revision(revision))
 }

@@ -67,6 +67,9 @@ impl Preview<'_> {
     /// Such as "Roll back to revision 5, from 3 days ago (2026-12-24T18:30:00Z)".
     fn target(&self) -> String {
         let target = match self.request.revision {
+            0 if self.request.revert_revision > 0 => {
+                format!("Revert the undo that began after revision {}", self.response.to_revision)
+            }
             0 => format!("Roll back to revision {}", self.response.to_revision),
             revision => format!("Undo revision {revision}"),
         };
