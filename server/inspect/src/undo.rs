@@ -182,7 +182,7 @@ impl InspectApi<'_> {
         for (writes, result) in groups.iter().zip(join_all(commits).await) {
             let (header, reply) = result?;
             for (write, (_, reply)) in writes.iter().zip(&reply.responses) {
-                if matches!(reply, Reply::Txn(own) if !own.succeeded) {
+                if matches!(reply, Reply::Txn(nested) if !nested.succeeded) {
                     response.changed_again += 1;
                 } else if matches!(write.operation, Op::Put(_)) {
                     response.restored += 1;

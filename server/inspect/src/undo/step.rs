@@ -80,8 +80,9 @@ pub(super) fn transaction(writes: &[&KeyWrite], mark: UndoMark, keeps_newer: boo
         let condition = write.condition.clone();
         let operation = write.operation.clone();
         if keeps_newer {
-            let own = Txn { compare: vec![condition], success: vec![operation], ..Txn::default() };
-            txn.success.push(Op::Txn(Box::new(own)));
+            let nested =
+                Txn { compare: vec![condition], success: vec![operation], ..Txn::default() };
+            txn.success.push(Op::Txn(Box::new(nested)));
         } else {
             txn.compare.push(condition);
             txn.success.push(operation);

@@ -66,7 +66,7 @@ fn watch_v2(member: &Member) -> Keys {
         let key = node["key"].as_str().unwrap();
         match node["value"].as_str() {
             Some(value) => _ = copy.insert(key.to_owned(), value.to_owned()),
-            None => copy.retain(|own, _| own != key && !own.starts_with(&format!("{key}/"))),
+            None => copy.retain(|name, _| name != key && !name.starts_with(&format!("{key}/"))),
         }
         index = node["modifiedIndex"].as_i64().unwrap() + 1;
     }
