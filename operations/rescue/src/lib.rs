@@ -35,6 +35,8 @@
 //! RESCUE-8: a source that the operator names, and that has no data, is an error.
 //! RESCUE-9: if the backup has recorded writes that no source has, the operator must name the
 //!     timeline to keep.
+//! RESCUE-10: the command that a plan prints replaces only the timelines that this plan has found.
+//!     No other command stops a server that has a leader.
 //!
 //! Promise: P11 in docs/promises.md. Source: docs/decisions/025-rescue.md.
 

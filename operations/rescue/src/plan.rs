@@ -104,9 +104,15 @@ pub enum Refusal {
     /// The operator has not named these servers, which have a leader.
     #[error(
         "this command would stop a working cluster on {0}. Run it without --apply to see what that \
-         loses, and the command that confirms it with --stop={0}"
+         loses, and the command that confirms it with --stop"
     )]
     HasLeader(String),
+    /// The command is from a plan that has not found the timeline with this id (RESCUE-10).
+    #[error(
+        "this command would replace timeline {0}, which its plan did not describe. It may have \
+         been carried out already. Run it without --apply to see what it would lose now"
+    )]
+    OutdatedPlan(String),
     /// The chosen data has no members, and this listed server has data that is not related to it.
     #[error(
         "{0} is in this server's settings, and has data that this rescue would not replace, so two \
@@ -134,6 +140,9 @@ pub struct Plan {
     /// The names of the servers that will stop although they have a leader. The operator must
     /// confirm them, too.
     pub working: Vec<String>,
+    /// The ids of the timelines that the operator gives up: those of the servers that stop, and
+    /// those that it closes in the backup location.
+    pub(crate) ending_timelines: BTreeSet<String>,
     /// Why it must not be carried out.
     pub refusal: Option<Refusal>,
     /// The name of the timeline to keep; empty if there is none.
@@ -370,6 +379,12 @@ impl Planner<'_> {
         }
         plan.replaced = backups::replaced(location, &given_up);
         let Some(location) = location else { return };
+        for folder in location.open() {
+            // An interrupted attempt may have announced a timeline, which has never served.
+            if folder.is_used() && plan.replaced.iter().any(|one| one.id == folder.id()) {
+                plan.ending_timelines.insert(folder.id().to_string());
+            }
+        }
         plan.has_foreign_location =
             location.is_foreign_to(given_up.iter().map(|(timeline, _)| *timeline).collect());
         plan.lines.extend(report::backup(location, &plan.replaced, plan.has_foreign_location));
@@ -475,6 +490,8 @@ impl Planner<'_> {
             if server.server.activity == Activity::Working && !is_named {
                 plan.working.push(server.server.name.clone());
             }
+            let timeline = server.source.and_then(|at| self.survey.sources[at].timeline());
+            plan.ending_timelines.extend(timeline.map(|timeline| timeline.id.to_string()));
             plan.stopping.push(position);
             stopping.push(label);
         }
@@ -603,9 +620,15 @@ impl Planner<'_> {
         Ok(lost)
     }
 
-    /// Refuses unless the command names the lost members, and the servers with a leader.
+    /// Refuses unless the command names the lost members, and the servers with a leader. Their
+    /// names survive a restore, so only the timelines show which cluster the operator means.
     fn check_confirmations(&self, plan: &Plan) -> Result<(), Refusal> {
-        let Options { mode, lost, stop, .. } = self.options;
+        let Options { mode, lost, stop, confirmed_timelines, .. } = self.options;
+        let is_from_plan = !confirmed_timelines.is_empty();
+        let unconfirmed = plan.ending_timelines.iter().find(|id| !confirmed_timelines.contains(id));
+        if is_from_plan && let Some(id) = unconfirmed {
+            return Err(Refusal::OutdatedPlan(id.clone()));
+        }
         // The older commands count all missing members as lost.
         if *mode == Mode::Rescue && !plan.missing.iter().all(|name| lost.contains(name)) {
             return Err(Refusal::Unnamed(plan.missing.join(",")));
@@ -616,7 +639,7 @@ impl Planner<'_> {
         if planted!(StopsUnnamedServers) {
             return Ok(());
         }
-        if !plan.working.iter().all(|name| stop.contains(name)) {
+        if !plan.working.iter().all(|name| is_from_plan && stop.contains(name)) {
             return Err(Refusal::HasLeader(plan.working.join(",")));
         }
         Ok(())

@@ -20,6 +20,8 @@ use crate::{ClusterId, FirstState, NewCluster, NewMember, WriteError};
 const MAX_SURVEYS: usize = 5;
 /// Calls of [`Site::pause`] within which a fenced member must have stopped.
 const MAX_PAUSES: usize = 300;
+/// The value of `--apply` for a plan that replaces no timeline.
+const NO_TIMELINES: &str = "none";
 
 /// What a rescue has found and done.
 #[derive(Clone, Debug)]
@@ -261,9 +263,14 @@ impl Outcome {
 
     /// The options that carry out the plan.
     pub fn next_options(&self, options: &Options) -> Options {
-        let Plan { missing, working, .. } = &self.plan;
+        let Plan { missing, working, ending_timelines, .. } = &self.plan;
+        let mut confirmed_timelines: Vec<_> = ending_timelines.iter().cloned().collect();
+        if confirmed_timelines.is_empty() {
+            confirmed_timelines.push(NO_TIMELINES.to_owned());
+        }
         Options {
             applies: true,
+            confirmed_timelines,
             lost: missing.clone(),
             stop: working.clone(),
             timeline: self.plan.restored_timeline.clone().or(options.timeline.clone()),
@@ -289,7 +296,8 @@ fn done(cluster: &NewCluster, settings: &Settings, options: &Options) -> String 
 
 fn command(settings: &Settings, options: &Options) -> String {
     let name = if options.restore.is_some() { "restore" } else { "rescue" };
-    let mut words = vec![format!("quorate {name} --data-dir={} --apply", settings.data_dir)];
+    let mut words = vec![format!("quorate {name} --data-dir={}", settings.data_dir)];
+    words.push(format!("--apply={}", options.confirmed_timelines.join(",")));
     match options.restore {
         None | Some(RecoveryTarget::Latest) => {}
         Some(RecoveryTarget::Revision(revision)) => words.push(format!("--at={revision}")),

@@ -105,6 +105,9 @@ pub struct Options {
     pub mode: Mode,
     /// Carry the plan out.
     pub applies: bool,
+    /// The ids of the only timelines that the command may replace (RESCUE-10). Empty if no plan has
+    /// printed the command.
+    pub confirmed_timelines: Vec<String>,
     /// The names of the members that are lost.
     pub lost: Vec<String>,
     /// The names of the servers that may stop although they have a leader.
@@ -142,7 +145,7 @@ wire! {
     struct Options {
         mode, applies, lost, stop, timeline, from, ignores_backup, omits_leased_keys,
         accepts_split_brain, bump_revision, is_verbose, key_file, from_revision, closed, restore,
-        omits_auth
+        omits_auth, confirmed_timelines
     }
 }
 

@@ -196,3 +196,32 @@ fn two_clusters_that_were_restored_apart_need_a_choice() {
     let plan = site.follow_plan(&keep, 0xc);
     assert_golden("fork.txt", &format!("{refusal}\n\n---\n{plan}"));
 }
+
+/// RESCUE-10
+#[test]
+fn a_confirmation_does_not_replace_the_cluster_that_it_has_created() {
+    let rescue = Options { timeline: Some("backup".to_owned()), ..Options::default() };
+    let rescue = Options { accepts_split_brain: true, ..rescue };
+    for options in [restore_to(20), rescue] {
+        let mut site = MemorySite::new("a");
+        let confirmation = site.run(&options, 0xa).0.next_options(&options);
+        assert!(site.run(&confirmation, 0xa).0.cluster.is_some());
+        let (outcome, text) = site.run(&confirmation, 0xb);
+        assert!(matches!(outcome.plan.refusal, Some(Refusal::OutdatedPlan(_))), "{text}");
+        assert!(outcome.fenced.is_empty(), "{text}");
+    }
+}
+
+/// RESCUE-10
+#[test]
+fn an_interrupted_confirmation_can_be_repeated() {
+    let mut site = MemorySite::new("a");
+    site.follow_plan(&restore_to(25), 0xa);
+    let confirmation = site.run(&restore_to(20), 0xb).0.next_options(&restore_to(20));
+    let old_server = site.servers[&url("a")].clone();
+    assert!(site.run(&confirmation, 0xb).0.cluster.is_some());
+    // The server is fenced and the new timeline is announced, but the new files are not in place.
+    site.servers.insert(url("a"), old_server);
+    let (outcome, text) = site.run(&confirmation, 0xc);
+    assert!(outcome.cluster.is_some(), "{text}");
+}

@@ -7,8 +7,12 @@ use quorate_rescue::Options;
 #[group(skip)]
 pub(crate) struct Confirmation {
     /// Carry out the plan.
-    #[arg(long)]
-    apply: bool,
+    ///
+    /// A plan prints this flag with the timelines that it replaces. The command then refuses to
+    /// replace any other one, such as that of the cluster which it has created.
+    #[arg(long, value_name = "TIMELINES", num_args = 0..=1, require_equals = true)]
+    #[arg(value_delimiter = ',')]
+    apply: Option<Vec<String>>,
     /// Confirm that these missing members are lost.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     lost: Vec<String>,
@@ -28,7 +32,8 @@ pub(crate) struct Confirmation {
 impl Confirmation {
     pub(crate) fn options(&self) -> Options {
         Options {
-            applies: self.apply,
+            applies: self.apply.is_some(),
+            confirmed_timelines: self.apply.clone().unwrap_or_default(),
             lost: self.lost.clone(),
             stop: self.stop.clone(),
             ignores_backup: self.ignore_backup,

@@ -337,8 +337,10 @@ fn a_restore_without_its_plan_names_the_confirmations_that_it_needs() {
     let lost = suggested_flag(&cluster.run_on(0, &restore).failure(), "--lost=");
     let refusal = cluster.run_on(0, &format!("{restore} {lost}")).failure();
     assert!(refusal.contains("Run it without --apply"), "{refusal}");
-    let stop = suggested_flag(&refusal, "--stop=");
-    cluster.run_on(0, &format!("{restore} {lost} {stop}")).success();
+    // Names alone would also stop a later cluster on these servers.
+    let stop = suggested_flag(&cluster.run_on(0, RESTORE).success(), "--stop=");
+    cluster.run_on(0, &format!("{restore} {lost} {stop}")).failure();
+    cluster.follow_plan(0, RESTORE);
     assert_eq!(cluster.get("key"), "good");
 }
 

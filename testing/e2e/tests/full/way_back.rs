@@ -116,7 +116,7 @@ fn undo_reaches_back_across_a_rescue() {
     cluster.kill(2);
     let advice = cluster.wait_for_log(0, "`quorate rescue");
     let plan = cluster.follow_plan(0, &suggestion(&advice, "quorate rescue --data-dir"));
-    assert!(plan.contains("--apply --lost=") && !plan.contains("LOST"), "{plan}");
+    assert!(plan.contains(" --lost=") && !plan.contains("LOST"), "{plan}");
     for machine in [1, 2] {
         cluster.run_on(machine, "quorate util move-aside --data-dir=DIR").success();
         cluster.start(machine, "");

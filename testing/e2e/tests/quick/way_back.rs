@@ -1,7 +1,7 @@
 //! `quorate restore` on a running cluster from `quorate init`. `../full/way_back.rs` has the
 //! disasters.
 
-use quorate_testkit::InitCluster;
+use quorate_testkit::{InitCluster, suggestion};
 
 #[test]
 fn two_commands_take_a_running_cluster_back_to_a_time_and_to_a_snapshot() {
@@ -18,8 +18,10 @@ fn two_commands_take_a_running_cluster_back_to_a_time_and_to_a_snapshot() {
     let plan = cluster.run_on(1, &restore).success();
     assert!(plan.starts_with("LOST") && plan.contains("key \"key\""), "{plan}");
     assert_eq!(cluster.get("key"), "mistake", "a plan changes nothing");
-    cluster.follow_plan(1, &restore);
+    let plan = cluster.follow_plan(1, &restore);
     cluster.wait_complete();
+    let refusal = cluster.shell(&suggestion(&plan, "  quorate restore")).failure();
+    assert!(refusal.contains("its plan did not describe"), "RESCUE-10: {refusal}");
     assert_eq!(cluster.get("key"), "second");
     assert!(cluster.revision() > highest + 10_000_000_000);
     assert_eq!([0, 1, 2].map(|machine| cluster.moved_directories(machine)), [1; 3]);

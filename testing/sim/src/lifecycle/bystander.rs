@@ -293,7 +293,9 @@ impl Site {
                     self.use_bystander();
                     return;
                 }
-                None | Some(Refusal::HasLeader(_)) => outcome.next_options(&options),
+                None | Some(Refusal::HasLeader(_) | Refusal::OutdatedPlan(_)) => {
+                    outcome.next_options(&options)
+                }
                 Some(Refusal::Fork(_)) => Options { timeline: Some(self.name(index)), ..options },
                 Some(_) if outcome.fenced.is_empty() && !options.applies => return,
                 Some(_) => Options { applies: false, ..options },

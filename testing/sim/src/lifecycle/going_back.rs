@@ -224,7 +224,8 @@ impl Site {
             };
             match &outcome.plan.refusal {
                 None if outcome.cluster.is_some() => return Ok(outcome),
-                None | Some(Refusal::HasLeader(_) | Refusal::Unnamed(_)) => {
+                None
+                | Some(Refusal::HasLeader(_) | Refusal::Unnamed(_) | Refusal::OutdatedPlan(_)) => {
                     options = outcome.next_options(&options);
                 }
                 // Empty servers that could not read the backup have formed a cluster of their own.
