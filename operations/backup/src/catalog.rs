@@ -50,6 +50,8 @@ pub struct Catalog {
     /// The last upload that the record has named before the listing. A restore of the latest state
     /// must reach it (BACKUP-3).
     pub recorded_end: Option<Point>,
+    /// Why the record cannot be read. Nothing then shows which state is the latest.
+    pub record_damage: Option<String>,
     /// The running cluster that reads its own past here. What a copy of it has written counts as
     /// corrupt.
     pub reader: Option<Ancestry>,

@@ -100,6 +100,18 @@ pub enum BackupError {
         /// The end according to the record.
         recorded: Point,
     },
+    /// The record that names the last upload cannot be read (BACKUP-3).
+    #[error(
+        "the backup can be restored up to {listed}, but later writes may be missing, because \
+         {damage}. If it is a copy, copy that object again. To accept this end, restore with \
+         --at={}", .listed.revision
+    )]
+    UnknownEnd {
+        /// The end of the objects.
+        listed: Point,
+        /// Names the record, and says what is wrong with it.
+        damage: String,
+    },
     /// The leader does not find what it, or the leader before it, has uploaded.
     #[error(
         "the backup location does not list the uploads up to {0}, so a restore would fail. If this \

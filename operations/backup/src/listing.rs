@@ -2,8 +2,8 @@
 
 use crate::catalog::{Catalog, FullCopy, LogChunk};
 use crate::error::BackupError;
-use crate::object::{LOG, RECORD, Request, Response, if_readable};
-use crate::record::Record;
+use crate::object::{LOG, RECORD, Request};
+use crate::record::RecordObject;
 use crate::repository::Repository;
 
 impl Repository {
@@ -13,9 +13,12 @@ impl Repository {
     /// [`BackupError::Store`], [`BackupError::Older`], [`BackupError::Newer`].
     pub fn catalog(&self) -> Result<Catalog, BackupError> {
         // First, so that the listing has all that it names.
-        let record = if_readable(self.0.execute(Request::Get(RECORD.into())))?;
-        let record = record.and_then(Response::object).and_then(Record::decode);
-        let recorded_end = record.and_then(|record| record.last_upload).map(|end| end.point);
+        let response = self.0.execute(Request::Get(RECORD.into()));
+        let (recorded_end, record_damage) = match RecordObject::read(RECORD, response)? {
+            RecordObject::Valid(record) => (record.last_upload.map(|end| end.point), None),
+            RecordObject::Missing => (None, None),
+            RecordObject::Damaged(damage) => (None, Some(damage)),
+        };
         let copies = self.copies()?;
         let mut log = self.list_log(0)?;
         // SeaweedFS 4.18 ends the listing of a versioned bucket at a page of deleted objects.
@@ -25,7 +28,7 @@ impl Repository {
                 log.extend(self.list_log(copy.point.index)?);
             }
         }
-        Ok(Catalog { copies, log, recorded_end, reader: None })
+        Ok(Catalog { copies, log, recorded_end, record_damage, reader: None })
     }
 
     /// Lists the log from the first of these copies on.

@@ -27,6 +27,14 @@ use crate::object::{RECORD, Request, StoreResult};
 use crate::repository::Repository;
 use crate::window::RestoreWindow;
 
+/// The result of reading a record.
+pub(crate) enum RecordObject {
+    Valid(Box<Record>),
+    Missing,
+    /// Names the object, and says what is wrong with it.
+    Damaged(String),
+}
+
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Record {
     pub(crate) cluster_id: u64,
@@ -51,6 +59,33 @@ pub(crate) struct Heartbeat {
     client_writes: u64,
     /// Why the last one has failed.
     error: Option<String>,
+}
+
+impl RecordObject {
+    /// Interprets the response to a `Get` of the record with this name.
+    pub(crate) fn read(name: &str, response: StoreResult) -> Result<Self, BackupError> {
+        let content = match response {
+            Ok(response) => response.object(),
+            Err(BackupError::Corrupt(_, reason)) => return Ok(Self::corrupt(name, &reason)),
+            Err(BackupError::Key(reason)) => {
+                return Ok(Self::Damaged(format!("object {name} cannot be read: {reason}")));
+            }
+            Err(error) => return Err(error),
+        };
+        Ok(match content.map(Record::decode) {
+            Some(Some(record)) => Self::Valid(Box::new(record)),
+            Some(None) => Self::undecodable(name),
+            None => Self::Missing,
+        })
+    }
+
+    pub(crate) fn undecodable(name: &str) -> Self {
+        Self::corrupt(name, "it cannot be decoded")
+    }
+
+    fn corrupt(name: &str, reason: &str) -> Self {
+        Self::Damaged(BackupError::corrupt(name, reason).to_string())
+    }
 }
 
 impl Record {

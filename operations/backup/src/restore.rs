@@ -306,6 +306,9 @@ impl<'a, D: Disk> Recovery<'a, D> {
         }
         let end = self.catalog.periods().pop().map(|(_, end)| end);
         check_end(end.unwrap_or_default(), self.catalog.recorded_end)?;
+        if let Some(damage) = self.catalog.record_damage.clone() {
+            return Err(BackupError::UnknownEnd { listed: end.unwrap_or_default(), damage });
+        }
         Ok(Restored { end, ..Restored::latest(state_machine) })
     }
 

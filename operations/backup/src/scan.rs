@@ -17,9 +17,11 @@ use crate::effect::MemberView;
 use crate::error::BackupError;
 use crate::limits::{MAX_TIMELINES, PAGE_NAMES, ROUTINE_BYTES};
 use crate::log::LogEntries;
-use crate::object::{Exchange, FULL, LOG, RECORD, Request, Response, StoreResult, if_readable};
+use crate::object::{
+    Exchange, FULL, LOG, PARTS, RECORD, Request, Response, StoreResult, if_readable,
+};
 use crate::prefix::{add_prefix, prefix_of, strip_prefix, timeline_of};
-use crate::record::Record;
+use crate::record::RecordObject;
 use crate::repository::Repository;
 use crate::timelines::{Folder, Timelines};
 
@@ -64,6 +66,7 @@ enum ScanState {
     ListLog,
     GetChunk(LogChunk),
     GetCopy(FullCopy),
+    ListParts,
 }
 
 impl Scan {
@@ -138,6 +141,10 @@ impl Scan {
                 }
                 None => self.get_newest_copy(),
             },
+            ScanState::ListParts => {
+                self.current.has_only_parts = !response?.numbers::<3>(PARTS).is_empty();
+                return Ok(self.end_timeline());
+            }
         };
         Ok(Exchange::Send(add_prefix(id, request)))
     }
@@ -162,18 +169,27 @@ impl Scan {
         Ok(())
     }
 
-    /// A record that cannot be read counts as missing: it may be another cluster's.
+    /// A record that cannot be read fails no scan: it may be another cluster's.
     fn take_record(&mut self, response: StoreResult) -> Result<(), BackupError> {
         if let Err(BackupError::Key(reason)) = response {
             self.current.key_error = Some(reason);
         }
-        let Some(content) = if_readable(response)?.and_then(Response::object) else {
-            return Ok(());
-        };
         let id = self.current.id();
-        let Some(record) = Record::decode(content).filter(|record| record.timeline.id == id) else {
-            self.report(&BackupError::corrupt(&(prefix_of(id) + RECORD), "it cannot be decoded"));
-            return Ok(());
+        let name = prefix_of(id) + RECORD;
+        let mut object = RecordObject::read(&name, response)?;
+        if matches!(&object, RecordObject::Valid(record) if record.timeline.id != id) {
+            object = RecordObject::undecodable(&name);
+        }
+        let record = match object {
+            RecordObject::Valid(record) => *record,
+            RecordObject::Missing => return Ok(()),
+            RecordObject::Damaged(damage) => {
+                if self.current.key_error.is_none() {
+                    self.invalid_object.get_or_insert_with(|| damage.clone());
+                }
+                self.current.record_damage = Some(damage);
+                return Ok(());
+            }
         };
         self.current.timeline = record.timeline.clone();
         self.current.last_upload = record.last_upload;
@@ -236,11 +252,22 @@ impl Scan {
     /// Reads a chunk whose name claims a later upload than the record.
     fn get_newest_chunk(&mut self) -> Exchange<Timelines> {
         let Some(chunk) = self.unread_chunks.pop() else {
-            return self.end_timeline();
+            return self.list_parts();
         };
         self.state = ScanState::GetChunk(chunk);
         let request = Request::GetAtMost(chunk.name(), ROUTINE_BYTES);
         Exchange::Send(add_prefix(self.current.id(), request))
+    }
+
+    /// A lagging copy of the location may have nothing else of a timeline. That only matters to a
+    /// restore or a rescue.
+    fn list_parts(&mut self) -> Exchange<Timelines> {
+        let is_routine = self.applied_index.is_some();
+        if is_routine || self.current.record.is_some() || self.current.last_index() > 0 {
+            return self.end_timeline();
+        }
+        self.state = ScanState::ListParts;
+        Exchange::Send(add_prefix(self.current.id(), Request::list_page(PARTS, 0)))
     }
 
     fn take_chunk(&mut self, chunk: &LogChunk, response: StoreResult) -> Result<(), BackupError> {

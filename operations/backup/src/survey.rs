@@ -16,8 +16,8 @@ impl Repository {
     /// The end of the latest timeline of a whole location; `None` if it has no client's write.
     ///
     /// # Errors
-    /// [`BackupError::EndsEarly`], [`BackupError::NoCopy`], and those of [`crate::Timelines::latest`]
-    /// and of the store.
+    /// [`BackupError::EndsEarly`], [`BackupError::UnknownEnd`], [`BackupError::NoCopy`], and those
+    /// of [`crate::Timelines::latest`] and of the store.
     pub fn survey(&self) -> Result<Option<Backup>, BackupError> {
         let timelines = self.timelines()?;
         if !timelines.has_writes() {
@@ -25,6 +25,7 @@ impl Repository {
         }
         let latest = timelines.latest(RecoveryTarget::Latest)?.ok_or(BackupError::NoCopy)?;
         latest.check_end()?;
+        latest.check_record()?;
         let end = RestorePoint {
             timeline: latest.id(),
             index: latest.end().expect("it has a full copy").index,
@@ -56,6 +57,7 @@ pub fn restore_index<D: Disk>(
 ) -> Result<Restored, BackupError> {
     let mut catalog = repository.catalog()?;
     catalog.recorded_end = None;
+    catalog.record_damage = None;
     catalog.copies.retain(|copy| copy.point.index <= index);
     catalog.log.retain(|chunk| chunk.end.index <= index);
     let end = catalog.periods().pop();

@@ -9,7 +9,9 @@
 //! FOLDER-1: a cluster begins no folder beside the data of only unrelated timelines, unless the
 //!     operator has allowed that.
 //! FOLDER-2: without a choice, a restore takes only a timeline that replaces all others, none of
-//!     which has had a client's write since. It fails if that timeline cannot be restored.
+//!     which has had a client's write since. It fails if that timeline cannot be restored. A
+//!     folder whose objects are damaged or incomplete counts as a timeline that nothing replaces,
+//!     unless another one names it.
 //! FOLDER-3: a cluster keeps its folder, whichever objects are deleted.
 
 use std::collections::BTreeSet;
@@ -21,6 +23,7 @@ use quorate_store::{
 
 use crate::catalog::{Catalog, UploadEnd};
 use crate::error::BackupError;
+use crate::object::PARTS;
 use crate::point::Point;
 use crate::record::Record;
 use crate::repository::Repository;
@@ -37,6 +40,10 @@ pub struct Folder {
     pub(crate) tail: Catalog,
     /// `None` if the object is missing or unreadable.
     pub(crate) record: Option<Record>,
+    /// Why the record is unreadable, with its name.
+    pub(crate) record_damage: Option<String>,
+    /// It has parts of a full copy, but no valid record, no finished copy and no log.
+    pub(crate) has_only_parts: bool,
     /// The newest upload that the record or a valid log chunk shows.
     pub(crate) last_upload: Option<UploadEnd>,
     /// The newest state that any valid object shows; zeros if there is none.
@@ -82,6 +89,32 @@ impl Folder {
         check_end(self.end().unwrap_or_default(), self.last_upload.map(|upload| upload.point))
     }
 
+    /// Checks that no damaged record hides where it ends.
+    ///
+    /// # Errors
+    /// [`BackupError::UnknownEnd`]; [`BackupError::Key`] if the key reads none of its objects.
+    pub fn check_record(&self) -> Result<(), BackupError> {
+        let Some(damage) = self.record_damage.clone() else { return Ok(()) };
+        if let Some(reason) = self.key_error
+            && self.verified.index == 0
+        {
+            return Err(BackupError::Key(reason));
+        }
+        Err(BackupError::UnknownEnd { listed: self.end().unwrap_or_default(), damage })
+    }
+
+    /// Why it is unknown where its timeline begins and ends. `None` if its record is intact, or if
+    /// only the key is another one, or if it has other objects in place of a deleted record.
+    pub fn damage(&self) -> Option<String> {
+        if self.key_error.is_some() && self.verified.index == 0 && self.last_index() > 0 {
+            return None;
+        }
+        if self.record_damage.is_none() && self.has_only_parts {
+            return Some(format!("{} has only objects in {PARTS}/", self.id()));
+        }
+        self.record_damage.clone()
+    }
+
     /// The id of its cluster, if that is known.
     pub fn cluster_id(&self) -> Option<u64> {
         self.record.as_ref().map(|record| record.cluster_id)
@@ -122,16 +155,18 @@ impl Folder {
 
     /// Whether it may have a client's write. Objects that show no count may have any.
     pub fn has_data(&self) -> bool {
-        let is_unknown = self.last_upload.is_none() && self.last_index() > 0;
+        let has_objects = self.last_index() > 0 || self.record_damage.is_some();
+        let is_unknown = self.last_upload.is_none() && has_objects;
         self.client_writes() > 0 || self.verified.revision > Revision::FIRST.get() || is_unknown
     }
 
     /// Its id and its last upload, for a message.
     pub fn describe(&self) -> String {
+        let damage = self.damage().map_or(String::new(), |damage| format!(" ({damage})"));
         if self.verified.index == 0 {
-            return format!("{}, without a readable upload", self.id());
+            return format!("{}, without a readable upload{damage}", self.id());
         }
-        format!("{}, up to {}", self.id(), self.verified)
+        format!("{}, up to {}{damage}", self.id(), self.verified)
     }
 
     fn highest_revision(&self) -> u64 {
@@ -165,7 +200,10 @@ impl Timelines {
     }
 
     fn open_at(&self, at: RecoveryTarget) -> Vec<&Folder> {
-        let mut folders: Vec<_> = self.iter().filter(|folder| folder.has_data()).collect();
+        // Parts alone may be the first upload of a blank cluster, so they keep no new cluster from
+        // forming. But they may also be all that has arrived of the newest timeline.
+        let mut folders: Vec<_> = self.iter().collect();
+        folders.retain(|folder| folder.has_data() || folder.has_only_parts);
         folders.retain(|folder| !self.can_skip(folder, at));
         let mut open = folders.clone();
         open.retain(|folder| {
@@ -237,6 +275,12 @@ impl Timelines {
     /// The highest revision that any of them is known to have reached; 0 if there is none.
     pub fn highest_revision(&self) -> u64 {
         self.iter().map(Folder::highest_revision).max().unwrap_or(0)
+    }
+
+    /// An open one whose objects show none of its revisions, which may exceed
+    /// [`Self::highest_revision`].
+    pub fn with_unknown_revisions(&self) -> Option<&Folder> {
+        self.open().into_iter().find(|folder| folder.record.is_none() && folder.verified.index == 0)
     }
 
     /// Whether any of them may have clients' writes.
@@ -362,7 +406,11 @@ impl Repository {
             Some(id) => timelines.get(id).ok_or(BackupError::NoTimeline(id))?,
             None => timelines.latest(at)?.ok_or(BackupError::NoCopy)?,
         };
-        let catalog = self.timeline(chosen.id()).catalog()?;
+        let mut catalog = self.timeline(chosen.id()).catalog()?;
+        if catalog.record_damage.is_some() && chosen.record_damage.is_some() {
+            // Only the scan names the object with its folder.
+            catalog.record_damage.clone_from(&chosen.record_damage);
+        }
         let start = catalog.copies.first().ok_or(BackupError::NoCopy)?.point;
         let Timeline { first_revision, ancestors, replaced, .. } = &chosen.timeline;
         let is_earlier = match at {

@@ -15,7 +15,7 @@ use quorate_store::{Ancestor, Ancestry, Key, MemberInfo, Replaced, Timeline};
 use crate::losses::{Items, Losses, expiring_keys};
 use crate::rebuild::Rebuilt;
 use crate::relatives::Relatives;
-use crate::revisions::{ReusedRevisions, first_revision, overflow_warning};
+use crate::revisions::{ReusedRevisions, first_revision, overflow_warning, unknown_revisions};
 use crate::server::Activity;
 use crate::source::Summary;
 use crate::survey::{Contact, Mode, Options, Settings, Survey, Survivor};
@@ -43,9 +43,9 @@ pub enum Refusal {
     NoSuchTimeline(String),
     /// The backup has recorded writes that no source has (RESCUE-9).
     #[error(
-        "the backup has had newer writes than any source: {folder}. Its objects are missing, or \
-         the store does not list them. If the location is a copy, wait until it is complete. To \
-         give those writes up, repeat the command with --timeline={kept}"
+        "the backup may have had newer writes than any source: {folder}. Its objects are missing \
+         or damaged, or the store does not list them. If the location is a copy, wait until it is \
+         complete. To give those writes up, repeat the command with --timeline={kept}"
     )]
     LostUploads {
         /// Describes the folder.
@@ -226,11 +226,15 @@ impl Planner<'_> {
         plan.items.extend(unread.map(|other| losses.of_optional(other)));
         plan.items.extend(of_others);
         for folder in self.lost_uploads() {
+            let reason = match folder.damage() {
+                Some(_) => "the backup may have had it, but cannot show that",
+                None => "the backup has recorded it, but lacks its objects",
+            };
             let folder = format!("timeline {}", folder.describe());
             if options.timeline.is_none() && options.restore.is_none() {
                 return Ok(plan.refuse(Refusal::LostUploads { folder, kept: chosen.name.clone() }));
             }
-            let mut items = Items::lost("the backup has recorded it, but lacks its objects");
+            let mut items = Items::lost(reason);
             items.lines.insert(format!("the last writes of {folder}"));
             plan.items.push(items);
         }
@@ -327,7 +331,7 @@ impl Planner<'_> {
         others.next().is_some()
     }
 
-    /// The folders that have had writes which no source has (RESCUE-9).
+    /// The folders that may have had writes which no source has (RESCUE-9).
     fn lost_uploads(&self) -> Vec<&Folder> {
         let Some((_, location)) = &self.survey.location else { return Vec::new() };
         if planted!(TrustsListing) {
@@ -340,7 +344,7 @@ impl Planner<'_> {
                 states.any(|one| backups::has_all_writes(one.state_machine.ancestry(), folder));
             // An intact listing is a source, and the plan lists what its damaged objects lose.
             let is_listed = folder.end().is_some() && folder.check_end().is_ok();
-            if !is_kept && !is_listed {
+            if folder.damage().is_some() || !is_kept && !is_listed {
                 folders.push(folder);
             }
         }
@@ -384,6 +388,9 @@ impl Planner<'_> {
             if folder.is_used() && plan.replaced.iter().any(|one| one.id == folder.id()) {
                 plan.ending_timelines.insert(folder.id().to_string());
             }
+        }
+        if let Some(folder) = location.with_unknown_revisions() {
+            plan.lines.push(format!("WARNING: {}.", unknown_revisions(folder, plan.revision)));
         }
         plan.has_foreign_location =
             location.is_foreign_to(given_up.iter().map(|(timeline, _)| *timeline).collect());

@@ -21,7 +21,7 @@ use quorate_store::{Ancestry, Key, MemberInfo, Predecessors, Timeline, TimelineI
 
 use crate::directory::{FirstState, WriteError, renew_leases};
 use crate::losses::expiring_keys;
-use crate::revisions::{REVISION_BUMP, first_revision, overflow_warning};
+use crate::revisions::{REVISION_BUMP, first_revision, overflow_warning, unknown_revisions};
 
 /// Number of leased keys that a note names.
 const LISTED_KEYS: usize = 20;
@@ -133,6 +133,11 @@ impl Restoration {
             options.mark_compacted = true;
             if matches!(self.past, Past::Unknown | Past::Location(Err(_))) {
                 notes.push(repetition_warning(first, options.bump_revision, bump));
+            }
+            if let Past::Location(Ok(timelines)) = &self.past
+                && let Some(folder) = timelines.with_unknown_revisions()
+            {
+                notes.push(format!("warning: {}", unknown_revisions(folder, first)));
             }
             notes.extend(overflow_warning(revision, first).map(|text| format!("warning: {text}")));
         }

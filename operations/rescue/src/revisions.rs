@@ -4,6 +4,7 @@
 //! again. By default, the new cluster starts far above all revisions that the sources show, because
 //! the old one may have had later writes. The operator may choose the exact jump instead.
 
+use quorate_backup::Folder;
 use quorate_planted::planted;
 
 /// The minimum distance between the first revision of a new cluster and the highest one that its
@@ -54,6 +55,16 @@ pub(crate) fn overflow_warning(revision: u64, first: u64) -> Option<String> {
         "revision {first} is above 2^31, which breaks the few clients that keep revisions in 32 \
          bits. If you have one, pass a smaller --bump-revision, such as 1000000000"
     ))
+}
+
+/// A warning for a new cluster that starts at `first`, beside a folder that shows no revision.
+pub(crate) fn unknown_revisions(folder: &Folder, first: u64) -> String {
+    format!(
+        "timeline {} in the backup shows no revision, so its clients may have seen revision \
+         {first} or higher. If it has ever served, pass a larger --bump-revision, such as {}",
+        folder.id(),
+        first.saturating_add(2 * REVISION_BUMP)
+    )
 }
 
 #[cfg(test)]

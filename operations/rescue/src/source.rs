@@ -107,7 +107,7 @@ impl Source {
     ) -> Result<Option<Self>, BackupError> {
         let repository = location.timeline(folder.id());
         // The plan compares the record with all sources, and not only with this one.
-        let catalog = Catalog { recorded_end: None, ..repository.catalog()? };
+        let catalog = Catalog { recorded_end: None, record_damage: None, ..repository.catalog()? };
         let mut source = Self::new(name, Files::of(MemoryDisk::default()), DirectoryId([0; 16]));
         let last = catalog.log.last().map_or(0, |chunk| chunk.end.index);
         for chunk in &catalog.log {

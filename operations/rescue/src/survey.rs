@@ -488,8 +488,11 @@ impl Survey {
         let timelines = location.timelines_for(named_id)?;
         let indexes: Vec<_> = self.sources.iter().map(|source| source.committed().1).collect();
         let mut folders = backups::to_read(&timelines, &self.sources);
-        for folder in &folders {
-            if !backups::is_closed(folder, &timelines, &self.sources) {
+        // Only its record would show whether a damaged folder is a successor.
+        let damaged = timelines.iter().filter(|folder| folder.damage().is_some());
+        for folder in folders.iter().copied().chain(damaged) {
+            let is_new = !self.open_folders.contains(&folder.id());
+            if is_new && !backups::is_closed(folder, &timelines, &self.sources) {
                 self.open_folders.push(folder.id());
             }
         }

@@ -17,6 +17,7 @@ use tempfile::TempDir;
 use super::*;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
+const SAMPLE_TIMELINE: &str = "d9416d88857162bb";
 
 /// A server without a running member.
 #[derive(Clone)]
@@ -125,6 +126,16 @@ impl MemorySite {
         Self { servers: BTreeMap::from([(url(name), server)]), local: url(name), backup }
     }
 
+    /// As [`Self::new`], but the server has all data of the sample backup.
+    fn with_sample_data(name: &'static str) -> Self {
+        let mut site = Self::new(name);
+        let location = site.backup().unwrap().unwrap();
+        let scratch = site.scratch().unwrap();
+        site.servers.insert(url(name), MemoryServer { name, disk: scratch.disk().clone() });
+        download(&location, location.timelines().unwrap().open()[0], scratch).unwrap();
+        site
+    }
+
     /// Runs a command whose new cluster would have the ID `random`.
     fn run(&mut self, options: &Options, random: u64) -> (Outcome, String) {
         let settings = Settings {
@@ -224,4 +235,24 @@ fn an_interrupted_confirmation_can_be_repeated() {
     site.servers.insert(url("a"), old_server);
     let (outcome, text) = site.run(&confirmation, 0xc);
     assert!(outcome.cluster.is_some(), "{text}");
+}
+
+/// RESCUE-9
+#[test]
+fn a_damaged_record_is_given_up_only_by_name() {
+    for folder in [SAMPLE_TIMELINE, "f000000000000001"] {
+        let mut site = MemorySite::with_sample_data("a");
+        let path = site.backup.path().join(folder);
+        fs::create_dir_all(&path).unwrap();
+        fs::write(path.join("record"), "junk").unwrap();
+        let options = Options { accepts_split_brain: true, ..Options::default() };
+        let (outcome, text) = site.run(&options, 0xa);
+        let Some(Refusal::LostUploads { kept, .. }) = outcome.plan.refusal else {
+            panic!("{text}")
+        };
+        assert!(text.contains(&format!("{folder}/record")), "{text}");
+        let plan = site.follow_plan(&Options { timeline: Some(kept), ..options }, 0xa);
+        assert!(plan.contains("LOST"), "{plan}");
+        assert_eq!(plan.contains("shows no revision"), folder != SAMPLE_TIMELINE, "{plan}");
+    }
 }

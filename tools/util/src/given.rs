@@ -87,6 +87,15 @@ fn open_backup(
         )
         .into());
     }
+    for folder in &open {
+        let Some(damage) = folder.damage() else { continue };
+        let problem = format!("timeline {} may lack writes, because {damage}", folder.id());
+        if options.timeline.is_none() {
+            let advice = "To give them up, name the source to keep with --timeline";
+            return Err(format!("{problem}. {advice}").into());
+        }
+        note(format!("warning: {problem}"));
+    }
     let mut directories = Vec::new();
     for folder in restorable {
         let name = if has_several { format!("{url}/{}", folder.id()) } else { url.to_owned() };

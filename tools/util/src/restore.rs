@@ -218,6 +218,7 @@ fn list(location: &Repository) -> Result<String, BackupError> {
         let id = folder.id();
         if folder.end().is_none() {
             lines.push(format!("timeline {id}: no full copy"));
+            lines.extend(folder.damage().map(|damage| format!("warning: {damage}")));
             continue;
         }
         let remark = if open == [id] {
@@ -233,7 +234,8 @@ fn list(location: &Repository) -> Result<String, BackupError> {
             lines.push(format!("timeline {id}{remark}:"));
         }
         lines.push(location.timeline(id).catalog()?.describe_periods());
-        lines.extend(folder.check_end().err().map(|error| format!("warning: {error}")));
+        let end = folder.check_end().and_then(|()| folder.check_record());
+        lines.extend(end.err().map(|error| format!("warning: {error}")));
     }
     if open.len() > 1 {
         lines

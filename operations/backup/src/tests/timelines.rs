@@ -160,3 +160,62 @@ fn a_time_before_the_latest_timeline_selects_the_one_that_covers_it() {
     assert_eq!(select(Some(FIRST), start - 1).unwrap(), FIRST);
     assert!(matches!(select(Some(TimelineId(3)), start), Err(BackupError::NoTimeline(_))));
 }
+
+/// The ways in which a record can be unreadable.
+fn damaged_records() -> [Result<Bytes, ReadError>; 3] {
+    [
+        Ok("junk".into()),
+        Err(|name| BackupError::corrupt(name, "it is incomplete")),
+        Err(|_| BackupError::Key("it has another key")),
+    ]
+}
+
+/// BACKUP-3
+#[test]
+fn a_timeline_with_a_damaged_record_is_restored_only_to_a_named_point() {
+    for record in damaged_records() {
+        let source = Source::filled();
+        source.store.0.borrow_mut().insert(prefix_of(FIRST) + "record", record);
+        for error in [source.restore(Latest).unwrap_err(), source.location.survey().unwrap_err()] {
+            let error = error.to_string();
+            assert!(error.contains("record") && error.ends_with("--at=30"), "{error}");
+        }
+        assert_eq!(source.revision_at(Time(UnixMs(1_000))), None);
+        assert_eq!(source.revision_at(Revision(30)), Some(30));
+    }
+}
+
+/// FOLDER-2
+#[test]
+fn a_folder_with_only_a_damaged_record_or_parts_blocks_a_restore_without_a_choice() {
+    let records = damaged_records().map(|record| ("record".to_owned(), record));
+    let part = (FullCopy::default().part_name(0), Ok(Bytes::new()));
+    for (name, object) in records.into_iter().chain([part]) {
+        let source = Source::filled();
+        let location = &source.location;
+        let other = TimelineId::derive([2]);
+        source.store.0.borrow_mut().insert(prefix_of(other) + &name, object);
+        let error = location.survey().unwrap_err().to_string();
+        assert!(error.contains(&other.to_string()) || error.contains("another key"), "{error}");
+        let timelines = location.timelines().unwrap();
+        assert!(location.select(&timelines, None, Revision(20)).is_err(), "{name}");
+        location.select(&timelines, Some(FIRST), Latest).unwrap();
+        assert_eq!(timelines.with_unknown_revisions().map(Folder::id), Some(other));
+
+        let successor = replace_all(location, 3);
+        add_copy(location, successor, 5, 20);
+        assert_eq!(latest(location).unwrap(), Some(successor));
+    }
+}
+
+#[test]
+fn the_first_parts_or_the_damaged_record_of_a_blank_cluster_block_nothing() {
+    let mut source = Source::new();
+    source.repository.put(&FullCopy::default().part_name(0), Vec::new()).unwrap();
+    assert_eq!(source.location.survey().unwrap(), None);
+    source.apply(&Operation::Tick, 10);
+    source.upload();
+    source.truncate("record");
+    assert_eq!(source.location.survey().unwrap(), None);
+    assert!(source.location.timelines().unwrap().open().is_empty());
+}
