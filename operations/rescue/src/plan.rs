@@ -119,6 +119,13 @@ pub enum Refusal {
          clusters could accept writes. Run the command there, or add --accept-split-brain"
     )]
     Unreplaced(String),
+    /// A restore into an empty directory has the settings of the server at this peer URL.
+    #[error(
+        "this directory is empty, but the settings are those of the server at {0}, which runs with \
+         another directory. For a trial, add --backup-to=''. To replace that server's cluster, \
+         pass its --data-dir"
+    )]
+    OtherDirectory(String),
     /// The operator's jump is too small.
     #[error(transparent)]
     ReusedRevisions(ReusedRevisions),
@@ -549,6 +556,7 @@ impl Planner<'_> {
         missing: &[MemberInfo],
         rebuilt: &Rebuilt,
     ) -> Result<(), Refusal> {
+        self.check_directory(plan)?;
         self.check_signs_of_life(missing)?;
         self.check_listed_servers(relatives, rebuilt)?;
         for name in self.lost_rescuers(relatives)? {
@@ -562,6 +570,19 @@ impl Planner<'_> {
             return Err(Refusal::NoRoom(lacking_bytes.div_ceil(1 << 20)));
         }
         if self.options.applies { self.check_confirmations(plan) } else { Ok(()) }
+    }
+
+    /// Refuses a restore that would stop the very server whose settings it has borrowed.
+    fn check_directory(&self, plan: &Plan) -> Result<(), Refusal> {
+        if self.options.restore.is_none() || self.survey.local().has_files {
+            return Ok(());
+        }
+        for url in &self.settings.peer_urls {
+            if self.survey.server_at(url).is_some_and(|at| plan.stopping.contains(&at)) {
+                return Err(Refusal::OtherDirectory(url.clone()));
+            }
+        }
+        Ok(())
     }
 
     /// Refuses if something that cannot be read may be a missing voter (RESCUE-3).

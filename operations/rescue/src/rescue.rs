@@ -47,6 +47,7 @@ pub fn rescue(
     settings: &Settings,
     options: &Options,
 ) -> Result<Outcome, WriteError> {
+    check_backup_location(settings, options)?;
     let mut fenced = BTreeSet::new();
     attempt(site, settings, options, &mut fenced).map_err(|error| {
         let names = fenced.into_iter().collect::<Vec<_>>().join(", ");
@@ -55,6 +56,22 @@ pub fn rescue(
         }
         format!("{error}. {names} stay stopped until a rescue succeeds: repeat the command").into()
     })
+}
+
+/// The new cluster keeps the server's settings, so a command cannot give it another location
+/// (FOLDER-7).
+fn check_backup_location(settings: &Settings, options: &Options) -> Result<(), String> {
+    let Some(requested) = &options.backup_to else { return Ok(()) };
+    if requested.trim_end_matches('/') == settings.backup_to.trim_end_matches('/') {
+        return Ok(());
+    }
+    Err(format!(
+        "this command has --backup-to='{requested}' (or ETCD_BACKUP_TO), but would replace the \
+         cluster of a server that has --backup-to='{}', so nothing was changed. For a trial, pass \
+         a new --data-dir and --backup-to='', without --apply. To read another location, use \
+         --from. To back up elsewhere, change the server's setting first",
+        settings.backup_to
+    ))
 }
 
 fn attempt(

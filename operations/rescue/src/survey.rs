@@ -76,6 +76,8 @@ pub struct Settings {
     pub peer_urls: Vec<String>,
     /// The peer URLs of other servers, according to its flags.
     pub other_urls: Vec<String>,
+    /// Its `--backup-to`; empty if it has none. A directory has an absolute path.
+    pub backup_to: String,
     /// Its `--cluster-size`, if it has `--join`.
     pub cluster_size: Option<u32>,
     /// The free space of its disk, in bytes.
@@ -118,6 +120,8 @@ pub struct Options {
     /// Makes it a restore: keep this point of the only source in `from`, or else of the server's
     /// backup.
     pub restore: Option<RecoveryTarget>,
+    /// The `--backup-to` of a restore, in the form of [`Settings::backup_to`].
+    pub backup_to: Option<String>,
     /// Leave out users and roles.
     pub omits_auth: bool,
     /// Further directories, snapshots and backups.
@@ -145,7 +149,7 @@ wire! {
     struct Options {
         mode, applies, lost, stop, timeline, from, ignores_backup, omits_leased_keys,
         accepts_split_brain, bump_revision, is_verbose, key_file, from_revision, closed, restore,
-        omits_auth, confirmed_timelines
+        omits_auth, confirmed_timelines, backup_to
     }
 }
 

@@ -138,7 +138,15 @@ impl MemorySite {
 
     /// Runs a command whose new cluster would have the ID `random`.
     fn run(&mut self, options: &Options, random: u64) -> (Outcome, String) {
-        let settings = Settings {
+        let settings = self.settings(random);
+        let outcome = rescue(self, &settings, options).unwrap();
+        let text = outcome.text(&settings, options);
+        (outcome, text)
+    }
+
+    fn settings(&self, random: u64) -> Settings {
+        Settings {
+            backup_to: "/backup".to_owned(),
             data_dir: "/var/lib/quorate".to_owned(),
             peer_urls: vec![self.local.clone()],
             other_urls: NAMES.map(url).into_iter().filter(|url| *url != self.local).collect(),
@@ -146,10 +154,7 @@ impl MemorySite {
             free_bytes: 1 << 30,
             random,
             ..Settings::default()
-        };
-        let outcome = rescue(self, &settings, options).unwrap();
-        let text = outcome.text(&settings, options);
-        (outcome, text)
+        }
     }
 
     /// Carries out the plan for these options. Returns the plan and the result.
@@ -254,5 +259,16 @@ fn a_damaged_record_is_given_up_only_by_name() {
         let plan = site.follow_plan(&Options { timeline: Some(kept), ..options }, 0xa);
         assert!(plan.contains("LOST"), "{plan}");
         assert_eq!(plan.contains("shows no revision"), folder != SAMPLE_TIMELINE, "{plan}");
+    }
+}
+
+/// FOLDER-7
+#[test]
+fn a_restore_refuses_another_backup_location_than_the_servers() {
+    let mut site = MemorySite::new("a");
+    let settings = site.settings(0xa);
+    for (url, is_accepted) in [("", false), ("/other", false), ("/backup/", true)] {
+        let options = Options { backup_to: Some(url.to_owned()), ..restore_to(20) };
+        assert_eq!(rescue(&mut site, &settings, &options).is_ok(), is_accepted, "{url}");
     }
 }

@@ -28,6 +28,7 @@ use quorate_store::wire;
 
 pub(crate) use self::local::{LocalServer, MemberState};
 use self::site::ServerSite;
+pub use self::site::normalize_location;
 use crate::config::Config;
 use crate::join::{self, blocking};
 use crate::layout;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate_backup::{BackupError, Catalog, RecoveryTarget, Repository, Timelines};
 use quorate_client::cli::progress::Progress;
 use quorate_daemon::config::parse_recovery_target;
-use quorate_daemon::rescue::{Task, is_running};
+use quorate_daemon::rescue::{Task, is_running, normalize_location};
 use quorate_daemon::restore::{RestoreError, is_beyond_end, write};
 use quorate_daemon::{bootstrap, layout};
 use quorate_rescue::{Options, Past, Restoration, explain};
@@ -31,6 +31,10 @@ use crate::settings::ServerSettings;
 pub fn restore(command: &RestoreBackup) -> Done {
     let mut command = command.clone();
     let data_dir = command.member.data_dir.clone();
+    let backup_to = command.member.backup_to.clone();
+    if is_trial(&command) {
+        command.member.join = Some(String::new());
+    }
     let settings = data_dir.as_ref().map(|data_dir| ServerSettings::find(data_dir.as_ref()));
     let settings_note = settings.and_then(|settings| settings.complete(&mut command.member));
     let file = command.from.as_deref().map(snapshot_file).transpose()?.flatten();
@@ -38,7 +42,7 @@ pub fn restore(command: &RestoreBackup) -> Done {
     if let Some(data_dir) = data_dir.as_deref().map(Path::new)
         && needs_plan(&command, data_dir)
     {
-        return restore_cluster(&command, data_dir);
+        return restore_cluster(&command, data_dir, backup_to.as_deref());
     }
     settings_note.into_iter().for_each(note);
     if let Some(file) = file {
@@ -87,6 +91,18 @@ fn check_flags(command: &RestoreBackup, file: Option<&Path>) -> Result<(), Strin
     Ok(())
 }
 
+/// Whether the operator has passed `--backup-to=''` and a new directory. That makes a separate
+/// cluster, even with the `--join` of a server's settings.
+fn is_trial(command: &RestoreBackup) -> bool {
+    // An empty variable only says that the server has no backup.
+    let is_from_variable = std::env::var_os("ETCD_BACKUP_TO").is_some_and(|url| url.is_empty());
+    if command.member.backup_to.as_deref() != Some("") || is_from_variable {
+        return false;
+    }
+    let entries = command.member.data_dir.as_ref().and_then(|path| Path::new(path).read_dir().ok());
+    entries.is_none_or(|mut entries| entries.next().is_none())
+}
+
 /// Whether the command replaces a whole cluster. The members of a static one are restored one by
 /// one instead, because no server would join by itself.
 fn needs_plan(command: &RestoreBackup, data_dir: &Path) -> bool {
@@ -100,7 +116,8 @@ fn needs_plan(command: &RestoreBackup, data_dir: &Path) -> bool {
     !has_peers && is_running(data_dir)
 }
 
-fn restore_cluster(command: &RestoreBackup, data_dir: &Path) -> Done {
+/// `backup_to` is the operator's flag or variable, which the server compares with its own setting.
+fn restore_cluster(command: &RestoreBackup, data_dir: &Path, backup_to: Option<&str>) -> Done {
     let member = &command.member;
     if command.skip_hash_check || member.bump_revision == Some(0) {
         return Err("--skip-hash-check and --bump-revision=0 only apply to a new directory. \
@@ -109,8 +126,9 @@ fn restore_cluster(command: &RestoreBackup, data_dir: &Path) -> Done {
     }
     if data_dir.try_exists().is_ok_and(|exists| !exists) {
         return Err(format!(
-            "{} does not exist: check --data-dir. On a new machine, start the server, which \
-             creates it, and repeat this command",
+            "{} does not exist: check --data-dir. For a trial, add --backup-to='', or run this \
+             command without the server's ETCD_* variables. To replace the cluster from a new \
+             machine, start the server, which creates the directory, and repeat this command",
             data_dir.display()
         )
         .into());
@@ -125,6 +143,7 @@ fn restore_cluster(command: &RestoreBackup, data_dir: &Path) -> Done {
         timeline: command.timeline.map(|id| id.to_string()),
         from: from.map(absolute).into_iter().collect(),
         key_file: key_file.map(|file| absolute(&file.to_string_lossy())),
+        backup_to: backup_to.map(normalize_location),
         omits_auth: member.without_auth,
         omits_leased_keys: member.without_leased_keys,
         bump_revision: member.bump_revision,

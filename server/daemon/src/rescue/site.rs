@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -62,11 +63,14 @@ impl ServerSite {
             config.member.advertise_peer_urls.iter().map(Url::to_string).collect();
         let mut other_urls = self.listed_urls();
         other_urls.retain(|url| !peer_urls.contains(url));
+        let backup = config.member.backup.as_ref();
         Ok(Settings {
             data_dir,
             description: None,
             peer_urls,
             other_urls,
+            backup_to: backup
+                .map_or(String::new(), |backup| normalize_location(&backup.location.url)),
             cluster_size: config.join.as_ref().map(|join| join.size),
             free_bytes,
             empty_bytes: EMPTY_SEGMENTS * segment_bytes,
@@ -196,6 +200,17 @@ impl Site for ServerSite {
         };
         attempt().inspect_err(|_| drop(std::fs::remove_dir_all(&new_path)))
     }
+}
+
+/// A backup location in a form that two processes can compare. An empty one stays empty.
+#[must_use]
+pub fn normalize_location(url: &str) -> String {
+    let path = url.strip_prefix("file://").unwrap_or(url);
+    if path.contains("://") {
+        return url.to_owned();
+    }
+    let resolved = Path::new(path).canonicalize().or_else(|_| std::path::absolute(path));
+    resolved.map_or(url.to_owned(), |path| path.display().to_string())
 }
 
 /// Connects without a handshake. The second attempt finds a server that was restarting its member.

@@ -1,7 +1,30 @@
 //! `quorate restore` on a running cluster from `quorate init`. `../full/way_back.rs` has the
 //! disasters.
 
-use quorate_testkit::{InitCluster, suggestion};
+use quorate_testkit::{InitCluster, suggested_flag, suggestion};
+
+/// FOLDER-7
+#[test]
+fn a_trial_with_the_settings_of_a_running_server_leaves_its_cluster_alone() {
+    let cluster = InitCluster::form(1);
+    cluster.put("key", "value");
+    cluster.wait_for_backup();
+    let settings = "sed \"s,=/etc/quorate/,=$PWD/cluster/127.0.0.1/,\" cluster/127.0.0.1/settings";
+    let restore = format!("set -a; eval \"$({settings})\"; quorate restore --from=backup");
+    cluster.shell("mkdir empty").success();
+    for directory in ["missing", "empty"] {
+        let trial = format!("{restore} --data-dir={directory}");
+        let flag = suggested_flag(&cluster.shell(&trial).failure(), "--backup-to=''");
+        assert!(cluster.shell(&format!("{trial} {flag}")).success().contains("Created"));
+    }
+    for url in ["", "other"] {
+        let command = format!("{restore} --data-dir=DIR --backup-to={url}");
+        let refusal = cluster.run_on(0, &command).failure();
+        assert!(refusal.contains("For a trial, pass a new --data-dir"), "{refusal}");
+    }
+    cluster.run_on(0, &format!("{restore} --data-dir=DIR --backup-to=backup/")).success();
+    assert_eq!(cluster.timelines().len(), 1);
+}
 
 #[test]
 fn two_commands_take_a_running_cluster_back_to_a_time_and_to_a_snapshot() {

@@ -105,6 +105,7 @@ impl Site {
         };
         let others = (0..self.hosts.len()).filter(|other| *other != index).filter(is_listed);
         Settings {
+            backup_to: String::new(),
             data_dir: "DIR".to_owned(),
             description: None,
             peer_urls: vec![url(index)],
