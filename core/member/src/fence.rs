@@ -122,6 +122,12 @@ impl fmt::Display for Fence {
                  writes. To give them up, run `quorate util move-aside --data-dir=DIR`, which \
                  keeps the files",
             )?;
+        } else {
+            // A fence does not say which command has written it.
+            write!(
+                out,
+                ". If that is a restore and was interrupted, repeat its command on {server}"
+            )?;
         }
         Ok(())
     }

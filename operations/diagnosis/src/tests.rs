@@ -452,6 +452,7 @@ fn a_member_that_responds_to_the_client_is_not_called_lost() {
     (2..=3).for_each(|id| site.disconnect(id, false));
     let mut findings = site.findings(Names::Visible);
     assert!(findings[0].action.contains("rescue"));
+    assert!(findings[0].action.contains("If a restore was interrupted"));
     for id in [1, 2, 3, 3] {
         crate::note_running(&mut site.report, &mut findings, id);
     }

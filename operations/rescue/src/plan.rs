@@ -91,8 +91,8 @@ pub enum Refusal {
     },
     /// The server of this name has begun another rescue.
     #[error(
-        "a rescue has already begun on {0}. If it did not finish, run `quorate rescue` there \
-         again. If it did, this server can join its cluster"
+        "a rescue or a restore has already begun on {0}. If it did not finish, repeat the same \
+         command there. If it did, this server can join its cluster"
     )]
     Begun(String),
     /// The operator has not named these members as lost.

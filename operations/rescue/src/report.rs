@@ -48,8 +48,15 @@ pub(crate) fn sources(
         survey.earlier_fences(settings).filter(|fence| !survey.has_cluster(fence.successor));
     for name in unknown.map(|fence| &fence.server).collect::<BTreeSet<_>>() {
         lines.push(format!(
-            "A rescue had begun on {name}. If it finished, its cluster's writes are not here."
+            "A rescue or a restore had begun on {name}. If it finished, its cluster's writes are \
+             not here."
         ));
+        if options.restore.is_none() {
+            lines.push(format!(
+                "WARNING: if a restore was interrupted, repeat its command on {name} instead. A \
+                 rescue brings back the data that the restore was meant to discard."
+            ));
+        }
     }
     lines.extend(settings.description.clone());
     if survey.location.is_none() && options.from_revision == 0 {

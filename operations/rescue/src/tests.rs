@@ -237,7 +237,11 @@ fn an_interrupted_confirmation_can_be_repeated() {
     let old_server = site.servers[&url("a")].clone();
     assert!(site.run(&confirmation, 0xb).0.cluster.is_some());
     // The server is fenced and the new timeline is announced, but the new files are not in place.
-    site.servers.insert(url("a"), old_server);
+    site.servers.insert(url("a"), old_server.clone());
+    let fence = Fence::load(&old_server.disk).unwrap().unwrap().to_string();
+    assert!(fence.contains("a restore and was interrupted, repeat its command on a"), "{fence}");
+    let (_, plan) = site.run(&Options::default(), 0xc);
+    assert!(plan.contains("if a restore was interrupted, repeat its command on a"), "{plan}");
     let (outcome, text) = site.run(&confirmation, 0xc);
     assert!(outcome.cluster.is_some(), "{text}");
 }

@@ -11,7 +11,7 @@ const ALIVE: &str = "a missing member is running, and may have newer writes. Kee
     fix the cause that is shown for it";
 const LOST: &str = "start the missing members. If they or their data are lost, run `quorate rescue \
     --data-dir=DIR` on a remaining member's host. Unlike force-new-cluster, it changes nothing \
-    without --apply";
+    without --apply. If a restore was interrupted, repeat that command instead";
 const DAMAGED: &str = "too few members have intact data to elect a leader. Start any that are \
     missing. If that does not help, run `quorate rescue --data-dir=DIR` on a member's host; it \
     changes nothing without --apply";
