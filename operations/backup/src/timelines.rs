@@ -371,11 +371,19 @@ impl Timelines {
                 "which another cluster has written"
             }
         };
-        Some(format!(
+        let mut text = format!(
             "besides this cluster's timeline {}, the backup location has timeline {}, {relation}",
             timeline.id,
             other.describe()
-        ))
+        );
+        // The side that has uploaded first keeps the folder, with the past of both.
+        if let Some(ancestor) = timeline.ancestors.iter().find(|one| one.id == other.id()) {
+            text += &format!(
+                ". That folder also has this cluster's own restore points up to revision {}",
+                ancestor.last_revision
+            );
+        }
+        Some(text)
     }
 
     fn check_key(&self) -> Result<(), BackupError> {

@@ -163,6 +163,7 @@ fn only_a_leader_that_can_commit_branches_and_it_does_so_after_the_last_common_u
     assert_eq!(owner.ancestors, cluster(1).ancestors_up_to(5));
     let finding = process.writer.progress().other_timeline.clone().unwrap();
     assert!(finding.contains("has diverged"), "{finding}");
+    assert!(finding.ends_with("own restore points up to revision 5"), "{finding}");
 }
 
 /// BACKUP-11

@@ -19,7 +19,8 @@ const OTHER_BACKUP_ADVICE: &str = "this cluster is still backed up, but a restor
     nothing, and prints the command that keeps one. After a rollback, use that command even to \
     keep this cluster's data, because clients may have seen its revisions before. If the other one \
     is a trial, a clone or an unrelated cluster, stop it or change its --backup-to, and move its \
-    folder out of the location";
+    folder out of the location. Do not delete it: if it has this cluster's earlier restore points, \
+    undo and restore lose them, unless you pass the folder's new parent directory as the backup";
 
 pub(super) fn check(cluster: &Cluster<'_>) -> Vec<Finding> {
     let statuses = || cluster.statuses().map(|(_, status)| status);
