@@ -476,6 +476,17 @@ impl Restored {
         self.end.map(|end| format!("the backup ends with {end}: any later writes are missing"))
     }
 
+    /// A warning if `target` is a time after the end of the backup. The cluster may have been idle
+    /// since, or its backup may have failed.
+    pub fn describe_missed_time(&self, target: RecoveryTarget) -> Option<String> {
+        let RecoveryTarget::Time(time) = target else { return None };
+        let end = self.end.filter(|end| end.time < time)?;
+        Some(format!(
+            "the backup does not reach {target}, so this restores {end} instead. Any writes \
+             between these times are missing"
+        ))
+    }
+
     /// `revision` must not be compacted.
     fn at(state_machine: StateMachine, revision: Revision) -> Self {
         let store = state_machine.store();

@@ -74,6 +74,8 @@ pub fn download<D: Disk + 'static>(
 pub struct RestoredPoint {
     /// The timeline that has it.
     pub timeline: TimelineId,
+    /// A warning if the operator's time is after the end of the backup.
+    pub missed_time: Option<String>,
     /// Warnings for the operator.
     pub notes: Vec<String>,
 }
@@ -97,7 +99,8 @@ pub fn download_point<D: Disk>(
     restored.head.members.clear();
     write_checkpoint(&restored, scratch)?;
     restored.notes.extend(restored.describe_end());
-    Ok(RestoredPoint { timeline, notes: restored.notes })
+    let missed_time = restored.describe_missed_time(at);
+    Ok(RestoredPoint { timeline, missed_time, notes: restored.notes })
 }
 
 /// The text of a restore's error, with what else the operator can restore from `catalog`.

@@ -130,6 +130,8 @@ pub struct Options {
     pub key_file: Option<String>,
     /// The highest revision that the records in those backups show; 0 if there are none.
     pub from_revision: u64,
+    /// In a restore from such a backup: its [`RestoredPoint::missed_time`].
+    pub missed_time: Option<String>,
     /// The names of the timelines in those backups that an earlier restore or rescue has given up.
     pub closed: Vec<String>,
     /// Do not read the server's backup location.
@@ -149,7 +151,7 @@ wire! {
     struct Options {
         mode, applies, lost, stop, timeline, from, ignores_backup, omits_leased_keys,
         accepts_split_brain, bump_revision, is_verbose, key_file, from_revision, closed, restore,
-        omits_auth, confirmed_timelines, backup_to
+        omits_auth, confirmed_timelines, backup_to, missed_time
     }
 }
 

@@ -12,6 +12,7 @@ use quorate_backup::{BackupError, KeyFile, RecoveryTarget, Repository};
 use quorate_backup_io::Location;
 use quorate_log::{Config, DiskError, Identity, Journal, LogError, MemoryDisk};
 use quorate_member::Fence;
+use quorate_store::UnixMs;
 use tempfile::TempDir;
 
 use super::*;
@@ -275,4 +276,28 @@ fn a_restore_refuses_another_backup_location_than_the_servers() {
         let options = Options { backup_to: Some(url.to_owned()), ..restore_to(20) };
         assert_eq!(rescue(&mut site, &settings, &options).is_ok(), is_accepted, "{url}");
     }
+}
+
+#[test]
+fn a_time_after_the_end_of_the_backup_is_refused_if_a_server_has_writes_in_between() {
+    /// When the sample has written revision 30.
+    const LAST_WRITE_MS: u64 = 1_799_125_565_446;
+    let mut site = MemorySite::with_sample_data("a");
+    let folder = site.backup.path().join(SAMPLE_TIMELINE);
+    let chunks = fs::read_dir(folder.join("log")).unwrap().map(|entry| entry.unwrap().path());
+    fs::remove_file(chunks.max().unwrap()).unwrap();
+    fs::remove_file(folder.join("record")).unwrap();
+    for time_ms in [LAST_WRITE_MS - 1, LAST_WRITE_MS] {
+        let restore = Some(RecoveryTarget::Time(UnixMs(time_ms)));
+        let (outcome, text) = site.run(&Options { restore, ..Options::default() }, 0xa);
+        if time_ms < LAST_WRITE_MS {
+            assert!(
+                outcome.is_ok() && text.contains("WARNING: the backup does not reach"),
+                "{text}"
+            );
+        } else {
+            assert!(!outcome.is_ok() && text.ends_with("restore with --at=29."), "{text}");
+        }
+    }
+    site.follow_plan(&restore_to(29), 0xa);
 }

@@ -99,6 +99,9 @@ pub(crate) fn restore_source(
         let restored = quorate_backup::restore(&location.timeline(timeline), &catalog, at, journal);
         let restored =
             restored.map_err(|error| format!("{error}\n{}", catalog.describe_periods()))?;
+        if let Some(warning) = restored.describe_missed_time(at) {
+            tracing::warn!("{warning}");
+        }
         restoration.write_backup(restored, journal)
     })?;
     for note in &cluster.notes {

@@ -69,6 +69,7 @@ fn open_backup(
     if let Some(at) = options.restore {
         let mut journal = ScratchDisk::journal()?;
         let point = download_point(&location, options.timeline.as_deref(), at, &mut journal)?;
+        options.missed_time = point.missed_time;
         point.notes.into_iter().for_each(note);
         options.timeline = Some(point.timeline.to_string());
         return Ok(vec![(url.to_owned(), journal.disk().clone())]);

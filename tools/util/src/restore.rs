@@ -187,7 +187,9 @@ fn restore_backup(command: &RestoreBackup, url: &str) -> Done {
         let restored = quorate_backup::restore(&repository, &catalog, at, journal);
         drop(repository);
         let restored = restored.map_err(|error| explain(&error, &catalog))?;
-        if matches!(at, RecoveryTarget::Time(_)) {
+        if let Some(warning) = restored.describe_missed_time(at) {
+            note(format!("warning: {warning}"));
+        } else if matches!(at, RecoveryTarget::Time(_)) {
             note(format!("{at} is revision {} in the backup", restored.head.revision));
         }
         restoration.write_backup(restored, journal)
