@@ -76,19 +76,20 @@ pub enum Refusal {
         /// For a server that cannot be a member with its files.
         advice: Option<Advice>,
     },
-    /// The server with this name is related, but no neighbour.
+    /// The server with this name is related, but no neighbour. The second text says which command
+    /// to run.
     #[error(
         "this data is that of the cluster on {0}, and may be a copy: nothing shows that this \
          server belongs to that cluster. If it does, start it or load its settings. To replace the \
          cluster from here, stop its servers first. To start a separate cluster with a copy of the \
-         data, run `quorate rescue` with --accept-split-brain"
+         data, {1} with --accept-split-brain"
     )]
-    Elsewhere(String),
+    Elsewhere(String, &'static str),
     /// A missing voter may be at this URL.
     #[error(
         "something accepts connections at {url}, but cannot be read: {reason}. If it belongs to an \
-         unrelated cluster, or is only a proxy, leave it alone, and run `quorate rescue` with \
-         --accept-split-brain. Otherwise it may have newer data, so run `quorate rescue` there, \
+         unrelated cluster, or is only a proxy, leave it alone, and {retry} with \
+         --accept-split-brain. Otherwise it may have newer data, so {retry} there, \
          too, and compare. To keep that data, follow the plan there. If that cluster works and \
          this server's data belongs to it, run `quorate util move-aside --data-dir=DIR` here, and \
          join it. If this server has served another cluster, copy its data directory there and \
@@ -100,6 +101,8 @@ pub enum Refusal {
         url: String,
         /// The error.
         reason: String,
+        /// Says which command to run.
+        retry: &'static str,
     },
     /// The server of this name has begun another rescue.
     #[error(
@@ -227,7 +230,8 @@ impl Planner<'_> {
         // copy.
         let urls = relatives::neighbour_urls(survey, settings);
         let distant = relatives.distant_server(&urls);
-        let elsewhere = distant.map(|survivor| Refusal::Elsewhere(survivor.server.name.clone()));
+        let elsewhere =
+            distant.map(|one| Refusal::Elsewhere(one.server.name.clone(), self.describe_retry()));
         let works = self.works(chosen, rebuilt, &relatives).or(elsewhere);
         // The cluster may also run where this server cannot read it.
         let is_copy = is_of_other_addresses(rebuilt, &urls);
@@ -288,6 +292,12 @@ impl Planner<'_> {
 
         plan.refusal = self.check(&mut plan, &relatives, &missing, rebuilt).err();
         Ok(plan)
+    }
+
+    /// The older commands lack the flags of a rescue. A restore must not be sent to one, which
+    /// would keep other data.
+    fn describe_retry(&self) -> &'static str {
+        if self.options.restore.is_some() { "run this restore" } else { "run `quorate rescue`" }
     }
 
     /// The positions of the timelines that have a state, and that the operator may mean.
@@ -638,7 +648,8 @@ impl Planner<'_> {
         // A missing voter may have moved to any address that the flags name.
         for url in recorded.chain(&self.settings.other_urls) {
             if let Some(Contact::Alive(reason)) = self.survey.contacts.get(url) {
-                return Err(Refusal::Alive { url: url.clone(), reason: reason.clone() });
+                let retry = self.describe_retry();
+                return Err(Refusal::Alive { url: url.clone(), reason: reason.clone(), retry });
             }
         }
         Ok(())

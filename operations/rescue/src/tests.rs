@@ -33,6 +33,8 @@ struct MemorySite {
     /// The peer URL of the server on which the command runs.
     local: String,
     backup: TempDir,
+    /// A peer URL that accepts connections, but does not respond.
+    frozen_url: Option<&'static str>,
 }
 
 fn url(name: &str) -> String {
@@ -72,6 +74,9 @@ impl Site for MemorySite {
     }
 
     fn remote(&mut self, url: &str) -> Transport {
+        if self.frozen_url == Some(url) {
+            return Rc::new(|_| Err("timed out".to_owned()));
+        }
         let server = self.servers[url].clone();
         Rc::new(move |request| Ok(respond(&server, request.into(), true).into()))
     }
@@ -79,7 +84,7 @@ impl Site for MemorySite {
     fn probe(&mut self, urls: &[String]) -> Vec<Result<(), String>> {
         let mut results = Vec::new();
         for url in urls {
-            let is_up = self.servers.contains_key(url);
+            let is_up = self.servers.contains_key(url) || self.frozen_url == Some(url);
             results.push(if is_up { Ok(()) } else { Err("connection refused".to_owned()) });
         }
         results
@@ -124,7 +129,12 @@ impl MemorySite {
         let copied = Command::new("cp").arg("-R").arg(sample).arg(backup.path()).status();
         assert!(copied.unwrap().success());
         let server = MemoryServer { name, disk: MemoryDisk::default() };
-        Self { servers: BTreeMap::from([(url(name), server)]), local: url(name), backup }
+        Self {
+            servers: BTreeMap::from([(url(name), server)]),
+            local: url(name),
+            backup,
+            frozen_url: None,
+        }
     }
 
     /// As [`Self::new`], but the server has all data of the sample backup.
@@ -300,4 +310,13 @@ fn a_time_after_the_end_of_the_backup_is_refused_if_a_server_has_writes_in_betwe
         }
     }
     site.follow_plan(&restore_to(29), 0xa);
+}
+
+#[test]
+fn a_restore_that_cannot_read_a_member_does_not_advise_a_rescue() {
+    let mut site = MemorySite::new("a");
+    site.frozen_url = Some("http://localhost:2380");
+    let (outcome, text) = site.run(&restore_to(20), 0xa);
+    assert!(matches!(outcome.plan.refusal, Some(Refusal::Alive { .. })), "{text}");
+    assert!(!text.contains("quorate rescue"), "{text}");
 }

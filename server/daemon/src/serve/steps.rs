@@ -285,7 +285,7 @@ impl Server<'_> {
 
 /// What the operator does after a refusal of `--force-new-cluster`.
 fn force_advice(refusal: Option<&Refusal>) -> &'static str {
-    if matches!(refusal, Some(Refusal::Works { .. } | Refusal::Elsewhere(_))) {
+    if matches!(refusal, Some(Refusal::Works { .. } | Refusal::Elsewhere(..))) {
         return "If this server is a member of that cluster, remove the flag to start it. If its \
                 data directory is a copy, add --force-new-cluster-despite-leader: that starts a \
                 separate cluster, and leaves the other one running";

@@ -206,6 +206,7 @@ fn a_restore_proceeds_beside_a_server_that_accepts_connections_but_hangs() {
     let mut cluster = backed_up(3);
     cluster.server(2).signal(Signal::STOP);
     let refusal = cluster.run_on(0, RESTORE).failure();
+    assert!(!refusal.contains("quorate rescue"), "{refusal}");
     let flag = suggested_flag(&refusal, "--accept-split-brain");
     cluster.follow_plan(0, &format!("{RESTORE} {flag}"));
     cluster.server(2).signal(Signal::CONT);

@@ -127,7 +127,7 @@ impl Site {
         let options = self.options_that_keep(&sides[kept], &names);
         let outcome = match self.carry_out(0, options.clone()) {
             // "To replace the cluster from here, stop its servers first."
-            Err(Refusal::Elsewhere(_)) if self.is_bystander(1) => {
+            Err(Refusal::Elsewhere(..)) if self.is_bystander(1) => {
                 self.kill(1, NEVER);
                 self.carry_out(0, options)
             }

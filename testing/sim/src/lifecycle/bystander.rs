@@ -140,7 +140,7 @@ impl Site {
     pub(super) fn try_timeline_of_bystander(&mut self, index: usize, name: &str) {
         let options = Options { timeline: Some(name.to_owned()), ..Options::default() };
         let Ok(Outcome { plan, .. }) = self.rescue(index, &options) else { return };
-        if matches!(plan.refusal, Some(Refusal::Elsewhere(_))) {
+        if matches!(plan.refusal, Some(Refusal::Elsewhere(..))) {
             self.count("is kept from a cluster that is elsewhere");
         }
         let stops = self.bystander.hosts.iter().any(|at| plan.working.contains(&self.name(*at)));

@@ -44,7 +44,7 @@ impl Site {
         let outcome = match self.carry_out(0, options) {
             Ok(outcome) => outcome,
             // The bystander has replaced this cluster in the location, and runs at other addresses.
-            Err(Refusal::Elsewhere(_)) if is_ambiguous => return,
+            Err(Refusal::Elsewhere(..)) if is_ambiguous => return,
             Err(refusal) => panic!("P11: the restore is refused: {refusal}"),
         };
         self.check_restore(&outcome, &expected, &absent);
@@ -129,7 +129,7 @@ impl Site {
                 assert!(!is_replaced || is_empty && is_down, "FOLDER-7: the bystander is replaced");
                 self.count("restores another cluster's backup");
             }
-            Err(Refusal::Elsewhere(_)) => self.count("is kept from a cluster that is elsewhere"),
+            Err(Refusal::Elsewhere(..)) => self.count("is kept from a cluster that is elsewhere"),
             Err(refusal) => panic!("P11: the restore is refused: {refusal}"),
         }
         for index in self.bystander.hosts.clone() {
