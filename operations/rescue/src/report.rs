@@ -28,10 +28,11 @@ pub(crate) fn sources(
     let mut lines = Vec::new();
     for timeline in timelines {
         let sources = || timeline.sources.iter().map(|position| &survey.sources[*position]);
-        let cluster = sources().find_map(|source| source.cluster);
-        let cluster = cluster.map_or("unknown".to_owned(), |id| format!("{id:x}"));
-        let remark = if timeline.is_optional { "; used only with --timeline" } else { "" };
-        lines.push(format!("Timeline of {} (cluster {cluster}{remark}):", timeline.name));
+        // A restore point or a snapshot belongs to no cluster, and has the id 0.
+        let cluster = sources().filter_map(|source| source.cluster).find(|id| *id != 0);
+        let cluster = cluster.map_or(String::new(), |id| format!(" (cluster {id:x})"));
+        let remark = if timeline.is_optional { ", used only with --timeline" } else { "" };
+        lines.push(format!("Timeline of {}{cluster}{remark}:", timeline.name));
         lines.extend(sources().flat_map(|source| describe_source(source, options.is_verbose)));
     }
     for empty in survey.servers.iter().filter(|server| server.source.is_none()) {
@@ -109,10 +110,9 @@ pub(crate) fn missing_voters(
     }
     if !unreached.is_empty() {
         lines.push(format!(
-            "Before you start the server on {}, run this there, or it may serve the old data:\n  \
-             quorate util move-aside --data-dir={}",
-            unreached.join(" or "),
-            settings.data_dir
+            "Before you start the server on {}, run this there with its data directory, or it may \
+             serve the old data:\n  quorate util move-aside --data-dir=DIR",
+            unreached.join(" or ")
         ));
     }
     lines

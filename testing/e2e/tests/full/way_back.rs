@@ -71,8 +71,7 @@ fn restore_without(unreachable: &[usize]) {
         for machine in unreachable {
             let host = InitCluster::host(*machine);
             assert!(warning.contains(&host), "{plan}");
-            // Real machines all have the same path.
-            cluster.shell(&move_aside.replace(&InitCluster::host(0), &host)).success();
+            cluster.run_on(*machine, &move_aside).success();
         }
         cluster.kill_all();
         for machine in order {
