@@ -17,6 +17,7 @@ use crate::job::{BackgroundJob, DefragJob, Finished, Kind, Outcome, ReclaimJob, 
 use crate::joins::Joins;
 use crate::links::Links;
 use crate::network::{ConnectionId, NetworkInput, Peer, Purpose};
+use crate::probes::Probes;
 use crate::settings::Settings;
 use crate::throttle::{MAX_THROTTLE_MS, Throttle};
 use crate::transfers::{Context, Incoming, Outgoing};
@@ -52,6 +53,7 @@ pub struct Driver {
     peers: PeerState,
     outgoing: Outgoing,
     incoming: Option<Incoming>,
+    probes: Probes,
     joins: Joins,
     checkpoint: Option<JobHandle>,
     /// Checkpoints in a row that were cancelled. Each doubles the time that the next one gets.
@@ -108,6 +110,7 @@ impl Driver {
             },
             outgoing: Outgoing::default(),
             incoming: None,
+            probes: Probes::default(),
             joins: Joins::default(),
             checkpoint: None,
             cancelled_checkpoints: 0,
@@ -218,6 +221,7 @@ impl Driver {
         );
         self.peers.links.tick();
         self.first_dial_ticks = self.first_dial_ticks.saturating_sub(1);
+        self.probes.tick(&mut self.peers.context(host));
         self.outgoing.tick(&mut self.peers.context(host));
         if let Some(incoming) = &mut self.incoming {
             incoming.tick(&mut self.peers.context(host));
@@ -342,6 +346,7 @@ impl Driver {
                 let is_up = self.peers.links.is_up(member);
                 (self.outgoing).begin(&mut self.peers.context(host), member, is_up);
             }
+            Effect::Probe { member } => self.probes.begin(&mut self.peers.context(host), member),
             Effect::Diverged { members, index } => report_divergence(host, members, index),
             Effect::DiskStalled { to } => host.report(Event::DiskStalled { to }),
             Effect::PriorityTransfer { to } => host.report(Event::PriorityTransfer { to }),
@@ -436,6 +441,9 @@ impl Driver {
                 self.open(host, id, purpose, peer);
             }
             NetworkInput::Closed(id, reason) => self.close(host, id, reason),
+            NetworkInput::Response(id, frame) if self.probes.has(id) => {
+                self.probes.receive(&mut peers.context(host), id, frame);
+            }
             NetworkInput::Response(id, response) => {
                 (self.outgoing).response(&mut peers.context(host), id, &response);
             }
@@ -462,6 +470,7 @@ impl Driver {
                     self.close(host, outdated, reason.into());
                 }
             }
+            (Purpose::Probe, _) => self.probes.opened(&mut peers.context(host), id),
             (Purpose::SendState, _) => {
                 (self.outgoing).opened(&mut peers.context(host), id, peer.member);
             }
@@ -477,6 +486,9 @@ impl Driver {
     /// Closes a connection, and notifies the link or transfer that used it.
     fn close(&mut self, host: &mut impl Host, id: ConnectionId, reason: String) {
         let peers = &mut self.peers;
+        if self.probes.has(id) {
+            return self.probes.end(&mut peers.context(host), id, false);
+        }
         let Some(connection) = peers.connections.close(host, id, None) else {
             return;
         };
@@ -485,6 +497,7 @@ impl Driver {
                 let PeerState { links, settings, inputs, .. } = peers;
                 links.closed(host, settings, id, connection, reason, inputs);
             }
+            Purpose::Probe => unreachable!("DRIVER-7: each probe is known while it is open"),
             Purpose::SendState => self.outgoing.abort(&mut peers.context(host), id, reason),
             Purpose::ReceiveState => match &mut self.incoming {
                 Some(incoming) if incoming.connection == id => {

@@ -19,6 +19,8 @@ pub enum Purpose {
     SendState,
     /// To receive the peer's state.
     ReceiveState,
+    /// To exchange one large frame.
+    Probe,
 }
 
 /// The process at the other end of a connection.
@@ -65,7 +67,7 @@ pub enum NetworkInput {
     Accepted(ConnectionId, Purpose, Peer),
     /// A dial has failed, or a connection has ended, for this reason.
     Closed(ConnectionId, String),
-    /// The receiver of a state has sent its response: the first frame of more than one byte.
+    /// A probe, or the response of the receiver of a state: the first frame of more than one byte.
     Response(ConnectionId, Bytes),
     /// This member has a state to send, but cannot dial: see [`crate::Host::offer_state`].
     Offer(u64),

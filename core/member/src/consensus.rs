@@ -14,6 +14,7 @@ mod backup;
 mod commands;
 mod duties;
 mod hand_over;
+mod health;
 mod invariants;
 mod lag;
 mod leadership;
@@ -38,6 +39,7 @@ use quorate_store::{ClusterTime, Command, MemberInfo, Role};
 use self::attempts::Attempts;
 use self::backup::BackupProgress;
 use self::hand_over::HandOver;
+use self::health::Checks;
 use self::lag::Lag;
 use self::leadership::LeaderState;
 use self::memory::PeerMemory;
@@ -98,6 +100,7 @@ pub struct Consensus {
     expiring: usize,
     stall: Stall,
     lag: Lag,
+    checks: Checks,
     memory: PeerMemory,
     promotion: Promotion,
     backup: BackupProgress,
@@ -150,6 +153,7 @@ impl Consensus {
             expiring: 0,
             stall: Stall::default(),
             lag: Lag::default(),
+            checks: Checks::default(),
             memory: PeerMemory::default(),
             promotion: Promotion::default(),
             backup: BackupProgress::default(),
@@ -424,6 +428,10 @@ impl Consensus {
             Input::Stopping => self.begin_stop(now, out),
             Input::AwaitsPeers(is_waiting) => self.raft.awaits_peers = is_waiting,
             Input::Throttle(is_throttled) => self.raft.is_throttled = is_throttled,
+            Input::Probed { member, ok } => self.checks.note_probe(member, ok),
+            Input::Unreachable { member } | Input::Reachable { member, .. } => {
+                self.checks.note_link_change(member);
+            }
             _ => {}
         }
         // REPAIR-2: such a member neither votes nor acknowledges.
@@ -456,6 +464,8 @@ impl Consensus {
                 self.repair.sending.remove(&member);
                 self.raft.state_sent(member, ok);
             }
+            Input::Probed { .. } => self.advance_checks(now, out),
+            Input::Check(number) => self.request_check(now, number, out),
             Input::Transfer { member } => self.raft.transfer(member, TransferReason::Override),
             Input::HandOver => {
                 self.leadership.hand_over = Some(HandOver::default());
@@ -657,6 +667,10 @@ impl Consensus {
             }
             Frame::BackedUp(index) => self.backup.index = self.backup.index.max(index),
             Frame::ExceededLimits(index, exceeded) => self.promotion.note(from, index, exceeded),
+            Frame::CheckRequest(_)
+            | Frame::CheckRound(..)
+            | Frame::Report(..)
+            | Frame::Verdict(..) => self.receive_check(now, from, frame, out),
             Frame::StopRequest(index) => self.handle_stop_request(now, from, index, out),
             Frame::StopResponse(presence) => self.handle_stop_response(now, from, presence),
         }

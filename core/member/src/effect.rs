@@ -44,6 +44,11 @@ pub enum Effect {
         /// The receiver.
         member: u64,
     },
+    /// Exchange a large frame with a member, then send [`crate::Input::Probed`].
+    Probe {
+        /// Its id.
+        member: u64,
+    },
     /// The disk has not finished a write for an election timeout; for three unless this one leads.
     DiskStalled {
         /// The member that takes over; `None` if none can, or the last transfer was too recent.

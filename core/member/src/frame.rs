@@ -9,6 +9,7 @@ use quorate_store::{ClusterTime, wire};
 
 use crate::effect::{Effect, NotDone};
 use crate::exceeded_limits::ExceededLimits;
+use crate::health::Health;
 
 /// Bytes before a Raft message: kind and cluster time.
 pub(crate) const HEAD: usize = 9;
@@ -53,7 +54,27 @@ pub(crate) enum Frame {
     LastEntry(u64, u64),
     /// The sender's last applied index, and the limits that it exceeds with that state.
     ExceededLimits(u64, ExceededLimits),
+    /// Asks the leader for a check of the voters, with the number of this request.
+    CheckRequest(u64),
+    /// The leader of this term begins the round of a check with this number.
+    CheckRound(u64, u64),
+    /// A term, and what a voter tells the leader of that term.
+    Report(u64, VoterReport),
+    /// The leader's term, the number of the receiver's last request that has ended, and the result.
+    Verdict(u64, u64, Health),
 }
+
+/// What only a voter knows about its health.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct VoterReport {
+    /// The last round for which its probes have ended.
+    pub(crate) round: u64,
+    pub(crate) is_serving: bool,
+    /// The voters to which it has a link, and that have returned its last probe.
+    pub(crate) reached: Vec<u64>,
+}
+
+wire! { struct VoterReport { round, is_serving, reached } }
 
 wire! {
     enum Frame {
@@ -76,6 +97,10 @@ wire! {
         18 => LastEntry(term, index),
         19 => ExceededLimits(index, exceeded),
         20 => FingerprintRequest(term, index),
+        21 => CheckRequest(number),
+        22 => CheckRound(term, round),
+        23 => Report(term, report),
+        24 => Verdict(term, number, health),
     } else "kind of frame"
 }
 

@@ -53,6 +53,16 @@ pub enum Input {
         /// Whether it has installed the state.
         ok: bool,
     },
+    /// An [`crate::Effect::Probe`] has ended.
+    Probed {
+        /// The other member.
+        member: u64,
+        /// Whether the frame has returned in time.
+        ok: bool,
+    },
+    /// An operator asks which voters work. The numbers ascend from 1. Then wait for
+    /// [`crate::Consensus::has_checked`].
+    Check(u64),
     /// Transfer leadership.
     Transfer {
         /// The member that should lead.

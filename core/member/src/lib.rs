@@ -175,6 +175,7 @@ mod exceeded_limits;
 mod fence;
 mod frame;
 pub mod handshake;
+mod health;
 mod hold;
 mod input;
 mod inspection;
@@ -213,6 +214,7 @@ pub use effect::{
 };
 pub use exceeded_limits::ExceededLimits;
 pub use fence::{EntryId, FENCE_FILE, Fence, RescuedDirectory};
+pub use health::{Health, VoterFault};
 pub use hold::{Hold, HoldPurpose, Revoker};
 pub use input::Input;
 pub use inspection::Inspection;

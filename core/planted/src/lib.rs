@@ -54,6 +54,12 @@ macro_rules! bugs {
 }
 
 bugs! {
+    // Health.
+    /// A link counts as working if small frames arrive.
+    SkipsProbes,
+    /// A voter counts although it acknowledges no entries.
+    IgnoresLagOfVoters,
+
     // The account of the memory.
     /// Work is granted without regard to what others hold.
     GrantsBeyondCapacity,

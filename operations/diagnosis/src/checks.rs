@@ -6,8 +6,9 @@ mod exposure;
 pub(crate) mod member;
 mod membership;
 mod migration;
-mod settings;
+pub(crate) mod settings;
 pub(crate) mod timelines;
+pub(crate) mod voters;
 pub(crate) mod work;
 
 use std::cmp::Reverse;
@@ -28,6 +29,8 @@ pub(crate) fn run(cluster: &Cluster<'_>) -> Vec<Finding> {
     findings.extend(backups::check(cluster));
     findings.extend(settings::check(cluster));
     findings.extend(exposure::check(cluster));
+    let unexplained = voters::check(cluster, &findings);
+    findings.extend(unexplained);
     findings[conflicts..].sort_by_key(|finding| Reverse(finding.severity));
     findings
 }

@@ -6,11 +6,14 @@
 //! which turns them into *findings*. `doctor`, `status`, the console, `/diagnosis` and the metric
 //! `quorate_findings` only present those, so they cannot disagree.
 //!
+//! Whether a voter works is not decided here, but by what it has done (`quorate_member::Health`).
+//! The checks only explain that. A voter that fails for no known cause has a finding, too.
+//!
 //! A finding says what was observed, and then what to do. That advice must be harmless if the
 //! diagnosis is wrong.
 //!
 //! DIAGNOSIS-1: a rescue is advised for a lost quorum only if the intact voters are no majority,
-//!     and no missing voter is running.
+//!     no missing voter is running, and the observer is not cut off from their machines.
 //! DIAGNOSIS-2: a cluster that has had no fault for 20 seconds, and has caught up, has no finding
 //!     about its members or their disks.
 //! DIAGNOSIS-3: a member whose syncs are all slow says so within 20 seconds, if it has had three.
@@ -24,7 +27,9 @@ mod survey;
 mod syncs;
 
 pub use checks::member::certificate_expiry;
+pub use checks::settings::settings_checksum;
 pub use checks::timelines::TWO_TIMELINES_ADVICE;
+pub use checks::voters::describe_tolerance;
 pub use checks::work::work_problem;
 pub use cluster::{Names, is_local_only, member_name};
 pub use finding::Check;

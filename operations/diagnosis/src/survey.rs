@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use quorate_member::Health;
 use quorate_proto::inspect::{Diagnosis, DialFailure, Finding, Member, MembersResponse};
 use quorate_store::{Alarm, AlarmBy, MemberInfo, ReplicatedState, Role};
 
-use crate::checks::{self, alarms};
+use crate::checks::{self, alarms, voters};
 use crate::cluster::{Cluster, Names, StoreFacts, member_name};
 use crate::finding::Check;
 
@@ -44,8 +45,8 @@ impl Survey {
         }
     }
 
-    /// Returns the report with its findings, and without a header.
-    pub fn finish(mut self, names: Names) -> MembersResponse {
+    /// Returns the report with its findings, and without a header. `health` is from the leader.
+    pub fn finish(mut self, health: Option<&Health>, names: Names) -> MembersResponse {
         // Lag is relative to the most advanced member, which also works without a leader.
         let statuses = self.members.iter().flat_map(|member| &member.status);
         let committed = statuses.map(|status| status.raft_index).max().unwrap_or(0);
@@ -59,6 +60,7 @@ impl Survey {
             members: self.members,
             size: self.size,
             diagnosis: None,
+            health: health.map(voters::to_wire),
         };
         let observer = Some(self.observer);
         let cluster = Cluster { report: &report, observer, store: Some(&self.store), names };
@@ -88,7 +90,7 @@ pub fn note_running(report: &mut MembersResponse, findings: &mut Vec<Finding>, m
     }
     let mut cause = format!("this client can reach it, but {observer} cannot");
     cause.extend(member.failure.iter().map(|failure| format!(" ({})", failure.cause)));
-    member.failure = Some(DialFailure { cause, is_alive: true });
+    member.failure = Some(DialFailure { cause, is_alive: true, is_host_reachable: false });
 
     let is_about_members = |finding: &Finding| Check::Members.has_found(finding);
     let position = findings.iter().position(is_about_members).unwrap_or(findings.len());

@@ -1,8 +1,9 @@
 //! A matrix: each fault must cause its finding, and no other.
 
 use quorate_proto::inspect::{
-    Alarm, BackupStatus, Certificate, DialFailure, Finding, LastWrite, Listener, Member,
-    MemberStatus, MembersResponse, Setting, Severity, SlowSyncs, WorkProblem,
+    Alarm, BackupStatus, Certificate, DialFailure, Finding, Health, LastWrite, Listener, Member,
+    MemberStatus, MembersResponse, Setting, Severity, SlowSyncs, VoterFault, VoterFaultKind,
+    WorkProblem,
 };
 use quorate_store::Revision;
 use quorate_store::mirror::Mirror;
@@ -57,8 +58,9 @@ impl Site {
             ..Member::default()
         };
         let members = (1..=3).map(member).collect();
+        let health = Some(Health { tolerated_failures: 1, faults: Vec::new() });
         Self {
-            report: MembersResponse { members, ..MembersResponse::default() },
+            report: MembersResponse { members, health, ..MembersResponse::default() },
             store: StoreFacts { is_auth_enabled: true, ..StoreFacts::default() },
         }
     }
@@ -84,7 +86,16 @@ impl Site {
         let member = self.member(id);
         member.is_reachable = false;
         member.status = None;
-        member.failure = Some(DialFailure { cause: "a cause".into(), is_alive });
+        let cause = "a cause".into();
+        member.failure = Some(DialFailure { cause, is_alive, is_host_reachable: true });
+        self.fail(id as u64, VoterFaultKind::Silent);
+    }
+
+    /// Adds a fault to the leader's verdict. That of a path is with m3.
+    fn fail(&mut self, member_id: u64, kind: VoterFaultKind) {
+        let health = self.report.health.as_mut().unwrap();
+        health.tolerated_failures = 0;
+        health.faults.push(VoterFault { member_id, kind: kind.into(), peer_id: 3 });
     }
 
     fn begin_migration(&mut self, complete_at: Revision, is_frozen: bool) {
@@ -432,17 +443,45 @@ fn members_that_show_life_are_not_called_lost() {
     }
 }
 
+/// DIAGNOSIS-4
 #[test]
-fn followers_that_cannot_reach_each_other_are_reported_unless_one_has_just_started() {
+fn a_voter_that_fails_for_no_known_cause_is_an_error() {
+    use Check::Members;
+    use Severity::Error;
+    use VoterFaultKind::{Behind, Disconnected, NotServing, Silent};
+    assert_cases(&[
+        (|site| site.fail(2, Silent), Members, Error, "m2 is not answering the leader"),
+        (|site| site.fail(2, Behind), Members, Error, "m2 is not acknowledging"),
+        (|site| site.fail(2, NotServing), Members, Error, "m2 is stalled, quarantined or"),
+        (|site| site.fail(2, Disconnected), Members, Error, "m2 and m3 cannot exchange large"),
+        (|site| site.report.health = None, Members, Error, "m1 has no answer from the leader"),
+    ]);
+}
+
+/// DIAGNOSIS-1
+#[test]
+fn a_member_that_is_cut_off_gives_its_own_view_and_suggests_no_rescue() {
     let mut site = Site::healthy();
-    site.status(2).disconnected_voters = vec![3];
-    site.status(3).disconnected_voters = vec![2];
-    site.status(2).clock = 60_000;
+    site.member(1).is_leader = false;
+    (2..=3).for_each(|id| site.disconnect(id, false));
+    site.member(3).failure.as_mut().unwrap().is_host_reachable = false;
+    let findings = site.findings(Names::Visible);
+    assert!(findings[0].problem.ends_with("This is only its own view"), "{findings:#?}");
+    assert!(findings.iter().all(|finding| !finding.action.contains("rescue")), "{findings:#?}");
+}
+
+#[test]
+fn a_single_voter_that_refuses_other_servers_is_an_error() {
+    let mut site = Site::healthy();
+    site.report.size = 3;
+    site.status(1).applicants = vec!["m2".into(), "m3".into(), "spare".into()];
     assert_eq!(site.findings(Names::Visible), []);
-    site.status(3).clock = 60_000;
-    let problems: Vec<_> =
-        site.findings(Names::Visible).into_iter().map(|one| one.problem).collect();
-    assert_eq!(problems, ["m2 and m3 are running, but cannot reach each other"]);
+    site.report.size = 1;
+    site.report.members.truncate(1);
+    site.status(1).applicants.pop();
+    let [finding] = &site.findings(Names::Visible)[..] else { panic!("expected one finding") };
+    assert_eq!(finding.severity(), Severity::Error);
+    assert!(finding.action.contains("`quoratectl cluster resize 3`"), "{finding:?}");
 }
 
 #[test]
@@ -470,6 +509,7 @@ fn the_first_member_of_a_new_cluster_only_waits() {
         member.client_urls.clear();
         member.is_leader = false;
     }
+    site.report.health = None;
     let findings = site.findings(Names::Hidden);
     assert_eq!(findings.len(), 1, "{findings:#?}");
     assert_eq!(findings[0].problem, "this new cluster is waiting for member 2 and member 3");

@@ -33,9 +33,9 @@ async function load(signal) {
 
 export async function refresh(signal) {
   try {
-    const { header, members = [], alarms = [], diagnosis, dataBytes, isPartial } = await load(signal);
+    const { header, members = [], alarms = [], diagnosis, health, dataBytes, isPartial } = await load(signal);
     members.sort((a, b) => nameOf(a).localeCompare(nameOf(b), "en", { numeric: true }));
-    cluster.set({ header, members, alarms, findings: diagnosis?.findings ?? [], dataBytes, isPartial, error: null });
+    cluster.set({ header, members, alarms, findings: diagnosis?.findings ?? [], health, dataBytes, isPartial, error: null });
   } catch (error) {
     if (!signal.aborted) cluster.set((old) => ({ ...old, error }));
   }
@@ -63,17 +63,17 @@ function refusal({ member_id: id, name, cause }, members) {
 export const isBlocked = ({ findings }) => findings.some(({ severity }) => severity === "OUTAGE");
 
 /** One sentence about whether the cluster works, and what it can still lose. */
-export function verdict({ members, alarms, findings, isPartial }) {
+export function verdict({ members, alarms, findings, health, isPartial }) {
   const voters = members.filter((member) => !member.is_learner);
-  const hasError = (member) => findings.some(({ member_id: id, severity }) => id === member.id && severity === "ERROR");
+  const hasError = (member) => (health?.faults ?? []).some(({ member_id: id, peer_id: peer }) => id === member.id && !peer) || findings.some(({ member_id: id, severity }) => id === member.id && severity === "ERROR");
   const up = voters.filter((member) => member.is_reachable && !hasError(member)).length;
   const quorum = Math.floor(voters.length / 2) + 1;
-  const spare = up - quorum;
+  const spare = Number(health?.tolerated_failures ?? 0);
   if (findings.some(({ check }) => check === "timeline")) {
     return { state: "bad", title: "Two timelines", text: "This cluster may lack acknowledged writes that exist elsewhere." };
   }
   if (!members.some((member) => member.is_leader)) {
-    return { state: "bad", title: "No leader", text: `Writes are unavailable until ${plural(quorum, "member")} can reach each other.` };
+    return { state: "bad", title: "No leader", text: `This member has no leader, and this is only its own view. Writes need ${plural(quorum, "member")} that reach each other.` };
   }
   if (alarms.length) {
     const text = isPartial ? "" : `${up} of ${plural(voters.length, "member")} ${up === 1 ? "is" : "are"} up. Reads still work.`;
@@ -90,8 +90,8 @@ export function verdict({ members, alarms, findings, isPartial }) {
     return { state, title: "1 member is up", text: `Data is not replicated. Run 3 members to tolerate a failure.${attention}` };
   }
   const title = up === voters.length ? `All ${up} members are up` : `${up} of ${plural(voters.length, "member")} are up`;
-  if (spare < 0) return { state: "bad", title, text: attention };
-  if (spare === 0) return { state: "bad", title, text: `The next member failure will cause quorum loss.${attention}` };
+  if (!health || up < quorum) return { state: "bad", title, text: attention };
+  if (spare === 0) return { state: "bad", title, text: `The next member failure may cause quorum loss.${attention}` };
   const failures = plural(spare, up === voters.length ? "member failure" : "more member failure");
   return { state, title, text: `Tolerates ${failures}.${attention}` };
 }

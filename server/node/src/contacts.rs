@@ -1,5 +1,5 @@
-//! What a member has learned from connections that failed: members of other histories, and why its
-//! own dials fail. Has no clock and no I/O.
+//! What a member has learned from connections that failed: members of other timelines, servers that
+//! it has not admitted, and why its own dials fail. Has no clock and no I/O.
 //!
 //! Refused peers call again about twice a second, so each record expires soon after the last call.
 //!
@@ -13,7 +13,7 @@ use quorate_proto::inspect::{DialFailure, LastWrite};
 
 /// How long a record lasts. It exceeds the time that a dial may take.
 const RECORD_TTL: Duration = Duration::from_secs(10);
-/// Maximum number of members of other histories.
+/// Maximum number of members of other timelines, and of servers that ask to join.
 const MAX_OTHERS: usize = 16;
 
 #[derive(Default)]
@@ -22,6 +22,8 @@ pub(crate) struct Contacts {
     others: BTreeMap<u64, (LastWrite, Instant)>,
     /// By member id and URL.
     failures: BTreeMap<(u64, String), (DialFailure, Instant)>,
+    /// When each server has last asked to join, by its name.
+    applicants: BTreeMap<String, Instant>,
 }
 
 impl Contacts {
@@ -43,6 +45,19 @@ impl Contacts {
     ) {
         self.expire(now);
         self.failures.insert((peer, url.to_owned()), (failure, now));
+    }
+
+    /// Notes a server that has the join secret, but was not admitted as a voter.
+    pub(crate) fn note_applicant(&mut self, now: Instant, name: &str) {
+        self.expire(now);
+        if self.applicants.len() < MAX_OTHERS || self.applicants.contains_key(name) {
+            self.applicants.insert(name.to_owned(), now);
+        }
+    }
+
+    pub(crate) fn applicants(&mut self, now: Instant) -> Vec<String> {
+        self.expire(now);
+        self.applicants.keys().cloned().collect()
     }
 
     /// Notes that a dial has succeeded.
@@ -67,6 +82,7 @@ impl Contacts {
     fn expire(&mut self, now: Instant) {
         self.others.retain(|_, (_, at)| now < *at + RECORD_TTL);
         self.failures.retain(|_, (_, at)| now < *at + RECORD_TTL);
+        self.applicants.retain(|_, at| now < *at + RECORD_TTL);
     }
 }
 
@@ -95,7 +111,7 @@ mod tests {
         for (url, is_alive, expected) in
             [("a", true, true), ("b", false, true), ("a", false, false)]
         {
-            contacts.note_failure(now, 1, url, DialFailure { cause: String::new(), is_alive });
+            contacts.note_failure(now, 1, url, DialFailure { is_alive, ..DialFailure::default() });
             assert_eq!(contacts.failure(now, 1).map(|failure| failure.is_alive), Some(expected));
         }
         assert_eq!(contacts.failure(now, 2), None);

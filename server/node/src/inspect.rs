@@ -4,17 +4,17 @@
 //! The message is that of the API, so members of different versions can read it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use prost::Message as _;
 use quorate_diagnosis::{Names, Survey, work_problem};
 use quorate_driver::{Problem, Work};
 use quorate_log::ReserveState;
-use quorate_member::DefragWait;
 use quorate_member::handshake::Lineage;
+use quorate_member::{DefragWait, Health, Input};
 use quorate_proto::inspect::{
     Certificate, DefragStatus, DialFailure, LastWrite, MemberStatus, MembersResponse,
     MovedDirectory, Setting,
@@ -38,6 +38,10 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// How long to wait for the status of another member.
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for a check of the voters, and how often to look whether it has ended. Clients
+/// give each endpoint two seconds.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(1_700);
+const CHECK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a report waits for the sizes on the disk. The previous ones are used after that.
 const DISK_TIMEOUT: Duration = Duration::from_millis(500);
 /// The number of [`MovedDirectory`] items in a status.
@@ -61,6 +65,8 @@ pub struct Inspector {
     pub(crate) background: Mutex<Background>,
     pub(crate) contacts: Mutex<Contacts>,
     disk_usage: Arc<DiskUsage>,
+    /// The number of requests for a check of the voters.
+    check_count: AtomicU64,
 }
 
 /// The last measured sizes on the disk.
@@ -112,6 +118,7 @@ impl Inspector {
             background: Mutex::default(),
             contacts: Mutex::default(),
             disk_usage: Arc::default(),
+            check_count: AtomicU64::default(),
         })
     }
 
@@ -166,7 +173,8 @@ impl Inspector {
     /// respond is reported as unreachable after a second.
     pub async fn survey_cluster(self: &Arc<Self>) -> MembersResponse {
         let mut survey = self.begin_survey().await;
-        let reports = join_all(survey.members.iter().map(|member| self.status_of(member.id))).await;
+        let reports = join_all(survey.members.iter().map(|member| self.status_of(member.id)));
+        let (reports, health) = join(reports, self.check_voters()).await;
         for (member, report) in survey.members.iter_mut().zip(reports) {
             let Some(report) = report else {
                 member.failure = self.dial_failure(member.id);
@@ -176,7 +184,7 @@ impl Inspector {
             member.status = report.status;
             member.clock_ahead_ms = report.clock_ahead_ms;
         }
-        survey.finish(Names::Visible)
+        survey.finish(health.as_ref(), Names::Visible)
     }
 
     /// As [`Self::survey_cluster`], for a caller without a login. It sends no requests, so it knows
@@ -193,7 +201,25 @@ impl Inspector {
                 member.failure = self.dial_failure(member.id);
             }
         }
-        survey.finish(Names::Hidden)
+        survey.finish(self.last_health().as_ref(), Names::Hidden)
+    }
+
+    /// Has the leader check the voters. Returns `None` if there is no result in time.
+    async fn check_voters(&self) -> Option<Health> {
+        let number = self.check_count.fetch_add(1, Relaxed) + 1;
+        self.base.inbox.step(Input::Check(number));
+        let deadline = Instant::now() + CHECK_TIMEOUT;
+        while self.base.cluster.status().leader.is_some() && Instant::now() < deadline {
+            if self.base.cluster.member.with(|member| member.consensus().has_checked(number)) {
+                return self.last_health();
+            }
+            tokio::time::sleep(CHECK_POLL_INTERVAL).await;
+        }
+        None
+    }
+
+    fn last_health(&self) -> Option<Health> {
+        self.base.cluster.member.with(|member| member.consensus().health().cloned())
     }
 
     /// This is a local read on purpose: operators need it most when there is no quorum.
@@ -261,9 +287,8 @@ impl Inspector {
         let last_write = self.last_write_of(store);
         let lineage = Lineage::of(state_machine.membership().members().values());
         let corrupt_keys = self.base.unrepaired.keys(store);
-        let mut disconnected_voters: Vec<_> = state_machine.membership().voters().collect();
         drop(state_machine);
-        disconnected_voters.retain(|id| *id != last_write.member_id && !self.base.links.is_up(*id));
+        let applicants = self.contacts.lock().applicants(Instant::now());
         let memory = self.shortages().memory_use();
         let free_bytes = *self.disk_usage.free_bytes.lock();
         let (started_at, _) = self.base.process.started();
@@ -301,7 +326,7 @@ impl Inspector {
             is_cut_off: raft.is_cut_off(),
             corrupt_keys,
             settings: self.settings(),
-            disconnected_voters,
+            applicants,
             defrag: self.defrag_status(),
             repaired_values: self.repaired_values(),
             is_out_of_inodes: self.disk_usage.is_out_of_inodes.load(Relaxed),

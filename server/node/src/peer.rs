@@ -29,7 +29,7 @@ use crate::inbox::PeerInput;
 pub(crate) use admission::Admission;
 pub use connect::{EtcdMember, confirm_leader, is_etcd, report_stop};
 pub use hello::{
-    DATA, HAS_FILES, HAS_WRITES, LEADER, LINK, PULL_STATE, STATE, is_older_response,
+    DATA, HAS_FILES, HAS_WRITES, LEADER, LINK, PROBE, PULL_STATE, STATE, is_older_response,
     write_last_write, write_protocol, write_rescue_proof,
 };
 pub use peers::Peers;
@@ -59,7 +59,7 @@ pub fn is_upgrade(headers: &HeaderMap) -> bool {
     headers.get(UPGRADE).is_some_and(|protocol| protocol == PROTOCOL)
 }
 
-/// Accepts a connection from another member, for [`LINK`], [`STATE`] or [`PULL_STATE`].
+/// Accepts a connection from another member, for [`LINK`], [`PROBE`], [`STATE`] or [`PULL_STATE`].
 ///
 /// # Errors
 /// [`PeerRefusal`], which is logged.
@@ -95,6 +95,7 @@ pub async fn accept(
     let purpose = match request.uri().path() {
         STATE => Purpose::ReceiveState,
         PULL_STATE => Purpose::SendState,
+        PROBE => Purpose::Probe,
         _ => Purpose::Link,
     };
     let upgraded = hyper::upgrade::on(&mut request);

@@ -13,6 +13,7 @@ mod defrag;
 mod failover;
 mod faults;
 mod findings;
+mod health;
 mod keep_alives;
 mod lease_calls;
 mod leases;
@@ -46,6 +47,8 @@ pub use failover::{
     flapping_links, hung_follower, lost_leader, read_in_minority, removal_at_hung_leader,
 };
 pub use faults::{concurrent_changes, last_of_two, third_of_three};
+pub(crate) use health::lasting_faults;
+pub use health::{harmless_probes, idle_probes};
 pub use keep_alives::{KeepAliveStats, keep_alive_streams};
 pub use lease_calls::LeaseCallStats;
 pub use leases::lease_at_failover;

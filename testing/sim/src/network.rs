@@ -6,6 +6,7 @@
 
 use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -15,6 +16,10 @@ use crate::rng::Rng;
 
 /// Maximum number of frames of a state in each buffer of a connection.
 const WINDOW: usize = 4;
+
+/// The first bytes of the frames of the health checks. These frames, and probes, have no random
+/// delay. So they take no random numbers, and leave the runs of the known seeds as they were.
+const HEALTH_FRAMES: RangeInclusive<u8> = 21..=24;
 
 /// The machine that dials, and the one that accepts.
 pub(crate) type Pair = (u64, u64);
@@ -33,6 +38,8 @@ pub(crate) struct Buffers {
     in_flight: VecDeque<(u64, Bytes)>,
     pub(crate) incoming: VecDeque<Bytes>,
     pub(crate) traffic: Traffic,
+    /// A frame was too large for the path. TCP retries it for ever, and delivers no later one.
+    is_blocked: bool,
     /// Why nothing more will arrive.
     pub(crate) error: Option<&'static str>,
     /// Its member has closed it, or has died.
@@ -87,6 +94,7 @@ impl Dial {
     pub(crate) fn remote_purpose(&self) -> Purpose {
         match self.purpose {
             Purpose::Link => Purpose::Link,
+            Purpose::Probe => Purpose::Probe,
             Purpose::SendState => Purpose::ReceiveState,
             Purpose::ReceiveState => Purpose::SendState,
         }
@@ -115,7 +123,7 @@ impl Connection {
     /// The machine that sends its state on it, if any does.
     pub(crate) fn state_sender(&self) -> Option<u64> {
         match self.purpose {
-            Purpose::Link => None,
+            Purpose::Link | Purpose::Probe => None,
             Purpose::SendState => Some(self.pair.0),
             Purpose::ReceiveState => Some(self.pair.1),
         }
@@ -123,7 +131,7 @@ impl Connection {
 
     /// Breaks it. Each end first gets some of the frames that are in flight.
     pub(crate) fn reset(&mut self, rng: &mut Rng) {
-        if !std::mem::replace(&mut self.is_broken, true) {
+        if !std::mem::replace(&mut self.is_broken, true) && self.purpose != Purpose::Probe {
             for end in &self.ends {
                 let in_flight = &mut end.buffers().in_flight;
                 in_flight.truncate(rng.below(in_flight.len() as u64 + 1) as usize);
@@ -132,12 +140,19 @@ impl Connection {
     }
 
     /// Moves frames from one end to the other.
-    fn carry(&mut self, from: usize, now_ms: u64, delay_ms: &mut impl FnMut() -> u64) {
+    fn carry(&mut self, from: usize, now_ms: u64, path: Path, rng: &mut Rng) {
         let (mut sender, mut receiver) = (self.ends[from].buffers(), self.ends[1 - from].buffers());
         while let Some(frame) = sender.outgoing.pop_front() {
-            if !self.is_broken {
+            sender.is_blocked |= frame.len() >= path.max_frame_bytes;
+            if !self.is_broken && !sender.is_blocked {
+                let is_check = match self.purpose {
+                    Purpose::Link => frame.first().is_some_and(|kind| HEALTH_FRAMES.contains(kind)),
+                    Purpose::Probe => true,
+                    Purpose::SendState | Purpose::ReceiveState => false,
+                };
+                let jitter_ms = if is_check { 0 } else { rng.below(path.max_jitter_ms + 1) };
                 let previous_ms = sender.in_flight.back().map_or(0, |(at_ms, _)| *at_ms);
-                let at_ms = previous_ms.max(now_ms + delay_ms());
+                let at_ms = previous_ms.max(now_ms + path.lag_ms + jitter_ms);
                 sender.in_flight.push_back((at_ms, frame));
             }
         }
@@ -152,10 +167,19 @@ impl Connection {
                 self.delivered += u64::from(from == 0);
             }
         }
-        if (sender.is_closed || self.is_broken) && sender.in_flight.is_empty() {
+        let has_ended = sender.is_closed && !sender.is_blocked;
+        if (has_ended || self.is_broken) && sender.in_flight.is_empty() {
             receiver.error.get_or_insert("the connection has ended");
         }
     }
+}
+
+/// What happens to the frames in one direction of a connection.
+#[derive(Clone, Copy)]
+struct Path {
+    lag_ms: u64,
+    max_jitter_ms: u64,
+    max_frame_bytes: usize,
 }
 
 #[derive(Debug, Default)]
@@ -168,6 +192,10 @@ pub(crate) struct Network {
     max_delay_ms: u64,
     /// Further delays by sender and receiver, in milliseconds.
     pub(crate) lags: BTreeMap<Pair, u64>,
+    /// By sender and receiver: frames of this many bytes or more are lost. With 0, dials fail, too.
+    pub(crate) max_frame_bytes: BTreeMap<Pair, usize>,
+    /// The number of connections for probes so far.
+    pub(crate) probe_count: u64,
 }
 
 impl Network {
@@ -178,6 +206,7 @@ impl Network {
     /// Connects the socket of a dial to a new one, and returns that.
     pub(crate) fn connect(&mut self, pair: Pair, dial: &Dial) -> Socket {
         let accepted = Socket::default();
+        self.probe_count += u64::from(dial.purpose == Purpose::Probe);
         self.connections.push(Connection {
             pair,
             purpose: dial.purpose,
@@ -207,6 +236,7 @@ impl Network {
     pub(crate) fn heal(&mut self) {
         self.cut.clear();
         self.stalled.clear();
+        self.max_frame_bytes.clear();
     }
 
     pub(crate) fn is_cut(&self, pair: Pair) -> bool {
@@ -214,7 +244,9 @@ impl Network {
     }
 
     pub(crate) fn is_connected(&self, pair: Pair) -> bool {
-        !self.is_cut(pair) && !self.stalled.contains(&pair)
+        let mut directions = [pair, (pair.1, pair.0)].into_iter();
+        let is_blocked = directions.any(|path| self.max_frame_bytes.get(&path) == Some(&0));
+        !self.is_cut(pair) && !self.stalled.contains(&pair) && !is_blocked
     }
 
     /// Delivers the frames that are due.
@@ -228,9 +260,12 @@ impl Network {
                 let limit_ms = connection.state_sender().map_or(u64::MAX, |_| 20);
                 let (dialer, acceptor) = connection.pair;
                 for (from, pair) in [(0, (dialer, acceptor)), (1, (acceptor, dialer))] {
-                    let lag_ms = self.lags.get(&pair).copied().unwrap_or(0);
-                    let mut delay_ms = || lag_ms + rng.below(self.max_delay_ms.min(limit_ms) + 1);
-                    connection.carry(from, now_ms, &mut delay_ms);
+                    let path = Path {
+                        lag_ms: self.lags.get(&pair).copied().unwrap_or(0),
+                        max_jitter_ms: self.max_delay_ms.min(limit_ms),
+                        max_frame_bytes: *self.max_frame_bytes.get(&pair).unwrap_or(&usize::MAX),
+                    };
+                    connection.carry(from, now_ms, path, rng);
                 }
             }
             !connection.ends.iter().all(Socket::is_closed)

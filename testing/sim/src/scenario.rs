@@ -6,7 +6,9 @@ use clap::ValueEnum;
 use quorate_planted::Bug;
 
 use crate::backup::{backup, backup_on_raft};
-use crate::cluster::{ClusterPlan, defrag, failure_during_transfer, keep_alive_streams};
+use crate::cluster::{
+    ClusterPlan, defrag, failure_during_transfer, keep_alive_streams, lasting_faults,
+};
 use crate::lifecycle::{
     disaster, disaster_beside_other_cluster, full_quota_after_restarts, join, peer_admission,
     rescue_with_other_timeline, retention_with_restarts, return_after_rescue,
@@ -50,6 +52,8 @@ pub enum Scenario {
     Backup,
     /// Slow disks on all members, priorities, changing addresses, and copy-on-write file systems.
     Sites,
+    /// Faults that stay in place, and what the members then say about further failures.
+    Health,
     /// Defragmentation, after which the disks are searched for compacted values.
     Defrag,
     /// One case of the sweep over all damage to a data directory. The seed is its number.
@@ -86,6 +90,7 @@ impl Scenario {
             Self::KeepAlives => keep_alive_streams(seed, trace).tally,
             Self::Migration => migration::run(seed, trace).0,
             Self::Sites => runs::small_site(seed, trace),
+            Self::Health => lasting_faults(seed, trace).1.tally,
             Self::Defrag => defrag(seed, trace).1.tally,
             Self::Sweep => sweep_case(seed, trace),
             Self::Backup if seed % 8 == 2 => backup_on_raft(seed, trace).tally,
@@ -229,6 +234,10 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::GivesUpBeforeSpaceIsFreed => (Sites, 41),
         Bug::TrustsHint => (Sites, 92100108),
         Bug::JudgesDiskSinceStart => (Sites, 7),
+
+        // Health.
+        Bug::SkipsProbes => (Health, 191),
+        Bug::IgnoresLagOfVoters => (Health, 64),
 
         // Defragmentation.
         Bug::DefragKeepsSpares => (Defrag, 38084),

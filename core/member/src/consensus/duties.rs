@@ -22,6 +22,7 @@ impl Consensus {
             self.raft.tick()?;
             self.check_lag(now);
             self.check_disk_stall(now, out);
+            self.tick_checks(now, out);
             self.advance_hand_over(now);
             self.follow_priorities(now, out);
         }

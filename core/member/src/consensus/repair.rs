@@ -212,6 +212,7 @@ impl Consensus {
         restarted.down = std::mem::take(&mut self.down);
         restarted.formats = std::mem::take(&mut self.formats);
         restarted.memory = std::mem::take(&mut self.memory);
+        restarted.checks = std::mem::take(&mut self.checks);
         restarted.stop = self.stop.take();
         if planted!(RetriesAfterInstall) {
             restarted.attempts = std::mem::take(&mut self.attempts);

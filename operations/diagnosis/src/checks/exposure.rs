@@ -41,7 +41,7 @@ fn open_to_clients(cluster: &Cluster<'_>) -> Option<Finding> {
         "the cluster is open to the network: authentication is disabled, so anyone who can reach \
          {listeners} can read and write all keys"
     );
-    let action = "create users and run `auth enable`, require client certificates \
+    let action = "create users and run `quoratectl auth enable`, require client certificates \
                   (--client-cert-auth), or listen only on loopback (--listen-client-urls)";
     Some(Check::Security.warning(problem, action))
 }
@@ -55,7 +55,8 @@ fn open_to_guests(cluster: &Cluster<'_>) -> Option<Finding> {
         "the cluster is open to the network: anyone who can reach {listeners} gets the guest role \
          in the v2 API, which has access to all keys under /"
     );
-    let action = "run `role revoke-permission guest / --prefix`, or set --enable-v2=false";
+    let action =
+        "run `quoratectl role revoke-permission guest / --prefix`, or set --enable-v2=false";
     Some(Check::Security.warning(problem, action))
 }
 
@@ -85,7 +86,7 @@ fn no_backup(cluster: &Cluster<'_>) -> Option<Finding> {
     (is_on_network && statuses().all(|status| status.backup.is_none())).then(|| {
         let problem = "there is no backup: --backup-to is not set";
         let action = "start all members with --backup-to; if you take snapshots some other way, \
-                      run `doctor --skip backups`";
+                      run `quoratectl doctor --skip backups`";
         Check::Backups.warning(problem, action)
     })
 }

@@ -12,6 +12,9 @@ const ALIVE: &str = "a missing member is running, and may have newer writes. Kee
 const LOST: &str = "start the missing members. If they or their data are lost, run `quorate rescue \
     --data-dir=DIR` on a remaining member's host. Unlike force-new-cluster, it changes nothing \
     without --apply. If a restore was interrupted, repeat that command instead";
+const CUT_OFF: &str = "the other members may be working without this one. Ask them, from a machine \
+    that reaches them, and check this member's network. If their machines are gone, see \"The \
+    cluster has lost its quorum\" in the guide";
 const DAMAGED: &str = "too few members have intact data to elect a leader. Start any that are \
     missing. If that does not help, run `quorate rescue --data-dir=DIR` on a member's host; it \
     changes nothing without --apply";
@@ -19,8 +22,8 @@ const ELECTING: &str = "a majority of the members responds, so keep them running
     leader, check their disks and the network between them, or raise --election-timeout. \
     Without --apply, `quorate rescue --data-dir=DIR` only shows whether their data is damaged";
 
-/// A member that has just started is still connecting to its peers.
-const CONNECT_TIME_MS: u64 = 10_000;
+/// The smallest cluster that tolerates a failure.
+const MIN_TOLERANT_VOTERS: usize = 3;
 
 /// `has_conflict`: the operator must choose a timeline before any member is added or replaced.
 pub(super) fn check(cluster: &Cluster<'_>, has_conflict: bool) -> Vec<Finding> {
@@ -36,9 +39,9 @@ pub(super) fn check(cluster: &Cluster<'_>, has_conflict: bool) -> Vec<Finding> {
     let mut findings: Vec<_> = no_leader(cluster).into_iter().collect();
     let missing = cluster.members().filter(|member| !member.is_reachable);
     findings.extend(missing.map(|member| missing_member(cluster, member, may_change_members)));
-    findings.extend(disconnected_pairs(cluster));
     if may_change_members {
-        findings.extend(wrong_size(cluster).or_else(|| even_voters(cluster)));
+        let size = wrong_size(cluster).or_else(|| waiting_servers(cluster));
+        findings.extend(size.or_else(|| even_voters(cluster)));
         findings.extend(learners(cluster));
         findings.extend(duplicate_name(cluster));
         findings.extend(voting_replica(cluster));
@@ -72,7 +75,7 @@ fn no_leader(cluster: &Cluster<'_>) -> Option<Finding> {
         "there is no leader".to_owned()
     } else {
         format!(
-            "no quorum: {} reaches {} of {} voters, so there is no leader",
+            "no quorum: {} reaches {} of {} voters, so it has no leader. This is only its own view",
             cluster.observer_name(),
             cluster.responding_voters(),
             cluster.voters().count()
@@ -87,7 +90,10 @@ fn quorum_advice(cluster: &Cluster<'_>) -> &'static str {
         return ALIVE;
     }
     if !cluster.has_quorum() {
-        return LOST;
+        let mut missing = cluster.voters().filter(|voter| !voter.is_reachable);
+        let reaches_machines = missing
+            .all(|voter| voter.failure.as_ref().is_some_and(|failure| failure.is_host_reachable));
+        return if reaches_machines { LOST } else { CUT_OFF };
     }
     let is_intact = |voter: &&Member| {
         voter.is_reachable && voter.status.iter().all(|status| status.quarantine.is_empty())
@@ -107,7 +113,7 @@ fn missing_member(cluster: &Cluster<'_>, member: &Member, may_replace: bool) -> 
         let problem = format!(
             "{name} was added but never started; unless it is a learner, it counts as a failed voter"
         );
-        let action = format!("start it, or run `member remove {member_id:x}`");
+        let action = format!("start it, or run `quoratectl member remove {member_id:x}`");
         return Finding { member_id, ..Check::Members.finding(severity, problem, &action) };
     }
     let mut problem = format!("{name} is not responding");
@@ -125,29 +131,6 @@ fn missing_member(cluster: &Cluster<'_>, member: &Member, may_replace: bool) -> 
          `quoratectl member add`"
     };
     Finding { member_id, ..Check::Members.finding(severity, problem, action) }
-}
-
-/// Voters that both respond to the observer, but not to each other.
-fn disconnected_pairs(cluster: &Cluster<'_>) -> Vec<Finding> {
-    let voters = cluster.statuses().filter(|(member, status)| {
-        !member.is_learner && status.clock.abs_diff(status.started_at) > CONNECT_TIME_MS
-    });
-    let voters: Vec<_> = voters.collect();
-    let mut findings = Vec::new();
-    for (position, (first, first_status)) in voters.iter().enumerate() {
-        for (second, second_status) in &voters[position + 1..] {
-            if first_status.disconnected_voters.contains(&second.id)
-                && second_status.disconnected_voters.contains(&first.id)
-            {
-                let names = [first.id, second.id].map(|id| cluster.name(id)).join(" and ");
-                let problem = format!("{names} are running, but cannot reach each other");
-                let action = "they cannot form a quorum together: check the network between \
-                              them, and their logs. Keep all members running until then";
-                findings.push(Check::Members.finding(Severity::Error, problem, action));
-            }
-        }
-    }
-    findings
 }
 
 fn wrong_size(cluster: &Cluster<'_>) -> Option<Finding> {
@@ -168,6 +151,27 @@ fn wrong_size(cluster: &Cluster<'_>) -> Option<Finding> {
          have a quorum"
             .to_owned()
     };
+    Some(Check::Members.finding(Severity::Error, problem, &action))
+}
+
+/// Servers beyond three voters may be spares.
+fn waiting_servers(cluster: &Cluster<'_>) -> Option<Finding> {
+    let count = cluster.voters().count();
+    let mut names: BTreeSet<_> =
+        cluster.statuses().flat_map(|(_, status)| &status.applicants).collect();
+    names.retain(|name| cluster.members().all(|member| member.name != **name));
+    if count >= MIN_TOLERANT_VOTERS || names.is_empty() {
+        return None;
+    }
+    let waiting = names.len();
+    let problem = format!(
+        "the cluster tolerates no failure because its size is {count}, and it refuses servers that \
+         ask to join: {waiting}"
+    );
+    let action = format!(
+        "run `quoratectl cluster resize {}`, or stop these servers if they are not needed",
+        count + waiting
+    );
     Some(Check::Members.finding(Severity::Error, problem, &action))
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_proto::inspect::{Finding, Member, MemberStatus};
+use quorate_store::command::Blob;
 
 use crate::cluster::{Cluster, is_local_only, is_loopback};
 use crate::finding::Check;
@@ -100,8 +101,19 @@ fn unreachable_urls(cluster: &Cluster<'_>, member: &Member) -> Vec<Finding> {
         let name = cluster.name(member.id);
         let problem = format!("{name} advertises {url}, which other machines cannot reach");
         let action = "set --advertise-client-urls or --initial-advertise-peer-urls to a routable \
-                      address; to change an existing member's peer URLs, use `member update`";
+                      address; to change an existing member's peer URLs, use `quoratectl member update`";
         Finding { member_id: member.id, ..Check::Configuration.warning(problem, action) }
     });
     findings.collect()
+}
+
+/// Differs between members whose quota, timeouts or other shared flags differ. So an alert can
+/// compare them without a request between members.
+pub fn settings_checksum(status: &MemberStatus) -> u32 {
+    let MemberStatus { quota, heartbeat_interval_ms, election_timeout_ms, .. } = status;
+    let mut text = format!("{quota} {heartbeat_interval_ms} {election_timeout_ms}");
+    for setting in &status.settings {
+        text += &format!(" {}={}", setting.flag, setting.value);
+    }
+    Blob::new(text.into()).crc
 }

@@ -13,7 +13,7 @@ use axum_core::response::IntoResponse;
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{Response, StatusCode};
-use quorate_diagnosis::Check;
+use quorate_diagnosis::{Check, settings_checksum};
 use quorate_metrics::{Bounds, Text};
 use quorate_net::memory::{self, Purpose};
 use quorate_net::task::spawn_blocking;
@@ -147,6 +147,12 @@ async fn split_brain(out: &mut Text, node: &Node) {
 
 async fn findings(out: &mut Text, node: &Node) {
     let report = node.inspector().survey_locally().await;
+    // Only this member has a status here.
+    for status in report.members.iter().filter_map(|member| member.status.as_ref()) {
+        out.gauge("quorate_settings_checksum", settings_checksum(status));
+    }
+    let tolerated_failures = report.health.map_or(0, |health| health.tolerated_failures);
+    out.gauge("quorate_tolerated_failures", tolerated_failures);
     let findings = report.diagnosis.unwrap_or_default().findings;
     out.family("quorate_findings", "gauge");
     for check in Check::ALL {

@@ -18,7 +18,7 @@ pub(super) async fn respond(node: &Node, request: Request<Body>) -> Response<Bod
     match request.uri().path() {
         "/version" => version(request.method()),
         "/members" => peer_members(node, request.method()).await,
-        peer::LINK | peer::STATE | peer::PULL_STATE => {
+        peer::LINK | peer::PROBE | peer::STATE | peer::PULL_STATE => {
             match peer::accept(node.peers(), request).await {
                 Ok(response) => response,
                 Err(reason) if reason.is_other_cluster() => {

@@ -72,7 +72,7 @@ impl LinkError {
             _ => None,
         };
         if let Some(cause) = io_error.and_then(peer_refusal) {
-            return DialFailure { cause, is_alive: true };
+            return DialFailure { cause, is_alive: true, is_host_reachable: true };
         }
         let closed = "it closes the connection: see its log";
         let (is_alive, cause) = match self {
@@ -102,7 +102,16 @@ impl LinkError {
                 (true, "it and the queried member refuse each other: see their logs")
             }
         };
-        DialFailure { cause: cause.to_owned(), is_alive }
+        let is_host_reachable = match self {
+            Self::Io(error) => error.kind() == io::ErrorKind::ConnectionRefused,
+            Self::NoAddress | Self::TimedOut | Self::Http(_) => false,
+            Self::NotQuorate
+            | Self::OlderProtocol
+            | Self::Refused { .. }
+            | Self::WrongMember(_)
+            | Self::OtherCluster(..) => true,
+        };
+        DialFailure { cause: cause.to_owned(), is_alive, is_host_reachable }
     }
 }
 

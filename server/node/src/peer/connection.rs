@@ -86,6 +86,8 @@ impl Connection {
                     peers.peer_frame(member, frame).await;
                 }
                 Purpose::SendState if frame.len() == 1 => {}
+                // The connection must stay open for the echo.
+                Purpose::Probe => peers.base.inbox.network(NetworkInput::Response(self.id, frame)),
                 Purpose::SendState => {
                     peers.base.inbox.network(NetworkInput::Response(self.id, frame));
                     break;

@@ -6,12 +6,12 @@ use quorate_driver::{Peer, Purpose};
 use quorate_member::handshake::{Dial, PeerRefusal, Reaction};
 
 use super::connect::{EtcdMember, LinkError, connect, has_leader, is_etcd};
-use super::hello::{LINK, PULL_STATE, STATE};
+use super::hello::{LINK, PROBE, PULL_STATE, STATE};
 use super::peers::Peers;
 use crate::inbox::Connected;
 
 /// Timeout for finding out whether a peer runs etcd.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const ETCD_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Peers {
     /// Connects to a member. The refusal of a link may stop this member.
@@ -28,6 +28,7 @@ impl Peers {
             Purpose::Link => LINK,
             Purpose::SendState => STATE,
             Purpose::ReceiveState => PULL_STATE,
+            Purpose::Probe => PROBE,
         };
         let admission = &self.admission;
         let dial = admission.decide(|handshake, view| handshake.dial(view, member, url));
@@ -82,7 +83,7 @@ impl Peers {
             probe = Some(match reaction.await {
                 Reaction::Retry => return None,
                 Reaction::Stop => return Some(reason),
-                Reaction::ProbeEtcd => is_etcd(&self.base.tls, url, PROBE_TIMEOUT).await,
+                Reaction::ProbeEtcd => is_etcd(&self.base.tls, url, ETCD_TIMEOUT).await,
                 Reaction::ProbeLeader => {
                     let result = has_leader(&self.base.tls, url, config.election_timeout).await;
                     // An unreachable peer is no evidence of a leader.

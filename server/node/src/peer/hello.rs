@@ -26,6 +26,8 @@ pub const HAS_FILES: HeaderValue = HeaderValue::from_static("files");
 pub const STATE: &str = "/quorate/state";
 /// Path for receiving a state from a member that cannot connect to the caller.
 pub const PULL_STATE: &str = "/quorate/pull-state";
+/// Path for a large frame, which the peer sends back.
+pub const PROBE: &str = "/quorate/probe";
 
 /// Has [`PROTOCOL`], in every response of a peer port.
 const RESPONSE_PROTOCOL: HeaderName = HeaderName::from_static("x-quorate-protocol");

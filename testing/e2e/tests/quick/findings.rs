@@ -49,11 +49,27 @@ fn expect_metric(member: &Member, check: &str, count: u32) {
     wait_until(&name, || member.metric(&name) == Some(count.into()));
 }
 
+/// Waits until all tools give this number, whichever of the members they ask.
+#[track_caller]
+fn expect_tolerance(members: &[&Member], count: u32) {
+    let text = ["tolerates no member failure", "tolerates 1 member failure"][count as usize];
+    for member in members {
+        wait_until(text, || {
+            member.metric("quorate_tolerated_failures") == Some(count.into())
+                && member.ctl(&["status"]).text.contains(text)
+                && member.ctl(&["doctor"]).text.contains(text)
+                && member.ctl(&["upgrade", "check"]).code == Some(i32::from(count == 0))
+        });
+    }
+}
+
 #[test]
 fn a_member_that_is_down_and_a_lost_quorum_are_reported_until_they_end() {
     let [first, mut second, mut third] = cluster(&[]);
     expect(&first, &[], 0);
+    expect_tolerance(&[&first, &second, &third], 1);
     third.kill();
+    expect_tolerance(&[&first, &second], 0);
     let down = "members: m2 is not responding: nothing listens";
     expect(&first, &[down], 1);
     expect_metric(&first, "members", 1);

@@ -1,6 +1,6 @@
 //! Dials between the members of a cluster. There is no handshake: `crate::lifecycle` has that.
 
-use quorate_driver::{CONNECT_TIMEOUT_MS, Peer};
+use quorate_driver::{CONNECT_TIMEOUT_MS, Peer, Purpose};
 use quorate_member::Input;
 use quorate_store::command::{FORMAT, Operation};
 
@@ -81,7 +81,10 @@ impl Cluster {
     }
 
     pub(super) fn dial(&mut self, from: u64, dial: Dial) {
-        let due_ms = self.now_ms + self.rng.below(self.plan.longest_delay_ms + 1);
+        let mut due_ms = self.now_ms;
+        if dial.purpose != Purpose::Probe {
+            due_ms += self.rng.below(self.plan.longest_delay_ms + 1);
+        }
         self.dials.push(PendingDial { from, dial, due_ms });
     }
 

@@ -110,6 +110,8 @@ pub fn hung_follower(mut plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStat
     assert!(entries < 1_000, "RAFT-5: {entries} entries wait");
     assert!(cluster.running(hung).status().is_stalled, "LAG-1");
     assert!(!cluster.running(healthy).status().is_stalled, "LAG-1");
+    // A member that is stopping does not count as healthy.
+    cluster.crash(healthy);
     cluster.settle_and_end()
 }
 

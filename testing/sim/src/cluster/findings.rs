@@ -1,13 +1,14 @@
 //! The findings of the members, from the production [`Survey`].
 
 use quorate_diagnosis::{Check, Names, Survey};
-use quorate_proto::inspect::{Finding, Severity};
+use quorate_member::Health;
+use quorate_proto::inspect::{Finding, MembersResponse, Severity};
 
 use super::Cluster;
 
 impl Cluster {
     /// What a running member reports to an operator, if it reaches all members that are awake.
-    pub(super) fn findings(&self, observer: u64) -> Vec<Finding> {
+    pub(super) fn survey(&self, observer: u64, health: Option<&Health>) -> MembersResponse {
         let local = self.nodes[&observer].running();
         let mut survey =
             Survey::begin(observer, local.state_machine.state(), local.status().leader);
@@ -16,7 +17,13 @@ impl Cluster {
             member.status = node.map(|node| node.report(self.now_ms));
             member.is_reachable = node.is_some();
         }
-        survey.finish(Names::Visible).diagnosis.expect("a survey has one").findings
+        survey.finish(health, Names::Visible)
+    }
+
+    /// The findings with the leader's last verdict, as in the metric.
+    fn findings(&self, observer: u64) -> Vec<Finding> {
+        let health = self.nodes[&observer].running().consensus().health();
+        self.survey(observer, health).diagnosis.expect("a survey has one").findings
     }
 
     /// Checks that each member reports exactly these findings, each about a member.

@@ -57,6 +57,14 @@ impl Cluster {
         self.wait("rest", |cluster| cluster.is_at_rest() && cluster.has_no_leftovers());
         let ids: Vec<u64> = self.remaining_members().copied().collect();
         let is_complete = ids.len() == self.ledger.state().members().len();
+        if is_complete {
+            self.wait("a verdict without faults (HEALTH-2)", |cluster| {
+                let mut verdicts = ids.iter().map(|id| cluster.member(*id)?.consensus().health());
+                verdicts.all(|verdict| verdict.is_some_and(|health| health.faults.is_empty()))
+                    && cluster.is_at_rest()
+                    && cluster.has_no_leftovers()
+            });
+        }
         for id in ids {
             if is_complete {
                 self.assert_no_false_alarm(id);

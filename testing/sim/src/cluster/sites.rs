@@ -147,6 +147,8 @@ fn crash_loop(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     cluster.input(3, Input::Stopping);
     let winner = cluster.await_election("a leader", ELECTION_MS);
     cluster.assert_leader_stays(MINUTE_MS + SETTLED_MS, winner);
+    // A member that is stopping does not count as healthy.
+    cluster.crash(3);
     cluster.settle_and_end()
 }
 

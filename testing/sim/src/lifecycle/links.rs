@@ -98,18 +98,17 @@ impl Site {
             return dial.socket.fail("connection refused");
         };
         let (handshake, view) = self.hosts[index].handshake(self.now_ms);
-        let call = Call {
-            hello: handshake.dial(view, dial.member, &dial.url),
-            dial,
-            to,
-            stage: CallStage::Dialing,
-            due_ms: self.now_ms + self.hello_delay_ms(to.host),
-        };
+        let hello = handshake.dial(view, dial.member, &dial.url);
+        let due_ms = self.now_ms + self.hello_delay_ms(to.host, dial.purpose);
+        let call = Call { hello, dial, to, stage: CallStage::Dialing, due_ms };
         self.hosts[index].process_mut().calls.push(call);
     }
 
     /// The states of both sides may change while a hello is in flight.
-    fn hello_delay_ms(&mut self, to: usize) -> u64 {
+    fn hello_delay_ms(&mut self, to: usize, purpose: Purpose) -> u64 {
+        if purpose == Purpose::Probe {
+            return 0;
+        }
         if let Some(slow) = self.slow_host {
             return if slow == to { SLOW_HELLO_MS } else { 0 };
         }
@@ -149,7 +148,7 @@ impl Site {
         };
         let delay_ms = match next {
             CallStage::Probing(..) => self.rng.below(PROBE_TIMEOUT_MS),
-            _ => self.hello_delay_ms(to.host),
+            _ => self.hello_delay_ms(to.host, call.dial.purpose),
         };
         (call.stage, call.due_ms) = (next, self.now_ms + delay_ms);
         true

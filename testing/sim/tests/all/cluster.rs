@@ -6,10 +6,10 @@ use std::ops::Range;
 
 use quorate_sim::cluster::{
     ClusterPlan, ClusterStats, Script, broken_transfers, cluster, corrupt_disks, corrupt_leader,
-    diverged_leader, flapping_links, forgotten_connections, hung_checkpoint,
+    diverged_leader, flapping_links, forgotten_connections, harmless_probes, hung_checkpoint,
     hung_checkpoint_on_small_disk, hung_checkpoint_with_little_memory, hung_follower,
-    hung_receiver, late_newcomer, lease_at_failover, lost_leader, lost_sender, missed_put,
-    newcomer_with_small_disk, orphaned_alarm, quarantined_successor, read_in_minority,
+    hung_receiver, idle_probes, late_newcomer, lease_at_failover, lost_leader, lost_sender,
+    missed_put, newcomer_with_small_disk, orphaned_alarm, quarantined_successor, read_in_minority,
     removal_at_hung_leader, returning_voter_with_full_disk, shared_lock, slow_disk, slow_disks,
     stopped_leader,
 };
@@ -109,6 +109,23 @@ fn alarm_of_a_stopped_or_removed_member_clears_when_the_quota_has_space() {
 #[test]
 fn a_leader_with_a_stalled_disk_hands_over_but_its_successor_waits() {
     run_all(slow_disk, seeds(20));
+}
+
+#[test]
+fn an_idle_cluster_probes_rarely_and_a_check_writes_nothing() {
+    run_all(idle_probes, seeds(1));
+}
+
+#[test]
+fn probes_on_a_path_that_loses_them_cost_no_leader() {
+    run_all(harmless_probes, seeds(3));
+}
+
+#[test]
+fn a_cluster_tolerates_as_many_failures_as_any_member_says() {
+    for seed in 0..60 {
+        quorate_sim::Scenario::Health.run(seed, &[], Trace::Silent);
+    }
 }
 
 #[test]

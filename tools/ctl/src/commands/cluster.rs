@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use quorate_client::Reason;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::note;
-use quorate_diagnosis::member_name;
+use quorate_diagnosis::{describe_tolerance, member_name};
 use quorate_proto::duration;
 use quorate_proto::inspect::{Diagnosis, Member, MembersRequest, MembersResponse, ResizeRequest};
 
@@ -200,6 +200,7 @@ fn describe(report: &Report) -> String {
     let mut members: Vec<_> = status.members.iter().collect();
     members.sort_by_key(|member| (member.name.len(), &member.name));
     lines.extend(members.iter().copied().map(line));
+    lines.extend(describe_tolerance(status));
     lines.extend(members.iter().copied().filter_map(defrag_line));
     lines.extend(report.findings.iter().map(report::describe));
     lines.join("\n")

@@ -8,7 +8,9 @@ use clap::builder::PossibleValuesParser;
 use futures_util::future::join_all;
 use quorate_client::cli::failure::Failure;
 use quorate_client::{Client, Reason};
-use quorate_diagnosis::{Check, certificate_expiry, is_local_only, member_name};
+use quorate_diagnosis::{
+    Check, certificate_expiry, describe_tolerance, is_local_only, member_name,
+};
 use quorate_proto::inspect::{Certificate, Finding, Member, MembersResponse};
 use quorate_proto::time::unix_ms;
 use serde_json::json;
@@ -56,6 +58,8 @@ fn check_names() -> PossibleValuesParser {
 struct Examination {
     findings: Vec<Finding>,
     notes: Vec<String>,
+    /// The members' report; empty for etcd.
+    cluster: MembersResponse,
     /// Why the checks in [`NEEDS_QUORATE`] were not possible.
     skip_reason: Option<&'static str>,
 }
@@ -75,7 +79,12 @@ async fn examine(client: &Client) -> Result<Examination, Failure> {
         Ok(report) => Ok(examine_report(report).await),
         Err(error) if error.reason() == Some(Reason::UnknownMethod) => {
             let findings = foreign::diagnose(client).await?;
-            Ok(Examination { findings, notes: Vec::new(), skip_reason: Some(OTHER_SERVER) })
+            Ok(Examination {
+                findings,
+                notes: Vec::new(),
+                cluster: MembersResponse::default(),
+                skip_reason: Some(OTHER_SERVER),
+            })
         }
         Err(error) => Err(explain_login(client, error.into()).await),
     }
@@ -98,6 +107,7 @@ async fn examine_report(mut report: Report) -> Examination {
     Examination {
         findings: report.findings,
         notes: moved_directories(&report.cluster),
+        cluster: report.cluster,
         skip_reason: None,
     }
 }
@@ -161,6 +171,9 @@ impl Examination {
         let skipped: Vec<_> = skipped.collect();
         let mut report =
             json!({"problems": problems, "skipped": skipped, "skipped_because": self.skip_reason});
+        if let Some(health) = &self.cluster.health {
+            report["tolerated_failures"] = health.tolerated_failures.into();
+        }
         if !self.notes.is_empty() {
             report["notes"] = self.notes.clone().into();
         }
@@ -174,6 +187,7 @@ impl Examination {
             let checks = NEEDS_QUORATE.map(Check::name).join(", ");
             lines.push(format!("not checked: {checks} ({reason})"));
         }
+        lines.extend(describe_tolerance(&self.cluster));
         lines.push(match self.findings.len() {
             0 => "no problems found".to_owned(),
             1 => "1 problem found".to_owned(),

@@ -122,11 +122,18 @@ fn prefer_view_with_leader(
     first: MembersResponse,
     others: &[(String, MembersResponse)],
 ) -> MembersResponse {
-    if has_leader(&first) {
-        return first;
+    let mut best = &first;
+    for (_, response) in others {
+        if view_rank(response) > view_rank(best) {
+            best = response;
+        }
     }
-    let other = others.iter().find(|(_, response)| has_leader(response));
-    other.map_or(first, |(_, response)| response.clone())
+    best.clone()
+}
+
+/// A member may know its leader, and still get no answer from it.
+fn view_rank(view: &MembersResponse) -> u8 {
+    u8::from(has_leader(view)) + u8::from(view.health.is_some())
 }
 
 /// The endpoints that respond, with their responses; none if there is only one to ask.

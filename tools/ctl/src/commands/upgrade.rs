@@ -14,9 +14,6 @@ use crate::print::Format;
 
 /// All releases, oldest first. The last one is this program's, which may be unreleased.
 const RELEASES: &[&str] = &["0.2.0"];
-/// A member that is further behind is catching up. Less is normal under load, since members are not
-/// asked at once.
-const MAX_ENTRIES_BEHIND: u64 = 10_000;
 
 /// A released version. Later ones are greater.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
@@ -65,7 +62,8 @@ impl Upgrade {
         let members = report.cluster.members.iter();
         obstacles.extend(members.filter_map(|member| obstacle(member, target)));
         let order = order(&report.cluster, target);
-        let notes = [availability(&report.cluster)];
+        let notes: Vec<_> =
+            obstacles.is_empty().then(|| availability(&report.cluster)).into_iter().collect();
         let version = target.version;
         print.line(match print.format {
             Format::Json => {
@@ -109,8 +107,7 @@ fn obstacle(member: &Member, target: Release) -> Option<String> {
             "{name} is running {version}, which is newer: downgrades are not supported"
         ));
     }
-    let is_behind = member.entries_behind > MAX_ENTRIES_BEHIND;
-    is_behind.then(|| format!("{name} is catching up: wait, or check its log"))
+    None
 }
 
 /// The members that do not run `target` yet. The leader comes last, so that it changes only once.
@@ -122,7 +119,8 @@ fn order(cluster: &MembersResponse, target: Release) -> Vec<String> {
 }
 
 fn availability(cluster: &MembersResponse) -> &'static str {
-    if cluster.members.iter().filter(|member| !member.is_learner).count() < 3 {
+    // A voter that does not work is an obstacle, so this is due to the size.
+    if cluster.health.as_ref().is_none_or(|health| health.tolerated_failures == 0) {
         "the cluster will be unavailable during each restart because it has fewer than 3 voting \
          members"
     } else {
@@ -132,7 +130,7 @@ fn availability(cluster: &MembersResponse) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::inspect::MemberStatus;
+    use quorate_proto::inspect::{Health, MemberStatus};
 
     use super::*;
 
@@ -151,7 +149,12 @@ mod tests {
             status: Some(MemberStatus { version: version.to_string(), ..Default::default() }),
             ..Member::default()
         };
-        MembersResponse { members: (1..).zip(versions).map(member).collect(), ..Default::default() }
+        let tolerated_failures = (versions.len() as u32 - 1) / 2;
+        MembersResponse {
+            members: (1..).zip(versions).map(member).collect(),
+            health: Some(Health { tolerated_failures, faults: Vec::new() }),
+            ..Default::default()
+        }
     }
 
     fn obstacles(cluster: &MembersResponse, target: Release) -> Vec<String> {
@@ -189,12 +192,11 @@ mod tests {
 
     #[test]
     fn unknown_and_unhealthy_members_block_a_version_change() {
-        let mut cluster = cluster(&[CURRENT, "", CURRENT, CURRENT]);
+        let mut cluster = cluster(&[CURRENT, "", CURRENT]);
         cluster.members[2].is_reachable = false;
         cluster.members[2].is_learner = true;
-        cluster.members[3].entries_behind = 1_000_000;
         let found = obstacles(&cluster, NEXT).join("\n");
-        for text in ["m2 is running an unknown", "m3 is not responding", "m4 is catching up"] {
+        for text in ["m2 is running an unknown", "m3 is not responding"] {
             assert!(found.contains(text), "{found}");
         }
     }

@@ -74,8 +74,11 @@ fn report(
             is_cut_off: status.leader == 0,
             ..MemberStatus::default()
         }),
-        failure: (status.as_ref().err())
-            .map(|failure| DialFailure { cause: failure.text.clone(), is_alive: false }),
+        failure: (status.as_ref().err()).map(|failure| DialFailure {
+            cause: failure.text.clone(),
+            is_alive: false,
+            is_host_reachable: true,
+        }),
         ..Member::default()
     });
     let errors: BTreeSet<_> = responses().flat_map(|status| &status.errors).collect();

@@ -1,0 +1,396 @@
+//! Finds out which voters work, without writing anything.
+//!
+//! Each voter probes the others, and reports the results to the leader. The leader adds who answers
+//! it and acknowledges its entries, and sends its verdict ([`Health`]) to all members. So they all
+//! give the same answer. Reports and verdicts are sent when they change, and rarely otherwise.
+//!
+//! Probes are large, and so they are rare, too. A *check* repeats those that are not recent: a
+//! member requests it, the leader begins a round, and each voter reports after its probes.
+//!
+//! HEALTH-1: if faults have lasted for 20 seconds, and a check then says that the cluster tolerates
+//!     a failure, writes continue after any one member has stopped.
+//! HEALTH-2: without faults, a check says that the cluster tolerates the failure of any minority.
+//! HEALTH-3: without faults and checks, a pair of voters is probed at most once in
+//!     [`IDLE_PROBE_TICKS`] from each side, and nothing is logged.
+//!
+//! Source: docs/decisions/028-findings.md.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use quorate_planted::planted;
+
+use super::{Consensus, Effect};
+use crate::clocks::Now;
+use crate::frame::{Frame, VoterReport};
+use crate::health::{Health, VoterFault};
+
+/// A voter must acknowledge an entry within this time, in milliseconds.
+const ACKNOWLEDGE_MS: u64 = 10_000;
+/// Ticks between two probes of a peer, for each peer. Idle traffic grows with the rate of ticks.
+const IDLE_PROBE_TICKS: u64 = 4_800;
+/// Election timeouts after which a check repeats a probe, and after which a failed one is repeated.
+const RECENT_ELECTIONS: u64 = 5;
+const RETRY_ELECTIONS: u64 = 2;
+/// Election timeouts that a round waits for reports. A probe takes at most two.
+const ROUND_ELECTIONS: u64 = 3;
+/// Election timeouts after which a report or verdict is sent again, in case it was not accepted.
+const REPEAT_ELECTIONS: u64 = 20;
+
+/// This member's part in the checks.
+#[derive(Debug, Default)]
+pub(super) struct Checks {
+    /// Time in which the process was suspended does not count.
+    ticks: u64,
+    /// The last probe of each peer, on its current link.
+    probes: BTreeMap<u64, Probe>,
+    running_probes: BTreeSet<u64>,
+    /// The term of the following fields, up to `verdict`.
+    term: u64,
+    /// The leader's last round, and the last one for which all probes have ended.
+    round: u64,
+    finished_round: u64,
+    sent_report: Option<VoterReport>,
+    tally: Tally,
+    verdict: Option<Health>,
+    /// The numbers of this member's last request for a check, and of the last one that has ended.
+    request: u64,
+    answered_request: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Probe {
+    has_succeeded: bool,
+    ended_at_tick: u64,
+}
+
+/// What the leader has collected in its term.
+#[derive(Debug, Default)]
+struct Tally {
+    /// Ticks since the term began.
+    ticks: u64,
+    /// The last index of the log at the ticks at which it has grown, the oldest first.
+    log_ends: VecDeque<(u64, u64)>,
+    reports: BTreeMap<u64, VoterReport>,
+    /// When the running round ends at the latest.
+    deadline_tick: Option<u64>,
+    /// The requests of members, as member and number: those that wait for the round, and the last
+    /// ones that have been answered.
+    waiting: BTreeMap<u64, u64>,
+    answered: BTreeMap<u64, u64>,
+    /// The members that have been sent the current verdict.
+    informed: BTreeSet<u64>,
+}
+
+impl Checks {
+    /// Frames to the member may have been lost, and it may have restarted.
+    pub(super) fn note_link_change(&mut self, member: u64) {
+        self.probes.remove(&member);
+        self.sent_report = None;
+        self.tally.informed.remove(&member);
+    }
+
+    pub(super) fn note_probe(&mut self, member: u64, has_succeeded: bool) {
+        self.running_probes.remove(&member);
+        self.probes.insert(member, Probe { has_succeeded, ended_at_tick: self.ticks });
+    }
+
+    fn has_failed(&self, member: u64) -> bool {
+        self.probes.get(&member).is_some_and(|probe| !probe.has_succeeded)
+    }
+}
+
+impl Tally {
+    /// Notes the end of the log. Keeps only one record that is older than `max_age_ticks`.
+    fn note_log_end(&mut self, index: u64, max_age_ticks: u64) {
+        if self.log_ends.back().is_none_or(|(_, last)| *last < index) {
+            self.log_ends.push_back((self.ticks, index));
+        }
+        while self.log_ends.get(1).is_some_and(|(tick, _)| tick + max_age_ticks <= self.ticks) {
+            self.log_ends.pop_front();
+        }
+    }
+
+    /// The entry that each voter must have: one from ten seconds ago, or the first of the term. The
+    /// commit index would not do, because it stays where it is if a majority is stuck.
+    fn required_index(&self) -> u64 {
+        self.log_ends.front().map_or(0, |(_, index)| *index)
+    }
+}
+
+impl Consensus {
+    /// The verdict of the current leader; `None` if this member has none.
+    pub fn health(&self) -> Option<&Health> {
+        let is_current = self.raft.leader().is_some() && self.checks.term == self.raft.term();
+        if is_current { self.checks.verdict.as_ref() } else { None }
+    }
+
+    /// Whether [`Self::health`] includes the check of [`crate::Input::Check`] with this number.
+    pub fn has_checked(&self, number: u64) -> bool {
+        self.checks.answered_request >= self.request_number(number)
+    }
+
+    /// The leader may still know the requests of an earlier run of this member.
+    fn request_number(&self, number: u64) -> u64 {
+        (self.incarnation << 40) + number
+    }
+
+    pub(super) fn request_check(&mut self, now: Now, number: u64, out: &mut Vec<Effect>) {
+        self.checks.request = self.checks.request.max(self.request_number(number));
+        self.advance_checks(now, out);
+    }
+
+    /// Called once per tick.
+    pub(super) fn tick_checks(&mut self, now: Now, out: &mut Vec<Effect>) {
+        self.checks.ticks += 1;
+        self.checks.tally.ticks += 1;
+        if self.checks.ticks.is_multiple_of(self.ticks_of(REPEAT_ELECTIONS)) {
+            self.checks.sent_report = None;
+            self.checks.tally.informed.clear();
+        }
+        self.advance_checks(now, out);
+    }
+
+    fn ticks_of(&self, elections: u64) -> u64 {
+        elections * self.election_ms / self.tick_ms
+    }
+
+    /// Forgets what belongs to an earlier leader.
+    fn enter_term(&mut self) {
+        let term = self.raft.term();
+        let checks = &mut self.checks;
+        if checks.term != term {
+            checks.term = term;
+            checks.round = 0;
+            checks.finished_round = 0;
+            checks.sent_report = None;
+            checks.tally = Tally::default();
+            checks.verdict = None;
+        }
+    }
+
+    /// Handles a frame of the checks. Those of other terms are ignored.
+    pub(super) fn receive_check(
+        &mut self,
+        now: Now,
+        from: u64,
+        frame: Frame,
+        out: &mut Vec<Effect>,
+    ) {
+        self.enter_term();
+        let leader = self.raft.leader();
+        let is_leader = self.raft.is_leader();
+        let checks = &mut self.checks;
+        match frame {
+            Frame::CheckRequest(number) if is_leader => self.note_request(from, number),
+            Frame::Report(term, report) if is_leader && term == checks.term => {
+                checks.tally.reports.insert(from, report);
+            }
+            Frame::CheckRound(term, round) if leader == Some(from) && term == checks.term => {
+                checks.round = round;
+            }
+            Frame::Verdict(term, number, health) if leader == Some(from) && term == checks.term => {
+                checks.verdict = Some(health);
+                checks.answered_request = checks.answered_request.max(number.min(checks.request));
+            }
+            _ => return,
+        }
+        self.advance_checks(now, out);
+    }
+
+    fn note_request(&mut self, member: u64, number: u64) {
+        let tally = &mut self.checks.tally;
+        if tally.answered.get(&member) >= Some(&number) {
+            // The verdict may have been lost.
+            tally.informed.remove(&member);
+        } else {
+            tally.waiting.insert(member, number);
+        }
+    }
+
+    /// Does everything that is due.
+    pub(super) fn advance_checks(&mut self, now: Now, out: &mut Vec<Effect>) {
+        self.enter_term();
+        let Some(leader) = self.raft.leader() else {
+            return;
+        };
+        let is_leader = self.raft.is_leader();
+        let Checks { request, answered_request, .. } = self.checks;
+        if request > answered_request && is_leader {
+            self.note_request(self.member, request);
+        } else if request > answered_request {
+            out.push(Frame::CheckRequest(request).send_to(leader));
+        }
+        if is_leader {
+            self.begin_round(out);
+        }
+        if self.voters().any(|voter| voter == self.member) {
+            self.start_probes(out);
+            let report = self.report();
+            if is_leader {
+                self.checks.tally.reports.insert(self.member, report);
+            } else if self.checks.sent_report.as_ref() != Some(&report) {
+                out.push(Frame::Report(self.checks.term, report.clone()).send_to(leader));
+                self.checks.sent_report = Some(report);
+            }
+        }
+        if is_leader {
+            self.judge(now, out);
+        }
+    }
+
+    /// The other voters to which this member has a link.
+    fn linked_voters(&self) -> Vec<u64> {
+        self.voters().filter(|voter| self.is_reachable_peer(*voter)).collect()
+    }
+
+    fn start_probes(&mut self, out: &mut Vec<Effect>) {
+        let peer_count = self.voters().count() as u64 - 1;
+        let mut interval_ticks = IDLE_PROBE_TICKS * peer_count;
+        if self.checks.round > self.checks.finished_round {
+            interval_ticks = self.ticks_of(RECENT_ELECTIONS);
+        }
+        let retry_ticks = self.ticks_of(RETRY_ELECTIONS);
+        let peers = self.linked_voters();
+        let checks = &mut self.checks;
+        for &member in &peers {
+            let is_due = checks.probes.get(&member).is_none_or(|probe| {
+                let wait_ticks = if probe.has_succeeded { interval_ticks } else { retry_ticks };
+                checks.ticks >= probe.ended_at_tick + wait_ticks
+            });
+            if is_due && checks.running_probes.insert(member) {
+                out.push(Effect::Probe { member });
+            }
+        }
+        // A probe that has failed before would probably only delay the answer.
+        let mut awaited = peers.iter().filter(|member| !checks.has_failed(**member));
+        if !awaited.any(|member| checks.running_probes.contains(member)) {
+            checks.finished_round = checks.round;
+        }
+    }
+
+    fn report(&self) -> VoterReport {
+        let mut reached = self.linked_voters();
+        let probes = &self.checks.probes;
+        reached.retain(|member| probes.get(member).is_some_and(|probe| probe.has_succeeded));
+        if planted!(SkipsProbes) {
+            reached = self.linked_voters();
+        }
+        let is_serving =
+            self.repair.quarantine.is_none() && !self.is_stalled() && self.stop.is_none();
+        VoterReport { round: self.checks.finished_round, is_serving, reached }
+    }
+}
+
+/// The leader's part.
+impl Consensus {
+    fn begin_round(&mut self, out: &mut Vec<Effect>) {
+        let deadline_tick = self.checks.ticks + self.ticks_of(ROUND_ELECTIONS);
+        let checks = &mut self.checks;
+        if checks.tally.waiting.is_empty() || checks.tally.deadline_tick.is_some() {
+            return;
+        }
+        checks.tally.deadline_tick = Some(deadline_tick);
+        checks.round += 1;
+        let frame = Frame::CheckRound(checks.term, checks.round);
+        out.extend(self.linked_voters().into_iter().map(|voter| frame.send_to(voter)));
+    }
+
+    /// Updates the verdict, and sends it to the members that lack it.
+    fn judge(&mut self, now: Now, out: &mut Vec<Effect>) {
+        let max_age_ticks = ACKNOWLEDGE_MS / self.tick_ms;
+        self.checks.tally.note_log_end(self.raft.last_index(), max_age_ticks);
+        self.end_round(now);
+        let voters = self.voters().collect();
+        let health = Health::of(&voters, self.member, self.find_faults(now));
+        let others: Vec<_> = self.others().collect();
+        let checks = &mut self.checks;
+        let tally = &mut checks.tally;
+        tally.reports.retain(|member, _| voters.contains(member));
+        tally.answered.retain(|member, _| *member == self.member || others.contains(member));
+        if checks.verdict.as_ref() != Some(&health) {
+            tally.informed.clear();
+        }
+        for member in others {
+            if tally.informed.insert(member) {
+                let number = tally.answered.get(&member).copied().unwrap_or(0);
+                out.push(Frame::Verdict(checks.term, number, health.clone()).send_to(member));
+            }
+        }
+        let own_number = tally.answered.get(&self.member).copied().unwrap_or(0);
+        checks.answered_request = checks.answered_request.max(own_number);
+        checks.verdict = Some(health);
+    }
+
+    /// Ends the round once no voter is awaited. One that has missed it no longer counts.
+    fn end_round(&mut self, now: Now) {
+        let Some(deadline_tick) = self.checks.tally.deadline_tick else {
+            return;
+        };
+        if self.checks.ticks < deadline_tick && self.voters().any(|id| self.is_awaited(now, id)) {
+            return;
+        }
+        let Checks { round, tally, .. } = &mut self.checks;
+        tally.deadline_tick = None;
+        tally.reports.retain(|_, report| report.round == *round);
+        for (member, number) in std::mem::take(&mut tally.waiting) {
+            tally.answered.insert(member, number);
+            tally.informed.remove(&member);
+        }
+    }
+
+    fn is_awaited(&self, now: Now, voter: u64) -> bool {
+        let tally = &self.checks.tally;
+        if !self.answers(now, voter) {
+            return false;
+        }
+        // Just after an election, the first entry of the term is still on its way.
+        if tally.ticks < self.ticks_of(1) && !self.has_required_entry(voter) {
+            return true;
+        }
+        tally.reports.get(&voter).is_none_or(|report| report.round < self.checks.round)
+    }
+
+    /// A member that cannot apply its log sends frames, but answers no heartbeat.
+    fn answers(&self, now: Now, voter: u64) -> bool {
+        if voter == self.member {
+            return true;
+        }
+        let is_term_new = self.checks.tally.ticks < self.ticks_of(1);
+        let is_following = (self.raft.followed_at(voter))
+            .is_some_and(|sent_at| now.monotonic.0 < sent_at.0 + 2 * self.election_ms);
+        !self.is_down(voter) && (is_term_new || is_following)
+    }
+
+    fn has_required_entry(&self, voter: u64) -> bool {
+        if planted!(IgnoresLagOfVoters) {
+            return true;
+        }
+        let required = self.checks.tally.required_index();
+        if voter == self.member {
+            return self.raft.last_synced() >= required;
+        }
+        self.raft.progress().iter().any(|peer| peer.member == voter && peer.matched >= required)
+    }
+
+    fn find_faults(&self, now: Now) -> Vec<VoterFault> {
+        let mut faults = Vec::new();
+        let mut working: Vec<(u64, &VoterReport)> = Vec::new();
+        for voter in self.voters() {
+            match self.checks.tally.reports.get(&voter) {
+                _ if !self.answers(now, voter) => faults.push(VoterFault::Silent(voter)),
+                _ if !self.has_required_entry(voter) => faults.push(VoterFault::Behind(voter)),
+                None => faults.push(VoterFault::Silent(voter)),
+                Some(report) if !report.is_serving => faults.push(VoterFault::NotServing(voter)),
+                Some(report) => working.push((voter, report)),
+            }
+        }
+        for (position, (voter, report)) in working.iter().enumerate() {
+            for (peer, peer_report) in &working[position + 1..] {
+                if !report.reached.contains(peer) || !peer_report.reached.contains(voter) {
+                    faults.push(VoterFault::Disconnected(*voter, *peer));
+                }
+            }
+        }
+        faults
+    }
+}
