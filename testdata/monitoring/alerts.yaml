@@ -97,6 +97,24 @@ tests:
         eval_time: 45m
         exp_samples: [{labels: '{alertname="QuorateNoMembers"}', value: 1}]
 
+  - name: a voter that does not work, a finding and different settings
+    interval: 1m
+    input_series:
+      - {series: 'up{job="quorate", instance="a"}', values: '1x70'}
+      - {series: 'etcd_server_is_learner{job="quorate", instance="a"}', values: '0x70'}
+      - {series: 'quorate_cluster_voters{job="quorate", instance="a"}', values: '3x70'}
+      - {series: 'quorate_tolerated_failures{job="quorate", instance="a"}', values: '0x70'}
+      - {series: 'quorate_findings{job="quorate", instance="a", check="members"}', values: '1x70'}
+      - {series: 'quorate_settings_checksum{job="quorate", instance="a"}', values: '1x70'}
+      - {series: 'quorate_settings_checksum{job="quorate", instance="b"}', values: '2x70'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 65m
+        exp_samples:
+          - {labels: '{alertname="QuorateFinding"}', value: 1}
+          - {labels: '{alertname="QuorateSettingsDiffer"}', value: 1}
+          - {labels: '{alertname="QuorateToleranceLost"}', value: 1}
+
   - name: a healthy cluster with one member down for maintenance raises no alert
     interval: 1m
     input_series:

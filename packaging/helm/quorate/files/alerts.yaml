@@ -39,6 +39,31 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the cluster has {{ $value }} fewer voters than configured"
           action: Start the missing servers. If a server is running but cannot join, check its log.
+      - alert: QuorateToleranceLost
+        expr: |
+          max by (job) (quorate_tolerated_failures{job=~".*(etcd|quorate).*"})
+            < floor((max by (job) (quorate_cluster_voters{job=~".*(etcd|quorate).*"}) - 1) / 2)
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: a voter does not work, so the cluster tolerates only {{ $value }} failures"
+          action: Do not stop any member. Run `quoratectl doctor`, which names the voter or the network path.
+      - alert: QuorateFinding
+        expr: max by (job, check) (quorate_findings{job=~".*(etcd|quorate).*"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.job }}: a member has found a problem in the check "{{ $labels.check }}"'
+          action: Run `quoratectl doctor`, which says what it is and what to do.
+      - alert: QuorateSettingsDiffer
+        expr: |
+          max by (job) (quorate_settings_checksum{job=~".*(etcd|quorate).*", role!="replica"})
+            != min by (job) (quorate_settings_checksum{job=~".*(etcd|quorate).*", role!="replica"})
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: flags that should be the same differ between members"
+          action: Run `quoratectl doctor`, which names them.
       - alert: QuorateNoMembers
         expr: |
           absent(up{job=~".*(etcd|quorate).*"})
