@@ -10,6 +10,7 @@
 #[cfg(target_os = "linux")]
 mod linux;
 mod parent;
+mod pending_file;
 #[cfg(any(test, not(target_os = "linux")))]
 #[cfg_attr(target_os = "linux", allow(unreachable_pub))]
 mod portable;
@@ -21,6 +22,7 @@ mod tests;
 #[cfg(target_os = "linux")]
 pub use linux::*;
 pub use parent::Parent;
+pub use pending_file::PendingFile;
 #[cfg(not(target_os = "linux"))]
 pub use portable::*;
 pub use random::random;

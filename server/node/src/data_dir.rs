@@ -207,6 +207,8 @@ fn begin(path: &Path, unfinished: &Path) -> Result<DirLock, CreateError> {
     builder.recursive(true).mode(0o700);
     builder.create(path).map_err(failed(path))?;
     let lock = DirLock::take(&FsDisk::open(path)?)?;
+    // An overlapping command may have finished since the first check.
+    check_unused(path)?;
     // We hold the lock, so these are leftovers, not the files of a running import.
     if unfinished.exists() {
         fs::remove_dir_all(unfinished).map_err(failed(unfinished))?;

@@ -1,9 +1,8 @@
 //! `quorate util export`: reads a data directory as a rescue does, and writes an etcd snapshot.
 
 use std::error::Error;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Seek as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use quorate_backup_io::ScratchDisk;
@@ -12,6 +11,7 @@ use quorate_etcd_files::{self as etcd_files, ExportError, Exported, Options, Wri
 use quorate_log::Files;
 use quorate_node::data_dir;
 use quorate_node::disk::{DirLock, FsDisk};
+use quorate_os::PendingFile;
 use quorate_rescue::{FirstState, Rebuilt};
 
 use crate::output::{Done, named, note, print};
@@ -75,27 +75,26 @@ fn write(
     Ok(export(&compacted, file)?)
 }
 
-/// Creates a private file, which `write` fills and syncs. It gets its name once it is complete.
+/// Creates a private file, which `write` fills. It gets its name once it is complete.
 fn create_file<T>(
     owner: &Owner,
     path: &Path,
     write: impl FnOnce(File) -> Result<T, Box<dyn Error>>,
 ) -> Result<T, Box<dyn Error>> {
-    let part = path.with_added_extension("part");
     let create = || {
-        if path.exists() {
+        if path.symlink_metadata().is_ok() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        // A killed command may have left it.
-        let _ = fs::remove_file(&part);
-        File::options().write(true).create_new(true).mode(0o600).open(&part)
+        let pending = PendingFile::create(path)?;
+        Ok((pending.file().try_clone()?, pending))
     };
-    let publish = || fs::rename(&part, path).and_then(|()| quorate_os::sync_parents(path));
-    let output = owner.as_root(create).map_err(|error| named(path, &error))?;
-    let written = write(output).and_then(|written| {
-        owner.as_root(publish).map_err(|error| named(path, &error))?;
+    let (output, pending) =
+        owner.as_root(create).map_err(|error: io::Error| named(path, &error))?;
+    let written = write(output);
+    // Removing the file after an error needs the same rights as publishing it.
+    owner.as_root(move || {
+        let written = written?;
+        pending.publish_new().map_err(|error| named(path, &error))?;
         Ok(written)
-    });
-    // Report only the first error.
-    written.inspect_err(|_| drop(owner.as_root(|| fs::remove_file(&part))))
+    })
 }

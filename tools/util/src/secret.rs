@@ -1,13 +1,12 @@
 //! `quorate util secret`: creates a file with a random secret.
 
-use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quorate_node::random;
+use quorate_os::PendingFile;
 
 use crate::output::{Done, named, print};
 
@@ -27,18 +26,9 @@ pub(crate) fn generate() -> String {
 
 /// Writes under another name first: a later run would keep a file that a crash has left empty.
 fn write(file: &Path) -> io::Result<()> {
-    let file = std::path::absolute(file)?;
-    let temporary = file.with_added_extension(u64::from_le_bytes(random()).to_string());
-    let mut options = OpenOptions::new();
-    let options = options.write(true).create_new(true).mode(0o600);
-    let mut output = options.open(&temporary)?;
-    output.write_all(generate().as_bytes())?;
-    output.sync_all()?;
-    // Unlike a rename, this never replaces the secret of a concurrent run.
-    let linked = fs::hard_link(&temporary, &file);
-    fs::remove_file(temporary)?;
-    linked?;
-    quorate_os::sync_parents(&file)
+    let pending = PendingFile::create(file)?;
+    pending.file().write_all(generate().as_bytes())?;
+    pending.publish_new()
 }
 
 #[cfg(test)]

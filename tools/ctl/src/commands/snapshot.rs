@@ -1,12 +1,11 @@
-use std::fs::File;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::progress::Progress;
 use quorate_etcd_files::Download;
+use quorate_os::PendingFile;
 use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 
@@ -73,20 +72,10 @@ impl Snapshot {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let Self::Save { file } = self else { unreachable!("the other commands run locally") };
         let file = required(file, "snapshot save expects one argument <filename>")?;
-        let part = file.with_added_extension("part");
-        // A killed command may have left a partial file, perhaps with other permissions.
-        let _ = std::fs::remove_file(&part);
-        let mut options = File::options();
-        let out = options.write(true).create_new(true).mode(0o600).open(&part);
-        let out = out.map_err(|error| {
-            Failure::interrupted(format!("could not open {} ({error})", part.display()))
+        let pending = PendingFile::create(&file).map_err(|error| {
+            Failure::interrupted(format!("could not open {} ({error})", file.display()))
         })?;
-        let saved =
-            save(context, out).await.and_then(|version| publish(&part, &file).map(|()| version));
-        if saved.is_err() {
-            // An incomplete file is useless, and the error is reported below.
-            let _ = std::fs::remove_file(&part);
-        }
+        let saved = save(context, pending).await;
         let version = saved.map_err(|failure| Failure::interrupted(failure.text))?;
         let print = context.print;
         print.line(format_args!("Snapshot saved at {}", file.display()))?;
@@ -97,9 +86,9 @@ impl Snapshot {
     }
 }
 
-/// Writes the snapshot to `out`, and verifies its checksum. Returns the storage version, which is
-/// empty before etcd 3.6.
-async fn save(context: &Context, out: File) -> Result<String, Failure> {
+/// Downloads the snapshot, and publishes it if its checksum is right. Returns the storage version,
+/// which is empty before etcd 3.6.
+async fn save(context: &Context, pending: PendingFile) -> Result<String, Failure> {
     let rpc = async |connection| {
         let client = MaintenanceClient::new(connection);
         let mut client =
@@ -108,7 +97,7 @@ async fn save(context: &Context, out: File) -> Result<String, Failure> {
     };
     let mut responses = context.client.call(rpc, true).await?;
     let mut progress = Progress::new("saving");
-    let mut download = Download::new(out.try_clone()?);
+    let mut download = Download::new(pending.file().try_clone()?);
     let mut written = 0_u64;
     let mut version = None;
     while let Some(response) = responses.message().await? {
@@ -117,18 +106,12 @@ async fn save(context: &Context, out: File) -> Result<String, Failure> {
         let bytes = response.blob.len() as u64;
         written += bytes;
         if written % WRITEBACK_BYTES < bytes {
-            quorate_os::start_writeback(&out);
+            quorate_os::start_writeback(pending.file());
         }
         progress.transfer("saving", written, written + response.remaining_bytes);
     }
     let corrupted = "the snapshot was corrupted in transit (checksum mismatch): try again";
-    download.finish().ok_or_else(|| Failure::error(corrupted))?.sync_all()?;
+    download.finish().ok_or_else(|| Failure::error(corrupted))?;
+    pending.replace()?;
     Ok(version.unwrap_or_default())
-}
-
-/// Gives the complete file its final name, durably.
-fn publish(part: &Path, file: &Path) -> Result<(), Failure> {
-    std::fs::rename(part, file)?;
-    let directory = file.parent().filter(|path| !path.as_os_str().is_empty());
-    Ok(File::open(directory.unwrap_or(Path::new(".")))?.sync_all()?)
 }

@@ -1,11 +1,13 @@
 //! Creates folders that only their owner can read, and that appear all at once.
 
 use std::fs::{self, DirBuilder};
+use std::io::Write as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use quorate_net::tls::write_new;
 use quorate_node::random;
+use quorate_os::PendingFile;
 
 use crate::output::{Result, named};
 
@@ -55,10 +57,11 @@ pub(super) fn keep(path: &Path, names: &[&str]) -> Result<PathBuf> {
 
 /// Replaces a file atomically and durably.
 pub(super) fn replace(file: &Path, content: &str) -> Result<()> {
-    let temporary = file.with_file_name(format!(".unfinished-{}", u64::from_le_bytes(random())));
-    write_new(&temporary, 0o600, content)?;
-    let renamed = fs::rename(&temporary, file).and_then(|()| quorate_os::sync_parents(file));
-    Ok(renamed.map_err(|error| named(file, &error))?)
+    let replaced = PendingFile::create(file).and_then(|pending| {
+        pending.file().write_all(content.as_bytes())?;
+        pending.replace()
+    });
+    Ok(replaced.map_err(|error| named(file, &error))?)
 }
 
 pub(super) fn read(file: &Path) -> Result<String> {
