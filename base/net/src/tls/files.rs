@@ -202,6 +202,9 @@ pub(super) fn identity(files: &[FlagFile]) -> Result<CertifiedKey, TlsError> {
     let key = PrivateKeyDer::from_pem_slice(&key_file.bytes()?)
         .map_err(|_| key_file.invalid("no unencrypted PEM private key found"))?;
     CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider()).map_err(|error| {
+        if let rustls::Error::InvalidCertificate(reason) = &error {
+            return cert_file.invalid(format!("the certificate cannot be used: {reason}"));
+        }
         if !matches!(error, rustls::Error::InconsistentKeys(_)) {
             return key_file.invalid(format!("the key cannot be used: {error}"));
         }
