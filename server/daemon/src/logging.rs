@@ -13,9 +13,10 @@
 //!           it accepts lines again, a line there gives the number of lost ones.
 //! LOGLINE-3: no line has the user information or the query of a URL, whichever code logs it.
 
+mod file;
+
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::{self, Write as _};
-use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -30,6 +31,7 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::registry::Registry;
 use tracing_subscriber::reload;
 
+use self::file::LogFile;
 use crate::config::{Config, LogFormat, LogOutput};
 use quorate_node::metrics::LOST_LOG_LINES;
 use quorate_proto::time::{rfc3339, unix_ms};
@@ -111,7 +113,7 @@ fn open(output: &LogOutput) -> Result<Output, LoggingError> {
         LogOutput::Stderr => Box::new(io::stderr()),
         LogOutput::Stdout => Box::new(io::stdout()),
         LogOutput::File(path) => {
-            let file = OpenOptions::new().create(true).append(true).open(path);
+            let file = LogFile::open(path);
             Box::new(file.map_err(|source| LoggingError::Open { path: path.clone(), source })?)
         }
     })

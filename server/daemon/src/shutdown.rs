@@ -4,6 +4,8 @@
 //! thread therefore receives the signals, and exits the process after a deadline or another signal.
 //! That is as safe as a crash: acknowledged writes are on disk already.
 //!
+//! SIGHUP is only logged: logrotate's scripts often send it, and it must not end the server.
+//!
 //! Only the program starts the watchdog. Members in the process of a test have none, and their
 //! calls of [`enter`] do nothing.
 //!
@@ -59,6 +61,8 @@ pub fn start_watchdog(config: &Config) -> io::Result<impl Future<Output = ()> + 
     let runtime = quorate_net::runtime()?;
     // Install the handlers before returning, so that no signal is missed while the thread starts.
     let signals = runtime.block_on(async { Signals::new() })?;
+    let hangups = runtime.block_on(async { signal(SignalKind::hangup()) })?;
+    runtime.spawn(log_hangups(hangups));
     PHASE.get_or_init(|| watch::Sender::new(Phase::Starting));
     let run = move || {
         let exit_code = runtime.block_on(async {
@@ -128,6 +132,12 @@ async fn handle_signals(mut signals: Signals) -> i32 {
     }
     tracing::error!("received {name} while stopping: exiting without a clean shutdown");
     1
+}
+
+async fn log_hangups(mut hangups: Signal) {
+    while hangups.recv().await.is_some() {
+        tracing::info!("received SIGHUP: ignoring it");
+    }
 }
 
 /// Resolves when a shutdown has taken too long.

@@ -89,6 +89,16 @@ fn a_signal_ends_a_server_whose_start_hangs() {
     assert!(log.contains("received SIGTERM while starting"), "{log}");
 }
 
+#[test]
+fn a_server_survives_sighup() {
+    let mut member = new_member();
+    member.start(&[]);
+    member.wait_ready();
+    member.signal(Signal::HUP);
+    member.process().wait_for_log("received SIGHUP");
+    member.put("key", "value");
+}
+
 fn broken_pipe() -> PipeWriter {
     std::io::pipe().expect("a pipe").1
 }
