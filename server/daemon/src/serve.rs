@@ -283,7 +283,8 @@ impl Server<'_> {
         ports.listen_member(Role::Metrics, listeners.metrics, &grpc);
         let open_client_port = || {
             let console = console_url(config);
-            tracing::info!(console, "ready to serve client requests");
+            // Other software waits for this line (docs/compat.md, "Log lines").
+            tracing::info!(status = "SERVING", console, "ready to serve client requests");
             listeners.clients.iter().for_each(log_client_urls);
             ports.listen_member(Role::Client, listeners.clients, &grpc);
             systemd::notify_ready();

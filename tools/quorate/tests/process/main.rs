@@ -5,6 +5,7 @@
 
 mod crowd;
 mod init;
+mod log_lines;
 mod migrate;
 mod program;
 mod revocation;
