@@ -69,9 +69,9 @@ pub(crate) fn log_plan(plan: &Plan) {
 
 /// The member that the settings describe.
 ///
-/// With a discovery service, this waits until all members have registered; otherwise it takes up to
-/// about 30 s. `is_retry` means that an earlier start was interrupted after planning, so this
-/// member may be registered already.
+/// This waits until all members have registered with the discovery service, or have an address in
+/// the DNS; otherwise it takes up to about 30 s. `is_retry` means that an earlier start was
+/// interrupted after planning, so this member may be registered already.
 ///
 /// # Errors
 /// [`BootError`].

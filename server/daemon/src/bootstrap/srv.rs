@@ -3,6 +3,9 @@
 //! `_etcd-server-ssl._tcp` has the members with TLS, `_etcd-server._tcp` those without. This member
 //! recognises its own record by an address that it advertises.
 //!
+//! SRV-1: a new cluster has every member that the records list. The server waits for a missing
+//!     address, because the initial membership is permanent.
+//!
 //! Source: docs/spec/v2-api.md §4.4.
 
 use std::collections::BTreeMap;
@@ -19,102 +22,143 @@ use quorate_net::{Scheme, Url, dns};
 use tokio::time::timeout;
 
 use super::BootError;
-use crate::config::{Config, PeerUrls};
+use crate::config::{ClusterState, Config, PeerUrls};
 
 const SERVICES: [(Scheme, &str); 2] =
     [(Scheme::Https, "etcd-server-ssl"), (Scheme::Http, "etcd-server")];
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+/// Pause between two searches while a member has no address.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// Reads the members from the DNS.
+/// Reads the members from the DNS. For a new cluster, waits until all have an address (SRV-1).
 pub(super) async fn members(
     resolver: &StubResolver,
     config: &Config,
     domain: &str,
     suffix: &str,
 ) -> Result<PeerUrls, BootError> {
-    let mut search = Search {
-        resolver,
-        config,
-        local_urls: local_addresses(config).await?,
-        members: PeerUrls::new(),
-        unnamed: 0,
-    };
-    let mut failures = Vec::new();
-    for (scheme, service) in SERVICES {
-        let service = match suffix {
-            "" => service.to_owned(),
-            suffix => format!("{service}-{suffix}"),
-        };
-        // The trailing dot makes the name absolute.
-        let record = format!("_{service}._tcp.{}.", domain.trim_end_matches('.'));
-        if let Err(reason) = search.add_service(scheme, &record).await {
-            failures.push(format!("error querying DNS SRV records for {record} ({reason})"));
+    let mut listing = Listing::read(resolver, domain, suffix).await;
+    if listing.records.is_empty() && listing.unresolved.is_empty() {
+        return Err(BootError::Srv(listing.failures.join("; ")));
+    }
+    let mut logged = String::new();
+    while config.initial_cluster_state == ClusterState::New && !listing.unresolved.is_empty() {
+        let unresolved = listing.unresolved.join("; ");
+        if unresolved != logged {
+            tracing::warn!(unresolved, "waiting until every member in the SRV records resolves");
+            logged = unresolved;
         }
+        tokio::time::sleep(RETRY_PAUSE).await;
+        // Read the records again, too: the operator may remove a stale one.
+        listing.update(Listing::read(resolver, domain, suffix).await);
     }
-    let name = &config.member.name;
     // A domain may have only one of the two services, so a single failed query is not an error.
-    if search.members.is_empty() {
-        return Err(BootError::Srv(failures.join("; ")));
-    }
-    for reason in failures {
+    for reason in &listing.failures {
         tracing::info!("{reason}");
     }
-    if !search.members.contains_key(name) {
+    for target in &listing.unresolved {
+        tracing::warn!("ignoring {target}");
+    }
+    let members = name_members(config, listing.records, &local_addresses(config).await?);
+    let name = &config.member.name;
+    if !members.contains_key(name) {
         return Err(BootError::Srv(format!(
             "cannot find local etcd member {name:?} in SRV records: no record matches \
              --initial-advertise-peer-urls"
         )));
     }
-    for (name, urls) in &search.members {
+    for (name, urls) in &members {
         tracing::info!(name, "got bootstrap from DNS: {}", super::rules::texts(urls).join(","));
     }
-    Ok(search.members)
+    Ok(members)
 }
 
-struct Search<'a> {
-    resolver: &'a StubResolver,
-    config: &'a Config,
-    /// The addresses of this member's advertised URLs.
-    local_urls: BTreeMap<SocketAddr, &'a Url>,
-    members: PeerUrls,
-    /// Number of members found so far, without this one. Their names are numbers.
-    unnamed: usize,
+/// The result of one search for both services.
+#[derive(Default)]
+struct Listing {
+    records: Vec<Record>,
+    /// The targets without an address, each with the reason.
+    unresolved: Vec<String>,
+    /// Why a service has no records.
+    failures: Vec<String>,
+    /// The schemes of the services that have records.
+    schemes: Vec<Scheme>,
 }
 
-impl Search<'_> {
-    /// Adds the members of a service, except for those without an address.
-    async fn add_service(&mut self, scheme: Scheme, record: &str) -> Result<(), QueryError> {
-        let targets = targets(self.resolver, record).await?;
-        for (host, port) in targets {
-            let address = match address(&host, port).await {
-                Ok(address) => address,
+/// A target that has an address.
+struct Record {
+    url: Url,
+    address: SocketAddr,
+}
+
+impl Listing {
+    async fn read(resolver: &StubResolver, domain: &str, suffix: &str) -> Self {
+        let mut listing = Self::default();
+        for (scheme, service) in SERVICES {
+            let service = match suffix {
+                "" => service.to_owned(),
+                suffix => format!("{service}-{suffix}"),
+            };
+            // The trailing dot makes the name absolute.
+            let name = format!("_{service}._tcp.{}.", domain.trim_end_matches('.'));
+            match targets(resolver, &name).await {
+                Ok(targets) => listing.add_service(scheme, targets).await,
                 Err(reason) => {
-                    tracing::warn!("ignoring {host}:{port} from {record}: {reason}");
-                    continue;
+                    let failure = format!("error querying DNS SRV records for {name} ({reason})");
+                    listing.failures.push(failure);
                 }
-            };
-            // Match by address: the record and the advertised URL may use different host names.
-            let name = match self.local_urls.get(&address) {
-                Some(url) if url.scheme != scheme => {
-                    tracing::warn!(
-                        "ignoring {host}:{port} from {record}: this member advertises {url}"
-                    );
-                    continue;
-                }
-                Some(_) => self.config.member.name.clone(),
-                None => {
-                    // SRV records carry no member names. Each member publishes its real name when
-                    // it starts.
-                    self.unnamed += 1;
-                    (self.unnamed - 1).to_string()
-                }
-            };
-            let urls = self.members.entry(name).or_default();
-            urls.push(Url { scheme, host, port });
-            urls.sort_by_cached_key(Url::to_string);
+            }
         }
-        Ok(())
+        listing
     }
+
+    async fn add_service(&mut self, scheme: Scheme, targets: Vec<(String, u16)>) {
+        self.schemes.push(scheme);
+        for (host, port) in targets {
+            let url = Url { scheme, host, port };
+            match address(&url.host, port).await {
+                Ok(address) => self.records.push(Record { url, address }),
+                Err(reason) => self.unresolved.push(format!("{url}: {reason}")),
+            }
+        }
+    }
+
+    /// Adopts a newer listing, unless it lacks a whole service: a failed query must not end the
+    /// wait for that service's members (SRV-1).
+    fn update(&mut self, newer: Self) {
+        if self.schemes.iter().all(|scheme| newer.schemes.contains(scheme)) {
+            *self = newer;
+        }
+    }
+}
+
+/// Gives this member its name, and the others numbers. SRV records carry no member names, so each
+/// member publishes its real name when it starts.
+fn name_members(
+    config: &Config,
+    records: Vec<Record>,
+    local_urls: &BTreeMap<SocketAddr, &Url>,
+) -> PeerUrls {
+    let mut members = PeerUrls::new();
+    let mut unnamed = 0;
+    for Record { url, address } in records {
+        // Match by address: the record and the advertised URL may use different host names.
+        let name = match local_urls.get(&address) {
+            Some(local_url) if local_url.scheme != url.scheme => {
+                tracing::warn!("ignoring {url}: this member advertises {local_url}");
+                continue;
+            }
+            Some(_) => config.member.name.clone(),
+            None => {
+                unnamed += 1;
+                (unnamed - 1).to_string()
+            }
+        };
+        let urls = members.entry(name).or_default();
+        urls.push(url);
+        urls.sort_by_cached_key(Url::to_string);
+    }
+    members
 }
 
 /// Why there are no records.
@@ -197,15 +241,21 @@ mod tests {
         bytes
     }
 
-    /// A DNS server with these records: name, target, port.
-    async fn dns(records: &'static [(&'static str, &'static str, u16)]) -> StubResolver {
+    /// Name, target and port.
+    type Records = &'static [(&'static str, &'static str, u16)];
+
+    /// A DNS server that has other records for each search of both services. The last ones stay.
+    async fn dns(searches: Vec<Records>) -> StubResolver {
         let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a port");
         let mut conf = ResolvConf::new();
         let address = socket.local_addr().expect("it is bound");
         conf.servers = vec![ServerConf::new(address, Transport::UdpTcp)];
         tokio::spawn(async move {
             let mut buffer = [0; 512];
+            let mut queries = 0;
             while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
+                let records = searches[(queries / SERVICES.len()).min(searches.len() - 1)];
+                queries += 1;
                 let _ = socket.send_to(&response(&buffer[..length], records), from).await;
             }
         });
@@ -235,15 +285,20 @@ mod tests {
         message
     }
 
-    fn found(
-        records: &'static [(&'static str, &'static str, u16)],
+    fn found(records: Records, advertised: &str, suffix: &str) -> Result<String, String> {
+        found_in(vec![records], ClusterState::New, advertised, suffix)
+    }
+
+    fn found_in(
+        searches: Vec<Records>,
+        state: ClusterState,
         advertised: &str,
         suffix: &str,
     ) -> Result<String, String> {
         block_on(async {
-            let resolver = dns(records).await;
+            let resolver = dns(searches).await;
             let mut urls = parse_peer_urls(&format!("me={advertised}")).expect("a URL");
-            let mut config = Config::default();
+            let mut config = Config { initial_cluster_state: state, ..Config::default() };
             config.member.name = "me".to_owned();
             config.member.advertise_peer_urls = urls.remove("me").expect("it is there");
             let members = super::members(&resolver, &config, "d.example", suffix).await;
@@ -260,7 +315,6 @@ mod tests {
         let three = &[
             (CLEARTEXT, "localhost", 2380),
             (CLEARTEXT, "localhost", 2381),
-            (CLEARTEXT, "nowhere.invalid", 2381),
             (CLEARTEXT, "localhost", 2382),
             ("_etcd-server-x._tcp.d.example", "localhost", 2383),
         ];
@@ -296,6 +350,24 @@ mod tests {
                  _etcd-server._tcp.d.example. (no such host)"
                     .to_owned()
             )
+        );
+    }
+
+    /// SRV-1
+    #[test]
+    fn only_a_new_cluster_waits_for_a_member_without_an_address() {
+        let incomplete: Records = &[(CLEARTEXT, "localhost", 1), (CLEARTEXT, "nowhere.invalid", 2)];
+        let failed: Records = &[];
+        let complete: Records = &[(CLEARTEXT, "localhost", 1), (CLEARTEXT, "localhost", 2)];
+        let searches = vec![incomplete, failed, complete];
+        assert_eq!(
+            found_in(searches.clone(), ClusterState::New, "http://localhost:1", "").as_deref(),
+            Ok("0=http://localhost:2,me=http://localhost:1")
+        );
+        // The existing cluster checks the list itself.
+        assert_eq!(
+            found_in(searches, ClusterState::Existing, "http://localhost:1", "").as_deref(),
+            Ok("me=http://localhost:1")
         );
     }
 }
