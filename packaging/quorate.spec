@@ -58,8 +58,8 @@ systemd-sysusers quorate.conf
 [ -e /etc/default/quorate ] || install -D -m 644 /usr/share/quorate/settings /etc/default/quorate
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
-    # After an upgrade, continue with the new version.
-    systemctl try-restart quorate.service 'quorate@*.service'
+    # After an upgrade, continue with the new version. The server may wait for an operator.
+    systemctl try-restart --no-block quorate.service 'quorate@*.service'
 fi
 
 %preun

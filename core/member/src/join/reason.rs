@@ -113,3 +113,37 @@ pub enum WaitReason {
     )]
     BackupInUse(u64),
 }
+
+impl WaitReason {
+    /// Whether the wait is known to end without an operator, once the other servers run.
+    ///
+    /// Only then may a supervisor take the server for ready. Otherwise a rolling restart would
+    /// continue with the next machine, although this one will not come back.
+    pub fn ends_by_itself(&self) -> bool {
+        match self {
+            Self::SilentFounders { .. }
+            | Self::NotFounder { .. }
+            | Self::ServerHasData(_)
+            | Self::NoCluster
+            | Self::Agreeing
+            | Self::Unlisted(_)
+            | Self::Electing
+            | Self::NoQuorum(_)
+            | Self::NoMember
+            | Self::SlowStep { .. }
+            | Self::Refused(_)
+            | Self::BackupInUse(_) => true,
+            // Not known yet, and a server cannot take back that it is ready.
+            Self::Starting => false,
+            Self::OtherSize { .. }
+            | Self::DuplicateName(_)
+            | Self::OlderServer(_)
+            | Self::OtherCluster { .. }
+            | Self::TwoClusters(..)
+            | Self::Removed(_)
+            | Self::NoRoom(_)
+            | Self::BackupUnreadable(_)
+            | Self::RestoreNotAllowed => false,
+        }
+    }
+}

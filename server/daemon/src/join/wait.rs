@@ -1,5 +1,6 @@
 //! Performs the steps of a [`Joiner`], until the data directory has a member.
 
+use std::convert::Infallible;
 use std::error::Error;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,11 +19,12 @@ use quorate_net::Url;
 use quorate_net::tls::Tls;
 use quorate_node::{MemberDir, OpenError, Plan, data_dir, random};
 use quorate_proto::inspect::LastWrite;
+use tokio::sync::watch;
 
 use super::probe::{self, PostError, Round};
 use crate::bootstrap::client::Client;
 use crate::config::{Config, Join};
-use crate::restore;
+use crate::{restore, systemd};
 
 /// Pause between two rounds: short at first, because servers usually start together.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
@@ -70,7 +72,8 @@ pub(crate) struct WaitingServer {
     started: Instant,
     /// `None` if it waits for the operator or for a rescue.
     joiner: Option<Mutex<Joiner>>,
-    reason: Mutex<WaitReason>,
+    /// Stays [`WaitReason::Starting`] without a joiner.
+    reason: watch::Sender<WaitReason>,
     /// Why its own member does not run, if it has one.
     pub(crate) obstacle: Option<Obstacle>,
     /// That, or `--force-new-cluster`, in words.
@@ -102,7 +105,7 @@ impl WaitingServer {
         Self {
             started: Instant::now(),
             joiner: None,
-            reason: Mutex::new(WaitReason::Starting),
+            reason: watch::Sender::new(WaitReason::Starting),
             obstacle: None,
             text: Some(text),
             fork: None,
@@ -111,6 +114,17 @@ impl WaitingServer {
 
     pub(crate) fn is_joining(&self) -> bool {
         self.joiner.is_some()
+    }
+
+    /// Keeps systemd informed of the wait. Without a joiner, only an operator can end it.
+    pub(crate) async fn notify_systemd(self: Arc<Self>) -> Infallible {
+        let mut reasons = self.reason.subscribe();
+        loop {
+            let is_ready = reasons.borrow_and_update().ends_by_itself();
+            let (text, _) = Waiting::reason(&*self);
+            systemd::notify_waiting(&text, is_ready);
+            let _ = tokio::time::timeout(systemd::WAIT_INTERVAL, reasons.changed()).await;
+        }
     }
 
     fn settings(config: &Config, join: &Join, intent: Intent) -> JoinSettings {
@@ -201,11 +215,11 @@ impl Waiting for WaitingServer {
     }
 
     fn reason(&self) -> (String, bool) {
-        let reason = self.reason.lock().unwrap_or_else(PoisonError::into_inner);
+        let reason = self.reason.borrow().clone();
         let joining =
             self.joiner.as_ref().map(|_| format!("this server is not a member yet: {reason}"));
         let lines = self.text.iter().chain(&joining).map(|line| format!("{line}\n"));
-        (lines.collect(), matches!(*reason, WaitReason::Removed(_)))
+        (lines.collect(), matches!(reason, WaitReason::Removed(_)))
     }
 }
 
@@ -255,7 +269,9 @@ pub(crate) async fn wait(
             tracing::warn!(unreachable, "not a member yet: {reason}");
             logged.push((line, Instant::now()));
         }
-        *server.reason.lock().unwrap_or_else(PoisonError::into_inner) = reason;
+        if *server.reason.borrow() != reason {
+            server.reason.send_replace(reason);
+        }
         let is_early = server.started.elapsed() < FIRST_PAUSES_FOR;
         let pause = if is_early { FIRST_PAUSE } else { LATER_PAUSE };
         tokio::time::sleep(pause).await;
@@ -333,7 +349,7 @@ pub(crate) async fn create(
 /// Awaits a step that cannot be interrupted. After each `interval`, reports it in the log and as
 /// the server's `reason`.
 async fn report_if_slow<T>(
-    reason: &Mutex<WaitReason>,
+    reason: &watch::Sender<WaitReason>,
     activity: &'static str,
     interval: Duration,
     step: impl Future<Output = T>,
@@ -347,7 +363,7 @@ async fn report_if_slow<T>(
         }
         let slow = WaitReason::SlowStep { activity, seconds: began.elapsed().as_secs() };
         tracing::warn!("not a member yet: {slow}");
-        *reason.lock().unwrap_or_else(PoisonError::into_inner) = slow;
+        reason.send_replace(slow);
     }
 }
 
@@ -370,15 +386,15 @@ mod tests {
 
     #[tokio::test]
     async fn a_slow_step_is_reported_and_continues() {
-        let reason = Mutex::new(WaitReason::Starting);
+        let reason = watch::Sender::new(WaitReason::Starting);
         let interval = Duration::from_millis(1);
         let step = async {
-            while *reason.lock().unwrap() == WaitReason::Starting {
+            while *reason.borrow() == WaitReason::Starting {
                 tokio::time::sleep(interval).await;
             }
         };
         report_if_slow(&reason, "listing the backup", interval, step).await;
-        let text = reason.lock().unwrap().to_string();
+        let text = reason.borrow().to_string();
         assert!(text.starts_with("listing the backup has not finished"));
     }
 }

@@ -1,5 +1,6 @@
 //! Performs each [`Step`] of a start, up to the run of a member: the sockets and files around it.
 
+use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use quorate_node::data_dir::{advise, aside};
 use quorate_node::{MemberDir, OpenError, peer};
 use quorate_proto::inspect::LastWrite;
 use quorate_rescue::{Host as _, Rebuilt, Refusal};
+use tokio::task::JoinSet;
 
 use super::error::ServeError;
 use super::ports::{Listeners, Ports};
@@ -36,6 +38,8 @@ pub(super) struct Attempt {
     pub(super) listeners: Option<Listeners>,
     /// The open ports of a server that waits.
     waiting: Option<(Ports, Arc<WaitingServer>)>,
+    /// The task that reports the wait to systemd.
+    notifier: JoinSet<Infallible>,
     pub(super) takeover: Takeover,
     /// These are set by [`Step::Inspect`].
     pub(super) dir: Option<MemberDir>,
@@ -50,6 +54,7 @@ impl Attempt {
 
     /// Closes the ports of a waiting server at once.
     pub(super) async fn stop_waiting(&mut self) {
+        self.notifier.shutdown().await;
         if let Some((ports, _)) = self.waiting.take() {
             ports.close().await;
         }
@@ -67,6 +72,7 @@ impl Server<'_> {
         Ok(Attempt {
             listeners: Some(listeners),
             waiting: None,
+            notifier: JoinSet::new(),
             takeover,
             dir: None,
             tls,
@@ -122,6 +128,8 @@ impl Server<'_> {
                 let joining = async {
                     let (plan, restore) =
                         join::wait(&server, &config, &attempt.tls, attempt.dir()).await?;
+                    // What remains, such as a restore or catching up, ends by itself.
+                    systemd::notify_ready();
                     Ok(Event::Planned(plan, restore))
                 };
                 return self.unless_interrupted(joining).await;
@@ -234,10 +242,7 @@ impl Server<'_> {
         if matches!(server.obstacle, Some(Obstacle::Fork(_))) {
             server.fork = self.last_write;
         }
-        let server = self.open_ports(attempt, server).await?;
-        // A supervisor must not give up on a server that waits for the others.
-        systemd::notify_ready();
-        Ok(server)
+        self.open_ports(attempt, server).await
     }
 
     async fn open_ports(
@@ -253,6 +258,7 @@ impl Server<'_> {
         let local = self.local();
         local.set_member(MemberState::Stopped);
         let ports = Ports::waiting(&self.config, &attempt.tls, threads, local, listeners, &server);
+        attempt.notifier.spawn(server.clone().notify_systemd());
         attempt.waiting = Some((ports, server.clone()));
         Ok(server)
     }
