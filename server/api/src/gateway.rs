@@ -42,7 +42,7 @@ use crate::grpc::{Api, Effect, Policy, caller, descriptor};
 use crate::web::response::json_only;
 use crate::web::with_reason;
 use call::Replies;
-use encode::{encode, error, line};
+use encode::{encode, error_body, line};
 use quorate_net::memory;
 use quorate_net::tls::ClientCertificate;
 use requests::Requests;
@@ -308,7 +308,7 @@ fn parse_timeout(text: &str) -> Option<Duration> {
 }
 
 fn refused(status: &Status) -> Response<Body> {
-    let response = json_only(http_status(status.code()), error(status).to_string());
+    let response = json_only(http_status(status.code()), error_body(status));
     with_reason(response, Reason::of_status(status))
 }
 

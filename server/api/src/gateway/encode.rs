@@ -33,7 +33,14 @@ pub(super) fn encode(descriptor: &MessageDescriptor, reply: &[u8]) -> Vec<u8> {
     encode_between(b"", descriptor, reply, b"")
 }
 
-pub(super) fn error(status: &Status) -> serde_json::Value {
+/// The body of a failed call. Clients of etcd 3.4 read its text from the field `error`.
+pub(super) fn error_body(status: &Status) -> String {
+    let mut body = error(status);
+    body["error"] = body["message"].clone();
+    body.to_string()
+}
+
+fn error(status: &Status) -> serde_json::Value {
     let message = status.message();
     let message = &message[..message.floor_char_boundary(MAX_ERROR_BYTES)];
     serde_json::json!({ "code": i32::from(status.code()), "message": message })

@@ -44,7 +44,12 @@ pub(super) fn replay(
             pattern == "{{any}}" || *actual == variables.fill(pattern)
         };
         let mut differences = compare("status", &step["status"], &status.into(), &mut matcher);
-        differences.extend(compare(kind, &step[kind], &body, &mut matcher));
+        let mut expected = step[kind].clone();
+        // The recordings have etcd 3.7's errors, and we add the field that 3.4 had.
+        if expected["code"].is_number() {
+            expected["error"] = expected["message"].clone();
+        }
+        differences.extend(compare(kind, &expected, &body, &mut matcher));
         record(differences);
     }
     Ok(())

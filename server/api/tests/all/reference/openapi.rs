@@ -22,6 +22,7 @@ fn the_openapi_file_has_every_json_call_as_it_is_declared() {
     }
     let error = json!({"type": "object", "required": ["code", "message"], "properties": {
         "code": {"type": "integer", "format": "int32", "description": "The gRPC status code."},
+        "error": {"type": "string", "description": "The message again, except in a stream."},
         "message": {"type": "string"},
     }});
     schemas.0.insert("Error".to_owned(), error);
