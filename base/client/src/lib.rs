@@ -113,6 +113,7 @@ mod keys;
 mod links;
 mod lock;
 mod login;
+mod proxy;
 mod session;
 mod settings;
 mod transport;

@@ -43,6 +43,11 @@ pub struct Settings {
     pub server_name: Option<String>,
     /// Accept any server certificate: for tests only.
     pub insecure_skip_tls_verify: bool,
+    /// The URL of an HTTP proxy for endpoints on other machines, as in `HTTPS_PROXY`; empty for
+    /// none.
+    pub proxy: String,
+    /// Comma-separated hosts, domains and networks that are reached directly, as in `NO_PROXY`.
+    pub no_proxy: String,
     /// Receives the events that cause no error.
     pub on_notice: Option<NoticeHandler>,
 }
@@ -80,6 +85,8 @@ impl Default for Settings {
             tls_by_default: false,
             server_name: None,
             insecure_skip_tls_verify: false,
+            proxy: String::new(),
+            no_proxy: String::new(),
             on_notice: None,
         }
     }

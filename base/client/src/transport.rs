@@ -10,7 +10,7 @@ use http_body_util::BodyExt as _;
 use hyper::client::conn::http1;
 use hyper::header::HOST;
 use hyper_util::rt::TokioIo;
-use quorate_net::tls::{TlsError, authority_error, client_config, dial};
+use quorate_net::tls::{TlsError, authority_error, client_config};
 use quorate_net::{Url, UrlError};
 use quorate_proto::Reason;
 use rustls::pki_types::ServerName;
@@ -24,6 +24,7 @@ use tokio_util::io::InspectReader;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::error::{Error, ErrorKind};
+use crate::proxy;
 use crate::settings::Settings;
 
 /// Go's gRPC servers close connections that send keepalive pings more often.
@@ -172,7 +173,7 @@ impl Transport {
         url: &Url,
         tls: Option<Arc<ClientConfig>>,
     ) -> io::Result<Either<TcpStream, TlsStream<TcpStream>>> {
-        let stream = dial(url).await?;
+        let stream = proxy::connect(&self.settings, url).await?;
         if !url.scheme.is_secure() {
             return Ok(Either::Left(stream));
         }

@@ -34,7 +34,10 @@ pub fn program_path(name: &str) -> PathBuf {
 
 /// Returns a command for [`program_path`].
 pub fn program(name: &str) -> Command {
-    Command::new(program_path(name))
+    let mut command = Command::new(program_path(name));
+    // A proxy of the machine does not reach the networks that tests create.
+    command.env_remove("HTTPS_PROXY").env_remove("https_proxy");
+    command
 }
 
 /// Returns the path of the server under test.

@@ -137,9 +137,17 @@ impl ConnectionFlags {
             tls_by_default: !self.insecure_transport,
             server_name: domain.map(|domain| domain.trim_end_matches('.').to_owned()),
             insecure_skip_tls_verify: self.insecure_skip_tls_verify,
+            proxy: proxy_variable("HTTPS_PROXY"),
+            no_proxy: proxy_variable("NO_PROXY"),
             on_notice: Some(note_notices(self.debug)),
         }
     }
+}
+
+/// As in Go, the name in lower case counts if the other one is unset or empty.
+fn proxy_variable(name: &str) -> String {
+    let value = std::env::var(name).ok().filter(|value| !value.is_empty());
+    value.unwrap_or_else(|| std::env::var(name.to_lowercase()).unwrap_or_default())
 }
 
 /// Splits a user that is written as NAME:PASSWORD, or prompts for a missing password.
