@@ -102,14 +102,14 @@ fn parse(
     variables: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<Cli, clap::Error> {
     let mut command = command_line();
-    // Without arguments, clap prints the help. A keeper does not connect, and its output is that of
-    // a unit.
-    if line.get(1).is_some_and(|word| word != "keep") {
-        let flags = flags_from_variables(&command, &line, variables);
-        line.splice(1..1, flags);
-    }
     let matches = command.try_get_matches_from_mut(&line);
-    Cli::from_arg_matches(&matches.map_err(|error| without_hidden(error, &command))?)
+    let mut matches = matches.map_err(|error| without_hidden(error, &command))?;
+    // A keeper does not connect, and its output is that of a unit.
+    if matches.subcommand_name() != Some("keep") {
+        line.splice(1..1, flags_from_variables(&command, &matches, variables));
+        matches = command.try_get_matches_from_mut(&line)?;
+    }
+    Cli::from_arg_matches(&matches)
 }
 
 fn main() -> ExitCode {

@@ -110,6 +110,18 @@ impl SnapshotStatus {
         )
     }
 
+    /// One line for each value.
+    pub fn fields(&self) -> String {
+        let mut text = format!(
+            "\"Hash\" : {}\n\"Revision\" : {}\n\"Keys\" : {}\n\"Size\" : {}",
+            self.hash, self.revision, self.total_keys, self.total_bytes
+        );
+        if let Some(version) = &self.version {
+            text += &format!("\n\"Version\" : {version}");
+        }
+        text
+    }
+
     /// A table with one row.
     pub fn table(&self) -> String {
         let titles = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"];

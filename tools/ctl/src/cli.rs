@@ -5,7 +5,7 @@
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ErrorKind};
-use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser};
+use clap::{Arg, ArgMatches, Command, CommandFactory, FromArgMatches, Parser};
 use quorate_client::Client;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::flags::{flags_from_variables, with_global_flags};
@@ -39,7 +39,7 @@ impl Cli {
         let Globals { connection, write_out, hex, decode, show_secrets, show_managed_fields } =
             self.globals;
         let simple = Printer::new(Format::Simple, hex);
-        if let Some(done) = self.command.run_locally(&simple, command) {
+        if let Some(done) = self.command.run_locally(&simple, &write_out, command) {
             return done;
         }
         let view = View { secrets: show_secrets, managed_fields: show_managed_fields };
@@ -50,21 +50,31 @@ impl Cli {
 }
 
 /// Parses the command line and the environment variables.
-pub(crate) fn parse(mut line: Vec<OsString>) -> Result<Cli, clap::Error> {
+pub(crate) fn parse(line: Vec<OsString>) -> Result<Cli, clap::Error> {
     let command = command();
-    // Without arguments, clap prints the help.
-    if line.len() > 1 {
-        let flags = flags_from_variables(&command, &line, std::env::vars_os());
-        line.splice(1..1, flags);
-    }
     let line = flags_after_command(&command, line);
     let mut command = extra_arguments::accept(command, "");
-    let matches = command.try_get_matches_from_mut(&line);
-    let matches = matches.map_err(|error| with_restore_tip(without_hidden(error, &command)))?;
+    let matches = match_line(&mut command, &line, std::env::vars_os())?;
     Ok(Cli {
         failure: extra_arguments::check(&matches, &line).err(),
         ..Cli::from_arg_matches(&matches)?
     })
+}
+
+fn match_line(
+    command: &mut Command,
+    line: &[OsString],
+    variables: impl IntoIterator<Item = (OsString, OsString)>,
+) -> Result<ArgMatches, clap::Error> {
+    let matches = command.try_get_matches_from_mut(line);
+    let matches = matches.map_err(|error| with_restore_tip(without_hidden(error, command)))?;
+    // Only the parser knows which words are our flags, and which are values or belong to the
+    // command that `lock` runs. So the variables are added afterwards.
+    let flags = flags_from_variables(command, &matches, variables);
+    if flags.is_empty() {
+        return Ok(matches);
+    }
+    command.try_get_matches_from_mut([&line[..1], &flags, &line[1..]].concat())
 }
 
 /// The command line definition, with the name that this process was called by.
@@ -138,5 +148,7 @@ pub(crate) fn is_extra_argument(error: &clap::Error) -> bool {
     error.kind() == ErrorKind::UnknownArgument && word.is_some_and(|word| !word.starts_with('-'))
 }
 
+#[cfg(test)]
+mod global_flag_tests;
 #[cfg(test)]
 mod tests;

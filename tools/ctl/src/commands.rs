@@ -127,13 +127,14 @@ impl Command {
     pub(crate) fn run_locally(
         &self,
         print: &Printer,
+        write_out: &str,
         root: fn() -> clap::Command,
     ) -> Option<Result<(), Failure>> {
         match self {
             Self::Version => Some(program::version(print, &root())),
             Self::Completion(completion) => Some(print.bytes(&completion.script(root()))),
             Self::Options => Some(program::options(print)),
-            Self::Snapshot(snapshot) => snapshot.run_locally(),
+            Self::Snapshot(snapshot) => snapshot.run_locally(write_out),
             _ => None,
         }
     }

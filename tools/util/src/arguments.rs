@@ -161,6 +161,8 @@ pub enum WriteOut {
     Simple,
     /// JSON.
     Json,
+    /// One line for each value.
+    Fields,
     /// A table.
     Table,
 }
@@ -170,6 +172,7 @@ impl WriteOut {
         match self {
             Self::Simple => status.simple(),
             Self::Json => status.json(),
+            Self::Fields => status.fields(),
             Self::Table => status.table(),
         }
     }

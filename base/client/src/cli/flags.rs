@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use crate::Settings;
 use clap::builder::{BoolishValueParser, OsStringValueParser, TypedValueParser};
-use clap::{Arg, ArgAction, Command};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, ArgMatches, Command};
 use quorate_proto::duration;
 
 use crate::cli::discovery;
@@ -171,10 +172,10 @@ pub fn with_password(mut settings: Settings) -> Result<Settings, Failure> {
 const OTHER_VARIABLES: [&str; 5] = ["API", "HEX", "WATCH_KEY", "WATCH_RANGE_END", "WRITE_OUT"];
 
 /// Returns flags for those environment variables whose names are `ETCDCTL_` and a global flag of
-/// `command`, unless the command line has the flag. Warns about unknown flags.
+/// `command`, unless `matches` has the flag from the command line. Warns about unknown flags.
 pub fn flags_from_variables(
     command: &Command,
-    line: &[OsString],
+    matches: &ArgMatches,
     variables: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Vec<OsString> {
     let mut flags = Vec::new();
@@ -189,17 +190,15 @@ pub fn flags_from_variables(
             continue;
         }
         let name = suffix.to_lowercase().replace('_', "-");
-        let mut arguments = command.get_arguments();
-        if arguments.all(|arg| arg.get_long() != Some(&name)) {
+        let mut globals = command.get_arguments().filter(|arg| arg.is_global_set());
+        let Some(arg) = globals.find(|arg| arg.get_long() == Some(&name)) else {
             if !OTHER_VARIABLES.contains(&suffix) {
                 note!("warning: ignoring {}: there is no --{name} flag", variable.display());
             }
             continue;
-        }
-        let flag = format!("--{name}");
-        let is_set = |word: &OsString| word.to_string_lossy().split('=').next() == Some(&flag);
-        if !line.iter().take_while(|word| *word != "--").any(is_set) {
-            let mut flag = OsString::from(flag + "=");
+        };
+        if matches.value_source(arg.get_id().as_str()) != Some(ValueSource::CommandLine) {
+            let mut flag = OsString::from(format!("--{name}="));
             flag.push(value);
             flags.push(flag);
         }

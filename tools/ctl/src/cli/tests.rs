@@ -24,8 +24,8 @@ fn version_flag_prints_the_version() {
 
 #[test]
 fn old_names_are_accepted_but_not_listed() {
-    for (parent, name) in [("cluster", "status"), ("snapshot", "restore")] {
-        assert!(parse_line(&format!("{parent} {name}")).is_ok());
+    for (parent, name, arguments) in [("cluster", "status", ""), ("snapshot", "restore", "file")] {
+        assert!(parse_line(&format!("{parent} {name} {arguments}")).is_ok());
         let help = output(&format!("{parent} --help"));
         assert!(!help.contains(&format!("\n  {name} ")), "{help}");
     }
@@ -89,10 +89,6 @@ fn short_help_fits_on_one_screen() {
     let mut pending = vec![(String::new(), &root)];
     let mut oversized = String::new();
     while let Some((path, command)) = pending.pop() {
-        // These commands pass `-h` on to the server binary.
-        if command.is_disable_help_flag_set() {
-            continue;
-        }
         let help = output(&format!("{path} -h"));
         assert!(help.contains("-h, --help"), "{help}");
         if help.lines().count() > 40 || help.lines().any(|line| line.chars().count() > 100) {

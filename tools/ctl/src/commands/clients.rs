@@ -11,7 +11,6 @@ use crate::print::{Row, size};
 
 /// List client connections on all members, busiest first.
 #[derive(clap::Args)]
-#[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Clients {
     #[command(subcommand)]
     action: Option<Action>,

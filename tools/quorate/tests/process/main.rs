@@ -9,6 +9,7 @@ mod log_lines;
 mod migrate;
 mod program;
 mod revocation;
+mod snapshot;
 #[cfg(target_os = "linux")]
 mod stolen_machine;
 mod systemd;
