@@ -59,6 +59,10 @@ pub struct OpenConnection {
     pub received_bytes: Counter,
     /// As [`Self::received_bytes`].
     pub sent_bytes: Counter,
+    /// Leases that were granted to its requests.
+    pub leases_granted: Counter,
+    /// Leases that its requests have revoked.
+    pub leases_revoked: Counter,
     /// The part of [`Self::received_bytes`] that is no longer recent.
     old_input_bytes: Counter,
     /// The user of the last request that had one.
@@ -94,6 +98,8 @@ impl OpenConnection {
             since: SystemTime::now(),
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
+            leases_granted: Counter::default(),
+            leases_revoked: Counter::default(),
             old_input_bytes: Counter::default(),
             user: Mutex::default(),
             common_name: OnceLock::new(),

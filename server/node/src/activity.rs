@@ -182,6 +182,7 @@ impl Activity {
         activity.events = self.events.lock().newest(request.events as usize);
         if let limit @ 1.. = limit(request.clients.into(), 0) {
             (activity.clients, activity.client_count) = self.clients.connections(limit);
+            activity.lease_clients = self.base.process.metrics().lease_clients.list();
         }
         if let limit @ 1.. = limit(request.watches.into(), 0) {
             (activity.watches, activity.watch_count) = self.clients.watches(limit);

@@ -84,6 +84,7 @@ fn client(open: &OpenConnection, watches: i64) -> Client {
         received_bytes: open.received_bytes.get(),
         sent_bytes: open.sent_bytes.get(),
         watches,
+        unrevoked_leases: open.leases_granted.get().saturating_sub(open.leases_revoked.get()),
     }
 }
 

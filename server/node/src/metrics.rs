@@ -9,6 +9,7 @@ mod applied;
 mod call;
 mod calls;
 mod last_long;
+mod lease_clients;
 mod peers;
 mod series;
 mod sync_window;
@@ -25,6 +26,7 @@ pub use call::Call;
 pub use calls::Calls;
 pub(crate) use calls::buckets;
 pub use last_long::LastLong;
+pub use lease_clients::LeaseClients;
 pub use peers::{Peer, Peers};
 pub use series::{Outcomes, StepBounds, StepTimes};
 pub use sync_window::SyncWindow;
@@ -54,6 +56,7 @@ pub struct Metrics {
     pub passwords_compared: Arc<Counter>,
     pub leader_changes: Counter,
     pub leases_renewed: Counter,
+    pub lease_clients: LeaseClients,
     /// Range requests that were served without the log.
     pub ranges: Counter,
     /// The time that reading took for failed and for successful ranges, without waiting for the

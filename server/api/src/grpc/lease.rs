@@ -70,6 +70,7 @@ impl Api {
         checked.map_err(status::refused)?;
         match self.propose(requester, bytes, operation).await? {
             (header, Reply::LeaseGranted { id, ttl_s: ttl }) => {
+                self.node.metrics().lease_clients.count_grant();
                 Ok(LeaseGrantResponse { header: Some(header), id, ttl, error: String::new() })
             }
             (_, other) => Err(status::mismatch(&other)),
@@ -91,6 +92,7 @@ impl Api {
         let bytes = request.encoded_len();
         let operation = Operation::LeaseRevoke { id };
         let (header, _) = self.propose(requester, bytes, operation).await?;
+        self.node.metrics().lease_clients.count_revocation();
         Ok(LeaseRevokeResponse { header: Some(header) })
     }
 

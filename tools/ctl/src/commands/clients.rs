@@ -87,6 +87,7 @@ fn row(member: &str, client: &Client) -> Row {
         ("REQUESTS", client.requests.to_string()),
         ("RECEIVED", size(client.received_bytes)),
         ("SENT", size(client.sent_bytes)),
+        ("LEASES", client.unrevoked_leases.to_string()),
         ("WATCHES", client.watches.to_string()),
     ]
 }

@@ -1,3 +1,4 @@
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, stdout};
 use std::time::{Duration, Instant};
@@ -5,7 +6,7 @@ use std::time::{Duration, Instant};
 use quorate_client::cli::failure::Failure;
 use quorate_proto::duration;
 use quorate_proto::inspect::{
-    ActivityRequest, Client, MemberActivity, MethodCalls, Writes, WritesRequest,
+    ActivityRequest, Client, LeaseClient, MemberActivity, MethodCalls, Writes, WritesRequest,
 };
 use serde_json::json;
 
@@ -17,6 +18,8 @@ use crate::print::{Format, columns, key, size};
 const CLIENTS: u32 = 10_000;
 
 /// Show live request rates, sync latency, the busiest clients and the most-written prefixes.
+///
+/// Also lists the clients that grant more leases than they revoke, to find one that leaks them.
 #[derive(clap::Args)]
 pub(crate) struct Top {
     /// Print one update and exit.
@@ -54,6 +57,8 @@ struct Rates {
     requests: Vec<Request>,
     busiest: Vec<Busy>,
     writes: Vec<(String, f64)>,
+    /// Totals since the members started, not rates.
+    lease_clients: Vec<LeaseClient>,
 }
 
 #[derive(Default)]
@@ -142,6 +147,41 @@ fn busy(before: &MemberActivity, now: &MemberActivity, elapsed_s: f64) -> Vec<Bu
     clients.collect()
 }
 
+/// The clients with the most unrevoked leases. A client may revoke a lease on another member than
+/// the one that has granted it, so the counts of all members are added up first.
+fn lease_clients(members: &[MemberActivity], limit: usize) -> Vec<LeaseClient> {
+    let mut totals = BTreeMap::new();
+    for client in members.iter().flat_map(|member| &member.lease_clients) {
+        let total = totals.entry((&client.host, &client.user));
+        let total =
+            total.or_insert_with(|| LeaseClient { granted: 0, revoked: 0, ..client.clone() });
+        total.granted = total.granted.saturating_add(client.granted);
+        total.revoked = total.revoked.saturating_add(client.revoked);
+    }
+    let mut clients: Vec<_> = totals.into_values().collect();
+    clients.retain(|client| client.granted > client.revoked);
+    clients.sort_by_key(|client| Reverse(client.granted - client.revoked));
+    clients.truncate(limit);
+    clients
+}
+
+fn lease_table(clients: &[LeaseClient]) -> String {
+    if clients.is_empty() {
+        return String::new();
+    }
+    let table = columns(clients, |client| {
+        let host = if client.host.is_empty() { "unix socket" } else { &client.host };
+        let user = if client.user.is_empty() { "-" } else { &client.user };
+        vec![
+            ("HOST", host.to_owned()),
+            ("USER", user.to_owned()),
+            ("LEASES GRANTED", client.granted.to_string()),
+            ("REVOKED", client.revoked.to_string()),
+        ]
+    });
+    format!("{table}\n")
+}
+
 /// The rate of each kind of request to a member.
 fn requests(before: &MemberActivity, now: &MemberActivity, elapsed_s: f64) -> Vec<Request> {
     let never_called = MethodCalls::default();
@@ -188,6 +228,7 @@ impl Rates {
         busiest.truncate(limit);
         let elapsed_s = (now.taken_at - before.taken_at).as_secs_f64();
         let rate = |group: &Writes| (key(&group.name), group.count as f64 / elapsed_s);
+        rates.lease_clients = lease_clients(&now.members, limit);
         rates.writes = now.writes.iter().map(rate).collect();
         rates
     }
@@ -246,12 +287,13 @@ impl Rates {
         let writes = columns(&self.writes, |(name, per_s)| {
             vec![("WRITES/S", rate(*per_s)), ("PREFIX", name.clone())]
         });
+        let leases = lease_table(&self.lease_clients);
         let missing = self.missing.iter();
         let missing = missing.map(|(name, reason)| format!("{name} {reason}: not included\n"));
         let missing: String = missing.collect();
         format!(
             "{} requests/s, {} client{}, revision {}\n{missing}\n{syncs}\n{requests}\n\
-             {clients}\n{writes}",
+             {clients}\n{leases}{writes}",
             rate(total),
             self.clients,
             if self.clients == 1 { "" } else { "s" },
@@ -280,6 +322,10 @@ impl Rates {
                 "watches": busy.client.watches,
             })
         });
+        let lease_clients = self.lease_clients.iter().map(|client| {
+            let LeaseClient { host, user, granted, revoked } = client;
+            json!({"host": host, "user": user, "granted": granted, "revoked": revoked})
+        });
         let syncs = self.syncs.iter().map(
             |(name, time)| json!({"member": name, "p99_s": time.map(|time| time.as_secs_f64())}),
         );
@@ -294,6 +340,7 @@ impl Rates {
             "syncs": syncs.collect::<Vec<_>>(),
             "requests": requests.collect::<Vec<_>>(),
             "clients": clients.collect::<Vec<_>>(),
+            "lease_clients": lease_clients.collect::<Vec<_>>(),
             "writes": writes.collect::<Vec<_>>(),
         })
         .to_string()
@@ -353,5 +400,17 @@ mod tests {
         rates.add(Some(&now), &down);
         assert!(rates.requests.is_empty());
         assert_eq!((rates.missing.len(), &rates.missing[3].1), (4, &down.error));
+    }
+
+    #[test]
+    fn leases_that_were_revoked_on_another_member_are_no_leak() {
+        let members = [("a", 900, 0), ("a", 0, 900), ("b", 2, 1), ("c", 40, 0), ("c", 30, 5)];
+        let members = members.map(|(host, granted, revoked)| {
+            let client = LeaseClient { host: host.into(), user: String::new(), granted, revoked };
+            MemberActivity { lease_clients: vec![client], ..MemberActivity::default() }
+        });
+        let clients = lease_clients(&members, 10);
+        let rows = clients.iter().map(|client| (&client.host[..], client.granted, client.revoked));
+        assert_eq!(rows.collect::<Vec<_>>(), [("c", 70, 5), ("b", 2, 1)]);
     }
 }

@@ -5,6 +5,7 @@
 
 mod crowd;
 mod init;
+mod leases;
 mod log_lines;
 mod migrate;
 mod program;

@@ -1,0 +1,101 @@
+//! Counts the leases that each client grants and revokes, so that operators can find a leak.
+//!
+//! A client is a user on a host, and not a connection: a script may connect anew for each lease.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quorate_net::{CONNECTION, OpenConnection};
+use quorate_proto::inspect::LeaseClient;
+
+const MAX_CLIENTS: usize = 256;
+
+/// The lease calls of the clients that have the most unrevoked leases.
+#[derive(Debug, Default)]
+pub struct LeaseClients(Mutex<BTreeMap<Origin, Counts>>);
+
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+struct Origin {
+    /// `None` for a Unix socket.
+    host: Option<IpAddr>,
+    user: Option<Arc<str>>,
+}
+
+#[derive(Debug, Default)]
+struct Counts {
+    granted: u64,
+    revoked: u64,
+}
+
+impl Origin {
+    fn of(connection: &OpenConnection) -> Self {
+        let address = connection.address;
+        Self {
+            host: (address.port() != 0).then(|| address.ip().to_canonical()),
+            user: connection.user().or_else(|| connection.common_name.get().cloned()),
+        }
+    }
+}
+
+impl LeaseClients {
+    /// Counts a grant to the client that this task serves, if there is one.
+    pub fn count_grant(&self) {
+        let _ = CONNECTION.try_with(|connection| {
+            connection.leases_granted.increment();
+            self.update(Origin::of(connection), |counts| counts.granted += 1);
+        });
+    }
+
+    /// As [`Self::count_grant`], for a revocation.
+    pub fn count_revocation(&self) {
+        let _ = CONNECTION.try_with(|connection| {
+            connection.leases_revoked.increment();
+            self.update(Origin::of(connection), |counts| counts.revoked += 1);
+        });
+    }
+
+    pub(crate) fn list(&self) -> Vec<LeaseClient> {
+        let clients = self.clients();
+        let clients = clients.iter().map(|(origin, counts)| LeaseClient {
+            host: origin.host.map(|host| host.to_string()).unwrap_or_default(),
+            user: origin.user.as_deref().unwrap_or_default().to_owned(),
+            granted: counts.granted,
+            revoked: counts.revoked,
+        });
+        clients.collect()
+    }
+
+    fn update(&self, origin: Origin, change: impl FnOnce(&mut Counts)) {
+        let mut clients = self.clients();
+        if clients.len() == MAX_CLIENTS && !clients.contains_key(&origin) {
+            let smallest = clients
+                .iter()
+                .min_by_key(|(_, counts)| counts.granted.saturating_sub(counts.revoked));
+            let smallest = smallest.expect("the map is full").0.clone();
+            clients.remove(&smallest);
+        }
+        change(clients.entry(origin).or_default());
+    }
+
+    fn clients(&self) -> MutexGuard<'_, BTreeMap<Origin, Counts>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_other_clients_do_not_evict_the_one_that_leaks() {
+        let clients = LeaseClients::default();
+        for number in 0..1_000_u32 {
+            let origin = Origin { host: Some(number.to_be_bytes().into()), user: None };
+            clients.update(origin, |counts| counts.granted += if number == 0 { 50 } else { 1 });
+        }
+        let list = clients.list();
+        assert_eq!(list.len(), MAX_CLIENTS);
+        assert_eq!((&list[0].host[..], list[0].granted), ("0.0.0.0", 50));
+    }
+}
