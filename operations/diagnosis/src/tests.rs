@@ -400,7 +400,7 @@ fn a_wrong_number_of_voters_has_one_finding() {
             },
             Check::Members,
             Warning,
-            "is a learner, so it rejects writes",
+            "is a learner, so it does not vote",
         ),
         (
             |site| {

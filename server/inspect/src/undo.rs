@@ -86,10 +86,6 @@ impl InspectApi<'_> {
         scope: Scope,
         options: &UndoRequest,
     ) -> Result<UndoResponse, Status> {
-        // The policy lets learners serve all Inspect methods, but this one writes.
-        if self.api.node.state().is_learner() {
-            return Err(status::not_for_learner());
-        }
         self.api.linearize().await?;
         // Without a range, the keys are not known yet. The planner checks each one.
         if let Some(range) = scope.target.range() {

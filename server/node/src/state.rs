@@ -120,19 +120,9 @@ impl State {
         Some(())
     }
 
-    /// Whether this member is a learner, which serves only some requests. A joining voter and a
-    /// replica serve all.
-    pub fn is_learner(&self) -> bool {
-        self.has_role(Role::Learner)
-    }
-
     /// Whether this member is a replica. Its watches end when it has lost the leader.
     pub fn is_replica(&self) -> bool {
-        self.has_role(Role::Replica)
-    }
-
-    fn has_role(&self, role: Role) -> bool {
-        self.role.load(Ordering::Relaxed) == role as u8
+        self.role.load(Ordering::Relaxed) == Role::Replica as u8
     }
 
     /// Why this member's state is quarantined, if it is.

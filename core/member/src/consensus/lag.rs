@@ -8,8 +8,9 @@
 //!
 //! REPLICA-1: a replica is stalled if, for [`STALLED_ELECTIONS`] election timeouts, it has neither
 //!     had an entry to apply nor learned that it has all of them.
-//! LAG-1: a voter is stalled if it has a leader, and has been behind it for as long without any
-//!     progress, or if its disk has stalled and it can apply nothing more without a sync.
+//! LAG-1: a voter or learner is stalled if it has a leader, and has been behind it for as long
+//!     without any progress, or if its disk has stalled and it can apply nothing more without a
+//!     sync.
 //! LAG-2: so is a member of a cluster whose paused command makes no progress for as long, because a
 //!     value cannot be read. If it leads, it transfers leadership. Each loaded value is progress.
 //! LAG-3: a leader also transfers leadership if it has waited as long for entries that it reads
@@ -86,12 +87,12 @@ impl Consensus {
                 }
                 has_all_entries
             }
-            Some(Role::Voter) => {
+            Some(Role::Voter | Role::Learner) => {
                 !self.raft.has_other_leader()
                     || !self.repair.agreement.is_behind()
                     || self.raft.is_paused
             }
-            Some(Role::Learner | Role::Joining) | None => true,
+            Some(Role::Joining) | None => true,
         };
         let has_advanced = std::mem::replace(&mut self.lag.delivered, delivered) != delivered;
         self.lag.ticks += 1;

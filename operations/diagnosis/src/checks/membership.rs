@@ -194,7 +194,7 @@ fn learners<'a>(cluster: &'a Cluster<'_>) -> impl Iterator<Item = Finding> + 'a 
             return finding;
         }
         let member_id = member.id;
-        let problem = format!("{} is a learner, so it rejects writes", cluster.name(member_id));
+        let problem = format!("{} is a learner, so it does not vote", cluster.name(member_id));
         let action = if cluster.report.size > 0 {
             "wait: it will be promoted once it has caught up".to_owned()
         } else {

@@ -39,9 +39,6 @@ impl Api {
     ) -> Result<Admitted, Status> {
         let node = &self.node;
         let policy = Policy::of(method);
-        if !policy.on_learner && node.state().is_learner() {
-            return Err(status::not_for_learner());
-        }
         let state = match policy.requires {
             Requires::Nothing => Ok(()),
             Requires::TrustedState => node.state().admit(),

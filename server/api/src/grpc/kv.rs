@@ -78,10 +78,6 @@ impl Api {
         let serializable = request.serializable;
         let range = convert::range(request).map_err(status::refused)?;
         if !serializable {
-            // Admission cannot check this, because `serializable` is in the message.
-            if self.node.state().is_learner() {
-                return Err(status::not_for_learner());
-            }
             self.linearize().await?;
         }
         // The timer starts after the read index, so the metric covers only the local read.

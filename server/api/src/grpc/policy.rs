@@ -65,8 +65,6 @@ pub struct Policy {
     /// Whether it waits for entries that this member applies, so that a stalled member must send
     /// its client elsewhere. A write would be executed there, and then time out.
     pub(super) needs_apply: bool,
-    /// Whether a learner serves it.
-    pub(super) on_learner: bool,
     /// Whether a call is a security event, which is logged. A login is logged only if it fails.
     pub(super) is_audited: bool,
     /// Whether it waits by design, so that a long call is not logged as slow.
@@ -96,7 +94,7 @@ impl Policy {
             Method::Unary(UnaryMethod::Lock(LockMethod::Unlock)) => recipe(&["lock/unlock"]),
             Method::Unary(UnaryMethod::Election(method)) => election(method),
             Method::Unary(UnaryMethod::Health(method)) => health(method),
-            Method::Unary(UnaryMethod::Inspect(method)) => inspect(method).on_learner(),
+            Method::Unary(UnaryMethod::Inspect(method)) => inspect(method),
             Method::Unary(UnaryMethod::Mirror(method)) => mirror(method),
             Method::Stream(method) => stream(method),
         }
@@ -108,10 +106,6 @@ impl Policy {
 
     const fn needs_apply(self, needs_apply: bool) -> Self {
         Self { needs_apply, ..self }
-    }
-
-    const fn on_learner(self) -> Self {
-        Self { on_learner: true, ..self }
     }
 
     const fn audited(self) -> Self {
@@ -134,7 +128,6 @@ const fn other(permission: Permission, paths: &'static [&'static str]) -> Policy
         effect: Effect::Other,
         requires: Requires::TrustedState,
         needs_apply: true,
-        on_learner: false,
         is_audited: false,
         may_wait: false,
         hides_codes: false,
@@ -159,8 +152,7 @@ const fn recipe(paths: &'static [&'static str]) -> Policy {
 
 const fn kv(method: KvMethod) -> Policy {
     let policy = match method {
-        // The handler refuses a range on a learner unless it is serializable.
-        KvMethod::Range => read(Keys, &["kv/range"]).on_learner(),
+        KvMethod::Range => read(Keys, &["kv/range"]),
         KvMethod::Put => other(Keys, &["kv/put"]),
         KvMethod::DeleteRange => other(Keys, &["kv/deleterange"]),
         KvMethod::Txn => other(Keys, &["kv/txn"]),
@@ -193,7 +185,7 @@ const fn maintenance(method: MaintenanceMethod) -> Policy {
     match method {
         // Only root may raise or clear an alarm.
         M::Alarm => other(User, &["maintenance/alarm"]),
-        M::Status => read(User, &["maintenance/status"]).requires(Nothing).on_learner(),
+        M::Status => read(User, &["maintenance/status"]).requires(Nothing),
         M::Defragment => privileged(&["maintenance/defragment"]),
         M::Hash => other(Root, &["maintenance/hash"]).requires(AllKeys),
         M::HashKV => other(Root, &["maintenance/hashkv"]).requires(AllKeys),
@@ -299,8 +291,7 @@ const fn stream(method: StreamMethod) -> Policy {
         // A renewal is logged once half of the lease's TTL has passed.
         StreamMethod::LeaseKeepAlive => other(Keys, &["lease/keepalive"]),
         StreamMethod::MaintenanceSnapshot => {
-            let policy = read(Root, &["maintenance/snapshot"]).requires(AllKeys);
-            policy.on_learner().audited()
+            read(Root, &["maintenance/snapshot"]).requires(AllKeys).audited()
         }
         StreamMethod::ElectionObserve => recipe(&["election/observe"]),
         StreamMethod::HealthWatch => read(Public, &[]),

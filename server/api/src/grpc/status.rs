@@ -202,11 +202,6 @@ pub(super) fn write_elsewhere() -> Status {
     Status::unavailable("there is no connection available")
 }
 
-/// Status of a call that a learner refuses.
-pub fn not_for_learner() -> Status {
-    Status::failed_precondition("etcdserver: rpc not supported for learner")
-}
-
 /// Status of a request that was not received completely. Nothing was done.
 pub(super) fn broken(cause: &BodyError) -> Status {
     match cause {

@@ -23,7 +23,6 @@ use crate::metrics::client::HttpClient as _;
 use quorate_embedded::{Member, ReservedUrl, block_on};
 
 const NO_LEADER: &str = "etcdserver: no leader";
-const NOT_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
 
 /// Members named `m1` and so on.
 pub(crate) struct Cluster {
@@ -269,7 +268,7 @@ fn a_member_can_be_removed_and_added_again_within_a_second() {
 }
 
 #[test]
-fn learner_serves_only_learner_methods_until_promoted() {
+fn learner_serves_requests_but_is_not_ready_until_promoted() {
     block_on(async {
         let mut cluster = Cluster::start(1).await;
         cluster.peers.push(ReservedUrl::new());
@@ -284,23 +283,18 @@ fn learner_serves_only_learner_methods_until_promoted() {
         let channel = learner.channel().await;
         let mut kv = KvClient::new(channel.clone());
         let range = |serializable| RangeRequest { serializable, ..grpc::range("k") };
-        let refusals = [
-            kv.range(range(false)).await.map(drop),
-            kv.put(PutRequest::default()).await.map(drop),
-            ClusterClient::new(channel.clone())
-                .member_list(MemberListRequest::default())
-                .await
-                .map(drop),
-            LeaseClient::new(channel.clone())
-                .lease_keep_alive(tokio_stream::iter([LeaseKeepAliveRequest::default()]))
-                .await
-                .map(drop),
-        ];
-        for refusal in refusals {
-            let refusal = refusal.expect_err("it is refused");
-            assert_eq!(code_and_text(&refusal), (Code::FailedPrecondition, NOT_FOR_LEARNER));
+        kv.put(grpc::put("k", "v")).await.expect("it forwards a write");
+        for serializable in [false, true] {
+            let response = kv.range(range(serializable)).await.expect("it reads");
+            assert_eq!(response.into_inner().count, 1);
         }
-        kv.range(range(true)).await.expect("it reads its own");
+        let mut own_members = ClusterClient::new(channel.clone());
+        own_members.member_list(MemberListRequest::default()).await.expect("it lists members");
+        let mut leases = LeaseClient::new(channel.clone());
+        leases.lease_grant(LeaseGrantRequest { ttl: 60, id: 7 }).await.expect("a lease");
+        let requests = tokio_stream::iter([LeaseKeepAliveRequest { id: 7 }]);
+        let mut renewals = leases.lease_keep_alive(requests).await.expect("a stream").into_inner();
+        assert_eq!(renewals.next().await.expect("a response").expect("a renewal").ttl, 60);
         let mut maintenance = MaintenanceClient::new(channel.clone());
         let status = maintenance.status(StatusRequest::default()).await;
         assert!(status.expect("it says how it is").into_inner().is_learner);
