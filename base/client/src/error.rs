@@ -11,10 +11,12 @@ use tonic::{Code, Status};
 /// The start of tonic's error for a message above the receive limit. It has no code of its own.
 const RESPONSE_TOO_LARGE: &str = "Error, decoded message length too large: ";
 
+const NO_LEADER: &str = "etcdserver: no leader";
+
 /// How the errors of etcd and of the gRPC libraries begin. The first match counts.
 #[rustfmt::skip]
 const ETCD_TEXTS: &[(&str, Reason)] = &[
-    ("etcdserver: no leader", Reason::NoLeader),
+    (NO_LEADER, Reason::NoLeader),
     ("etcdserver: leader changed", Reason::LeaderChanged),
     ("there is no connection available", Reason::Stalled),
     ("etcdserver: unhealthy cluster", Reason::Unhealthy),
@@ -183,6 +185,9 @@ fn describe(status: &Status) -> String {
     let text = status.message();
     if let Some(sizes) = text.strip_prefix(RESPONSE_TOO_LARGE) {
         format!("received message larger than max: raise `max_response_bytes` ({sizes})")
+    } else if Reason::of_status(status) == Some(Reason::NoLeader) {
+        // The server's text for a write is meant for etcd's Go client, and hides the cause.
+        NO_LEADER.to_owned()
     } else if text.starts_with("etcdserver: ") || status.code() == Code::DeadlineExceeded {
         text.to_owned()
     } else {

@@ -17,6 +17,7 @@ mod hand_over;
 mod health;
 mod invariants;
 mod lag;
+mod leaderless;
 mod leadership;
 mod membership;
 mod memory;
@@ -41,6 +42,7 @@ use self::backup::BackupProgress;
 use self::hand_over::HandOver;
 use self::health::Checks;
 use self::lag::Lag;
+pub use self::leaderless::request_timeout_ms;
 use self::leadership::LeaderState;
 use self::memory::PeerMemory;
 use self::priority::Preferred;
@@ -85,6 +87,8 @@ pub struct Consensus {
     last_tick: u64,
     /// Until when the lack of a leader counts as an election: see [`Status::is_electing`].
     election_deadline: u64,
+    /// Since when this member has had no leader; `None` while it has one.
+    leaderless_since: Option<Monotonic>,
     is_strict: bool,
     /// See [`crate::Settings::priority`].
     priority: u32,
@@ -140,6 +144,7 @@ impl Consensus {
             election_ms: boot.settings.tick_ms * boot.settings.election_ticks as u64,
             last_tick: now.monotonic.0,
             election_deadline: 0,
+            leaderless_since: Some(now.monotonic),
             is_strict: boot.settings.strict_reconfig,
             priority: boot.settings.priority,
             preferred: Preferred::default(),
@@ -181,6 +186,7 @@ impl Consensus {
         Status {
             leader,
             is_electing: leader.is_none() && self.last_tick < self.election_deadline,
+            is_leaderless: self.is_leaderless(),
             term: self.raft.term(),
             committed: self.raft.committed(),
             applied: self.applied,
@@ -568,6 +574,7 @@ impl Consensus {
         if leader != 0 {
             self.election_deadline = now.monotonic.0 + 2 * self.election_ms;
         }
+        self.note_leaderless(now);
         if planted!(RetriesInNewTerm) {
             out.extend(self.attempts.give_up_before(self.raft.term()));
         }

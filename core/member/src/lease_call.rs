@@ -15,7 +15,8 @@
 //! LEASECALL-1: a client gets a TTL only after a leader has started to count it, and every later
 //!     leader counts at least until that TTL after the request (P5).
 //! LEASECALL-2: a lease is reported as unknown only if it is absent from a linearizable read.
-//! LEASECALL-3: without a response of a leader, a call fails after its timeout.
+//! LEASECALL-3: without a response of a leader, a call fails after its timeout, or as soon as
+//!     the member is leaderless (LEADERLESS-1).
 
 use std::time::Duration;
 
@@ -138,7 +139,11 @@ impl LeaseCall {
         let now_ms = now.monotonic.0;
         let deadline_ms = *self.deadline_ms.get_or_insert(now_ms + self.timeout_ms);
         self.retry_pause = Duration::from_millis(consensus.tick_ms);
-        match (consensus.status().leader, deadline_ms.checked_sub(now_ms)) {
+        let status = consensus.status();
+        if status.is_leaderless {
+            return LeaseStep::NoLeader;
+        }
+        match (status.leader, deadline_ms.checked_sub(now_ms)) {
             // The call has used up its timeout (LEASECALL-3).
             (None, None) => LeaseStep::NoLeader,
             (Some(_), None) => LeaseStep::TimedOut,

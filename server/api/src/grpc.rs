@@ -166,6 +166,9 @@ impl Api {
             }
             return Err(status::refused(refusal));
         }
+        if self.node.cluster().check_not_leaderless().is_err() {
+            return Err(status::write_without_leader(self.source));
+        }
         let proposed = self.node.proposer().propose_for_client(api, requester, operation).await;
         // There are two kinds of failure: no outcome from the cluster, or a rejection by the store.
         let Outcome { revision, result } = proposed.map_err(status::unavailable)?;

@@ -102,7 +102,7 @@ impl RootPassword {
     /// Proposes the next command, if there is one.
     async fn advance(&self, node: &Node) -> Result<(), StepError> {
         // A new member of an old cluster has no users only because it is behind.
-        node.reader().read_index().await?;
+        node.reader().wait_for_read_index().await?;
         let Some(mut change) = next_step(node).await else { return Ok(()) };
         assert!(
             matches!(
@@ -175,7 +175,7 @@ async fn reset(node: &Node, file: Option<&Path>) -> Result<(), Box<dyn Error + S
     let file = file.ok_or("restart this server with --root-password-file first")?.to_owned();
     // The file may have changed since the start.
     let password = spawn_blocking(move || read_line(&file)).await??;
-    if let Err(error) = node.reader().read_index().await {
+    if let Err(error) = node.reader().wait_for_read_index().await {
         return Err(format!("{error}. Check that a majority of the members is running").into());
     }
     if stored_hash(node).await.is_none() {

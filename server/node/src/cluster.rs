@@ -71,6 +71,26 @@ impl Cluster {
         Ok(())
     }
 
+    /// Refuses a request that needs a leader, if this member has long had none (LEADERLESS-1).
+    ///
+    /// # Errors
+    /// [`Unavailable::NoLeader`].
+    pub fn check_not_leaderless(&self) -> Result<(), Unavailable> {
+        if self.member.is_leaderless() {
+            return Err(Unavailable::NoLeader);
+        }
+        Ok(())
+    }
+
+    /// Refuses a write that would only time out on this member.
+    ///
+    /// # Errors
+    /// [`Unavailable::Stalled`], [`Unavailable::NoLeader`].
+    pub fn check_writable(&self) -> Result<(), Unavailable> {
+        self.check_not_stalled()?;
+        self.check_not_leaderless()
+    }
+
     /// Waits until this member is stalled, or has had no leader for three election timeouts, and
     /// `error_for` returns an error for its status then.
     pub fn isolated<E, F>(self: &Arc<Self>, error_for: F) -> impl Future<Output = E> + use<E, F>

@@ -19,6 +19,7 @@ pub(crate) struct SharedMember {
     term: AtomicU64,
     reads_at_once: AtomicBool,
     is_stalled: AtomicBool,
+    is_leaderless: AtomicBool,
     _not_in_closures: TakesLocks,
 }
 
@@ -29,6 +30,7 @@ impl SharedMember {
             term: AtomicU64::default(),
             reads_at_once: AtomicBool::default(),
             is_stalled: AtomicBool::default(),
+            is_leaderless: AtomicBool::default(),
             _not_in_closures: PhantomData,
         };
         this.with(|_| ());
@@ -50,6 +52,11 @@ impl SharedMember {
         self.is_stalled.load(Ordering::Relaxed)
     }
 
+    /// See [`quorate_member::Status::is_leaderless`].
+    pub(crate) fn is_leaderless(&self) -> bool {
+        self.is_leaderless.load(Ordering::Relaxed)
+    }
+
     /// Runs `work` under the lock, and publishes the `Member`'s state before it releases the lock.
     pub(crate) fn with<T>(&self, work: impl FnOnce(&mut Member) -> T + RefUnwindSafe) -> T {
         let mut member = self.member.lock().expect("a panic ends the member");
@@ -58,6 +65,7 @@ impl SharedMember {
         let status = consensus.status();
         self.term.store(status.term, Ordering::Release);
         self.is_stalled.store(status.is_stalled, Ordering::Relaxed);
+        self.is_leaderless.store(status.is_leaderless, Ordering::Relaxed);
         self.reads_at_once.store(consensus.reads_at_once(), Ordering::Release);
         result
     }

@@ -106,7 +106,7 @@ impl Members {
     /// Adds an empty server to the cluster, if a quorum agrees.
     pub async fn admit(&self, application: &Application) -> Verdict {
         // Decide on the current membership: another member may have admitted this server already.
-        if let Err(error) = self.proposer.reader.read_index().await {
+        if let Err(error) = self.proposer.reader.wait_for_read_index().await {
             return Verdict::Refused(error.to_string());
         }
         // Each successful proposal changes the membership, so decide again until there is a

@@ -104,9 +104,10 @@ impl Process {
         Instant::now() + self.request_timeout()
     }
 
-    /// As in etcd: 5 s plus two election timeouts.
+    /// See [`quorate_member::request_timeout_ms`].
     pub(crate) fn request_timeout(&self) -> Duration {
-        Duration::from_secs(5) + 2 * self.config.election_timeout
+        let election_ms = self.config.election_timeout.as_millis() as u64;
+        Duration::from_millis(quorate_member::request_timeout_ms(election_ms))
     }
 }
 

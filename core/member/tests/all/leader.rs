@@ -1,12 +1,15 @@
 //! When a member may lead, to which members it may transfer leadership when it stops, and what it
 //! sends to its peers.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quorate_log::{DirectoryId, EntryAt, HardState, Identity};
 use quorate_member::handshake::{Handshake, MemberView};
 use quorate_member::join::{Standing, member_status};
 use quorate_member::{
-    Boot, Consensus, Effect, Input, Monotonic, NotDone, Notice, Now, Persisted, StateMachine,
+    Boot, Consensus, Effect, Input, LeaseCall, LeaseQuery, LeaseStep, Monotonic, NotDone, Notice,
+    Now, Persisted, StateMachine,
 };
 use quorate_store::codec::{Read, Write as _};
 use quorate_store::command::{Blob, FORMAT, Operation, Proposal, Put, RequestId};
@@ -519,6 +522,28 @@ fn an_election_may_take_two_timeouts_after_the_loss_of_a_leader() {
         step(&mut consensus, after(start, 100 * tick), Input::Tick);
     }
     assert!(!consensus.status().is_electing);
+}
+
+/// LEADERLESS-1
+#[test]
+fn a_member_refuses_requests_after_a_request_timeout_without_a_leader() {
+    let mut consensus = crate::common::consensus(3);
+    // The time before the loss does not count, even without any ticks in it.
+    let start = after(Now::default(), 60_000);
+    step(&mut consensus, Now::default(), response(2, HEARTBEAT, 0));
+    step(&mut consensus, start, Input::Gone { member: 2 });
+    for tick in 1..=70 {
+        assert!(!consensus.status().is_leaderless, "before tick {tick}");
+        step(&mut consensus, after(start, 100 * tick), Input::Tick);
+    }
+    assert!(consensus.status().is_leaderless);
+
+    let now = after(start, 7_000);
+    let mut renewal = LeaseCall::new(LeaseQuery::Renew, &[7], Duration::from_secs(7));
+    assert!(matches!(renewal.ask(&mut consensus, now), LeaseStep::NoLeader));
+
+    step(&mut consensus, now, response(2, HEARTBEAT, 0));
+    assert!(!consensus.status().is_leaderless);
 }
 
 #[test]

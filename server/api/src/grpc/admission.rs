@@ -68,6 +68,12 @@ impl Api {
             }
             return Err(status::unavailable(Unavailable::NoLeader));
         }
+        if policy.needs_apply && !policy.may_be_local {
+            node.cluster().check_not_leaderless().map_err(|error| match method {
+                Method::Stream(_) => status::unavailable(error),
+                Method::Unary(_) => status::write_without_leader(self.source),
+            })?;
+        }
         let tracer = node.process().tracer();
         Ok(Admitted {
             caller: caller(&header, certificate),

@@ -65,6 +65,9 @@ pub struct Policy {
     /// Whether it waits for entries that this member applies, so that a stalled member must send
     /// its client elsewhere. A write would be executed there, and then time out.
     pub(super) needs_apply: bool,
+    /// Whether some of its calls need no leader despite `needs_apply`, so that a leaderless member
+    /// admits them.
+    pub(super) may_be_local: bool,
     /// Whether a call is a security event, which is logged. A login is logged only if it fails.
     pub(super) is_audited: bool,
     /// Whether it waits by design, so that a long call is not logged as slow.
@@ -108,6 +111,10 @@ impl Policy {
         Self { needs_apply, ..self }
     }
 
+    const fn may_be_local(self) -> Self {
+        Self { may_be_local: true, ..self }
+    }
+
     const fn audited(self) -> Self {
         Self { is_audited: true, ..self }
     }
@@ -128,6 +135,7 @@ const fn other(permission: Permission, paths: &'static [&'static str]) -> Policy
         effect: Effect::Other,
         requires: Requires::TrustedState,
         needs_apply: true,
+        may_be_local: false,
         is_audited: false,
         may_wait: false,
         hides_codes: false,
@@ -155,7 +163,8 @@ const fn kv(method: KvMethod) -> Policy {
         KvMethod::Range => read(Keys, &["kv/range"]),
         KvMethod::Put => other(Keys, &["kv/put"]),
         KvMethod::DeleteRange => other(Keys, &["kv/deleterange"]),
-        KvMethod::Txn => other(Keys, &["kv/txn"]),
+        // It may have only serializable reads.
+        KvMethod::Txn => other(Keys, &["kv/txn"]).may_be_local(),
         KvMethod::Compact => other(Root, &["kv/compaction"]).may_wait(),
     };
     policy.requires(AllKeys)
@@ -287,7 +296,9 @@ const fn mirror(method: MirrorMethod) -> Policy {
 const fn stream(method: StreamMethod) -> Policy {
     match method {
         StreamMethod::KvRangeStream => read(Keys, &[]).requires(AllKeys),
-        StreamMethod::Watch => read(Keys, &["watch"]).requires(AllKeys).needs_apply(true),
+        StreamMethod::Watch => {
+            read(Keys, &["watch"]).requires(AllKeys).needs_apply(true).may_be_local()
+        }
         // A renewal is logged once half of the lease's TTL has passed.
         StreamMethod::LeaseKeepAlive => other(Keys, &["lease/keepalive"]),
         StreamMethod::MaintenanceSnapshot => {

@@ -12,6 +12,7 @@ use quorate_member::NotDone;
 use quorate_store::{ReadError, Refusal, Reply, ValueError, auth, mirror};
 use tonic::{Code, Status};
 
+use crate::audit::Source;
 use quorate_net::body::BodyError;
 use quorate_net::memory;
 use quorate_node::IdentifyError;
@@ -194,12 +195,22 @@ pub(crate) fn is_learner_not_ready(status: &Status) -> bool {
     matches!(reason, Some(NotDone::LearnerNotReady))
 }
 
-/// Status of a write that a stalled member has not begun. It is the only text after which etcd's Go
-/// client repeats a write, at another endpoint. So it must never follow a write's execution.
+/// Status of a write that a stalled or leaderless member has not begun. It is the only text after
+/// which etcd's Go client repeats a write, at another endpoint. So it must never follow a write's
+/// execution.
 ///
 /// Source: etcd's Go client 3.4.23 and 3.7.1.
 pub(super) fn write_elsewhere() -> Status {
     Status::unavailable("there is no connection available")
+}
+
+/// Status of a write that a leaderless member has not begun (LEADERLESS-1).
+pub(super) fn write_without_leader(source: Source) -> Status {
+    // Only etcd's Go client needs the less helpful text, and it uses only gRPC.
+    if source == Source::Grpc {
+        return Reason::NoLeader.attach(write_elsewhere());
+    }
+    unavailable(Unavailable::NoLeader)
 }
 
 /// Status of a request that was not received completely. Nothing was done.

@@ -20,7 +20,7 @@ use crate::Config;
 use crate::origin::{PAGE_HEADERS, is_host_allowed};
 use crate::v2::keys::{self, KeysRequest};
 use crate::v2::request::{BodyKind, parameters};
-use crate::v2::response::Content;
+use crate::v2::response::{Content, needs_disconnect};
 use crate::v2::trace;
 use crate::web::login::Credentials;
 use crate::web::path::{self, below};
@@ -103,8 +103,14 @@ pub(super) fn parse(config: &Config, node: Option<&Node>, input: &[u8]) -> Parse
     let span = node.and_then(|node| trace::begin(node, &head.method, head.path, header));
     let credentials =
         Credentials { authorization: head.authorization.map(<[u8]>::to_vec), certificate: None };
-    let request =
-        KeysRequest { method: head.method, key: head.key, credentials, form, event_source: None };
+    let request = KeysRequest {
+        method: head.method,
+        key: head.key,
+        credentials,
+        form,
+        event_source: None,
+        needs_disconnect: needs_disconnect(header("user-agent")),
+    };
     Parsed::Complete(FastRequest { request, span }, end)
 }
 

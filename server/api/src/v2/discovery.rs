@@ -83,6 +83,7 @@ pub(super) async fn new(node: &Node, request: &mut Request<Body>) -> Response<Bo
             credentials: Credentials::of(request),
             form: parameters(BodyKind::Form, form.as_bytes(), b""),
             event_source: None,
+            needs_disconnect: false,
         };
         let response = keys::execute(node, put).await;
         if response.status != StatusCode::CREATED {

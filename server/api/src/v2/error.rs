@@ -11,6 +11,8 @@ pub(super) struct Error {
     pub(super) cause: Vec<u8>,
     /// The current index for errors from the store; 0 for all others.
     pub(super) index: u64,
+    /// Whether this member has not begun the request, and another one may be able to serve it.
+    pub(super) needs_other_member: bool,
 }
 
 /// The v2 error codes that this server sends.
@@ -64,7 +66,7 @@ impl Code {
 impl Error {
     /// An error in the request, found before the store was read. Its index is 0.
     pub(super) fn of_request(code: Code, cause: impl Into<Vec<u8>>) -> Self {
-        Self { code, cause: cause.into(), index: 0 }
+        Self { code, cause: cause.into(), index: 0, needs_other_member: false }
     }
 
     /// The error for a request whose parameters or path are invalid.
@@ -101,7 +103,7 @@ impl Error {
             R::TooLong => (Code::InvalidForm, b"path too long".to_vec()),
             R::Outdated { .. } => (Code::HistoryCleared, refusal.to_string().into_bytes()),
         };
-        Self { code, cause, index }
+        Self { code, cause, index, needs_other_member: false }
     }
 
     /// Returns the body, including its newline.
@@ -118,7 +120,10 @@ impl Error {
 }
 
 pub(super) fn unavailable(reason: Unavailable) -> Error {
-    Error::of_request(Code::RaftInternal, format!("etcdserver: {reason}"))
+    Error {
+        needs_other_member: matches!(reason, Unavailable::NoLeader | Unavailable::Stalled),
+        ..Error::of_request(Code::RaftInternal, format!("etcdserver: {reason}"))
+    }
 }
 
 #[cfg(test)]

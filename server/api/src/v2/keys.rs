@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use axum_core::body::Body;
 use bytes::Bytes;
+use http::header::{HeaderValue, USER_AGENT};
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Body as _;
 use quorate_store::command::{Blob, Operation};
@@ -20,7 +21,7 @@ use super::events::EventSource;
 use super::listing::{self, Listing, ListingOptions};
 use super::params::Params;
 use super::request::read_form;
-use super::response::{Content, KeysResponse, failure, found};
+use super::response::{Content, KeysResponse, failure, found, needs_disconnect};
 use super::values::{self, ReservedValues};
 use super::{render, watch};
 use crate::audit::{self, AuditEntry, Source};
@@ -63,6 +64,9 @@ pub(super) async fn handle(node: &Node, key: &[u8], request: &mut Request<Body>)
         key: key.to_vec(),
         credentials,
         event_source: EventSource::of(request.headers()),
+        needs_disconnect: needs_disconnect(
+            request.headers().get(USER_AGENT).map(HeaderValue::as_bytes),
+        ),
         form: read_form(request, limit).await,
     };
     execute(node, parsed).await.into_response(node)
@@ -114,6 +118,8 @@ pub(crate) struct KeysRequest {
     pub(crate) form: Result<Form, FormError>,
     /// A client that receives a watch as server-sent events.
     pub(crate) event_source: Option<EventSource>,
+    /// See [`needs_disconnect`].
+    pub(crate) needs_disconnect: bool,
 }
 
 /// Executes a request.
@@ -122,12 +128,19 @@ pub(crate) async fn execute(node: &Node, request: KeysRequest) -> KeysResponse {
     let method = request.method.clone();
     counts.received(method.as_str());
     let began = Instant::now();
+    let needs_disconnect = request.needs_disconnect;
     let response = perform(node, request).await;
     // A read may wait for a change.
     if !matches!(method, Method::GET | Method::HEAD) {
         node.slow_requests().report_if_slow(method.as_str(), began.elapsed());
     }
-    response.unwrap_or_else(|error| failure(node, &method, &error))
+    match response {
+        Ok(response) => response,
+        Err(error) if error.needs_other_member && needs_disconnect => {
+            failure(node, &method, &error).disconnecting()
+        }
+        Err(error) => failure(node, &method, &error),
+    }
 }
 
 async fn perform(node: &Node, request: KeysRequest) -> Result<KeysResponse, Error> {
@@ -219,8 +232,9 @@ async fn write(
     request: tree::Request,
     params: &Params,
 ) -> Result<KeysResponse, Error> {
-    // A stalled member could get the write committed, but would time out waiting to apply it.
-    node.cluster().check_not_stalled().map_err(unavailable)?;
+    // A stalled member could get the write committed, but would time out waiting to apply it. So
+    // would a member that has long had no leader.
+    node.cluster().check_writable().map_err(unavailable)?;
     if params.value.len() >= values::LONG_BYTES {
         // The response repeats the value.
         let reserved = memory::reserve(values::memory_bytes(&params.value)).await;

@@ -135,7 +135,7 @@ async fn change(
         entry.describe(format_args!("peerURLs={peer_urls:?}"));
     }
     let is_removal = change == MemberChange::Remove;
-    node.cluster().check_not_stalled().map_err(V2Error::not_changed)?;
+    node.cluster().check_writable().map_err(V2Error::not_changed)?;
     let changed = node.members().change_members(requester, id, change).await;
     let changed = changed.map_err(V2Error::not_changed)?;
     changed.map_err(|refusal| match refusal {

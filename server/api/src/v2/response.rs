@@ -1,8 +1,10 @@
 //! The responses of the v2 API, with its headers.
 
 use std::fmt::Display;
+use std::io;
 
 use axum_core::body::Body;
+use futures_util::stream;
 use http::header::HeaderValue;
 use http::{Method, Response, StatusCode};
 use quorate_node::Node;
@@ -44,6 +46,13 @@ impl KeysResponse {
         }
     }
 
+    /// Replaces the body by one that breaks the connection; see [`needs_disconnect`].
+    pub(super) fn disconnecting(self) -> Self {
+        let error = io::Error::from(io::ErrorKind::ConnectionAborted);
+        let body = Body::from_stream(stream::iter([Err::<Vec<u8>, _>(error)]));
+        Self { body: Content::Stream(body), ..self }
+    }
+
     pub(super) fn into_response(self, node: &Node) -> Response<Body> {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = self.status;
@@ -75,6 +84,15 @@ pub(super) fn found(
         raft: Some((raft.committed, raft.term)),
         body,
     }
+}
+
+/// Whether a client tries another member only after a connection has failed. Patroni and
+/// python-etcd do: after an error response, they would stay on a member that is cut off.
+///
+/// Source: Patroni 4.1.5, python-etcd 0.4.5.
+pub(crate) fn needs_disconnect(user_agent: Option<&[u8]>) -> bool {
+    let user_agent = user_agent.unwrap_or_default();
+    user_agent.starts_with(b"Patroni/") || user_agent.starts_with(b"python-urllib3/")
 }
 
 /// Counts a failed request, and returns its response.

@@ -283,7 +283,7 @@ async fn delete_role(node: &Node, requester: &Requester, name: &str) -> UsersRes
 
 async fn change(node: &Node, requester: &Requester, write: Write) -> Result<auth::Reply, V2Error> {
     let operation = Operation::Auth(Change::Tree(write));
-    node.cluster().check_not_stalled().map_err(V2Error::not_changed)?;
+    node.cluster().check_writable().map_err(V2Error::not_changed)?;
     let done = node.proposer().propose(requester, operation).await;
     match done.map_err(V2Error::not_changed)?.result {
         Ok(Reply::Auth(reply)) => Ok(reply),

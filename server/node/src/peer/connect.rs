@@ -189,7 +189,7 @@ pub(super) async fn has_leader(
 /// leader that a member remembers may have lost its quorum.
 pub async fn confirm_leader(reader: &Reader) -> StatusCode {
     let timeout = LEADER_WAIT_ELECTIONS * reader.base.process.config().election_timeout;
-    match tokio::time::timeout(timeout, reader.read_index()).await {
+    match tokio::time::timeout(timeout, reader.wait_for_read_index()).await {
         Ok(Ok(())) => StatusCode::NO_CONTENT,
         Ok(Err(_)) | Err(_) => StatusCode::SERVICE_UNAVAILABLE,
     }

@@ -77,9 +77,18 @@ impl Reader {
     /// Waits until this member has applied everything that was committed when this was called.
     ///
     /// # Errors
-    /// [`Unavailable::TimedOut`] if there is no leader, [`Unavailable::Stopped`],
-    /// [`Unavailable::TooManyRequests`], [`Unavailable::Quarantined`], [`Unavailable::Stalled`].
+    /// [`Unavailable::TimedOut`] or [`Unavailable::NoLeader`] if there is no leader,
+    /// [`Unavailable::Stopped`], [`Unavailable::TooManyRequests`], [`Unavailable::Quarantined`],
+    /// [`Unavailable::Stalled`].
     pub async fn read_index(&self) -> Result<(), Unavailable> {
+        self.base.state.admit()?;
+        self.base.cluster.check_not_leaderless()?;
+        self.wait_for_read_index().await
+    }
+
+    /// [`Self::read_index`] for a caller that has no other member to turn to. It waits for a leader
+    /// even if there has long been none.
+    pub async fn wait_for_read_index(&self) -> Result<(), Unavailable> {
         self.base.state.admit()?;
         if self.base.cluster.member.reads_at_once() {
             return Ok(());

@@ -225,7 +225,10 @@ impl Call {
             LeaseStep::Respond(results) => return Some(Some(results)),
             LeaseStep::NoLeader | LeaseStep::TimedOut => {
                 let is_early = cluster.now_ms < self.began_ms + TIMEOUT_MS;
-                assert!(!is_early, "LEASECALL-3: a call fails before its timeout");
+                assert!(
+                    !is_early || cluster.running(id).status().is_leaderless,
+                    "LEASECALL-3: a call fails before its timeout"
+                );
                 links.stats.timed_out += 1;
                 return Some(None);
             }

@@ -5,13 +5,16 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_daemon::config::{ClusterState, Config, InitialCluster, parse_peer_urls};
+use quorate_proto::Reason;
 use quorate_proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, MemberAddRequest, MemberListRequest,
-    MemberPromoteRequest, MemberRemoveRequest, PutRequest, RangeRequest, StatusRequest,
-    WatchCreateRequest, WatchRequest, cluster_client::ClusterClient, kv_client::KvClient,
-    lease_client::LeaseClient, maintenance_client::MaintenanceClient, watch_client::WatchClient,
+    AuthenticateRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest,
+    MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, PutRequest,
+    RangeRequest, StatusRequest, WatchCreateRequest, WatchRequest, auth_client::AuthClient,
+    cluster_client::ClusterClient, kv_client::KvClient, lease_client::LeaseClient,
+    maintenance_client::MaintenanceClient, request_op::Request as Op, watch_client::WatchClient,
     watch_request::RequestUnion,
 };
+use quorate_proto::v3lockpb::{LockRequest, lock_client::LockClient};
 use quorate_testkit::grpc;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -375,31 +378,11 @@ fn quorum_loss_ends_streams_and_fails_requests_with_the_reason() {
             (response.status, &response.body[..]),
             (503, r#"{"message":"During election"}"#)
         );
-        let local = RangeRequest { serializable: true, ..grpc::range("k") };
-        kv.range(local).await.expect("it reads its own");
-        assert_eq!(last.fetch("GET /v2/keys/k").await.status, 404);
 
-        let put = grpc::put("k", "");
-        let range = grpc::range("k");
-        let (mut other_kv, new_member) = (kv.clone(), r#"{"peerURLs":["http://127.0.0.1:9"]}"#);
-        let (put, range, written, read, added) = tokio::join!(
-            kv.put(put),
-            other_kv.range(range),
-            last.fetch("PUT /v2/keys/k?value=1"),
-            last.fetch("GET /v2/keys/k?quorum=true"),
-            last.send_json("POST /v2/members", new_member),
-        );
-        let late = "etcdserver: request timed out";
-        for failed in [put.map(drop), range.map(drop)] {
-            assert_eq!(code_and_text(&failed.expect_err("late")), (Code::Unavailable, late));
+        while !last.node.cluster().status().is_leaderless {
+            tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        let body = format!(
-            "{{\"errorCode\":300,\"message\":\"Raft Internal Error\",\"cause\":\"{late}\",\"index\":0}}\n"
-        );
-        for response in [written, read] {
-            assert_eq!((response.status, &response.body), (500, &body));
-        }
-        assert_eq!(added.status, 500);
+        check_leaderless(&last).await;
         let created = free.next();
         assert!(
             tokio::time::timeout(Duration::ZERO, created).await.is_err(),
@@ -407,6 +390,62 @@ fn quorum_loss_ends_streams_and_fails_requests_with_the_reason() {
         );
         last.stop().await;
     });
+}
+
+/// LEADERLESS-1: none of these errors is that of a timeout.
+async fn check_leaderless(member: &Member) {
+    let channel = member.channel().await;
+    let mut kv = KvClient::new(channel.clone());
+    let mut leases = LeaseClient::new(channel.clone());
+    let writes = [
+        kv.put(grpc::put("k", "")).await.map(drop),
+        kv.txn(grpc::txn([Op::RequestPut(grpc::put("k", ""))])).await.map(drop),
+        leases.lease_grant(LeaseGrantRequest { ttl: 60, id: 8 }).await.map(drop),
+        LockClient::new(channel.clone()).lock(LockRequest::default()).await.map(drop),
+    ];
+    for result in writes {
+        let status = result.expect_err("a refusal");
+        assert_eq!(code_and_text(&status), (Code::Unavailable, "there is no connection available"));
+        assert_eq!(Reason::of_status(&status), Some(Reason::NoLeader));
+    }
+    let renewals = tokio_stream::iter([LeaseKeepAliveRequest { id: 7 }]);
+    let others = [
+        kv.range(grpc::range("k")).await.map(drop),
+        kv.txn(grpc::txn([Op::RequestRange(grpc::range("k"))])).await.map(drop),
+        kv.put(needing_leader(grpc::put("k", ""))).await.map(drop),
+        leases.lease_time_to_live(LeaseTimeToLiveRequest { id: 7, keys: false }).await.map(drop),
+        leases.lease_keep_alive(renewals).await.map(drop),
+        AuthClient::new(channel).authenticate(AuthenticateRequest::default()).await.map(drop),
+    ];
+    for result in others {
+        assert_eq!(code_and_text(&result.expect_err("a refusal")), (Code::Unavailable, NO_LEADER));
+    }
+
+    let response = member.send_json("POST /v3/kv/put", r#"{"key":"aw=="}"#).await;
+    assert!(response.status == 503 && response.body.contains(NO_LEADER), "{}", response.body);
+    for request in ["PUT /v2/keys/k?value=1", "GET /v2/keys/k?quorum=true"] {
+        let response = member.fetch(request).await;
+        assert!(response.status == 500 && response.body.contains(NO_LEADER), "{}", response.body);
+    }
+    // The fast path, and hyper.
+    for connection in ["keep-alive", "close"] {
+        let mut stream = TcpStream::connect(member.client.address).await.expect("it listens");
+        let headers =
+            format!("Host: localhost\r\nUser-Agent: Patroni/4\r\nConnection: {connection}");
+        let request = format!("PUT /v2/keys/k HTTP/1.1\r\n{headers}\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.expect("it reads");
+        let mut response = String::new();
+        let _ = stream.read_to_string(&mut response).await;
+        let is_complete = response.contains(NO_LEADER) || response.ends_with("\r\n0\r\n\r\n");
+        assert!(!is_complete, "Patroni moves on only after a broken connection: {response}");
+    }
+    let new_member = r#"{"peerURLs":["http://127.0.0.1:9"]}"#;
+    assert_eq!(member.send_json("POST /v2/members", new_member).await.status, 500);
+
+    let local = RangeRequest { serializable: true, ..grpc::range("k") };
+    kv.range(local.clone()).await.expect("a serializable range");
+    kv.txn(grpc::txn([Op::RequestRange(local)])).await.expect("a serializable txn");
+    assert_eq!(member.fetch("GET /v2/keys/k").await.status, 404);
 }
 
 /// The revision with which a member answers a progress request.

@@ -200,7 +200,9 @@ async fn refused(
 }
 
 fn is_refusal(text: &str) -> bool {
-    text == "etcdserver: no leader" || text.starts_with("etcdserver: request timed out")
+    text == "etcdserver: no leader"
+        || text == "there is no connection available"
+        || text.starts_with("etcdserver: request timed out")
 }
 
 fn refused_v2(port: u16, method: &str, path: &str, form: &str, limit: Duration) -> Result<String> {
