@@ -186,6 +186,7 @@ impl Consensus {
         Status {
             leader,
             is_electing: leader.is_none() && self.last_tick < self.election_deadline,
+            has_lost_leader: self.has_lost_leader(),
             is_leaderless: self.is_leaderless(),
             term: self.raft.term(),
             committed: self.raft.committed(),

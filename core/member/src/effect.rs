@@ -224,6 +224,9 @@ pub struct Status {
     /// It has no leader, but had one less than two election timeouts ago. The next one is probably
     /// a few milliseconds away, so requests that require a leader must not be refused yet.
     pub is_electing: bool,
+    /// It has had no leader for two election timeouts, which also count from its start. Calls in
+    /// flight that require a leader end.
+    pub has_lost_leader: bool,
     /// It has had no leader for a whole request timeout, so it refuses at once what needs one
     /// (LEADERLESS-1).
     pub is_leaderless: bool,

@@ -34,12 +34,10 @@ impl Cluster {
 
     /// Records the current leader, and counts a new one.
     pub(crate) fn note_leader(&self) {
-        let election = self.process.config().election_timeout;
         let leadership = AssertUnwindSafe(&self.leadership);
         // Under the lock, so that two threads do not record their leaders in the wrong order.
-        let is_new = self
-            .member
-            .with(|member| leadership.note(member.consensus().status(), Instant::now(), election));
+        let is_new =
+            self.member.with(|member| leadership.note(member.consensus().status(), Instant::now()));
         if is_new {
             self.process.metrics().leader_changes.increment();
         }
@@ -58,6 +56,25 @@ impl Cluster {
     /// This member's view of the cluster.
     pub fn status(&self) -> Status {
         self.member.with(|member| member.consensus().status())
+    }
+
+    /// Whether this member knows a leader. Takes no lock.
+    pub fn has_leader(&self) -> bool {
+        self.member.has_leader()
+    }
+
+    /// Waits for the end of an election, if there is one.
+    ///
+    /// # Errors
+    /// [`Unavailable::NoLeader`] once [`Status::lacks_leader`] holds.
+    pub async fn wait_for_election(&self) -> Result<(), Unavailable> {
+        while !self.has_leader() {
+            if self.status().lacks_leader() {
+                return Err(Unavailable::NoLeader);
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        Ok(())
     }
 
     /// Refuses a request that would wait in vain, because this member is stalled.
@@ -91,7 +108,7 @@ impl Cluster {
         self.check_not_leaderless()
     }
 
-    /// Waits until this member is stalled, or has had no leader for three election timeouts, and
+    /// Waits until this member is stalled, or has had no leader for two election timeouts, and
     /// `error_for` returns an error for its status then.
     pub fn isolated<E, F>(self: &Arc<Self>, error_for: F) -> impl Future<Output = E> + use<E, F>
     where

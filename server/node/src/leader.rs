@@ -9,23 +9,17 @@ use tokio::sync::watch;
 
 use crate::mutex::Mutex;
 
-/// Election timeouts without a leader after which the leader counts as lost.
-const LEADER_LOST_TIMEOUTS: u32 = 3;
-
 /// Updated at the driver's ticks.
 #[derive(Default)]
 pub(super) struct Leadership {
     seen: Mutex<Seen>,
-    /// There has been no leader for [`LEADER_LOST_TIMEOUTS`] election timeouts, or this member is
-    /// stalled.
+    /// [`Status::has_lost_leader`], or [`Status::is_stalled`].
     pub(super) is_lost: watch::Sender<bool>,
 }
 
 #[derive(Default)]
 struct Seen {
     leader: Option<u64>,
-    /// When `leader` last changed; `None` before the first tick.
-    since: Option<Instant>,
     /// When the newest leader was first seen.
     found: Option<Instant>,
     is_stalled: bool,
@@ -39,21 +33,16 @@ impl Leadership {
     }
 
     /// Records the current leader. Returns whether it is a new one.
-    pub(super) fn note(&self, status: Status, now: Instant, election: Duration) -> bool {
+    pub(super) fn note(&self, status: Status, now: Instant) -> bool {
         let mut seen = self.seen.lock();
         let leader = status.leader;
         let has_changed = leader != seen.leader;
-        // A member that starts without a leader counts from its first tick.
-        if has_changed || seen.since.is_none() {
-            seen.since = Some(now);
-        }
         seen.leader = leader;
         let is_found = has_changed && leader.is_some();
         if is_found {
             seen.found = Some(now);
         }
-        let is_long = |since| now >= since + LEADER_LOST_TIMEOUTS * election;
-        let is_lost = status.is_stalled || (leader.is_none() && seen.since.is_some_and(is_long));
+        let is_lost = status.is_stalled || status.has_lost_leader;
         let was_stalled = std::mem::replace(&mut seen.is_stalled, status.is_stalled);
         drop(seen);
         match (was_stalled, status.is_stalled) {
@@ -98,28 +87,17 @@ mod tests {
         let leadership = Leadership::default();
         for is_stalled in [false, true, false] {
             let status = Status { is_stalled, ..status(Some(1)) };
-            leadership.note(status, Instant::now(), ELECTION);
+            leadership.note(status, Instant::now());
             assert_eq!(*leadership.is_lost.borrow(), is_stalled);
         }
     }
 
     #[test]
-    fn a_leader_is_lost_after_three_election_timeouts_without_one() {
+    fn only_a_change_to_a_leader_counts_as_a_new_one() {
         let leadership = Leadership::default();
-        let start = Instant::now();
-        let look = |leader, ms| {
-            let is_found =
-                leadership.note(status(leader), start + Duration::from_millis(ms), ELECTION);
-            (is_found, *leadership.is_lost.borrow())
-        };
-        assert_eq!(look(None, 0), (false, false));
-        assert_eq!(look(Some(1), 2_900), (true, false));
-        assert_eq!(look(Some(1), 5_000), (false, false));
-        assert_eq!(look(None, 5_100), (false, false));
-        assert_eq!(look(None, 8_000), (false, false));
-        assert_eq!(look(None, 8_100), (false, true));
-        assert_eq!(look(Some(1), 8_200), (true, false));
-        assert_eq!(look(Some(2), 8_300), (true, false));
+        let leaders = [None, Some(1), Some(1), None, Some(1), Some(2)];
+        let are_new = leaders.map(|leader| leadership.note(status(leader), Instant::now()));
+        assert_eq!(are_new, [false, true, false, false, true, true]);
     }
 
     #[test]
@@ -127,9 +105,9 @@ mod tests {
         let leadership = Leadership::default();
         let start = Instant::now();
         let found = start + Duration::from_secs(10);
-        leadership.note(status(Some(1)), start, ELECTION);
-        leadership.note(status(None), start + Duration::from_secs(9), ELECTION);
-        leadership.note(status(Some(2)), found, ELECTION);
+        leadership.note(status(Some(1)), start);
+        leadership.note(status(None), start + Duration::from_secs(9));
+        leadership.note(status(Some(2)), found);
         let blames =
             |ms| leadership.has_changed_soon_after(start + Duration::from_millis(ms), ELECTION);
         assert_eq!([7_900, 8_100, 9_900, 10_100].map(blames), [false, true, true, false]);

@@ -27,6 +27,11 @@ impl Consensus {
         }
     }
 
+    /// See [`crate::Status::has_lost_leader`].
+    pub(super) fn has_lost_leader(&self) -> bool {
+        self.leaderless_ms() >= 2 * self.election_ms
+    }
+
     /// See [`crate::Status::is_leaderless`].
     pub(super) fn is_leaderless(&self) -> bool {
         self.leaderless_ms() >= request_timeout_ms(self.election_ms)

@@ -519,9 +519,11 @@ fn an_election_may_take_two_timeouts_after_the_loss_of_a_leader() {
     step(&mut consensus, start, Input::Gone { member: 2 });
     for tick in 1..=20 {
         assert!(consensus.status().is_electing, "before tick {tick}");
+        assert!(!consensus.status().has_lost_leader, "before tick {tick}");
         step(&mut consensus, after(start, 100 * tick), Input::Tick);
     }
     assert!(!consensus.status().is_electing);
+    assert!(consensus.status().has_lost_leader);
 }
 
 /// LEADERLESS-1

@@ -60,6 +60,7 @@ impl Api {
             });
         }
         if needs_leader
+            && !node.cluster().has_leader()
             && let raft = node.cluster().status()
             && raft.lacks_leader()
         {

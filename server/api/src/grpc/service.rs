@@ -27,7 +27,7 @@ use super::descriptors::input;
 use super::maintenance::MaintenanceApi;
 use super::messages::{self, Messages, Responses};
 use super::mirror::MirrorApi;
-use super::policy::{Permission, Policy};
+use super::policy::{Effect, Permission, Policy};
 use super::recipes::RecipeApi;
 use super::resources::Resources;
 use super::response::UnaryResponse;
@@ -38,6 +38,7 @@ use crate::audit::Source;
 use quorate_auth::Caller;
 use quorate_node::Node;
 use quorate_node::metrics::{Call, Metrics};
+use quorate_node::{TimeoutCause, Unavailable};
 use quorate_proto::method::{Kind, Method, StreamMethod, UnaryMethod};
 
 /// A request of up to this many bytes is decoded without counting its elements.
@@ -135,10 +136,18 @@ impl Api {
         let result = match self.receive(call.method, caller, payload).await {
             Ok(message) => {
                 metrics.received_bytes.add(message.len() as u64);
-                match &call.span {
-                    None => self.execute(method, caller, message).await,
-                    // Boxed to keep the future of calls that are not traced small.
-                    Some(span) => Box::pin(span.run(self.execute(method, caller, message))).await,
+                // Boxed to keep the future of the frequent calls small.
+                match (&call.span, admitted.needs_leader) {
+                    (None, false) => self.execute(method, caller, message).await,
+                    (Some(span), false) => {
+                        Box::pin(span.run(self.execute(method, caller, message))).await
+                    }
+                    (None, true) => {
+                        Box::pin(execute_with_leader(self, method, caller, message)).await
+                    }
+                    (Some(span), true) => {
+                        Box::pin(span.run(execute_with_leader(self, method, caller, message))).await
+                    }
                 }
             }
             Err(status) => Err(status),
@@ -362,6 +371,31 @@ impl Api {
             return Err(status);
         }
         decode(message)
+    }
+}
+
+/// Executes a unary call that requires a leader. It fails once this member has lost its leader.
+async fn execute_with_leader(
+    api: &Api,
+    method: UnaryMethod,
+    caller: &Caller,
+    message: Bytes,
+) -> Result<UnaryResponse, Status> {
+    let cluster = api.node.cluster();
+    let error = match Policy::of(Method::Unary(method)).effect {
+        Effect::Read => Unavailable::NoLeader,
+        Effect::Other => {
+            // A write that waits here is certainly not executed if the election fails.
+            cluster.wait_for_election().await.map_err(status::unavailable)?;
+            // From now on a leader may have it, and clients would repeat it after `no leader`.
+            Unavailable::TimedOut(TimeoutCause::LeaderLost)
+        }
+    };
+    let leader_loss = cluster.isolated(|raft| raft.lacks_leader().then_some(()));
+    tokio::select! {
+        biased;
+        response = api.execute(method, caller, message) => response,
+        () = leader_loss => Err(status::unavailable(error)),
     }
 }
 

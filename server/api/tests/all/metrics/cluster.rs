@@ -357,6 +357,19 @@ fn quorum_loss_ends_streams_and_fails_requests_with_the_reason() {
         for member in cluster.members {
             member.stop().await;
         }
+        while last.node.cluster().has_leader() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        // These usually arrive during the election, and must not wait for their timeout.
+        let mut other_kv = kv.clone();
+        let (put, range) = tokio::join!(
+            kv.put(needing_leader(grpc::put("k", ""))),
+            other_kv.range(needing_leader(grpc::range("k"))),
+        );
+        for result in [put.map(drop), range.map(drop)] {
+            let status = result.expect_err("a refusal");
+            assert_eq!(code_and_text(&status), (Code::Unavailable, NO_LEADER));
+        }
         let ended = bound.next().await.expect("an end").expect_err("an error");
         assert_eq!(code_and_text(&ended), (Code::Unavailable, NO_LEADER));
         let ended = renewals.next().await.expect("an end").expect_err("an error");
