@@ -4,11 +4,17 @@
 //! executed: no connection existed yet, or the server says so. Otherwise only the caller can decide
 //! whether to repeat the write, so the error says that it may have been executed.
 //!
+//! A member that is cut off accepts connections, and would hold a request until it times out. So a
+//! request requires a leader until it has been tried as often as there are endpoints. After that it
+//! does not, because some requests work without one.
+//!
 //! CLIENT-1: A write that may have been executed is never retried automatically.
+//! CLIENT-4: A member without a leader holds no request or login while another endpoint is untried.
 
 #[cfg(test)]
 mod tests;
 
+use std::any::Any;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quorate_net::tls::{CertificateFile, client_certificates};
+use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::{Reason, Unary};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::{Response, Status};
@@ -36,6 +43,24 @@ pub struct Client {
     pub(crate) links: Arc<Links>,
     /// The request timeout of this clone.
     pub(crate) timeout: Duration,
+}
+
+/// Where a call may be sent, and how often.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum CallKind {
+    /// It must not be executed twice.
+    Once,
+    /// It is retried after any failure.
+    Repeatable,
+    /// A serializable read. It stays on a member without a leader, because a new login would fail
+    /// if the cluster has lost its quorum.
+    Local,
+}
+
+impl CallKind {
+    fn of(is_repeatable: bool) -> Self {
+        if is_repeatable { Self::Repeatable } else { Self::Once }
+    }
 }
 
 impl Client {
@@ -75,7 +100,7 @@ impl Client {
     /// # Errors
     /// If no member is reached, or the login fails.
     pub async fn connect(&self) -> Result<(), Error> {
-        self.links.connect(deadline_after(self.timeout)).await.map(drop)
+        self.links.connect(deadline_after(self.timeout), false).await.map(drop)
     }
 
     /// Sends later requests to the next endpoint, after a new login. Those in flight continue.
@@ -120,7 +145,10 @@ impl Client {
         is_repeatable: bool,
     ) -> Result<R::Response, Error> {
         self.check_length(&request)?;
-        let response = self.call_unary(UnaryCall::new(&request), is_repeatable).await?;
+        let range = (&request as &dyn Any).downcast_ref::<RangeRequest>();
+        let is_local = range.is_some_and(|range| range.serializable);
+        let kind = if is_local { CallKind::Local } else { CallKind::of(is_repeatable) };
+        let response = self.call_unary(UnaryCall::new(&request), kind).await?;
         Ok(*response.downcast().expect("the call decodes the response type of its request"))
     }
 
@@ -128,11 +156,11 @@ impl Client {
     fn call_unary(
         &self,
         call: UnaryCall,
-        is_repeatable: bool,
+        kind: CallKind,
     ) -> BoxFuture<'_, Result<AnyResponse, Error>> {
         let limit = self.settings().receive_limit();
         let rpc = move |connection| call.clone().send(connection, limit);
-        Box::pin(self.call(rpc, is_repeatable))
+        Box::pin(async move { Ok(self.call_on_link(rpc, kind).await?.0) })
     }
 
     /// Checks a request against [`Settings::max_request_bytes`].
@@ -164,26 +192,32 @@ impl Client {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        Ok(self.call_on_link(rpc, is_repeatable).await?.0)
+        Ok(self.call_on_link(rpc, CallKind::of(is_repeatable)).await?.0)
     }
 
     /// Also returns the link, for a stream that may fail later.
     pub(crate) async fn call_on_link<T, F>(
         &self,
         rpc: impl Fn(Connection) -> F,
-        is_repeatable: bool,
+        kind: CallKind,
     ) -> Result<(T, Arc<Link>), Error>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let deadline = deadline_after(self.timeout);
+        let is_repeatable = kind != CallKind::Once;
+        let endpoint_count = self.settings().endpoints.len();
+        let prefers_leader = kind != CallKind::Local && endpoint_count > 1;
+        let mut attempts = 0;
         let mut may_be_executed = false;
         let error = loop {
             assert!(
                 is_repeatable || !may_be_executed,
                 "CLIENT-1: a write is executed at most once"
             );
-            let (link, connection) = match self.links.connect(deadline).await {
+            let requires_leader = prefers_leader && attempts < endpoint_count;
+            attempts += 1;
+            let (link, connection) = match self.links.connect(deadline, requires_leader).await {
                 Ok(connected) => connected,
                 Err(error) => break error,
             };

@@ -77,13 +77,15 @@ impl Links {
         error
     }
 
-    /// Returns the current connection, or connects to the first endpoint that responds.
+    /// Returns the current connection, or connects to the first endpoint that responds. If
+    /// `requires_leader`, a member without a leader refuses the requests on it.
     ///
     /// # Errors
     /// The caller's request was not sent.
     pub(crate) async fn connect(
         &self,
         deadline: Instant,
+        requires_leader: bool,
     ) -> Result<(Arc<Link>, Connection), Error> {
         let link = self.current();
         // A write on it would fail, and could not be repeated.
@@ -92,14 +94,23 @@ impl Links {
         }
         let count = self.settings().endpoints.len();
         let mut failures = Vec::new();
+        let mut no_leader = None;
         loop {
             for position in 1..=count {
                 let link = self.current();
                 match self.dial(&link, deadline).await {
                     Ok(socket) => match self.log_in(&link, socket, deadline).await {
-                        Ok(connection) => return Ok((link, connection)),
+                        Ok(mut credentials) => {
+                            credentials.requires_leader = requires_leader;
+                            let connection = Connection::new(socket.channel.clone(), credentials);
+                            return Ok((link, connection));
+                        }
+                        // Another member may have a leader, or this one in the next round.
+                        Err(error) if error.reason == Some(Reason::NoLeader) => {
+                            no_leader = Some(error);
+                        }
                         // Another member may be able to log in, for example if this one is stalled.
-                        Err(error) if is_interrupted(&error) && position < count => continue,
+                        Err(error) if error.fails_over && position < count => continue,
                         Err(error) => return Err(not_sent(error)),
                     },
                     Err(failure) => record(&mut failures, failure, deadline),
@@ -110,9 +121,11 @@ impl Links {
                 }
             }
             let text = self.describe(&failures);
-            self.settings().notify(Notice::Unreachable(&text));
+            if no_leader.is_none() {
+                self.settings().notify(Notice::Unreachable(&text));
+            }
             if Instant::now() + RETRY_PAUSE >= deadline {
-                return Err(unreachable(&text, &failures));
+                return Err(no_leader.unwrap_or_else(|| unreachable(&text, &failures)));
             }
             sleep(RETRY_PAUSE).await;
         }
@@ -151,21 +164,19 @@ impl Links {
         })
     }
 
-    /// Returns the connection of `link`, or replaces `link`.
+    /// Returns the credentials of `link`, or replaces `link`.
     async fn log_in(
         &self,
         link: &Arc<Link>,
         socket: &Socket,
         deadline: Instant,
-    ) -> Result<Connection, Error> {
+    ) -> Result<Credentials, Error> {
         let credentials = link.credentials.get_or_init(|| async {
             let result = log_in(&socket.channel, self.settings()).await;
             result.map_err(|status| self.classify(status))
         });
         let error = match timeout_at(deadline, credentials).await {
-            Ok(Ok(credentials)) => {
-                return Ok(Connection::new(socket.channel.clone(), credentials.clone()));
-            }
+            Ok(Ok(credentials)) => return Ok(credentials.clone()),
             Ok(Err(error)) => error.clone(),
             Err(_) => {
                 let endpoint = &self.settings().endpoints[link.endpoint];
@@ -219,10 +230,6 @@ impl Links {
 /// The time after `timeout`, which may be [`Duration::MAX`].
 pub(crate) fn deadline_after(timeout: Duration) -> Instant {
     Instant::now() + timeout.min(Duration::from_secs(u32::MAX.into()))
-}
-
-fn is_interrupted(error: &Error) -> bool {
-    error.fails_over && error.may_be_executed()
 }
 
 /// Whatever has happened to a login, the request after it was not sent.

@@ -15,10 +15,13 @@ use crate::settings::Settings;
 /// A connection that adds the credentials to each request, for the clients of [`quorate_proto`].
 pub type Connection = InterceptedService<Channel, Credentials>;
 
-/// The token that the server returned for the password.
+/// The metadata of each request.
 #[derive(Clone)]
 pub struct Credentials {
+    /// The token that the server returned for the password.
     token: Option<MetadataValue<Ascii>>,
+    /// Whether a member without a leader must refuse the request, instead of holding it.
+    pub(crate) requires_leader: bool,
 }
 
 impl Interceptor for Credentials {
@@ -26,12 +29,20 @@ impl Interceptor for Credentials {
         if let Some(token) = &self.token {
             request.metadata_mut().insert("token", token.clone());
         }
+        if self.requires_leader {
+            require_leader(&mut request);
+        }
         Ok(request)
     }
 }
 
+/// Makes a member without a leader refuse or end the call.
+pub(crate) fn require_leader<T>(request: &mut Request<T>) {
+    request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+}
+
 pub(crate) async fn log_in(channel: &Channel, settings: &Settings) -> Result<Credentials, Status> {
-    Ok(Credentials { token: token(channel.clone(), settings).await? })
+    Ok(Credentials { token: token(channel.clone(), settings).await?, requires_leader: false })
 }
 
 async fn token(
@@ -47,7 +58,10 @@ async fn token(
     if name.is_empty() {
         return Ok(None);
     }
-    let request = AuthenticateRequest { name, password };
+    let mut request = Request::new(AuthenticateRequest { name, password });
+    if settings.endpoints.len() > 1 {
+        require_leader(&mut request);
+    }
     match AuthClient::new(channel).authenticate(request).await {
         Ok(response) => {
             let token = response.into_inner().token.parse();

@@ -13,13 +13,12 @@ use quorate_proto::etcdserverpb::{
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::client::Client;
+use crate::client::{CallKind, Client};
 use crate::error::Error;
 use crate::links::{Link, RETRY_PAUSE};
-use crate::login::Connection;
+use crate::login::{Connection, require_leader};
 use crate::settings::Notice;
 
 /// Several watchers on one stream, with all options. [`Client::watch`] is simpler.
@@ -146,7 +145,7 @@ impl Watcher {
         let watches = &self.watches;
         let limit = self.client.settings().receive_limit();
         let rpc = |connection| open_stream(connection, watches, limit);
-        let result = self.client.call_on_link(rpc, true).await;
+        let result = self.client.call_on_link(rpc, CallKind::Repeatable).await;
         match result {
             Ok(((sender, responses), link)) => {
                 self.stream = Some(Stream { sender, responses, link });
@@ -198,8 +197,7 @@ async fn open_stream(
     }
     let mut requests = Request::new(UnboundedReceiverStream::new(requests));
     // Otherwise a member without a leader would keep the stream open and send nothing.
-    let yes = MetadataValue::from_static("true");
-    requests.metadata_mut().insert("hasleader", yes);
+    require_leader(&mut requests);
     let mut client = WatchClient::new(connection).max_decoding_message_size(limit);
     let responses = client.watch(requests).await?;
     Ok(responses.map(|responses| (sender, responses)))

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::future::ready;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures_util::FutureExt as _;
@@ -29,17 +29,23 @@ use crate::{Contender, Events, LockGrant, LockGuard, Session, Txn, Watcher};
 struct FailsOnce {
     with: Status,
     requests: Arc<AtomicUsize>,
+    /// If so, it refuses the requests that require a leader, and does not count them.
+    is_cut_off: Arc<AtomicBool>,
 }
 
 impl FailsOnce {
-    /// Serves the unary methods of the KV service.
+    /// Serves logins, and the unary methods of the KV service.
     async fn serve(self, request: hyper::Request<Incoming>) -> hyper::Response<Body> {
+        if self.is_cut_off.load(Ordering::Relaxed) && request.headers().contains_key("hasleader") {
+            return Status::unavailable("etcdserver: no leader").into_http();
+        }
         let is_txn = match request.uri().path() {
             TxnRequest::PATH => true,
             RangeRequest::PATH
             | PutRequest::PATH
             | DeleteRangeRequest::PATH
-            | CompactionRequest::PATH => false,
+            | CompactionRequest::PATH
+            | AuthenticateRequest::PATH => false,
             _ => return Status::unimplemented("").into_http(),
         };
         let method = service_fn(|_: Request<()>| ready(self.respond(is_txn)));
@@ -62,6 +68,7 @@ impl FailsOnce {
 struct Server {
     address: String,
     requests: Arc<AtomicUsize>,
+    is_cut_off: Arc<AtomicBool>,
     connections: Arc<Mutex<Vec<AbortHandle>>>,
 }
 
@@ -71,9 +78,14 @@ impl Server {
         let server = Self {
             address: listener.local_addr().unwrap().to_string(),
             requests: Arc::default(),
+            is_cut_off: Arc::default(),
             connections: Arc::default(),
         };
-        let fails = FailsOnce { with: with.clone(), requests: server.requests.clone() };
+        let fails = FailsOnce {
+            with: with.clone(),
+            requests: server.requests.clone(),
+            is_cut_off: server.is_cut_off.clone(),
+        };
         let connections = server.connections.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -95,6 +107,18 @@ impl Server {
         let server = Self::start(&Status::unknown("")).await;
         server.requests.store(1, Ordering::Relaxed);
         server
+    }
+
+    /// A server without a leader.
+    async fn cut_off() -> Self {
+        let server = Self::healthy().await;
+        server.is_cut_off.store(true, Ordering::Relaxed);
+        server
+    }
+
+    /// The requests that a healthy or cut-off server has accepted.
+    fn accepted(&self) -> usize {
+        self.requests.load(Ordering::Relaxed) - 1
     }
 
     fn client(&self) -> Client {
@@ -153,6 +177,34 @@ async fn an_endpoint_that_does_not_respond_is_skipped() {
     let server = Server::start(&Status::unavailable("etcdserver: no leader")).await;
     let client = client(&[&silent, &server.address], Duration::from_millis(100));
     client.put("k", "v").await.unwrap();
+}
+
+#[tokio::test]
+async fn writes_and_logins_skip_a_member_without_a_leader() {
+    for (user, requests) in [("", 1), ("ann", 2)] {
+        let servers = [Server::cut_off().await, Server::healthy().await];
+        let builder = Client::builder(servers.iter().map(|server| server.address.as_str()));
+        let client =
+            builder.request_timeout(LONG).dial_timeout(LONG).user(user, "").build().unwrap();
+        client.put("k", "v").await.unwrap();
+        assert_eq!(servers.map(|server| server.accepted()), [0, requests], "CLIENT-4");
+    }
+}
+
+#[tokio::test]
+async fn a_request_stops_requiring_a_leader_once_all_endpoints_have_refused_it() {
+    let servers = [Server::cut_off().await, Server::cut_off().await];
+    let client = client(&[&servers[0].address, &servers[1].address], LONG);
+    client.get("k").await.unwrap();
+    assert_eq!(servers.map(|server| server.accepted()), [1, 0]);
+}
+
+#[tokio::test]
+async fn a_serializable_read_stays_on_a_member_without_a_leader() {
+    let servers = [Server::cut_off().await, Server::healthy().await];
+    let client = client(&[&servers[0].address, &servers[1].address], LONG);
+    client.read(RangeRequest { serializable: true, ..RangeRequest::default() }).await.unwrap();
+    assert_eq!(servers.map(|server| server.accepted()), [1, 0]);
 }
 
 /// So a session renews its lease at another member, although an ordinary request hangs.
