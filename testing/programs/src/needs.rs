@@ -79,6 +79,7 @@ catalogue! {
     ETCD3 "etcd3": Python("testdata/clients/etcd3", Some("etcd3==0.12.0")),
     ETCD3GW "etcd3gw": Python("testdata/clients/etcd3gw", None),
     ETCD_CLIENT "etcd-client": EtcdClient,
+    FAILOVER "failover": Python("testdata/clients/failover", None),
     GO "go": Unpacked(GO_PACKAGES),
     HELM "helm": Conda(&["kubernetes-helm=4.2.0"]),
     IBVERBS "ibverbs": Debian(&[("/usr/share/doc/libibverbs1/copyright", "libibverbs1")]),

@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use quorate_programs::needs::{
-    APSCHEDULER, CHROMIUM, COREDNS, ETCD, HELM, IBVERBS, IP, KUBERNETES, MILVUS, MINIO, MOONCAKE,
-    Need, OPENSSL, POSTGRES, PYTORCH, SEAWEEDFS, SYSTEMS, TRAEFIK, VAULT, needs,
+    APSCHEDULER, CHROMIUM, COREDNS, ETCD, FAILOVER, HELM, IBVERBS, IP, KUBERNETES, MILVUS, MINIO,
+    MOONCAKE, NETFILTER, NODE, Need, OPENSSL, POSTGRES, PYTORCH, SEAWEEDFS, SYSTEMS, TRAEFIK,
+    VAULT, needs,
 };
 use quorate_programs::search_path;
 use quorate_programs::workspace::{empty_dir, root};
@@ -22,6 +23,10 @@ use crate::run_script;
 /// Runs a scenario of `run.py`, with directories of programs in `PATH`. A scenario whose name ends
 /// with `-s3` gets an object store.
 fn run(scenario: &str, programs: &[&Path]) {
+    run_with_variables(scenario, programs, &[]);
+}
+
+fn run_with_variables(scenario: &str, programs: &[&Path], variables: &[(&str, &Path)]) {
     let [venv, etcd] = needs([SYSTEMS, ETCD]);
     // The logs of the system are kept if the test fails.
     let dir = empty_dir(scenario).expect("a directory");
@@ -30,6 +35,7 @@ fn run(scenario: &str, programs: &[&Path]) {
     let minio = minio_programs.map(|[programs]| Minio::start(&programs));
     let mut script = Command::new(venv.join("python"));
     script.envs(minio.iter().flat_map(Minio::variables));
+    script.envs(variables.iter().copied());
     script.arg("-uB").arg(root().join("testdata/systems/run.py"));
     script.arg(scenario).arg(server()).current_dir(&dir);
     script.env("QUORATECTL", program_path("quoratectl"));
@@ -173,6 +179,15 @@ fn patroni_keeps_its_primary_after_a_restore() {
 #[test]
 fn patroni_keeps_its_primary_after_a_restore_from_s3() {
     run_patroni("patroni-restore-s3");
+}
+
+/// Prints the table of docs/guide/clients.md.
+#[test]
+fn clients_get_past_one_bad_endpoint() {
+    let [kubernetes, coredns, venv, node_modules, ..] =
+        needs([KUBERNETES, COREDNS, FAILOVER, NODE, NETFILTER]);
+    let variables = [("FAILOVER_PYTHON", &*venv.join("python")), ("NODE_PATH", &*node_modules)];
+    run_with_variables("bad-endpoint", &[&kubernetes, &coredns], &variables);
 }
 
 #[test]
