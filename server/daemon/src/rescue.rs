@@ -46,6 +46,7 @@ const MAY_CREATE: &str =
 
 /// What a command asks for.
 #[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "a command has one task")]
 pub enum Task {
     /// Plan a rescue, and perhaps carry it out.
     Rescue(Options),

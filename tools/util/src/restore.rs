@@ -219,8 +219,8 @@ fn restore_backup(command: &RestoreBackup, url: &str) -> Done {
 /// this restore has announced. All machines must start at that timeline's revision (FOLDER-5).
 fn source_revision(source: &Timelines, past: &Past) -> u64 {
     let revision = source.highest_revision();
-    if let Past::Location(Ok(own)) = past
-        && own.highest_revision() == revision
+    if let Past::Location(Ok(location)) = past
+        && location.highest_revision() == revision
     {
         return 0;
     }
