@@ -339,9 +339,10 @@ pub struct Restore {
     /// Key file for an encrypted backup.
     #[arg(long, value_name = "FILE", env = "ETCD_BACKUP_KEY_FILE", hide_env_values = true)]
     pub backup_key_file: Option<PathBuf>,
-    /// The new cluster's --backup-to. For a trial, pass an empty value and a new --data-dir.
+    /// The new cluster's --backup-to. For a trial, pass an empty value.
     ///
-    /// A restore that prints a plan refuses any other value than the server's.
+    /// A trial also needs a new --data-dir. A restore that prints a plan refuses any other value
+    /// than the server's.
     #[arg(long, value_name = "URL", env = "ETCD_BACKUP_TO", hide_env_values = true)]
     pub backup_to: Option<String>,
     /// The server's --join.

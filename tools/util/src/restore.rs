@@ -127,8 +127,8 @@ fn restore_cluster(command: &RestoreBackup, data_dir: &Path, backup_to: Option<&
     if data_dir.try_exists().is_ok_and(|exists| !exists) {
         return Err(format!(
             "{} does not exist: check --data-dir. For a trial, add --backup-to='', or run this \
-             command without the server's ETCD_* variables. To replace the cluster from a new \
-             machine, start the server, which creates the directory, and repeat this command",
+             command without the server's ETCD_* variables. Otherwise it replaces the cluster. On \
+             a new machine, start the server, which creates it, and repeat this command",
             data_dir.display()
         )
         .into());
