@@ -71,12 +71,22 @@ impl<D: Disk> Archive<D> {
     /// Rebuilds one state, with all checks of a restore.
     ///
     /// # Errors
-    /// As [`quorate_backup::restore`].
+    /// As [`quorate_backup::restore`]. Also for a time at which clients may still have used etcd.
     pub fn restore(&self, target: RecoveryTarget) -> Result<ArchivedState<D>, BackupError> {
         let mut journal = (self.new_journal)()?;
         let restored =
             quorate_backup::restore(&self.repository, &self.catalog, target, &mut journal)?;
         journal.sync()?;
+        // A migration begins with an empty store, and lasts as long as the store is a mirror.
+        let revision = restored.head.revision;
+        let is_unused =
+            revision == Revision::FIRST || restored.state_machine.store().mirror().is_some();
+        if matches!(target, RecoveryTarget::Time(_)) && is_unused {
+            return Err(BackupError::member(format!(
+                "at that time, this cluster was empty or the target of a migration, so its clients \
+                 may have had other data. Specify a revision instead: it was at revision {revision}"
+            )));
+        }
         Ok(ArchivedState { restored, values: DiskValues(journal.disk().clone()) })
     }
 

@@ -21,7 +21,7 @@ use quorate_backup::{
     BackupError, Catalog, FullCopy, KeyFile, RecoveryTarget, Repository, position_of_revision,
 };
 use quorate_backup_io::{Location, ReserveMemory, ScratchDisk};
-use quorate_history::{Archive, ArchivedState, Moment, UnknownTime, Visitor, backup_flags};
+use quorate_history::{Archive, ArchivedState, Moment, Visitor, backup_flags};
 use quorate_net::{memory, redact};
 use quorate_node::MemoryBudget;
 use quorate_node::disk::{Disk as _, FsDisk};
@@ -51,8 +51,6 @@ static TURN: Semaphore = Semaphore::const_new(1);
 pub(crate) struct BackupAccess {
     location: Location,
     ancestry: Ancestry,
-    /// The last revision that a migration has copied; zero if there was none.
-    imported: Revision,
     data_dir: PathBuf,
     /// A replay ends once the process has more anonymous memory, in bytes.
     max_memory_bytes: u64,
@@ -113,15 +111,9 @@ impl BackupAccess {
         let is_root =
             |store: &Store| (store.auth().rights(requester)).is_ok_and(|rights| rights.is_root());
         let ancestry = node.backups().ancestry().await;
-        let imported = api.view(|store| match store.mirror() {
-            Some(_) => store.revision(),
-            None => store.last_mirror().map_or(Revision::ZERO, |mirror| mirror.copied_to),
-        });
-        let imported = imported.await;
         api.view(is_root).await.then(|| Self {
             location,
             ancestry,
-            imported,
             data_dir: node.config().data_dir.clone(),
             // Well before the member begins to close connections.
             max_memory_bytes: MemoryBudget::of(node.config()).bytes / 4 * 3,
@@ -361,10 +353,6 @@ impl BackupReader {
         if state.source().store.is_incomplete() {
             return Err(BackupError::NotCovered(moment.into()));
         }
-        // At that time, the clients still used the source of the migration.
-        if matches!(moment, Moment::Time(_)) && state.revision() <= self.access.imported {
-            return Err(BackupError::member(UnknownTime::Imported(self.access.imported)));
-        }
         Ok(state)
     }
 
@@ -408,7 +396,6 @@ mod tests {
         let access = BackupAccess {
             location: Location { url: directory.path().display().to_string(), key_file: None },
             ancestry: Ancestry { timeline, ..Ancestry::default() },
-            imported: Revision::ZERO,
             data_dir: directory.path().to_owned(),
             max_memory_bytes: u64::MAX,
         };

@@ -11,9 +11,7 @@ use quorate_backup::{BackupError, KeyFile, Point, RecoveryTarget};
 use quorate_backup_io::{Location, ScratchDisk};
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::progress::Progress;
-use quorate_history::{
-    Archive, ArchivedState, Damage, Moment, Revisions, Source, UnknownTime, Visitor,
-};
+use quorate_history::{Archive, ArchivedState, Damage, Moment, Revisions, Source, Visitor};
 use quorate_proto::inspect::{BackupSearch, Gap, RevisionsRequest, RevisionsResponse};
 use quorate_store::{Revision, TimelineId};
 
@@ -141,14 +139,6 @@ impl Backup {
         read: impl FnOnce(Source<'_>, Revision) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let state = self.restore(moment)?;
-        if let Some(time @ Moment::Time(_)) = moment {
-            if let Err(error @ UnknownTime::Imported(_)) = state.source().resolve(time) {
-                return Err(failed(error));
-            }
-            if state.revision() == Revision::FIRST && self.end().revision > Revision::FIRST.get() {
-                note("the cluster was empty then. If it was migrated later, specify a revision");
-            }
-        }
         let restored = &state.restored;
         restored.describe_end().iter().chain(&restored.notes).for_each(note);
         read(state.source(), state.revision())

@@ -95,7 +95,7 @@ fn commands_take_a_time_instead_of_a_revision() {
 #[test]
 fn a_time_before_a_migration_is_refused_with_a_revision_to_use() {
     let [old] = cluster(&[]);
-    let (new, _) = member_with_backup();
+    let (new, backup) = member_with_backup();
     let migrate = || {
         let mut command = program("quorate");
         command.args(["migrate", "--from", &old.url(), "--to", &new.url(), "--prefix=k"]);
@@ -129,6 +129,10 @@ fn a_time_before_a_migration_is_refused_with_a_revision_to_use() {
     wait_for_copy(&new);
     new.ctl(&["compaction", &revision.to_string()]).success();
     assert_refused();
+    for time in [&before_the_copy, &during_a_pause] {
+        let text = read_backup(&backup, &["get", "key", "--rev", time]).failure();
+        assert!(text.contains("Specify a revision instead: "), "{text}");
+    }
 }
 
 #[test]
