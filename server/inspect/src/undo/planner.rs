@@ -223,11 +223,7 @@ impl Planner {
                 earlier().changed_in(*undone..=*undone, range.as_ref(), |_, _| true)?
             }
             Target::Reverted(shown, range) => {
-                let is_step = |store: &Store, revision| {
-                    store.undo_mark(revision).is_some_and(|mark| mark.shown == *shown)
-                };
-                // The earlier state is pinned, so no compaction removes these revisions.
-                earlier().changed_in(shown.next()..=now.revision, range.as_ref(), is_step)?
+                earlier().changed_by_steps(*shown, now.revision, range.as_ref())?
             }
             Target::At(_, range) => {
                 let mut keys = earlier().keys_not_in(Some(now), range)?;
@@ -329,12 +325,39 @@ impl Snapshot<'_> {
         })
     }
 
+    /// The keys that the steps of one undo have changed, whose preview was at this snapshot's
+    /// revision, `shown`. The snapshot is pinned, so no compaction removes later revisions.
+    fn changed_by_steps(
+        &self,
+        shown: Revision,
+        now: Revision,
+        range: Option<&KeyRange>,
+    ) -> Result<Vec<Key>, Status> {
+        let mut undos = Vec::new();
+        let keys = self.changed_in(shown.next()..=now, range, |store, revision| {
+            let Some(mark) = store.undo_mark(revision).filter(|mark| mark.shown == shown) else {
+                return false;
+            };
+            let undo = (mark.target, store.author(revision).map(str::to_owned));
+            if !undos.contains(&undo) {
+                undos.push(undo);
+            }
+            true
+        })?;
+        if undos.len() > 1 {
+            return Err(Status::failed_precondition(format!(
+                "several undos began after revision {shown}: select the keys of one with --prefix"
+            )));
+        }
+        Ok(keys)
+    }
+
     /// The keys that some of the revisions after this snapshot's have changed.
     fn changed_in(
         &self,
         revisions: RangeInclusive<Revision>,
         range: Option<&KeyRange>,
-        is_included: impl Fn(&Store, Revision) -> bool,
+        mut is_included: impl FnMut(&Store, Revision) -> bool,
     ) -> Result<Vec<Key>, Status> {
         let mut keys = Vec::new();
         let mut next = Position::start_of(*revisions.start());
