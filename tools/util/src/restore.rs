@@ -100,7 +100,8 @@ fn is_trial(command: &RestoreBackup) -> bool {
         return false;
     }
     let entries = command.member.data_dir.as_ref().and_then(|path| Path::new(path).read_dir().ok());
-    entries.is_none_or(|mut entries| entries.next().is_none())
+    // The directory may be a mount point.
+    entries.into_iter().flatten().flatten().all(|entry| entry.file_name() == "lost+found")
 }
 
 /// Whether the command replaces a whole cluster. The members of a static one are restored one by
