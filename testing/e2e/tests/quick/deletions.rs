@@ -178,7 +178,8 @@ fn a_search_that_does_not_fit_the_memory_names_the_command_of_the_client() {
     member.wait_ready();
     let command =
         format!("`quoratectl changes --deleted --from-backup {}`", member.path("backup").display());
-    let text = member.ctl(&["deletions"]).failure();
+    // One call, because this member also keeps closing connections.
+    let text = member.ctl(&["deletions", "-n", "shop"]).failure();
     assert!(text.contains("not have enough memory") && text.contains(&command), "{text}");
 }
 
