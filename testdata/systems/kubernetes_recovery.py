@@ -37,13 +37,13 @@ def check(program):
     from_cluster = recover(api, "--show-secrets")
     revision = json.loads(quoratectl(api, "put", "marker", "", "--write-out=json"))["header"]["revision"]
     quoratectl(api, "compaction", str(revision))
-    assert "use --from-backup" in recover(api).stderr
     wait_for("backup", lambda: int(quoratectl(api, "backup", "status").split("revision ")[1].split(",")[0]) >= revision)
 
     assert "kind: Secret" not in recover(api, "--from-backup=backup").stdout
     recovered = recover(api, "--from-backup=backup", "--show-secrets")
     print(recovered.stderr)
     assert recovered.stdout == from_cluster.stdout
+    assert recover(api, "--show-secrets").stdout == from_cluster.stdout, "the member reads its own backup"
     assert recovered.returncode == 1 and "podtemplate/sealed -n shop: cannot be recovered: encrypted" in recovered.stderr
     assert "kind: Pod\n" not in recovered.stdout and "kind: ReplicaSet" not in recovered.stdout
     # The first run cannot know the kind Cat yet.

@@ -69,7 +69,7 @@ def check(program):
     plan = recover(api, *RELEASE, KEYS, *APPLY, "--dry-run").stdout
     assert "use --release zoo -n zoo-lost" in recover(api, "-n", "zoo-lost", KEYS).stderr
     compact(api)
-    assert "use --from-backup" in recover(api, *RELEASE, KEYS, *APPLY, code=1).stderr
+    assert recover(api, *RELEASE, KEYS, *APPLY, "--dry-run").stdout == plan, "the member reads its own backup"
 
     assert "--encryption-provider-config" in recover(api, *RELEASE, *FROM_BACKUP, *APPLY, code=1).stderr
     check_other_cluster(api, *RELEASE, *FROM_BACKUP, KEYS)
@@ -163,7 +163,7 @@ def recover(api, *words, code=0, **options):
 
 def listed_commands(api, *subjects):
     """Finds each subject once in the console and in quoratectl's list. Returns the arguments of its command."""
-    text = quoratectl(api, "deletions")
+    text = quoratectl(api, "changes", "--deleted")
     print(text)
     commands = re.findall("(?m)^  quoratectl recover (.*)", text)
     assert "-n shop-lost" not in text, "a namespace is one entry"
@@ -175,7 +175,7 @@ def listed_commands(api, *subjects):
 
     wait_for("the same list in the console", console_agrees)
     for subject in subjects:
-        (command,) = (command for command in commands if command.startswith(f"{subject} --from-backup "))
+        (command,) = (command for command in commands if command.startswith(f"{subject} --"))
         yield [*shlex.split(command.replace(" FILE ", " encryption.json ")), "--yes", "--kubeconfig=kubeconfig"]
 
 

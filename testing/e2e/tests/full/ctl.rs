@@ -151,8 +151,8 @@ fn history_reads_a_thousand_versions_from_several_responses() {
     let revisions = |flags: &[&str]| {
         let text = member.ctl(&[&["history", "k", TIMEOUT, "-w", "json"], flags].concat());
         let response: Value = serde_json::from_str(&text.success()).unwrap();
-        assert_eq!(response["more"], true);
-        let versions = response["versions"].as_array().unwrap().iter();
+        assert!(response["next_revision"].as_i64() > Some(0), "older versions remain");
+        let versions = response["revisions"].as_array().unwrap().iter();
         versions.map(|version| version["revision"].as_i64().unwrap()).collect::<Vec<_>>()
     };
     assert_eq!(revisions(&[]), (993..=1002).rev().collect::<Vec<_>>());
