@@ -8,7 +8,8 @@
 //! member requests it, the leader begins a round, and each voter reports after its probes.
 //!
 //! HEALTH-1: if faults have lasted for 20 seconds, and a check then says that the cluster tolerates
-//!     a failure, writes continue after any one member has stopped.
+//!     a failure, writes continue after any one member has stopped. That needs some writes during
+//!     this time, to show a failed disk, and paths that pass a probe must pass larger frames, too.
 //! HEALTH-2: without faults, a check says that the cluster tolerates the failure of any minority.
 //! HEALTH-3: without faults and checks, a pair of voters is probed at most once in
 //!     [`IDLE_PROBE_TICKS`] from each side, and nothing is logged.
