@@ -36,19 +36,25 @@ const LOGGED: &[&str] = &[
     "key",
     "lease",
     "memberID",
+    "member_id",
     "name",
     "newer_than_revision",
     "next_key",
+    "no_password",
     "overwrite",
     "peerURLs",
     "permType",
     "range_end",
+    "revert_revision",
     "revision",
     "role",
+    "roles",
+    "shown_revision",
     "size",
     "source",
     "targetID",
     "to_revision",
+    "to_time",
     "user",
     "version",
     "with_leased_keys",
@@ -243,7 +249,10 @@ fn describe(entry: &mut AuditEntry, path: &str, message: &DynamicMessage) {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use prost::Message;
+    use prost_reflect::{Kind, MessageDescriptor};
     use quorate_proto::etcdserverpb::{
         AuthUserAddRequest, Compare, PutRequest, RequestOp, TxnRequest, request_op::Request,
     };
@@ -283,6 +292,30 @@ mod tests {
             ..AuthUserAddRequest::default()
         };
         assert_eq!(logged("etcdserverpb.AuthUserAddRequest", &user), "name=\"alice\"");
+    }
+
+    /// The fields of audited requests that are secret, or do not say what was changed.
+    const NOT_LOGGED: &[&str] = &["hashedPassword", "in_steps", "limit", "password", "value"];
+
+    fn collect_fields(message: &MessageDescriptor, names: &mut BTreeSet<String>) {
+        for field in message.fields() {
+            match field.kind() {
+                Kind::Message(inner) => collect_fields(&inner, names),
+                _ => _ = names.insert(field.name().to_owned()),
+            }
+        }
+    }
+
+    #[test]
+    fn each_field_of_an_audited_request_is_logged_or_left_out_on_purpose() {
+        let mut names = BTreeSet::new();
+        for method in Method::ALL {
+            if Policy::of(method).is_audited {
+                collect_fields(input(method), &mut names);
+            }
+        }
+        names.retain(|name| !LOGGED.contains(&name.as_str()));
+        assert_eq!(names.iter().collect::<Vec<_>>(), NOT_LOGGED);
     }
 
     #[test]
