@@ -15,7 +15,7 @@ use crate::listener::Listener;
 use crate::open::{CONNECTION, OpenConnection, OpenConnections};
 use crate::port::{Handler, Port, shutdown};
 use crate::threads::ClientThreads;
-use crate::tls::{Accepted, HandshakeError, SecretError, Stream, detect_scheme};
+use crate::tls::{Accepted, HandshakeError, Stream, detect_scheme};
 use crate::turns::{Waiter, turn_of};
 use crate::{Scheme, connection};
 
@@ -199,8 +199,7 @@ impl<H: Handler> Port<H> {
             HandshakeError::Closed => {
                 tracing::debug!(remote_addr = %from, "{endpoint}: closed before the first byte");
             }
-            HandshakeError::Secret(error) if !self.is_new_error(from, Some(*error)) => {}
-            HandshakeError::TimedOut if !self.is_new_error(from, None) => {}
+            error if self.is_repeated(from, error) => {}
             error => tracing::warn!(
                 remote_addr = %from,
                 %error,
@@ -210,10 +209,15 @@ impl<H: Handler> Port<H> {
         accepted.inspect_err(log).ok()
     }
 
-    /// Whether to log this error: a refused member retries several times a second.
-    fn is_new_error(&self, from: SocketAddr, error: Option<SecretError>) -> bool {
+    /// Whether to leave this error out of the log. A refused member retries several times a second,
+    /// and one that was frozen finds hundreds of dials that its peers have given up.
+    fn is_repeated(&self, from: SocketAddr, error: &HandshakeError) -> bool {
+        let may_repeat = matches!(error, HandshakeError::Secret(_) | HandshakeError::TimedOut);
+        if self.role != Role::Peer && !may_repeat {
+            return false;
+        }
         let mut recent = self.handshake_errors.lock().unwrap_or_else(PoisonError::into_inner);
-        recent.is_new((from.ip(), error), WARNING_INTERVAL, Instant::now())
+        !recent.is_new((from.ip(), error.to_string()), WARNING_INTERVAL, Instant::now())
     }
 }
 

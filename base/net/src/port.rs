@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::limits::{self, Role};
 use crate::memory::Purpose;
-use crate::tls::{ClientCertificate, SecretError, Tls};
+use crate::tls::{ClientCertificate, Tls};
 use crate::{Counters, OpenConnections, RecentErrors};
 
 /// Answers the requests of a port.
@@ -93,7 +93,7 @@ pub struct Port<H> {
     /// One for each further connection that may be opened.
     pub(crate) permits: Arc<Semaphore>,
     /// `None` is a timeout.
-    pub(crate) handshake_errors: Mutex<RecentErrors<(IpAddr, Option<SecretError>)>>,
+    pub(crate) handshake_errors: Mutex<RecentErrors<(IpAddr, String)>>,
 }
 
 impl<H: Handler> Port<H> {

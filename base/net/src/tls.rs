@@ -45,7 +45,6 @@ pub use files::CertificateFile;
 pub use handshake::peer_refusal;
 pub(crate) use handshake::{HandshakeError, TLS_TO_HTTP_PORT, detect_scheme};
 pub use issue::{Authority, Holder, write_new};
-pub(crate) use secret::SecretError;
 pub use stream::{Socket, Stream};
 pub(crate) use stream::{has_proved_secret, split};
 pub use verify::authority_error;
