@@ -335,7 +335,10 @@ impl Store {
 
     /// Whether [`Self::undo_mark`] knows all undos after a revision.
     pub fn knows_undos_after(&self, revision: Revision) -> bool {
-        revision.next() >= self.authors.first_complete().unwrap_or(self.revision.next())
+        if revision >= self.revision {
+            return true;
+        }
+        self.authors.first_complete().is_some_and(|first| revision.next() >= first)
     }
 
     /// The revision of the last change up to `revision`.

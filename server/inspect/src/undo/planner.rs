@@ -73,10 +73,7 @@ impl InspectApi<'_> {
         }
         let pinned = pin_target(node.reader(), &scope.target).await;
         if let Some(shown) = scope.target.reverted() {
-            // The pin has refused a future revision.
-            let is_known =
-                |store: &Store| shown > store.revision() || store.knows_undos_after(shown);
-            let is_known = self.api.view(is_known).await;
+            let is_known = self.api.view(|store| store.knows_undos_after(shown)).await;
             if !is_known || matches!(pinned, Err(Refusal::Compacted { .. })) {
                 return Err(unknown_steps(shown));
             }
