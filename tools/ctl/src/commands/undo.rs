@@ -13,7 +13,7 @@ use quorate_proto::inspect::{Moment, UndoRequest, UndoResponse};
 use quorate_proto::shell::quote;
 
 use self::chooser::Choice;
-use self::preview::{Preview, kept_keys, left_out_line, summary};
+use self::preview::{Preview, left_out_line, newer_keys, summary};
 use super::diff::check_secrets;
 use crate::arguments::{Keys, bytes};
 use crate::context::Context;
@@ -204,8 +204,8 @@ impl Undo {
         preview: &UndoResponse,
     ) -> Result<(), Failure> {
         let outcome = context.client.write(request.clone()).await?;
-        let kept = kept_keys(&request, &outcome);
-        if !outcome.is_done && kept == 0 && preview.restored + preview.deleted > 0 {
+        let newer_count = newer_keys(&request, &outcome);
+        if !outcome.is_done && newer_count == 0 && preview.restored + preview.deleted > 0 {
             let left_out = outcome.keys.iter().filter_map(left_out_line);
             let reasons = left_out.collect::<Vec<_>>().join("\n");
             return Err(Failure::error(format!(
@@ -218,8 +218,8 @@ impl Undo {
                 let left_out = outcome.keys.iter().filter_map(left_out_line);
                 left_out.for_each(|line| out.line(line));
             }
-            if outcome.left_out != preview.left_out || kept > 0 {
-                out.line(summary(&outcome, kept, "restored", "deleted"));
+            if outcome.left_out != preview.left_out || newer_count > 0 {
+                out.line(summary(&outcome, newer_count, "restored", "deleted"));
             }
             if outcome.is_done {
                 let revision = outcome.header.map_or(0, |header| header.revision);
@@ -262,7 +262,7 @@ impl Undo {
             outcome.restored += step.restored;
             outcome.deleted += step.deleted;
             outcome.changed_again += step.changed_again;
-            done += step.restored + step.deleted + kept_keys(&request, &step);
+            done += step.restored + step.deleted + newer_keys(&request, &step);
             if step.is_done {
                 outcome.is_done = true;
                 outcome.header = step.header;
@@ -277,7 +277,7 @@ impl Undo {
         outcome.left_out += (total - done).max(0);
         context.print.response(&outcome, |out| {
             let revision = outcome.header.map_or(0, |header| header.revision);
-            let counts = summary(&outcome, kept_keys(&request, &outcome), "restored", "deleted");
+            let counts = summary(&outcome, newer_keys(&request, &outcome), "restored", "deleted");
             out.line(format_args!("done at revision {revision}: {counts}"));
             out.line(format_args!("to revert this: {revert}"));
         })

@@ -291,8 +291,8 @@ fn learner_serves_requests_but_is_not_ready_until_promoted() {
             let response = kv.range(range(serializable)).await.expect("it reads");
             assert_eq!(response.into_inner().count, 1);
         }
-        let mut own_members = ClusterClient::new(channel.clone());
-        own_members.member_list(MemberListRequest::default()).await.expect("it lists members");
+        let mut local_members = ClusterClient::new(channel.clone());
+        local_members.member_list(MemberListRequest::default()).await.expect("it lists members");
         let mut leases = LeaseClient::new(channel.clone());
         leases.lease_grant(LeaseGrantRequest { ttl: 60, id: 7 }).await.expect("a lease");
         let requests = tokio_stream::iter([LeaseKeepAliveRequest { id: 7 }]);

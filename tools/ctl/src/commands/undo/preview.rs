@@ -33,10 +33,10 @@ pub(super) struct Preview<'a> {
 impl Preview<'_> {
     pub(super) fn show(&self, out: &mut Text) {
         let Self { request, response, .. } = self;
-        let kept = kept_keys(request, response);
+        let newer_count = newer_keys(request, response);
         let writes = response.restored + response.deleted;
-        let all = writes + kept + response.left_out;
-        let counts = summary(response, kept, "to restore", "to delete");
+        let all = writes + newer_count + response.left_out;
+        let counts = summary(response, newer_count, "to restore", "to delete");
         if all > 0 {
             out.line(format_args!("{}: {counts}", self.target()));
         }
@@ -110,21 +110,21 @@ impl Preview<'_> {
 }
 
 /// The number of keys in a response that keep their newer value.
-pub(super) fn kept_keys(request: &UndoRequest, response: &UndoResponse) -> i64 {
+pub(super) fn newer_keys(request: &UndoRequest, response: &UndoResponse) -> i64 {
     if request.keep_newer { response.changed_again } else { 0 }
 }
 
 /// The numbers of keys by what happens to them. Deletions come first: they show a wrong target.
 pub(super) fn summary(
     response: &UndoResponse,
-    kept: i64,
+    newer_count: i64,
     restore_label: &str,
     delete_label: &str,
 ) -> String {
     let counts = [
         (response.deleted, delete_label),
         (response.restored, restore_label),
-        (kept, "left at the newer value"),
+        (newer_count, "left at the newer value"),
         (response.left_out, "skipped"),
     ];
     let mut parts = Vec::new();
