@@ -26,9 +26,13 @@ pub struct Migrate {
     /// Comma-separated client URLs of the etcd cluster.
     #[arg(long, value_name = "URLS", required_unless_present = "confirm_switch")]
     from: Option<String>,
-    /// New cluster's client URLs.
-    #[arg(long, value_name = "URLS", default_value = "http://127.0.0.1:2379")]
-    pub(crate) to: String,
+    /// New cluster's client URLs [default: http://127.0.0.1:2379].
+    ///
+    /// Without this flag, --confirm-switch connects as quoratectl does: with $ETCDCTL_ENDPOINTS,
+    /// $ETCDCTL_CACERT, $ETCDCTL_CERT and $ETCDCTL_KEY.
+    #[arg(long, value_name = "URLS")]
+    #[allow(rustdoc::bare_urls, reason = "this is the text of --help")]
+    pub(crate) to: Option<String>,
     /// Copy only the v3 keys under this prefix.
     ///
     /// Their leases are copied too, but users are not. etcd stays writable for its other clients,
@@ -138,7 +142,7 @@ pub struct Migrate {
     /// File with the password of --to-user.
     #[arg(long, value_name = "FILE", requires = "to_user")]
     pub(crate) to_password_file: Option<PathBuf>,
-    /// CA bundle for the new cluster.
+    /// CA bundle for the new cluster [default for https: $ETCDCTL_CACERT].
     #[arg(long, value_name = "FILE")]
     pub(crate) to_cacert: Option<PathBuf>,
     /// Client certificate for the new cluster.
@@ -165,7 +169,7 @@ impl Migrate {
     /// The same without backticks.
     pub(crate) fn line(&self, flags: &str) -> String {
         let from = without_logins(self.source_urls());
-        let to = without_logins(&self.to);
+        let to = without_logins(self.target_urls());
         let mut line = format!("quorate migrate --from {from} --to {to}");
         let with_v2 = self.with_v2 && !flags.contains("--back");
         for (flag, is_set) in [
@@ -199,6 +203,10 @@ impl Migrate {
             }
         }
         format!("{line} {flags}").trim_end().to_owned()
+    }
+
+    pub(crate) fn target_urls(&self) -> &str {
+        self.to.as_deref().unwrap_or("http://127.0.0.1:2379")
     }
 
     pub(crate) fn source_urls(&self) -> &str {

@@ -33,6 +33,10 @@ impl Login {
     }
 }
 
+fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
+}
+
 fn read_password(file: &Path) -> Result<String, String> {
     let name = file.display();
     let text = fs::read_to_string(file).map_err(|error| format!("cannot read {name}: {error}"))?;
@@ -52,7 +56,20 @@ impl Migrate {
     /// How to connect to the new cluster. Fails like [`Self::source`].
     pub(super) fn target(&self) -> Result<Settings, String> {
         let files = [&self.to_cacert, &self.to_cert, &self.to_key];
-        Ok(self.settings(&self.to, self.target_login()?, files))
+        let mut settings = self.settings(self.target_urls(), self.target_login()?, files);
+        // Before the switch, the variables may still describe etcd.
+        let is_like_ctl = self.confirm_switch && self.to.is_none();
+        if is_like_ctl && let Some(urls) = variable("ETCDCTL_ENDPOINTS") {
+            settings.endpoints = urls.split(',').map(str::to_owned).collect();
+        }
+        if is_like_ctl && settings.cert.is_none() {
+            settings.cert = variable("ETCDCTL_CERT").map(PathBuf::from);
+            settings.key = variable("ETCDCTL_KEY").map(PathBuf::from);
+        }
+        if settings.cacert.is_none() && (is_like_ctl || self.target_urls().contains("https://")) {
+            settings.cacert = variable("ETCDCTL_CACERT").map(PathBuf::from);
+        }
+        Ok(settings)
     }
 
     fn source_login(&self) -> Result<Login, String> {
