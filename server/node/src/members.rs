@@ -116,7 +116,9 @@ impl Members {
                 .admission
                 .decide(|handshake, view| join::consider(handshake, view, application));
             let operation = match decision.await {
-                Ok(verdict @ Verdict::Refused(_)) if !application.is_replica => {
+                Ok(verdict @ (Verdict::Refused(_) | Verdict::Removed(_)))
+                    if !application.is_replica =>
+                {
                     let contacts = &self.inspector.contacts;
                     contacts.lock().note_applicant(Instant::now(), &application.name);
                     return verdict;
