@@ -152,7 +152,7 @@ impl Driver {
             self.handle_network(host, input);
             self.update_links(host)?;
         }
-        for input in turn.inputs {
+        for input in turn.inputs.into_iter().chain(self.probes.poll_disk()) {
             self.step(host, input)?;
         }
         // After the frames: the last ones of a dead leader would make it the leader again.
@@ -346,7 +346,10 @@ impl Driver {
                 let is_up = self.peers.links.is_up(member);
                 (self.outgoing).begin(&mut self.peers.context(host), member, is_up);
             }
-            Effect::Probe { member } => self.probes.begin(&mut self.peers.context(host), member),
+            Effect::Probe { member, size } => {
+                self.probes.begin(&mut self.peers.context(host), member, size);
+            }
+            Effect::ProbeDisk => self.probes.begin_disk(host),
             Effect::Diverged { members, index } => report_divergence(host, members, index),
             Effect::DiskStalled { to } => host.report(Event::DiskStalled { to }),
             Effect::PriorityTransfer { to } => host.report(Event::PriorityTransfer { to }),

@@ -63,7 +63,6 @@ pub use host::{Event, Host, Turn};
 pub use job::{BackgroundJob, Finished, JobPoll, Relocation};
 pub use network::{CONNECT_TIMEOUT_MS, ConnectionId, NetworkInput, Peer, Purpose, Traffic};
 pub use pacer::Pacer;
-pub use probes::PROBE_BYTES;
 pub use settings::{Chunks, Settings};
 pub use work::{Problem, Work};
 pub use worker::{Shared, TransferError, Worker};

@@ -309,6 +309,14 @@ impl<D: Disk> Journal<D> {
         self.save_record()
     }
 
+    /// Tests whether the disk would accept a write, and changes nothing. Blocks if a write would.
+    ///
+    /// # Errors
+    /// Those of the disk. The journal remains usable: all its batches were synced before.
+    pub fn probe(&self) -> Result<(), DiskError> {
+        self.disk.probe(&self.name)
+    }
+
     fn is_vote_recorded(&self) -> bool {
         let HardState { term, vote, .. } = self.durable.hard;
         term == self.recorded.hard.term && vote == self.recorded.hard.vote

@@ -436,6 +436,7 @@ impl Consensus {
             Input::AwaitsPeers(is_waiting) => self.raft.awaits_peers = is_waiting,
             Input::Throttle(is_throttled) => self.raft.is_throttled = is_throttled,
             Input::Probed { member, ok } => self.checks.note_probe(member, ok),
+            Input::DiskProbed { ok } => self.checks.note_disk_probe(ok),
             Input::Unreachable { member } | Input::Reachable { member, .. } => {
                 self.checks.note_link_change(member);
             }
@@ -452,6 +453,7 @@ impl Consensus {
             Input::Read(id) => self.reads.local = Some(id),
             Input::Persisted(Persisted { ready, at }) => {
                 self.reset_stall(now);
+                self.checks.note_disk_result(true);
                 // Votes and acknowledgements that waited for this write may leave now (RAFT-3).
                 let released = self.raft.persisted(ready, &at);
                 self.send(now, released, out);
@@ -471,7 +473,7 @@ impl Consensus {
                 self.repair.sending.remove(&member);
                 self.raft.state_sent(member, ok);
             }
-            Input::Probed { .. } => self.advance_checks(now, out),
+            Input::Probed { .. } | Input::DiskProbed { .. } => self.advance_checks(now, out),
             Input::Check(number) => self.request_check(now, number, out),
             Input::Transfer { member } => self.raft.transfer(member, TransferReason::Override),
             Input::HandOver => {

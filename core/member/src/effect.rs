@@ -48,7 +48,11 @@ pub enum Effect {
     Probe {
         /// Its id.
         member: u64,
+        /// The size of the frame.
+        size: crate::ProbeSize,
     },
+    /// Send [`crate::LogRequest::Probe`], then [`crate::Input::DiskProbed`].
+    ProbeDisk,
     /// The disk has not finished a write for an election timeout; for three unless this one leads.
     DiskStalled {
         /// The member that takes over; `None` if none can, or the last transfer was too recent.

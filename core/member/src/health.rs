@@ -26,10 +26,19 @@ pub enum VoterFault {
     Silent(u64),
     /// It has not acknowledged an entry that the leader logged ten seconds ago.
     Behind(u64),
-    /// It is in quarantine, is stalled, or is about to stop.
+    /// It is in quarantine, is stalled, is about to stop, or its disk has failed a probe.
     NotServing(u64),
     /// It does not exchange a large probe with this other voter.
     Disconnected(u64, u64),
+}
+
+/// How much a probe sends to a peer.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum ProbeSize {
+    /// Enough to find a wrong MTU.
+    Small,
+    /// Enough to also find a path that is throttled, or stalls after its first packets.
+    Large,
 }
 
 wire! { struct Health { tolerated_failures, faults } }
@@ -58,7 +67,7 @@ impl Health {
         }
         // Leaving out the follower with the most broken links first may count too few, but never
         // too many.
-        while let Some(worst) = most_frequent(&pairs, leader) {
+        while let Some(worst) = worst_follower(&pairs, leader) {
             working.remove(&worst);
             pairs.retain(|pair| !pair.contains(&worst));
         }
@@ -68,7 +77,7 @@ impl Health {
 }
 
 /// The member other than `leader` that is in the most pairs.
-fn most_frequent(pairs: &[[u64; 2]], leader: u64) -> Option<u64> {
+fn worst_follower(pairs: &[[u64; 2]], leader: u64) -> Option<u64> {
     let followers = pairs.iter().flatten().copied().filter(|member| *member != leader);
     followers.max_by_key(|member| pairs.iter().filter(|pair| pair.contains(member)).count())
 }

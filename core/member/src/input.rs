@@ -60,8 +60,13 @@ pub enum Input {
         /// Whether the frame has returned in time.
         ok: bool,
     },
+    /// An [`crate::Effect::ProbeDisk`] has ended.
+    DiskProbed {
+        /// Whether the disk would accept a write.
+        ok: bool,
+    },
     /// An operator asks which voters work. The numbers ascend from 1. Then wait for
-    /// [`crate::Consensus::has_checked`].
+    /// [`crate::Consensus::poll_check`].
     Check(u64),
     /// Transfer leadership.
     Transfer {

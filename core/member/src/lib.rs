@@ -214,7 +214,7 @@ pub use effect::{
 };
 pub use exceeded_limits::ExceededLimits;
 pub use fence::{EntryId, FENCE_FILE, Fence, RescuedDirectory};
-pub use health::{Health, VoterFault};
+pub use health::{Health, ProbeSize, VoterFault};
 pub use hold::{Hold, HoldPurpose, Revoker};
 pub use input::Input;
 pub use inspection::Inspection;

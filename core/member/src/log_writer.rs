@@ -91,6 +91,8 @@ pub enum LogRequest {
     SealBefore(u32, Sender<()>),
     /// Write the record of defragmentation.
     SaveDefrag(DefragRecord),
+    /// See [`Journal::probe`]. The response is whether it has succeeded.
+    Probe(Sender<bool>),
 }
 
 /// Prepares segment files while the log is written. Owned by [`LogWriter`].
@@ -334,6 +336,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
                 }
             }
             LogRequest::SaveDefrag(record) => self.files.send(FileJob::SaveDefrag(record)),
+            LogRequest::Probe(response) => _ = response.send(self.journal.probe().is_ok()),
         }
         Ok(())
     }

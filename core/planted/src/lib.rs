@@ -57,6 +57,8 @@ bugs! {
     // Health.
     /// A link counts as working if small frames arrive.
     SkipsProbes,
+    /// An idle voter counts although its disk would not finish a write.
+    SkipsDiskProbe,
     /// A voter counts although it acknowledges no entries.
     IgnoresLagOfVoters,
 

@@ -4,12 +4,13 @@
 //! it and acknowledges its entries, and sends its verdict ([`Health`]) to all members. So they all
 //! give the same answer. Reports and verdicts are sent when they change, and rarely otherwise.
 //!
-//! Probes are large, and so they are rare, too. A *check* repeats those that are not recent: a
-//! member requests it, the leader begins a round, and each voter reports after its probes.
+//! An idle cluster sends few probes, and only small ones. A *check* sends large ones, and also probes
+//! the disks: a member requests it, the leader begins a round, and each voter reports after its
+//! probes.
 //!
 //! HEALTH-1: if faults have lasted for 20 seconds, and a check then says that the cluster tolerates
-//!     a failure, writes continue after any one member has stopped. That needs some writes during
-//!     this time, to show a failed disk, and paths that pass a probe must pass larger frames, too.
+//!     a failure, writes continue after any one member has stopped. This assumes that a path or a
+//!     disk that passes its probe also passes larger writes.
 //! HEALTH-2: without faults, a check says that the cluster tolerates the failure of any minority.
 //! HEALTH-3: without faults and checks, a pair of voters is probed at most once in
 //!     [`IDLE_PROBE_TICKS`] from each side, and nothing is logged.
@@ -17,21 +18,26 @@
 //! Source: docs/decisions/028-findings.md.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::task::Poll;
 
 use quorate_planted::planted;
 
 use super::{Consensus, Effect};
 use crate::clocks::Now;
 use crate::frame::{Frame, VoterReport};
-use crate::health::{Health, VoterFault};
+use crate::health::{Health, ProbeSize, VoterFault};
 
 /// A voter must acknowledge an entry within this time, in milliseconds.
 const ACKNOWLEDGE_MS: u64 = 10_000;
+/// How long a caller waits for a check, in milliseconds. Clients give each endpoint two seconds.
+const CHECK_TIMEOUT_MS: u64 = 1_700;
 /// Ticks between two probes of a peer, for each peer. Idle traffic grows with the rate of ticks.
 const IDLE_PROBE_TICKS: u64 = 4_800;
 /// Election timeouts after which a check repeats a probe, and after which a failed one is repeated.
 const RECENT_ELECTIONS: u64 = 5;
 const RETRY_ELECTIONS: u64 = 2;
+/// The same for a large probe that has failed, outside a check. It must not fill a slow path.
+const LARGE_RETRY_ELECTIONS: u64 = 10;
 /// Election timeouts that a round waits for reports. A probe takes at most two.
 const ROUND_ELECTIONS: u64 = 3;
 /// Election timeouts after which a report or verdict is sent again, in case it was not accepted.
@@ -44,7 +50,10 @@ pub(super) struct Checks {
     ticks: u64,
     /// The last probe of each peer, on its current link.
     probes: BTreeMap<u64, Probe>,
-    running_probes: BTreeSet<u64>,
+    running_probes: BTreeMap<u64, ProbeSize>,
+    /// The last write or probe of this member's disk, and the tick at which a running probe began.
+    disk_probe: Option<Probe>,
+    disk_probe_start_tick: Option<u64>,
     /// The term of the following fields, up to `verdict`.
     term: u64,
     /// The leader's last round, and the last one for which all probes have ended.
@@ -60,6 +69,7 @@ pub(super) struct Checks {
 
 #[derive(Clone, Copy, Debug)]
 struct Probe {
+    size: ProbeSize,
     has_succeeded: bool,
     ended_at_tick: u64,
 }
@@ -91,8 +101,23 @@ impl Checks {
     }
 
     pub(super) fn note_probe(&mut self, member: u64, has_succeeded: bool) {
-        self.running_probes.remove(&member);
-        self.probes.insert(member, Probe { has_succeeded, ended_at_tick: self.ticks });
+        let size = self.running_probes.remove(&member).unwrap_or(ProbeSize::Small);
+        self.probes.insert(member, Probe { size, has_succeeded, ended_at_tick: self.ticks });
+    }
+
+    pub(super) fn note_disk_probe(&mut self, has_succeeded: bool) {
+        self.disk_probe_start_tick = None;
+        self.note_disk_result(has_succeeded);
+    }
+
+    /// A write of the log shows as much as a probe, so a busy member needs none.
+    pub(super) fn note_disk_result(&mut self, has_succeeded: bool) {
+        let size = ProbeSize::Large;
+        self.disk_probe = Some(Probe { size, has_succeeded, ended_at_tick: self.ticks });
+    }
+
+    fn is_checking(&self) -> bool {
+        self.round > self.finished_round
     }
 
     fn has_failed(&self, member: u64) -> bool {
@@ -125,9 +150,16 @@ impl Consensus {
         if is_current { self.checks.verdict.as_ref() } else { None }
     }
 
-    /// Whether [`Self::health`] includes the check of [`crate::Input::Check`] with this number.
-    pub fn has_checked(&self, number: u64) -> bool {
-        self.checks.answered_request >= self.request_number(number)
+    /// The result of the [`crate::Input::Check`] with this number, for a caller that has waited
+    /// `waited_ms`. It is `None` without a leader, or if the leader has not answered in time.
+    pub fn poll_check(&self, number: u64, waited_ms: u64) -> Poll<Option<Health>> {
+        if self.checks.answered_request >= self.request_number(number) {
+            return Poll::Ready(self.health().cloned());
+        }
+        if self.raft.leader().is_none() || waited_ms >= CHECK_TIMEOUT_MS {
+            return Poll::Ready(None);
+        }
+        Poll::Pending
     }
 
     /// The leader may still know the requests of an earlier run of this member.
@@ -226,6 +258,10 @@ impl Consensus {
         }
         if self.voters().any(|voter| voter == self.member) {
             self.start_probes(out);
+            self.start_disk_probe(out);
+            if !self.awaits_probes() {
+                self.checks.finished_round = self.checks.round;
+            }
             let report = self.report();
             if is_leader {
                 self.checks.tally.reports.insert(self.member, report);
@@ -245,28 +281,82 @@ impl Consensus {
     }
 
     fn start_probes(&mut self, out: &mut Vec<Effect>) {
-        let peer_count = self.voters().count() as u64 - 1;
-        let mut interval_ticks = IDLE_PROBE_TICKS * peer_count;
-        if self.checks.round > self.checks.finished_round {
-            interval_ticks = self.ticks_of(RECENT_ELECTIONS);
-        }
-        let retry_ticks = self.ticks_of(RETRY_ELECTIONS);
-        let peers = self.linked_voters();
-        let checks = &mut self.checks;
-        for &member in &peers {
-            let is_due = checks.probes.get(&member).is_none_or(|probe| {
-                let wait_ticks = if probe.has_succeeded { interval_ticks } else { retry_ticks };
-                checks.ticks >= probe.ended_at_tick + wait_ticks
-            });
-            if is_due && checks.running_probes.insert(member) {
-                out.push(Effect::Probe { member });
+        for member in self.linked_voters() {
+            if self.checks.running_probes.contains_key(&member) {
+                continue;
+            }
+            if let Some(size) = self.due_probe(self.checks.probes.get(&member)) {
+                self.checks.running_probes.insert(member, size);
+                out.push(Effect::Probe { member, size });
             }
         }
-        // A probe that has failed before would probably only delay the answer.
-        let mut awaited = peers.iter().filter(|member| !checks.has_failed(**member));
-        if !awaited.any(|member| checks.running_probes.contains(member)) {
-            checks.finished_round = checks.round;
+    }
+
+    /// The probe of a peer that should follow `last` now, if any.
+    fn due_probe(&self, last: Option<&Probe>) -> Option<ProbeSize> {
+        if self.checks.is_checking() {
+            return self.is_outdated(last).then_some(ProbeSize::Large);
         }
+        let Some(last) = last else {
+            return Some(ProbeSize::Small);
+        };
+        let age_ticks = self.checks.ticks - last.ended_at_tick;
+        if last.has_succeeded {
+            let peer_count = self.voters().count() as u64 - 1;
+            return (age_ticks >= IDLE_PROBE_TICKS * peer_count).then_some(ProbeSize::Small);
+        }
+        // Only a probe of the same size shows that the fault has ended.
+        let retry_elections = match last.size {
+            ProbeSize::Small => RETRY_ELECTIONS,
+            ProbeSize::Large => LARGE_RETRY_ELECTIONS,
+        };
+        (age_ticks >= self.ticks_of(retry_elections)).then_some(last.size)
+    }
+
+    /// Whether a check needs a newer probe than `last`.
+    fn is_outdated(&self, last: Option<&Probe>) -> bool {
+        let Some(last) = last else {
+            return true;
+        };
+        let age_ticks = self.checks.ticks - last.ended_at_tick;
+        if !last.has_succeeded {
+            return age_ticks >= self.ticks_of(RETRY_ELECTIONS);
+        }
+        last.size == ProbeSize::Small || age_ticks >= self.ticks_of(RECENT_ELECTIONS)
+    }
+
+    fn start_disk_probe(&mut self, out: &mut Vec<Effect>) {
+        if planted!(SkipsDiskProbe) {
+            return;
+        }
+        let checks = &self.checks;
+        let has_failed = checks.disk_probe.is_some_and(|probe| !probe.has_succeeded);
+        let is_due =
+            (checks.is_checking() || has_failed) && self.is_outdated(checks.disk_probe.as_ref());
+        if is_due && checks.disk_probe_start_tick.is_none() {
+            self.checks.disk_probe_start_tick = Some(self.checks.ticks);
+            out.push(Effect::ProbeDisk);
+        }
+    }
+
+    /// Whether the last probe of the disk has failed, or the running one has taken too long.
+    fn has_failed_disk(&self) -> bool {
+        let checks = &self.checks;
+        let is_overdue = checks
+            .disk_probe_start_tick
+            .is_some_and(|start_tick| checks.ticks >= start_tick + self.ticks_of(1));
+        is_overdue || checks.disk_probe.is_some_and(|probe| !probe.has_succeeded)
+    }
+
+    /// Whether the report for a round must wait. A probe that has failed before would probably only
+    /// delay the answer.
+    fn awaits_probes(&self) -> bool {
+        let checks = &self.checks;
+        if checks.disk_probe_start_tick.is_some() && !self.has_failed_disk() {
+            return true;
+        }
+        let mut peers = self.linked_voters().into_iter();
+        peers.any(|peer| checks.running_probes.contains_key(&peer) && !checks.has_failed(peer))
     }
 
     fn report(&self) -> VoterReport {
@@ -276,8 +366,10 @@ impl Consensus {
         if planted!(SkipsProbes) {
             reached = self.linked_voters();
         }
-        let is_serving =
-            self.repair.quarantine.is_none() && !self.is_stalled() && self.stop.is_none();
+        let is_serving = self.repair.quarantine.is_none()
+            && !self.is_stalled()
+            && self.stop.is_none()
+            && !self.has_failed_disk();
         VoterReport { round: self.checks.finished_round, is_serving, reached }
     }
 }
@@ -317,8 +409,8 @@ impl Consensus {
                 out.push(Frame::Verdict(checks.term, number, health.clone()).send_to(member));
             }
         }
-        let own_number = tally.answered.get(&self.member).copied().unwrap_or(0);
-        checks.answered_request = checks.answered_request.max(own_number);
+        let local_request = tally.answered.get(&self.member).copied().unwrap_or(0);
+        checks.answered_request = checks.answered_request.max(local_request);
         checks.verdict = Some(health);
     }
 
@@ -357,8 +449,9 @@ impl Consensus {
             return true;
         }
         let is_term_new = self.checks.tally.ticks < self.ticks_of(1);
-        let is_following = (self.raft.followed_at(voter))
-            .is_some_and(|sent_at| now.monotonic.0 < sent_at.0 + 2 * self.election_ms);
+        let followed_at = self.raft.followed_at(voter);
+        let is_following =
+            followed_at.is_some_and(|sent_at| now.monotonic.0 < sent_at.0 + 2 * self.election_ms);
         !self.is_down(voter) && (is_term_new || is_following)
     }
 

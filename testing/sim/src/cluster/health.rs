@@ -1,5 +1,7 @@
 //! Faults of any kind stay in place. What a member then says about failures must be true.
 
+use std::task::Poll;
+
 use quorate_member::Input;
 use quorate_proto::inspect::{MembersResponse, Severity};
 use quorate_store::command::{Blob, Operation, RequestId};
@@ -13,8 +15,6 @@ use crate::workload;
 
 /// How long faults last before a member is asked, in milliseconds.
 const FAULT_MS: u64 = 20_000;
-/// How long the server waits for a check, in milliseconds.
-const CHECK_MS: u64 = 1_700;
 /// Time in which writes must continue after a member has stopped, in milliseconds. A member with a
 /// broken link may win an election first.
 const RESUME_MS: u64 = 40_000;
@@ -43,7 +43,11 @@ pub(crate) fn lasting_faults(seed: u64, trace: Trace) -> (Trace, ClusterStats) {
     for _ in 0..=rng.below(3) {
         cluster.leave_fault(&mut rng);
     }
-    cluster.trickle_for(FAULT_MS);
+    if rng.one_in(3) {
+        cluster.rest_for(FAULT_MS);
+    } else {
+        cluster.trickle_for(FAULT_MS);
+    }
     if let Some(observer) = cluster.pick_awake() {
         let report = cluster.ask(observer);
         let findings = report.diagnosis.unwrap_or_default().findings;
@@ -88,10 +92,11 @@ pub fn harmless_probes(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats)
     let mut cluster = Cluster::new(plan.quiet(), trace);
     cluster.trickle_for(SETTLED_MS);
     let term = cluster.running(1).status().term;
-    for pair in [(1, 2), (1, 3), (2, 3)] {
-        cluster.network.max_frame_bytes.insert(pair, SMALL_FRAME_BYTES);
-    }
-    for _ in 0..3 {
+    // The first limit lets the probes of an idle cluster pass.
+    for max_bytes in [64 << 10, 64 << 10, SMALL_FRAME_BYTES] {
+        for pair in [(1, 2), (1, 3), (2, 3)] {
+            cluster.network.max_frame_bytes.insert(pair, max_bytes);
+        }
         cluster.rest_for(FAULT_MS);
         assert_eq!(cluster.ask(1).health.map(|health| health.faults.len()), Some(3));
     }
@@ -105,15 +110,14 @@ impl Cluster {
         // Any ascending numbers do.
         let number = self.now_ms;
         self.input(observer, Input::Check(number));
-        let deadline_ms = self.now_ms + CHECK_MS;
-        while self.now_ms < deadline_ms {
+        let start_ms = self.now_ms;
+        loop {
             self.advance();
             let consensus = self.nodes[&observer].running().consensus();
-            if consensus.has_checked(number) {
-                return self.survey(observer, consensus.health());
+            if let Poll::Ready(health) = consensus.poll_check(number, self.now_ms - start_ms) {
+                return self.survey(observer, health.as_ref());
             }
         }
-        self.survey(observer, None)
     }
 
     /// Injects a fault that only the end of the run repairs.
