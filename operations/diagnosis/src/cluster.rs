@@ -1,6 +1,7 @@
 //! The input of the checks.
 
 use quorate_proto::inspect::{Member, MemberStatus, MembersResponse};
+use quorate_proto::shell;
 use quorate_store::auth::tree::below;
 use quorate_store::mirror::Mirror;
 use quorate_store::{Revision, Store};
@@ -96,9 +97,33 @@ impl<'a> Cluster<'a> {
         }
     }
 
+    /// The command that plans a rescue, and where to run it. It names the observer's directory,
+    /// unless that is unknown or hidden.
+    pub(crate) fn rescue_command(&self) -> String {
+        let observer = self.statuses().find(|(member, _)| Some(member.id) == self.observer);
+        match observer {
+            Some((member, status)) if self.names == Names::Visible => {
+                rescue_command(member, status)
+            }
+            Some(_) | None => RESCUE_WITHOUT_PATH.to_owned(),
+        }
+    }
+
     pub(crate) fn observer_name(&self) -> String {
         self.observer.map_or("this client".to_owned(), |id| self.name(id))
     }
+}
+
+/// Stands in for [`rescue_command`] if no member's data directory is known.
+pub const RESCUE_WITHOUT_PATH: &str = "quorate rescue on a member's host, with its --data-dir";
+
+/// The command that plans a rescue with the data of this member, and where to run it.
+pub fn rescue_command(member: &Member, status: &MemberStatus) -> String {
+    if status.data_dir.is_empty() {
+        return RESCUE_WITHOUT_PATH.to_owned();
+    }
+    let data_dir = shell::quote(&status.data_dir);
+    format!("`quorate rescue --data-dir={data_dir}` on the host of {}", member_name(member))
 }
 
 /// The name of a member; before it has published one, its peer URL.

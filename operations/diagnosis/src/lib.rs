@@ -10,7 +10,8 @@
 //! The checks only explain that. A voter that fails for no known cause has a finding, too.
 //!
 //! A finding says what was observed, and then what to do. That advice must be harmless if the
-//! diagnosis is wrong.
+//! diagnosis is wrong. A command in backticks is complete, so that the operator can paste it. A test
+//! pastes all commands in testdata/findings.txt, which has the text of every finding.
 //!
 //! DIAGNOSIS-1: a rescue is advised for a lost quorum only if the intact voters are no majority,
 //!     no missing voter is running, and the observer is not cut off from their machines.
@@ -28,10 +29,10 @@ mod syncs;
 
 pub use checks::member::certificate_expiry;
 pub use checks::settings::settings_checksum;
-pub use checks::timelines::TWO_TIMELINES_ADVICE;
+pub use checks::timelines::two_timelines_advice;
 pub use checks::voters::describe_tolerance;
 pub use checks::work::work_problem;
-pub use cluster::{Names, is_local_only, member_name};
+pub use cluster::{Names, RESCUE_WITHOUT_PATH, is_local_only, member_name, rescue_command};
 pub use finding::Check;
 pub use survey::{Survey, diagnose_without_state, note_running};
 pub use syncs::RecentSyncs;

@@ -1,12 +1,16 @@
-//! A matrix: each fault must cause its finding, and no other.
+//! The findings for each fault, as a golden text. `UPDATE=1` accepts the current ones.
+
+use std::fmt::Write as _;
+use std::{env, fs};
 
 use quorate_proto::inspect::{
-    Alarm, BackupStatus, Certificate, DialFailure, Finding, Health, LastWrite, Listener, Member,
-    MemberStatus, MembersResponse, Setting, Severity, SlowSyncs, VoterFault, VoterFaultKind,
-    WorkProblem,
+    BackupStatus, Certificate, DialFailure, Finding, Health, LastWrite, Listener, Member,
+    MemberStatus, MembersResponse, Setting, SlowSyncs, VoterFault, VoterFaultKind, WorkProblem,
 };
-use quorate_store::Revision;
 use quorate_store::mirror::Mirror;
+use quorate_store::{Alarm, AlarmBy, AlarmKind, Revision};
+
+use VoterFaultKind::{Behind, Disconnected, NotServing, Silent};
 
 use crate::cluster::{Cluster, StoreFacts};
 use crate::{Check, Names, checks};
@@ -17,13 +21,14 @@ struct Site {
     store: StoreFacts,
 }
 
-/// A change of a healthy site, its only finding, and a part of that finding's text.
-type Case = (fn(&mut Site), Check, Severity, &'static str);
+/// What has happened, and its effect on a healthy site.
+type Case = (&'static str, fn(&mut Site));
 
 impl Site {
     fn healthy() -> Self {
         let status = MemberStatus {
             version: "0.2.0".into(),
+            data_dir: "/var/lib/quorate".into(),
             quota: 100,
             db_size_in_use: 80,
             keys_memory_bytes: 80,
@@ -88,7 +93,7 @@ impl Site {
         member.status = None;
         let cause = "a cause".into();
         member.failure = Some(DialFailure { cause, is_alive, is_host_reachable: true });
-        self.fail(id as u64, VoterFaultKind::Silent);
+        self.fail(id as u64, Silent);
     }
 
     /// Adds a fault to the leader's verdict. That of a path is with m3.
@@ -96,6 +101,39 @@ impl Site {
         let health = self.report.health.as_mut().unwrap();
         health.tolerated_failures = 0;
         health.faults.push(VoterFault { member_id, kind: kind.into(), peer_id: 3 });
+    }
+
+    /// Leaves the site without a leader. Each letter is a voter: a Follower, Quarantined, Down, or
+    /// Refusing its peers.
+    fn lose_leader(&mut self, letters: &str) {
+        self.member(1).is_leader = false;
+        for (id, letter) in (1..).zip(letters.chars()) {
+            match letter {
+                'D' | 'R' => self.disconnect(id, letter == 'R'),
+                'Q' => self.status(id).quarantine = "its log is damaged".into(),
+                _ => self.status(id).is_cut_off = true,
+            }
+        }
+        self.report.health = None;
+    }
+
+    /// Raises an alarm for m2.
+    fn raise(&mut self, kind: AlarmKind, by: AlarmBy) {
+        let raised = [(Alarm { member: 2, kind }, by)].into();
+        self.report.alarms = checks::alarms::explain(&raised, &self.report.members);
+    }
+
+    fn add_learner(&mut self) {
+        let name = "m4".to_owned();
+        let learner = Member { id: 4, name, is_learner: true, ..self.member(3).clone() };
+        self.report.members.push(learner);
+    }
+
+    fn stall(&mut self, work: &str) {
+        let cause = "a cause".into();
+        let problem =
+            WorkProblem { work: work.into(), peer_id: 3, stuck_ms: 10_000, failures: 0, cause };
+        self.status(2).work_problems.push(problem);
     }
 
     fn begin_migration(&mut self, complete_at: Revision, is_frozen: bool) {
@@ -114,374 +152,226 @@ impl Site {
     }
 }
 
-fn assert_cases(cases: &[Case]) {
-    for (change, check, severity, text) in cases {
-        let mut site = Site::healthy();
-        change(&mut site);
-        let findings = site.findings(Names::Visible);
-        let [finding] = &findings[..] else { panic!("{text}: {findings:#?}") };
-        assert_eq!((&finding.check[..], finding.severity()), (check.name(), *severity), "{text}");
-        assert!(finding.problem.contains(text), "{finding:?}");
-        assert!(!finding.action.is_empty());
-    }
-}
-
-fn stuck(work: &str) -> WorkProblem {
-    WorkProblem { work: work.into(), stuck_ms: 10_000, ..WorkProblem::default() }
-}
-
-#[test]
-fn a_healthy_cluster_has_no_findings() {
-    assert_eq!(Site::healthy().findings(Names::Visible), []);
-}
-
-#[test]
-fn a_member_that_rejects_writes_has_one_finding() {
-    use Severity::{Error, Outage};
-    assert_cases(&[
-        (|site| site.disconnect(2, false), Check::Members, Error, "m2 is not responding: a cause"),
-        (|site| site.status(2).is_cut_off = true, Check::Members, Error, "m2 is not keeping up"),
-        (|site| site.member(1).is_leader = false, Check::Members, Outage, "there is no leader"),
-        (|site| site.status(2).is_disk_short = true, Check::FreeDiskSpace, Error, "m2 is out of"),
-        (
-            |site| {
-                site.status(2).quarantine = "it differs".into();
-                site.status(2).is_cut_off = true;
-            },
-            Check::Quarantine,
-            Error,
-            "m2 is not serving clients: it differs",
-        ),
-        (
-            |site| {
-                site.status(2).work_problems.push(stuck("log"));
-                site.status(2).is_cut_off = true;
-            },
-            Check::DiskLatency,
-            Error,
-            "writing the log on m2 has made no progress for 10 s",
-        ),
-        (
-            |site| {
-                site.status(2).keys_memory_bytes = 101;
-                site.status(2).is_memory_short = true;
-            },
-            Check::Memory,
-            Error,
-            "m2 is using 101%",
-        ),
-        (
-            |site| site.status(2).is_out_of_inodes = true,
-            Check::FreeDiskSpace,
-            Error,
-            "no free inodes",
-        ),
-        (
-            |site| {
-                site.status(2).is_disk_short = true;
-                site.report.alarms.push(Alarm {
-                    member_id: 2,
-                    name: "NOSPACE".into(),
-                    cause: "the disk is full".into(),
-                    action: "expand it".into(),
-                });
-            },
-            Check::Alarms,
-            Outage,
-            "NOSPACE alarm on m2: the disk is full",
-        ),
-    ]);
-}
-
-#[test]
-fn each_phase_of_a_migration_has_one_finding() {
-    use Check::Migration;
-    use Severity::{Outage, Warning};
-    assert_cases(&[
-        (|site| site.begin_migration(Revision::FIRST.next(), false), Migration, Outage, "1 of 2"),
-        (|site| site.begin_migration(Revision::FIRST, false), Migration, Outage, "the target"),
-        (|site| site.begin_migration(Revision::FIRST, true), Migration, Outage, "back to etcd"),
-        (|site| site.store.paused_leases = vec![1], Migration, Warning, "1 leases from etcd"),
-        (|site| site.store.paused_ttls = 2, Migration, Warning, "2 v2 TTLs"),
-    ]);
-}
-
-#[test]
-fn a_member_at_risk_has_one_warning() {
-    use Severity::Warning;
-    assert_cases(&[
-        (
-            |site| {
-                let syncs = SlowSyncs { count: 9, total: 10, mean_ms: 120, window_s: 15 };
-                site.status(2).slow_syncs = Some(syncs);
-            },
-            Check::DiskLatency,
-            Warning,
-            "the disk on m2 is slow: 9 of its 10 syncs in the last 15 s took 120 ms",
-        ),
-        (|site| site.status(2).disk_free = 1_000_000, Check::FreeDiskSpace, Warning, "1.0 MB left"),
-        (|site| site.status(2).keys_memory_bytes = 81, Check::Memory, Warning, "m2 is using 81%"),
-        (|site| site.status(2).db_size_in_use = 81, Check::Quota, Warning, "81% of its 100 B"),
-        (|site| site.status(2).evicted_connections = 3, Check::Connections, Warning, "closed 3"),
-        (|site| site.status(2).repaired_values = 2, Check::Corruption, Warning, "values 2 times"),
-        (|site| site.member(2).clock_ahead_ms = -1_500, Check::Clocks, Warning, "1.5 s behind"),
-        (
-            |site| site.status(2).certificates[0].days_left = 29,
-            Check::Certificates,
-            Warning,
-            "server.crt on m2 (--cert-file) expires in 29 days",
-        ),
-        (
-            |site| site.status(2).work_problems.push(stuck("checkpoint")),
-            Check::BackgroundWork,
-            Warning,
-            "the checkpoint on m2",
-        ),
-    ]);
-}
-
-#[test]
-fn a_setting_that_differs_has_one_warning() {
-    use Check::{Backups, Configuration, Quota, Timeouts, Versions};
-    use Severity::Warning;
-    assert_cases(&[
-        (|site| site.status(2).quota = 200, Quota, Warning, "m1: 100, m2: 200, m3: 100"),
-        (|site| site.status(2).election_timeout_ms = 9, Timeouts, Warning, "m2: 9 ms"),
-        (|site| site.status(2).backup = None, Backups, Warning, "m2: not set"),
-        (|site| site.backup(2).is_encrypted = true, Backups, Warning, "m2: s3://b (encrypted)"),
-        (|site| site.status(2).settings[0].value = "9".into(), Configuration, Warning, "m2: 9"),
-        (
-            |site| {
-                site.status(2).version = "9.9.9".into();
-                site.status(2).settings.clear();
-            },
-            Versions,
-            Warning,
-            "m2: 9.9.9",
-        ),
-        (
-            |site| {
-                site.report.size = 3;
-                site.member(2).client_urls = vec!["http://localhost:2379".into()];
-                site.status(2).network_listeners.clear();
-            },
-            Configuration,
-            Warning,
-            "TLS for clients differs between members (m1: on, m2: off, m3: on)",
-        ),
-        (
-            |site| site.status(2).network_listeners[0].url = "http://0.0.0.0:2379".into(),
-            Configuration,
-            Warning,
-            "TLS for clients differs between members (m1: on, m2: on some URLs, m3: on)",
-        ),
-        (
-            |site| site.member(2).client_urls = vec!["https://localhost:2379".into()],
-            Configuration,
-            Warning,
-            "m2 advertises https://localhost:2379",
-        ),
-        (
-            |site| site.member(2).peer_urls.push("https://0.0.0.0:2380".into()),
-            Configuration,
-            Warning,
-            "m2 advertises https://0.0.0.0:2380",
-        ),
-    ]);
-}
-
-#[test]
-fn a_cluster_on_the_network_needs_a_login_or_certificates_and_a_backup() {
-    use Check::{Backups, Configuration, Security};
-    use Severity::Warning;
-    assert_cases(&[
-        (
-            |site| site.store.is_auth_enabled = false,
-            Security,
-            Warning,
-            "authentication is disabled",
-        ),
-        (|site| site.store.is_open_to_guests = true, Security, Warning, "the guest role"),
-        (
-            |site| site.status(2).network_listeners[0].is_for_peers = true,
-            Security,
-            Warning,
-            "the peer port is open",
-        ),
-        (
-            |site| {
-                (1..=3).for_each(|id| site.member(id).client_urls.push("http://10.0.0.2:1".into()))
-            },
-            Configuration,
-            Warning,
-            "cleartext to http://10.0.0.2:1",
-        ),
-        (
-            |site| (1..=3).for_each(|id| site.status(id).backup = None),
-            Backups,
-            Warning,
-            "no backup",
-        ),
-    ]);
-    let mut site = Site::healthy();
-    site.store.is_auth_enabled = false;
-    (1..=3).for_each(|id| site.status(id).network_listeners[0].requires_certificate = true);
-    assert_eq!(site.findings(Names::Visible), []);
-}
-
-#[test]
-fn a_failing_backup_has_one_finding() {
-    use Severity::{Error, Warning};
-    assert_cases(&[
-        (
-            |site| site.backup(2).error = "another key".into(),
-            Check::Backups,
-            Warning,
-            "m2 could not take over the backup at s3://b: another key",
-        ),
-        (
-            |site| (2..=3).for_each(|id| site.backup(id).error = "another key".into()),
-            Check::Backups,
-            Warning,
-            "the leader, m1, writes to s3://b (m2: another key; m3: another key)",
-        ),
-        (
-            |site| (1..=3).for_each(|id| site.backup(id).error = "denied".into()),
-            Check::Backups,
-            Warning,
-            "the backup to s3://b is failing on m1: denied",
-        ),
-        (
-            |site| site.backup(1).invalid_object = "object f1/record is corrupt".into(),
-            Check::Backups,
-            Warning,
-            "unexpected data in the backup at s3://b: object f1/record is corrupt",
-        ),
-        (
-            |site| {
-                site.backup(1).other_timeline = "the backup location has timeline c1".to_owned();
-            },
-            Check::Timeline,
-            Error,
-            "Two timelines: the backup location has timeline c1",
-        ),
-    ]);
-}
-
-#[test]
-fn a_leader_without_the_backup_of_its_followers_is_named() {
-    let mut site = Site::healthy();
-    site.backup(2).url.push('/');
-    assert_eq!(site.findings(Names::Visible), []);
-    site.status(1).backup = None;
-    let findings = site.findings(Names::Visible);
-    assert!(findings[0].problem.starts_with("new writes are not backed up"), "{findings:#?}");
-}
-
-#[test]
-fn a_wrong_number_of_voters_has_one_finding() {
-    use Severity::{Error, Warning};
-    assert_cases(&[
-        (|site| site.report.size = 5, Check::Members, Error, "its configured size is 5"),
-        (|site| site.report.members.truncate(2), Check::Members, Warning, "2 voters tolerate"),
-        (
-            |site| {
-                site.disconnect(2, false);
-                site.member(2).name.clear();
-            },
-            Check::Members,
-            Error,
-            "the member at https://10.0.0.2:2380 was added but never started",
-        ),
-        (
-            |site| {
-                let learner = Member { id: 4, is_learner: true, ..site.member(3).clone() };
-                site.report.members.push(learner);
-            },
-            Check::Members,
-            Warning,
-            "is a learner, so it does not vote",
-        ),
-        (
-            |site| {
-                let learner = Member { id: 4, is_learner: true, ..site.member(3).clone() };
-                site.report.members.push(learner);
-                site.status(4).db_size_in_use = 101;
-            },
-            Check::Members,
-            Warning,
-            "the quota (--quota-backend-bytes) of the learner",
-        ),
-    ]);
-}
-
-/// A rescue is the advice only if waiting cannot help (DIAGNOSIS-1).
-#[test]
-fn members_that_show_life_are_not_called_lost() {
-    // Voters by letter: Follower, Quarantined, Down, or Refusing its peers.
-    for (letters, advice) in [
-        ("FDD", "If they or their data are lost"),
-        ("FRD", "a missing member is running"),
-        ("FFD", "a majority of the members responds"),
-        ("FQD", "too few members have intact data"),
-    ] {
-        let mut site = Site::healthy();
-        site.member(1).is_leader = false;
-        for (id, letter) in (1..).zip(letters.chars()) {
-            match letter {
-                'D' | 'R' => site.disconnect(id, letter == 'R'),
-                'Q' => site.status(id).quarantine = "its log is damaged".into(),
-                _ => site.status(id).is_cut_off = true,
-            }
+/// Faults of the membership, the quorum and the voters.
+const MEMBERS: &[Case] = &[
+    ("nothing is wrong", |_| {}),
+    ("a member of a static cluster is down", |site| site.disconnect(2, false)),
+    ("a member with --join is down", |site| {
+        site.report.size = 3;
+        site.disconnect(2, false);
+    }),
+    ("a member refuses its peers", |site| site.disconnect(2, true)),
+    ("a member was added, and never started", |site| {
+        site.disconnect(2, false);
+        site.member(2).name.clear();
+    }),
+    ("a member lags", |site| site.status(2).is_cut_off = true),
+    ("a member is in quarantine", |site| {
+        site.status(2).quarantine = "it differs".into();
+        site.status(2).is_cut_off = true;
+    }),
+    ("a voter is silent for no known cause", |site| site.fail(2, Silent)),
+    ("a voter is behind for no known cause", |site| site.fail(2, Behind)),
+    ("a voter does not serve for no known cause", |site| site.fail(2, NotServing)),
+    ("a path loses large messages", |site| site.fail(2, Disconnected)),
+    ("the leader has not answered", |site| site.report.health = None),
+    ("two members are down", |site| site.lose_leader("FDD")),
+    ("one member is down, and one refuses its peers", |site| site.lose_leader("FRD")),
+    ("a majority is electing a leader", |site| site.lose_leader("FFD")),
+    ("one member is down, and one is in quarantine", |site| site.lose_leader("FQD")),
+    ("the observer is cut off", |site| {
+        site.lose_leader("FDD");
+        site.member(3).failure.as_mut().unwrap().is_host_reachable = false;
+    }),
+    ("the observer has no state yet", |site| site.report.members.clear()),
+    ("the cluster has too few voters", |site| site.report.size = 5),
+    ("the cluster has too many voters", |site| site.report.size = 1),
+    ("the number of voters is even", |site| site.report.members.truncate(2)),
+    ("a spare server waits", |site| {
+        site.report.size = 3;
+        site.status(1).applicants = vec!["m2".into(), "spare".into()];
+    }),
+    ("a single voter refuses other servers", |site| {
+        site.report.size = 1;
+        site.report.members.truncate(1);
+        site.status(1).applicants = vec!["m2".into(), "m3".into()];
+    }),
+    ("a static cluster has a learner", |site| site.add_learner()),
+    ("a learner has too small a quota", |site| {
+        site.add_learner();
+        site.status(4).db_size_in_use = 101;
+    }),
+    ("two members have the same name", |site| {
+        site.report.size = 3;
+        site.member(3).name = "m2".into();
+    }),
+    ("a replica votes", |site| {
+        site.report.size = 3;
+        site.status(2).has_replica_flag = true;
+    }),
+    ("another cluster runs on some servers", |site| {
+        site.disconnect(3, false);
+        for (id, member_id, revision) in [(1, 3, 9), (2, 0xa, 8)] {
+            let theirs = LastWrite {
+                cluster_id: 7,
+                member_id,
+                revision,
+                written_at: 1_000,
+                is_stopped: false,
+            };
+            site.status(id).other_timelines.push(theirs);
         }
-        let findings = site.findings(Names::Visible);
-        assert!(findings[0].action.contains(advice), "{letters}: {findings:#?}");
-        let is_harmless = |finding: &Finding| {
-            !finding.action.contains("member remove") && !finding.action.contains("rescue")
-        };
-        assert!(findings[1..].iter().all(is_harmless), "{letters}: {findings:#?}");
+    }),
+];
+
+/// Faults of a member's disk, memory, clock and background work.
+const RESOURCES: &[Case] = &[
+    ("the quota is almost full", |site| site.status(2).db_size_in_use = 81),
+    ("the quota is full", |site| site.raise(AlarmKind::NoSpace, AlarmBy::Member)),
+    ("the disk is almost full", |site| site.status(2).disk_free = 1_000_000),
+    ("the disk is full", |site| site.status(2).is_disk_short = true),
+    ("the disk is full, with an alarm", |site| {
+        site.status(2).is_disk_short = true;
+        site.raise(AlarmKind::NoSpace, AlarmBy::Member);
+    }),
+    ("the file system has no inodes", |site| site.status(2).is_out_of_inodes = true),
+    ("the memory is almost full", |site| site.status(2).keys_memory_bytes = 81),
+    ("the memory is full", |site| {
+        site.status(2).keys_memory_bytes = 101;
+        site.status(2).is_memory_short = true;
+    }),
+    ("the memory is full, with an alarm", |site| {
+        site.status(2).is_memory_short = true;
+        site.raise(AlarmKind::NoSpace, AlarmBy::Member);
+    }),
+    ("a client has raised NOSPACE", |site| site.raise(AlarmKind::NoSpace, AlarmBy::Client)),
+    ("a client has raised CORRUPT", |site| site.raise(AlarmKind::Corrupt, AlarmBy::Client)),
+    ("no majority has the same data", |site| site.raise(AlarmKind::Corrupt, AlarmBy::Member)),
+    ("a value cannot be repaired", |site| site.status(2).corrupt_keys = vec!["key".into()]),
+    ("values were repaired twice", |site| site.status(2).repaired_values = 2),
+    ("the disk is slow", |site| {
+        let syncs = SlowSyncs { count: 9, total: 10, mean_ms: 120, window_s: 15 };
+        site.status(2).slow_syncs = Some(syncs);
+    }),
+    ("the disk is stalled", |site| {
+        site.stall("log");
+        site.status(2).is_cut_off = true;
+    }),
+    ("reading the log is stuck", |site| site.stall("read-log")),
+    ("a checkpoint is stuck", |site| site.stall("checkpoint")),
+    ("the purge is stuck", |site| site.stall("purge")),
+    ("a join is stuck", |site| site.stall("join")),
+    ("receiving a state is stuck", |site| site.stall("receive-state")),
+    ("sending a state keeps failing", |site| {
+        site.stall("send-state");
+        site.status(2).work_problems[0].failures = 4;
+    }),
+    ("connections were closed", |site| site.status(2).evicted_connections = 3),
+    ("a clock is behind", |site| site.member(2).clock_ahead_ms = -1_500),
+    ("a certificate expires soon", |site| site.status(2).certificates[0].days_left = 29),
+];
+
+/// Mistakes in the settings, and the phases of a migration.
+const SETTINGS: &[Case] = &[
+    ("the quota differs", |site| site.status(2).quota = 200),
+    ("the election timeout differs", |site| site.status(2).election_timeout_ms = 9),
+    ("another flag differs", |site| site.status(2).settings[0].value = "9".into()),
+    ("the version differs", |site| {
+        site.status(2).version = "9.9.9".into();
+        site.status(2).settings.clear();
+    }),
+    ("a member serves only its own machine", |site| {
+        site.report.size = 3;
+        site.member(2).client_urls = vec!["http://localhost:2379".into()];
+        site.status(2).network_listeners.clear();
+    }),
+    ("a member also listens without TLS", |site| {
+        site.status(2).network_listeners[0].url = "http://0.0.0.0:2379".into();
+    }),
+    ("a member advertises localhost", |site| {
+        site.member(2).client_urls = vec!["https://localhost:2379".into()];
+    }),
+    ("a member advertises 0.0.0.0", |site| {
+        site.member(2).peer_urls.push("https://0.0.0.0:2380".into());
+    }),
+    ("authentication is disabled", |site| site.store.is_auth_enabled = false),
+    ("authentication is disabled, but clients need certificates", |site| {
+        site.store.is_auth_enabled = false;
+        (1..=3).for_each(|id| site.status(id).network_listeners[0].requires_certificate = true);
+    }),
+    ("guests may read all keys", |site| site.store.is_open_to_guests = true),
+    ("the peer port needs no certificate", |site| {
+        site.status(2).network_listeners[0].is_for_peers = true;
+    }),
+    ("passwords are sent in cleartext", |site| {
+        (1..=3).for_each(|id| site.member(id).client_urls.push("http://10.0.0.2:1".into()));
+    }),
+    ("a migration is copying", |site| site.begin_migration(Revision::FIRST.next(), false)),
+    ("a migration waits for its cut-over", |site| site.begin_migration(Revision::FIRST, false)),
+    ("a migration goes back", |site| site.begin_migration(Revision::FIRST, true)),
+    ("leases are paused", |site| site.store.paused_leases = vec![1]),
+    ("TTLs are paused", |site| site.store.paused_ttls = 2),
+];
+
+/// Faults of the backup.
+const BACKUPS: &[Case] = &[
+    ("there is no backup", |site| (1..=3).for_each(|id| site.status(id).backup = None)),
+    ("a follower has no backup", |site| site.status(2).backup = None),
+    ("the leader has no backup", |site| site.status(1).backup = None),
+    ("a location ends with a slash", |site| site.backup(2).url.push('/')),
+    ("only one member encrypts", |site| site.backup(2).is_encrypted = true),
+    ("a follower cannot use the backup", |site| site.backup(2).error = "another key".into()),
+    ("no follower can use the backup", |site| {
+        (2..=3).for_each(|id| site.backup(id).error = "another key".into());
+    }),
+    ("the backup is failing", |site| {
+        (1..=3).for_each(|id| site.backup(id).error = "denied".into())
+    }),
+    ("the backup has a corrupt object", |site| {
+        site.backup(1).invalid_object = "object f1/record is corrupt".into();
+    }),
+    ("the backup has lost objects", |site| site.backup(1).lost_points = "up to revision 9".into()),
+    ("the backup has another timeline", |site| {
+        site.backup(1).other_timeline = "the backup location has timeline c1".into();
+    }),
+];
+
+fn findings_after(change: fn(&mut Site), names: Names) -> Vec<Finding> {
+    let mut site = Site::healthy();
+    change(&mut site);
+    site.findings(names)
+}
+
+/// The cases without a leader show DIAGNOSIS-1, and those without a known cause DIAGNOSIS-4.
+#[test]
+fn each_fault_has_its_findings_and_no_others() {
+    let mut text = String::new();
+    for (name, change) in [MEMBERS, RESOURCES, SETTINGS, BACKUPS].concat() {
+        writeln!(text, "# {name}").unwrap();
+        for finding in findings_after(change, Names::Visible) {
+            let Finding { check, problem, action, .. } = &finding;
+            writeln!(text, "{:?} [{check}] {problem}\n    {action}", finding.severity()).unwrap();
+        }
+        text.push('\n');
     }
-}
-
-/// DIAGNOSIS-4
-#[test]
-fn a_voter_that_fails_for_no_known_cause_is_an_error() {
-    use Check::Members;
-    use Severity::Error;
-    use VoterFaultKind::{Behind, Disconnected, NotServing, Silent};
-    assert_cases(&[
-        (|site| site.fail(2, Silent), Members, Error, "m2 is not answering the leader"),
-        (|site| site.fail(2, Behind), Members, Error, "m2 is not acknowledging"),
-        (|site| site.fail(2, NotServing), Members, Error, "m2 is stalled, quarantined or"),
-        (|site| site.fail(2, Disconnected), Members, Error, "m2 and m3 cannot exchange large"),
-        (|site| site.report.health = None, Members, Error, "m1 has no answer from the leader"),
-    ]);
-}
-
-/// DIAGNOSIS-1
-#[test]
-fn a_member_that_is_cut_off_gives_its_own_view_and_suggests_no_rescue() {
-    let mut site = Site::healthy();
-    site.member(1).is_leader = false;
-    (2..=3).for_each(|id| site.disconnect(id, false));
-    site.member(3).failure.as_mut().unwrap().is_host_reachable = false;
-    let findings = site.findings(Names::Visible);
-    assert!(findings[0].problem.ends_with("This is only its own view"), "{findings:#?}");
-    assert!(findings.iter().all(|finding| !finding.action.contains("rescue")), "{findings:#?}");
+    for check in Check::ALL {
+        assert!(text.contains(&format!("[{}]", check.name())), "{check:?} has no case");
+    }
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/findings.txt");
+    if env::var_os("UPDATE").is_some() {
+        fs::write(path, &text).unwrap();
+    }
+    assert!(fs::read_to_string(path).unwrap() == text, "run this with UPDATE=1, and read the diff");
 }
 
 #[test]
-fn a_single_voter_that_refuses_other_servers_is_an_error() {
-    let mut site = Site::healthy();
-    site.report.size = 3;
-    site.status(1).applicants = vec!["m2".into(), "m3".into(), "spare".into()];
-    assert_eq!(site.findings(Names::Visible), []);
-    site.report.size = 1;
-    site.report.members.truncate(1);
-    site.status(1).applicants.pop();
-    let [finding] = &site.findings(Names::Visible)[..] else { panic!("expected one finding") };
-    assert_eq!(finding.severity(), Severity::Error);
-    assert!(finding.action.contains("`quoratectl cluster resize 3`"), "{finding:?}");
+fn a_caller_without_a_login_sees_no_path_or_url() {
+    for (name, change) in MEMBERS {
+        let findings = findings_after(*change, Names::Hidden);
+        for Finding { action, .. } in findings {
+            assert!(!action.contains("/var/lib") && !action.contains("://"), "{name}: {action}");
+        }
+    }
 }
 
 #[test]
@@ -514,21 +404,4 @@ fn the_first_member_of_a_new_cluster_only_waits() {
     assert_eq!(findings.len(), 1, "{findings:#?}");
     assert_eq!(findings[0].problem, "this new cluster is waiting for member 2 and member 3");
     assert!(!findings[0].action.contains("rescue"));
-}
-
-#[test]
-fn another_cluster_is_reported_once_and_keeps_members_from_being_replaced() {
-    let mut site = Site::healthy();
-    site.disconnect(3, false);
-    for (id, member_id, revision) in [(1, 3, 9), (2, 0xa, 8)] {
-        let theirs =
-            LastWrite { cluster_id: 7, member_id, revision, written_at: 1_000, is_stopped: false };
-        site.status(id).other_timelines.push(theirs);
-    }
-    let findings = site.findings(Names::Visible);
-    let problems: Vec<_> = findings.iter().map(|finding| &finding.problem).collect();
-    let split = "Two timelines: another cluster with the same ID is running on m3, member a. Its \
-        last write is revision 9 at 1970-01-01T00:00:01.000Z; that of this cluster (7) is revision 2";
-    assert_eq!(problems, [split, "m3 is not responding: a cause"]);
-    assert!(!findings[1].action.contains("member remove"));
 }

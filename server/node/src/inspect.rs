@@ -3,8 +3,10 @@
 //!
 //! The message is that of the API, so members of different versions can read it.
 
+use std::path::absolute;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -38,9 +40,7 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// How long to wait for the status of another member.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// How long to wait for a check of the voters, and how often to look whether it has ended. Clients
-/// give each endpoint two seconds.
-const CHECK_TIMEOUT: Duration = Duration::from_millis(1_700);
+/// How often to look whether a check of the voters has ended.
 const CHECK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a report waits for the sizes on the disk. The previous ones are used after that.
 const DISK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -208,14 +208,15 @@ impl Inspector {
     async fn check_voters(&self) -> Option<Health> {
         let number = self.check_count.fetch_add(1, Relaxed) + 1;
         self.base.inbox.step(Input::Check(number));
-        let deadline = Instant::now() + CHECK_TIMEOUT;
-        while self.base.cluster.status().leader.is_some() && Instant::now() < deadline {
-            if self.base.cluster.member.with(|member| member.consensus().has_checked(number)) {
-                return self.last_health();
+        let start = Instant::now();
+        loop {
+            let waited_ms = start.elapsed().as_millis() as u64;
+            let member = &self.base.cluster.member;
+            match member.with(|member| member.consensus().poll_check(number, waited_ms)) {
+                Poll::Ready(health) => return health,
+                Poll::Pending => tokio::time::sleep(CHECK_POLL_INTERVAL).await,
             }
-            tokio::time::sleep(CHECK_POLL_INTERVAL).await;
         }
-        None
     }
 
     fn last_health(&self) -> Option<Health> {
@@ -327,6 +328,7 @@ impl Inspector {
             corrupt_keys,
             settings: self.settings(),
             applicants,
+            data_dir: absolute(&config.data_dir).unwrap_or_default().display().to_string(),
             defrag: self.defrag_status(),
             repaired_values: self.repaired_values(),
             is_out_of_inodes: self.disk_usage.is_out_of_inodes.load(Relaxed),

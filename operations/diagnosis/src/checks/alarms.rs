@@ -47,10 +47,8 @@ pub(crate) fn explain(
 /// Cause and remedy of the alarm CORRUPT.
 const CORRUPT: (&str, &str) = (
     "the members have different data and no majority agrees, so all writes are rejected",
-    "compare the members with `quoratectl endpoint hashkv --cluster`; choose the member to keep, \
-     and `quoratectl member remove` the others. On these, run `quorate util move-aside \
-     --data-dir=DIR`, which keeps their files, and add them again; then run `quoratectl alarm \
-     disarm`",
+    "compare the members with `quoratectl endpoint hashkv --cluster`, and keep all their files. \
+     Then follow \"The members have different data\" in the guide",
 );
 
 const CORRUPT_BY_CLIENT: (&str, &str) = (
@@ -75,7 +73,7 @@ fn no_space(by: AlarmBy, status: Option<&MemberStatus>) -> (&'static str, &'stat
         ),
         (AlarmBy::Member, Some(status)) if status.is_disk_short => (
             "the disk is full, so writes that need space are rejected",
-            "delete keys and compact (`quoratectl du` shows what is using space), free up other \
+            "delete keys (`quoratectl du` shows what is using space), free up other \
              space on the data disk, or expand the disk; the alarm then clears automatically",
         ),
         (AlarmBy::Member, Some(status)) if status.is_memory_short => (
@@ -85,42 +83,8 @@ fn no_space(by: AlarmBy, status: Option<&MemberStatus>) -> (&'static str, &'stat
         ),
         (AlarmBy::Member, _) => (
             "the database has reached the quota, so writes that need space are rejected",
-            "delete keys and compact (`quoratectl du` shows what is using space), or restart the \
+            "delete keys (`quoratectl du` shows what is using space), or restart the \
              members with a higher --quota-backend-bytes; the alarm then clears automatically",
         ),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_alarm_names_its_cause() {
-        let alarm = |member, kind| quorate_store::Alarm { member, kind };
-        let member = |id, is_disk_short| Member {
-            id,
-            status: Some(MemberStatus {
-                is_disk_short,
-                is_memory_short: id == 4,
-                ..MemberStatus::default()
-            }),
-            ..Member::default()
-        };
-        let raised = BTreeMap::from([
-            (alarm(0, AlarmKind::Corrupt), AlarmBy::Member),
-            (alarm(1, AlarmKind::NoSpace), AlarmBy::Member),
-            (alarm(2, AlarmKind::NoSpace), AlarmBy::Member),
-            (alarm(3, AlarmKind::NoSpace), AlarmBy::Client),
-            (alarm(4, AlarmKind::NoSpace), AlarmBy::Member),
-            (alarm(5, AlarmKind::Corrupt), AlarmBy::Client),
-        ]);
-        let alarms = explain(&raised, &[member(1, true), member(2, false), member(4, false)]);
-        let causes = ["different data", "disk is full", "quota", "a client", "memory", "a client"];
-        assert_eq!(alarms.len(), causes.len());
-        for (alarm, cause) in alarms.iter().zip(causes) {
-            assert!(alarm.cause.contains(cause), "{alarm:?}");
-            assert!(!alarm.action.is_empty());
-        }
     }
 }

@@ -128,7 +128,7 @@ impl Report<'_> {
         );
         let action = if self.cluster.has_leader() {
             "writes may wait for this disk. Check what else writes to it, and whether its volume \
-             is throttled. `quoratectl top` shows the load"
+             is throttled. `quoratectl top --once` shows the load"
         } else {
             "an election waits for two such syncs. Keep the member running, and check its volume. \
              Requests time out if a sync takes over 3 s, unless you raise --election-timeout"
@@ -143,7 +143,7 @@ impl Report<'_> {
             let finding = Check::FreeDiskSpace.finding(Severity::Error, problem, FREE_INODES);
             return (!self.has_space_alarm()).then_some(finding);
         }
-        let action = "delete keys and compact, free up space on the data volume, or expand the \
+        let action = "delete keys, free up space on the data volume, or expand the \
                       volume. When the disk is full, history is compacted early; if that is not \
                       enough, writes are rejected";
         if status.is_disk_short {
@@ -224,7 +224,7 @@ fn quota(cluster: &Cluster<'_>) -> Option<Finding> {
     if let Some(kind) = kinds.find(|kind| !kind.is_empty()) {
         problem += &format!(". {kind} is growing, and its writes are rejected at a full quota");
     }
-    let action = "delete keys and compact, or restart the members with a larger \
+    let action = "delete keys, or restart the members with a larger \
                   --quota-backend-bytes. `quoratectl du` shows what is using the space";
     Some(Check::Quota.warning(problem, action))
 }
@@ -248,7 +248,8 @@ pub fn certificate_expiry(owner: &str, certificate: &Certificate) -> Option<Find
         "certificates signed by an expired CA are rejected: renew the CA on all members and \
          clients, or remove it from the file if it is no longer used"
     } else {
-        "replace the file: new connections will use it without a restart"
+        "replace the file: new connections will use it without a restart. \"Renew certificates\" in \
+         the guide shows how to get a new one, also for a cluster from quorate init"
     };
     Some(Check::Certificates.warning(problem, action))
 }

@@ -3,24 +3,16 @@
 use std::collections::BTreeSet;
 
 use quorate_proto::inspect::{Finding, Member, MemberStatus, Severity};
+use quorate_proto::shell;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Names};
 use crate::finding::Check;
 
 const ALIVE: &str = "a missing member is running, and may have newer writes. Keep its data, and \
     fix the cause that is shown for it";
-const LOST: &str = "start the missing members. If they or their data are lost, run `quorate rescue \
-    --data-dir=DIR` on a remaining member's host. Unlike force-new-cluster, it changes nothing \
-    without --apply. If a restore was interrupted, repeat that command instead";
 const CUT_OFF: &str = "the other members may be working without this one. Ask them, from a machine \
     that reaches them, and check this member's network. If their machines are gone, see \"The \
     cluster has lost its quorum\" in the guide";
-const DAMAGED: &str = "too few members have intact data to elect a leader. Start any that are \
-    missing. If that does not help, run `quorate rescue --data-dir=DIR` on a member's host; it \
-    changes nothing without --apply";
-const ELECTING: &str = "a majority of the members responds, so keep them running. If they elect no \
-    leader, check their disks and the network between them, or raise --election-timeout. \
-    Without --apply, `quorate rescue --data-dir=DIR` only shows whether their data is damaged";
 
 /// The smallest cluster that tolerates a failure.
 const MIN_TOLERANT_VOTERS: usize = 3;
@@ -81,27 +73,43 @@ fn no_leader(cluster: &Cluster<'_>) -> Option<Finding> {
             cluster.voters().count()
         )
     };
-    Some(Check::Members.finding(Severity::Outage, problem, quorum_advice(cluster)))
+    Some(Check::Members.finding(Severity::Outage, problem, &quorum_advice(cluster)))
 }
 
 /// What to do about a cluster without a leader (DIAGNOSIS-1).
-fn quorum_advice(cluster: &Cluster<'_>) -> &'static str {
+fn quorum_advice(cluster: &Cluster<'_>) -> String {
     if cluster.voters().any(is_alive) {
-        return ALIVE;
+        return ALIVE.to_owned();
     }
+    let rescue = cluster.rescue_command();
     if !cluster.has_quorum() {
         let mut missing = cluster.voters().filter(|voter| !voter.is_reachable);
         let reaches_machines = missing
             .all(|voter| voter.failure.as_ref().is_some_and(|failure| failure.is_host_reachable));
-        return if reaches_machines { LOST } else { CUT_OFF };
+        if !reaches_machines {
+            return CUT_OFF.to_owned();
+        }
+        return format!(
+            "start the missing members. If they are running, look for a firewall that rejects this \
+             member's connections. If they or their data are lost, run {rescue}. Unlike \
+             force-new-cluster, it changes nothing without --apply. If a restore was interrupted, \
+             repeat that command instead"
+        );
     }
     let is_intact = |voter: &&Member| {
         voter.is_reachable && voter.status.iter().all(|status| status.quarantine.is_empty())
     };
     if cluster.voters().filter(is_intact).count() <= cluster.voters().count() / 2 {
-        return DAMAGED;
+        return format!(
+            "too few members have intact data to elect a leader. Start any that are missing. If \
+             that does not help, run {rescue}; it changes nothing without --apply"
+        );
     }
-    ELECTING
+    format!(
+        "a majority of the members responds, so keep them running. If they elect no leader, check \
+         their disks and the network between them, or raise --election-timeout. To see whether \
+         their data is damaged, run {rescue}; it changes nothing without --apply"
+    )
 }
 
 fn missing_member(cluster: &Cluster<'_>, member: &Member, may_replace: bool) -> Finding {
@@ -120,15 +128,19 @@ fn missing_member(cluster: &Cluster<'_>, member: &Member, may_replace: bool) -> 
     problem.extend(member.failure.iter().map(|failure| format!(": {}", failure.cause)));
     let action = if is_alive(member) {
         "it is running, and may have newer writes: keep its data, and fix this cause"
-    } else if !may_replace {
+    } else if !may_replace || cluster.names == Names::Hidden {
         "start it. If it is running, read its log, and check the network"
     } else if cluster.report.size > 0 {
         "start it. If it is running, read its log first: it may belong to another cluster and have \
          newer writes. If it lost its data, start an empty server with the same name"
     } else {
-        "start it. If it is running, read its log first: it may belong to another cluster and have \
-         newer writes. If it lost its data, replace it with `quoratectl member remove` and \
-         `quoratectl member add`"
+        &format!(
+            "start it. If it is running, read its log first: it may belong to another cluster and \
+             have newer writes. If it lost its data, replace it with `quoratectl member remove \
+             {member_id:x}` and `quoratectl member add {} --peer-urls={}`",
+            shell::quote(&member.name),
+            shell::quote(&member.peer_urls.join(","))
+        )
     };
     Finding { member_id, ..Check::Members.finding(severity, problem, action) }
 }

@@ -11,7 +11,7 @@ use crate::finding::Check;
 const MAX_IDS: usize = 20;
 
 const PAUSED_ADVICE: &str = "their holders may still be renewing them in etcd: once all clients \
-    have switched, run `quorate migrate --to URLS --confirm-switch`";
+    have switched, run `quorate migrate --confirm-switch`";
 
 pub(super) fn check(cluster: &Cluster<'_>) -> Vec<Finding> {
     let Some(store) = cluster.store else {
@@ -35,7 +35,7 @@ pub(super) fn check(cluster: &Cluster<'_>) -> Vec<Finding> {
 fn rejects_writes(mirror: &Mirror, revision: Revision) -> Finding {
     if mirror.is_frozen {
         let problem = "this cluster is rejecting writes because it is being migrated back to etcd";
-        let action = "finish the migration with `quorate migrate --back --cut-over`; after \
+        let action = "to finish, run your migrate command with --back and --cut-over; after \
                       --abort, stop this cluster";
         return Check::Migration.finding(Severity::Outage, problem, action);
     }
@@ -45,12 +45,11 @@ fn rejects_writes(mirror: &Mirror, revision: Revision) -> Finding {
             revision.get(),
             mirror.complete_at.get()
         );
-        let action =
-            "run `quorate migrate` until it is complete; clients must keep using etcd until then";
+        let action = "run your migrate command until it is complete; clients must keep using etcd until then";
         return Check::Migration.finding(Severity::Outage, problem, action);
     }
     let problem = "this cluster is rejecting writes because it is the target of a migration";
-    let action = "clients must keep using etcd until you run `quorate migrate` with --cut-over";
+    let action = "clients must keep using etcd until you run your migrate command with --cut-over";
     Check::Migration.finding(Severity::Outage, problem, action)
 }
 

@@ -101,7 +101,7 @@ fn unreachable_urls(cluster: &Cluster<'_>, member: &Member) -> Vec<Finding> {
         let name = cluster.name(member.id);
         let problem = format!("{name} advertises {url}, which other machines cannot reach");
         let action = "set --advertise-client-urls or --initial-advertise-peer-urls to a routable \
-                      address; to change an existing member's peer URLs, use `quoratectl member update`";
+                      address. Without --join, also change the peer URLs in the member list";
         Finding { member_id: member.id, ..Check::Configuration.warning(problem, action) }
     });
     findings.collect()

@@ -7,20 +7,27 @@ use quorate_proto::inspect::{Finding, LastWrite, Severity};
 use crate::cluster::Cluster;
 use crate::finding::Check;
 
-/// What to do about two clusters that should be one.
-pub const TWO_TIMELINES_ADVICE: &str = "each side may have writes that the other lacks, and a \
-    damaged or restarted member may have later ones than it reports. Run `quorate rescue \
-    --data-dir=DIR` on a server that has the data you want. It compares the two, changes nothing, \
-    and prints the command that keeps one. If the clusters are unrelated, check --initial-cluster \
-    and the peer URLs";
+/// What to do about two clusters that should be one. `rescue` is from [`crate::rescue_command`].
+pub fn two_timelines_advice(rescue: &str) -> String {
+    format!(
+        "each side may have writes that the other lacks, and a damaged or restarted member may have \
+         later ones than it reports. Run {rescue}, or on another server that has the data you \
+         want. It compares the two, changes nothing, and prints the command that keeps one. If the \
+         clusters are unrelated, check --initial-cluster and the peer URLs"
+    )
+}
 
-const OTHER_BACKUP_ADVICE: &str = "this cluster is still backed up, but a restore may not choose \
-    it. Run `quorate rescue --data-dir=DIR` on a member's host: it compares the two, changes \
-    nothing, and prints the command that keeps one. After a rollback, use that command even to \
-    keep this cluster's data, because clients may have seen its revisions before. If the other one \
-    is a trial, a clone or an unrelated cluster, stop it or change its --backup-to, and move its \
-    folder out of the location. Do not delete it: if it has this cluster's earlier restore points, \
-    undo and restore lose them, unless you pass the folder's new parent directory as the backup";
+fn other_backup_advice(rescue: &str) -> String {
+    format!(
+        "this cluster is still backed up, but a restore may not choose it. Run {rescue}: it \
+         compares the two, changes nothing, and prints the command that keeps one. After a \
+         rollback, use that command even to keep this cluster's data, because clients may have seen \
+         its revisions before. If the other one is a trial, a clone or an unrelated cluster, stop it \
+         or change its --backup-to, and move its folder out of the location. Do not delete it: if it \
+         has this cluster's earlier restore points, undo and restore lose them, unless you pass the \
+         folder's new parent directory as the backup"
+    )
+}
 
 pub(super) fn check(cluster: &Cluster<'_>) -> Vec<Finding> {
     let statuses = || cluster.statuses().map(|(_, status)| status);
@@ -34,7 +41,8 @@ pub(super) fn check(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut findings: Vec<_> = splits.collect();
     let mut backups = statuses().flat_map(|status| &status.backup);
     if let Some(backup) = backups.find(|backup| !backup.other_timeline.is_empty()) {
-        findings.push(two_timelines(&backup.other_timeline, OTHER_BACKUP_ADVICE));
+        let action = other_backup_advice(&cluster.rescue_command());
+        findings.push(two_timelines(&backup.other_timeline, &action));
     }
     findings
 }
@@ -68,5 +76,5 @@ fn other_cluster(
         names.join(", "),
         ours.cluster_id
     );
-    two_timelines(&cause, TWO_TIMELINES_ADVICE)
+    two_timelines(&cause, &two_timelines_advice(&cluster.rescue_command()))
 }

@@ -46,7 +46,9 @@ fn describe_fault(cluster: &Cluster<'_>, fault: &inspect::VoterFault) -> Finding
     let problem = match fault.kind() {
         VoterFaultKind::Silent => format!("{name} is not answering the leader"),
         VoterFaultKind::Behind => format!("{name} is not acknowledging the leader's log entries"),
-        VoterFaultKind::NotServing => format!("{name} is stalled, quarantined or stopping"),
+        VoterFaultKind::NotServing => {
+            format!("{name} is stalled, quarantined or stopping, or cannot write to its disk")
+        }
         VoterFaultKind::Disconnected => {
             let peer = cluster.name(fault.peer_id);
             let problem = format!("{name} and {peer} cannot exchange large messages");

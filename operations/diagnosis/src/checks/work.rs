@@ -53,9 +53,12 @@ pub(super) fn explain(name: &str, peer: &str, problem: &WorkProblem) -> Finding 
         ),
         "join" => (
             format!("adding {peer} to the cluster"),
-            "make sure that this server runs with the same limits as the voters, and check its log \
-             and its connections to the leader. If it is no longer needed, run `quoratectl member \
-             remove`",
+            &format!(
+                "make sure that this server runs with the same limits as the voters, and check its \
+                 log and its connections to the leader. If it is no longer needed, run `quoratectl \
+                 member remove {:x}`",
+                problem.peer_id
+            )[..],
         ),
         work => (
             format!("the {work} on {name}"),
@@ -73,31 +76,4 @@ pub(super) fn explain(name: &str, peer: &str, problem: &WorkProblem) -> Finding 
         return Check::DiskLatency.finding(Severity::Error, text, action);
     }
     Check::BackgroundWork.warning(text, action)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_problem_names_the_work_the_members_and_the_cause() {
-        let text = |work: &str, stuck_ms, failures| {
-            let problem = WorkProblem {
-                work: work.into(),
-                peer_id: 2,
-                stuck_ms,
-                failures,
-                cause: "a cause".into(),
-            };
-            explain("m1", "m2", &problem).problem
-        };
-        assert_eq!(
-            text("purge", 31_500, 0),
-            "purging compacted history on m1 has made no progress for 31 s: a cause"
-        );
-        assert_eq!(
-            text("send-state", 0, 4),
-            "the state transfer from m1 to m2 has failed 4 times in a row: a cause"
-        );
-    }
 }

@@ -7,13 +7,12 @@ use std::fs;
 use quorate_programs::workspace::{files, root};
 
 /// The files and directories whose messages are checked.
-const SOURCES: [&str; 15] = [
+const SOURCES: [&str; 14] = [
     "core/member/src/advice.rs",
     "core/member/src/fence.rs",
     "core/member/src/join",
     "core/member/src/startup",
     "operations/backup/src/error.rs",
-    "operations/diagnosis/src/checks/timelines.rs",
     "operations/rescue/src",
     "server/daemon/src/bootstrap",
     "server/daemon/src/join/wait.rs",
@@ -29,7 +28,7 @@ const SOURCES: [&str; 15] = [
 const COMMAND_GROUPS: [&str; 5] = ["util", "member", "cluster", "backup", "snapshot"];
 
 /// The lines of a source that are neither comments nor tests, as one text.
-fn code(source: &str) -> String {
+pub(crate) fn code(source: &str) -> String {
     let product = source.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
     let mut code = String::new();
     for line in product.lines().map(str::trim) {
@@ -42,7 +41,7 @@ fn code(source: &str) -> String {
 }
 
 /// Finds flags, and commands of our programs that follow a backtick, a quote or a space.
-fn suggestions(code: &str) -> BTreeSet<String> {
+pub(crate) fn suggestions(code: &str) -> BTreeSet<String> {
     let separators = |character: char| !character.is_alphanumeric() && !"-_/.".contains(character);
     let mut found = BTreeSet::new();
     for word in code.split(separators) {
@@ -65,7 +64,7 @@ fn suggestions(code: &str) -> BTreeSet<String> {
     found
 }
 
-fn read_all(path: &str) -> Vec<String> {
+pub(crate) fn read_all(path: &str) -> Vec<String> {
     let path = root().join(path);
     let mut paths = if path.is_dir() { files(&path, "rs").expect("sources") } else { vec![path] };
     paths.retain(|path| !path.ends_with("tests.rs"));

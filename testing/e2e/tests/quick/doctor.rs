@@ -26,25 +26,6 @@ fn status_also_works_under_its_old_name() {
 }
 
 #[test]
-fn status_fails_if_a_static_cluster_has_an_alarm_or_lost_members() {
-    let [first, mut second, mut third] = cluster(&[]);
-    let expect = |text: &str| {
-        wait_until(text, || {
-            let output = first.ctl(&["status"]);
-            output.code == Some(1) && output.text.contains(text)
-        });
-    };
-    third.kill();
-    expect("only 2 responding");
-    expect("member remove");
-    first.call("maintenance/alarm", serde_json::json!({"action": "ACTIVATE", "alarm": "CORRUPT"}));
-    expect("CORRUPT alarm");
-    second.kill();
-    expect("no quorum");
-    expect("quorate rescue");
-}
-
-#[test]
 fn upgrade_check_refuses_an_unknown_version() {
     let [member] = cluster(&[]);
     member.put("a", "b");

@@ -1,6 +1,5 @@
-//! A matrix of real faults: each must cause its findings and no others, in `doctor`, `status` and
-//! the metric alike. `diagnosis`, `backup`, `join`, `rescue` and `full::root::full_disk` have the
-//! remaining faults of the troubleshooting guide.
+//! Real faults reach the diagnosis, and `doctor`, `status` and the metric report them alike. The
+//! texts of all findings are in operations/diagnosis/testdata.
 
 use std::fs;
 use std::time::Duration;
@@ -108,20 +107,6 @@ fn a_slow_disk_is_reported_for_its_member_and_shown_by_top() {
 }
 
 #[test]
-fn a_full_quota_is_reported_with_its_cause() {
-    let [member] = cluster(&["--quota-backend-bytes=1000000"]);
-    let value = quorate_testkit::base64("v".repeat(50_000));
-    let put = |number: u32| {
-        let key = quorate_testkit::base64(number.to_string());
-        member.try_call("kv/put", json!({"key": key, "value": value})).is_ok()
-    };
-    assert!(!(0..100).all(put));
-    let alarm = "alarms: NOSPACE alarm on m0: the database has reached the quota";
-    expect(&member, &[alarm, "quota: m0 is using"], 1);
-    expect_metric(&member, "alarms", 1);
-}
-
-#[test]
 fn a_value_that_cannot_be_repaired_is_reported_until_its_key_is_written() {
     let [member] = cluster(&[]);
     crate::rescue::write_keys(std::slice::from_ref(&member));
@@ -152,14 +137,6 @@ fn a_member_with_a_damaged_log_is_reported_until_it_is_repaired() {
     third.restart();
     expect(first, &[], 0);
     expect_metric(damaged, "quarantine", 0);
-}
-
-#[test]
-fn a_setting_that_differs_is_a_warning() {
-    let [first, _second, mut third] = cluster(&[]);
-    third.start(&["--max-txn-ops=5"]);
-    let finding = "configuration: --max-txn-ops differs between members (m0: 128, m1: 128, m2: 5)";
-    expect(&first, &[finding], 0);
 }
 
 #[test]

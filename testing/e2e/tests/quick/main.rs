@@ -22,6 +22,8 @@ mod no_fsync;
 mod older_backup;
 mod older_directory;
 mod older_peer;
+#[cfg(target_os = "linux")]
+mod pasted;
 mod prefix;
 mod readme;
 mod recovery;

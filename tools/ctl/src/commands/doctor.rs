@@ -143,7 +143,7 @@ fn moved_directories(cluster: &MembersResponse) -> Vec<String> {
         for directory in member.status.iter().flat_map(|status| &status.moved_directories) {
             notes.push(format!(
                 "{} keeps {} ({}): its files from before a rejoin, a repair or a rescue. They may \
-                 have writes that the cluster lacks; `quorate rescue` reads them",
+                 have writes that the cluster lacks; a rescue reads them",
                 member_name(member),
                 directory.path,
                 size(directory.bytes)

@@ -8,7 +8,9 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
 use quorate_client::cli::failure::Failure;
 use quorate_client::{Client, Error, Reason, Settings};
-use quorate_diagnosis::{Check, TWO_TIMELINES_ADVICE, note_running};
+use quorate_diagnosis::{
+    Check, RESCUE_WITHOUT_PATH, note_running, rescue_command, two_timelines_advice,
+};
 use quorate_member::handshake::Lineage;
 use quorate_proto::inspect::{
     Finding, LastWrite, Member, MembersRequest, MembersResponse, Severity,
@@ -36,8 +38,9 @@ impl Report {
         let (cluster, responses) = tokio::join!(client.read(MembersRequest {}), ask_each(&client));
         let cluster = cluster?;
         if let Some(problem) = compare(&responses) {
+            let finding = split_brain(problem, &local_rescue_command(&cluster));
             let mut report = Self::new(cluster, client);
-            report.findings.insert(0, split_brain(problem));
+            report.findings.insert(0, finding);
             return Ok(report);
         }
         let mut report = Self::new(prefer_view_with_leader(cluster, &responses), client);
@@ -91,8 +94,17 @@ pub(super) fn describe(Finding { check, problem, action, .. }: &Finding) -> Stri
     format!("{check}: {problem}\n    {action}")
 }
 
-pub(super) fn split_brain(problem: String) -> Finding {
-    Check::Timeline.finding(Severity::Error, problem, TWO_TIMELINES_ADVICE)
+pub(super) fn split_brain(problem: String, rescue: &str) -> Finding {
+    Check::Timeline.finding(Severity::Error, problem, &two_timelines_advice(rescue))
+}
+
+/// The command that plans a rescue on the member that has responded.
+fn local_rescue_command(cluster: &MembersResponse) -> String {
+    let id = cluster.header.unwrap_or_default().member_id;
+    match cluster.members.iter().find(|member| member.id == id) {
+        Some(member @ Member { status: Some(status), .. }) => rescue_command(member, status),
+        Some(_) | None => RESCUE_WITHOUT_PATH.to_owned(),
+    }
 }
 
 /// A client that sends its password with each `Members` request. A login would write its token to

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::future::join_all;
 use quorate_client::Client;
 use quorate_client::cli::failure::Failure;
-use quorate_diagnosis::diagnose_without_state;
+use quorate_diagnosis::{RESCUE_WITHOUT_PATH, diagnose_without_state};
 use quorate_proto::etcdserverpb::{self, StatusRequest, StatusResponse};
 use quorate_proto::inspect::{Alarm, DialFailure, Finding, Member, MemberStatus, MembersResponse};
 
@@ -42,8 +42,10 @@ pub(super) async fn diagnose(client: &Client) -> Result<Vec<Finding>, Failure> {
     let cluster_ids = endpoints
         .iter()
         .map(|(endpoint, status)| (*endpoint, status.header.unwrap_or_default().cluster_id));
-    let mut findings: Vec<_> =
-        different_clusters(cluster_ids).map(split_brain).into_iter().collect();
+    let mut findings = Vec::new();
+    if let Some(problem) = different_clusters(cluster_ids) {
+        findings.push(split_brain(problem, RESCUE_WITHOUT_PATH));
+    }
     findings.extend(diagnose_without_state(&report(list.members, &statuses)));
     Ok(findings)
 }
