@@ -12,15 +12,14 @@ use anyhow::{Context as _, Result, ensure};
 use quorate_load::cpu;
 use quorate_testkit::{chaos, os, scratch};
 
-use self::load::{Load, Shape, Window};
-use super::pair::{Side, megabytes};
+use self::load::{HEARTBEAT_BYTES, Load, Mix, Shape, Window};
+use super::pair::{Side, device_bytes, megabytes};
 
 const MAX_P99: Duration = Duration::from_millis(100);
 const MAX_LAG: Duration = Duration::from_secs(1);
-/// A run has this many compactions: one every five minutes in a run of twenty.
+/// A run has this many windows, at least. The full load compacts as often: every five minutes in a
+/// run of twenty.
 const COMPACTIONS: u32 = 4;
-/// The disk space of a member for each node, in bytes.
-const DISK_BYTES: u64 = 310_000;
 const SLOW_SYNC: Duration = Duration::from_millis(2);
 const EARLY_COMPACTIONS: &str = "quorate_early_compactions_total";
 
@@ -32,13 +31,44 @@ enum Setup {
     SlowSyncs,
     /// Three members have only the Leases, and their leader is killed halfway.
     Failover,
+    /// One member has only small Leases, and compacts each minute.
+    Heartbeats,
+    /// The same as fast as possible, with a compaction after each round of renewals.
+    Saturated,
 }
 
-const CASES: [(&str, Setup); 4] = [
+impl Setup {
+    fn mix(self) -> Mix {
+        match self {
+            Self::Etcd | Self::Quorate | Self::SlowSyncs => Mix::Full,
+            Self::Failover => Mix::Leases,
+            Self::Heartbeats => Mix::Heartbeats,
+            Self::Saturated => Mix::Saturated,
+        }
+    }
+
+    /// The time between two compactions in a run of this length.
+    fn period(self, length: Duration) -> Duration {
+        match self {
+            Self::Etcd | Self::Quorate | Self::SlowSyncs | Self::Failover => length / COMPACTIONS,
+            Self::Heartbeats => Duration::from_mins(1),
+            Self::Saturated => Duration::from_secs(10),
+        }
+    }
+
+    /// The disk space that a member needs for each node, in bytes.
+    fn disk_bytes(self) -> u64 {
+        if self.mix().has_heartbeats() { 20_000 } else { 310_000 }
+    }
+}
+
+const CASES: [(&str, Setup); 6] = [
     ("quorate", Setup::Quorate),
     ("etcd", Setup::Etcd),
     ("slow-syncs", Setup::SlowSyncs),
     ("failover", Setup::Failover),
+    ("heartbeats", Setup::Heartbeats),
+    ("saturated", Setup::Saturated),
 ];
 
 /// The name of a case, and for each number of nodes the p99 of its worst window, in milliseconds.
@@ -97,7 +127,7 @@ fn run(
     length: Duration,
 ) -> Result<Worst> {
     let dir = scratch();
-    check_disk(dir.path(), nodes)?;
+    check_disk(dir.path(), nodes, setup)?;
     let mut flags = vec!["--auto-compaction-retention=0", "--quota-backend-bytes=137438953472"];
     if setup != Setup::Etcd {
         flags.push("--history-memory-bytes=8589934592");
@@ -111,16 +141,17 @@ fn run(
     }
     // Clients talk to a member that stays.
     let mut leader = if setup == Setup::Failover { side.take_leader() } else { None };
-    let shape = Shape { nodes, has_only_leases: setup == Setup::Failover };
+    let shape = Shape { nodes, mix: setup.mix() };
     let began = Instant::now();
     let mut load = Load::fill(side.port(), shape)?;
     println!("  filled in {:.0?}", began.elapsed());
     side.await_idle()?;
 
-    let period = length / COMPACTIONS;
-    let window_length = period.min(Duration::from_secs(60));
+    let window_length = (length / COMPACTIONS).min(Duration::from_mins(1));
     let windows = length.div_duration_f64(window_length).round() as u32;
-    load.start(period)?;
+    let start = Usage::of(&side)?;
+    let mut writes = 0;
+    load.start(setup.period(length))?;
     println!(
         "  second  writes/s  p99 ms  longest ms  lag ms  failed  pages  server CPU  load CPU  \
          memory MB  disk MB"
@@ -135,9 +166,13 @@ fn run(
         let after = [side.cpu()?, cpu::of_process(std::process::id())?];
         let cores = [0, 1].map(|at| (after[at] - before[at]).div_duration_f64(window_length));
         print_window(&side, &window, window_length, number, cores, &mut worst)?;
+        writes += window.writes;
         if window.is_overloaded {
             break;
         }
+    }
+    if setup.mix().has_heartbeats() {
+        Usage::of(&side)?.print_since(&start, writes);
     }
     if worst.is_sustained() || setup == Setup::Failover {
         load.finish()?;
@@ -153,9 +188,52 @@ fn run(
         worst.memory_mb,
         worst.disk_mb,
     );
+    if setup.mix().has_heartbeats() {
+        print_restarts(&mut side);
+    }
     // Otherwise the test kit would wait until they have reclaimed gigabytes.
     side.members_mut().for_each(|member| member.kill());
     Ok(worst)
+}
+
+/// What a server has used so far.
+struct Usage {
+    cpu: Duration,
+    /// Of all programs that write to its device.
+    device_bytes: u64,
+}
+
+impl Usage {
+    fn of(side: &Side) -> Result<Self> {
+        Ok(Self { cpu: side.cpu()?, device_bytes: device_bytes(&side.member.data_dir())? })
+    }
+
+    fn print_since(&self, start: &Self, writes: u64) {
+        let micros = (self.cpu - start.cpu).as_secs_f64() * 1e6 / writes as f64;
+        let device_bytes = self.device_bytes - start.device_bytes;
+        let amplification = device_bytes as f64 / writes as f64 / HEARTBEAT_BYTES as f64;
+        println!(
+            "  {micros:.1} µs of CPU for a renewal and its event, {amplification:.2} bytes at the \
+             device for each byte of a Lease"
+        );
+    }
+}
+
+fn print_restarts(side: &mut Side) {
+    side.member.kill();
+    let after_crash = time_start(side);
+    side.member.stop();
+    let after_stop = time_start(side);
+    println!(
+        "  a restart takes {after_crash:.1?} after a crash, {after_stop:.1?} after a clean stop"
+    );
+}
+
+fn time_start(side: &mut Side) -> Duration {
+    let began = Instant::now();
+    side.member.restart();
+    side.member.wait_ready();
+    began.elapsed()
 }
 
 fn print_window(
@@ -191,10 +269,10 @@ fn print_window(
     Ok(())
 }
 
-fn check_disk(dir: &Path, nodes: u32) -> Result<()> {
+fn check_disk(dir: &Path, nodes: u32, setup: Setup) -> Result<()> {
     let stats = rustix::fs::statvfs(dir)?;
     let free = stats.f_bavail * stats.f_frsize;
-    let needed = u64::from(nodes) * DISK_BYTES;
+    let needed = u64::from(nodes) * setup.disk_bytes();
     ensure!(
         free >= needed,
         "{nodes} nodes need {:.1} GB in {}, which has {:.1} GB free",
@@ -217,8 +295,7 @@ mod tests {
     #[test]
     fn a_small_cluster_is_written_watched_listed_and_compacted() {
         let side = Side::start("quorate", &quorate_testkit::server(), 1).unwrap();
-        let mut load =
-            Load::fill(side.port(), Shape { nodes: 300, has_only_leases: false }).unwrap();
+        let mut load = Load::fill(side.port(), Shape { nodes: 300, mix: Mix::Full }).unwrap();
         let filled = side.member.revision();
         assert_eq!(filled, 1 + 300 + 300 + 1_707);
         load.start(Duration::from_millis(200)).unwrap();

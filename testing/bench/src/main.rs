@@ -126,10 +126,11 @@ struct Bench {
     /// Send the load of a Kubernetes with this many nodes instead. Several numbers, separated by
     /// commas, are tried in turn. 130,000 nodes need 40 GB of disk.
     ///
-    /// Cases: quorate, and only if named etcd, slow-syncs and failover.
+    /// Cases: quorate, and only if named etcd, slow-syncs, failover, heartbeats (only the Leases,
+    /// on one member) and saturated (the same as fast as possible).
     #[arg(long, value_name = "NODES", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(100..), conflicts_with_all = ["against", "backup", "audit", "changes", "migrate", "sizes", "endurance", "growth", "faults", "recovery", "quiet", "many"])]
     kubernetes: Vec<u32>,
-    /// Length of each run with --kubernetes. It has four compactions.
+    /// Length of each run with --kubernetes.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
     minutes: u32,
     /// Run all loads on a server that was built with counters, for profile-guided optimisation.

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use quorate_programs::{output, workspace};
 use quorate_testkit::os::{Mount, use_own_mounts};
 use quorate_testkit::{Member, start_all};
@@ -91,11 +91,7 @@ impl Cluster {
     fn counters(&self) -> Result<[u64; 3]> {
         let mut totals = [0; 3];
         for member in &self.members {
-            let device = fs::metadata(member.data_dir())?.dev();
-            let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
-            let stat = fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat"))?;
-            totals[0] +=
-                512 * stat.split_whitespace().nth(6).context("no sectors")?.parse::<u64>()?;
+            totals[0] += crate::pair::device_bytes(&member.data_dir())?;
             let filter = format!("sport = :{0} or dport = :{0}", member.peer.number);
             let sockets = output(Command::new("ss").args(["-tinH", &filter]))?;
             totals[1] += sum(&sockets, "bytes_sent:") + HEADER_BYTES * sum(&sockets, "segs_out:");

@@ -9,6 +9,8 @@
 //! Three watchers with `prev_kv` follow each kind. Once in each period, the history before the
 //! previous period is compacted, and the pods are listed in pages.
 //!
+//! [`Mix`] has smaller loads, with only the Leases.
+//!
 //! A write's latency counts from the time at which it was due, so a stall counts for every write
 //! that it delays. One thread polls all connections once a millisecond.
 
@@ -38,6 +40,9 @@ const OVERLOAD: Duration = Duration::from_secs(20);
 /// Pods in a page, as kubectl asks for. An API server decodes about 100 MB a second.
 const PAGE_PODS: u32 = 500;
 const PAGE_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) const HEARTBEAT_BYTES: usize = 480;
+/// A prime above any number of nodes, so that its multiples visit each Lease in turn.
+const STRIDE: u64 = 2_654_435_761;
 const PAGE_TAG: usize = 0;
 const COMPACTION_TAG: usize = 1;
 const LEASES: usize = 0;
@@ -47,7 +52,19 @@ const PODS: usize = 2;
 #[derive(Clone, Copy)]
 pub(super) struct Shape {
     pub(super) nodes: u32,
-    pub(super) has_only_leases: bool,
+    pub(super) mix: Mix,
+}
+
+/// The objects of a load, and their watchers.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Mix {
+    Full,
+    /// The Leases of the full load.
+    Leases,
+    /// Leases of [`HEARTBEAT_BYTES`] with one watcher, renewed in an order unlike that of their keys.
+    Heartbeats,
+    /// The same as fast as possible. The time between compactions passes with the writes.
+    Saturated,
 }
 
 /// What happened during a part of the run.
@@ -107,6 +124,7 @@ struct List {
 
 pub(super) struct Load {
     port: u16,
+    mix: Mix,
     kinds: Vec<Kind>,
     writers: Vec<Client>,
     /// The writes in flight, by their tags, and the unused tags.
@@ -125,6 +143,12 @@ pub(super) struct Load {
     compacted: i64,
     window: Window,
     rng: fastrand::Rng,
+}
+
+impl Mix {
+    pub(super) fn has_heartbeats(self) -> bool {
+        matches!(self, Self::Heartbeats | Self::Saturated)
+    }
 }
 
 impl Kind {
@@ -185,14 +209,17 @@ impl Load {
     /// Creates all objects.
     pub(super) fn fill(port: u16, shape: Shape) -> Result<Self> {
         let nodes = f64::from(shape.nodes);
-        let mut kinds = vec![Kind::new("/registry/leases/", shape.nodes, 800, nodes / 10.0)];
-        if !shape.has_only_leases {
+        let lease_bytes = if shape.mix.has_heartbeats() { HEARTBEAT_BYTES } else { 800 };
+        let mut kinds =
+            vec![Kind::new("/registry/leases/", shape.nodes, lease_bytes, nodes / 10.0)];
+        if shape.mix == Mix::Full {
             kinds.push(Kind::new("/registry/minions/", shape.nodes, 6_000, 0.0));
             let pods = (nodes * 740.0 / 130.0) as u32;
             kinds.push(Kind::new("/registry/pods/", pods, 10_000, nodes / 130.0));
         }
         let mut load = Self {
             port,
+            mix: shape.mix,
             kinds,
             writers: (0..API_SERVERS).map(|_| Client::connect(port)).collect::<Result<_, _>>()?,
             writes: vec![None; MAX_WRITES],
@@ -234,7 +261,8 @@ impl Load {
                 ..WatchCreateRequest::default()
             };
             let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-            for _ in 0..API_SERVERS {
+            let watcher_count = if self.mix.has_heartbeats() { 1 } else { API_SERVERS };
+            for _ in 0..watcher_count {
                 let mut client = Client::connect(self.port)?;
                 client.call(0, "Watch/Watch", &request, CallKind::Stream);
                 self.watchers.push(Watcher {
@@ -258,6 +286,12 @@ impl Load {
         while self.now() < end && !self.window.is_overloaded {
             let now = self.now();
             self.send_due_writes(now);
+            if self.mix == Mix::Saturated {
+                self.send_due_reads(self.kinds[LEASES].next_due().unwrap_or_default());
+                self.exchange()?;
+                sleep((POLL_INTERVAL / 2).saturating_sub(self.now() - now));
+                continue;
+            }
             self.send_due_reads(now);
             self.exchange()?;
             if self.oldest_due().is_some_and(|due| now.saturating_sub(due) > OVERLOAD) {
@@ -336,12 +370,21 @@ impl Load {
         while !self.free_tags.is_empty() {
             let dues = self.kinds.iter().enumerate();
             let first = dues.filter_map(|(number, kind)| Some((kind.next_due()?, number))).min();
-            let Some((due, number)) = first.filter(|(due, _)| *due <= now) else {
+            let Some((mut due, number)) = first else {
                 return;
             };
+            if self.mix == Mix::Saturated {
+                due = now;
+            }
+            if due > now {
+                return;
+            }
             let kind = &mut self.kinds[number];
-            let object = if number == LEASES {
-                (kind.sent % u64::from(kind.objects())) as u32
+            let objects = u64::from(kind.objects());
+            let object = if self.mix.has_heartbeats() {
+                (kind.sent % objects * STRIDE % objects) as u32
+            } else if number == LEASES {
+                (kind.sent % objects) as u32
             } else {
                 self.rng.u32(..kind.objects())
             };
