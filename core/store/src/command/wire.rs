@@ -24,13 +24,15 @@ use super::{
 ///
 /// Format 5 is retired (020).
 pub const FORMAT: u8 = BRANCH_FORMAT;
-/// The format of [`MemberChange::Branch`].
+/// The format of [`MemberChange::Branch`], and of operations that omit the compared key.
 const BRANCH_FORMAT: u8 = 6;
 /// The format of the membership changes of `--join`.
 const JOIN_FORMAT: u8 = 4;
 /// Offset of the request id, after the format, the kind and the required cluster version.
 const ID_AT: usize = 1 + 1 + 2;
 const TIME_AT: usize = ID_AT + 24;
+/// Offset of the requester, after the cluster time and the wall clock.
+const REQUESTER_AT: usize = TIME_AT + 16;
 /// The unused capacity that the buffer of a command may keep, in bytes.
 const MAX_SPARE_BYTES: usize = 16 << 10;
 
@@ -171,6 +173,20 @@ impl Command {
         entry.get(1).copied()
     }
 
+    /// The first key that an encoded put, delete or txn names, without decoding the rest. It is only
+    /// a hint, because the command is not validated.
+    pub fn first_key_of(entry: &[u8]) -> Option<&[u8]> {
+        let (_user, rest) = split_bytes(entry.get(REQUESTER_AT..)?)?;
+        let mut body = rest.get(size_of::<u64>()..)?;
+        let has_key = match Self::kind_of(entry)? {
+            PUT | DELETE_RANGE => true,
+            // The number of comparisons. Each begins with its key.
+            TXN => body.try_get_u32_le().ok()? > 0,
+            _ => false,
+        };
+        if has_key { Some(split_bytes(body)?.0) } else { None }
+    }
+
     /// Whether an encoded command changes the members.
     pub fn changes_members(entry: &[u8]) -> bool {
         Self::kind_of(entry) == Some(MEMBER)
@@ -218,15 +234,24 @@ impl Command {
     }
 }
 
+/// Returns the byte string at the start of `bytes`, and what follows it.
+fn split_bytes(mut bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let len = bytes.try_get_u32_le().ok()?;
+    bytes.split_at_checked(len as usize)
+}
+
+const PUT: u8 = 1;
+const DELETE_RANGE: u8 = 2;
+const TXN: u8 = 3;
 const MEMBER: u8 = 10;
 
 // The tag is the command's kind, which is in its header. 11 is a range, which only txns contain.
 // 18 is retired (020).
 wire! {
     enum Operation {
-        1 => Put(put),
-        2 => DeleteRange(delete),
-        3 => Txn(txn),
+        PUT => Put(put),
+        DELETE_RANGE => DeleteRange(delete),
+        TXN => Txn(txn),
         4 => Compact { revision },
         5 => LeaseGrant { id, ttl_s },
         6 => LeaseRevoke { id },
@@ -258,6 +283,7 @@ impl Operation {
                 ..
             } => JOIN_FORMAT,
             Self::Member { change: MemberChange::Branch { .. }, .. } => BRANCH_FORMAT,
+            Self::Txn(txn) if txn.omits_keys() => BRANCH_FORMAT,
             _ => 1,
         }
     }
@@ -267,6 +293,7 @@ impl Operation {
             Self::LeaseEnds { leases } => 4 + 16 * leases.len(),
             Self::LeaseRenewBatch { ids } => 4 + 8 * ids.len(),
             Self::Put(put) => put.key.len() + put.value.bytes.len(),
+            Self::Txn(txn) => txn.size_hint(),
             Self::Mirror(change) => change.size_hint(),
             _ => 64,
         }
@@ -320,8 +347,8 @@ wire! {
 impl Wire for Txn {
     fn encode(&self, out: &mut Vec<u8>) {
         self.compare.encode(out);
-        self.success.encode(out);
-        self.failure.encode(out);
+        encode_branch(&self.success, self.compared_key(), out);
+        encode_branch(&self.failure, self.compared_key(), out);
     }
 
     fn decode(read: &mut Read) -> Result<Self, DecodeError> {
@@ -330,12 +357,95 @@ impl Wire for Txn {
             return Err(DecodeError::Bad("depth of nested txns"));
         }
         read.depth += 1;
-        let compare = Vec::decode(read)?;
-        let success = Vec::decode(read)?;
-        let failure = Vec::decode(read)?;
+        let mut txn = Self { compare: Vec::decode(read)?, ..Self::default() };
+        txn.success = decode_branch(txn.compared_key(), read)?;
+        txn.failure = decode_branch(txn.compared_key(), read)?;
         read.depth -= 1;
-        Ok(Self { compare, success, failure, undo: None })
+        Ok(txn)
     }
+}
+
+/// A compare-and-swap names its key three times. So the first operation of a branch has one of these
+/// tags, and omits the key, if it puts or just reads the key of the first comparison.
+const PUT_COMPARED: u8 = 12;
+const GET_COMPARED: u8 = 13;
+
+impl Txn {
+    fn compared_key(&self) -> Option<&Bytes> {
+        Some(&self.compare.first()?.range.start)
+    }
+
+    /// Whether it, or a nested txn, is encoded with [`PUT_COMPARED`] or [`GET_COMPARED`].
+    fn omits_keys(&self) -> bool {
+        let mut first_ops = self.success.first().into_iter().chain(self.failure.first());
+        let mut ops = self.success.iter().chain(&self.failure);
+        first_ops.any(|op| op.omits(self.compared_key()))
+            || ops.any(|op| matches!(op, Op::Txn(inner) if inner.omits_keys()))
+    }
+
+    /// About the length of its encoding, in bytes.
+    fn size_hint(&self) -> usize {
+        let compares = self.compare.iter().map(|compare| 24 + compare.range.start.len());
+        let ops = self.success.iter().chain(&self.failure).map(|op| match op {
+            Op::Put(put) => 24 + put.key.len() + put.value.bytes.len(),
+            Op::Txn(inner) => inner.size_hint(),
+            Op::Range(_) | Op::DeleteRange(_) => 32,
+        });
+        compares.chain(ops).sum()
+    }
+}
+
+impl Op {
+    /// Whether it needs no key of its own as the first operation of a branch.
+    fn omits(&self, compared_key: Option<&Bytes>) -> bool {
+        match self {
+            Self::Put(put) => Some(&put.key) == compared_key,
+            Self::Range(get) => {
+                Some(&get.range.start) == compared_key
+                    && *get == Range::all(KeyRange::point(get.range.start.clone()))
+            }
+            Self::DeleteRange(_) | Self::Txn(_) => false,
+        }
+    }
+}
+
+fn encode_branch(ops: &[Op], compared_key: Option<&Bytes>, out: &mut Vec<u8>) {
+    out.count(ops.len());
+    for (position, op) in ops.iter().enumerate() {
+        let omits_key = position == 0 && op.omits(compared_key);
+        match op {
+            Op::Put(put) if omits_key => {
+                out.u8(PUT_COMPARED);
+                Put { key: Bytes::new(), ..put.clone() }.encode(out);
+            }
+            Op::Range(_) if omits_key => out.u8(GET_COMPARED),
+            _ => op.encode(out),
+        }
+    }
+}
+
+fn decode_branch(
+    mut compared_key: Option<&Bytes>,
+    read: &mut Read,
+) -> Result<Vec<Op>, DecodeError> {
+    let count = read.count()?;
+    // A forged count must cost no memory.
+    let mut ops = Vec::with_capacity(count.min(1));
+    for _ in 0..count {
+        let tag = read.u8()?;
+        ops.push(match (tag, compared_key.take()) {
+            (PUT_COMPARED, Some(key)) => {
+                let put = Put::decode(read)?;
+                if !put.key.is_empty() {
+                    return Err(DecodeError::Bad("put of the compared key"));
+                }
+                Op::Put(Put { key: key.clone(), ..put })
+            }
+            (GET_COMPARED, Some(key)) => Op::Range(Range::all(KeyRange::point(key.clone()))),
+            _ => Op::decode_fields(tag, read)?,
+        });
+    }
+    Ok(ops)
 }
 
 /// CRC, length and bytes. Decoding records the offset of the bytes.
