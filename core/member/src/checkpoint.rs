@@ -54,7 +54,9 @@ pub struct CheckpointJob<D: Disk> {
     cursor: Cursor,
     /// `None` once all keys are read, so that a slow disk no longer blocks the purge.
     hold: Option<Hold>,
-    rows: Vec<Vec<u8>>,
+    /// The gathered rows, one after another, and the end of each.
+    rows: Vec<u8>,
+    row_ends: Vec<usize>,
     writer: CheckpointWriter<D>,
 }
 
@@ -106,6 +108,7 @@ impl<D: Disk> CheckpointJob<D> {
             cursor: walk.cursor,
             hold: Some(walk.hold),
             rows: Vec::new(),
+            row_ends: Vec::new(),
             writer,
         })
     }
@@ -113,7 +116,10 @@ impl<D: Disk> CheckpointJob<D> {
     /// Reads the next `keys` keys. Returns whether more are left; `None` if the hold was revoked.
     pub fn gather(&mut self, state_machine: &StateMachine, keys: usize) -> Option<bool> {
         let hold = self.hold.take().filter(|hold| !hold.is_revoked())?;
-        let mut take = |row: &[u8]| self.rows.push(row.to_vec());
+        let mut take = |row: &[u8]| {
+            self.rows.extend_from_slice(row);
+            self.row_ends.push(self.rows.len());
+        };
         let state = state_machine.state();
         let has_more = state.walk(&mut self.cursor, keys, &mut take);
         self.hold = has_more.then_some(hold);
@@ -128,7 +134,12 @@ impl<D: Disk> CheckpointJob<D> {
     pub fn write(&mut self, piece_bytes: u64) -> Result<u64, LogError> {
         let before = self.writer.written_bytes();
         self.writer.set_piece_bytes(piece_bytes);
-        self.rows.drain(..).try_for_each(|row| self.writer.row(&row))?;
+        let mut start = 0;
+        for end in self.row_ends.drain(..) {
+            self.writer.row(&self.rows[start..end])?;
+            start = end;
+        }
+        self.rows.clear();
         Ok(self.writer.written_bytes() - before)
     }
 

@@ -333,7 +333,7 @@ impl StateMachine {
             outcomes: Vec::with_capacity(self.queue.len().min(budget)),
             notice: Notice::default(),
         };
-        while !only_queues && let Some(entry) = self.queue.pop_front() {
+        while !only_queues && let Some(entry) = self.next_entry(&applied) {
             // An entry that was applied before its sync comes again, with its location
             // (CONSENSUS-4).
             let is_location = self.unsynced > 0 && entry.location.is_some();
@@ -387,6 +387,17 @@ impl StateMachine {
         notice.next_deadline = self.store().next_deadline();
         notice.is_incomplete = self.store().is_incomplete();
         Ok(applied)
+    }
+
+    /// Takes the next entry of the queue. Now and then, first prefetches the keys of the next few.
+    fn next_entry(&mut self, applied: &Applied) -> Option<Committed> {
+        let count = applied.entries.len() + applied.located.len();
+        if self.queue.len() > 1 && count.is_multiple_of(Store::PREFETCH_KEYS) {
+            let entries = self.queue.iter().take(Store::PREFETCH_KEYS);
+            self.store()
+                .prefetch_keys(entries.filter_map(|entry| Command::first_key_of(&entry.data)));
+        }
+        self.queue.pop_front()
     }
 
     /// Begins or continues the command of an entry. Returns whether it is complete.

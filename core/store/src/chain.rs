@@ -4,6 +4,7 @@
 //! per revision.
 
 use alloc::boxed::Box;
+use core::hint::black_box;
 
 use thin_vec::ThinVec;
 
@@ -188,6 +189,8 @@ pub(crate) trait Versioned {
     fn sub(&self) -> u32;
     /// Whether it marks a deletion.
     fn is_tombstone(&self) -> bool;
+    /// The length of its value, in bytes.
+    fn value_len(&self) -> usize;
 }
 
 impl Versioned for DirVersion {
@@ -199,6 +202,9 @@ impl Versioned for DirVersion {
     }
     fn is_tombstone(&self) -> bool {
         self.tombstone
+    }
+    fn value_len(&self) -> usize {
+        0
     }
 }
 
@@ -227,6 +233,10 @@ impl<V: Versioned> Lifetime for Chain<V> {
             older.take_while(|version| version.is_tombstone() == self.newest.is_tombstone());
         alike.last().unwrap_or(&self.newest).revision()
     }
+
+    fn value_len(&self) -> usize {
+        self.newest.value_len()
+    }
 }
 
 impl<V: Versioned> Chain<V> {
@@ -242,6 +252,12 @@ impl<V: Versioned> Chain<V> {
             self.older.reserve_exact((self.older.len() / 4).max(1));
         }
         self.older.push(Some(previous));
+    }
+
+    /// Loads both ends of the older versions into the CPU's cache.
+    #[inline]
+    pub(crate) fn touch(&self) {
+        black_box(self.older.last().map(Option::is_some));
     }
 
     /// Makes room for this many more versions.
@@ -340,9 +356,13 @@ impl<V: Versioned> Chain<V> {
         let versions = self.older[purged..removed].iter_mut().filter_map(Option::take);
         versions.for_each(|version| dropped(&version));
         if removed > 0 && removed >= self.older.len() / 4 {
+            self.older.drain(..removed);
+        }
+        // A key that is written steadily loses up to half of its versions, and needs the room again.
+        if removed > 0 && self.older.len() < self.older.capacity().div_ceil(2) {
             // A new allocation, because allocators often free nothing when one shrinks.
-            let mut rest = ThinVec::with_capacity(self.older.len() - removed);
-            rest.extend(self.older.drain(removed..));
+            let mut rest = ThinVec::with_capacity(self.older.len());
+            rest.extend(self.older.drain(..));
             self.older = rest;
         }
         // The newest version cannot be taken out of the chain, so the caller removes the whole key.

@@ -35,7 +35,7 @@ impl CostLimits {
     pub const DEFAULT: Self = Self { response_bytes: 256 << 20, steps: 4_000_000 };
 }
 
-/// What a command may need at most. Both branches of a txn count, but only the longer response.
+/// What a command may need at most. A short response may be estimated too high. Both branches of a txn count, but only the longer response.
 ///
 /// The walk ends at the first limit that it exceeds, so the size may then be too low.
 #[derive(Clone, Copy, Debug, Default)]
@@ -84,6 +84,15 @@ impl Store {
     pub fn txn_cost(&self, txn: &Txn, limits: CostLimits) -> Cost {
         let mut walk = Walk::new(self, limits);
         walk.writes = Writes::of(txn);
+        if walk.writes.scans == 0 {
+            // Most txns read a few short values. Their bounds show that without a search.
+            walk.uses_bounds = true;
+            let bytes = walk.txn(txn);
+            if bytes <= Cost::SHORT_BYTES.min(limits.response_bytes) {
+                return walk.run(|_| bytes);
+            }
+            walk = Walk { writes: walk.writes, ..Walk::new(self, limits) };
+        }
         walk.run(|walk| walk.txn(txn))
     }
 }
@@ -127,6 +136,8 @@ struct Walk<'a> {
     rows: u64,
     is_too_much_work: bool,
     is_response_too_long: bool,
+    /// Whether it takes the longest value that a key may have, and not the actual one (MAP-5).
+    uses_bounds: bool,
 }
 
 impl<'a> Walk<'a> {
@@ -139,6 +150,7 @@ impl<'a> Walk<'a> {
             rows: 0,
             is_too_much_work: false,
             is_response_too_long: false,
+            uses_bounds: false,
         }
     }
 
@@ -236,6 +248,11 @@ impl<'a> Walk<'a> {
         limit: usize,
         keys_only: bool,
     ) -> u64 {
+        if self.uses_bounds && range.end == KeyEnd::Point && revision == self.store.revision {
+            self.rows += 1;
+            let value_len = self.store.keys.max_value_len(&range.start);
+            return ROW_BYTES + (range.start.len() + value_len) as u64;
+        }
         let mut bytes = 0;
         for row in self.store.scan(range, revision).take(limit) {
             bytes += row_bytes(&row, keys_only);

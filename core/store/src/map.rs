@@ -13,15 +13,20 @@
 //!     in one array, so that a search rarely loads the keys themselves.
 //! MAP-4: each block and group knows how many of its keys exist, and since which revision none was
 //!     created or deleted. So a count skips it, also after its keys were overwritten.
+//! MAP-5: a group stores a length that no current value of its keys exceeds. Groups are few, and stay
+//!     in the CPU's cache, so this bound costs far less than a search.
+
+mod prefetch;
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
-use core::ops::Bound;
+use core::ops::{self, Bound};
 use core::slice;
 
 use quorate_planted::planted;
 
+pub(crate) use self::prefetch::touch_key;
 use crate::range::Bounds;
 use crate::{Key, Revision};
 
@@ -49,6 +54,8 @@ pub(crate) trait Lifetime {
     fn was_live(&self, revision: Revision) -> bool;
     /// The revision from which on it has existed, or has been deleted.
     fn last_transition(&self) -> Revision;
+    /// The length of its newest value, in bytes.
+    fn value_len(&self) -> usize;
 }
 
 /// The number of existing keys in a block or group (MAP-4).
@@ -88,6 +95,8 @@ struct Group<V> {
     /// By fence.
     blocks: SortedArray<Block<V>>,
     live: LiveCount,
+    /// It never decreases (MAP-5).
+    max_value_len: usize,
 }
 
 #[derive(Debug)]
@@ -169,12 +178,25 @@ impl<V: Lifetime> KeyMap<V> {
         let was_live = value.is_live();
         write(value);
         let is_live = value.is_live();
+        let value_len = value.value_len();
+        self.note_value_len(slot.group, value_len);
         if is_live != was_live {
             for live in self.counts_mut(slot) {
                 live.keys = live.keys + usize::from(is_live) - usize::from(was_live);
                 live.since = live.since.max(revision);
             }
         }
+    }
+
+    fn note_value_len(&mut self, group: usize, len: usize) {
+        let (_, group) = &mut self.groups.entries[group];
+        group.max_value_len = group.max_value_len.max(len);
+    }
+
+    /// A length that the value of `key` does not exceed, in bytes (MAP-5).
+    pub(crate) fn max_value_len(&self, key: &[u8]) -> usize {
+        let group = self.groups.entries.get(self.groups.covering(key));
+        group.map_or(0, |(_, group)| group.max_value_len)
     }
 
     /// Inserts a key where [`Self::find`] did not find it. `revision` is that of its last version.
@@ -190,6 +212,7 @@ impl<V: Lifetime> KeyMap<V> {
             group.blocks.lower(slot.block, &key);
             self.groups.lower(slot.group, &key);
         }
+        self.note_value_len(slot.group, value.value_len());
         let added = LiveCount::of(&value);
         self.counts_mut(slot).into_iter().for_each(|live| live.add(added));
         let block = self.block_mut(slot);
@@ -212,7 +235,8 @@ impl<V: Lifetime> KeyMap<V> {
             let moved = blocks.entries.iter().map(|(_, block)| block.live.keys);
             let live = group.live.split_off(moved.sum());
             let fence = blocks.entries[0].0.clone();
-            self.groups.add(number + 1, fence, Group { blocks, live });
+            let max_value_len = group.max_value_len;
+            self.groups.add(number + 1, fence, Group { blocks, live, max_value_len });
         }
     }
 
@@ -232,14 +256,16 @@ impl<V: Lifetime> KeyMap<V> {
         }
         let mut entries = Vec::with_capacity(room::<V>(mixed_length(blocks + 1)));
         let live = LiveCount::of(&value);
+        let value_len = value.value_len();
         entries.push((key.clone(), value));
         let block = Block { keys: SortedArray::new(entries), written: revision, live };
         if is_first {
             let blocks = SortedArray::new(Vec::new());
             let live = LiveCount::default();
-            self.groups.add(0, key, Group { blocks, live });
+            self.groups.add(0, key, Group { blocks, live, max_value_len: 0 });
         }
         self.groups.entries[end.group].1.live.add(live);
+        self.note_value_len(end.group, value_len);
         self.insert_block(end.group, next, block);
         self.len += 1;
     }
@@ -286,6 +312,16 @@ impl<V: Lifetime> KeyMap<V> {
     /// As [`Self::range`], but block by block, each with its revision (MAP-2).
     pub(crate) fn blocks(&self, bounds: Bounds<'_>) -> Blocks<'_, V> {
         let (start, end) = bounds;
+        let groups = &self.groups.entries;
+        if let (Bound::Included(key), Bound::Included(last)) = bounds
+            && key == last
+        {
+            // One search is enough for a single key.
+            let found = self.find(key);
+            let from = found.unwrap_or_else(|slot| slot);
+            let to = found.map_or(from, Slot::successor);
+            return Blocks { groups, from, to, live_at: None };
+        }
         // `find` returns where a missing key would be, which is a valid bound, too.
         let before = |key| self.find(key).unwrap_or_else(|slot| slot);
         let after = |key| self.find(key).map_or_else(|slot| slot, Slot::successor);
@@ -300,7 +336,6 @@ impl<V: Lifetime> KeyMap<V> {
             Bound::Unbounded => self.end(),
         };
         assert!(from <= to, "a range does not start after its end");
-        let groups = &self.groups.entries;
         Blocks { groups, from, to, live_at: None }
     }
 
@@ -383,7 +418,7 @@ impl<V: Lifetime> KeyMap<V> {
 
     /// The counts of a slot's group and block.
     fn counts_mut(&mut self, slot: Slot) -> [&mut LiveCount; 2] {
-        let Group { blocks, live } = &mut self.groups.entries[slot.group].1;
+        let Group { blocks, live, .. } = &mut self.groups.entries[slot.group].1;
         [live, &mut blocks.entries[slot.block].1.live]
     }
 
@@ -431,19 +466,26 @@ impl<T> SortedArray<T> {
     }
 
     fn search(&self, key: &[u8]) -> Result<usize, usize> {
+        let candidates = self.candidates(key);
+        let from = candidates.start;
+        let found = self.entries[candidates].binary_search_by(|(each, _)| each[..].cmp(key));
+        found.map(|at| from + at).map_err(|at| from + at)
+    }
+
+    /// The entries whose keys must be loaded to tell whether they are before `key`. If there are
+    /// none, the range begins where `key` belongs.
+    #[inline]
+    fn candidates(&self, key: &[u8]) -> ops::Range<usize> {
         // A key without the common prefix is before or after all entries.
         if !key.starts_with(&self.start) {
-            let is_before = *key < *self.start;
-            return Err(if is_before { 0 } else { self.entries.len() });
+            let at = if *key < *self.start { 0 } else { self.entries.len() };
+            return at..at;
         }
         // MAP-3: search the array of numbers, and load only the keys whose four bytes are equal.
         let target = next_four(key, self.start.len());
         let from = self.next.partition_point(|next| *next < target);
-        let rest = self.next[from..].iter();
-        let equal_count = rest.take_while(|next| **next == target).count();
-        let found =
-            self.entries[from..][..equal_count].binary_search_by(|(each, _)| each[..].cmp(key));
-        found.map(|at| from + at).map_err(|at| from + at)
+        let equal_count = self.next[from..].iter().take_while(|next| **next == target).count();
+        from..from + equal_count
     }
 
     /// The last entry whose fence is at or before `key`.
@@ -587,9 +629,11 @@ fn shared(one: &[u8], other: &[u8]) -> usize {
 fn next_four(key: &[u8], prefix_len: usize) -> u32 {
     let rest = &key[prefix_len..];
     // Big-endian and padded with zeros, so that numbers are ordered like the keys.
+    if let Some(next) = rest.first_chunk() {
+        return u32::from_be_bytes(*next);
+    }
     let mut next = [0; 4];
-    let count = rest.len().min(next.len());
-    next[..count].copy_from_slice(&rest[..count]);
+    next[..rest.len()].copy_from_slice(rest);
     u32::from_be_bytes(next)
 }
 

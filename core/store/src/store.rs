@@ -8,6 +8,7 @@ mod difference;
 mod leases;
 mod locations;
 mod mirror;
+mod prefetch;
 mod sizes;
 
 use alloc::boxed::Box;
@@ -379,10 +380,21 @@ impl Store {
         change: Change<'_>,
         with_previous: bool,
     ) -> impl Iterator<Item = &KeyVersion> + use<'_> {
-        let version = self.version_written_at(change.key, change.revision);
-        let before = change.revision.previous();
-        let previous = if with_previous { self.version_at(change.key, before) } else { None };
+        let (version, previous) = self.version_and_previous(change, with_previous);
         version.into_iter().chain(previous)
+    }
+
+    /// The same as a pair, from one search. The first is `None` only if the change is purged.
+    pub fn version_and_previous(
+        &self,
+        change: Change<'_>,
+        with_previous: bool,
+    ) -> (Option<&KeyVersion>, Option<&KeyVersion>) {
+        let Some(chain) = self.keys.get(change.key) else {
+            return (None, None);
+        };
+        let previous = if with_previous { chain.live_at(change.revision.previous()) } else { None };
+        (chain.written_at(change.revision), previous)
     }
 
     /// A version with its value.
@@ -659,6 +671,9 @@ impl Store {
         }
         // The history lists the keys that have old versions, so unchanged keys are never visited.
         for done in 0..max {
+            if done.is_multiple_of(Self::PREFETCH_KEYS) {
+                self.prefetch_history(0);
+            }
             let Some((revision, kind, key)) = self.history.pop_before(history_start) else {
                 return self.purge_at(oldest, max - done);
             };

@@ -419,6 +419,11 @@ impl Versioned for KeyVersion {
     fn is_tombstone(&self) -> bool {
         self.count() == 0
     }
+
+    #[inline]
+    fn value_len(&self) -> usize {
+        self.value_len()
+    }
 }
 
 impl fmt::Debug for KeyVersion {

@@ -15,7 +15,7 @@ use crate::codec::row::{
     ALARM, ANCESTRY, CLOCK_TIMES, DIR, HEAD, KEY, LEASE, MEMBER, MIRROR, REMOVED, SIZE,
 };
 use crate::codec::{Wire as _, Write};
-use crate::map::KeyMap;
+use crate::map::{KeyMap, touch_key};
 use crate::mirror::Mirror;
 use crate::{
     Alarm, AlarmBy, Ancestry, ClusterSize, Deadline, DirVersion, ExpiresBy, Key, KeyVersion,
@@ -218,14 +218,15 @@ fn walk_map<V: Versioned>(
     };
     let mut left = max;
     let mut row = Vec::new();
-    for (key, chain) in map.range((start, Bound::Unbounded)) {
+    let mut versions: Vec<&V> = Vec::new();
+    let blocks = map.blocks((start, Bound::Unbounded));
+    for (key, chain) in blocks.flat_map(|(entries, _)| touch_all(entries)) {
         // The previous call stopped within this key, and has counted it already.
         let is_resumed = resume_after > Revision::ZERO;
         // Versions that were written after the walk began are left out.
-        let versions: Vec<&V> = chain
-            .between(resume_after.max(chain.removed_up_to(oldest)), head.revision)
-            .take(left)
-            .collect();
+        let after = resume_after.max(chain.removed_up_to(oldest));
+        versions.clear();
+        versions.extend(chain.between(after, head.revision).take(left));
         resume_after = Revision::ZERO;
         if !versions.is_empty() {
             encode(key, &versions, &mut row);
@@ -242,6 +243,15 @@ fn walk_map<V: Versioned>(
         }
     }
     None
+}
+
+/// Loads the keys and versions of a block at once, so that their cache misses overlap.
+fn touch_all<V: Versioned>(entries: &[(Key, Chain<V>)]) -> &[(Key, Chain<V>)] {
+    for (key, chain) in entries {
+        touch_key(key);
+        chain.touch();
+    }
+    entries
 }
 
 impl Cursor {

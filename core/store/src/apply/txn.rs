@@ -8,6 +8,7 @@
 //! Source: docs/spec/v3-api.md §2.5.
 
 use alloc::collections::VecDeque;
+use alloc::collections::vec_deque::Iter;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::cmp::Ordering;
@@ -65,7 +66,7 @@ impl Store {
         // There is no rollback, so nothing may be refused in the last pass.
         let mut path = Path::new();
         self.choose(&txn, values, &mut path)?;
-        if let Err(refusal) = self.check_path(&txn, &mut path.clone()) {
+        if let Err(refusal) = self.check_path(&txn, &mut path.iter()) {
             return Ok(Err(refusal));
         }
         Ok(Ok(RunningTxn {
@@ -95,8 +96,8 @@ impl Store {
     }
 
     /// Checks the operations of the chosen branches.
-    fn check_path(&self, txn: &Txn, path: &mut Path) -> Result<(), Refusal> {
-        let holds = path.pop_front().expect("one step for each txn");
+    fn check_path(&self, txn: &Txn, path: &mut Iter<'_, bool>) -> Result<(), Refusal> {
+        let holds = *path.next().expect("one step for each txn");
         for op in txn.branch(holds) {
             match op {
                 Op::Range(range) => self.check_revision(range.revision)?,
@@ -250,7 +251,7 @@ impl Store {
         // The same three passes as for a write, so that both give the same result.
         let mut path = Path::new();
         self.choose(txn, values, &mut path)?;
-        self.check_path(txn, &mut path.clone())?;
+        self.check_path(txn, &mut path.iter())?;
         let reply = self.read_path(txn, &mut path, values)?;
         assert!(path.is_empty(), "each txn took its own branch");
         Ok(reply)

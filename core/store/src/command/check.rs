@@ -80,7 +80,10 @@ impl Txn {
         self.check_ops(limits.max_txn_ops, MAX_DEPTH)?;
         // Only one branch runs, so the two may write the same key.
         for branch in [&self.success, &self.failure] {
-            Writes::of(branch)?;
+            // A single operation writes no key twice, unless it is a txn.
+            if !matches!(branch[..], [] | [Op::Put(_) | Op::Range(_) | Op::DeleteRange(_)]) {
+                Writes::of(branch)?;
+            }
         }
         Ok(())
     }

@@ -31,6 +31,7 @@ macro_rules! never_live {
             fn is_live(&self) -> bool { false }
             fn was_live(&self, _: Revision) -> bool { false }
             fn last_transition(&self) -> Revision { Revision::ZERO }
+            fn value_len(&self) -> usize { 0 }
         }
     )*};
 }
@@ -46,6 +47,9 @@ impl Lifetime for Vec<u64> {
     }
     fn last_transition(&self) -> Revision {
         Revision::new(self[self.len() - 1])
+    }
+    fn value_len(&self) -> usize {
+        self.len()
     }
 }
 
@@ -252,4 +256,45 @@ fn a_count_skips_keys_that_were_only_overwritten() {
     let end = key(keys - 77);
     let counted = count_all(&map, (Included(&start), Excluded(&end)), 1, 5 * MAX_ENTRIES);
     assert_eq!(counted, (keys - 2 * 77, 1));
+}
+
+/// Keys in an order unlike their own. Many agree in the four bytes after their common prefix.
+fn scattered_keys(count: u64) -> impl Iterator<Item = (Key, u64)> {
+    let numbers = (0..count).map(move |step| step * 7_919 % count);
+    numbers.map(|number| {
+        (Key::from(std::format!("/{}/object-{number}", number / 500).as_bytes()), number)
+    })
+}
+
+#[test]
+fn a_prefetch_finds_the_same_values_as_a_search() {
+    let mut map = KeyMap::default();
+    assert!(map.prefetch([&b"a"[..]].into_iter()).is_empty());
+    for (key, number) in scattered_keys(40_000) {
+        map.add(key, number, Revision::FIRST);
+    }
+    let (keys, numbers): (Vec<_>, Vec<_>) = scattered_keys(40_000).unzip();
+    let found = map.prefetch(keys.iter().map(|key| &key[..]));
+    assert!(found.into_iter().eq(&numbers));
+    let missing: [&[u8]; 3] = [b"", b"/1/other", b"z"];
+    assert_eq!(map.prefetch(missing.into_iter()).len(), 3);
+}
+
+/// The bound holds after inserts, splits, updates and a load (MAP-5).
+#[test]
+fn no_value_is_longer_than_the_bound_of_its_group() {
+    let mut map = KeyMap::default();
+    for (key, number) in scattered_keys(60_000) {
+        map.add(key, std::vec![1; 1 + number as usize / 1_000], Revision::FIRST);
+    }
+    let slot = map.find(b"/0/object-7").unwrap();
+    map.update(slot, Revision::FIRST, |value| value.resize(99, 1));
+    let mut loaded = KeyMap::default();
+    for (key, value) in map.iter() {
+        loaded.push(key.clone(), value.clone(), Revision::FIRST);
+    }
+    for (key, value) in map.iter() {
+        assert!(map.max_value_len(key).min(loaded.max_value_len(key)) >= value.len());
+    }
+    assert!(loaded.max_value_len(b"/9/object-4500") < 99);
 }

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use bytes::{Bytes, BytesMut};
 use quorate_proto::mvccpb::event::EventType;
-use quorate_store::{Revision, Row, ValueError, Values};
+use quorate_store::{Revision, Row, Store, ValueError, Values};
 use quorate_stream::EventSource;
 
 use super::rows::{self, bytes_len, nested_len, number_len, put_bytes, put_len, put_number};
@@ -80,6 +80,12 @@ impl EventCache {
             reserve(event.len())?;
             return Ok(event.clone());
         }
+        // The next events are probably needed, too. Only their first watcher gets here.
+        if (change.revision.get() as usize + change.sub as usize)
+            .is_multiple_of(Store::PREFETCH_KEYS)
+        {
+            source.store.prefetch_changes(change.position());
+        }
         let layout = EventLayout::of(source);
         reserve(layout.len())?;
         let event = layout.encode(source.values)?;
@@ -119,7 +125,7 @@ impl<'a> EventLayout<'a> {
     pub(super) fn of(source: EventSource<'a>) -> Self {
         let EventSource { change, store, with_previous, .. } = source;
         let key = change.key;
-        let version = store.version_written_at(key, change.revision);
+        let (version, previous) = store.version_and_previous(change, with_previous);
         let version = version.expect("history names no version that is compacted");
         let row = Row { key, version };
         // As in etcd, a delete event has only the key and the revision of the deletion.
@@ -129,7 +135,7 @@ impl<'a> EventLayout<'a> {
             (EventType::Put, rows::row_len(&row, false))
         };
         let mut prev = None;
-        if with_previous && let Some(version) = store.version_at(key, change.revision.previous()) {
+        if let Some(version) = previous {
             let row = Row { key, version };
             let len = rows::row_len(&row, false);
             prev = Some((row, len));
