@@ -184,6 +184,8 @@ impl Proposer {
         match self.submit(requester, &operation, None).await? {
             Submitted::Refused(outcome) => Ok(outcome),
             Submitted::Queued(receiver, deadline) => {
+                // The next request reuses its memory, while that is still in the CPU's cache.
+                drop(operation);
                 let result = receiver.await.unwrap_or(Err(TIMED_OUT));
                 self.conclude(result, deadline).await
             }
