@@ -149,6 +149,9 @@ pub struct Member {
     is_incomplete: bool,
     /// Number of checkpoints to take although they are not due.
     forced_checkpoints: u32,
+    /// Number of checkpoints after which reclaimed segments are freed. They are forced as soon as
+    /// this member is not busy.
+    awaited_checkpoints: u32,
     /// The pause after the last checkpoint, in milliseconds; 0 if it has succeeded.
     retry_pause_ms: u64,
     /// What is left of that pause, in ticks.
@@ -195,6 +198,7 @@ impl Member {
             is_checkpointing: false,
             is_incomplete: false,
             forced_checkpoints: 0,
+            awaited_checkpoints: 0,
             retry_pause_ms: 0,
             retry_ticks: 0,
             is_reclaiming: false,
@@ -225,6 +229,20 @@ impl Member {
         self.is_purged
     }
 
+    /// Begins a checkpoint that was put off because the disk has room, so that the next start need
+    /// not replay a long log. Returns whether there is one to wait for.
+    pub fn prepare_restart(&mut self) -> bool {
+        let is_postponed = self.schedule.is_postponed();
+        self.forced_checkpoints = self.forced_checkpoints.max(is_postponed.into());
+        is_postponed
+            || self.is_checkpointing && self.schedule.threshold() > self.schedule.min_threshold()
+    }
+
+    /// Whether a checkpoint is running, or begins as soon as it can.
+    pub fn has_pending_checkpoint(&self) -> bool {
+        self.is_checkpointing || self.forced_checkpoints > 0
+    }
+
     /// The length of all entries that it has logged since its start, in bytes.
     pub fn entry_bytes(&self) -> u64 {
         self.schedule.entry_bytes
@@ -233,7 +251,7 @@ impl Member {
     pub(crate) fn disk_use(&self) -> DiskUse {
         DiskUse {
             segment_bytes: self.sizes.segment_bytes.into(),
-            checkpoint_interval: self.schedule.threshold(),
+            checkpoint_interval: self.schedule.min_threshold(),
             is_low_on_space: self.is_low_on_space,
         }
     }
@@ -384,7 +402,8 @@ impl Member {
                 assert!(self.is_reclaiming, "a task ends once");
                 self.is_reclaiming = false;
                 match reclaimed {
-                    Reclaimed::Emptied => self.free_early(),
+                    Reclaimed::Emptied if self.is_low_on_space => self.free_early(),
+                    Reclaimed::Emptied => self.awaited_checkpoints = 2,
                     Reclaimed::Unreadable(segment) => {
                         self.unreadable.insert(segment);
                     }
@@ -431,6 +450,8 @@ impl Member {
         if self.is_low_on_space && !was_low_on_space {
             self.free_early();
         }
+        self.schedule.free_bytes =
+            if self.is_low_on_space { 0 } else { conditions.reserve.free_bytes };
         let changes = std::mem::take(&mut self.changes);
         if !self.is_purged {
             // Purge faster than changes are added, or history would grow under a steady load.
@@ -441,6 +462,10 @@ impl Member {
         let has_ticked = std::mem::take(&mut self.has_ticked);
         if has_ticked && let Some(uploaded) = conditions.uploaded {
             self.consensus.share_backed_up(uploaded, out);
+        }
+        if has_ticked && !self.schedule.end_tick(self.settings.tick_ms) {
+            let awaited = std::mem::take(&mut self.awaited_checkpoints);
+            self.forced_checkpoints = self.forced_checkpoints.max(awaited);
         }
         self.save_defrag(out);
         self.consensus.awaits_sync = false;
@@ -526,6 +551,7 @@ impl Member {
         assert!(self.install.is_none(), "MEMBER-2: no checkpoint begins during an installation");
         test_assert!(!has_lost_log, "MEMBER-3: no checkpoint begins after the log is lost");
         self.forced_checkpoints = self.forced_checkpoints.saturating_sub(1);
+        self.awaited_checkpoints = self.awaited_checkpoints.saturating_sub(1);
         self.is_checkpointing = true;
         out.push(Effect::Start(Task::Checkpoint(self.older_log(conditions))));
     }
@@ -556,7 +582,8 @@ impl Member {
     }
 
     fn maybe_reclaim(&mut self, conditions: Conditions, out: &mut Vec<Effect>) {
-        let is_busy = self.is_checkpointing || self.forced_checkpoints > 0 || self.is_reclaiming;
+        let is_busy =
+            self.has_pending_checkpoint() || self.awaited_checkpoints > 0 || self.is_reclaiming;
         // Until the purge has finished, compacted values still count as live.
         if is_busy || !self.is_purged {
             return;

@@ -46,6 +46,8 @@ use crate::shutdown::{self, Phase};
 use crate::traces::Provider;
 use crate::{memory, systemd};
 
+/// How long a stop waits for the checkpoint that shortens the next start.
+const LAST_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a leader before clients are served without one.
 const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -351,6 +353,9 @@ async fn wait_for_end(
     let stopping = async {
         stop.await;
         is_stopping = true;
+        // Clients are still served meanwhile, and then wait less for the next start.
+        let _ =
+            tokio::time::timeout(LAST_CHECKPOINT_TIMEOUT, node.cluster().prepare_restart()).await;
         if let Some(join) = &config.join {
             wait_for_quorum(node, join.shutdown_wait).await;
         }

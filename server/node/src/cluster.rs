@@ -146,6 +146,18 @@ impl Cluster {
         self.inbox.wake();
     }
 
+    /// Waits for the checkpoint of [`quorate_member::Member::prepare_restart`], if any. The caller
+    /// limits the wait.
+    pub async fn prepare_restart(&self) {
+        if !self.with_member(|member, _| member.prepare_restart()) {
+            return;
+        }
+        self.inbox.wake();
+        while self.member.with(|member| member.has_pending_checkpoint()) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
     /// Waits until the quorum does not need this member. The caller limits the wait.
     pub async fn wait_until_dispensable(&self) {
         self.inbox.step(Input::Stopping);
