@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use quorate_load::cpu;
-use quorate_testkit::{chaos, os, scratch};
+use quorate_testkit::{Signal, chaos, os, scratch};
 
 use self::load::{HEARTBEAT_BYTES, Load, Mix, Shape, Window};
 use super::pair::{Side, device_bytes, megabytes};
@@ -153,13 +153,16 @@ fn run(
     let mut writes = 0;
     load.start(setup.period(length))?;
     println!(
-        "  second  writes/s  p99 ms  longest ms  lag ms  failed  pages  server CPU  load CPU  \
+        "  second  writes/s  p99 ms  longest ms  due at s  lag ms  failed  pages  server CPU  load CPU  \
          memory MB  disk MB"
     );
     let mut worst = Worst::default();
     for number in 1..=windows {
-        if number > windows / 2 {
-            leader.take().iter_mut().for_each(|leader| leader.kill());
+        if number == windows / 2 + 1
+            && let Some(leader) = &mut leader
+        {
+            // Waiting for its end would delay the load.
+            leader.process().signal(Signal::KILL);
         }
         let before = [side.cpu()?, cpu::of_process(std::process::id())?];
         let window = load.run_until(window_length * number)?;
@@ -248,12 +251,13 @@ fn print_window(
     let memory_mb = os::anonymous_kib(side.member.pid())? * 1_024 / 1_000_000;
     let disk_mb = megabytes(&side.member.data_dir())?;
     println!(
-        "  {:6} {:9.0} {:7.1} {:11.0} {:7.0} {:7} {:6} {server_cores:11.2} {load_cores:9.2} \
+        "  {:6} {:9.0} {:7.1} {:11.0} {:9.1} {:7.0} {:7} {:6} {server_cores:11.2} {load_cores:9.2} \
          {memory_mb:10} {disk_mb:8.0}",
         (length * number).as_secs(),
         window.writes as f64 / length.as_secs_f64(),
         millis(p99),
         window.latencies.max() as f64 / 1e6,
+        window.slowest_due.as_secs_f64(),
         millis(window.lag),
         window.failures,
         window.pages,

@@ -73,6 +73,8 @@ pub(super) struct Window {
     pub(super) writes: u64,
     /// Also has the age of the writes that are unfinished at the end of an overloaded run.
     pub(super) latencies: Histogram,
+    /// When the slowest write was due.
+    pub(super) slowest_due: Duration,
     /// The longest time from when a write was due until a watcher had it.
     pub(super) lag: Duration,
     /// Writes that have failed, and were sent again.
@@ -495,7 +497,11 @@ impl Load {
                 kind.acknowledged += 1;
                 kind.last_revision = kind.last_revision.max(kind.revisions[write.object as usize]);
                 self.window.writes += 1;
-                self.window.latencies.record((self.now() - write.due).as_nanos() as u64);
+                let latency_ns = (self.now() - write.due).as_nanos() as u64;
+                if latency_ns > self.window.latencies.max() {
+                    self.window.slowest_due = write.due;
+                }
+                self.window.latencies.record(latency_ns);
             }
         }
         Ok(())
