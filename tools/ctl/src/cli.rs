@@ -5,7 +5,7 @@
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ErrorKind};
-use clap::{Arg, ArgMatches, Command, CommandFactory, FromArgMatches, Parser};
+use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches, Parser};
 use quorate_client::Client;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::flags::{flags_from_variables, with_global_flags};
@@ -96,6 +96,7 @@ fn command() -> Command {
 
 /// Moves a command's flags after its name, as in `--consistency s get k`.
 fn flags_after_command(root: &Command, line: Vec<OsString>) -> Vec<OsString> {
+    let has_help = line.iter().take_while(|word| *word != "--").any(|word| word == "help");
     let mut words = line.into_iter();
     let mut before_command: Vec<OsString> = words.next().into_iter().collect();
     let mut moved = Vec::new();
@@ -113,7 +114,10 @@ fn flags_after_command(root: &Command, line: Vec<OsString>) -> Vec<OsString> {
         }
         let flag = find_flag(root, &text);
         let is_global = |flag: &Arg| root.get_arguments().any(|arg| std::ptr::eq(arg, flag));
-        let to = if flag.is_some_and(is_global) { &mut before_command } else { &mut moved };
+        // clap adds up the values of a list only within one command. `help` accepts no flags.
+        let is_list = flag.is_some_and(|flag| matches!(flag.get_action(), ArgAction::Append));
+        let stays = flag.is_some_and(is_global) && (!is_list || has_help);
+        let to = if stays { &mut before_command } else { &mut moved };
         to.push(word);
         let has_value = text.contains('=') || !text.starts_with("--") && text.len() > 2;
         // Switches only accept `--flag=value`.
