@@ -1,4 +1,4 @@
-//! Probes: a large frame to a peer, which responds with a small probe; and an empty write to the log.
+//! Probes: a large frame to a peer, which responds with a small probe; and a write to the disk.
 //!
 //! DRIVER-7: a probe has a connection of its own. On a path that loses large packets, it would
 //!     block the link, and so stop a cluster whose writes are all small.

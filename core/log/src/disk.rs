@@ -49,12 +49,6 @@ pub trait Disk: Clone {
     /// wait for. Guarantees nothing.
     fn start_sync(&self, _name: &str) {}
 
-    /// Takes the path of a write and a sync of this file, without any data. So it fails or blocks
-    /// on a disk that is frozen, read-only or gone. The file must have no unsynced writes.
-    fn probe(&self, _name: &str) -> Result<(), DiskError> {
-        Ok(())
-    }
-
     /// Renames a file, and replaces an existing one with the new name.
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError>;
 

@@ -309,12 +309,13 @@ impl<D: Disk> Journal<D> {
         self.save_record()
     }
 
-    /// Tests whether the disk would accept a write, and changes nothing. Blocks if a write would.
+    /// Tests the disk by writing the end record again, with the same contents. An empty write would
+    /// not reach the device.
     ///
     /// # Errors
-    /// Those of the disk. The journal remains usable: all its batches were synced before.
+    /// Those of the disk. The journal remains usable, because it has not changed (END-3).
     pub fn probe(&self) -> Result<(), DiskError> {
-        self.disk.probe(&self.name)
+        self.recorded.save(&self.disk, self.directory)
     }
 
     fn is_vote_recorded(&self) -> bool {

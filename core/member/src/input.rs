@@ -62,7 +62,7 @@ pub enum Input {
     },
     /// An [`crate::Effect::ProbeDisk`] has ended.
     DiskProbed {
-        /// Whether the disk would accept a write.
+        /// Whether the disk has accepted the write.
         ok: bool,
     },
     /// An operator asks which voters work. The numbers ascend from 1. Then wait for

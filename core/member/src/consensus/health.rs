@@ -1,4 +1,4 @@
-//! Finds out which voters work, without writing anything.
+//! Finds out which voters work, without changing any data.
 //!
 //! Each voter probes the others, and reports the results to the leader. The leader adds who answers
 //! it and acknowledges its entries, and sends its verdict ([`Health`]) to all members. So they all

@@ -413,13 +413,6 @@ impl Disk for FsDisk {
         quorate_os::commit_removals(&self.shared.directory);
     }
 
-    fn probe(&self, name: &str) -> Result<(), DiskError> {
-        // Linux checks the file system before the length, and even a clean sync reaches the device.
-        let write = || self.file(name, Use::Reading)?.write_at(&[], 0);
-        write().map_err(|error| refused("write", name, &error))?;
-        self.untimed().sync(name)
-    }
-
     fn is_copy_on_write(&self, name: &str) -> bool {
         self.open_file(name, OFlags::RDONLY).is_ok_and(|file| quorate_os::is_copy_on_write(&file))
     }
