@@ -174,7 +174,12 @@ const MEMBERS: &[Case] = &[
     ("a voter is behind for no known cause", |site| site.fail(2, Behind)),
     ("a voter does not serve for no known cause", |site| site.fail(2, NotServing)),
     ("a path loses large messages", |site| site.fail(2, Disconnected)),
-    ("the leader has not answered", |site| site.report.health = None),
+    ("the leader's check takes too long", |site| site.report.health = None),
+    ("the leader has not answered", |site| {
+        site.report.health = None;
+        site.member(1).is_leader = false;
+        site.member(2).is_leader = true;
+    }),
     ("two members are down", |site| site.lose_leader("FDD")),
     ("one member is down, and one refuses its peers", |site| site.lose_leader("FRD")),
     ("a majority is electing a leader", |site| site.lose_leader("FFD")),
@@ -228,7 +233,8 @@ const MEMBERS: &[Case] = &[
 const RESOURCES: &[Case] = &[
     ("the quota is almost full", |site| site.status(2).db_size_in_use = 81),
     ("the quota is full", |site| site.raise(AlarmKind::NoSpace, AlarmBy::Member)),
-    ("the disk is almost full", |site| site.status(2).disk_free = 1_000_000),
+    ("the disk is almost full", |site| site.status(2).disk_free = 100_000_000),
+    ("the disk has no room for a segment", |site| site.status(2).disk_free = 1_000_000),
     ("the disk is full", |site| site.status(2).is_disk_short = true),
     ("the disk is full, with an alarm", |site| {
         site.status(2).is_disk_short = true;

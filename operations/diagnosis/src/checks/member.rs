@@ -12,6 +12,8 @@ use crate::finding::Check;
 const MAX_CLOCK_MS: u64 = 1_000;
 const MIN_CERTIFICATE_DAYS: i64 = 30;
 const MIN_FREE_BYTES: u64 = 1 << 30;
+/// With less free space, the next segment takes the reserve, and writes are rejected.
+const MIN_SEGMENT_BYTES: u64 = 4 << 20;
 /// The part of the quota, and of the memory for keys, that may be used without a warning.
 const MAX_USED_PERCENT: u64 = 80;
 
@@ -155,7 +157,9 @@ impl Report<'_> {
         (status.disk_free < MIN_FREE_BYTES.min(status.db_size)).then(|| {
             let free = size(status.disk_free);
             let problem = format!("the disk on {} has only {free} left", self.name);
-            Check::FreeDiskSpace.warning(problem, action)
+            let is_full = status.disk_free < MIN_SEGMENT_BYTES;
+            let severity = if is_full { Severity::Error } else { Severity::Warning };
+            Check::FreeDiskSpace.finding(severity, problem, action)
         })
     }
 

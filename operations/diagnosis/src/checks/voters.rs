@@ -11,7 +11,8 @@ use crate::finding::Check;
 const VOTER_ADVICE: &str = "do not stop any other member. If this does not end by itself, read \
     this member's log, and check its disk and its network, including the MTU";
 const PATH_ADVICE: &str = "keep all members running. Check the network between these two: firewalls \
-    and proxies in both directions, and the MTU. Their logs show if they refuse each other";
+    and proxies in both directions, and the MTU. Their logs show if they refuse each other. If \
+    the link is just slow, raise --election-timeout";
 const NO_VERDICT_ADVICE: &str = "do not stop any member. Try again, and ask another member. If the \
     others have an answer, check the network between this member and the leader";
 
@@ -24,11 +25,7 @@ pub(super) fn check(cluster: &Cluster<'_>, explained: &[Finding]) -> Vec<Finding
         if cluster.observer.is_none() || errors.iter().any(|one| Check::Members.has_found(one)) {
             return Vec::new();
         }
-        let problem = format!(
-            "{} has no answer from the leader about the voters, so this is only its own view",
-            cluster.observer_name()
-        );
-        return vec![Check::Members.finding(Severity::Error, problem, NO_VERDICT_ADVICE)];
+        return vec![no_verdict(cluster)];
     };
     let mut findings = Vec::new();
     for fault in &health.faults {
@@ -38,6 +35,20 @@ pub(super) fn check(cluster: &Cluster<'_>, explained: &[Finding]) -> Vec<Finding
         }
     }
     findings
+}
+
+fn no_verdict(cluster: &Cluster<'_>) -> Finding {
+    let name = cluster.observer_name();
+    if cluster.members().any(|member| member.is_leader && Some(member.id) == cluster.observer) {
+        let problem =
+            format!("the leader, {name}, has not finished its check of the voters in time");
+        let action = "do not stop any member. Try again in two election timeouts";
+        return Check::Members.finding(Severity::Error, problem, action);
+    }
+    let problem = format!(
+        "{name} has no answer from the leader about the voters, so this is only its own view"
+    );
+    Check::Members.finding(Severity::Error, problem, NO_VERDICT_ADVICE)
 }
 
 fn describe_fault(cluster: &Cluster<'_>, fault: &inspect::VoterFault) -> Finding {
