@@ -28,7 +28,9 @@
 
 use alloc::format;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_planted::planted;
 
@@ -82,6 +84,7 @@ pub struct Reserve<D> {
     first_reusable: u32,
     /// Until the reserve is complete for the first time (RESERVE-3).
     may_have_holes: bool,
+    is_awaited: Arc<AtomicBool>,
 }
 
 /// The reserved space.
@@ -132,7 +135,14 @@ impl<D: Disk> Reserve<D> {
             has_old_files: true,
             first_reusable: 0,
             may_have_holes: true,
+            is_awaited: Arc::default(),
         }
+    }
+
+    /// A flag to set while the journal waits for [`Self::prepare`]. That then omits the zeros which
+    /// only speed up later syncs.
+    pub fn awaited_flag(&self) -> Arc<AtomicBool> {
+        self.is_awaited.clone()
     }
 
     /// The space that is reserved now.
@@ -166,7 +176,8 @@ impl<D: Disk> Reserve<D> {
         let disk = &self.disk;
         let directory = self.directory;
         let bytes = next_segment_bytes(disk, self.config)?;
-        let prepared = prepare(disk, directory, number, bytes, batches, min_spares, ZEROS_PIECE);
+        let is_awaited = Some(&*self.is_awaited);
+        let prepared = prepare(disk, directory, number, bytes, batches, min_spares, is_awaited);
         // The flag is only set here. `fill` clears it once there is space again.
         self.is_low_on_space |= match &prepared {
             Ok(had_room) => !had_room,
@@ -386,14 +397,12 @@ pub fn prepare_segment<D: Disk>(
     segment_bytes: u32,
     batches: Batches,
 ) -> Result<bool, DiskError> {
-    let act = || {
-        prepare(disk, directory, number, segment_bytes, batches, RESERVE_SEGMENTS, segment_bytes)
-    };
+    let act = || prepare(disk, directory, number, segment_bytes, batches, RESERVE_SEGMENTS, None);
     retry(disk, MAX_RETRIES, act(), &act)
 }
 
-/// As [`prepare_segment`], but allocates no space while there are more than `min_spares` spares,
-/// and syncs zeros in pieces of `piece_bytes`.
+/// As [`prepare_segment`], but allocates no space while there are more than `min_spares` spares.
+/// Beside a running journal, `is_awaited` is [`Reserve::awaited_flag`].
 fn prepare<D: Disk>(
     disk: &D,
     directory: DirectoryId,
@@ -401,7 +410,7 @@ fn prepare<D: Disk>(
     segment_bytes: u32,
     batches: Batches,
     min_spares: usize,
-    piece_bytes: u32,
+    is_awaited: Option<&AtomicBool>,
 ) -> Result<bool, DiskError> {
     let mut spare_files = spares(disk, segment_bytes)?;
     // In this order: a spare beyond the minimum, free space, and only then the reserve (RESERVE-2).
@@ -417,12 +426,18 @@ fn prepare<D: Disk>(
             Err(error) => return Err(error),
         },
     };
-    let needs_zeros = if needs_file && had_room {
-        batches == Batches::Small
-    } else {
-        !is_reusable(disk, &spare, directory, number)?
-    };
-    if needs_zeros {
+    let piece_bytes = if is_awaited.is_some() { ZEROS_PIECE } else { segment_bytes };
+    let is_new = needs_file && had_room;
+    if is_new && batches == Batches::Small {
+        // A new file reads as zeros anyway, so this may end at any point.
+        for start in (0..segment_bytes).step_by(piece_bytes as usize) {
+            if is_awaited.is_some_and(|flag| flag.load(Ordering::Relaxed)) {
+                break;
+            }
+            let end = segment_bytes.min(start + piece_bytes);
+            fill_with_zeros(disk, &spare, start..end, piece_bytes)?;
+        }
+    } else if !is_new && !is_reusable(disk, &spare, directory, number)? {
         fill_with_zeros(disk, &spare, 0..segment_bytes, piece_bytes)?;
     }
     // The file gets a segment's name only when it is complete and durable (LOG-4).
@@ -672,6 +687,21 @@ mod tests {
         assert!(!keeps_contents(encode_header(DIRECTORY, 6, BYTES)));
         assert!(!keeps_contents(encode_header(DirectoryId([2; 16]), 4, BYTES)));
         assert!(!keeps_contents(Vec::new()));
+    }
+
+    /// The zeros of a file with old contents are never optional (LOG-7).
+    #[test]
+    fn a_file_that_is_not_reusable_is_cleared_even_if_the_journal_waits() {
+        let disk = MemoryDisk::default();
+        for name in ["1.spare", "2.spare"] {
+            disk.put(name, &[7; BYTES as usize]);
+        }
+        let mut reserve = Reserve::new(disk.clone(), DIRECTORY, Config::fixed(BYTES), 0, false);
+        reserve.awaited_flag().store(true, Ordering::Relaxed);
+        reserve.prepare(5, Batches::Small).unwrap();
+        let mut content = [1; BYTES as usize / 2];
+        disk.read_at(&segment_name(5), u64::from(BYTES / 2), &mut content).unwrap();
+        assert_eq!(content, [0; BYTES as usize / 2]);
     }
 
     #[test]

@@ -383,6 +383,9 @@ mod tests {
     use super::*;
 
     impl Versioned for u64 {
+        fn value_len(&self) -> usize {
+            0
+        }
         fn revision(&self) -> Revision {
             Revision::new(*self)
         }

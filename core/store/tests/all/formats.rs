@@ -59,8 +59,41 @@ fn command_encoding_is_stable() {
             ("undo of a revision", undo(UndoTarget::Before(Revision::new(5)), true)),
             ("rollback", undo(UndoTarget::At(Revision::new(5)), false)),
             ("bulk write", undo(UndoTarget::Bulk, false)),
+            ("compare and swap", compare_and_swap()),
         ],
     );
+}
+
+/// The txn with which Kubernetes updates an object.
+fn compare_and_swap() -> Operation {
+    let range = KeyRange::point(text("key"));
+    let compare =
+        Compare { range: range.clone(), relation: Relation::Equal, operand: Operand::Mod(3) };
+    Operation::Txn(Box::new(Txn {
+        compare: vec![compare],
+        success: vec![Op::Put(put("key", "a value that is too long to be inline"))],
+        failure: vec![Op::Range(Range::all(range))],
+        undo: None,
+    }))
+}
+
+#[test]
+fn the_first_key_of_a_command_is_found_without_decoding_it() {
+    let requester = Requester::User { name: "al".into(), revision: 7 };
+    for (operation, key) in [
+        (compare_and_swap(), Some("key")),
+        (Operation::Put(put("other", "value")), Some("other")),
+        (Operation::DeleteRange(delete("a", "b")), Some("a")),
+        (Operation::Txn(Box::default()), None),
+        (Operation::Tick, None),
+    ] {
+        let entry = Proposal::requested_by(&requester, ID, WALL, &operation).stamp(TIME);
+        assert_eq!(Command::first_key_of(&entry), key.map(str::as_bytes));
+        for len in 0..entry.len() {
+            let found = Command::first_key_of(&entry[..len]);
+            assert!(found.is_none() || found == key.map(str::as_bytes));
+        }
+    }
 }
 
 fn branch(parent: TimelineId) -> Operation {

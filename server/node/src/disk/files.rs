@@ -2,6 +2,7 @@
 //! ([`Reserve`]), so that the log thread does not have to.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
@@ -38,6 +39,8 @@ pub(super) struct Files {
     done: Receiver<Option<u32>>,
     /// Unfinished jobs.
     pending: usize,
+    /// See [`Reserve::awaited_flag`].
+    is_awaited: Arc<AtomicBool>,
     /// The last segment that was mapped for readers.
     mapped: u32,
     filled_at: Instant,
@@ -61,6 +64,7 @@ impl Files {
             options.checkpoint_bytes,
             options.is_low_on_space,
         );
+        let is_awaited = reserve.awaited_flag();
         let (jobs, todo) = channel::<FileJob>();
         let (report, done) = channel();
         let reserve_state = options.reserve_state.subscribe();
@@ -80,6 +84,7 @@ impl Files {
             jobs: Some(jobs),
             done,
             pending: 0,
+            is_awaited,
             mapped: 0,
             filled_at: Instant::now(),
             reserve_state,
@@ -138,10 +143,12 @@ impl SegmentFiles for Files {
 
     fn wait(&mut self) -> Option<u32> {
         let mut ready = None;
+        self.is_awaited.store(true, Ordering::Relaxed);
         while self.pending > 0 {
             let Ok(done) = self.done.recv() else { break };
             ready = self.take(done).or(ready);
         }
+        self.is_awaited.store(false, Ordering::Relaxed);
         ready
     }
 
