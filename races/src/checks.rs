@@ -23,6 +23,8 @@ pub(crate) const CHECKS: &[Check] = &[
     check("stop", None, requests::stop_fails_a_concurrent_write),
     check("throttled-writes", Some(4), requests::throttled_writes_get_free_room),
     check("replies", None, connections::replies_wake_their_connections),
+    check("calls", None, connections::call_sees_each_event),
+    check("reused-waker", None, connections::late_wake_up_hides_no_event_of_the_next_call),
     check("pacer", None, connections::paced_wake_ups_arrive),
     check("watch", None, watches::watchers_receive_each_event_once),
     check("watch-progress", None, watches::progress_follows_the_events),

@@ -71,6 +71,22 @@ pub(crate) const RACES: &[Race] = &[
         failure: DEADLOCK,
     },
     Race {
+        name: "resets-call-without-acquire",
+        check: "calls",
+        file: "base/net/src/http2/wakers.rs",
+        correct: "self.is_woken.swap(false, SeqCst);",
+        wrong: "self.is_woken.store(false, SeqCst);",
+        failure: DEADLOCK,
+    },
+    Race {
+        name: "resets-call-without-release",
+        check: "reused-waker",
+        file: "base/net/src/http2/wakers.rs",
+        correct: "self.is_woken.swap(false, SeqCst);",
+        wrong: "self.is_woken.swap(false, std::sync::atomic::Ordering::Acquire);",
+        failure: DEADLOCK,
+    },
+    Race {
         name: "wakes-only-a-waiting-pacer",
         check: "pacer",
         file: "base/net/src/pacer.rs",

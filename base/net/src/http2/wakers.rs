@@ -73,7 +73,9 @@ impl Wakers {
 impl CallWaker {
     /// Call this before the call is polled, so that later events wake it again.
     pub(super) fn reset(&self) {
-        self.is_woken.store(false, SeqCst);
+        // Not a store: a wake-up that finds the flag set does nothing, so the poll must see its
+        // event. Only a read of the flag orders the poll after that wake-up.
+        self.is_woken.swap(false, SeqCst);
     }
 }
 
