@@ -31,6 +31,7 @@ pub(crate) const CHECKS: &[Check] = &[
     check("v2-watch", None, watches::v2_watcher_receives_each_event_once),
     check("v2-watch-stop", None, watches::stop_ends_a_v2_watch),
     check("store-lock", None, store::readers_and_the_writer_agree_on_the_revision),
+    check("quarantine", None, store::quarantine_hides_an_older_state),
     check("memory", None, memory::freed_memory_goes_to_a_waiting_call),
     check("memory-timeout", None, memory::each_waiting_call_times_out),
     check("mapped-segment", None, || store::no_reader_sees_a_reused_segment(true)),

@@ -142,6 +142,24 @@ pub(crate) const RACES: &[Race] = &[
         failure: DEADLOCK,
     },
     Race {
+        name: "waits-at-open-gate",
+        check: "quarantine",
+        file: "server/node/src/quarantine.rs",
+        correct: "if !self.is_shut() { return false; }",
+        wrong: "if !self.is_shut() { return false; }
+                self.state.lock().waiting.push(context.waker().clone());
+                return true;",
+        failure: DEADLOCK,
+    },
+    Race {
+        name: "checks-gate-only-before-lock",
+        check: "quarantine",
+        file: "server/node/src/reader/access.rs",
+        correct: "if self.base.state.gate.is_shut() { return Ok(None); }",
+        wrong: "",
+        failure: "an older state",
+    },
+    Race {
         name: "adds-waiter-after-claim",
         check: "memory",
         file: "base/net/src/pool.rs",

@@ -221,7 +221,15 @@ impl Reader {
             if self.base.state.gate.must_wait(context) {
                 return Poll::Pending;
             }
-            let (result, corrupt) = ready!(waits.poll(context, &self.base.state, &mut attempt));
+            let polled = waits.poll(context, &self.base.state, |state_machine, values| {
+                // Again under the lock: an older state may have replaced this member's since (P2).
+                if self.base.state.gate.is_shut() {
+                    return Ok(None);
+                }
+                attempt(state_machine, values).map(Some)
+            });
+            let (result, corrupt) = ready!(polled);
+            let Some(result) = result.transpose() else { continue };
             if result.is_err()
                 && let Some(corrupt) = corrupt
                 && waits.repairs.insert((corrupt.key.clone(), corrupt.revision))
