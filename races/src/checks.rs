@@ -35,5 +35,6 @@ pub(crate) const CHECKS: &[Check] = &[
     check("memory", None, memory::freed_memory_goes_to_a_waiting_call),
     check("memory-timeout", None, memory::each_waiting_call_times_out),
     check("mapped-segment", None, || store::no_reader_sees_a_reused_segment(true)),
+    check("unmapped-segment", Some(5), || store::no_reader_sees_a_reused_segment(false)),
     check("audit-log", None, audit::writer_receives_each_line),
 ];

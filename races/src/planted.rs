@@ -205,6 +205,14 @@ pub(crate) const RACES: &[Race] = &[
         failure: "a reused segment",
     },
     Race {
+        name: "trusts-a-successful-read",
+        check: "unmapped-segment",
+        file: "server/node/src/disk/segments.rs",
+        correct: "if self.table().get(cold.segment).is_some() { result } else { Ok(Vec::new()) }",
+        wrong: "result.or_else(|_| Ok(Vec::new()))",
+        failure: "a reused segment",
+    },
+    Race {
         name: "waits-under-second-lock",
         check: "audit-log",
         file: "server/audit/src/queue.rs",

@@ -34,7 +34,7 @@ use std::sync::{Arc, Once, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuar
 use std::time::Instant;
 
 use memmap2::{Advice, MmapOptions, MmapRaw};
-use quorate_log::{Disk, DiskError, DiskErrorKind, segment_name, segment_number};
+use quorate_log::{Disk, DiskError, segment_name, segment_number};
 use quorate_planted::test_assert;
 use quorate_store::{BytesError, CorruptValue, ValueAt};
 use rustix::fs::OFlags;
@@ -214,11 +214,9 @@ impl Segments {
     /// Reads a span without a lock on the table, so its segment may have been freed. The result is
     /// then empty, and the reader's next attempt finds the value at its new location.
     fn read_unless_freed(&self, cold: ValueAt) -> Result<Vec<u8>, DiskError> {
-        let error = match self.read(cold) {
-            Err(error) if error.kind == DiskErrorKind::NotFound => error,
-            result => return result,
-        };
-        if self.table().get(cold.segment).is_some() { Err(error) } else { Ok(Vec::new()) }
+        let result = self.read(cold);
+        // Also after a successful read: the file may have been reused since it was opened.
+        if self.table().get(cold.segment).is_some() { result } else { Ok(Vec::new()) }
     }
 
     /// Adds the file of a segment, in place of an older file with the same number, and maps it if
