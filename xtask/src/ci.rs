@@ -16,11 +16,11 @@ use quorate_programs::needs::{self, Need};
 use quorate_programs::{build_release, cargo, output, run, search_path, workspace};
 
 use self::lanes::{CPU_TIME, Lane, Runner};
-use crate::{arm64, book, fuzz, setup, tiers};
+use crate::{arm64, book, fuzz, races, setup, tiers};
 
 type Step = (&'static str, fn(&Ci) -> Result<()>);
 
-const STEPS: [Step; 18] = [
+const STEPS: [Step; 19] = [
     ("setup", |_| setup::install(&NEEDS)),
     ("format", |_| format()),
     ("test", |ci| test(&ci.test_command)),
@@ -39,6 +39,7 @@ const STEPS: [Step; 18] = [
     ("arm64", |_| arm64::test()),
     ("seeds", |_| simulate(&[RANDOM_SEEDS])),
     ("fuzz", |_| fuzz::run(0)),
+    ("races", |_| races::run()),
 ];
 
 /// The lanes of a phase run side by side, and the next phase starts when all have ended. Only one
@@ -59,7 +60,7 @@ const NIGHTLY: Phases = [
     &[Lane::foreground(&["build"])],
     &[
         Lane::foreground(&["bench", "e2e", "interop", "power", "arm64"]),
-        Lane::background(&["seeds", "fuzz"]),
+        Lane::background(&["seeds", "fuzz", "races"]),
     ],
 ];
 
@@ -185,7 +186,8 @@ fn test(command: &[String]) -> Result<()> {
 
 fn format() -> Result<()> {
     run(&mut cargo(&["fmt", "--all", "--check"]))?;
-    run(cargo(&["fmt", "--check"]).current_dir(fuzz::root()))
+    run(cargo(&["fmt", "--check"]).current_dir(fuzz::root()))?;
+    run(cargo(&["fmt", "--check"]).current_dir(races::root()))
 }
 
 fn clippy() -> Result<()> {

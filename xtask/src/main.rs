@@ -10,6 +10,7 @@ mod dist;
 mod fuzz;
 mod kubernetes_schema;
 mod pgo;
+mod races;
 mod release;
 mod setup;
 mod sim;
