@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use quorate_log::{DiskError, DiskErrorKind};
@@ -77,7 +78,7 @@ impl FsDisk {
         self.switch.pass();
     }
 
-    fn path(&self, name: &str) -> std::path::PathBuf {
+    fn path(&self, name: &str) -> PathBuf {
         self.directory.as_ref().expect("only a disk with a directory has files").path().join(name)
     }
 }

@@ -1,8 +1,8 @@
 //! Runs the server's hand-offs between threads under loom: see docs/internals/threads.md.
 //!
 //! Without arguments, it runs every check, and then again with each race that is planted for it.
-//! `CHECK` or `CHECK RACE` runs only that. Each run has a process of its own, because loom cannot
-//! unwind from a deadlock.
+//! `CHECK` or `CHECK RACE` runs only that. Each run has a process of its own, because a failure
+//! ends the process: destructors that lock one of loom's mutexes would panic again.
 
 // First, so that the product's modules get its `thread_local!`.
 #[macro_use]

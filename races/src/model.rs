@@ -1,8 +1,8 @@
 //! `std` and `tokio` as the product's code sees them here: loom schedules their threads, locks and
 //! atomics.
 //!
-//! Everything else is the real library. Loom cannot see into `Arc` or Tokio's channels and locks, so
-//! it runs each call of them as one step.
+//! Everything else is the real library. Loom cannot see into `Arc` or Tokio's channels and locks,
+//! so it runs each call of them as one step.
 
 mod runtime;
 

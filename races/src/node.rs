@@ -2,6 +2,7 @@
 //!
 //! The methods that build.rs cuts out of the product belong to these types, and import this module.
 
+use std::marker::PhantomData;
 pub(crate) use std::pin::Pin;
 pub(crate) use std::sync::{Arc, Weak};
 pub(crate) use std::task::{Context, Poll, Waker, ready};
@@ -123,7 +124,7 @@ pub(crate) struct Write<'a> {
 #[derive(Default)]
 pub(crate) struct UnadmittedWrite<'a> {
     pub(crate) reply_bytes: u64,
-    _base: std::marker::PhantomData<&'a Base>,
+    _base: PhantomData<&'a Base>,
 }
 
 impl UnadmittedWrite<'_> {
@@ -177,7 +178,7 @@ impl Member {
     }
 }
 
-/// Also stands for its metrics and its tracer.
+/// Also serves as its metrics and its tracer.
 #[derive(Default)]
 pub(crate) struct Process {
     pub(crate) reads_failed: Metric,

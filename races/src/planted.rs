@@ -1,6 +1,6 @@
 //! Races that are planted in the product's code, to show that each check can fail.
 //!
-//! build.rs inserts them when it compiles that code for this crate, so the product has none of them.
+//! build.rs inserts them when it compiles that code for this crate, so the product has none.
 
 /// A replacement of correct code by code that is wrong in some schedules.
 #[allow(dead_code, reason = "build.rs and the checks each read some of the fields")]
