@@ -21,6 +21,7 @@ pub struct Hubs {
     pub tree: Arc<TreeHub>,
     /// While paused, the first revision that was not published; otherwise 0.
     unpublished: AtomicU64,
+    pause_count: AtomicU64,
 }
 
 /// What [`Hubs`] must know of a store before it changes.
@@ -96,8 +97,14 @@ impl Hubs {
     pub fn pause(&self, revision: Revision) {
         // A second pause keeps the first revision: nothing was published in between.
         if !self.is_paused() {
+            self.pause_count.fetch_add(1, Ordering::Release);
             self.unpublished.store(revision.next().get(), Ordering::Release);
         }
+    }
+
+    /// How often they were paused. After a pause, a revision may have other changes than before.
+    pub fn pause_count(&self) -> u64 {
+        self.pause_count.load(Ordering::Acquire)
     }
 
     /// Makes all watchers read what has happened since [`Self::pause`].

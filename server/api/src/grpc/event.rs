@@ -1,6 +1,7 @@
 //! Events encoded once and shared by all streams that send them.
 //!
-//! A cached event is never stale, because history does not change (P3).
+//! A cached event is never stale, because history does not change (P3). Only the repair of a wrong
+//! state changes it, so events from before a quarantine are not used after it.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
@@ -38,6 +39,8 @@ pub(super) struct EventCache {
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 struct EventKey {
+    /// See [`quorate_stream::Hubs::pause_count`].
+    pause_count: u64,
     revision: Revision,
     sub: u32,
     /// Whether the event includes the previous key-value pair.
@@ -59,11 +62,13 @@ impl EventCache {
     pub(super) fn event(
         &self,
         source: EventSource<'_>,
+        pause_count: u64,
         reserve: impl FnOnce(usize) -> Result<(), ValueError>,
     ) -> Result<Bytes, ValueError> {
         let change = source.change;
         let has_prev = source.with_previous;
-        let event_key = EventKey { revision: change.revision, sub: change.sub, has_prev };
+        let event_key =
+            EventKey { pause_count, revision: change.revision, sub: change.sub, has_prev };
         // Neighbouring changes get different slots, also within one revision.
         let slot = (change.revision.get() as usize)
             .wrapping_mul(31)
@@ -174,5 +179,50 @@ impl<'a> EventLayout<'a> {
             "an event has the length that it announces"
         );
         Ok(to.freeze())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_store::command::{Blob, Proposal, Put, RequestId};
+    use quorate_store::{
+        BytesError, ClusterTime, Command, LogPosition, Operation, UnixMs, ValueAt,
+    };
+
+    use super::*;
+
+    struct NoValues;
+
+    impl Values for NoValues {
+        fn read<'a>(&'a self, _: &ValueAt) -> Result<std::borrow::Cow<'a, [u8]>, BytesError> {
+            Err(BytesError::Missing)
+        }
+    }
+
+    /// The event of revision 2 in a store that has put this value.
+    fn event(cache: &EventCache, value: &'static str, pause_count: u64) -> Bytes {
+        let put = Put {
+            key: "key".into(),
+            value: Blob::new(value.into()),
+            lease: 0,
+            prev_kv: false,
+            ignore_value: false,
+            ignore_lease: false,
+        };
+        let proposal = Proposal::new(RequestId::default(), UnixMs(0), &Operation::Put(put));
+        let command = Command::decode(&proposal.stamp(ClusterTime(0))).unwrap();
+        let mut store = Store::default();
+        store.apply(command, LogPosition::default(), &NoValues).unwrap();
+        let change = store.changes(Revision::FIRST).next().unwrap();
+        let source = EventSource { change, with_previous: false, store: &store, values: &NoValues };
+        cache.event(source, pause_count, |_| Ok(())).unwrap()
+    }
+
+    #[test]
+    fn an_event_of_a_wrong_state_is_not_sent_after_its_repair() {
+        let cache = EventCache::default();
+        assert!(event(&cache, "wrong", 0).ends_with(b"wrong"));
+        assert!(event(&cache, "right", 0).ends_with(b"wrong"));
+        assert!(event(&cache, "right", 1).ends_with(b"right"));
     }
 }

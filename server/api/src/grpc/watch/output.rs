@@ -12,7 +12,7 @@ use quorate_node::metrics::{Call, Metrics};
 use quorate_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use quorate_store::auth::Refusal;
 use quorate_store::{Auth, Requester, Revision, ValueError};
-use quorate_stream::{Content, CreateError, Event, EventSource, Output, Response, Shortage};
+use quorate_stream::{Content, CreateError, Event, EventSource, Hubs, Output, Response, Shortage};
 use tonic::Status;
 
 use crate::grpc::event::{EventCache, EventLayout};
@@ -35,6 +35,7 @@ pub(super) struct Encoder<'a> {
     pub(super) identities: &'a Identities,
     pub(super) caller: &'a Caller,
     pub(super) cache: &'a EventCache,
+    pub(super) hubs: &'a Hubs,
     /// The revision in it is a placeholder.
     pub(super) header: ResponseHeader,
     pub(super) out: &'a mut Outgoing,
@@ -125,7 +126,7 @@ impl Output for Encoder<'_> {
 
     fn encode(&mut self, source: EventSource<'_>, batch_bytes: u64) -> Result<Event, ValueError> {
         let mut memory_bytes = 0;
-        let bytes = self.cache.event(source, |len| {
+        let bytes = self.cache.event(source, self.hubs.pause_count(), |len| {
             memory_bytes = self.out.memory_bytes(len);
             self.out.reserve(batch_bytes + memory_bytes).map_err(|_| ValueError::NoMemory)
         })?;

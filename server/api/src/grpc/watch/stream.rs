@@ -185,6 +185,7 @@ impl<'a> Encoder<'a> {
             identities: api.node.logins().identities(),
             caller,
             cache: &api.resources.recent_events,
+            hubs: api.node.watches(),
             header: api.header(Revision::ZERO),
             out,
         }
