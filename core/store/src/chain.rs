@@ -355,15 +355,15 @@ impl<V: Versioned> Chain<V> {
         let purged = self.older[..removed].partition_point(Option::is_none);
         let versions = self.older[purged..removed].iter_mut().filter_map(Option::take);
         versions.for_each(|version| dropped(&version));
-        if removed > 0 && removed >= self.older.len() / 4 {
-            self.older.drain(..removed);
-        }
-        // A key that is written steadily loses up to half of its versions, and needs the room again.
-        if removed > 0 && self.older.len() < self.older.capacity().div_ceil(2) {
+        let rest_len = self.older.len() - removed;
+        if removed > 0 && 2 * rest_len < self.older.capacity() {
             // A new allocation, because allocators often free nothing when one shrinks.
-            let mut rest = ThinVec::with_capacity(self.older.len());
-            rest.extend(self.older.drain(..));
+            let mut rest = ThinVec::with_capacity(rest_len);
+            rest.extend(self.older.drain(removed..));
             self.older = rest;
+        } else if removed > 0 && removed >= self.older.len() / 4 {
+            // A key that is written steadily soon needs the room again.
+            self.older.drain(..removed);
         }
         // The newest version cannot be taken out of the chain, so the caller removes the whole key.
         let is_empty = self.older.is_empty()

@@ -35,9 +35,10 @@ impl CostLimits {
     pub const DEFAULT: Self = Self { response_bytes: 256 << 20, steps: 4_000_000 };
 }
 
-/// What a command may need at most. A short response may be estimated too high. Both branches of a txn count, but only the longer response.
+/// What a command may need at most. Both branches of a txn count, but only the longer response.
 ///
-/// The walk ends at the first limit that it exceeds, so the size may then be too low.
+/// The walk ends at the first limit that it exceeds, so the size may then be too low. That of a
+/// short response may be too high.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cost {
     /// The approximate size of the response, in bytes.

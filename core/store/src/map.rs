@@ -13,8 +13,8 @@
 //!     in one array, so that a search rarely loads the keys themselves.
 //! MAP-4: each block and group knows how many of its keys exist, and since which revision none was
 //!     created or deleted. So a count skips it, also after its keys were overwritten.
-//! MAP-5: a group stores a length that no current value of its keys exceeds. Groups are few, and stay
-//!     in the CPU's cache, so this bound costs far less than a search.
+//! MAP-5: a group stores a length that no current value of its keys exceeds. Groups are few, and
+//!     stay in the CPU's cache, so this bound costs far less than a search.
 
 mod prefetch;
 
@@ -95,7 +95,7 @@ struct Group<V> {
     /// By fence.
     blocks: SortedArray<Block<V>>,
     live: LiveCount,
-    /// It never decreases (MAP-5).
+    /// It decreases only when the group is split (MAP-5).
     max_value_len: usize,
 }
 
@@ -235,7 +235,8 @@ impl<V: Lifetime> KeyMap<V> {
             let moved = blocks.entries.iter().map(|(_, block)| block.live.keys);
             let live = group.live.split_off(moved.sum());
             let fence = blocks.entries[0].0.clone();
-            let max_value_len = group.max_value_len;
+            group.max_value_len = max_value_len(&group.blocks);
+            let max_value_len = max_value_len(&blocks);
             self.groups.add(number + 1, fence, Group { blocks, live, max_value_len });
         }
     }
@@ -425,6 +426,11 @@ impl<V: Lifetime> KeyMap<V> {
     fn block_mut(&mut self, slot: Slot) -> &mut Block<V> {
         &mut self.groups.entries[slot.group].1.blocks.entries[slot.block].1
     }
+}
+
+fn max_value_len<V: Lifetime>(blocks: &SortedArray<Block<V>>) -> usize {
+    let entries = blocks.entries.iter().flat_map(|(_, block)| &block.keys.entries);
+    entries.map(|(_, value)| value.value_len()).max().unwrap_or(0)
 }
 
 /// Merges the next block into this one if both together fill at most half a block.

@@ -173,8 +173,8 @@ impl Command {
         entry.get(1).copied()
     }
 
-    /// The first key that an encoded put, delete or txn names, without decoding the rest. It is only
-    /// a hint, because the command is not validated.
+    /// The first key that an encoded put, delete or txn names, without decoding the rest. It is
+    /// only a hint, because the command is not validated.
     pub fn first_key_of(entry: &[u8]) -> Option<&[u8]> {
         let (_user, rest) = split_bytes(entry.get(REQUESTER_AT..)?)?;
         let mut body = rest.get(size_of::<u64>()..)?;
@@ -365,8 +365,8 @@ impl Wire for Txn {
     }
 }
 
-/// A compare-and-swap names its key three times. So the first operation of a branch has one of these
-/// tags, and omits the key, if it puts or just reads the key of the first comparison.
+/// A compare-and-swap names its key three times. So the first operation of a branch has one of
+/// these tags, and omits the key, if it puts or just reads the key of the first comparison.
 const PUT_COMPARED: u8 = 12;
 const GET_COMPARED: u8 = 13;
 

@@ -2,8 +2,8 @@
 //!
 //! In a large map, a search waits for memory about ten times, and each address depends on the
 //! previous load. Here, one step is taken for all keys before the next one. The loads of a step are
-//! independent, and no branch depends on them, so the CPU waits for them together. An ordinary search
-//! then finds everything in the cache.
+//! independent, and no branch depends on them, so the CPU waits for them together. An ordinary
+//! search then finds everything in the cache.
 
 use alloc::vec::Vec;
 use core::hint::black_box;
