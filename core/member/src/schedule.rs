@@ -7,8 +7,8 @@ use quorate_log::{Entry, Position};
 /// Approximate size of a log record without its data, in bytes.
 const RECORD_BYTES: u64 = 32;
 
-/// If the disk has room, the log grows by this many times the length of a checkpoint before the next
-/// one. Its replay then takes about as long as loading the checkpoint.
+/// If the disk has room, the log grows by this many times the length of a checkpoint before the
+/// next one. Its replay then takes about as long as loading the checkpoint.
 const ROOMY_FACTOR: u64 = 4;
 /// The disk has room if this many such intervals are free. The log keeps up to three.
 const ROOMY_INTERVALS: u64 = 8;

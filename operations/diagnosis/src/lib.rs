@@ -10,8 +10,8 @@
 //! The checks only explain that. A voter that fails for no known cause has a finding, too.
 //!
 //! A finding says what was observed, and then what to do. That advice must be harmless if the
-//! diagnosis is wrong. A command in backticks is complete, so that the operator can paste it. A test
-//! pastes all commands in testdata/findings.txt, which has the text of every finding.
+//! diagnosis is wrong. A command in backticks is complete, so that the operator can paste it. A
+//! test pastes all commands in testdata/findings.txt, which has the text of every finding.
 //!
 //! DIAGNOSIS-1: a rescue is advised for a lost quorum only if the intact voters are no majority,
 //!     no missing voter is running, and the observer is not cut off from their machines.

@@ -4,9 +4,9 @@
 //! it and acknowledges its entries, and sends its verdict ([`Health`]) to all members. So they all
 //! give the same answer. Reports and verdicts are sent when they change, and rarely otherwise.
 //!
-//! An idle cluster sends few probes, and only small ones. A *check* sends large ones, and also probes
-//! the disks: a member requests it, the leader begins a round, and each voter reports after its
-//! probes.
+//! An idle cluster sends few probes, and only small ones. A *check* sends large ones, and also
+//! probes the disks: a member requests it, the leader begins a round, and each voter reports after
+//! its probes.
 //!
 //! HEALTH-1: if faults have lasted for 20 seconds, and a check then says that the cluster tolerates
 //!     a failure, writes continue after any one member has stopped. This assumes that a path or a

@@ -61,7 +61,8 @@ pub(super) enum Mix {
     Full,
     /// The Leases of the full load.
     Leases,
-    /// Leases of [`HEARTBEAT_BYTES`] with one watcher, renewed in an order unlike that of their keys.
+    /// Leases of [`HEARTBEAT_BYTES`] with one watcher, renewed in an order unlike that of their
+    /// keys.
     Heartbeats,
     /// The same as fast as possible. The time between compactions passes with the writes.
     Saturated,
