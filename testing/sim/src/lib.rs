@@ -13,6 +13,7 @@ mod backup;
 pub mod cluster;
 mod compare;
 pub mod disk;
+pub mod explore;
 mod folders;
 pub mod forgery;
 mod ledger;
@@ -49,7 +50,7 @@ pub use rng::Rng;
 pub use runs::{
     Budget, CrashPointStats, KINDS, crash_points, full_disk, limits, reserve_used_up, swarm,
 };
-pub use scenario::{Scenario, regression_seeds, seeds_for};
+pub use scenario::{Scenario, parse_bug, regression_seeds, seeds_for};
 pub use tally::{Fault, Tally};
 pub use trace::Trace;
 pub use watch::{WatchStats, watch_streams};

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum as _};
 use quorate_planted::{Bug, plant};
-use quorate_sim::{Fault, Scenario, Sweep, Tally, Trace, regression_seeds, seeds_for};
+use quorate_sim::{Fault, Scenario, Sweep, Tally, Trace, parse_bug, regression_seeds, seeds_for};
 
 /// Interval between progress lines.
 const PROGRESS: Duration = Duration::from_secs(10);
@@ -42,7 +42,7 @@ struct Arguments {
     #[arg(long, value_delimiter = ',')]
     without: Vec<Fault>,
     /// Plant this bug.
-    #[arg(long, value_parser = bug)]
+    #[arg(long, value_parser = parse_bug)]
     bug: Option<Bug>,
     /// Print each step.
     #[arg(long)]
@@ -61,12 +61,6 @@ fn seeds(text: &str) -> Result<Range<u64>, String> {
         (!range.is_empty()).then_some(range)
     });
     range.ok_or_else(|| "not a range of numbers".to_owned())
-}
-
-fn bug(name: &str) -> Result<Bug, String> {
-    let mut bugs = Bug::ALL.iter().copied();
-    let found = bugs.find(|bug| format!("{bug:?}") == name);
-    found.ok_or_else(|| format!("the bugs are {:?}", Bug::ALL))
 }
 
 /// A seed that broke a promise, and its panic message.

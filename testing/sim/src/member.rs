@@ -134,6 +134,10 @@ pub(crate) struct SimMember {
     ready_reads: Vec<ReadId>,
     /// Decides when the threads of clients run.
     rng: Rng,
+    /// The threads of clients never pause.
+    pub(crate) has_eager_clients: bool,
+    /// Committed entries are only queued, as while values are loaded (APPLY-4).
+    pub(crate) is_apply_paused: bool,
     /// The snapshot that a client is taking.
     snapshot: Option<Snapshot>,
     /// The replacement for a corrupt value, on its way to the log.
@@ -253,8 +257,8 @@ impl SimMember {
     /// Lets the threads that serve clients run: before each turn, batch and event, because they run
     /// beside the driver. Each may pause before it looks at
     /// `reads_at_once`, and before it reads the state.
-    fn run_clients(&mut self, out: &mut Vec<MemberEvent>) {
-        if self.rng.one_in(2) {
+    pub(crate) fn run_clients(&mut self, out: &mut Vec<MemberEvent>) {
+        if self.has_eager_clients || self.rng.one_in(2) {
             let reads = std::mem::take(&mut self.new_reads);
             if self.consensus().reads_at_once() {
                 self.ready_reads.extend(reads);
@@ -263,7 +267,7 @@ impl SimMember {
                 self.reads.extend(reads);
             }
         }
-        if self.rng.one_in(2) && !self.is_quarantined() {
+        if (self.has_eager_clients || self.rng.one_in(2)) && !self.is_quarantined() {
             let index = self.state_machine.applied().0;
             let reads = self.ready_reads.drain(..);
             out.extend(reads.map(|id| MemberEvent::Read(id, index)));

@@ -55,6 +55,11 @@ impl Socket {
         self.buffers().outgoing.push_back(frame);
     }
 
+    /// Takes the frames that were written, for a socket that is not part of a [`Network`].
+    pub(crate) fn take_outgoing(&self) -> VecDeque<Bytes> {
+        std::mem::take(&mut self.buffers().outgoing)
+    }
+
     /// Whether a writer that respects backpressure may write.
     pub(crate) fn has_room(&self) -> bool {
         let buffers = self.buffers();

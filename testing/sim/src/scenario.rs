@@ -125,6 +125,16 @@ pub fn regression_seeds() -> Vec<u64> {
     seeds.collect()
 }
 
+/// Parses the name of a planted bug on the command line.
+///
+/// # Errors
+/// The list of all names.
+pub fn parse_bug(name: &str) -> Result<Bug, String> {
+    let mut bugs = Bug::ALL.iter().copied();
+    let found = bugs.find(|bug| format!("{bug:?}") == name);
+    found.ok_or_else(|| format!("the bugs are {:?}", Bug::ALL))
+}
+
 /// Returns the scenario that detects a planted bug, and the seeds to try: the one that last
 /// detected it, 600 of the same kind, and then all seeds, without end.
 pub fn seeds_for(bug: Bug) -> (Scenario, impl Iterator<Item = u64>) {

@@ -8,6 +8,7 @@ use std::panic::catch_unwind;
 use std::process::Command;
 
 use quorate_planted::{Bug, for_each_bug, plant};
+use quorate_sim::explore::{self, Options, explore};
 use quorate_sim::{Excuse, Scenario, Sweep, SweepOutcome, Trace, seeds_for};
 
 /// The search for one planted bug fails after this number of seeds.
@@ -93,6 +94,16 @@ fn all_cases_of_the_sweep_break_no_promise() {
     for excuse in [Excuse::BusyEnd, Excuse::EarlierState] {
         assert!(stats.count(SweepOutcome::Excused(excuse)) > 0, "{excuse:?} is unused:\n{stats}");
     }
+}
+
+// EXPLORE-2.
+#[test]
+fn pruning_changes_no_outcome_of_two_deviations() {
+    let scenario = explore::Scenario::named("remove-leader").expect("the scenario exists");
+    let pruned = explore(scenario, Options { max_deviations: 2, prunes: true }).unwrap();
+    let unpruned = explore(scenario, Options { max_deviations: 2, prunes: false }).unwrap();
+    assert!(pruned.final_states < unpruned.final_states, "nothing was pruned");
+    assert_eq!(pruned.outcomes, unpruned.outcomes);
 }
 
 /// A run must depend only on its seed, not on addresses or the order of a hash map.

@@ -115,7 +115,8 @@ impl SimMember {
             self.missed = Some(missed.clone());
             missed.data = without_effect(&missed.data);
         }
-        let max_keys = if self.loader.advance() { 0 } else { self.slice_keys };
+        let awaits_values = self.loader.advance() || self.is_apply_paused;
+        let max_keys = if awaits_values { 0 } else { self.slice_keys };
         let values = SliceValues(&self.values, &self.loader);
         // Unlike the server, it keeps all replies: the ledger compares them.
         let mut applied =

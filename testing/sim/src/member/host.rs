@@ -55,23 +55,31 @@ impl SimMember {
 
     /// Runs one step of each job of this work.
     pub(crate) fn work_on(&mut self, work: Work) {
-        if self.jobs.is_empty() || self.hung_work == Some(work) {
-            return;
+        if !self.jobs.is_empty() && self.hung_work != Some(work) {
+            self.step_jobs(|other| other == work);
         }
+    }
+
+    /// Runs one step of each job whose work is selected. Returns whether any has made progress.
+    pub(crate) fn step_jobs(&mut self, is_selected: impl Fn(Work) -> bool) -> bool {
         let (mut jobs, mut events) = (take(&mut self.jobs), Vec::new());
+        let mut has_progress = false;
         jobs.retain_mut(|job| {
-            if job.work() != work {
+            if !is_selected(job.work()) {
                 return true;
             }
             let mut host = self.host(&mut events);
             host.connection = job.connection();
-            let JobPoll::Done(finished) = job.step(&mut host) else {
+            let poll = job.step(&mut host);
+            has_progress |= !matches!(poll, JobPoll::Wait);
+            let JobPoll::Done(finished) = poll else {
                 return true;
             };
             self.turn.finished.push(finished);
             false
         });
         self.jobs = jobs;
+        has_progress
     }
 }
 

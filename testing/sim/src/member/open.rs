@@ -207,6 +207,8 @@ impl SimMember {
             reads: VecDeque::new(),
             ready_reads: Vec::new(),
             rng: Rng::new(!plan.seed ^ identity.incarnation),
+            has_eager_clients: false,
+            is_apply_paused: false,
             snapshot: None,
             repairing: None,
             misses_put: false,

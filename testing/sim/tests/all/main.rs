@@ -3,6 +3,7 @@
 mod backup;
 mod cluster;
 mod disk;
+mod explore;
 mod lifecycle;
 mod limits;
 mod log;
