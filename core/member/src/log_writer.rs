@@ -346,8 +346,12 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         if self.journal.may_roll(entries.len(), bytes) {
             self.await_prepared();
         }
+        let mut commit = persist.commit;
+        if planted!(OmitsCommitIndex) {
+            commit = 0;
+        }
         let mut at = Vec::with_capacity(entries.len());
-        self.journal.append(hard, entries, persist.commit, &mut at)?;
+        self.journal.append(hard, entries, commit, &mut at)?;
         Ok(Persisted { ready, at })
     }
 

@@ -295,7 +295,10 @@ impl StateMachine {
             return Err(halt.clone());
         }
         let changes_members = |entry: &Committed| Command::changes_members(&entry.data);
-        let has_member_change = batch.iter().any(changes_members);
+        let mut has_member_change = batch.iter().any(changes_members);
+        if planted!(QueuesMemberChange) {
+            has_member_change = false;
+        }
         let values = BatchValues { values, recipients, may_wait: !has_member_change };
         let budget = if has_member_change {
             // A batch that changes the members is applied without a pause (APPLY-1).

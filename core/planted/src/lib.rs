@@ -164,6 +164,14 @@ bugs! {
     SendsBeforeSync,
     /// A leader sends messages before its term is durable.
     LeadsBeforeSync,
+    /// A candidate counts votes before its own term and vote are durable.
+    CountsVotesBeforeSync,
+    /// A membership change waits behind a paused command, so Raft keeps the old configuration.
+    QueuesMemberChange,
+    /// A membership change is applied before it is durable.
+    AppliesUnsyncedChange,
+    /// The log does not store the commit index, so a restart brings back an old configuration.
+    OmitsCommitIndex,
     /// A follower that gives up its leader forces an election, as in a leader transfer.
     SkipsPreVote,
     /// Followers that give up their leader together do not agree on a successor.

@@ -29,11 +29,13 @@ mod checker;
 mod cluster;
 mod histories;
 mod message;
+mod planted;
 mod process;
 mod scenario;
 mod schedule;
 mod search;
 
+pub use planted::{needs_explorer, scenario_for};
 pub use scenario::{SCENARIOS, Scenario};
 pub use schedule::replay;
 pub use search::{Failure, Options, Report, explore};

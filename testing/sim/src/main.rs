@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum as _};
 use quorate_planted::{Bug, plant};
+use quorate_sim::explore::needs_explorer;
 use quorate_sim::{Fault, Scenario, Sweep, Tally, Trace, parse_bug, regression_seeds, seeds_for};
 
 /// Interval between progress lines.
@@ -285,6 +286,10 @@ fn find_bugs() -> ExitCode {
     let mut code = ExitCode::SUCCESS;
     println!("| bug | detected by seed | after | message |\n|---|---:|---:|---|");
     for bug in Bug::ALL {
+        if needs_explorer(*bug) {
+            println!("| {bug:?} | | | see `cargo xtask explore --bugs` |");
+            continue;
+        }
         let start = Instant::now();
         let (scenario, seeds) = seeds_for(*bug);
         let runs = seeds.map(|seed| (scenario, seed));

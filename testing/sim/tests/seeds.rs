@@ -8,7 +8,7 @@ use std::panic::catch_unwind;
 use std::process::Command;
 
 use quorate_planted::{Bug, for_each_bug, plant};
-use quorate_sim::explore::{self, Options, explore};
+use quorate_sim::explore::{self, Options, explore, needs_explorer, replay, scenario_for};
 use quorate_sim::{Excuse, Scenario, Sweep, SweepOutcome, Trace, seeds_for};
 
 /// The search for one planted bug fails after this number of seeds.
@@ -46,6 +46,27 @@ fn check_all(seeds: Range<u64>) {
 }
 
 fn find(bug: Bug) {
+    match scenario_for(bug) {
+        Some(scenario) => find_schedule(bug, scenario),
+        None => assert!(!needs_explorer(bug), "no scenario detects {bug:?}"),
+    }
+    if !needs_explorer(bug) {
+        find_seed(bug);
+    }
+}
+
+fn find_schedule(bug: Bug, scenario: &'static explore::Scenario) {
+    plant(Some(bug));
+    let options = Options { max_deviations: scenario.max_deviations, prunes: true };
+    let Err(failure) = explore(scenario, options) else {
+        panic!("no schedule of {} detects {bug:?}", scenario.name);
+    };
+    // The bug must be the cause. Without it, the same deviations may not even be possible.
+    plant(None);
+    assert_ne!(replay(scenario, &failure.schedule, &mut Trace::Silent), Err(failure.message));
+}
+
+fn find_seed(bug: Bug) {
     let (scenario, seeds) = seeds_for(bug);
     let mut seeds = seeds.take(MAX_ATTEMPTS);
     let seed = seeds.find(|seed| breaks_a_promise(scenario, *seed, Some(bug)));

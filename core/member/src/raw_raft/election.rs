@@ -106,7 +106,11 @@ impl RawRaft {
         let raft = &self.node.raft;
         let may_win = !self.installing && raft.prs().get(raft.id).is_some();
         let has_votes = self.votes.as_ref().is_some_and(|votes| !votes.is_empty());
-        if !has_votes || !may_win || !self.is_term_durable() {
+        let mut is_term_durable = self.is_term_durable();
+        if planted!(CountsVotesBeforeSync) {
+            is_term_durable = true;
+        }
+        if !has_votes || !may_win || !is_term_durable {
             return;
         }
         let votes = self.votes.clone().unwrap_or_default();

@@ -247,10 +247,14 @@ impl RawRaft {
         if planted!(AppliesUncommitted) {
             last = u64::MAX;
         }
-        let entries = self.node.store().entries_after(self.delivered);
         // After a crash, this member would vote with the configuration before a lost entry.
-        let entries = entries
-            .take_while(|(entry, _)| entry.index <= last && !Command::changes_members(&entry.data));
+        let mut needs_sync: fn(&[u8]) -> bool = Command::changes_members;
+        if planted!(AppliesUnsyncedChange) {
+            needs_sync = |_| false;
+        }
+        let entries = self.node.store().entries_after(self.delivered);
+        let entries =
+            entries.take_while(|(entry, _)| entry.index <= last && !needs_sync(&entry.data));
         let entries: Vec<_> = entries
             .map(|(entry, _)| Committed {
                 index: entry.index,

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use quorate_planted::{Bug, plant};
-use quorate_sim::explore::{Failure, Options, SCENARIOS, Scenario, explore, replay};
+use quorate_sim::explore::{Failure, Options, SCENARIOS, Scenario, explore, replay, scenario_for};
 use quorate_sim::{Trace, parse_bug};
 
 #[global_allocator]
@@ -28,6 +28,9 @@ struct Arguments {
     /// Plant this bug.
     #[arg(long, value_parser = parse_bug)]
     bug: Option<Bug>,
+    /// Plant each bug of the consensus code in turn, and print the schedule that detects it.
+    #[arg(long, conflicts_with_all = ["scenarios", "bug"])]
+    bugs: bool,
 }
 
 impl Arguments {
@@ -50,6 +53,7 @@ fn main() -> ExitCode {
     plant(arguments.bug);
     let has_passed = match &arguments.schedule {
         Some(schedule) => arguments.scenarios.iter().all(|scenario| print_run(scenario, schedule)),
+        None if arguments.bugs => find_bugs(&arguments),
         None => explore_all(&arguments),
     };
     if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -96,6 +100,32 @@ fn print_failure(scenario: &'static Scenario, failure: &Failure, bug: Option<Bug
 /// Prints the steps of one schedule. Returns whether all checks have passed.
 fn print_run(scenario: &'static Scenario, schedule: &str) -> bool {
     replay(scenario, schedule, &mut Trace::Printed).is_ok()
+}
+
+/// Returns whether all bugs were found.
+fn find_bugs(arguments: &Arguments) -> bool {
+    // The table has the message of each panic.
+    std::panic::set_hook(Box::new(|_| {}));
+    println!("| bug | scenario | schedule | message | CPU time |\n|---|---|---|---|---:|");
+    let mut has_found_all = true;
+    for bug in Bug::ALL {
+        let Some(scenario) = scenario_for(*bug) else {
+            continue;
+        };
+        let name = scenario.name;
+        plant(Some(*bug));
+        let (result, cpu_time) = with_cpu_time(|| explore(scenario, arguments.options(scenario)));
+        match result {
+            Ok(_) => {
+                has_found_all = false;
+                println!("| `{bug:?}` | `{name}` | **none** | | {cpu_time} |");
+            }
+            Err(Failure { schedule, message }) => {
+                println!("| `{bug:?}` | `{name}` | {schedule} | {message} | {cpu_time} |");
+            }
+        }
+    }
+    has_found_all
 }
 
 /// Returns the result of `work`, and its CPU time as text. Only Linux reports that.
