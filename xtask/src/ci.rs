@@ -16,11 +16,11 @@ use quorate_programs::needs::{self, Need};
 use quorate_programs::{build_release, cargo, output, run, search_path, workspace};
 
 use self::lanes::{CPU_TIME, Lane, Runner};
-use crate::{arm64, book, fuzz, setup, tiers};
+use crate::{arm64, book, explore, fuzz, setup, tiers};
 
 type Step = (&'static str, fn(&Ci) -> Result<()>);
 
-const STEPS: [Step; 18] = [
+const STEPS: [Step; 19] = [
     ("setup", |_| setup::install(&NEEDS)),
     ("format", |_| format()),
     ("test", |ci| test(&ci.test_command)),
@@ -38,6 +38,7 @@ const STEPS: [Step; 18] = [
     ("power", |_| tiers::cut_power(&[])),
     ("arm64", |_| arm64::test()),
     ("seeds", |_| simulate(&[RANDOM_SEEDS])),
+    ("explore", |_| explore::run_explorer(&[])),
     ("fuzz", |_| fuzz::run(0)),
 ];
 
@@ -59,7 +60,7 @@ const NIGHTLY: Phases = [
     &[Lane::foreground(&["build"])],
     &[
         Lane::foreground(&["bench", "e2e", "interop", "power", "arm64"]),
-        Lane::background(&["seeds", "fuzz"]),
+        Lane::background(&["seeds", "explore", "fuzz"]),
     ],
 ];
 

@@ -7,6 +7,7 @@ mod arm64;
 mod book;
 mod ci;
 mod dist;
+mod explore;
 mod fuzz;
 mod kubernetes_schema;
 mod pgo;
@@ -47,6 +48,13 @@ enum Task {
     Soak(soak::Soak),
     /// Simulate clusters with faults; without options, until a check fails.
     Sim(sim::Sim),
+    /// Run the consensus code through every schedule within bounds.
+    #[command(disable_help_flag = true)]
+    Explore {
+        /// `--help` lists them.
+        #[arg(allow_hyphen_values = true)]
+        options: Vec<String>,
+    },
     /// Compare the speed with that of etcd.
     #[command(disable_help_flag = true)]
     Bench {
@@ -85,6 +93,7 @@ fn main() -> Result<()> {
         Task::Interop(tests) => tests.run("interop"),
         Task::Soak(soak) => soak.run(),
         Task::Sim(sim) => sim.run(),
+        Task::Explore { options } => explore::run_explorer(&options),
         Task::Bench { options } => run(pgo::bench()?.args(options)),
         Task::Dist(dist) => dist.run(),
         Task::Pgo => pgo::train(),
