@@ -158,7 +158,8 @@ fn possible_votes(id: Id, views: &[(Id, &View)]) -> Option<BTreeSet<Id>> {
     let mut votes = BTreeSet::new();
     for voter_id in &candidate.voters {
         let (_, voter) = views[voter_id.position()];
-        if !voter.has_lost_log && voter.last_entry <= candidate.last_entry {
+        let can_vote = !voter.has_lost_log && !voter.is_stopped;
+        if can_vote && voter.last_entry <= candidate.last_entry {
             votes.insert(*voter_id);
         }
     }

@@ -94,7 +94,7 @@ impl Cluster {
         if self.has_stalls(context) {
             actions.push(Action::Resume);
         }
-        for (id, view) in self.views(context) {
+        for (id, view) in self.views(context).filter(|(_, view)| !view.is_stopped) {
             actions.push(Action::Restart(id, Restart::BeforeSync));
             if view.awaits_disk {
                 actions.push(Action::Restart(id, Restart::AfterSync));
@@ -326,14 +326,17 @@ fn describe(id: Id, old_view: &View, output: &Output, trace: &mut Trace) {
         }
     }
     let view = &output.view;
-    if (view.leader, view.term) != (old_view.leader, old_view.term) {
+    if view.is_stopped && !old_view.is_stopped {
+        lines.push("stops, because it was removed".into());
+    }
+    if !view.is_stopped && (view.leader, view.term) != (old_view.leader, old_view.term) {
         lines.push(match view.leader {
             Some(leader) if leader == id => format!("leads term {}", view.term),
             Some(leader) => format!("follows {leader} in term {}", view.term),
             None => format!("has no leader in term {}", view.term),
         });
     }
-    if view.voters != old_view.voters {
+    if !view.is_stopped && view.voters != old_view.voters {
         let voters: Vec<_> = view.voters.iter().map(Id::to_string).collect();
         lines.push(format!("has the voters {}", voters.join(" ")));
     }

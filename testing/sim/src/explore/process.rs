@@ -93,6 +93,8 @@ pub(super) struct View {
     pub(super) is_quarantined: bool,
     /// It neither votes nor acknowledges (REPAIR-2).
     pub(super) has_lost_log: bool,
+    /// It was removed, and its process has ended. The other fields are then empty.
+    pub(super) is_stopped: bool,
 }
 
 /// The connection of a state transfer.
@@ -116,6 +118,7 @@ pub(super) struct Process {
     transfers: Vec<Transfer>,
     /// The location of the last applied entry that is durable.
     last_location: Option<EntryAt>,
+    is_stopped: bool,
     /// The messages and events since the last output.
     sent: Vec<(Channel, Message)>,
     events: Vec<Event>,
@@ -143,6 +146,7 @@ impl Process {
             links: BTreeMap::new(),
             transfers: Vec::new(),
             last_location: None,
+            is_stopped: false,
             sent: Vec::new(),
             events: Vec::new(),
         };
@@ -156,8 +160,11 @@ impl Process {
     }
 
     /// # Panics
-    /// If the member panics or stops.
+    /// If the member panics, or stops although it was not removed.
     pub(super) fn step(&mut self, stimulus: Stimulus, messages: &Messages) {
+        if self.is_stopped {
+            return;
+        }
         match stimulus {
             Stimulus::Receive(from, message) => self.receive(from, messages.get(message)),
             Stimulus::Sync => self.run_log(1),
@@ -184,6 +191,9 @@ impl Process {
     }
 
     fn view(&self) -> View {
+        if self.is_stopped {
+            return View { is_stopped: true, ..View::default() };
+        }
         let consensus = self.member.consensus();
         let status = consensus.status();
         let EntryId { term, index } = consensus.last_entry();
@@ -201,6 +211,7 @@ impl Process {
             is_apply_paused: self.member.is_apply_paused,
             is_quarantined: self.member.is_quarantined(),
             has_lost_log: matches!(consensus.quarantine(), Some(Quarantine::Lost { .. })),
+            is_stopped: false,
         }
     }
 
@@ -249,7 +260,7 @@ impl Process {
             self.sent.retain(|(channel, _)| !matches!(channel, Channel::Link(..)));
             self.tick();
             let campaigns = leader.is_none() && !self.sent.is_empty();
-            if campaigns || self.member.status().leader != leader {
+            if campaigns || self.is_stopped || self.member.status().leader != leader {
                 return;
             }
         }
@@ -336,10 +347,17 @@ impl Process {
             match result {
                 Ok(()) if needs_turn => {}
                 Ok(()) => return,
-                // Its supervisor restarts it: voters that have missed the removal may need it.
-                Err(StopReason::Halt(Halt::Removed)) => return self.restart(Restart::BeforeSync),
+                Err(StopReason::Halt(Halt::Removed)) => return self.end_after_removal(),
                 Err(reason) => panic!("{} stops: {reason}", self.id),
             }
+        }
+    }
+
+    fn end_after_removal(&mut self) {
+        if self.scenario.restarts_removed {
+            self.restart(Restart::BeforeSync);
+        } else {
+            self.is_stopped = true;
         }
     }
 

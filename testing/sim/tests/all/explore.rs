@@ -50,6 +50,15 @@ fn each_fair_schedule_reaches_the_subject_of_its_scenario() {
     }
 }
 
+/// A known limit, which docs/internals/exploration.md describes. Once this fails, no scenario needs
+/// to restart a removed member.
+#[test]
+fn a_lone_survivor_that_misses_the_removal_of_its_peer_has_no_quorum() {
+    let options = Options { max_deviations: 2, prunes: true };
+    let failure = explore(scenario("unfinished-shrink"), options).unwrap_err();
+    assert!(failure.message.starts_with("the cluster does not recover"), "{failure}");
+}
+
 // EXPLORE-2. `tests/seeds.rs` compares larger searches.
 #[test]
 fn pruning_changes_no_outcome() {
