@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum as _};
 use quorate_planted::{Bug, plant};
-use quorate_sim::{Fault, Scenario, Sweep, Tally, Trace, regression_seeds, seeds_for};
+use quorate_sim::explore::needs_explorer;
+use quorate_sim::{Fault, Scenario, Sweep, Tally, Trace, parse_bug, regression_seeds, seeds_for};
 
 /// Interval between progress lines.
 const PROGRESS: Duration = Duration::from_secs(10);
@@ -42,7 +43,7 @@ struct Arguments {
     #[arg(long, value_delimiter = ',')]
     without: Vec<Fault>,
     /// Plant this bug.
-    #[arg(long, value_parser = bug)]
+    #[arg(long, value_parser = parse_bug)]
     bug: Option<Bug>,
     /// Print each step.
     #[arg(long)]
@@ -61,12 +62,6 @@ fn seeds(text: &str) -> Result<Range<u64>, String> {
         (!range.is_empty()).then_some(range)
     });
     range.ok_or_else(|| "not a range of numbers".to_owned())
-}
-
-fn bug(name: &str) -> Result<Bug, String> {
-    let mut bugs = Bug::ALL.iter().copied();
-    let found = bugs.find(|bug| format!("{bug:?}") == name);
-    found.ok_or_else(|| format!("the bugs are {:?}", Bug::ALL))
 }
 
 /// A seed that broke a promise, and its panic message.
@@ -291,6 +286,10 @@ fn find_bugs() -> ExitCode {
     let mut code = ExitCode::SUCCESS;
     println!("| bug | detected by seed | after | message |\n|---|---:|---:|---|");
     for bug in Bug::ALL {
+        if needs_explorer(*bug) {
+            println!("| {bug:?} | | | see `cargo xtask explore --bugs` |");
+            continue;
+        }
         let start = Instant::now();
         let (scenario, seeds) = seeds_for(*bug);
         let runs = seeds.map(|seed| (scenario, seed));
