@@ -92,7 +92,7 @@ pub struct Port<H> {
     pub(crate) connections: Arc<OpenConnections>,
     /// One for each further connection that may be opened.
     pub(crate) permits: Arc<Semaphore>,
-    /// `None` is a timeout.
+    /// The texts of the errors that were logged recently.
     pub(crate) handshake_errors: Mutex<RecentErrors<(IpAddr, String)>>,
 }
 
