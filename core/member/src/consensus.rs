@@ -457,6 +457,7 @@ impl Consensus {
                 // Votes and acknowledgements that waited for this write may leave now (RAFT-3).
                 let released = self.raft.persisted(ready, &at);
                 self.send(now, released, out);
+                self.raft.campaign_if_lone_voter()?;
             }
             Input::Applied(notice) => self.applied(now, &notice, out)?,
             Input::Peer { from, frame } => self.receive(now, from, frame, out)?,
@@ -566,6 +567,7 @@ impl Consensus {
                 self.leadership.propose_internal(now, &Operation::Tick);
             }
             self.set_members(members);
+            self.raft.campaign_if_lone_voter()?;
         }
         Ok(())
     }

@@ -257,11 +257,7 @@ impl RawRaft {
             return Ok(());
         }
         if self.is_lone_voter() && !self.is_leader() {
-            // It wins at once, and the library requires that everything is durable then.
-            if self.outstanding.is_empty() {
-                self.campaign()?;
-            }
-            return Ok(());
+            return self.campaign_if_lone_voter();
         }
         if self.is_timer_stopped() {
             return Ok(());
@@ -278,6 +274,14 @@ impl RawRaft {
         self.note_role();
         self.update_pins();
         Ok(())
+    }
+
+    /// Elects the only voter as soon as its log is durable, which the library requires. The write
+    /// of the new term also stores the commit index, so that the member knows after a restart that
+    /// it is the only voter.
+    pub(crate) fn campaign_if_lone_voter(&mut self) -> Result<(), Halt> {
+        let may_campaign = !self.is_leader() && !self.installing && self.outstanding.is_empty();
+        if may_campaign && self.is_lone_voter() { self.campaign() } else { Ok(()) }
     }
 
     /// Makes this member non-electable. If it leads, transfers leadership to one of

@@ -59,6 +59,18 @@ fn a_lone_survivor_that_misses_the_removal_of_its_peer_has_no_quorum() {
     assert!(failure.message.starts_with("the cluster does not recover"), "{failure}");
 }
 
+/// Until its new term is stored, a restart would make it wait for the removed member's vote.
+#[test]
+fn the_last_voter_campaigns_without_waiting_for_a_tick() {
+    let mut trace = Trace::Recorded(Vec::new());
+    replay(scenario("unfinished-shrink"), "", &mut trace).unwrap();
+    let Trace::Recorded(lines) = trace else { unreachable!() };
+    let mut script = lines.iter().take_while(|line| !line.starts_with("final state"));
+    assert!(script.any(|line| line.trim() == "m2 leads term 3"), "{lines:#?}");
+    let mut before = lines.iter().take_while(|line| line.trim() != "m2 leads term 3");
+    assert!(!before.any(|line| line.contains("tick")), "{lines:#?}");
+}
+
 // EXPLORE-2. `tests/seeds.rs` compares larger searches.
 #[test]
 fn pruning_changes_no_outcome() {
