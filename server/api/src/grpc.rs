@@ -121,6 +121,11 @@ impl Api {
         self.node.reader().view(read).await
     }
 
+    /// See [`quorate_node::Reader::view_trusted`].
+    async fn view_trusted<T>(&self, read: impl FnOnce(&Store) -> T) -> Result<T, Status> {
+        self.node.reader().view_trusted(read).await.map_err(status::unavailable)
+    }
+
     /// Waits until this member has applied every write acknowledged by any member before this call.
     pub async fn linearize(&self) -> Result<(), Status> {
         let caught_up = self.node.reader().read_index().await;

@@ -82,7 +82,9 @@ impl Leases {
                     // leader.
                     call.receive(response.unwrap_or_default())
                 }
-                LeaseStep::LookUp => self.base.state.view(|state| call.look_up(state)).await,
+                LeaseStep::LookUp => {
+                    self.base.state.view_trusted(|state| call.look_up(state)).await?
+                }
                 LeaseStep::AwaitReadIndex => {
                     self.reader.read_index().await.map(|()| LeaseStep::LookUp)?
                 }

@@ -133,7 +133,7 @@ impl Logins {
         // Catch up first, so that a password set on another member counts.
         let caught_up = self.reader.read_index().await;
         caught_up.map_err(LoginError::Unavailable)?;
-        let checked = self.reader.view(|store| {
+        let checked = self.reader.view_trusted(|store| {
             let auth = store.auth();
             if !auth.is_enabled() {
                 return Err(LoginError::Refused(Refusal::NotEnabled));
@@ -144,7 +144,7 @@ impl Logins {
             }
             Ok(())
         });
-        checked.await?;
+        checked.await.map_err(LoginError::Unavailable)??;
         let failed = LoginError::Refused(Refusal::LoginFailed);
         let (name, revision) = match self.authenticate(name, password).await {
             Ok(Requester::User { name, revision }) => (name, revision),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use quorate_member::StateMachine;
 use quorate_member::join::{self, Application, ServerStatus, Standing, Verdict};
 use quorate_member::startup::Obstacle;
 use quorate_os::random;
@@ -29,11 +30,16 @@ pub struct Members {
 impl Members {
     /// The members of the cluster, in the order of their ids.
     pub async fn list(&self) -> Vec<MemberInfo> {
-        let members = self
-            .base
-            .state
-            .view(|state_machine| state_machine.membership().members().values().cloned().collect());
-        members.await
+        self.base.state.view(members_of).await
+    }
+
+    /// [`Self::list`], with every change that was committed when this was called.
+    ///
+    /// # Errors
+    /// Those of [`crate::Reader::read_index`].
+    pub async fn list_linearizable(&self) -> Result<Vec<MemberInfo>, Unavailable> {
+        self.proposer.reader.read_index().await?;
+        self.base.state.view_trusted(members_of).await
     }
 
     /// Whether this member votes.
@@ -177,4 +183,8 @@ impl Members {
                 .unwrap_or(u32::MAX),
         }
     }
+}
+
+fn members_of(state_machine: &StateMachine) -> Vec<MemberInfo> {
+    state_machine.membership().members().values().cloned().collect()
 }

@@ -16,6 +16,7 @@
 //! | to read | call |
 //! |---|---|
 //! | the latest revision | [`Reader::revision`] |
+//! | users, leases or alarms after a read index | [`Reader::view_trusted`] |
 //! | members | [`crate::Node::view_cluster`] |
 //! | one step of a long read | [`Reader::read_in_turn`] |
 //! | a range or a transaction of any size | [`Reader::range`], [`Reader::txn`] |

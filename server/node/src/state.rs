@@ -67,6 +67,15 @@ impl State {
         unlocked(|unlocked| look(&self.read(unlocked))).await
     }
 
+    /// [`Self::view`] after a read index. A quarantine may have begun since, and an older state may
+    /// have replaced this member's (P2). So the gate is checked under the lock.
+    pub(crate) async fn view_trusted<T>(
+        &self,
+        look: impl FnOnce(&StateMachine) -> T,
+    ) -> Result<T, Unavailable> {
+        self.view(|state_machine| self.admit().map(|()| look(state_machine))).await
+    }
+
     pub(crate) fn read<'a>(&'a self, _: &'a mut Unlocked) -> RwLockReadGuard<'a, StateMachine> {
         self.lock_shared()
     }

@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb::{
     MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
 };
 use quorate_proto::method::ClusterMethod;
-use quorate_store::{MemberChange, Requester, Revision, Role};
+use quorate_store::{MemberChange, MemberInfo, Requester, Revision, Role};
 use tonic::Status;
 
 use super::unary::{decode, framed};
@@ -46,10 +46,11 @@ impl ClusterApi<'_> {
         let (id, change) = match method {
             ClusterMethod::MemberList => {
                 let MemberListRequest { linearizable } = decode(message)?;
-                if linearizable {
-                    self.api.linearize().await?;
+                if !linearizable {
+                    return Ok(framed(&self.members().await));
                 }
-                return Ok(framed(&self.members().await));
+                let members = self.api.node.members().list_linearizable().await;
+                return Ok(framed(&self.response(&members.map_err(status::unavailable)?)));
             }
             ClusterMethod::MemberAdd => {
                 return self.add_member(requester, decode(message)?).await;
@@ -83,8 +84,11 @@ impl ClusterApi<'_> {
     }
 
     async fn members(&self) -> MemberListResponse {
+        self.response(&self.api.node.members().list().await)
+    }
+
+    fn response(&self, members: &[MemberInfo]) -> MemberListResponse {
         let header = Some(self.api.header(Revision::ZERO));
-        let members = self.api.node.members().list().await;
         MemberListResponse { header, members: members.iter().map(member).collect() }
     }
 
@@ -122,7 +126,7 @@ fn parse_urls(texts: &[String]) -> Result<Vec<Url>, Status> {
     urls.map_err(|_| Status::invalid_argument("etcdserver: given member URLs are invalid"))
 }
 
-fn member(member: &quorate_store::MemberInfo) -> Member {
+fn member(member: &MemberInfo) -> Member {
     Member {
         id: member.id,
         name: member.name.clone(),

@@ -139,7 +139,8 @@ impl MaintenanceApi<'_> {
         let alarms = match (action, kind) {
             (Ok(AlarmAction::Get), _) => {
                 self.api.linearize().await?;
-                let mut raised = self.api.node.reader().alarms().await;
+                let raised = |store: &Store| store.alarms().keys().copied().collect();
+                let mut raised: Vec<Alarm> = self.api.view_trusted(raised).await?;
                 raised.retain(|alarm| kind.is_none_or(|kind| alarm.kind == kind));
                 raised.iter().map(convert::alarm).collect()
             }

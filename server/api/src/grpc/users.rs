@@ -141,12 +141,12 @@ impl AuthApi<'_> {
     async fn auth_status(&self) -> Result<Bytes, Status> {
         self.api.linearize().await?;
         let header = self.api.latest_header();
-        let status = self.api.view(|store| AuthStatusResponse {
+        let status = self.api.view_trusted(|store| AuthStatusResponse {
             header,
             enabled: store.auth().is_enabled(),
             auth_revision: store.auth().revision(),
         });
-        Ok(framed(&status.await))
+        Ok(framed(&status.await?))
     }
 
     /// Lists the users or the roles. Both responses have the same fields.
@@ -155,11 +155,11 @@ impl AuthApi<'_> {
         self.api.permit_root(&requester).await?;
         reserve_for_copies(&self.api.node, 3).await.map_err(status::no_memory)?;
         let header = self.api.latest_header();
-        let names = self.api.view(|store| match method {
+        let names = self.api.view_trusted(|store| match method {
             AuthMethod::UserList => store.auth().users().keys().cloned().collect(),
             _ => store.auth().roles().keys().cloned().collect(),
         });
-        Ok(framed(&AuthUserListResponse { header, users: names.await }))
+        Ok(framed(&AuthUserListResponse { header, users: names.await? }))
     }
 
     async fn user(&self, caller: &Caller, request: AuthUserGetRequest) -> Result<Bytes, Status> {
@@ -170,11 +170,11 @@ impl AuthApi<'_> {
         self.api.permit(&requester, |_, rights| is_caller || rights.is_root()).await?;
         reserve_for_copies(&self.api.node, 3).await.map_err(status::no_memory)?;
         let header = self.api.latest_header();
-        let roles = self.api.view(|store| {
+        let roles = self.api.view_trusted(|store| {
             let user = store.auth().users().get(&name)?;
             Some(store.auth().present_roles(user).cloned().collect())
         });
-        let roles = roles.await.ok_or_else(|| status::auth(Refusal::UserNotFound(name)))?;
+        let roles = roles.await?.ok_or_else(|| status::auth(Refusal::UserNotFound(name)))?;
         Ok(framed(&AuthUserGetResponse { header, roles }))
     }
 
@@ -192,8 +192,8 @@ impl AuthApi<'_> {
             .await?;
         reserve_for_copies(&self.api.node, 8).await.map_err(status::no_memory)?;
         let header = self.api.latest_header();
-        let role = self.api.view(|store| store.auth().roles().get(&name).cloned());
-        let Some(role) = role.await else {
+        let role = self.api.view_trusted(|store| store.auth().roles().get(&name).cloned());
+        let Some(role) = role.await? else {
             return Err(status::auth(Refusal::RoleNotFound(name)));
         };
         // The root role needs no stored permissions. Like etcd, report access to all keys.

@@ -10,8 +10,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::header::AUTHORIZATION;
 use http::{Request, Response, StatusCode};
-use quorate_store::Requester;
 use quorate_store::auth::Refusal;
+use quorate_store::{Requester, Store};
 
 use super::response::{V2Error, json_message};
 use crate::audit::{AuditEntry, Outcome, Source};
@@ -95,12 +95,13 @@ async fn identify(
         if let Some(user) = of_certificate(node, credentials).await {
             return Ok(user);
         }
-        if !is_local {
-            // Authentication may have been enabled again since, through the other API.
-            let caught_up = node.reader().read_index().await;
-            caught_up.map_err(IdentifyError::Unavailable)?;
+        let anonymous = |store: &Store| store.auth().v2_anonymous();
+        if is_local {
+            return Ok(node.reader().view(anonymous).await);
         }
-        return Ok(node.reader().view(|store| store.auth().v2_anonymous()).await);
+        // Authentication may have been enabled again since, through the other API.
+        node.reader().read_index().await.map_err(IdentifyError::Unavailable)?;
+        return node.reader().view_trusted(anonymous).await.map_err(IdentifyError::Unavailable);
     };
     let (name, password) = basic(header).ok_or(IdentifyError::Token)?;
     node.logins().authenticate(&name, &password).await

@@ -59,6 +59,14 @@ impl Reader {
         self.base.state.view(|state_machine| look(state_machine.store())).await
     }
 
+    /// [`Self::view`] for a linearizable read, after [`Self::read_index`].
+    ///
+    /// # Errors
+    /// [`Unavailable::Quarantined`], because the state may then be older than the read index.
+    pub async fn view_trusted<T>(&self, look: impl FnOnce(&Store) -> T) -> Result<T, Unavailable> {
+        self.base.state.view_trusted(|state_machine| look(state_machine.store())).await
+    }
+
     /// [`Self::view`] for a `poll` function.
     pub fn view_in_poll<T>(&self, context: &mut Context<'_>, look: impl FnOnce(&Store) -> T) -> T {
         look(self.base.state.read(Unlocked::of(context)).store())
@@ -137,7 +145,7 @@ impl Reader {
         }
         // The permission may have just been granted through another member.
         self.read_index().await?;
-        Ok(self.view(&check).await)
+        self.view_trusted(&check).await
     }
 
     /// Reads the store and its values. Waits while the state is quarantined.
