@@ -152,7 +152,7 @@ impl Driver {
             self.handle_network(host, input);
             self.update_links(host)?;
         }
-        for input in turn.inputs.into_iter().chain(self.probes.poll_disk()) {
+        for input in turn.inputs.into_iter().chain(self.probes.poll_disk(host)) {
             self.step(host, input)?;
         }
         // After the frames: the last ones of a dead leader would make it the leader again.

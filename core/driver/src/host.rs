@@ -4,7 +4,7 @@ use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_log::ReserveState;
+use quorate_log::{DiskError, ReserveState};
 use quorate_member::{
     Checkpoint, Committed, EarlyCompaction, Effect, Halt, Input, KindSizes, Member, MemoryUse,
     NotDone, Now, Persisted, Purged, Quarantine, ReadId, Resources, Space, StateMachine,
@@ -122,6 +122,8 @@ pub enum Event {
     Diverged { members: Vec<u64>, index: u64 },
     /// See [`Effect::DiskStalled`].
     DiskStalled { to: Option<u64> },
+    /// The disk has refused the write of a health check.
+    DiskProbeFailed(DiskError),
     /// See [`Effect::PriorityTransfer`].
     PriorityTransfer { to: u64 },
     /// The member has a command of its own. The host proposes it like a client's.

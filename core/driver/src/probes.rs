@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
 use bytes::Bytes;
+use quorate_log::DiskError;
 use quorate_member::{Input, LogRequest, ProbeSize};
 
-use crate::host::Host;
+use crate::host::{Event, Host};
 use crate::network::{ConnectionId, Purpose};
 use crate::transfers::Context;
 
@@ -24,7 +25,7 @@ const FILLER: u8 = 0x5a;
 pub(crate) struct Probes {
     /// Those of this member and of its peers.
     connections: BTreeMap<ConnectionId, Probe>,
-    disk: Option<Receiver<bool>>,
+    disk: Option<Receiver<Result<(), DiskError>>>,
 }
 
 #[derive(Debug)]
@@ -56,13 +57,16 @@ impl Probes {
     }
 
     /// The result of the disk's probe, if it has just ended.
-    pub(crate) fn poll_disk(&mut self) -> Option<Input> {
+    pub(crate) fn poll_disk(&mut self, host: &mut impl Host) -> Option<Input> {
         let response = self.disk.as_ref()?.try_recv();
         if response == Err(TryRecvError::Empty) {
             return None;
         }
         self.disk = None;
-        Some(Input::DiskProbed { ok: response == Ok(true) })
+        if let Ok(Err(error)) = &response {
+            host.report(Event::DiskProbeFailed(error.clone()));
+        }
+        Some(Input::DiskProbed { ok: response == Ok(Ok(())) })
     }
 
     pub(crate) fn opened(&mut self, context: &mut Context<'_, impl Host>, id: ConnectionId) {

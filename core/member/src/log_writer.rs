@@ -91,8 +91,8 @@ pub enum LogRequest {
     SealBefore(u32, Sender<()>),
     /// Write the record of defragmentation.
     SaveDefrag(DefragRecord),
-    /// See [`Journal::probe`]. The response is whether it has succeeded.
-    Probe(Sender<bool>),
+    /// See [`Journal::probe`].
+    Probe(Sender<Result<(), DiskError>>),
 }
 
 /// Prepares segment files while the log is written. Owned by [`LogWriter`].
@@ -336,7 +336,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
                 }
             }
             LogRequest::SaveDefrag(record) => self.files.send(FileJob::SaveDefrag(record)),
-            LogRequest::Probe(response) => _ = response.send(self.journal.probe().is_ok()),
+            LogRequest::Probe(response) => _ = response.send(self.journal.probe()),
         }
         Ok(())
     }

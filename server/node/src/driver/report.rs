@@ -43,6 +43,9 @@ impl EventLoop {
             Event::Propose(operation) => self.proposer.propose_maintenance(operation),
             Event::Diverged { members, index } => diverged(&members, index),
             Event::DiskStalled { to } => disk_stalled(&self.base.cluster, to),
+            Event::DiskProbeFailed(error) => {
+                tracing::error!(%error, "disk probe failed: check the device and its mount");
+            }
             Event::PriorityTransfer { to } => {
                 tracing::info!(
                     to = hex(to),

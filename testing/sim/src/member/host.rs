@@ -280,6 +280,7 @@ impl Host for SimHost<'_> {
                 panic!("TRANSFER-1: a member sends a valid state, but {reason}")
             }
             Event::Failed { .. }
+            | Event::DiskProbeFailed(_)
             | Event::Stuck(_)
             | Event::PriorityTransfer { .. }
             | Event::Sent { .. }
