@@ -232,10 +232,12 @@ impl Member {
     /// Begins a checkpoint that was put off because the disk has room, so that the next start need
     /// not replay a long log. Returns whether there is one to wait for.
     pub fn prepare_restart(&mut self) -> bool {
+        if self.quarantine.is_some() {
+            return false;
+        }
         let is_postponed = self.schedule.is_postponed();
         self.forced_checkpoints = self.forced_checkpoints.max(is_postponed.into());
-        is_postponed
-            || self.is_checkpointing && self.schedule.threshold() > self.schedule.min_threshold()
+        is_postponed || self.is_checkpointing
     }
 
     /// Whether a checkpoint is running, or begins as soon as it can.

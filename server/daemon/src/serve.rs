@@ -353,9 +353,7 @@ async fn wait_for_end(
     let stopping = async {
         stop.await;
         is_stopping = true;
-        // Clients are still served meanwhile, and then wait less for the next start.
-        let _ =
-            tokio::time::timeout(LAST_CHECKPOINT_TIMEOUT, node.cluster().prepare_restart()).await;
+        wait_for_checkpoint(node).await;
         if let Some(join) = &config.join {
             wait_for_quorum(node, join.shutdown_wait).await;
         }
@@ -415,9 +413,29 @@ async fn shut_down(running: Running, ports: Ports, is_restart: bool) {
     }
 }
 
+/// Keeps serving during the checkpoint that shortens the next start, if there is one, until its
+/// timeout or another signal.
+async fn wait_for_checkpoint(node: &Node) {
+    let waiting = async {
+        tokio::time::sleep(LAST_CHECKPOINT_TIMEOUT / 20).await;
+        shutdown::enter(Phase::Waiting);
+        tracing::info!(
+            limit_s = LAST_CHECKPOINT_TIMEOUT.as_secs(),
+            "delaying shutdown: writing a checkpoint for a faster start; send a second signal to \
+             stop now"
+        );
+        shutdown::reached(Phase::Stopping).await;
+    };
+    tokio::select! {
+        () = node.cluster().prepare_restart() => {}
+        () = tokio::time::sleep(LAST_CHECKPOINT_TIMEOUT) => {}
+        () = waiting => {}
+    }
+}
+
 /// Keeps serving while the quorum needs this member, until `limit` or another signal.
 async fn wait_for_quorum(node: &Node, limit: Duration) {
-    shutdown::enter(Phase::WaitingForQuorum);
+    shutdown::enter(Phase::Waiting);
     let waiting = async {
         // Usually the other members respond at once.
         tokio::time::sleep(limit.min(node.config().election_timeout / 2)).await;

@@ -42,8 +42,9 @@ pub enum Phase {
     Running,
     /// A signal has arrived.
     Signalled,
-    /// The member keeps serving while the quorum needs it. Another signal ends the wait.
-    WaitingForQuorum,
+    /// The member keeps serving during its last checkpoint, or while the quorum needs it. Another
+    /// signal ends the wait.
+    Waiting,
     /// The process has a deadline for its exit.
     Stopping,
 }
@@ -124,9 +125,9 @@ async fn handle_signals(mut signals: Signals) -> i32 {
     tracing::info!("received {name}: stopping");
     enter(Phase::Signalled);
     let mut name = signals.next_after_duplicates().await;
-    // During the quorum wait, a second signal only ends the wait. A third forces the exit.
-    if is_in(Phase::WaitingForQuorum) {
-        tracing::info!("received {name}: no longer waiting for quorum");
+    // During a wait, a second signal only ends the wait. A third forces the exit.
+    if is_in(Phase::Waiting) {
+        tracing::info!("received {name}: no longer waiting");
         enter(Phase::Stopping);
         name = signals.next_after_duplicates().await;
     }

@@ -307,7 +307,7 @@ fn a_member_that_the_quorum_needs_stops_when_the_other_is_back_or_at_a_second_si
     // Signals right after the first one count as its duplicates.
     wait_until("the end of the wait", || {
         first.signal(Signal::TERM);
-        first.log().contains("no longer waiting for quorum")
+        first.log().contains("no longer waiting")
     });
     let output = first.process().wait();
     // If this thread was delayed, its last signal has counted as a third one.
