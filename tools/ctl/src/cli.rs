@@ -96,10 +96,10 @@ fn command() -> Command {
 
 /// Moves a command's flags after its name, as in `--consistency s get k`.
 fn flags_after_command(root: &Command, line: Vec<OsString>) -> Vec<OsString> {
-    let has_help = line.iter().take_while(|word| *word != "--").any(|word| word == "help");
     let mut words = line.into_iter();
     let mut before_command: Vec<OsString> = words.next().into_iter().collect();
     let mut moved = Vec::new();
+    let mut lists = Vec::new();
     while let Some(word) = words.next() {
         let text = word.to_string_lossy().into_owned();
         if !text.starts_with('-') || text.trim_start_matches('-').is_empty() {
@@ -114,10 +114,12 @@ fn flags_after_command(root: &Command, line: Vec<OsString>) -> Vec<OsString> {
         }
         let flag = find_flag(root, &text);
         let is_global = |flag: &Arg| root.get_arguments().any(|arg| std::ptr::eq(arg, flag));
-        // clap adds up the values of a list only within one command. `help` accepts no flags.
         let is_list = flag.is_some_and(|flag| matches!(flag.get_action(), ArgAction::Append));
-        let stays = flag.is_some_and(is_global) && (!is_list || has_help);
-        let to = if stays { &mut before_command } else { &mut moved };
+        let to = match (flag.is_some_and(is_global), is_list) {
+            (true, false) => &mut before_command,
+            (true, true) => &mut lists,
+            (false, _) => &mut moved,
+        };
         to.push(word);
         let has_value = text.contains('=') || !text.starts_with("--") && text.len() > 2;
         // Switches only accept `--flag=value`.
@@ -127,7 +129,11 @@ fn flags_after_command(root: &Command, line: Vec<OsString>) -> Vec<OsString> {
             to.extend(words.next());
         }
     }
-    before_command.into_iter().chain(moved).chain(words).collect()
+    // clap adds up the values of a list only within one command. `help` accepts no flags.
+    if before_command.last().is_some_and(|word| word == "help" || word == "hel" || word == "--") {
+        before_command.splice(1..1, lists.drain(..));
+    }
+    before_command.into_iter().chain(lists).chain(moved).chain(words).collect()
 }
 
 /// Finds the flag that an argument names (`--prefix`, `--rev=3` or `-w`), also in subcommands.

@@ -160,8 +160,12 @@ fn the_flags_of_a_program_neither_set_ours_nor_hide_their_variables() {
 #[test]
 fn endpoints_in_different_positions_add_up() {
     let mut grammar = Grammar::new();
-    let line = "--endpoints a endpoint --endpoints=b status --endpoints c";
-    let line: Vec<_> = line.split(' ').map(str::to_owned).collect();
-    let matches = grammar.parse(&line, &[]);
-    assert_eq!(matches.get_raw("endpoints").unwrap().collect::<Vec<_>>(), ["a", "b", "c"]);
+    for line in [
+        "--endpoints a endpoint --endpoints=b status --endpoints c",
+        "--endpoints a get help --endpoints=b --endpoints c",
+    ] {
+        let line: Vec<_> = line.split(' ').map(str::to_owned).collect();
+        let matches = grammar.parse(&line, &[]);
+        assert_eq!(matches.get_raw("endpoints").unwrap().collect::<Vec<_>>(), ["a", "b", "c"]);
+    }
 }
