@@ -240,6 +240,16 @@ pub(super) fn run(side: &Side, generator: &mut Generator, work: &Work) -> Result
     Ok(report)
 }
 
+/// The bytes that were written to the block device of a directory. Only Linux reports that.
+pub(super) fn device_bytes(dir: &Path) -> Result<u64> {
+    let device = std::fs::metadata(dir)?.dev() as rustix::fs::Dev;
+    let major = rustix::fs::major(device);
+    let minor = rustix::fs::minor(device);
+    let stat = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat"))?;
+    let sectors: u64 = stat.split_whitespace().nth(6).context("no sectors")?.parse()?;
+    Ok(512 * sectors)
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs::File;
@@ -261,14 +271,4 @@ mod tests {
         };
         [0, 1, 1 << 20, (2 << 20) + 7, 3 << 20].into_iter().for_each(&mut check);
     }
-}
-
-/// The bytes that were written to the block device of a directory. Only Linux reports that.
-pub(super) fn device_bytes(dir: &Path) -> Result<u64> {
-    let device = std::fs::metadata(dir)?.dev() as rustix::fs::Dev;
-    let major = rustix::fs::major(device);
-    let minor = rustix::fs::minor(device);
-    let stat = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat"))?;
-    let sectors: u64 = stat.split_whitespace().nth(6).context("no sectors")?.parse()?;
-    Ok(512 * sectors)
 }
