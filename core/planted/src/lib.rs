@@ -59,7 +59,7 @@ bugs! {
     SkipsProbes,
     /// An idle voter counts although its disk would not finish a write.
     SkipsDiskProbe,
-    /// A voter counts although it acknowledges no entries.
+    /// A voter counts although it lags, as the leader and the voter itself can both see.
     IgnoresLagOfVoters,
 
     // The account of the memory.

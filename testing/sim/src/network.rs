@@ -199,6 +199,8 @@ pub(crate) struct Network {
     pub(crate) lags: BTreeMap<Pair, u64>,
     /// By sender and receiver: frames of this many bytes or more are lost. With 0, dials fail, too.
     pub(crate) max_frame_bytes: BTreeMap<Pair, usize>,
+    /// A member whose links drop frames of this many bytes or more, and deliver the others.
+    pub(crate) lossy_receiver: Option<(u64, usize)>,
     /// The number of connections for probes so far.
     pub(crate) probe_count: u64,
 }
@@ -242,6 +244,7 @@ impl Network {
         self.cut.clear();
         self.stalled.clear();
         self.max_frame_bytes.clear();
+        self.lossy_receiver = None;
     }
 
     pub(crate) fn is_cut(&self, pair: Pair) -> bool {
@@ -270,6 +273,13 @@ impl Network {
                         max_jitter_ms: self.max_delay_ms.min(limit_ms),
                         max_frame_bytes: *self.max_frame_bytes.get(&pair).unwrap_or(&usize::MAX),
                     };
+                    if let Some((receiver, max_bytes)) = self.lossy_receiver
+                        && pair.1 == receiver
+                        && connection.purpose == Purpose::Link
+                    {
+                        let outgoing = &mut connection.ends[from].buffers().outgoing;
+                        outgoing.retain(|frame| frame.len() < max_bytes);
+                    }
                     connection.carry(from, now_ms, path, rng);
                 }
             }

@@ -248,7 +248,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         // Health.
         Bug::SkipsProbes => (Health, 191),
         Bug::SkipsDiskProbe => (Health, 0),
-        Bug::IgnoresLagOfVoters => (Health, 64),
+        Bug::IgnoresLagOfVoters => (Health, 16),
 
         // Defragmentation.
         Bug::DefragKeepsSpares => (Defrag, 38084),

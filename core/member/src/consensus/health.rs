@@ -366,8 +366,12 @@ impl Consensus {
         if planted!(SkipsProbes) {
             reached = self.linked_voters();
         }
+        let mut is_stalled = self.is_stalled();
+        if planted!(IgnoresLagOfVoters) {
+            is_stalled = false;
+        }
         let is_serving = self.repair.quarantine.is_none()
-            && !self.is_stalled()
+            && !is_stalled
             && self.stop.is_none()
             && !self.has_failed_disk();
         VoterReport { round: self.checks.finished_round, is_serving, reached }

@@ -40,10 +40,14 @@ pub(crate) fn lasting_faults(seed: u64, trace: Trace) -> (Trace, ClusterStats) {
     let tolerated = cluster.ask(observer).health.map(|health| health.tolerated_failures);
     assert_eq!(tolerated, Some(cluster.plan.members as u32 / 2), "HEALTH-2");
 
-    for _ in 0..=rng.below(3) {
-        cluster.leave_fault(&mut rng);
+    if seed.is_multiple_of(16) {
+        cluster.leave_fault_that_probes_miss(&mut rng);
+    } else {
+        for _ in 0..=rng.below(3) {
+            cluster.leave_fault(&mut rng);
+        }
     }
-    if rng.one_in(3) {
+    if cluster.network.lossy_receiver.is_none() && rng.one_in(3) {
         cluster.rest_for(FAULT_MS);
     } else {
         cluster.trickle_for(FAULT_MS);
@@ -154,6 +158,17 @@ impl Cluster {
                     .extend(pairs.into_iter().map(|pair| (pair, max_bytes)));
             }
         }
+    }
+
+    /// A follower answers heartbeats and passes all probes, but gets no large entries. This stands
+    /// for any cause that nobody has thought of. Only its lag shows it.
+    fn leave_fault_that_probes_miss(&mut self, rng: &mut Rng) {
+        let leader = self.running(1).status().leader;
+        let followers: Vec<_> = self.ids().into_iter().filter(|id| Some(*id) != leader).collect();
+        let id = *rng.pick(&followers);
+        self.note(format_args!("links to {id} lose large frames, but probes pass"));
+        self.stats.tally.add(Fault::Partition, 1);
+        self.network.lossy_receiver = Some((id, SMALL_FRAME_BYTES));
     }
 
     /// Sends a put of this size to a random member.
