@@ -24,7 +24,7 @@ pub(super) fn driver_answers_concurrent_requests() {
         let mut request_count = 0;
         while request_count < 2 {
             base.inbox.woken().await;
-            request_count += answer_requests(&base.inbox);
+            request_count += respond_to_requests(&base.inbox);
         }
     });
 }
@@ -60,7 +60,7 @@ async fn write(proposer: &Proposer) -> Result<(), Unavailable> {
 }
 
 /// Empties the inbox, like a turn of the driver. Returns the number of requests.
-fn answer_requests(inbox: &Inbox) -> usize {
+fn respond_to_requests(inbox: &Inbox) -> usize {
     let arrived = std::mem::take(&mut inbox.lock().arrived);
     let request_count = arrived.proposals.len() + arrived.reads.len();
     for _ in arrived.proposals {

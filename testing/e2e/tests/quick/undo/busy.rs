@@ -217,11 +217,11 @@ fn the_steps_of_an_undo_are_one_row_and_the_printed_command_reverts_only_them() 
 fn two_undos_with_the_same_preview_are_not_reverted_together() {
     let [member] = cluster(&[]);
     let mistakes = ["a/1", "b/1"].map(|key| member.put(key, "1"));
-    let shown = member.revision();
+    let revision = member.revision();
     for mistake in mistakes {
-        member.call("inspect/undo", json!({"revision": mistake, "shown_revision": shown}));
+        member.call("inspect/undo", json!({"revision": mistake, "shown_revision": revision}));
     }
-    let revert = format!("undo --revert {shown} --yes");
+    let revert = format!("undo --revert {revision} --yes");
     assert!(ctl(&member, &revert).failure().contains("several undos"));
     ctl(&member, &format!("{revert} --prefix a/")).success();
     assert_eq!(keys_at(&member, 0).into_keys().collect::<Vec<_>>(), ["a/1"]);
