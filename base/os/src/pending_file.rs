@@ -132,7 +132,7 @@ mod tests {
         pending
     }
 
-    /// PENDING-1
+    /// Each writer has its own temporary file (PENDING-1).
     #[test]
     fn overlapping_writers_publish_their_own_files() {
         let dir = tempfile::tempdir().unwrap();
@@ -173,7 +173,7 @@ mod tests {
         }
     }
 
-    /// PENDING-2
+    /// A rename must not destroy a target of another kind (PENDING-2).
     #[test]
     fn only_a_regular_file_is_replaced() {
         let dir = tempfile::tempdir().unwrap();

@@ -114,7 +114,7 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// Stands in for [`rescue_command`] if no member's data directory is known.
+/// Replaces [`rescue_command`] if no member's data directory is known.
 pub const RESCUE_WITHOUT_PATH: &str = "quorate rescue on a member's host, with its --data-dir";
 
 /// The command that plans a rescue with the data of this member, and where to run it.

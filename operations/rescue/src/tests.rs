@@ -224,7 +224,7 @@ fn two_clusters_that_were_restored_apart_need_a_choice() {
     assert_golden("fork.txt", &format!("{refusal}\n\n---\n{plan}"));
 }
 
-/// RESCUE-10
+/// A repeated command must not discard later writes (RESCUE-10).
 #[test]
 fn a_confirmation_does_not_replace_the_cluster_that_it_has_created() {
     let rescue = Options { timeline: Some("backup".to_owned()), ..Options::default() };
@@ -239,7 +239,7 @@ fn a_confirmation_does_not_replace_the_cluster_that_it_has_created() {
     }
 }
 
-/// RESCUE-10
+/// An unfinished attempt must not block the next one (RESCUE-10).
 #[test]
 fn an_interrupted_confirmation_can_be_repeated() {
     let mut site = MemorySite::new("a");
@@ -257,7 +257,7 @@ fn an_interrupted_confirmation_can_be_repeated() {
     assert!(outcome.cluster.is_some(), "{text}");
 }
 
-/// RESCUE-9
+/// Its folder may have the newest data (RESCUE-9).
 #[test]
 fn a_damaged_record_is_given_up_only_by_name() {
     for folder in [SAMPLE_TIMELINE, "f000000000000001"] {
@@ -277,7 +277,7 @@ fn a_damaged_record_is_given_up_only_by_name() {
     }
 }
 
-/// FOLDER-7
+/// The location may belong to another cluster (FOLDER-7).
 #[test]
 fn a_restore_refuses_another_backup_location_than_the_servers() {
     let mut site = MemorySite::new("a");

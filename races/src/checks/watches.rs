@@ -30,7 +30,7 @@ pub(super) fn watchers_receive_each_event_once() {
     base.apply("second", 1);
 }
 
-/// HUBS-1
+/// A progress notification never overtakes an event (HUBS-1).
 pub(super) fn progress_follows_the_events() {
     let base = Base::new(&FsDisk::default());
     let mut watch = Watch::create(&base);
@@ -43,7 +43,7 @@ pub(super) fn progress_follows_the_events() {
     base.apply("second", 1);
 }
 
-/// TREEHUB-1
+/// No event is lost or repeated (TREEHUB-1).
 pub(super) fn v2_watcher_receives_each_event_once() {
     let base = Base::new(&FsDisk::default());
     let reader = base.reader();

@@ -526,7 +526,7 @@ fn an_election_may_take_two_timeouts_after_the_loss_of_a_leader() {
     assert!(consensus.status().has_lost_leader);
 }
 
-/// LEADERLESS-1
+/// Clients try another endpoint only after a prompt error (LEADERLESS-1).
 #[test]
 fn a_member_refuses_requests_after_a_request_timeout_without_a_leader() {
     let mut consensus = crate::common::consensus(3);

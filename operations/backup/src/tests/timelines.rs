@@ -170,7 +170,7 @@ fn damaged_records() -> [Result<Bytes, ReadError>; 3] {
     ]
 }
 
-/// BACKUP-3
+/// The operator must choose the point (BACKUP-3).
 #[test]
 fn a_timeline_with_a_damaged_record_is_restored_only_to_a_named_point() {
     for record in damaged_records() {
@@ -185,7 +185,7 @@ fn a_timeline_with_a_damaged_record_is_restored_only_to_a_named_point() {
     }
 }
 
-/// FOLDER-2
+/// Such a folder may have the newest data (FOLDER-2).
 #[test]
 fn a_folder_with_only_a_damaged_record_or_parts_blocks_a_restore_without_a_choice() {
     let records = damaged_records().map(|record| ("record".to_owned(), record));

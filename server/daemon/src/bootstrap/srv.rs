@@ -353,7 +353,7 @@ mod tests {
         );
     }
 
-    /// SRV-1
+    /// Otherwise the founders could disagree about the members (SRV-1).
     #[test]
     fn only_a_new_cluster_waits_for_a_member_without_an_address() {
         let incomplete: Records = &[(CLEARTEXT, "localhost", 1), (CLEARTEXT, "nowhere.invalid", 2)];

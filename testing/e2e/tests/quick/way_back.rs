@@ -3,7 +3,7 @@
 
 use quorate_testkit::{InitCluster, suggested_flag, suggestion};
 
-/// FOLDER-7
+/// A trial must not take over the backup of the running cluster (FOLDER-7).
 #[test]
 fn a_trial_with_the_settings_of_a_running_server_leaves_its_cluster_alone() {
     let cluster = InitCluster::form(1);

@@ -160,8 +160,8 @@ impl Cluster {
         }
     }
 
-    /// A follower answers heartbeats and passes all probes, but gets no large entries. This stands
-    /// for any cause that nobody has thought of. Only its lag shows it.
+    /// A follower answers heartbeats and passes all probes, but gets no large entries. This models
+    /// an unknown cause. Only its lag shows it.
     fn leave_fault_that_probes_miss(&mut self, rng: &mut Rng) {
         let leader = self.running(1).status().leader;
         let followers: Vec<_> = self.ids().into_iter().filter(|id| Some(*id) != leader).collect();

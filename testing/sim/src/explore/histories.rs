@@ -12,7 +12,7 @@ use super::process::{Output, Process, Stimulus};
 use super::scenario::Scenario;
 use crate::disk::SimDisk;
 
-/// The inputs that one member has received since its first start. It stands for the member's state.
+/// The inputs that one member has received since its first start. They determine its state.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(super) struct History(u32);
 
