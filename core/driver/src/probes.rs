@@ -26,6 +26,8 @@ pub(crate) struct Probes {
     /// Those of this member and of its peers.
     connections: BTreeMap<ConnectionId, Probe>,
     disk: Option<Receiver<Result<(), DiskError>>>,
+    /// The last probe of the disk has failed, so its successors need not report their errors.
+    has_failed_disk: bool,
 }
 
 #[derive(Debug)]
@@ -63,10 +65,14 @@ impl Probes {
             return None;
         }
         self.disk = None;
-        if let Ok(Err(error)) = &response {
+        if let Ok(Err(error)) = &response
+            && !self.has_failed_disk
+        {
             host.report(Event::DiskProbeFailed(error.clone()));
         }
-        Some(Input::DiskProbed { ok: response == Ok(Ok(())) })
+        let ok = response == Ok(Ok(()));
+        self.has_failed_disk = !ok;
+        Some(Input::DiskProbed { ok })
     }
 
     pub(crate) fn opened(&mut self, context: &mut Context<'_, impl Host>, id: ConnectionId) {
