@@ -13,6 +13,9 @@ use crate::leader::Leadership;
 use crate::member::SharedMember;
 use crate::process::Process;
 
+/// For the rare waits of an election, a transfer or a stop, which the driver does not signal.
+const POLL_INTERVAL: Duration = Duration::from_millis(4);
+
 /// The `Member`, and what it knows of the cluster.
 pub struct Cluster {
     pub(crate) process: Arc<Process>,
@@ -72,7 +75,7 @@ impl Cluster {
             if self.status().lacks_leader() {
                 return Err(Unavailable::NoLeader);
             }
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -153,25 +156,19 @@ impl Cluster {
             return;
         }
         self.inbox.wake();
-        while self.member.with(|member| member.has_pending_checkpoint()) {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        poll_until(|| !self.member.with(|member| member.has_pending_checkpoint())).await;
     }
 
     /// Waits until the quorum does not need this member. The caller limits the wait.
     pub async fn wait_until_dispensable(&self) {
         self.inbox.step(Input::Stopping);
-        while !self.member.with(|member| member.consensus().may_stop()) {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
+        poll_until(|| self.member.with(|member| member.consensus().may_stop())).await;
     }
 
     /// Waits until no write of this member's clients is in flight, for at most an election timeout.
     pub async fn finish_writes(&self) {
         let deadline = Instant::now() + self.process.config().election_timeout;
-        while self.inbox.lock().waiters.len() > 0 && Instant::now() < deadline {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
+        poll_until(|| self.inbox.lock().waiters.len() == 0 || Instant::now() >= deadline).await;
     }
 
     /// Transfers leadership if this member is the leader and another one can take over, so that the
@@ -200,7 +197,7 @@ impl Cluster {
     ) -> bool {
         let deadline = Instant::now() + within;
         while Instant::now() < deadline {
-            tokio::time::sleep(Duration::from_millis(2)).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             if is_expected(self.status().leader) {
                 // Count the change before the client learns of it, not at the next tick.
                 self.note_leader();
@@ -208,5 +205,11 @@ impl Cluster {
             }
         }
         false
+    }
+}
+
+async fn poll_until(condition: impl Fn() -> bool) {
+    while !condition() {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
