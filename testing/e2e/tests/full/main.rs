@@ -7,6 +7,8 @@ mod advice;
 mod applications;
 mod backup;
 mod bulk;
+#[cfg(target_os = "linux")]
+mod clean_stop;
 mod cluster;
 mod ctl;
 mod distant_member;
