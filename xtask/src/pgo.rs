@@ -26,7 +26,7 @@ pub(crate) fn train() -> Result<()> {
     let server = counts.join("quorate");
     fs::rename(dist::programs()?.join("quorate"), &server)?;
     let mut train = bench()?;
-    train.args(["--train", "--server"]).arg(server);
+    train.args(["train", "--server"]).arg(server);
     quorate_programs::run(train.env("LLVM_PROFILE_FILE", counts.join("%m.profraw")))?;
     let profile = dist::profile_archive()?.with_extension("");
     fs::create_dir_all(profile.with_file_name(""))?;

@@ -12,6 +12,8 @@ use super::results::Figures;
 use super::rounds::Length;
 
 const TURN: Length = Length { rounds: 1, round: Duration::from_millis(500) };
+/// Number of turns of each build.
+const PAIRS: u32 = 20;
 /// Names of the two servers.
 pub(super) const BEFORE: &str = "before";
 pub(super) const NOW: &str = "now";
@@ -29,13 +31,12 @@ const FIGURES: &[(&str, &str)] = &[
 /// Prints the ratio of each figure, new to old, with its quartiles, and the new CPU times.
 pub(super) fn compare(
     case: &str,
-    pairs: u32,
     sides: &mut [Side],
     measure: impl Fn(&[Side], Length) -> Result<Vec<Figures>>,
 ) -> Result<()> {
     let mut ratios = vec![Vec::new(); FIGURES.len()];
     let mut cpus = [const { Vec::new() }; 2];
-    for _ in 0..pairs {
+    for _ in 0..PAIRS {
         let measured = measure(sides, TURN)?;
         let of = |name| sides.iter().position(|side| side.name == name);
         let [before, now] = [BEFORE, NOW].map(|name| &measured[of(name).expect("started")]);

@@ -80,7 +80,6 @@ pub(super) fn latencies(quiet: &Report, busy: &Report) -> Figures {
         ("quiet_p99_ms", millis(quiet, 0.99)),
         ("busy_p50_ms", millis(busy, 0.5)),
         ("busy_p99_ms", millis(busy, 0.99)),
-        ("ratio", millis(busy, 0.99) / millis(quiet, 0.99)),
     ];
     figures.into()
 }

@@ -13,7 +13,6 @@ pub(super) const HUNDRED: Spread = Spread::single_clients(100);
 /// Keys that are written and read, in each API version.
 pub(super) const KEYS: u32 = 100_000;
 pub(super) const VALUE_BYTES: usize = 256;
-const POD_BYTES: usize = 6_000;
 /// Keys in a listing.
 const LISTED: u32 = 1_000;
 
@@ -27,6 +26,8 @@ pub(super) enum Set {
     Lease,
     /// Three-member clusters.
     Three,
+    /// The same with slow syncs.
+    Slow,
     /// Only Quorate, with a thread for clients: its main thread then only runs Raft.
     Raft,
 }
@@ -72,6 +73,8 @@ pub(super) const CASES: &[Case] = &[
     case("three-put-1", "3 members: put, 1 client", Set::Three, ONE, || one(put())),
     case("three-put-100", "3 members: put, 100 clients", Set::Three, HUNDRED, || one(put())),
     case("three-range", "3 members: range of one key, linearizable", Set::Three, HUNDRED, || one(range(false))),
+    case("slow-put-1", "3 members, syncs take 2 ms longer: put, 1 client", Set::Slow, ONE, || one(put())),
+    case("slow-put-100", "3 members, syncs take 2 ms longer: put, 100 clients", Set::Slow, HUNDRED, || one(put())),
     case("raft-put", "put, 1,000 clients, Raft on its own thread", Set::Raft, THOUSAND, || one(put())),
     case("raft-range", "range of one key, 1,000 clients, Raft on its own thread", Set::Raft, THOUSAND, || one(range(false))),
 ];
@@ -92,10 +95,6 @@ pub(super) fn put() -> Template {
 /// Puts of random values.
 pub(super) fn put_random(value_bytes: usize) -> Template {
     put_of(vec![FILLER; value_bytes])
-}
-
-pub(super) fn put_pod() -> Template {
-    put_object(POD_BYTES)
 }
 
 /// Puts of text that all values share, with a tenth of random bytes, as for ids and times.

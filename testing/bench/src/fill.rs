@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use quorate_load::{Keys, Spread, Until, Work};
 
 use super::cases::{VALUE_BYTES, put_random, range};
-use super::pair::{Side, fill_shuffled};
+use super::pair::{Side, disk_bytes, fill_shuffled};
 use super::results::Figures;
 
 const START_LIMIT: Duration = Duration::from_secs(120);
@@ -22,24 +22,19 @@ pub(super) fn measure(side: &mut Side, count: u32) -> Result<Figures> {
         quorate_testkit::os::anonymous_kib(side.member.pid())?,
         quorate_testkit::os::resident_kib(side.member.pid())?,
     );
-    let disk = side.disk()?;
-    let live = side.metric("etcd_mvcc_db_total_size_in_use_in_bytes");
+    let disk_bytes = disk_bytes(&side.member)?;
     side.member.kill();
     let restart_killed = restart(side, count)?;
     let restarted = quorate_testkit::os::anonymous_kib(side.member.pid())?;
     side.member.stop();
     let restart_stopped = restart(side, count)?;
     let figures = [
-        ("keys", f64::from(count)),
         ("per_second", report.per_second()),
         ("cpu_us", cpu.as_secs_f64() * 1e6 / report.done as f64),
         ("anonymous_mb", anonymous as f64 * KIB / MB),
         ("resident_mb", resident as f64 * KIB / MB),
         ("anonymous_restarted_mb", restarted as f64 * KIB / MB),
-        ("live_mb", live / MB),
-        ("written_mb", disk.written as f64 / MB),
-        ("length_mb", disk.length as f64 / MB),
-        ("allocated_mb", disk.allocated as f64 / MB),
+        ("disk_mb", disk_bytes as f64 / MB),
         ("restart_s", restart_stopped.as_secs_f64()),
         ("restart_killed_s", restart_killed.as_secs_f64()),
     ];

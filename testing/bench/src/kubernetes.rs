@@ -1,202 +1,235 @@
-//! `--kubernetes`: the load that a Kubernetes of some size puts on its store, at a fixed rate.
+//! `kubernetes`: the load that a Kubernetes of some size puts on its store, at a fixed rate.
 //!
 //! There is no API server: see [`load`] for what is sent. A size is *sustained* if, in every
-//! window, 99 % of the writes take less than 100 ms and no watcher is a second behind.
+//! window, 99 % of the writes take less than 100 ms, none fails, and no watcher is a second behind.
 
 mod load;
 
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use quorate_load::cpu;
-use quorate_testkit::{Signal, chaos, os, scratch};
+use quorate_testkit::{Member, Signal, os};
 
 use self::load::{HEARTBEAT_BYTES, Load, Mix, Shape, Window};
-use super::pair::{Side, device_bytes, megabytes};
+use super::pair::{Program, Side, TRAINED, device_bytes, disk_bytes};
+use super::results::{Figures, report};
 
 const MAX_P99: Duration = Duration::from_millis(100);
 const MAX_LAG: Duration = Duration::from_secs(1);
 /// A run has this many windows, at least. The full load compacts as often: every five minutes in a
 /// run of twenty.
 const COMPACTIONS: u32 = 4;
-const SLOW_SYNC: Duration = Duration::from_millis(2);
 const EARLY_COMPACTIONS: &str = "quorate_early_compactions_total";
 
-#[derive(Clone, Copy, PartialEq)]
-enum Setup {
-    Etcd,
-    Quorate,
-    /// Each sync takes [`SLOW_SYNC`] longer.
-    SlowSyncs,
-    /// Three members have only the Leases, and their leader is killed halfway.
-    Failover,
-    /// One member has only small Leases, and compacts each minute.
-    Heartbeats,
-    /// The same as fast as possible, with a compaction after each round of renewals.
-    Saturated,
+#[derive(clap::Args)]
+pub(super) struct Kubernetes {
+    /// What the API servers write.
+    #[arg(value_name = "LOAD")]
+    mix: Mix,
+    /// The sizes to try in turn, up to the first that overloads the server.
+    #[arg(required = true, value_parser = clap::value_parser!(u32).range(100..))]
+    nodes: Vec<u32>,
+    /// Number of members.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=3))]
+    members: u8,
+    /// Length of each run.
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
+    minutes: u32,
+    /// Send the load to a follower, and kill the leader halfway.
+    #[arg(long)]
+    kill_leader: bool,
+    /// Leave out the server to compare with.
+    #[arg(long)]
+    alone: bool,
 }
 
-impl Setup {
-    fn mix(self) -> Mix {
-        match self {
-            Self::Etcd | Self::Quorate | Self::SlowSyncs => Mix::Full,
-            Self::Failover => Mix::Leases,
-            Self::Heartbeats => Mix::Heartbeats,
-            Self::Saturated => Mix::Saturated,
+impl Kubernetes {
+    /// A load with the transactions of Kubernetes, on an index that is larger than the caches.
+    pub(super) fn for_training() -> Self {
+        Self {
+            mix: Mix::Heartbeats,
+            nodes: vec![100_000],
+            members: 1,
+            minutes: 1,
+            kill_leader: false,
+            alone: false,
         }
     }
 
-    /// The time between two compactions in a run of this length.
-    fn period(self, length: Duration) -> Duration {
-        match self {
-            Self::Etcd | Self::Quorate | Self::SlowSyncs | Self::Failover => length / COMPACTIONS,
-            Self::Heartbeats => Duration::from_mins(1),
-            Self::Saturated => Duration::from_secs(10),
+    pub(super) fn measure(&self, programs: &[Program]) -> Result<()> {
+        ensure!(!self.kill_leader || self.members == 3, "--kill-leader needs three members");
+        for program @ (name, _) in programs.iter().skip(self.alone.into()) {
+            for &nodes in &self.nodes {
+                println!("{name}, {nodes} nodes");
+                let figures = self.run(program, nodes).context(*name)?;
+                report(&nodes.to_string(), name, &figures)?;
+                // One stall at a small size says little about the next size.
+                if figures["p99_ms"] > millis(MAX_LAG) {
+                    break;
+                }
+            }
         }
+        Ok(())
     }
 
-    /// The disk space that a member needs for each node, in bytes.
-    fn disk_bytes(self) -> u64 {
-        if self.mix().has_heartbeats() { 20_000 } else { 310_000 }
+    fn run(&self, (name, program): &Program, nodes: u32) -> Result<Figures> {
+        self.check_disk(nodes)?;
+        let mut flags = vec!["--auto-compaction-retention=0", "--quota-backend-bytes=137438953472"];
+        if *name != "etcd" {
+            flags.push("--history-memory-bytes=8589934592");
+        }
+        let mut side = Side::start_with(name, program, self.members.into(), &flags)?;
+        let leader = if self.kill_leader { side.take_leader() } else { None };
+        let began = Instant::now();
+        let mut load = Load::fill(side.port(), Shape { nodes, mix: self.mix })?;
+        let mut figures = Figures::from([("fill_s", began.elapsed().as_secs_f64())]);
+        side.await_idle()?;
+
+        let before = Usage::of(&side)?;
+        let totals = self.send(&mut load, &side, leader)?;
+        figures.extend(totals.figures());
+        if self.mix.has_heartbeats() {
+            figures.extend(Usage::of(&side)?.per_write_since(&before, totals.writes));
+        }
+        if totals.lag < MAX_LAG {
+            load.finish()?;
+        }
+        ensure!(side.metric(EARLY_COMPACTIONS) == 0.0, "the history was compacted early");
+        if *name == TRAINED {
+            return Ok(figures);
+        }
+        if self.mix == Mix::Saturated {
+            side.member.kill();
+            figures.insert("restart_killed_s", seconds_to_start(&mut side.member));
+            side.member.stop();
+            figures.insert("restart_s", seconds_to_start(&mut side.member));
+        }
+        // Otherwise the test kit would wait until they have reclaimed gigabytes.
+        side.members_mut().for_each(Member::kill);
+        Ok(figures)
     }
-}
 
-const CASES: [(&str, Setup); 6] = [
-    ("quorate", Setup::Quorate),
-    ("etcd", Setup::Etcd),
-    ("slow-syncs", Setup::SlowSyncs),
-    ("failover", Setup::Failover),
-    ("heartbeats", Setup::Heartbeats),
-    ("saturated", Setup::Saturated),
-];
-
-/// The name of a case, and for each number of nodes the p99 of its worst window, in milliseconds.
-pub(super) type Curve = (&'static str, Vec<(u32, f64)>);
-
-pub(super) fn names() -> impl Iterator<Item = &'static str> {
-    CASES.iter().map(|(name, _)| *name)
-}
-
-/// Runs the chosen cases with each number of nodes, up to the first that overloads the server.
-pub(super) fn measure(
-    [(_, etcd), (_, server)]: &[(&str, PathBuf); 2],
-    is_chosen: impl Fn(&str) -> bool,
-    sizes: &[u32],
-    length: Duration,
-) -> Result<Vec<Curve>> {
-    let mut curves = Vec::new();
-    for (name, setup) in CASES.into_iter().filter(|(name, _)| is_chosen(name)) {
-        let program = if setup == Setup::Etcd { etcd } else { server };
-        let mut points = Vec::new();
-        for &nodes in sizes {
-            println!("{name}, {nodes} nodes");
-            let worst = run(name, program, setup, nodes, length).context(name)?;
-            points.push((nodes, millis(worst.p99)));
-            // One stall at a small size says little about the next size.
-            if worst.p99 > MAX_LAG {
+    /// Sends the load and prints each window, until the time is up or the server is overloaded.
+    fn send(&self, load: &mut Load, side: &Side, mut leader: Option<Member>) -> Result<Totals> {
+        let length = Duration::from_mins(self.minutes.into());
+        let window_length = (length / COMPACTIONS).min(Duration::from_mins(1));
+        let windows = length.div_duration_f64(window_length).round() as u32;
+        load.start(match self.mix {
+            Mix::Full | Mix::Leases => length / COMPACTIONS,
+            Mix::Heartbeats => Duration::from_mins(1),
+            Mix::Saturated => Duration::from_secs(10),
+        })?;
+        println!(
+            "  second  writes/s  p99 ms  longest ms  due at s  lag ms  failed  pages  server CPU  \
+             load CPU  memory MB  disk MB"
+        );
+        let mut totals = Totals::default();
+        for number in 1..=windows {
+            if number == windows / 2 + 1
+                && let Some(leader) = &mut leader
+            {
+                // Waiting for its end would delay the load.
+                leader.process().signal(Signal::KILL);
+            }
+            let before = [side.cpu()?, cpu::of_process(std::process::id())?];
+            let window = load.run_until(window_length * number)?;
+            let after = [side.cpu()?, cpu::of_process(std::process::id())?];
+            let cores = [0, 1].map(|at| (after[at] - before[at]).div_duration_f64(window_length));
+            totals.add(side, &window, window_length, cores)?;
+            if window.is_overloaded {
                 break;
             }
         }
-        curves.push((name, points));
+        Ok(totals)
     }
-    Ok(curves)
+
+    fn check_disk(&self, nodes: u32) -> Result<()> {
+        let dir = tempfile::env::temp_dir();
+        let stats = rustix::fs::statvfs(&dir)?;
+        let free = stats.f_bavail * stats.f_frsize;
+        let bytes_per_node = match self.mix {
+            Mix::Full => 310_000,
+            Mix::Leases => 120_000,
+            Mix::Heartbeats | Mix::Saturated => 20_000,
+        };
+        let needed = u64::from(nodes) * u64::from(self.members) * bytes_per_node;
+        ensure!(
+            free >= needed,
+            "{nodes} nodes need {:.1} GB in {}, which has {:.1} GB free",
+            needed as f64 / 1e9,
+            dir.display(),
+            free as f64 / 1e9
+        );
+        Ok(())
+    }
 }
 
-/// The worst figures of all windows.
+/// The sums of all windows, and the worst figures of any window and member.
 #[derive(Default)]
-struct Worst {
+struct Totals {
+    elapsed: Duration,
+    writes: u64,
+    failures: u64,
     p99: Duration,
     lag: Duration,
-    failures: u64,
     memory_mb: u64,
-    disk_mb: f64,
+    disk_mb: u64,
 }
 
-impl Worst {
-    fn is_sustained(&self) -> bool {
-        self.p99 < MAX_P99 && self.lag < MAX_LAG && self.failures == 0
-    }
-}
-
-fn run(
-    name: &'static str,
-    program: &Path,
-    setup: Setup,
-    nodes: u32,
-    length: Duration,
-) -> Result<Worst> {
-    let dir = scratch();
-    check_disk(dir.path(), nodes, setup)?;
-    let mut flags = vec!["--auto-compaction-retention=0", "--quota-backend-bytes=137438953472"];
-    if setup != Setup::Etcd {
-        flags.push("--history-memory-bytes=8589934592");
-    }
-    let members = if setup == Setup::Failover { 3 } else { 1 };
-    let mut side = Side::start_with(name, program, members, &flags)?;
-    if setup == Setup::SlowSyncs {
-        chaos::delay_syncs(dir.path(), &mut side.member, SLOW_SYNC)?;
-        side.member.restart();
-        side.member.wait_ready();
-    }
-    // Clients talk to a member that stays.
-    let mut leader = if setup == Setup::Failover { side.take_leader() } else { None };
-    let shape = Shape { nodes, mix: setup.mix() };
-    let began = Instant::now();
-    let mut load = Load::fill(side.port(), shape)?;
-    println!("  filled in {:.0?}", began.elapsed());
-    side.await_idle()?;
-
-    let window_length = (length / COMPACTIONS).min(Duration::from_mins(1));
-    let windows = length.div_duration_f64(window_length).round() as u32;
-    let start = Usage::of(&side)?;
-    let mut writes = 0;
-    load.start(setup.period(length))?;
-    println!(
-        "  second  writes/s  p99 ms  longest ms  due at s  lag ms  failed  pages  server CPU  load CPU  \
-         memory MB  disk MB"
-    );
-    let mut worst = Worst::default();
-    for number in 1..=windows {
-        if number == windows / 2 + 1
-            && let Some(leader) = &mut leader
-        {
-            // Waiting for its end would delay the load.
-            leader.process().signal(Signal::KILL);
+impl Totals {
+    /// Adds a window, and prints it.
+    fn add(
+        &mut self,
+        side: &Side,
+        window: &Window,
+        length: Duration,
+        [server_cores, load_cores]: [f64; 2],
+    ) -> Result<()> {
+        let p99 = Duration::from_nanos(window.latencies.quantile(0.99));
+        let mut memory_mb = 0;
+        let mut disk_mb = 0;
+        for member in side.members() {
+            memory_mb = memory_mb.max(os::anonymous_kib(member.pid())? * 1_024 / 1_000_000);
+            disk_mb = disk_mb.max(disk_bytes(member)? / 1_000_000);
         }
-        let before = [side.cpu()?, cpu::of_process(std::process::id())?];
-        let window = load.run_until(window_length * number)?;
-        let after = [side.cpu()?, cpu::of_process(std::process::id())?];
-        let cores = [0, 1].map(|at| (after[at] - before[at]).div_duration_f64(window_length));
-        print_window(&side, &window, window_length, number, cores, &mut worst)?;
-        writes += window.writes;
-        if window.is_overloaded {
-            break;
+        self.elapsed += length;
+        self.writes += window.writes;
+        self.failures += window.failures;
+        self.p99 = self.p99.max(p99);
+        self.lag = self.lag.max(window.lag);
+        self.memory_mb = self.memory_mb.max(memory_mb);
+        self.disk_mb = self.disk_mb.max(disk_mb);
+        println!(
+            "  {:6} {:9.0} {:7.1} {:11.0} {:9.1} {:7.0} {:7} {:6} {server_cores:11.2} \
+             {load_cores:9.2} {memory_mb:10} {disk_mb:8}",
+            self.elapsed.as_secs(),
+            window.writes as f64 / length.as_secs_f64(),
+            millis(p99),
+            window.latencies.max() as f64 / 1e6,
+            window.slowest_due.as_secs_f64(),
+            millis(window.lag),
+            window.failures,
+            window.pages,
+        );
+        if let Some(error) = &window.first_error {
+            println!("         {error}");
         }
+        Ok(())
     }
-    if setup.mix().has_heartbeats() {
-        Usage::of(&side)?.print_since(&start, writes);
+
+    fn figures(&self) -> Figures {
+        let is_sustained = self.p99 < MAX_P99 && self.lag < MAX_LAG && self.failures == 0;
+        Figures::from([
+            ("is_sustained", f64::from(is_sustained)),
+            ("per_second", self.writes as f64 / self.elapsed.as_secs_f64()),
+            ("p99_ms", millis(self.p99)),
+            ("lag_ms", millis(self.lag)),
+            ("failures", self.failures as f64),
+            ("memory_mb", self.memory_mb as f64),
+            ("disk_mb", self.disk_mb as f64),
+        ])
     }
-    if worst.is_sustained() || setup == Setup::Failover {
-        load.finish()?;
-    }
-    ensure!(side.metric(EARLY_COMPACTIONS) == 0.0, "the history was compacted early");
-    println!(
-        "  {}: p99 up to {:.1} ms, watchers up to {:.0} ms behind, {} failed writes, {} MB of \
-         memory, {:.0} MB of disk",
-        if worst.is_sustained() { "sustained" } else { "NOT sustained" },
-        millis(worst.p99),
-        millis(worst.lag),
-        worst.failures,
-        worst.memory_mb,
-        worst.disk_mb,
-    );
-    if setup.mix().has_heartbeats() {
-        print_restarts(&mut side);
-    }
-    // Otherwise the test kit would wait until they have reclaimed gigabytes.
-    side.members_mut().for_each(|member| member.kill());
-    Ok(worst)
 }
 
 /// What a server has used so far.
@@ -211,80 +244,21 @@ impl Usage {
         Ok(Self { cpu: side.cpu()?, device_bytes: device_bytes(&side.member.data_dir())? })
     }
 
-    fn print_since(&self, start: &Self, writes: u64) {
-        let micros = (self.cpu - start.cpu).as_secs_f64() * 1e6 / writes as f64;
-        let device_bytes = self.device_bytes - start.device_bytes;
-        let amplification = device_bytes as f64 / writes as f64 / HEARTBEAT_BYTES as f64;
-        println!(
-            "  {micros:.1} µs of CPU for a renewal and its event, {amplification:.2} bytes at the \
-             device for each byte of a Lease"
-        );
+    /// The CPU time for a renewal and its event, and the device's bytes for each byte of a Lease.
+    fn per_write_since(&self, start: &Self, writes: u64) -> Figures {
+        let device_bytes = (self.device_bytes - start.device_bytes) as f64;
+        Figures::from([
+            ("cpu_us", (self.cpu - start.cpu).as_secs_f64() * 1e6 / writes as f64),
+            ("amplification", device_bytes / writes as f64 / HEARTBEAT_BYTES as f64),
+        ])
     }
 }
 
-fn print_restarts(side: &mut Side) {
-    side.member.kill();
-    let after_crash = time_start(side);
-    side.member.stop();
-    let after_stop = time_start(side);
-    println!(
-        "  a restart takes {after_crash:.1?} after a crash, {after_stop:.1?} after a clean stop"
-    );
-}
-
-fn time_start(side: &mut Side) -> Duration {
+fn seconds_to_start(member: &mut Member) -> f64 {
     let began = Instant::now();
-    side.member.restart();
-    side.member.wait_ready();
-    began.elapsed()
-}
-
-fn print_window(
-    side: &Side,
-    window: &Window,
-    length: Duration,
-    number: u32,
-    [server_cores, load_cores]: [f64; 2],
-    worst: &mut Worst,
-) -> Result<()> {
-    let p99 = Duration::from_nanos(window.latencies.quantile(0.99));
-    let memory_mb = os::anonymous_kib(side.member.pid())? * 1_024 / 1_000_000;
-    let disk_mb = megabytes(&side.member.data_dir())?;
-    println!(
-        "  {:6} {:9.0} {:7.1} {:11.0} {:9.1} {:7.0} {:7} {:6} {server_cores:11.2} {load_cores:9.2} \
-         {memory_mb:10} {disk_mb:8.0}",
-        (length * number).as_secs(),
-        window.writes as f64 / length.as_secs_f64(),
-        millis(p99),
-        window.latencies.max() as f64 / 1e6,
-        window.slowest_due.as_secs_f64(),
-        millis(window.lag),
-        window.failures,
-        window.pages,
-    );
-    if let Some(error) = &window.first_error {
-        println!("         {error}");
-    }
-    worst.p99 = worst.p99.max(p99);
-    worst.lag = worst.lag.max(window.lag);
-    worst.failures += window.failures;
-    worst.memory_mb = worst.memory_mb.max(memory_mb);
-    worst.disk_mb = worst.disk_mb.max(disk_mb);
-    Ok(())
-}
-
-fn check_disk(dir: &Path, nodes: u32, setup: Setup) -> Result<()> {
-    let stats = rustix::fs::statvfs(dir)?;
-    let free = stats.f_bavail * stats.f_frsize;
-    let needed = u64::from(nodes) * setup.disk_bytes();
-    ensure!(
-        free >= needed,
-        "{nodes} nodes need {:.1} GB in {}, which has {:.1} GB free",
-        needed as f64 / 1e9,
-        dir.display(),
-        free as f64 / 1e9
-    );
-    Ok(())
+    member.restart();
+    member.wait_ready();
+    began.elapsed().as_secs_f64()
 }
 
 fn millis(time: Duration) -> f64 {

@@ -1,19 +1,16 @@
 //! The Quorate and etcd processes under test, and their memory, CPU and disk use.
 
-use std::fs::File;
-use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::Path;
-use std::process::Command;
-use std::time::{Duration, Instant};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate_load::{Generator, Keys, Report, Spread, Template, Until, Work, cpu};
+use quorate_programs::needs::STRACE;
+use quorate_programs::workspace;
+use quorate_testkit::{Member, http, start_all, try_wait_for};
 
 use super::cases::{HUNDRED, KEYS};
-use quorate_programs::workspace;
-use quorate_testkit::{Member, grpc, http, start_all, try_wait_for};
-use serde_json::json;
 
 /// The quota is larger than any case needs. With the default `--bcrypt-cost` of 10, two cores
 /// cannot do 20 logins/s: each takes 50 ms of CPU time in etcd, and 80 ms in Quorate.
@@ -22,6 +19,9 @@ const FLAGS: &[&str] = &["--quota-backend-bytes=8589934592", "--bcrypt-cost=9"];
 /// The name of a server with counters, which it writes only if it is not killed.
 pub(super) const TRAINED: &str = "trained";
 
+/// The name of a server in the figures, and its executable.
+pub(super) type Program = (&'static str, PathBuf);
+
 /// A server or a cluster under test.
 pub(super) struct Side {
     pub(super) name: &'static str,
@@ -29,17 +29,6 @@ pub(super) struct Side {
     pub(super) member: Member,
     /// The followers, if any.
     others: Vec<Member>,
-}
-
-/// Disk use of a data directory, in bytes.
-#[derive(Default)]
-pub(super) struct Disk {
-    /// Sum of file lengths.
-    pub(super) length: u64,
-    /// Sum of file lengths without the preallocated zeros at their ends.
-    pub(super) written: u64,
-    /// On disk.
-    pub(super) allocated: u64,
 }
 
 impl Side {
@@ -65,6 +54,10 @@ impl Side {
         Ok(Self { name, member, others })
     }
 
+    pub(super) fn members(&self) -> impl Iterator<Item = &Member> {
+        self.others.iter().chain([&self.member])
+    }
+
     pub(super) fn members_mut(&mut self) -> impl Iterator<Item = &mut Member> {
         self.others.iter_mut().chain([&mut self.member])
     }
@@ -75,19 +68,26 @@ impl Side {
         Some(std::mem::replace(&mut self.member, follower))
     }
 
-    /// Replaces one of the other members, if there is any, by an empty one. Does not wait for it.
-    pub(super) fn replace_follower(&mut self) -> Result<()> {
-        let Some(old) = self.others.last_mut() else {
-            return Ok(());
-        };
-        let status = old.call("maintenance/status", json!({}));
-        let id = &status["header"]["member_id"];
-        self.member.call("cluster/member/remove", json!({"ID": id}));
-        old.kill();
-        std::fs::remove_dir_all(old.data_dir())?;
-        self.member.call("cluster/member/add", json!({"peerURLs": [old.peer.url()]}));
-        old.flags.push("--initial-cluster-state=existing".to_owned());
-        old.restart();
+    /// Restarts all members so that each sync takes `delay` longer.
+    ///
+    /// Go makes its system calls without the C library, so a preloaded library could not delay
+    /// those of etcd. With its seccomp filter, strace stops a server only at these two calls.
+    pub(super) fn delay_syncs(&mut self, delay: Duration) -> Result<()> {
+        let strace = STRACE.install()?.display().to_string();
+        let options = format!(
+            "--daemonize --follow-forks --seccomp-bpf --output=/dev/null --trace=fsync,fdatasync \
+             --inject=fsync,fdatasync:delay_exit={}",
+            delay.as_micros()
+        );
+        for member in self.members_mut() {
+            member.wrapper = vec![strace.clone()];
+            member.wrapper.extend(options.split(' ').map(str::to_owned));
+            member.restart();
+        }
+        self.members_mut().for_each(Member::wait_ready);
+        if let Some(leader) = self.others.iter_mut().find(|member| member.is_leader()) {
+            std::mem::swap(&mut self.member, leader);
+        }
         Ok(())
     }
 
@@ -103,9 +103,7 @@ impl Side {
 
     /// CPU time of the server, or of all its members.
     pub(super) fn cpu(&self) -> Result<Duration> {
-        let members = self.others.iter().chain([&self.member]);
-        let times = members.map(|member| Ok(cpu::of_process(member.pid())?));
-        times.sum()
+        self.members().map(|member| Ok(cpu::of_process(member.pid())?)).sum()
     }
 
     /// Waits until the server has finished its checkpoints, so that their CPU time is not counted.
@@ -127,18 +125,8 @@ impl Side {
             // Rendering the metrics costs CPU time, too.
             std::thread::sleep(Duration::from_millis(200));
             let has_all = |member: &Member| member.metric("quorate_backup_revision") >= revision;
-            let mut members = self.others.iter().chain([&self.member]);
-            Ok(members.any(has_all).then_some(()))
+            Ok(self.members().any(has_all).then_some(()))
         })
-    }
-
-    /// The time to receive the response of a method such as `KV/Range`, without decoding it.
-    pub(super) fn discard(&self, method: &str, request: &[u8]) -> Result<Duration> {
-        let (path, body) = (format!("/etcdserverpb.{method}"), grpc::framed(request));
-        let (runtime, began) = (grpc::runtime()?, Instant::now());
-        let (code, text) = runtime.block_on(grpc::call(self.port(), &path, &body, &[]))?;
-        ensure!(code == 0, "{method}: {text}");
-        Ok(began.elapsed())
     }
 
     pub(super) fn serves_v2(&self) -> bool {
@@ -147,22 +135,6 @@ impl Side {
 
     pub(super) fn port(&self) -> u16 {
         self.member.client.number
-    }
-
-    pub(super) fn disk(&self) -> Result<Disk> {
-        let mut disk = Disk::default();
-        for path in workspace::walk(&self.member.data_dir())? {
-            let file = match File::open(&path) {
-                // The server deletes its spares when it becomes idle.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                file => file?,
-            };
-            let metadata = file.metadata()?;
-            disk.length += metadata.len();
-            disk.written += written(&file, metadata.len())?;
-            disk.allocated += metadata.blocks() * 512;
-        }
-        Ok(disk)
     }
 
     /// A value from `/metrics`; 0 if the server does not have it.
@@ -179,34 +151,11 @@ impl Drop for Side {
     }
 }
 
-/// `quorate migrate` from one server to another.
-pub(super) fn migration(from: &Side, to: &Side) -> Command {
-    let mut command = Command::new(&to.member.server);
-    command.args(["migrate", "--from", &from.member.url(), "--to", &to.member.url()]);
-    command
-}
-
-/// The length of all files in a directory.
-pub(super) fn megabytes(dir: &Path) -> Result<f64> {
+/// The disk space that a member's files take.
+pub(super) fn disk_bytes(member: &Member) -> Result<u64> {
     // Files come and go meanwhile.
-    let files = workspace::walk(dir)?.into_iter().filter_map(|path| path.metadata().ok());
-    Ok(files.map(|file| file.len()).sum::<u64>() as f64 / 1e6)
-}
-
-/// The length of a file without the zeros at its end.
-fn written(file: &File, length: u64) -> io::Result<u64> {
-    let mut buffer = vec![0; 1 << 20];
-    let mut end = length;
-    while end > 0 {
-        let start = end.saturating_sub(buffer.len() as u64);
-        let piece = &mut buffer[..(end - start) as usize];
-        file.read_exact_at(piece, start)?;
-        if let Some(last) = piece.iter().rposition(|byte| *byte != 0) {
-            return Ok(start + last as u64 + 1);
-        }
-        end = start;
-    }
-    Ok(0)
+    let files = workspace::walk(&member.data_dir())?.into_iter();
+    Ok(files.filter_map(|path| path.metadata().ok()).map(|file| 512 * file.blocks()).sum())
 }
 
 pub(super) fn fill(side: &Side, template: Template, keys: Vec<u32>) -> Result<Report> {
@@ -248,27 +197,4 @@ pub(super) fn device_bytes(dir: &Path) -> Result<u64> {
     let stat = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat"))?;
     let sectors: u64 = stat.split_whitespace().nth(6).context("no sectors")?.parse()?;
     Ok(512 * sectors)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::fs::File;
-
-    use super::written;
-
-    #[test]
-    fn trailing_zeros_do_not_count_as_written_bytes() {
-        let dir = quorate_testkit::scratch();
-        let path = dir.path().join("file");
-        let mut bytes = vec![0; 3 << 20];
-        let mut check = |end: usize| {
-            if end > 0 {
-                bytes[end - 1] = 1;
-            }
-            std::fs::write(&path, &bytes).expect("a file");
-            let file = File::open(&path).expect("it is there");
-            assert_eq!(written(&file, bytes.len() as u64).expect("it is readable"), end as u64);
-        };
-        [0, 1, 1 << 20, (2 << 20) + 7, 3 << 20].into_iter().for_each(&mut check);
-    }
 }

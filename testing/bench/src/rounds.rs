@@ -25,8 +25,6 @@ struct Sums {
     main_cpu: Duration,
     generator_cpu: Duration,
     latencies: Histogram,
-    /// Server CPU per operation in each round, in µs.
-    cpus: Vec<f64>,
 }
 
 impl Sums {
@@ -41,7 +39,6 @@ impl Sums {
         self.server_cpu += server_cpu;
         self.generator_cpu += report.generator_cpu;
         self.latencies.add(&report.latencies);
-        self.cpus.push(micros(server_cpu) / report.done as f64);
         Ok(())
     }
 
@@ -55,9 +52,7 @@ impl Sums {
             ("max_ms", millis(self.latencies.max())),
             ("cpu_us", micros(self.server_cpu) / done),
             ("main_cpu_us", micros(self.main_cpu) / done),
-            ("cpu_us_least", self.cpus.iter().copied().fold(f64::MAX, f64::min)),
-            ("cpu_us_most", self.cpus.iter().copied().fold(0.0, f64::max)),
-            ("load_us", micros(self.generator_cpu) / done),
+            ("load_cpu_us", micros(self.generator_cpu) / done),
         ];
         figures.into()
     }

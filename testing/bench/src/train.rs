@@ -1,6 +1,8 @@
-//! Loads for profile-guided optimisation that the benchmark does not have.
+//! The loads for profile-guided optimisation: those of `requests`, a cluster with TLS, a migration
+//! and a small Kubernetes.
 
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
@@ -21,8 +23,10 @@ use tokio_stream::StreamExt as _;
 use tonic::transport::{Channel, Endpoint};
 
 use super::cases::{VALUE_BYTES, put_random};
+use super::kubernetes::Kubernetes;
 use super::logins::add_tls_port;
-use super::pair::{Side, TRAINED, fill_all, migration};
+use super::pair::{Side, TRAINED, fill_all};
+use super::requests::Requests;
 use quorate_programs::needs::ETCD;
 use quorate_testkit::certificates::Authority;
 use quorate_testkit::{grpc, scratch};
@@ -31,11 +35,16 @@ use quorate_testkit::{grpc, scratch};
 const KEYS: u32 = 3_000;
 
 pub(super) fn run(server: &Path) -> Result<()> {
+    let programs = [(TRAINED, server.to_owned())];
+    Requests::default().measure(&programs, true)?;
+    Kubernetes::for_training().measure(&programs)?;
     cluster(server)?;
     let etcd = Side::start("etcd", &ETCD.install()?, 1)?;
     fill_all(&etcd, put_random(VALUE_BYTES))?;
     let quorate = Side::start(TRAINED, server, 1)?;
-    quorate_programs::run(migration(&etcd, &quorate).arg("--cut-over"))
+    let mut migrate = Command::new(server);
+    migrate.args(["migrate", "--from", &etcd.member.url(), "--to", &quorate.member.url()]);
+    quorate_programs::run(migrate.arg("--cut-over"))
 }
 
 /// Each of three members has a watcher and two clients, over TLS.

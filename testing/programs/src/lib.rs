@@ -6,10 +6,28 @@ pub mod needs;
 pub mod released;
 pub mod workspace;
 
+use std::fs::File;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+
+/// The variable that names the file of [`record_figure`].
+pub const FIGURES_VARIABLE: &str = "QUORATE_FIGURES";
+
+/// Appends the line `NAME VALUE` to the file that `cargo xtask evidence` reads. Does nothing if
+/// that task has not started this program.
+///
+/// # Errors
+/// If the file cannot be written.
+pub fn record_figure(name: &str, value: f64) -> Result<()> {
+    let Some(path) = std::env::var_os(FIGURES_VARIABLE) else {
+        return Ok(());
+    };
+    let mut file = File::options().create(true).append(true).open(path)?;
+    Ok(writeln!(file, "{name} {value}")?)
+}
 
 /// Finds a program in `PATH`, or checks that an absolute path exists.
 pub fn find(program: &str) -> Option<PathBuf> {

@@ -56,13 +56,13 @@ pub(super) struct Shape {
 }
 
 /// The objects of a load, and their watchers.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, PartialEq, clap::ValueEnum)]
 pub(super) enum Mix {
+    /// Leases, Nodes and Pods. Each member needs 310 kB of disk for a node.
     Full,
     /// The Leases of the full load.
     Leases,
-    /// Leases of [`HEARTBEAT_BYTES`] with one watcher, renewed in an order unlike that of their
-    /// keys.
+    /// Leases of 480 B with one watcher, renewed in an order unlike that of their keys.
     Heartbeats,
     /// The same as fast as possible. The time between compactions passes with the writes.
     Saturated,

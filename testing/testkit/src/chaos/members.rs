@@ -240,15 +240,6 @@ impl Cluster {
         others.try_for_each(|other| self.network.cut(member, other))
     }
 
-    /// Delays all data between members by `delay` in each direction; only with proxies.
-    pub fn delay_links(&self, delay: Duration) {
-        for from in 0..self.size() {
-            for to in 0..self.size() {
-                self.network.slow(from, to, delay);
-            }
-        }
-    }
-
     /// Keeps the disk syncs of a member from completing.
     pub fn stall(&self, member: Member) -> Result<()> {
         ensure!(self.setup.can_stall, "this cluster's disks cannot stall");
