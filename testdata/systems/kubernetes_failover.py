@@ -24,17 +24,25 @@ FAULT_S = 3
 def measure(program):
     api = ApiServer(Database(program, tls=True))
     path, figures = api.namespace("failover"), {}
-    for name, fault in [("kill", api.database.without), ("SIGSTOP", frozen)]:
+    for name, fault in [("killed", api.database.without), ("frozen", frozen)]:
         rounds = [run_round(api, path, fault) for _ in range(ROUNDS)]
         requests, failures, pauses, latencies = zip(*rounds)
         figures |= {
-            f"{name}: requests in {ROUNDS} rounds": sum(requests),
-            f"{name}: failed requests": sum(failures),
-            f"{name}: pause, median, s": statistics.median(pauses),
-            f"{name}: longest pause, s": max(pauses),
-            f"{name}: slowest request, s": max(latencies),
+            f"{name}.requests": sum(requests),
+            f"{name}.failures": sum(failures),
+            f"{name}.pause_s": statistics.median(pauses),
+            f"{name}.longest_pause_s": max(pauses),
+            f"{name}.slowest_request_s": max(latencies),
         }
+    record("etcd" if os.path.basename(program).startswith("etcd") else "quorate", figures)
     return figures
+
+
+def record(server, figures):
+    """Appends the figures to the file that `cargo xtask evidence` reads."""
+    with open(os.environ.get("QUORATE_FIGURES", os.devnull), "a") as file:
+        for name, value in figures.items():
+            print(name.replace(".", f".{server}."), value, file=file)
 
 
 @contextlib.contextmanager

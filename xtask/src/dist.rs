@@ -72,13 +72,13 @@ pub(crate) fn check_commit() -> Result<()> {
 }
 
 /// Returns the current commit as `quorate --version` prints it.
-fn commit() -> Result<String> {
+pub(crate) fn commit() -> Result<String> {
     Ok(quorate_programs::output(&mut git(&["rev-parse", "HEAD"]))?[..8].to_owned())
 }
 
 /// Builds the programs with zig's linker, which can link with an old glibc. Returns their
 /// directory.
-fn build() -> Result<PathBuf> {
+pub(crate) fn build() -> Result<PathBuf> {
     let remap = |mapping| format!("--remap-path-prefix={mapping}");
     let flags = path_mappings()?.into_iter().map(remap).chain(profile_flag()?);
     quorate_programs::run(&mut zigbuild(&flags.collect::<Vec<_>>())?)?;

@@ -7,6 +7,7 @@ mod arm64;
 mod book;
 mod ci;
 mod dist;
+mod evidence;
 mod explore;
 mod fuzz;
 mod kubernetes_schema;
@@ -63,6 +64,8 @@ enum Task {
         #[arg(allow_hyphen_values = true)]
         options: Vec<String>,
     },
+    /// Run the benchmarks and the long tests, and publish their results. Takes hours; needs root.
+    Evidence(evidence::Evidence),
     /// Build a tarball, a .deb, an .rpm and a container image in target/packages.
     Dist(dist::Dist),
     /// Record the profile for optimising the packaged server, in packaging/pgo.
@@ -96,6 +99,7 @@ fn main() -> Result<()> {
         Task::Sim(sim) => sim.run(),
         Task::Explore { options } => explore::run_explorer(&options),
         Task::Bench { options } => run(pgo::bench()?.args(options)),
+        Task::Evidence(evidence) => evidence.run(),
         Task::Dist(dist) => dist.run(),
         Task::Pgo => pgo::train(),
         Task::Release(release) => release.run(),

@@ -1,5 +1,7 @@
 //! `cargo xtask release`: the checklist for a release.
 
+use std::path::PathBuf;
+
 use anyhow::{Result, ensure};
 use clap::{Parser as _, ValueEnum};
 use quorate_programs::needs::{CONTAINERS, IP, Need, PACKERS, RELEASE};
@@ -7,6 +9,7 @@ use quorate_programs::workspace;
 
 use crate::ci::{self, Ci};
 use crate::dist::{self, Dist, VERSION};
+use crate::evidence::Evidence;
 use crate::setup::{self, Setup};
 use crate::soak::Soak;
 use crate::tiers;
@@ -18,6 +21,9 @@ pub(crate) const NEEDS: [Need; 4] = [CONTAINERS, IP, PACKERS, RELEASE];
 pub(crate) struct Release {
     /// Run only these steps. Those after `dist` use the programs and packages that it has built.
     steps: Vec<Step>,
+    /// The etcd to compare with, unless docs/evidence.json is complete and of this code.
+    #[arg(long, value_name = "BINARY")]
+    etcd: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -38,31 +44,32 @@ enum Step {
     Packages,
     /// Run the long tests and the fuzzers. Takes hours and 40 GB of disk space.
     Soak,
+    /// Measure all that the documentation claims. Last, because it rewrites pages.
+    Evidence,
 }
 
 impl Release {
     pub(crate) fn run(self) -> Result<()> {
         check_version()?;
         if !self.steps.is_empty() {
-            return self.steps.iter().try_for_each(|step| step.run());
+            return self.steps.iter().try_for_each(|step| self.run_step(*step));
         }
         ensure!(
             dist::profile_archive()?.exists(),
             "{VERSION} has no profile: run `cargo xtask pgo`, and commit the result"
         );
-        Step::value_variants().iter().try_for_each(|step| step.run())?;
+        Step::value_variants().iter().try_for_each(|step| self.run_step(*step))?;
         println!(
-            "\nAll checks passed, and the packages are in target/packages. To publish:\n\n  \
+            "\nAll checks passed, and the packages are in target/packages. To publish, commit the \
+             results and today's date in CHANGELOG.md, and run:\n\n  \
              git tag v{VERSION} && git push origin v{VERSION}\n\n\
              Then add this version and commit to testdata/releases.txt, and set the next version."
         );
         Ok(())
     }
-}
 
-impl Step {
-    fn run(self) -> Result<()> {
-        if !matches!(self, Self::Advisories | Self::Ci | Self::Dist) {
+    fn run_step(&self, step: Step) -> Result<()> {
+        if !matches!(step, Step::Advisories | Step::Ci | Step::Dist | Step::Evidence) {
             dist::check_commit()?;
         }
         let programs = dist::programs()?;
@@ -71,26 +78,28 @@ impl Step {
                 tiers::command(target, &programs).env("QUORATE_PACKAGES", dist::directory()),
             )
         };
-        match self {
-            Self::Advisories => ci::advisories(),
-            Self::Ci => Ci::default().run().and_then(|()| Ci::nightly()),
-            Self::Dist => Dist::default().run(),
-            Self::Reproduce => dist::reproduce(),
-            Self::E2e => {
+        match step {
+            Step::Advisories => ci::advisories(),
+            Step::Ci => Ci::default().run().and_then(|()| Ci::nightly()),
+            Step::Dist => Dist::default().run(),
+            Step::Reproduce => dist::reproduce(),
+            Step::E2e => {
                 setup::install(&ci::E2E_NEEDS)?;
                 ["quick", "full"].into_iter().try_for_each(test)
             }
-            Self::Interop => Setup::default().run().and_then(|()| test("interop")),
-            Self::Packages => setup::install(&NEEDS).and_then(|()| test("release")),
-            Self::Soak => {
+            Step::Interop => Setup::default().run().and_then(|()| test("interop")),
+            Step::Packages => setup::install(&NEEDS).and_then(|()| test("release")),
+            Step::Soak => {
                 Setup::default().run()?;
                 Soak::parse_from(["soak", "--programs", &programs.to_string_lossy()]).run()
             }
+            Step::Evidence => Evidence { etcd: self.etcd.clone(), steps: Vec::new() }.run(),
         }
     }
 }
 
-/// Checks that everything is committed, and that the version is new and has a date in CHANGELOG.md.
+/// Checks that everything is committed, and that the version is new. Once it is tagged, it also
+/// needs a date in CHANGELOG.md.
 fn check_version() -> Result<()> {
     ensure!(
         !VERSION.ends_with("-dev"),
@@ -102,6 +111,9 @@ fn check_version() -> Result<()> {
     // The release workflow runs on the tag.
     let tags = git(&["tag", "--list", &format!("v{VERSION}"), "--no-contains=HEAD"])?;
     ensure!(tags.is_empty(), "{VERSION} is already released: set a new version in Cargo.toml");
+    if git(&["tag", "--list", &format!("v{VERSION}")])?.is_empty() {
+        return Ok(());
+    }
     let changes = std::fs::read_to_string(workspace::root().join("CHANGELOG.md"))?;
     let heading = format!("## {VERSION} (2");
     ensure!(

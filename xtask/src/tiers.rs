@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Result;
-use quorate_programs::{build_release, cargo, run};
+use quorate_programs::{build_release, cargo, run, workspace};
 
 /// The programs under test.
 #[derive(clap::Args)]
@@ -47,11 +47,16 @@ pub(crate) fn command(target: &str, programs: &Path) -> Command {
 
 /// Runs `testing/power` with these options.
 pub(crate) fn cut_power(options: &[String]) -> Result<()> {
+    run(power(&build_release()?)?.args(options))
+}
+
+/// Builds `testing/power`, and returns its command.
+pub(crate) fn power(programs: &Path) -> Result<Command> {
     quorate_programs::needs::MKFS.install()?;
-    let programs = build_release()?;
-    run(cargo(&["run", "--package=quorate-power", "--"])
-        .args(options)
-        .env("QUORATE_PROGRAMS", programs))
+    run(&mut cargo(&["build", "--workspace", "--bin=quorate-power"]))?;
+    let mut power = Command::new(workspace::target().join("debug/quorate-power"));
+    power.env("QUORATE_PROGRAMS", programs);
+    Ok(power)
 }
 
 /// Like [`command`], but optimises the tests too. Otherwise their clients limit the load.

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
 use quorate_programs::needs::{MKFS, needs};
+use quorate_programs::record_figure;
 use quorate_testkit::{Member, Signal, base64, program, run, server, tail};
 use serde_json::json;
 
@@ -80,15 +81,19 @@ fn main() -> Result<()> {
              {recycled_cuts} of them with recycled segments"
         );
     }
+    record_figure("cuts", cuts.into())?;
+    record_figure("writes", writes as f64)?;
     if options.skip_rescue {
         return Ok(());
     }
+    let mut rescue_cuts = 0;
     for kind in kinds {
         let mut site = Site::new(kind, 3, &[], rng.fork())?;
         let cuts = site.cut_rescue().with_context(|| format!("{kind}\n{}", site.logs()))?;
         println!("{kind}: a rescue loses nothing in {cuts} cuts, one at each of its flushes");
+        rescue_cuts += cuts;
     }
-    Ok(())
+    record_figure("rescue_cuts", rescue_cuts as f64)
 }
 
 /// Shows that the devices do lose data.

@@ -125,6 +125,10 @@ fn main() -> ExitCode {
     let (tally, failure) = run_all(runs, time, without, bug, true);
     println!("{}", line(&tally, start.elapsed()));
     print_faults(&tally);
+    record("runs", tally.runs);
+    record("simulated_hours", tally.ms / 3_600_000);
+    record("operations", tally.operations);
+    record("faults", tally.faults().map(|(_, count)| count).sum());
     let Some(failure) = failure else {
         return ExitCode::SUCCESS;
     };
@@ -155,7 +159,12 @@ fn sweep(max_cases: usize, bug: Option<Bug>) -> ExitCode {
     println!("{count} of {} cases, in {} groups", sweep.case_count(), sweep.group_count());
     let stats = sweep.run(0..count);
     println!("{stats}");
+    record("cases", count as u64);
     if stats.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn record(name: &str, count: u64) {
+    quorate_programs::record_figure(name, count as f64).expect("the figures can be written");
 }
 
 /// Whether this program contains the planted bugs. The builds of `cargo test` do, too.

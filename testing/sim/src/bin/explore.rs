@@ -63,6 +63,7 @@ fn main() -> ExitCode {
 fn explore_all(arguments: &Arguments) -> bool {
     println!("| scenario | deviations | schedules | states | final states | outcomes | CPU time |");
     println!("|---|---:|---:|---:|---:|---:|---:|");
+    let mut states = 0;
     for scenario in &arguments.scenarios {
         let options = arguments.options(scenario);
         let (result, cpu_time) = with_cpu_time(|| explore(scenario, options));
@@ -82,6 +83,12 @@ fn explore_all(arguments: &Arguments) -> bool {
             report.final_states,
             report.outcomes.len(),
         );
+        states += report.states;
+    }
+    for (name, count) in
+        [("scenarios", arguments.scenarios.len() as f64), ("states", states as f64)]
+    {
+        quorate_programs::record_figure(name, count).expect("the figures can be written");
     }
     true
 }
