@@ -41,7 +41,7 @@
 //! DRIVER-5: while the purge is blocked, a state that exceeds its memory by half stops growing, for
 //!     up to five seconds.
 //!
-//! The limits are in docs/internals/limits.md, and the reasons in docs/decisions/021-driver.md.
+//! The reasons are in docs/decisions/021-driver.md.
 
 mod connections;
 mod driver;

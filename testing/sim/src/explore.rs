@@ -22,7 +22,7 @@
 //! EXPLORE-1: a member's output depends only on its inputs. Each replay checks that.
 //! EXPLORE-2: pruning changes no result: the same outcomes occur without it.
 //!
-//! The bounds and the results are in docs/internals/exploration.md.
+//! docs/internals/exploration.md has the bounds, and what they leave out.
 
 mod action;
 mod checker;

@@ -2,7 +2,7 @@
 //!
 //! Members communicate through proxies, which block, delay and reset each direction of each link
 //! separately. Clients of both APIs call all members, and watchers follow. `quorate_model::check`
-//! checks the history of each round. docs/internals/chaos.md has the faults and the checks.
+//! checks the history of each round. docs/internals/chaos.md explains the method.
 
 mod clients;
 mod draw;

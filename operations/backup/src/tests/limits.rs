@@ -1,5 +1,4 @@
-//! Backups that are a hundred times larger than the constants that split them
-//! (docs/internals/limits.md).
+//! Backups that are a hundred times larger than the constants that split them.
 
 use super::*;
 use crate::search::SEARCH_CHUNKS;

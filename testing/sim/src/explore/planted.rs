@@ -1,6 +1,6 @@
 //! The planted bugs that the explorer must find.
 //!
-//! docs/internals/exploration.md lists the bugs of consensus that its bounds exclude.
+//! docs/internals/exploration.md says what the bounds exclude. Seeds find the other bugs.
 
 use quorate_planted::Bug;
 

@@ -1,5 +1,4 @@
-//! Responses and watches a hundred times beyond the constants that split them. The constants are
-//! in docs/internals/limits.md.
+//! Responses and watches a hundred times beyond the constants that split them.
 //!
 //! That is the size in the test target `full`. The short forms still cross these constants.
 
