@@ -1,6 +1,6 @@
 //! `/metrics`: this member's metrics, under etcd's names.
 //!
-//! Values that this server cannot report truthfully are omitted; docs/compat.md lists them.
+//! Values that this server cannot report truthfully are omitted (docs/spec/differences.md).
 //! docs/metrics.md has the help texts.
 //!
 //! Source: docs/spec/v3-api.md §3.5, docs/spec/v2-api.md §3.2.
