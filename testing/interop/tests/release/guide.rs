@@ -23,7 +23,7 @@ const JOURNEY_START: [Step; 1] = [("cluster", Part::Before("## Replace a machine
 /// It continues: replace a machine, undo, restore and upgrade. Then come the pages that it links.
 const JOURNEY_END: [Step; 5] = [
     ("cluster", Part::From("## Replace a machine"), INSTALL_CHECKS_AND_LOSS),
-    ("restore", Part::Before("## Restore a static cluster"), ""),
+    ("restore", Part::Cluster, ""),
     ("upgrade", Part::All, NEXT),
     ("users", Part::From("## Grant access to a prefix"), ""),
     ("tls", Part::Cluster, ""),
@@ -34,15 +34,15 @@ const PAGES: [Step; 13] = [
     ("migrate", Part::All, ETCD),
     ("backup", Part::SingleServer, ""),
     ("restore", Part::SingleServer, ""),
-    ("static-cluster", Part::All, ""),
+    ("static-cluster", Part::Before("## Restore a static cluster"), ""),
     ("users", Part::All, CLIENT_IS_NO_MEMBER),
     ("monitoring", Part::All, ""),
     ("tls", Part::SingleServer, ""),
     ("backup", Part::Cluster, ""),
-    ("restore", Part::From("## Restore a static cluster"), ""),
+    ("static-cluster", Part::Between("## Restore a static cluster", "## Add a member"), ""),
     ("tuning", Part::All, ""),
     ("upgrade", Part::All, NEXT),
-    ("members", Part::All, ""),
+    ("static-cluster", Part::From("## Add a member"), ""),
     ("troubleshooting", Part::All, LOST),
 ];
 
@@ -54,7 +54,9 @@ enum Part {
     Cluster,
     /// The cluster's commands before this heading.
     Before(&'static str),
-    /// The cluster's commands after this heading.
+    /// The cluster's commands between these headings.
+    Between(&'static str, &'static str),
+    /// All commands after this heading.
     From(&'static str),
 }
 
@@ -65,6 +67,7 @@ impl Part {
         Ok(match self {
             Self::All | Self::SingleServer | Self::Cluster => text,
             Self::Before(heading) => split(heading)?.0,
+            Self::Between(start, end) => Self::Before(end).sections(split(start)?.1)?,
             Self::From(heading) => split(heading)?.1,
         })
     }
@@ -72,9 +75,9 @@ impl Part {
     /// `names` is the word before the command's `$`.
     fn includes(self, names: &str) -> bool {
         match self {
-            Self::All => true,
+            Self::All | Self::From(_) => true,
             Self::SingleServer => names.is_empty(),
-            Self::Cluster | Self::Before(_) | Self::From(_) => !names.is_empty(),
+            Self::Cluster | Self::Before(_) | Self::Between(..) => !names.is_empty(),
         }
     }
 }
