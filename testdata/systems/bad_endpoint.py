@@ -2,7 +2,6 @@
 
 The clients connect before the fault. Each figure is the time from the first request during the
 fault to the start of 20 successful requests in a row, and infinite if there are none.
-docs/guide/clients.md has the results.
 """
 
 import contextlib

@@ -181,7 +181,7 @@ fn patroni_keeps_its_primary_after_a_restore_from_s3() {
     run_patroni("patroni-restore-s3");
 }
 
-/// Prints the table of docs/guide/clients.md.
+/// Prints how long each client fails when its first endpoint has a fault.
 #[test]
 fn clients_get_past_one_bad_endpoint() {
     let [kubernetes, coredns, venv, node_modules, ..] =
