@@ -2,7 +2,7 @@
 //!
 //! Each test starts its own Kubernetes or Docker with the scripts in `testdata/pods`. They need
 //! root and version 1 of control groups, and run one at a time. With `--nocapture`, they print how
-//! long each event took; docs/internals/test-results.md has such figures.
+//! long each event took.
 //!
 //! | variable | effect |
 //! |---|---|
