@@ -6,8 +6,9 @@ use quorate_backup::{
     BackupError, Catalog, Folder, RecoveryTarget, Repository, Restored, restore, restore_index,
 };
 use quorate_log::{
-    CheckpointWriter, CopyLocation, Corrupt, DirectoryId, Disk, EntryAt, Files, FoundEntry,
-    HardState, Journal, MemoryDisk, Position, Run, scan, segment_number,
+    CheckpointWriter, CopyLocation, Corrupt, DirectoryId, Disk, DiskErrorKind, EntryAt, Files,
+    FoundEntry, HardState, Journal, LogError, MemoryDisk, Position, Remains, Run, scan,
+    segment_number,
 };
 use quorate_member::{StateMachine, write_rows};
 use quorate_planted::planted;
@@ -20,6 +21,9 @@ pub(crate) type Mark = (u64, u64);
 
 /// The state of a new cluster, which is known even if its checkpoint is damaged.
 pub(crate) const GENESIS: Mark = (1, 1);
+
+/// How often a directory is scanned before a missing file counts as an error.
+const MAX_SCANS: u32 = 3;
 
 pub(crate) struct Source {
     /// What the operator calls it.
@@ -78,7 +82,8 @@ impl Summary {
 impl Source {
     /// Reads a data directory. Returns `None` if it has neither a state nor entries.
     pub(crate) fn of_directory(name: String, files: Files) -> Result<Option<Self>, WriteError> {
-        let scanned = scan(&files).map_err(|error| format!("cannot read {name}: {error}"))?;
+        let scanned =
+            scan_while_running(&files).map_err(|error| format!("cannot read {name}: {error}"))?;
         let Some(remains) = scanned else {
             return Ok(None);
         };
@@ -306,4 +311,15 @@ pub(crate) fn write_checkpoint<D: Disk>(
     let writer = CheckpointWriter::begin(disk, scratch.directory(), index, term, &position, &meta)?;
     write_rows(writer, head, state_machine.state(), Cursor::of_versions(head))?;
     Ok(())
+}
+
+/// Scans a directory whose member may delete a checkpoint or a segment meanwhile.
+fn scan_while_running(files: &Files) -> Result<Option<Remains>, LogError> {
+    for _ in 1..MAX_SCANS {
+        match scan(files) {
+            Err(LogError::Disk(error)) if error.kind == DiskErrorKind::NotFound => {}
+            result => return result,
+        }
+    }
+    scan(files)
 }
