@@ -146,6 +146,8 @@ pub(crate) struct SimMember {
     misses_put: bool,
     /// That put, while it waits behind a paused command.
     missed: Option<Committed>,
+    /// The term of the last command that it has applied since its start; 0 if there was none.
+    command_term: u64,
     /// A put was not applied: the state may have diverged.
     pub(crate) has_diverged: bool,
     /// A file on the disk was corrupted on purpose.

@@ -100,9 +100,12 @@ impl SimMember {
     }
 
     pub(super) fn apply(&mut self, mut batch: Vec<Committed>) -> Result<Applied, Halt> {
+        // The state has a hash of each term's first command, so its bytes must stay as they are.
+        let command_term = self.command_term;
         let is_put = |entry: &&mut Committed| {
             let command = Command::decode(&entry.data);
-            command.is_ok_and(|command| matches!(command.operation, Operation::Put(_)))
+            entry.term == command_term
+                && command.is_ok_and(|command| matches!(command.operation, Operation::Put(_)))
         };
         // Entries that come again with their locations are not applied.
         let is_new = !self.member.is_paused()
@@ -123,6 +126,9 @@ impl SimMember {
             self.state_machine.apply_slice(batch, &values, max_keys, Recipients::All)?;
         // The ledger compares the entries with those of the other members.
         for entry in &mut applied.entries {
+            if !entry.data.is_empty() {
+                self.command_term = entry.term;
+            }
             if let Some(missed) = self.missed.take_if(|missed| missed.index == entry.index) {
                 *entry = missed;
             }

@@ -213,6 +213,7 @@ impl SimMember {
             repairing: None,
             misses_put: false,
             missed: None,
+            command_term: 0,
             has_diverged: false,
             is_corrupt: false,
         };
