@@ -40,6 +40,9 @@ pub(crate) use jobs::Jobs;
 use loader::Loader;
 use reads::Reads;
 
+/// The pause between two steps of a purge, while other threads read the store.
+const PURGE_PAUSE: Duration = Duration::from_millis(1);
+
 /// How much a job does in one step.
 pub(crate) const CHUNKS: Chunks = Chunks {
     checkpoint_keys: 512,
@@ -120,8 +123,7 @@ impl EventLoop {
                 Ok(Ok(false)) => continue,
                 Ok(Ok(true)) => {
                     inbox.wake();
-                    // Otherwise connections would wait until everything is applied and purged.
-                    tokio::task::yield_now().await;
+                    self.let_connections_run().await;
                     continue;
                 }
                 Ok(Err(halt)) => self.halt(&halt),
@@ -143,6 +145,17 @@ impl EventLoop {
         });
         if let Ok(Err(error)) = joined.await {
             tracing::error!(%error, "could not write the final log batch");
+        }
+    }
+
+    /// Otherwise connections would wait until everything is applied and purged.
+    async fn let_connections_run(&mut self) {
+        let state = &self.base.state;
+        if !state.is_purged() && state.take_blocked_reader() {
+            // A purge takes the store's lock again before a reader on another thread has woken up.
+            tokio::time::sleep(PURGE_PAUSE).await;
+        } else {
+            tokio::task::yield_now().await;
         }
     }
 

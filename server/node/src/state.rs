@@ -3,7 +3,7 @@
 //! What every request needs of it can be read without the lock. Taking the lock needs an
 //! [`Unlocked`] (LOCKS-1).
 
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
@@ -32,6 +32,8 @@ pub struct State {
     /// `RwLock` alone lets threads that read without pause keep a writer waiting for hundreds of
     /// milliseconds.
     writer_waits: Mutex<()>,
+    /// See [`Self::take_blocked_reader`].
+    has_blocked_reader: AtomicBool,
     pub(crate) log: LogQueue,
     pub(crate) segments: Arc<Segments>,
     /// See [`MAX_LOADS`].
@@ -51,6 +53,7 @@ impl State {
         Self {
             state_machine: RwLock::new(state_machine),
             writer_waits: Mutex::default(),
+            has_blocked_reader: AtomicBool::new(false),
             log,
             segments,
             load_permits: Arc::new(Semaphore::new(MAX_LOADS)),
@@ -104,7 +107,16 @@ impl State {
     fn lock_shared(&self) -> RwLockReadGuard<'_, StateMachine> {
         // Pass through the turnstile: this blocks only while a writer is waiting.
         drop(self.writer_waits.lock());
+        if let Ok(state_machine) = self.state_machine.try_read() {
+            return state_machine;
+        }
+        self.has_blocked_reader.store(true, Ordering::Relaxed);
         self.state_machine.read().expect(NEVER_POISONED)
+    }
+
+    /// Whether a reader has had to wait for a writer since the last call.
+    pub(crate) fn take_blocked_reader(&self) -> bool {
+        self.has_blocked_reader.swap(false, Ordering::Relaxed)
     }
 
     fn lock_exclusive(&self) -> RwLockWriteGuard<'_, StateMachine> {
