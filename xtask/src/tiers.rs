@@ -53,8 +53,8 @@ pub(crate) fn cut_power(options: &[String]) -> Result<()> {
 /// Builds `testing/power`, and returns its command.
 pub(crate) fn power(programs: &Path) -> Result<Command> {
     quorate_programs::needs::MKFS.install()?;
-    run(&mut cargo(&["build", "--workspace", "--bin=quorate-power"]))?;
-    let mut power = Command::new(workspace::target().join("debug/quorate-power"));
+    run(&mut cargo(&["build", "--workspace", "--bin=power"]))?;
+    let mut power = Command::new(workspace::target().join("debug/power"));
     power.env("QUORATE_PROGRAMS", programs);
     Ok(power)
 }
