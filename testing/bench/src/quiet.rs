@@ -35,7 +35,8 @@ struct Cluster {
     mounts: Vec<Mount>,
 }
 
-/// Reports the figures of a member, and the traffic of the whole cluster. Times are divided by `divisor`.
+/// Reports the figures of a member, and the traffic of the whole cluster. The length of the run is
+/// divided by `divisor`.
 pub(super) fn measure(programs: &[Program], divisor: u32) -> Result<()> {
     use_own_mounts();
     let mut clusters = Vec::new();
