@@ -36,14 +36,13 @@ pub(crate) struct Evidence {
 
 impl Evidence {
     pub(crate) fn run(self) -> Result<()> {
-        let changes = output(git(&["status", "--porcelain", "--"]).args(CODE))?;
-        ensure!(changes.is_empty(), "the results name a commit, so commit these first:\n{changes}");
+        check_committed()?;
         let previous = Results::load()?.filter(is_current);
         if let Some(results) = &previous
             && !steps::names().any(|step| self.selects(step, results))
         {
             println!("all steps have passed with commit {}", results.source.commit);
-            return Ok(());
+            return update_pages(results);
         }
         let etcd =
             self.etcd.as_ref().context("steps remain to be run: name an etcd with --etcd")?;
@@ -54,6 +53,9 @@ impl Evidence {
             let steps: Vec<_> =
                 group.iter().filter(|step| self.selects(step.name, &results)).collect();
             run_group(&steps, &subject, &mut results);
+            // The steps build their programs from the working tree.
+            check_committed()?;
+            ensure!(is_current(&results), "the code has changed during the run");
             results.save()?;
         }
         update_pages(&results)?;
@@ -71,6 +73,12 @@ impl Evidence {
         }
         self.steps.iter().any(|name| name == step)
     }
+}
+
+fn check_committed() -> Result<()> {
+    let changes = output(git(&["status", "--porcelain", "--"]).args(CODE))?;
+    ensure!(changes.is_empty(), "the results name a commit, so commit these first:\n{changes}");
+    Ok(())
 }
 
 /// Whether the results are of the current code. They are not if git does not know their commit.

@@ -44,7 +44,7 @@ enum Step {
     Packages,
     /// Run the long tests and the fuzzers. Takes hours and 40 GB of disk space.
     Soak,
-    /// Measure all that the documentation claims. Last, because it rewrites pages.
+    /// Run the benchmarks and the long tests. Last, because it rewrites pages.
     Evidence,
 }
 

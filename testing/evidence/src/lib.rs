@@ -1,9 +1,8 @@
 //! The results of `cargo xtask evidence`, and the parts of the documentation that show them.
 //!
-//! No page has a figure that was copied by hand. A page marks a block with `<!-- evidence NAME -->`
-//! and `<!-- end -->`, and the block is `templates/NAME.txt` with its placeholders filled in
-//! ([`template`]). After a change of a template, `UPDATE=1 cargo test pages_show` rewrites the
-//! pages.
+//! A page marks a block with `<!-- evidence NAME -->` and `<!-- end -->`. The block is
+//! `templates/NAME.txt` with its placeholders filled in ([`template`]). After a change of a
+//! template, `UPDATE=1 cargo test pages_show` rewrites the pages.
 
 mod plot;
 mod results;

@@ -38,7 +38,7 @@ pub(super) const GROUPS: &[&[Step]] = &[
     &[step("kubernetes-sizes", 18, 1, |subject| subject.bench("kubernetes full 2500 5000 10000 20000 40000 --minutes=1"))],
     &[step("kubernetes", 25, 1, |subject| subject.bench("kubernetes full 30000 --alone"))],
     &[step("leases", 25, 1, |subject| subject.bench("kubernetes leases 130000 --kill-leader --alone"))],
-    &[step("heartbeats", 15, 3, |subject| subject.bench("kubernetes saturated 1000000 --members=1 --minutes=1"))],
+    &[step("heartbeats", 12, 3, |subject| subject.bench("kubernetes saturated 1000000 --members=1 --minutes=1 --alone"))],
     &[
         step("quiet", 25, 1, |subject| check_root().and_then(|()| subject.bench("quiet"))),
         step("sweep", 25, 1, |_| simulator("sim", "--sweep")),
