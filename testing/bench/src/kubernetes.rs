@@ -95,7 +95,10 @@ impl Kubernetes {
         if totals.lag < MAX_LAG {
             load.finish()?;
         }
-        ensure!(side.metric(EARLY_COMPACTIONS) == 0.0, "the history was compacted early");
+        for member in side.members() {
+            let compactions = member.metric(EARLY_COMPACTIONS).unwrap_or(0.0);
+            ensure!(compactions == 0.0, "{} has compacted the history early", member.name);
+        }
         if *name == TRAINED {
             return Ok(figures);
         }
