@@ -639,6 +639,11 @@ impl Consensus {
                     let time = newest.map_or(time, |newest| newest.max(time));
                     self.clock = ClusterClock::new(time, now.monotonic);
                     self.leader_seen = time;
+                } else if self.raft.leader() == Some(from) {
+                    // A leader may not have published itself yet. Setting the clock back is safe
+                    // even if its time is forged: a restart does the same.
+                    let time = time.max(self.time).min(self.clock.at(now.monotonic));
+                    self.clock = ClusterClock::new(time, now.monotonic);
                 }
             }
             // A peer sends this once, perhaps before this member has applied its addition.
