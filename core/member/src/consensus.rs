@@ -644,6 +644,7 @@ impl Consensus {
                     // even if its time is forged: a restart does the same.
                     let time = time.max(self.time).min(self.clock.at(now.monotonic));
                     self.clock = ClusterClock::new(time, now.monotonic);
+                    self.leader_seen = self.leader_seen.min(time);
                 }
             }
             // A peer sends this once, perhaps before this member has applied its addition.
