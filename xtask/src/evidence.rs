@@ -1,7 +1,7 @@
 //! `cargo xtask evidence`: runs the benchmarks and the long tests on one commit, and writes the
 //! results file and the tables that show it ([`quorate_evidence`]).
 //!
-//! The file is saved after each step, so a second call continues where the first one stopped. The
+//! The file is saved after each group of steps, so a second call resumes an interrupted one. The
 //! results stay valid until something other than the documentation changes.
 
 mod steps;

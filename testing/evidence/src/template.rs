@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 
 use crate::{Results, Status};
 
-/// The endings of names, and the units that they stand for.
+/// The suffixes of figure names, and their units.
 const UNITS: [(&str, &str); 6] = [
     ("_us", " µs"),
     ("_ms", " ms"),
