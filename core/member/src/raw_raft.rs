@@ -408,7 +408,10 @@ impl RawRaft {
         {
             return Ok(None);
         }
-        if self.acknowledges_too_much(&message) || self.is_early_pre_vote(&message) {
+        if self.acknowledges_too_much(&message) {
+            return Ok(None);
+        }
+        if self.is_early_pre_vote(&message) || self.is_late_pre_vote(&message) {
             return Ok(None);
         }
         if self.precedes_first_dials(&message) || self.outranks(&message)? {

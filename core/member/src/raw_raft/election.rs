@@ -11,6 +11,7 @@
 //!     its timeout, until it leads, follows, or enters another term.
 //! ELECTION-3: a member that is still syncing its term or vote grants no pre-vote, because the
 //!     election of that term is still open.
+//! ELECTION-4: a pre-vote counts only for the term for which it was granted.
 //!
 //! A request promises nothing. If the candidate crashes and forgets the term, it has never led in
 //! it, and its log still has every committed entry that the voters have compared with theirs.
@@ -46,6 +47,14 @@ impl RawRaft {
     /// Whether a pre-vote request arrives before this member's term is durable (ELECTION-3).
     pub(super) fn is_early_pre_vote(&self, message: &Message) -> bool {
         message.get_msg_type() == MessageType::MsgRequestPreVote && !self.is_term_durable()
+    }
+
+    /// Whether a pre-vote was granted for a term that has begun meanwhile (ELECTION-4). raft 0.7
+    /// would count it for the next term, and so end an election that still waits for slow votes.
+    pub(super) fn is_late_pre_vote(&self, message: &Message) -> bool {
+        message.get_msg_type() == MessageType::MsgRequestPreVoteResponse
+            && !message.reject
+            && message.term <= self.term()
     }
 
     /// Whether a message is part of an election in which this member must not take part yet: a peer

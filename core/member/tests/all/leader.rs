@@ -103,6 +103,23 @@ fn after_timeout(mut consensus: Consensus) -> (Consensus, Now) {
     (consensus, now)
 }
 
+// ELECTION-4.
+#[test]
+fn a_pre_vote_for_the_current_term_starts_no_further_election() {
+    let (mut consensus, mut now) = campaigning(3);
+    step(&mut consensus, now, response_in_term(2, 2, PRE_VOTE_RESPONSE, 0));
+    assert_eq!(consensus.status().term, 2);
+    // No vote arrives in time, so it asks for pre-votes again.
+    for _ in 0..30 {
+        now = after(now, 100);
+        step(&mut consensus, now, Input::Tick);
+    }
+    step(&mut consensus, now, response_in_term(2, 3, PRE_VOTE_RESPONSE, 0));
+    assert_eq!(consensus.status().term, 2);
+    step(&mut consensus, now, response_in_term(3, 3, PRE_VOTE_RESPONSE, 0));
+    assert_eq!(consensus.status().term, 3);
+}
+
 // MEMBER-1.
 #[test]
 fn a_candidate_that_installs_a_state_does_not_lead() {

@@ -91,7 +91,10 @@ fn mixed_syncs(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     cluster.stats.tally.add(Fault::Stall, 1);
     cluster.write_for(rng.below(2 * max_ms));
     cluster.crash_until(leader, u64::MAX);
-    cluster.await_election("ELECTION-3", 5 * max_ms + 2 * ELECTION_MS);
+    // Of five members, two fast ones remain. They can split the vote, and then depose the winner
+    // with the pre-vote of a slow one that has just finished its sync.
+    let rounds = if size == 5 { 2 } else { 1 };
+    cluster.await_election("ELECTION-3", rounds * (5 * max_ms + 2 * ELECTION_MS));
     cluster.end_with_fast_disks()
 }
 
