@@ -61,7 +61,7 @@ use crate::leases::LeaseClocks;
 use crate::log_writer::Persisted;
 use crate::progress::{PeerProgress, quorum};
 use crate::quarantine::Quarantine;
-use crate::raw_raft::{Outgoing, RawRaft, TransferReason};
+use crate::raw_raft::{Outgoing, RawRaft, TransferReason, codec};
 use crate::state_machine::Notice;
 
 /// How far a peer's cluster time may be ahead of this member's: 35 years. Later times are forged.
@@ -632,20 +632,23 @@ impl Consensus {
                 // A member that has started authenticates itself with its data directory's secret
                 // id when it connects.
                 let times = (!has_started).then_some(self.time..=latest);
+                let term = codec::term_of(message.clone());
                 let newest = self.raft.receive(from, message, times)?;
-                if has_started && self.raft.leader() == Some(from) {
-                    // This may set the clock back. If it stayed ahead of the leader's, leases and
-                    // TTLs would expire early once this member leads (promise P5).
-                    let time = newest.map_or(time, |newest| newest.max(time));
-                    self.clock = ClusterClock::new(time, now.monotonic);
-                    self.leader_seen = time;
-                } else if self.raft.leader() == Some(from) {
-                    // A leader may not have published itself yet. Setting the clock back is safe
-                    // even if its time is forged: a restart does the same.
-                    let time = time.max(self.time).min(self.clock.at(now.monotonic));
-                    self.clock = ClusterClock::new(time, now.monotonic);
-                    self.leader_seen = self.leader_seen.min(time);
+                // In an earlier term, the clock of the same leader may have been ahead.
+                if self.raft.leader() != Some(from) || term < Some(self.raft.term()) {
+                    return Ok(());
                 }
+                // If the clock stayed ahead of the leader's, leases and TTLs would expire early
+                // once this member leads (promise P5).
+                let time = if has_started {
+                    newest.map_or(time, |newest| newest.max(time))
+                } else {
+                    // A leader that has not published itself only sets the clock back. That is safe
+                    // even if its time is forged: a restart does the same.
+                    time.max(self.time).min(self.clock.at(now.monotonic))
+                };
+                self.clock = ClusterClock::new(time, now.monotonic);
+                self.leader_seen = if has_started { time } else { self.leader_seen.min(time) };
             }
             // A peer sends this once, perhaps before this member has applied its addition.
             Frame::Memory(bytes) => _ = self.memory.state_bytes.insert(from, bytes),

@@ -13,7 +13,7 @@
 //! RAFT-5: While [`crate::Settings::max_unsynced_bytes`] wait for the disk, or behind a paused
 //!     command, the log takes no more entries.
 
-mod codec;
+pub(crate) mod codec;
 mod contact;
 mod election;
 mod history;

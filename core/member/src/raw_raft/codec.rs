@@ -51,6 +51,12 @@ pub(super) fn encode(message: &Message, head: usize) -> Option<Vec<u8>> {
     Some(out)
 }
 
+/// The term of an encoded message; `None` if it is malformed.
+pub(crate) fn term_of(frame: Bytes) -> Option<u64> {
+    let mut read = Read::new(frame);
+    read.u8().and_then(|_| read.varint()).ok()
+}
+
 /// The message that `from` sent to `to`.
 pub(super) fn decode(from: u64, to: u64, frame: Bytes) -> Result<Message, DecodeError> {
     let mut read = Read::new(frame);

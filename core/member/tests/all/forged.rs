@@ -141,6 +141,18 @@ fn unknown_leader_does_not_advance_the_cluster_time() {
     assert_eq!(consensus.time(Now::default()), ClusterTime::default());
 }
 
+// P5.
+#[test]
+fn delayed_message_of_an_earlier_term_does_not_set_the_clock() {
+    let mut consensus = crate::common::consensus(3);
+    let now = Now { monotonic: Monotonic(5_000), ..Now::default() };
+    for (time, term) in [(3_000, 3), (1_000, 2), (9_000, 2)] {
+        let input = Input::Peer { from: 2, frame: heartbeat(time, term, 1) };
+        consensus.step(now, input, &mut Vec::new()).expect("valid input");
+        assert_eq!(consensus.time(now), ClusterTime(3_000), "time {time}, term {term}");
+    }
+}
+
 #[test]
 fn an_append_that_only_commits_is_answered_only_if_it_is_repeated() {
     let mut consensus = crate::common::consensus(3);
