@@ -156,9 +156,7 @@ impl Site {
 
     /// The plan of a rescue on the first host.
     fn read_plan(&mut self, options: &Options) -> Plan {
-        // A running member may delete a checkpoint while the survey reads it.
-        let outcome = self.rescue(0, options).or_else(|_| self.rescue(0, options));
-        outcome.expect("it only reads").plan
+        self.rescue(0, options).expect("it only reads").plan
     }
 
     /// Lets the members of the struck cluster stop, as they do for a rescue.
