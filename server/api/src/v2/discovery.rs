@@ -19,7 +19,7 @@ use quorate_store::tree::{Lister, WalkStep};
 use super::keys::{self, KeysRequest};
 use super::request::{BodyKind, parameters, read_form};
 use crate::origin::{host, is_cross_origin, is_loopback, may_be_link};
-use crate::web::form::Form;
+use crate::web::form::{Form, FormError};
 use crate::web::login::Credentials;
 use crate::web::{method_not_allowed, text_response};
 use quorate_net::body::MAX_ANONYMOUS_BYTES;
@@ -56,6 +56,9 @@ pub(super) async fn new(node: &Node, request: &mut Request<Body>) -> Response<Bo
         return text_response(StatusCode::FORBIDDEN, text);
     }
     let form = read_form(request, MAX_ANONYMOUS_BYTES as u64).await;
+    if let Err(error @ FormError::NoMemory(_)) = &form {
+        return text_response(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"));
+    }
     let form = form.map_err(|error| format!("{error}\n"));
     let size = match form.and_then(|form| size(&form)) {
         Ok(size) => size,

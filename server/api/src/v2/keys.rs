@@ -146,7 +146,10 @@ pub(crate) async fn execute(node: &Node, request: KeysRequest) -> KeysResponse {
 async fn perform(node: &Node, request: KeysRequest) -> Result<KeysResponse, Error> {
     let method = &request.method;
     let key = &request.key[..];
-    let form = request.form.map_err(Error::invalid_form)?;
+    let form = request.form.map_err(|error| match error {
+        FormError::NoMemory(refusal) => unavailable(refusal.into()),
+        error => Error::invalid_form(error),
+    })?;
     let params = Params::parse(form, method)?;
     // Unlike in v3, reads are served from the local state by default.
     let is_local = matches!(*method, Method::GET | Method::HEAD) && !params.quorum;
