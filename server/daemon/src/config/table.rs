@@ -116,8 +116,8 @@ pub const GROUPS: [(&str, &[Flag]); 12] = [
         flag("restore-at", Text, "",
             "Revision or time to restore to when using --restore-from, such as 2026-12-24T18:30:00Z."),
         flag("restore-timeline", Text, "",
-            "Timeline to restore when using --restore-from, as `quorate restore --list` names it. \
-             Defaults to the latest."),
+            "Timeline to restore when using --restore-from, by the name that the restore command \
+             lists. Defaults to the latest."),
         flag("shutdown-wait", Duration, "20s",
             "How long to delay shutdown while this member is needed for quorum. A second signal \
              skips the wait."),
@@ -237,9 +237,9 @@ pub const GROUPS: [(&str, &[Flag]); 12] = [
             "Memory budget for old key versions, in bytes. History is compacted early to stay \
              within it."),
         flag("memory-limit-bytes", Uint, "0",
-            "Memory limit for keys, history and queues, in bytes. History is compacted early to \
-             fit; if the keys do not fit, the NOSPACE alarm is raised. 0 uses the container's \
-             limit or the machine's memory."),
+            "Memory limit for keys, history, requests and queues, in bytes. History is compacted \
+             early to fit; if the keys do not fit, the NOSPACE alarm is raised. 0 uses the \
+             container's limit or the machine's memory."),
         flag("auto-compaction-mode", Text, "periodic",
             "Whether --auto-compaction-retention is a duration (periodic) or a number of \
              revisions (revision)."),
