@@ -23,8 +23,11 @@ fn a_clean_stop_takes_the_postponed_checkpoint() -> Result<()> {
     put(&member, &format!("{DIGITS}{}", "k".repeat(KEY_BYTES)), 0, KEYS)?;
     let put_megabyte = || put(&member, DIGITS, VALUE_BYTES, VALUES_PER_ROUND);
     let checkpoint_bytes = || member.metric("quorate_checkpoint_bytes").unwrap_or(0.0) as usize;
+    let mut megabytes = 0;
     while checkpoint_bytes() < KEYS as usize * KEY_BYTES {
+        ensure!(megabytes < 1_000, "no checkpoint has all keys");
         put_megabyte()?;
+        megabytes += 1;
     }
 
     // The next checkpoint is postponed once the log has grown by the length of the last one, and is
