@@ -65,7 +65,8 @@ impl Kubernetes {
                 let figures = self.run(program, nodes).context(*name)?;
                 report(&nodes.to_string(), name, &figures)?;
                 // One stall at a small size says little about the next size.
-                if figures["p99_ms"] > millis(MAX_LAG) {
+                if figures["p99_ms"] > millis(MAX_LAG) || figures["lag_ms"] > 5.0 * millis(MAX_LAG)
+                {
                     break;
                 }
             }

@@ -71,11 +71,13 @@ impl Side {
     /// Restarts all members so that each sync takes `delay` longer.
     ///
     /// Go makes its system calls without the C library, so a preloaded library could not delay
-    /// those of etcd. With its seccomp filter, strace stops a server only at these two calls.
+    /// those of etcd. With its seccomp filter, strace stops a server only at the traced calls.
+    /// That holds for a thread once it has made one of them, so two that start threads are traced.
     pub(super) fn delay_syncs(&mut self, delay: Duration) -> Result<()> {
         let strace = STRACE.install()?.display().to_string();
         let options = format!(
-            "--daemonize --follow-forks --seccomp-bpf --output=/dev/null --trace=fsync,fdatasync \
+            "--daemonize --follow-forks --seccomp-bpf --output=/dev/null \
+             --trace=fsync,fdatasync,sigaltstack,set_robust_list \
              --inject=fsync,fdatasync:delay_exit={}",
             delay.as_micros()
         );
@@ -108,10 +110,10 @@ impl Side {
 
     /// Waits until the server has finished its checkpoints, so that their CPU time is not counted.
     pub(super) fn await_idle(&self) -> Result<()> {
-        for _ in 0..120 {
+        for _ in 0..240 {
             let before = self.cpu()?;
-            std::thread::sleep(Duration::from_millis(500));
-            if self.cpu()? - before < Duration::from_millis(20) {
+            std::thread::sleep(Duration::from_millis(250));
+            if self.cpu()? - before < Duration::from_millis(25) {
                 break;
             }
         }

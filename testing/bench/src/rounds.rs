@@ -88,6 +88,8 @@ pub(super) fn alternate(
     let mut sums: Vec<_> = sides.iter().map(|_| Sums::default()).collect();
     for _ in 0..length.rounds {
         for (at, (side, sums)) in sides.iter().zip(&mut sums).enumerate() {
+            // A checkpoint of one server must not take the cores of the other.
+            sides.iter().try_for_each(Side::await_idle)?;
             load(at, length.round / 4)?;
             sums.measure(side, || load(at, length.round))?;
         }

@@ -35,8 +35,11 @@ const API_SERVERS: usize = 3;
 /// Writes in flight, under load and while the store is filled.
 const MAX_WRITES: usize = 600;
 const MAX_FILL_WRITES: usize = 128;
-/// A server that is this far behind will not catch up.
-const OVERLOAD: Duration = Duration::from_secs(20);
+/// A server that is this far behind will not catch up. In the shortest run, a compaction would
+/// cancel a watcher that is 15 s behind.
+const OVERLOAD: Duration = Duration::from_secs(10);
+/// How long the last writes and events may take.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pods in a page, as kubectl asks for. An API server decodes about 100 MB a second.
 const PAGE_PODS: u32 = 500;
 const PAGE_INTERVAL: Duration = Duration::from_millis(50);
@@ -297,7 +300,8 @@ impl Load {
             }
             self.send_due_reads(now);
             self.exchange()?;
-            if self.oldest_due().is_some_and(|due| now.saturating_sub(due) > OVERLOAD) {
+            let delay = self.oldest_due().map_or(Duration::ZERO, |due| now.saturating_sub(due));
+            if delay.max(self.window.lag) > OVERLOAD {
                 self.give_up(now);
             }
             sleep(POLL_INTERVAL.saturating_sub(self.now() - now));
@@ -309,7 +313,7 @@ impl Load {
     /// number.
     pub(super) fn finish(mut self) -> Result<u64> {
         self.await_writes(0)?;
-        let deadline = self.now() + OVERLOAD;
+        let deadline = self.now() + FINISH_TIMEOUT;
         let kinds = |load: &Self, watcher: &Watcher| load.kinds[watcher.kind].last_revision;
         while self.watchers.iter().any(|watcher| watcher.revision < kinds(&self, watcher)) {
             ensure!(self.now() < deadline, "a watcher has not received the last write");
@@ -357,7 +361,7 @@ impl Load {
 
     /// Waits until at most `count` writes are in flight.
     fn await_writes(&mut self, count: usize) -> Result<()> {
-        let deadline = self.now() + OVERLOAD;
+        let deadline = self.now() + FINISH_TIMEOUT;
         while MAX_WRITES - self.free_tags.len() > count {
             let error = self.window.first_error.as_deref().unwrap_or("no response");
             ensure!(self.now() < deadline, "writes do not finish: {error}");
