@@ -99,8 +99,12 @@ pub fn host() -> Result<String> {
     Ok(host.context("rustc names no host")?.to_owned())
 }
 
-/// Builds the optimised server and clients, and returns their directory.
+/// Builds the optimised server and clients, and returns their directory. Builds nothing if
+/// `QUORATE_PROGRAMS` names a directory, such as that of the packaged programs.
 pub fn build_release() -> Result<PathBuf> {
+    if let Some(directory) = std::env::var_os("QUORATE_PROGRAMS") {
+        return Ok(workspace::root().join(directory));
+    }
     run(&mut cargo(&["build", "--release", "--package=quorate"]))?;
     Ok(workspace::target().join("release"))
 }
