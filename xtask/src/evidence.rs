@@ -1,7 +1,7 @@
 //! `cargo xtask evidence`: runs the benchmarks and the long tests on one commit, and writes the
 //! results file and the tables that show it ([`quorate_evidence`]).
 //!
-//! The file is saved after each group of steps, so a second call resumes an interrupted one. The
+//! The file is saved around each group of steps, so a second call resumes an interrupted one. The
 //! results stay valid until something other than the documentation changes.
 
 mod steps;
@@ -47,11 +47,15 @@ impl Evidence {
         let etcd =
             self.etcd.as_ref().context("steps remain to be run: name an etcd with --etcd")?;
         let etcd = etcd.canonicalize().with_context(|| format!("no {}", etcd.display()))?;
-        let mut results = continue_or_begin(previous, describe_source(&etcd)?);
+        let mut results = continue_or_begin(previous, describe_source(&etcd)?)?;
         let subject = Subject::new(etcd);
         for group in GROUPS {
             let steps: Vec<_> =
                 group.iter().filter(|step| self.selects(step.name, &results)).collect();
+            for step in &steps {
+                results.insert(step.name, Status::NotRun("interrupted".into()), Figures::new());
+            }
+            results.save()?;
             run_group(&steps, &subject, &mut results);
             // The steps build their programs from the working tree.
             check_committed()?;
@@ -86,15 +90,24 @@ fn is_current(results: &Results) -> bool {
     output(git(&["diff", "--quiet", &results.source.commit, "HEAD", "--"]).args(CODE)).is_ok()
 }
 
-fn continue_or_begin(previous: Option<Results>, source: Source) -> Results {
+fn continue_or_begin(previous: Option<Results>, source: Source) -> Result<Results> {
     if let Some(results) = previous
         && results.source.machine == source.machine
         && results.source.etcd == source.etcd
     {
-        return results;
+        return Ok(results);
     }
+    ensure!(
+        output(&mut git(&["status", "--porcelain", "--", quorate_evidence::FILE]))?.is_empty(),
+        "{} is of another commit, machine or etcd, and would be replaced: commit or restore it",
+        quorate_evidence::FILE
+    );
     println!("there are no results of this code, machine and etcd: beginning a new file");
-    Results { source, steps: [].into() }
+    let mut results = Results { source, steps: [].into() };
+    for step in steps::names() {
+        results.insert(step, Status::NotRun("not started".into()), Figures::new());
+    }
+    Ok(results)
 }
 
 fn describe_source(etcd: &Path) -> Result<Source> {

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result};
 use quorate_programs::workspace::root;
 
-pub use self::results::{Figures, Outcome, Results, Source, Status, medians};
+pub use self::results::{FILE, Figures, Outcome, Results, Source, Status, medians};
 
 const PAGES: [&str; 4] =
     ["README.md", "docs/performance.md", "docs/reliability.md", "docs/guide/kubernetes.md"];

@@ -8,6 +8,9 @@ use anyhow::{Context as _, Result};
 use quorate_programs::workspace::root;
 use serde::{Deserialize, Serialize};
 
+/// The path of the file in the repository.
+pub const FILE: &str = "docs/evidence.json";
+
 /// Figures by name. A name ends with the unit. In a comparison, it is `CASE.SERVER.FIGURE`.
 pub type Figures = BTreeMap<String, f64>;
 
@@ -16,7 +19,7 @@ pub type Figures = BTreeMap<String, f64>;
 pub struct Results {
     /// What was measured, and where.
     pub source: Source,
-    /// By the name of the step. A step that was never started is missing.
+    /// By the name of the step.
     pub steps: BTreeMap<String, Outcome>,
 }
 
@@ -52,7 +55,7 @@ pub enum Status {
     Passed,
     /// It has failed or timed out, for this reason.
     Failed(String),
-    /// It could not start, for this reason.
+    /// It has not started or was interrupted, for this reason.
     NotRun(String),
 }
 
@@ -98,7 +101,7 @@ impl Results {
 }
 
 fn path() -> PathBuf {
-    root().join("docs/evidence.json")
+    root().join(FILE)
 }
 
 /// Returns the median of each figure in the lines of [`quorate_programs::record_figure`].

@@ -40,12 +40,12 @@ fn expand(placeholder: &str, results: &Results) -> Result<String> {
             "date" => source.date.clone(),
             "machine" => source.machine.clone(),
             "etcd" => source.etcd.clone(),
-            step => describe_status(results, step),
+            step => describe_status(results, step)?,
         });
     };
     let is_comparison = name.contains('*');
     if !results.has_passed(step) {
-        let status = describe_status(results, step);
+        let status = describe_status(results, step)?;
         return Ok(if is_comparison { format!("{status} | {status}") } else { "-".to_owned() });
     }
     let figure = |name: &str| {
@@ -65,16 +65,14 @@ fn expand(placeholder: &str, results: &Results) -> Result<String> {
     Ok(format!("{emphasis}{etcd_cell}{emphasis} | {quorate_cell}"))
 }
 
-fn describe_status(results: &Results, step: &str) -> String {
-    let Some(outcome) = results.steps.get(step) else {
-        return "not run".to_owned();
-    };
-    match (&outcome.status, outcome.earlier_failures.len()) {
+fn describe_status(results: &Results, step: &str) -> Result<String> {
+    let outcome = results.steps.get(step).with_context(|| format!("there is no step {step}"))?;
+    Ok(match (&outcome.status, outcome.earlier_failures.len()) {
         (Status::Passed, 0) => "passed".to_owned(),
         (Status::Passed, failures) => format!("passed in 1 of {} runs", failures + 1),
         (Status::Failed(_), _) => "**failed**".to_owned(),
         (Status::NotRun(_), _) => "not run".to_owned(),
-    }
+    })
 }
 
 /// A count is exact. A measurement has three significant digits.
@@ -141,13 +139,15 @@ mod tests {
     }
 
     #[test]
-    fn a_figure_that_a_passed_step_lacks_is_an_error() {
+    fn an_unknown_step_or_figure_is_an_error() {
+        assert!(fill("{request}", &results()).is_err());
         assert!(fill("{requests put.*.p50_ms}", &results()).is_err());
     }
 
     #[test]
     fn a_step_that_has_not_passed_is_shown_as_such() {
         let mut results = results();
+        results.insert("power", Status::NotRun("needs root".into()), Figures::new());
         let template = "{power}; {power cuts}; {power a.*.b}";
         assert_eq!(fill(template, &results).unwrap(), "not run; -; not run | not run");
         results.insert("power", Status::Failed("exit code 1".into()), Figures::new());

@@ -33,10 +33,10 @@ const fn step(
 pub(super) const GROUPS: &[&[Step]] = &[
     &[step("requests", 20, 3, |subject| subject.bench("requests three slow put-1 put-100 list watch beside"))],
     &[step("size", 15, 3, |subject| subject.bench("requests fill"))],
-    &[step("recovery", 15, 3, |subject| subject.bench("recovery"))],
+    &[step("recovery", 22, 3, |subject| subject.bench("recovery"))],
     &[step("failover", 15, 1, failover)],
-    &[step("kubernetes-sizes", 18, 1, |subject| subject.bench("kubernetes full 2500 5000 10000 20000 40000 --minutes=1"))],
-    &[step("kubernetes", 25, 1, |subject| subject.bench("kubernetes full 30000 --alone"))],
+    &[step("kubernetes-sizes", 23, 1, kubernetes_sizes)],
+    &[step("kubernetes", 28, 1, |subject| subject.bench("kubernetes full 30000 --alone"))],
     &[step("leases", 25, 1, |subject| subject.bench("kubernetes leases 130000 --kill-leader --alone"))],
     &[step("heartbeats", 12, 3, |subject| subject.bench("kubernetes saturated 1000000 --members=1 --minutes=1 --alone"))],
     &[
@@ -44,8 +44,7 @@ pub(super) const GROUPS: &[&[Step]] = &[
         step("sweep", 25, 1, |_| simulator("sim", "--sweep")),
         step("explore", 25, 1, |_| simulator("explore", "")),
     ],
-    &[step("simulation", 18, 1, simulation)],
-    &[step("power", 20, 1, power)],
+    &[step("power", 30, 1, power), step("simulation", 30, 1, simulation)],
 ];
 
 /// Four hours, less the time for the builds.
@@ -95,6 +94,13 @@ fn check_root() -> Result<()> {
     Ok(())
 }
 
+fn kubernetes_sizes(subject: &Subject) -> Result<Command> {
+    let mut bench = subject.bench("kubernetes full 2500 5000 10000 20000 40000 --minutes=1")?;
+    // Some hosts evict idle page cache, which would stall etcd at any size. Quorate ignores this.
+    bench.env("ETCD_MEMORY_MLOCK", "true");
+    Ok(bench)
+}
+
 /// Kills and freezes the leader under a real Kubernetes API server.
 fn failover(subject: &Subject) -> Result<Command> {
     check_root()?;
@@ -110,7 +116,7 @@ fn failover(subject: &Subject) -> Result<Command> {
 /// Each commit gets other seeds.
 fn simulation(_: &Subject) -> Result<Command> {
     let first = u64::from_str_radix(&dist::commit()?, 16)? << 24;
-    simulator("sim", &format!("--seeds={first}..{} --minutes=15", first + 1))
+    simulator("sim", &format!("--seeds={first}..{} --minutes=20", first + 1))
 }
 
 /// The debug profile optimises the simulator and the core, and keeps their assertions.
