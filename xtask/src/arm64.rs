@@ -45,20 +45,25 @@ pub(crate) fn test() -> Result<()> {
     Ok(())
 }
 
-/// Compiles the standard library, too: conda-forge does not have it for each version of Rust.
 fn build() -> Result<PathBuf> {
-    let (bin, target_dir) = (RUST_SOURCE.install()?, workspace::target().join("arm64"));
+    let mut cargo = cross_cargo("build", TARGET, &[])?;
+    cargo.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", "aarch64-linux-gnu-gcc");
+    run(cargo.arg("--package=quorate"))?;
+    Ok(workspace::target().join("cross").join(TARGET).join("debug/quorate"))
+}
+
+/// Returns a cargo command that builds for another target in `target/cross`, with `tools` in its
+/// `PATH`. It compiles the standard library, too: conda-forge lacks it for some versions of Rust.
+pub(crate) fn cross_cargo(verb: &str, target: &str, tools: &[&Path]) -> Result<Command> {
+    let bin = RUST_SOURCE.install()?;
     let mut cargo = Command::new(bin.join("cargo"));
-    cargo.args(["build", "-Zbuild-std", "--package=quorate", "--target", TARGET]);
-    cargo.current_dir(workspace::root()).arg("--target-dir").arg(&target_dir);
-    cargo
-        .env("PATH", search_path(&[&bin]))
-        .env("RUSTC", bin.join("rustc"))
-        .env("RUSTC_BOOTSTRAP", "1");
+    cargo.args([verb, "-Zbuild-std", "--target", target]).current_dir(workspace::root());
+    cargo.arg("--target-dir").arg(workspace::target().join("cross"));
+    cargo.env("PATH", search_path(&[&[bin.as_path()], tools].concat()));
+    cargo.env("RUSTC", bin.join("rustc")).env("RUSTC_BOOTSTRAP", "1");
     // `cargo run` has added rustup's libraries, with which this rustc would use rustup's sysroot.
     cargo.env_remove("LD_LIBRARY_PATH").env("CARGO_INCREMENTAL", "0");
-    run(cargo.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", "aarch64-linux-gnu-gcc"))?;
-    Ok(target_dir.join(TARGET).join("debug/quorate"))
+    Ok(cargo)
 }
 
 /// Returns a directory with a script for each program.

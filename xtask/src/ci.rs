@@ -16,11 +16,11 @@ use quorate_programs::needs::{self, Need};
 use quorate_programs::{build_release, cargo, output, run, search_path, workspace};
 
 use self::lanes::{CPU_TIME, Lane, Runner};
-use crate::{arm64, book, explore, fuzz, races, setup, tiers};
+use crate::{arm64, book, explore, fuzz, mac, races, setup, tiers};
 
 type Step = (&'static str, fn(&Ci) -> Result<()>);
 
-const STEPS: [Step; 20] = [
+const STEPS: [Step; 22] = [
     ("setup", |_| setup::install(&NEEDS)),
     ("format", |_| format()),
     ("test", |ci| test(&ci.test_command)),
@@ -37,6 +37,8 @@ const STEPS: [Step; 20] = [
     ("interop", |_| interop()),
     ("power", |_| tiers::cut_power(&[])),
     ("arm64", |_| arm64::test()),
+    ("portable", |_| mac::test_portable()),
+    ("mac", |_| mac::link()),
     ("seeds", |_| simulate(&[RANDOM_SEEDS])),
     ("explore", |_| explore::run_explorer(&[])),
     ("fuzz", |_| fuzz::run(0)),
@@ -60,8 +62,8 @@ const EVERY_CHANGE: Phases = [
 const NIGHTLY: Phases = [
     &[Lane::foreground(&["build"])],
     &[
-        Lane::foreground(&["bench", "e2e", "interop", "power", "arm64"]),
-        Lane::background(&["seeds", "explore", "fuzz", "races"]),
+        Lane::foreground(&["bench", "e2e", "interop", "power", "arm64", "portable"]),
+        Lane::background(&["seeds", "explore", "fuzz", "races", "mac"]),
     ],
 ];
 

@@ -11,6 +11,7 @@ mod evidence;
 mod explore;
 mod fuzz;
 mod kubernetes_schema;
+mod mac;
 mod pgo;
 mod races;
 mod release;

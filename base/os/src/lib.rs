@@ -7,11 +7,11 @@
 //! `F_FULLFSYNC` on macOS, where `fsync` leaves data in the drive's cache. `clippy.toml` therefore
 //! forbids the `fsync` and `fdatasync` of rustix and libc.
 
-#[cfg(target_os = "linux")]
+#[cfg(all(target_os = "linux", any(test, not(feature = "portable"))))]
 mod linux;
 mod parent;
 mod pending_file;
-#[cfg(any(test, not(target_os = "linux")))]
+#[cfg(any(test, feature = "portable", not(target_os = "linux")))]
 #[cfg_attr(target_os = "linux", allow(unreachable_pub))]
 mod portable;
 mod random;
@@ -19,11 +19,11 @@ mod shared;
 #[cfg(test)]
 mod tests;
 
-#[cfg(target_os = "linux")]
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
 pub use linux::*;
 pub use parent::Parent;
 pub use pending_file::PendingFile;
-#[cfg(not(target_os = "linux"))]
+#[cfg(any(feature = "portable", not(target_os = "linux")))]
 pub use portable::*;
 pub use random::random;
 pub use shared::{Usage, effective_user, set_effective_user, sync_parents};
