@@ -47,8 +47,32 @@ jobs:
           name: ${{ runner.arch }}
           path: target/packages
 
+  # For development only. If this job fails, the release has no archive for the Mac.
+  mac:
+    runs-on: macos-15
+    continue-on-error: true
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+      - name: Build
+        run: |
+          name=quorate-${GITHUB_REF_NAME#v}-macos-arm64
+          echo "NAME=$name" >> "$GITHUB_ENV"
+          QUORATE_GIT_SHA=${GITHUB_SHA::8} cargo build --locked --profile dist --package quorate --bin quorate
+          mkdir -p "$name/bin"
+          strip -o "$name/bin/quorate" target/dist/quorate
+          ln -s quorate "$name/bin/quoratectl"
+          cp LICENSE "$name"
+      - name: Run the tests of the demo with the archive's program
+        run: QUORATE_PROGRAMS=$NAME/bin cargo test --locked --test quick the_demo
+      - run: tar -czf "$NAME.tar.gz" "$NAME"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: mac
+          path: quorate-*.tar.gz
+
   publish:
-    needs: packages
+    needs: [packages, mac]
     runs-on: ubuntu-24.04
     permissions:
       attestations: write
@@ -68,6 +92,7 @@ jobs:
           # A file without an architecture in its name comes from amd64.
           cp built/ARM64/* release
           cp built/X64/* release
+          if [ -d built/mac ]; then cp built/mac/* release; fi
           sed -i "s,repository: localhost/quorate,repository: ${IMAGE:-localhost/quorate}," packaging/helm/quorate/values.yaml
           helm package packaging/helm/quorate --destination release
           cd release
