@@ -12,12 +12,15 @@ use quorate_store::{ClusterSize, MemberInfo, Timeline, TimelineId};
 use crate::plan::{Plan, Planner, Refusal};
 use crate::rebuild::Rebuilt;
 use crate::server::Activity;
+use crate::source::is_file_gone;
 use crate::survey::{Mode, Options, Settings, Site, Survey, Survivor};
 use crate::timeline::FoundTimeline;
 use crate::{ClusterId, FirstState, NewCluster, NewMember, WriteError};
 
 /// Surveys after which a rescue gives up if it still finds servers that are not fenced.
 const MAX_SURVEYS: usize = 5;
+/// How often a survey begins again before a missing file counts as an error.
+const MAX_REPEATS: usize = 4;
 /// Calls of [`Site::pause`] within which a fenced member must have stopped.
 const MAX_PAUSES: usize = 300;
 /// The value of `--apply` for a plan that replaces no timeline.
@@ -82,8 +85,7 @@ fn attempt(
 ) -> Result<Outcome, WriteError> {
     let mut fenced_urls = BTreeSet::new();
     for _ in 0..MAX_SURVEYS {
-        let (survey, mut timelines) = Survey::take(site, settings, options, &fenced_urls)?;
-        let plan = Planner { survey: &survey, timelines: &timelines, settings, options }.plan()?;
+        let (survey, mut timelines, plan) = survey_and_plan(site, settings, options, &fenced_urls)?;
         let is_alone = survey.is_alone();
         let fenced = fenced_names.iter().cloned().collect();
         let acts = options.applies && !(is_alone && options.mode == Mode::Flag);
@@ -122,6 +124,28 @@ fn attempt(
         fenced_urls.extend(survey.contacts.keys().filter(is_stopped).cloned());
     }
     Err("further servers keep appearing".into())
+}
+
+/// Reads all sources, and begins again if a running member deletes a file meanwhile.
+fn survey_and_plan(
+    site: &mut impl Site,
+    settings: &Settings,
+    options: &Options,
+    fenced_urls: &BTreeSet<String>,
+) -> Result<(Survey, Vec<FoundTimeline>, Plan), WriteError> {
+    let mut repeats = 0;
+    loop {
+        let surveyed = Survey::take(site, settings, options, fenced_urls);
+        let planned = surveyed.and_then(|(survey, timelines)| {
+            let plan =
+                Planner { survey: &survey, timelines: &timelines, settings, options }.plan()?;
+            Ok((survey, timelines, plan))
+        });
+        match planned {
+            Err(error) if is_file_gone(&error) && repeats < MAX_REPEATS => repeats += 1,
+            planned => return planned,
+        }
+    }
 }
 
 impl Survivor {

@@ -3,7 +3,6 @@
 //! The server does not interpret its files, so it can respond however damaged they are. A rescue
 //! reaches its own server through the same requests.
 
-use std::cell::RefCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -229,7 +228,6 @@ impl Client {
             return Err(unexpected());
         };
         let open = |(directory, listing): (String, Listing)| {
-            let listing = RefCell::new(listing);
             let files = RemoteFiles { client: self.clone(), directory: directory.clone(), listing };
             (directory, Files(Rc::new(files)))
         };
@@ -261,30 +259,16 @@ fn unexpected() -> String {
 struct RemoteFiles {
     client: Client,
     directory: String,
-    listing: RefCell<Listing>,
-}
-
-impl RemoteFiles {
-    /// Fetches the listing again, because a running member has deleted a file. If that fails, the
-    /// next scan fails on the same file.
-    fn refresh_listing(&self) {
-        let Ok(Response::Description { listings, .. }) = self.client.call(Call::Describe) else {
-            return;
-        };
-        if let Some((_, listing)) = listings.into_iter().find(|(name, _)| *name == self.directory) {
-            self.listing.replace(listing);
-        }
-    }
+    listing: Listing,
 }
 
 impl ReadFiles for RemoteFiles {
     fn list(&self) -> Result<Vec<String>, DiskError> {
-        Ok(self.listing.borrow().iter().map(|(name, _)| name.clone()).collect())
+        Ok(self.listing.iter().map(|(name, _)| name.clone()).collect())
     }
 
     fn len(&self, name: &str) -> Result<u64, DiskError> {
-        let listing = self.listing.borrow();
-        let found = listing.iter().find(|(file, _)| file == name);
+        let found = self.listing.iter().find(|(file, _)| file == name);
         found.map(|(_, len)| *len).ok_or_else(|| not_found(name))
     }
 
@@ -306,10 +290,7 @@ impl ReadFiles for RemoteFiles {
                         break;
                     }
                 }
-                Ok(Response::NotFound) => {
-                    self.refresh_listing();
-                    return Err(not_found(name));
-                }
+                Ok(Response::NotFound) => return Err(not_found(name)),
                 Ok(Response::Unreadable) => {
                     return Err(failed(DiskErrorKind::Unreadable, name, "a block is bad".into()));
                 }

@@ -6,8 +6,8 @@ use quorate_backup::{
     BackupError, Catalog, Folder, RecoveryTarget, Repository, Restored, restore, restore_index,
 };
 use quorate_log::{
-    CheckpointWriter, CopyLocation, Corrupt, DirectoryId, Disk, DiskErrorKind, EntryAt, Files,
-    FoundEntry, HardState, Journal, LogError, MemoryDisk, Position, Remains, Run, scan,
+    CheckpointWriter, CopyLocation, Corrupt, DirectoryId, Disk, DiskError, DiskErrorKind, EntryAt,
+    Files, FoundEntry, HardState, Journal, LogError, MemoryDisk, Position, Run, scan,
     segment_number,
 };
 use quorate_member::{StateMachine, write_rows};
@@ -21,9 +21,6 @@ pub(crate) type Mark = (u64, u64);
 
 /// The state of a new cluster, which is known even if its checkpoint is damaged.
 pub(crate) const GENESIS: Mark = (1, 1);
-
-/// How often a directory is scanned before a missing file counts as an error.
-const MAX_SCANS: u32 = 3;
 
 pub(crate) struct Source {
     /// What the operator calls it.
@@ -82,8 +79,10 @@ impl Summary {
 impl Source {
     /// Reads a data directory. Returns `None` if it has neither a state nor entries.
     pub(crate) fn of_directory(name: String, files: Files) -> Result<Option<Self>, WriteError> {
-        let scanned =
-            scan_while_running(&files).map_err(|error| format!("cannot read {name}: {error}"))?;
+        let scanned = match scan(&files).map_err(WriteError::from) {
+            Err(error) if is_file_gone(&error) => return Err(error),
+            scanned => scanned.map_err(|error| format!("cannot read {name}: {error}"))?,
+        };
         let Some(remains) = scanned else {
             return Ok(None);
         };
@@ -313,13 +312,11 @@ pub(crate) fn write_checkpoint<D: Disk>(
     Ok(())
 }
 
-/// Scans a directory whose member may delete a checkpoint or a segment meanwhile.
-fn scan_while_running(files: &Files) -> Result<Option<Remains>, LogError> {
-    for _ in 1..MAX_SCANS {
-        match scan(files) {
-            Err(LogError::Disk(error)) if error.kind == DiskErrorKind::NotFound => {}
-            result => return result,
-        }
-    }
-    scan(files)
+/// Whether a listed file was gone when it was read, as happens while a member runs.
+pub(crate) fn is_file_gone(error: &WriteError) -> bool {
+    let disk_error = match error.downcast_ref() {
+        Some(LogError::Disk(disk_error)) => Some(disk_error),
+        _ => error.downcast_ref::<DiskError>(),
+    };
+    disk_error.is_some_and(|disk_error| disk_error.kind == DiskErrorKind::NotFound)
 }
