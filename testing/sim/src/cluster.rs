@@ -450,7 +450,9 @@ impl Cluster {
             MemberEvent::CheckpointTaken(index) => {
                 self.note(format_args!("{id} checkpoint {index}"));
                 let node = self.node(id);
-                node.diverged_checkpoints = node.diverged_checkpoints.saturating_sub(1);
+                if !node.is_diverging() {
+                    node.diverged_checkpoints = node.diverged_checkpoints.saturating_sub(1);
+                }
                 node.repair_checkpoints = node.repair_checkpoints.saturating_sub(1);
             }
             MemberEvent::Reclaimed => {}
