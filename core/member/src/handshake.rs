@@ -431,10 +431,11 @@ impl Handshake {
             "HANDSHAKE-3: a removed member is not admitted"
         );
         let process = PeerProcess { storage, id: theirs.process };
-        // While its hello is in flight, a known process may acknowledge entries on the other
-        // connection.
-        let mut is_known =
-            (self.is_duplex || theirs.is_duplex) && self.last_seen.get(&peer) == Some(&process);
+        // While its hello is in flight, a known process may acknowledge entries on another
+        // connection: on the one that this member has dialled, or on the link beside a probe.
+        let has_other_connection =
+            self.is_duplex || theirs.is_duplex || self.is_alive(view.now.monotonic, peer);
+        let mut is_known = has_other_connection && self.last_seen.get(&peer) == Some(&process);
         if planted!(ChecksLogOfKnownProcess) {
             is_known = false;
         }
@@ -471,8 +472,7 @@ impl Handshake {
         if planted!(CopyDisplacesOriginal) {
             return Ok(());
         }
-        let is_alive = self.alive.get(&peer).is_some_and(|at| now.0 < at.0 + ALIVE_MS);
-        if !is_alive {
+        if !self.is_alive(now, peer) {
             return Ok(());
         }
         if known.is_none() {
@@ -480,6 +480,10 @@ impl Handshake {
             self.duplicates.insert(peer, duplicate);
         }
         Err(PeerRefusal::Duplicate)
+    }
+
+    fn is_alive(&self, now: Monotonic, peer: u64) -> bool {
+        self.alive.get(&peer).is_some_and(|at| now.0 < at.0 + ALIVE_MS)
     }
 
     /// Decides what to do after a response with this HTTP status. `probe` is the result of the

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_log::{DirectoryId, EntryAt, HardState, Identity};
-use quorate_member::handshake::{Handshake, MemberView};
+use quorate_member::handshake::{Handshake, Hello, MemberView, PeerRefusal};
 use quorate_member::join::{Standing, member_status};
 use quorate_member::{
     Boot, Consensus, Effect, Input, LeaseCall, LeaseQuery, LeaseStep, Monotonic, NotDone, Notice,
@@ -101,6 +101,27 @@ fn after_timeout(mut consensus: Consensus) -> (Consensus, Now) {
         step(&mut consensus, now, Input::Tick);
     }
     (consensus, now)
+}
+
+/// On a busy cluster, the hello of a probe is overtaken by acknowledgements on the link.
+#[test]
+fn a_short_log_is_refused_unless_that_process_is_connected() {
+    let (consensus, now) = leading(3);
+    let view = MemberView { state_machine: &crate::common::genesis(3), consensus: &consensus, now };
+    let start = |member: u64| {
+        let directory = DirectoryId([member as u8; 16]);
+        let identity = Identity { directory, cluster: 9, member, incarnation: 1 };
+        Handshake::new(&identity, member, Vec::new(), 0)
+    };
+    let mut leader = start(1);
+    let link = start(2).dial(view, 1, "m1").hello;
+    let probe = Hello { last_index: 1, ..link.clone() };
+    leader.accept(view, &link, Vec::new()).expect("it has all entries");
+    leader.note_alive(2, Some(now.monotonic));
+    assert_eq!(leader.accept(view, &probe, Vec::new()).err(), None);
+    leader.note_alive(2, None);
+    let refusal = PeerRefusal::LogTruncated { acknowledged: 2, last: 1 };
+    assert_eq!(leader.accept(view, &probe, Vec::new()).err(), Some(refusal));
 }
 
 // ELECTION-4.
