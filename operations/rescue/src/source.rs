@@ -268,8 +268,18 @@ impl Source {
             || self.commands().any(|entry| other.has(entry))
     }
 
+    /// The part of a directory that ends with its last shared command. Commands have a request id
+    /// and a time, so none arises twice. `None` for a backup.
+    pub(crate) fn common_past(&self, is_shared: impl Fn(&FoundEntry) -> bool) -> Option<Self> {
+        if self.backup.is_some() {
+            return None;
+        }
+        let last = self.commands().filter(|entry| is_shared(entry)).last()?;
+        Some(self.up_to(last.index))
+    }
+
     /// The part of a directory up to the entry at `index`.
-    pub(crate) fn up_to(&self, index: u64) -> Self {
+    fn up_to(&self, index: u64) -> Self {
         let runs = self.runs.iter().map(|run| {
             let count = run.entries.partition_point(|entry| entry.index <= index);
             Run { entries: run.entries[..count].to_vec(), commit: run.commit.min(index) }

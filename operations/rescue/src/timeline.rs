@@ -9,7 +9,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use quorate_log::{FoundEntry, Run};
+use quorate_log::Run;
 use quorate_planted::planted;
 use quorate_store::Ownership;
 
@@ -41,6 +41,7 @@ pub(crate) fn timelines(
     let is_fork = |(one, two): &(usize, usize)| contradicts(&sources[*one], &sources[*two]);
     let mut forks: BTreeSet<_> = pairs.filter(|(one, two)| one != two).filter(is_fork).collect();
     loop {
+        forks.extend(inherited_forks(sources, &forks));
         let mut timelines = group(sources, &forks);
         let count = forks.len();
         let are_all_optional = timelines.iter().all(|timeline| timeline.is_optional);
@@ -56,6 +57,26 @@ pub(crate) fn timelines(
             return Ok(timelines);
         }
     }
+}
+
+/// The forks that a source's own log no longer shows, because it has freed that part. Another
+/// source still has it, and a later command that both have.
+fn inherited_forks(sources: &[Source], forks: &BTreeSet<(usize, usize)>) -> Vec<(usize, usize)> {
+    let mut inherited = Vec::new();
+    for (witness, rival) in forks.iter().flat_map(|&(one, two)| [(one, two), (two, one)]) {
+        if !is_same_cluster(&sources[witness], &sources[rival]) {
+            continue;
+        }
+        for heir in (0..sources.len()).filter(|at| *at != witness && *at != rival) {
+            if let Some(past) = sources[witness].common_past(|entry| sources[heir].has(entry))
+                && (logs_contradict(&past, &sources[rival])
+                    || logs_contradict(&sources[rival], &past))
+            {
+                inherited.push((heir, rival));
+            }
+        }
+    }
+    inherited
 }
 
 fn group(sources: &[Source], forks: &BTreeSet<(usize, usize)>) -> Vec<FoundTimeline> {
@@ -133,15 +154,9 @@ impl FoundTimeline {
         self.sources.iter().map(|at| sources[*at].committed()).max().unwrap_or_default()
     }
 
-    /// The part of a directory of another timeline that precedes the fork. It ends with the last
-    /// command that both have: commands have a request id and a time, so none arises twice.
+    /// The part of a directory of another timeline that precedes the fork.
     pub(crate) fn common_past(&self, sources: &[Source], other: &Source) -> Option<Source> {
-        if other.backup.is_some() {
-            return None;
-        }
-        let is_shared = |entry: &&FoundEntry| self.sources.iter().any(|at| sources[*at].has(entry));
-        let last = other.commands().filter(is_shared).last()?;
-        Some(other.up_to(last.index))
+        other.common_past(|entry| self.sources.iter().any(|at| sources[*at].has(entry)))
     }
 
     /// Whether the rebuilt state has everything that its sources show.
@@ -166,6 +181,11 @@ fn contradicts(one: &Source, other: &Source) -> bool {
         let mut ids = same.map(|theirs| [theirs.storage.directory, member.storage.directory]);
         ids.any(|[theirs, ours]| theirs != ours && theirs.min(ours) != 0)
     });
+    has_other_directory || logs_contradict(one, other)
+}
+
+/// Whether the log of `other` cannot precede or continue the committed entries of `one`.
+fn logs_contradict(one: &Source, other: &Source) -> bool {
     let has_other_entry = one.runs.iter().any(|run| other.runs.iter().any(|two| differ(run, two)));
     // Terms never fall along a log, and a later leader has all committed entries.
     let (term, index) = one.committed();
@@ -176,7 +196,7 @@ fn contradicts(one: &Source, other: &Source) -> bool {
     let lacks_committed = excludes(other.committed())
         || other.tip() > one.tip()
             && (excludes(other.tip()) || at_index.is_some_and(|entry| entry.term != term));
-    has_other_directory || has_other_entry || (index > 0 && lacks_committed)
+    has_other_entry || (index > 0 && lacks_committed)
 }
 
 /// Whether two sources belong to the same cluster. That needs a proof: equal settings give equal
