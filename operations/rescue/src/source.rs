@@ -10,7 +10,7 @@ use quorate_log::{
     Files, FoundEntry, HardState, Journal, LogError, MemoryDisk, Position, Run, scan,
     segment_number,
 };
-use quorate_member::{StateMachine, write_rows};
+use quorate_member::{OpenError, StateMachine, write_rows};
 use quorate_planted::planted;
 use quorate_store::{Ancestry, Cursor, LastWrites, MemberInfo, Timeline, UnixMs};
 
@@ -256,6 +256,13 @@ impl Source {
         found.any(|other| (other.term, other.crc) == (entry.term, entry.crc))
     }
 
+    /// Whether it has this very entry, and knows that it is committed.
+    pub(crate) fn has_committed(&self, entry: &FoundEntry) -> bool {
+        let runs = self.runs.iter().filter(|run| entry.index <= run.commit);
+        let mut found = runs.filter_map(|run| run.get(entry.index));
+        found.any(|other| (other.term, other.crc) == (entry.term, entry.crc))
+    }
+
     /// Whether both certainly belong to one cluster: they know the same directory, whose id is
     /// random, or have the same command at one index.
     pub(crate) fn is_related(&self, other: &Self) -> bool {
@@ -269,11 +276,8 @@ impl Source {
     }
 
     /// The part of a directory that ends with its last shared command. Commands have a request id
-    /// and a time, so none arises twice. `None` for a backup.
+    /// and a time, so none arises twice.
     pub(crate) fn common_past(&self, is_shared: impl Fn(&FoundEntry) -> bool) -> Option<Self> {
-        if self.backup.is_some() {
-            return None;
-        }
         let last = self.commands().filter(|entry| is_shared(entry)).last()?;
         Some(self.up_to(last.index))
     }
@@ -324,7 +328,11 @@ pub(crate) fn write_checkpoint<D: Disk>(
 
 /// Whether a listed file was gone when it was read, as happens while a member runs.
 pub(crate) fn is_file_gone(error: &WriteError) -> bool {
-    let disk_error = match error.downcast_ref() {
+    let log_error = match error.downcast_ref() {
+        Some(OpenError::Log(log_error)) => Some(log_error),
+        _ => error.downcast_ref::<LogError>(),
+    };
+    let disk_error = match log_error {
         Some(LogError::Disk(disk_error)) => Some(disk_error),
         _ => error.downcast_ref::<DiskError>(),
     };

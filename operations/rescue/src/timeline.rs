@@ -60,7 +60,7 @@ pub(crate) fn timelines(
 }
 
 /// The forks that a source's own log no longer shows, because it has freed that part. Another
-/// source still has it, and a later command that both have.
+/// source still has it, and a later command that is committed in the first one.
 fn inherited_forks(sources: &[Source], forks: &BTreeSet<(usize, usize)>) -> Vec<(usize, usize)> {
     let mut inherited = Vec::new();
     for (witness, rival) in forks.iter().flat_map(|&(one, two)| [(one, two), (two, one)]) {
@@ -68,7 +68,8 @@ fn inherited_forks(sources: &[Source], forks: &BTreeSet<(usize, usize)>) -> Vec<
             continue;
         }
         for heir in (0..sources.len()).filter(|at| *at != witness && *at != rival) {
-            if let Some(past) = sources[witness].common_past(|entry| sources[heir].has(entry))
+            if let Some(past) =
+                sources[witness].common_past(|entry| sources[heir].has_committed(entry))
                 && (logs_contradict(&past, &sources[rival])
                     || logs_contradict(&sources[rival], &past))
             {
@@ -156,6 +157,9 @@ impl FoundTimeline {
 
     /// The part of a directory of another timeline that precedes the fork.
     pub(crate) fn common_past(&self, sources: &[Source], other: &Source) -> Option<Source> {
+        if other.backup.is_some() {
+            return None;
+        }
         other.common_past(|entry| self.sources.iter().any(|at| sources[*at].has(entry)))
     }
 
