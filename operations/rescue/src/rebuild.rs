@@ -390,8 +390,12 @@ impl Segments {
             let count = files.read_at(&name, at.offset.into(), &mut bytes)?;
             Ok(Bytes::from(bytes).split_to(count))
         });
-        if let Err(error @ DiskError { kind: DiskErrorKind::Other, .. }) = &read {
-            self.failure.replace(Some(error.clone()));
+        if let Err(error) = &read {
+            // A running member has freed it since the survey, so it is not damaged.
+            let is_freed = error.kind == DiskErrorKind::NotFound && files.len(&name).is_ok();
+            if is_freed || error.kind == DiskErrorKind::Other {
+                self.failure.replace(Some(error.clone()));
+            }
         }
         read.ok()
     }
