@@ -632,9 +632,9 @@ impl Consensus {
                 // A member that has started authenticates itself with its data directory's secret
                 // id when it connects.
                 let times = (!has_started).then_some(self.time..=latest);
-                let term = codec::term_of(message.clone());
+                let term = codec::leader_term(message.clone());
                 let newest = self.raft.receive(from, message, times)?;
-                // In an earlier term, the clock of the same leader may have been ahead.
+                // Before its present term, the leader's clock may have been ahead.
                 if self.raft.leader() != Some(from) || term < Some(self.raft.term()) {
                     return Ok(());
                 }

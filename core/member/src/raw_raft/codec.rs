@@ -51,10 +51,16 @@ pub(super) fn encode(message: &Message, head: usize) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// The term of an encoded message; `None` if it is malformed.
-pub(crate) fn term_of(frame: Bytes) -> Option<u64> {
+/// The term in which the sender of an encoded message leads; `None` unless it is an append or a
+/// heartbeat.
+pub(crate) fn leader_term(frame: Bytes) -> Option<u64> {
     let mut read = Read::new(frame);
-    read.u8().and_then(|_| read.varint()).ok()
+    let tag = read.u8().ok()?;
+    let &(_, kind) = KINDS.iter().find(|(other, _)| *other == tag)?;
+    if !matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat) {
+        return None;
+    }
+    read.varint().ok()
 }
 
 /// The message that `from` sent to `to`.

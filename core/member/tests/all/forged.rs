@@ -14,6 +14,7 @@ pub(crate) const UNKNOWN: u64 = 99;
 
 const HEARTBEAT: u8 = 3;
 const APPEND: u8 = 1;
+const PRE_VOTE: u8 = 7;
 
 /// A message as `frame` and `raw_raft::codec` write it: `entry` follows the entry `after`.
 struct Message<'a> {
@@ -146,8 +147,12 @@ fn unknown_leader_does_not_advance_the_cluster_time() {
 fn delayed_message_of_an_earlier_term_does_not_set_the_clock() {
     let mut consensus = crate::common::consensus(3);
     let now = Now { monotonic: Monotonic(5_000), ..Now::default() };
-    for (time, term) in [(3_000, 3), (1_000, 2), (9_000, 2)] {
-        let input = Input::Peer { from: 2, frame: heartbeat(time, term, 1) };
+    // A request for a pre-vote carries the next term.
+    for (kind, time, term) in
+        [(HEARTBEAT, 3_000, 3), (HEARTBEAT, 1_000, 2), (HEARTBEAT, 9_000, 2), (PRE_VOTE, 9_000, 3)]
+    {
+        let message = Message { kind, time, term, after: (0, 0), commit: 1, entry: None };
+        let input = Input::Peer { from: 2, frame: message.encode() };
         consensus.step(now, input, &mut Vec::new()).expect("valid input");
         assert_eq!(consensus.time(now), ClusterTime(3_000), "time {time}, term {term}");
     }
