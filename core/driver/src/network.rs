@@ -1,7 +1,7 @@
 //! What the driver and its host tell each other about connections.
 
 use bytes::Bytes;
-use quorate_member::handshake::{Hello, PeerUrls};
+use quorate_member::handshake::{CallKind, Hello, PeerUrls};
 
 /// Timeout for connecting to a peer, from the end of the DNS lookup to its hello, in milliseconds.
 pub const CONNECT_TIMEOUT_MS: u64 = 3_000;
@@ -21,6 +21,15 @@ pub enum Purpose {
     ReceiveState,
     /// To exchange one large frame.
     Probe,
+}
+
+impl From<Purpose> for CallKind {
+    fn from(purpose: Purpose) -> Self {
+        match purpose {
+            Purpose::Link => Self::Link,
+            Purpose::SendState | Purpose::ReceiveState | Purpose::Probe => Self::BesideLink,
+        }
+    }
 }
 
 /// The process at the other end of a connection.

@@ -98,6 +98,15 @@ pub struct Dial {
     if_removed: Reaction,
 }
 
+/// What a peer opens a connection for.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum CallKind {
+    /// Raft's messages.
+    Link,
+    /// A probe or a state, while its link stays open.
+    BesideLink,
+}
+
 /// What a refused member does next.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Reaction {
@@ -363,6 +372,7 @@ impl Handshake {
         view: MemberView<'_>,
         theirs: &Hello,
         peer_urls: Vec<String>,
+        kind: CallKind,
     ) -> Result<Hello, PeerRefusal> {
         if let Err(refusal) = self.check_cluster(view, theirs) {
             return Err(self.prove_rescue(view, theirs).unwrap_or(refusal));
@@ -372,7 +382,7 @@ impl Handshake {
         }
         let peer = theirs.member;
         let storage = self.check_member(view, theirs)?;
-        self.admit_sender(view, theirs, storage)?;
+        self.admit_sender(view, theirs, storage, kind)?;
         let members = view.membership().members();
         if theirs.is_duplex {
             self.locate(peer, peer_urls.clone());
@@ -414,7 +424,11 @@ impl Handshake {
             return Err(PeerRefusal::WrongMember { ours: theirs.member });
         }
         let storage = self.check_member(view, theirs)?;
-        if self.is_duplex { self.admit_sender(view, theirs, storage) } else { Ok(()) }
+        if self.is_duplex {
+            self.admit_sender(view, theirs, storage, CallKind::Link)
+        } else {
+            Ok(())
+        }
     }
 
     /// The last checks before this member reads a peer's frames.
@@ -423,6 +437,7 @@ impl Handshake {
         view: MemberView<'_>,
         theirs: &Hello,
         storage: StorageId,
+        kind: CallKind,
     ) -> Result<(), PeerRefusal> {
         let peer = theirs.member;
         test_assert!(theirs.cluster == self.cluster, "HANDSHAKE-1: the cluster is checked first");
@@ -434,7 +449,7 @@ impl Handshake {
         // While its hello is in flight, a known process may acknowledge entries on another
         // connection: on the one that this member has dialled, or on the link beside a probe.
         let has_other_connection =
-            self.is_duplex || theirs.is_duplex || self.is_alive(view.now.monotonic, peer);
+            self.is_duplex || theirs.is_duplex || kind == CallKind::BesideLink;
         let mut is_known = has_other_connection && self.last_seen.get(&peer) == Some(&process);
         if planted!(ChecksLogOfKnownProcess) {
             is_known = false;
@@ -472,7 +487,8 @@ impl Handshake {
         if planted!(CopyDisplacesOriginal) {
             return Ok(());
         }
-        if !self.is_alive(now, peer) {
+        let is_alive = self.alive.get(&peer).is_some_and(|at| now.0 < at.0 + ALIVE_MS);
+        if !is_alive {
             return Ok(());
         }
         if known.is_none() {
@@ -480,10 +496,6 @@ impl Handshake {
             self.duplicates.insert(peer, duplicate);
         }
         Err(PeerRefusal::Duplicate)
-    }
-
-    fn is_alive(&self, now: Monotonic, peer: u64) -> bool {
-        self.alive.get(&peer).is_some_and(|at| now.0 < at.0 + ALIVE_MS)
     }
 
     /// Decides what to do after a response with this HTTP status. `probe` is the result of the

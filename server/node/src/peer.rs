@@ -78,7 +78,15 @@ pub async fn accept(
         return Err(refusal);
     }
     let theirs = if is_upgrade(headers) { theirs } else { None };
-    let result = peers.admission.accept(theirs.as_ref(), hello::read_urls(headers)).await;
+    // The paths are named from the caller's side, so the direction is reversed here.
+    let purpose = match request.uri().path() {
+        STATE => Purpose::ReceiveState,
+        PULL_STATE => Purpose::SendState,
+        PROBE => Purpose::Probe,
+        _ => Purpose::Link,
+    };
+    let urls = hello::read_urls(headers);
+    let result = peers.admission.accept(theirs.as_ref(), urls, purpose.into()).await;
     if let Some(theirs) = &theirs
         && theirs.hint.is_none()
         && result.as_ref().is_err_and(PeerRefusal::is_other_cluster)
@@ -91,13 +99,6 @@ pub async fn accept(
     let ours = result?;
     let theirs = theirs.expect("an invalid hello is refused");
     let last_write = peers.inspector.last_write().await;
-    // The paths are named from the caller's side, so the direction is reversed here.
-    let purpose = match request.uri().path() {
-        STATE => Purpose::ReceiveState,
-        PULL_STATE => Purpose::SendState,
-        PROBE => Purpose::Probe,
-        _ => Purpose::Link,
-    };
     let upgraded = hyper::upgrade::on(&mut request);
     let inbox = peers.base.inbox.clone();
     // The upgrade completes only after the response is sent, so it cannot be awaited here.

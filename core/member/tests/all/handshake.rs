@@ -2,7 +2,7 @@
 //! at another address, or a new cluster at the old addresses.
 
 use quorate_log::{DirectoryId, Identity};
-use quorate_member::handshake::{Handshake, Hello, MemberView, PeerRefusal, Reaction};
+use quorate_member::handshake::{CallKind, Handshake, Hello, MemberView, PeerRefusal, Reaction};
 use quorate_member::{Now, StateMachine};
 use quorate_store::{MemberInfo, StorageId};
 
@@ -57,7 +57,9 @@ fn with_started_member(
 #[test]
 fn member_does_not_dial_a_copy_of_a_peer_that_its_flags_list() {
     with_started_member("old", 3, |handshake, view, call| {
-        handshake.accept(view, &call, vec!["elsewhere".to_owned()]).expect("the original is down");
+        handshake
+            .accept(view, &call, vec!["elsewhere".to_owned()], CallKind::Link)
+            .expect("the original is down");
         assert_eq!(handshake.peers(view)[0], (2, vec!["old2".to_owned()]));
     });
 }
@@ -67,7 +69,9 @@ fn member_does_not_dial_a_copy_of_a_peer_that_its_flags_list() {
 fn member_follows_only_the_first_call_of_a_peer_that_its_flags_lack() {
     with_started_member("old", 1, |handshake, view, call| {
         for url in ["first", "elsewhere"] {
-            handshake.accept(view, &call, vec![url.to_owned()]).expect("no other one is connected");
+            handshake
+                .accept(view, &call, vec![url.to_owned()], CallKind::Link)
+                .expect("no other one is connected");
         }
         assert_eq!(handshake.peers(view)[0].1, ["old2", "first"]);
     });
@@ -78,8 +82,13 @@ fn member_follows_only_the_first_call_of_a_peer_that_its_flags_lack() {
 fn old_address_of_a_peer_is_only_a_hint_after_a_move() {
     with_started_member("new", 3, |handshake, view, call| {
         assert_eq!(handshake.dial(view, 3, "old3").hello.hint, None);
-        assert_eq!(handshake.accept(view, &call, Vec::new()), Err(PeerRefusal::UnrecordedUrl));
-        handshake.accept(view, &call, Vec::new()).expect("it has tried the old address again");
+        assert_eq!(
+            handshake.accept(view, &call, Vec::new(), CallKind::Link),
+            Err(PeerRefusal::UnrecordedUrl)
+        );
+        handshake
+            .accept(view, &call, Vec::new(), CallKind::Link)
+            .expect("it has tried the old address again");
         assert_eq!(handshake.dial(view, 3, "old3").hello.hint.as_deref(), Some("old3"));
     });
 }
@@ -100,7 +109,7 @@ fn newest_unknown_peers_replace_the_oldest() {
         let end = 100 * MAX_UNKNOWN_PEERS;
         for member in 4..end {
             let hello = Hello { member, ..handshake.dial(view, 1, "").hello };
-            handshake.accept(view, &hello, Vec::new()).expect("there is no leader");
+            handshake.accept(view, &hello, Vec::new(), CallKind::Link).expect("there is no leader");
         }
         let peers = handshake.peers(view).into_iter().map(|(id, _)| id);
         assert!(peers.eq([2, 3].into_iter().chain(end - MAX_UNKNOWN_PEERS..end)));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_log::{DirectoryId, EntryAt, HardState, Identity};
-use quorate_member::handshake::{Handshake, Hello, MemberView, PeerRefusal};
+use quorate_member::handshake::{CallKind, Handshake, Hello, MemberView, PeerRefusal};
 use quorate_member::join::{Standing, member_status};
 use quorate_member::{
     Boot, Consensus, Effect, Input, LeaseCall, LeaseQuery, LeaseStep, Monotonic, NotDone, Notice,
@@ -105,7 +105,7 @@ fn after_timeout(mut consensus: Consensus) -> (Consensus, Now) {
 
 /// On a busy cluster, the hello of a probe is overtaken by acknowledgements on the link.
 #[test]
-fn a_short_log_is_refused_unless_that_process_is_connected() {
+fn a_short_log_of_a_known_process_is_refused_only_on_a_link() {
     let (consensus, now) = leading(3);
     let view = MemberView { state_machine: &crate::common::genesis(3), consensus: &consensus, now };
     let start = |member: u64| {
@@ -115,13 +115,12 @@ fn a_short_log_is_refused_unless_that_process_is_connected() {
     };
     let mut leader = start(1);
     let link = start(2).dial(view, 1, "m1").hello;
-    let probe = Hello { last_index: 1, ..link.clone() };
-    leader.accept(view, &link, Vec::new()).expect("it has all entries");
-    leader.note_alive(2, Some(now.monotonic));
-    assert_eq!(leader.accept(view, &probe, Vec::new()).err(), None);
-    leader.note_alive(2, None);
+    let late = Hello { last_index: 1, ..link.clone() };
+    let mut refusal_of = |hello, kind| leader.accept(view, hello, Vec::new(), kind).err();
     let refusal = PeerRefusal::LogTruncated { acknowledged: 2, last: 1 };
-    assert_eq!(leader.accept(view, &probe, Vec::new()).err(), Some(refusal));
+    assert_eq!(refusal_of(&link, CallKind::Link), None);
+    assert_eq!(refusal_of(&late, CallKind::BesideLink), None);
+    assert_eq!(refusal_of(&late, CallKind::Link), Some(refusal));
 }
 
 // ELECTION-4.

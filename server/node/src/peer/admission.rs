@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate_member::handshake::{Handshake, Hello, MemberView, PeerRefusal};
+use quorate_member::handshake::{CallKind, Handshake, Hello, MemberView, PeerRefusal};
 use quorate_member::startup::Obstacle;
 use quorate_member::{Advice, Fence};
 use quorate_net::RecentErrors;
@@ -72,10 +72,11 @@ impl Admission {
         &self,
         theirs: Option<&Hello>,
         peer_urls: Vec<String>,
+        kind: CallKind,
     ) -> Result<Hello, PeerRefusal> {
         let result = match theirs {
             Some(theirs) => {
-                self.decide(|handshake, view| handshake.accept(view, theirs, peer_urls)).await
+                self.decide(|handshake, view| handshake.accept(view, theirs, peer_urls, kind)).await
             }
             None => Err(PeerRefusal::InvalidHello),
         };

@@ -162,7 +162,7 @@ impl Site {
         let is_unknown = !host.state().members().contains_key(&theirs.member);
         let has_state = !host.state().members().is_empty();
         let (handshake, view) = host.handshake(self.now_ms);
-        let result = handshake.accept(view, theirs, urls);
+        let result = handshake.accept(view, theirs, urls, call.dial.purpose.into());
         host.process_mut().are_links_stale = true;
         match result {
             Ok(hello) => {
