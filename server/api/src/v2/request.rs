@@ -121,8 +121,11 @@ async fn read_limited(mut body: Body, limit: u64) -> Result<Bytes, FormError> {
 pub(super) async fn read_body(node: &Node, request: &mut Request<Body>) -> Result<Bytes, V2Error> {
     let body = std::mem::take(request.body_mut());
     let body = read_limited(body, node.config().max_request_bytes).await;
-    let body = body.map_err(V2Error::bad_request)?;
-    memory::reserve(JSON_FACTOR * body.len() as u64).await.map_err(V2Error::bad_request)?;
+    let body = body.map_err(|error| match error {
+        FormError::NoMemory(refusal) => V2Error::unavailable(refusal),
+        error => V2Error::bad_request(error),
+    })?;
+    memory::reserve(JSON_FACTOR * body.len() as u64).await.map_err(V2Error::unavailable)?;
     Ok(body)
 }
 

@@ -40,6 +40,10 @@ impl V2Error {
         (cluster_id(node), json_message(status, &self.1)).into_response()
     }
 
+    pub(crate) fn unavailable(reason: impl ToString) -> Self {
+        Self(503, reason.to_string())
+    }
+
     pub(crate) fn bad_request(reason: impl ToString) -> Self {
         Self(400, reason.to_string())
     }
