@@ -104,7 +104,7 @@ impl LocalRequest {
         // Do not mistake an earlier command's result for this one's.
         let _ = fs::remove_file(request.with_extension("result"));
         let _lock = write_locked(&request, content)
-            .map_err(|error| format!("{}: {error}", path.display()))?;
+            .map_err(|error| format!("cannot write {}.partial: {error}", request.display()))?;
         let began = Instant::now();
         let mut result = loop {
             sleep(RESULT_INTERVAL);
