@@ -52,10 +52,7 @@ impl Evidence {
         for group in GROUPS {
             let steps: Vec<_> =
                 group.iter().filter(|step| self.selects(step.name, &results)).collect();
-            for step in &steps {
-                results.insert(step.name, Status::NotRun("interrupted".into()), Figures::new());
-            }
-            results.save()?;
+            save_as_interrupted(&steps, results.clone())?;
             run_group(&steps, &subject, &mut results);
             // The steps build their programs from the working tree.
             check_committed()?;
@@ -77,6 +74,17 @@ impl Evidence {
         }
         self.steps.iter().any(|name| name == step)
     }
+}
+
+/// Leaves a record in case this process ends during the steps. One that has passed before keeps
+/// its figures.
+fn save_as_interrupted(steps: &[&Step], mut results: Results) -> Result<()> {
+    for step in steps {
+        if !results.has_passed(step.name) {
+            results.insert(step.name, Status::Failed("interrupted".into()), Figures::new());
+        }
+    }
+    results.save()
 }
 
 fn check_committed() -> Result<()> {

@@ -15,7 +15,7 @@ pub const FILE: &str = "docs/evidence.json";
 pub type Figures = BTreeMap<String, f64>;
 
 /// All that was measured with one commit on one machine.
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 pub struct Results {
     /// What was measured, and where.
     pub source: Source,
@@ -24,7 +24,7 @@ pub struct Results {
 }
 
 /// What was measured, and where.
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 pub struct Source {
     /// Quorate's commit, abbreviated.
     pub commit: String,
@@ -37,7 +37,7 @@ pub struct Source {
 }
 
 /// The last run of a step.
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 pub struct Outcome {
     /// How it ended.
     pub status: Status,
@@ -48,14 +48,14 @@ pub struct Outcome {
 }
 
 /// How a step ended.
-#[derive(Deserialize, PartialEq, Serialize)]
+#[derive(Clone, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Status {
     /// All of its checks have passed.
     Passed,
-    /// It has failed or timed out, for this reason.
+    /// It has failed, timed out or was interrupted, for this reason.
     Failed(String),
-    /// It has not started or was interrupted, for this reason.
+    /// It has not started, for this reason.
     NotRun(String),
 }
 

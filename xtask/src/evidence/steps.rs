@@ -95,8 +95,10 @@ fn check_root() -> Result<()> {
 }
 
 fn kubernetes_sizes(subject: &Subject) -> Result<Command> {
+    check_root()?;
     let mut bench = subject.bench("kubernetes full 2500 5000 10000 20000 40000 --minutes=1")?;
-    // Some hosts evict idle page cache, which would stall etcd at any size. Quorate ignores this.
+    // Some hosts evict idle page cache, which would stall etcd at any size. etcd 3.6 and later can
+    // lock their file in memory. Quorate ignores this setting.
     bench.env("ETCD_MEMORY_MLOCK", "true");
     Ok(bench)
 }
