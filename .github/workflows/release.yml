@@ -73,6 +73,7 @@ jobs:
 
   publish:
     needs: [packages, mac]
+    if: ${{ !cancelled() && needs.packages.result == 'success' }}
     runs-on: ubuntu-24.04
     permissions:
       attestations: write
