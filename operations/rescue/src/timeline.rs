@@ -63,17 +63,17 @@ pub(crate) fn timelines(
 /// source still has it, and a later command that is committed in the first one.
 fn inherited_forks(sources: &[Source], forks: &BTreeSet<(usize, usize)>) -> Vec<(usize, usize)> {
     let mut inherited = Vec::new();
-    for (witness, rival) in forks.iter().flat_map(|&(one, two)| [(one, two), (two, one)]) {
-        if !is_same_cluster(&sources[witness], &sources[rival]) {
+    for (ancestor, other) in forks.iter().flat_map(|&(one, two)| [(one, two), (two, one)]) {
+        if !is_same_cluster(&sources[ancestor], &sources[other]) {
             continue;
         }
-        for heir in (0..sources.len()).filter(|at| *at != witness && *at != rival) {
+        for descendant in (0..sources.len()).filter(|at| *at != ancestor && *at != other) {
             if let Some(past) =
-                sources[witness].common_past(|entry| sources[heir].has_committed(entry))
-                && (logs_contradict(&past, &sources[rival])
-                    || logs_contradict(&sources[rival], &past))
+                sources[ancestor].common_past(|entry| sources[descendant].has_committed(entry))
+                && (logs_contradict(&past, &sources[other])
+                    || logs_contradict(&sources[other], &past))
             {
-                inherited.push((heir, rival));
+                inherited.push((descendant, other));
             }
         }
     }

@@ -142,7 +142,7 @@ fn unknown_leader_does_not_advance_the_cluster_time() {
     assert_eq!(consensus.time(Now::default()), ClusterTime::default());
 }
 
-// P5.
+/// A clock that is ahead of the leader's would end leases early (P5).
 #[test]
 fn delayed_message_of_an_earlier_term_does_not_set_the_clock() {
     let mut consensus = crate::common::consensus(3);

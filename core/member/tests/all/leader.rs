@@ -123,7 +123,7 @@ fn a_short_log_of_a_known_process_is_refused_only_on_a_link() {
     assert_eq!(refusal_of(&late, CallKind::Link), Some(refusal));
 }
 
-// ELECTION-4.
+/// A pre-vote that waited for a slow disk must not end an open election (ELECTION-4).
 #[test]
 fn a_pre_vote_for_the_current_term_starts_no_further_election() {
     let (mut consensus, mut now) = campaigning(3);
