@@ -97,7 +97,7 @@ pub(super) fn member_files(files: &Path) -> io::Result<Vec<PathBuf>> {
     let names = ["lock", "forced", "forming", "outdated", "unsynced", DEFRAG_FILE, END_RECORD_FILE];
     paths.retain(|path| {
         data_dir::is_data_file(path)
-            || has_extension(path, &["spare", "alone", "bad", "tmp", "partial"])
+            || has_extension(path, &["spare", "alone", "bad", "tmp"])
             || path.ends_with(data_dir::SETTINGS_FILE)
             || names.iter().any(|name| path.ends_with(name))
     });
