@@ -10,7 +10,7 @@ use quorate_member::Fence;
 use quorate_store::TimelineId;
 
 use crate::WriteError;
-use crate::server::{Activity, Client, Host, Transport};
+use crate::server::{Activity, ChangedServer, Client, Host, Transport};
 use crate::source::{Source, write_checkpoint};
 
 /// The command's side: each directory with the name by which the operator chooses it.
@@ -39,7 +39,8 @@ impl<D: Disk + 'static> Host for Given<D> {
 
 /// The server's side: the directories that the command has made of `from`.
 pub(crate) fn list(transport: Transport, from: &[String]) -> Result<Vec<(String, Files)>, String> {
-    let mut directories = Client { transport, proof: 0 }.describe()?.directories;
+    let mut directories =
+        Client { transport, proof: 0 }.describe(&ChangedServer::default())?.directories;
     directories.retain(|(name, _)| from.iter().any(|from| name.starts_with(from)));
     let is_listed = |from: &String| directories.iter().any(|(name, _)| name.starts_with(from));
     if !from.iter().all(is_listed) {

@@ -11,8 +11,7 @@ use quorate_store::{ClusterSize, MemberInfo, Timeline, TimelineId};
 
 use crate::plan::{Plan, Planner, Refusal};
 use crate::rebuild::Rebuilt;
-use crate::server::Activity;
-use crate::source::is_file_gone;
+use crate::server::{Activity, ChangedServer};
 use crate::survey::{Mode, Options, Settings, Site, Survey, Survivor};
 use crate::timeline::FoundTimeline;
 use crate::{ClusterId, FirstState, NewCluster, NewMember, WriteError};
@@ -135,16 +134,24 @@ fn survey_and_plan(
 ) -> Result<(Survey, Vec<FoundTimeline>, Plan), WriteError> {
     let mut repeats = 0;
     loop {
-        let surveyed = Survey::take(site, settings, options, fenced_urls);
+        let changed_server = ChangedServer::default();
+        let surveyed = Survey::take(site, settings, options, fenced_urls, &changed_server);
         let planned = surveyed.and_then(|(survey, timelines)| {
             let plan =
                 Planner { survey: &survey, timelines: &timelines, settings, options }.plan()?;
             Ok((survey, timelines, plan))
         });
-        match planned {
-            Err(error) if is_file_gone(&error) && repeats < MAX_REPEATS => repeats += 1,
-            planned => return planned,
+        let (Err(error), Some(server)) = (&planned, changed_server.get()) else {
+            return planned;
+        };
+        if repeats == MAX_REPEATS {
+            return Err(format!(
+                "{server} keeps deleting its files before they can be read ({error}): stop its \
+                 clients, and repeat the command"
+            )
+            .into());
         }
+        repeats += 1;
     }
 }
 
@@ -177,7 +184,9 @@ impl Survivor {
             return Err(failed("another rescue has just stopped it".to_owned()).into());
         }
         for _ in 0..MAX_PAUSES {
-            if client.describe().map_err(failed)?.activity == Activity::Stopped {
+            if client.describe(&ChangedServer::default()).map_err(failed)?.activity
+                == Activity::Stopped
+            {
                 return Ok(());
             }
             site.pause();

@@ -3,6 +3,7 @@
 //! The server does not interpret its files, so it can respond however damaged they are. A rescue
 //! reaches its own server through the same requests.
 
+use std::cell::OnceCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -220,15 +221,24 @@ pub(crate) struct Server {
     pub(crate) directories: Vec<(String, Files)>,
 }
 
+/// Gets the name of the first server that has deleted a file after it listed it.
+pub(crate) type ChangedServer = Rc<OnceCell<String>>;
+
 impl Client {
-    pub(crate) fn describe(&self) -> Result<Server, String> {
+    pub(crate) fn describe(&self, changed_server: &ChangedServer) -> Result<Server, String> {
         let Response::Description { name, process, activity, listings } =
             self.call(Call::Describe)?
         else {
             return Err(unexpected());
         };
         let open = |(directory, listing): (String, Listing)| {
-            let files = RemoteFiles { client: self.clone(), directory: directory.clone(), listing };
+            let files = RemoteFiles {
+                client: self.clone(),
+                server: name.clone(),
+                directory: directory.clone(),
+                listing,
+                changed_server: changed_server.clone(),
+            };
             (directory, Files(Rc::new(files)))
         };
         let directories = listings.into_iter().map(open).collect();
@@ -258,8 +268,10 @@ fn unexpected() -> String {
 
 struct RemoteFiles {
     client: Client,
+    server: String,
     directory: String,
     listing: Listing,
+    changed_server: ChangedServer,
 }
 
 impl ReadFiles for RemoteFiles {
@@ -290,7 +302,12 @@ impl ReadFiles for RemoteFiles {
                         break;
                     }
                 }
-                Ok(Response::NotFound) => return Err(not_found(name)),
+                Ok(Response::NotFound) => {
+                    if self.len(name).is_ok() {
+                        self.changed_server.get_or_init(|| self.server.clone());
+                    }
+                    return Err(not_found(name));
+                }
                 Ok(Response::Unreadable) => {
                     return Err(failed(DiskErrorKind::Unreadable, name, "a block is bad".into()));
                 }

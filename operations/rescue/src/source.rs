@@ -6,11 +6,10 @@ use quorate_backup::{
     BackupError, Catalog, Folder, RecoveryTarget, Repository, Restored, restore, restore_index,
 };
 use quorate_log::{
-    CheckpointWriter, CopyLocation, Corrupt, DirectoryId, Disk, DiskError, DiskErrorKind, EntryAt,
-    Files, FoundEntry, HardState, Journal, LogError, MemoryDisk, Position, Run, scan,
-    segment_number,
+    CheckpointWriter, CopyLocation, Corrupt, DirectoryId, Disk, EntryAt, Files, FoundEntry,
+    HardState, Journal, MemoryDisk, Position, Run, scan, segment_number,
 };
-use quorate_member::{OpenError, StateMachine, write_rows};
+use quorate_member::{StateMachine, write_rows};
 use quorate_planted::planted;
 use quorate_store::{Ancestry, Cursor, LastWrites, MemberInfo, Timeline, UnixMs};
 
@@ -79,10 +78,7 @@ impl Summary {
 impl Source {
     /// Reads a data directory. Returns `None` if it has neither a state nor entries.
     pub(crate) fn of_directory(name: String, files: Files) -> Result<Option<Self>, WriteError> {
-        let scanned = match scan(&files).map_err(WriteError::from) {
-            Err(error) if is_file_gone(&error) => return Err(error),
-            scanned => scanned.map_err(|error| format!("cannot read {name}: {error}"))?,
-        };
+        let scanned = scan(&files).map_err(|error| format!("cannot read {name}: {error}"))?;
         let Some(remains) = scanned else {
             return Ok(None);
         };
@@ -324,17 +320,4 @@ pub(crate) fn write_checkpoint<D: Disk>(
     let writer = CheckpointWriter::begin(disk, scratch.directory(), index, term, &position, &meta)?;
     write_rows(writer, head, state_machine.state(), Cursor::of_versions(head))?;
     Ok(())
-}
-
-/// Whether a listed file was gone when it was read, as happens while a member runs.
-pub(crate) fn is_file_gone(error: &WriteError) -> bool {
-    let log_error = match error.downcast_ref() {
-        Some(OpenError::Log(log_error)) => Some(log_error),
-        _ => error.downcast_ref::<LogError>(),
-    };
-    let disk_error = match log_error {
-        Some(LogError::Disk(disk_error)) => Some(disk_error),
-        _ => error.downcast_ref::<DiskError>(),
-    };
-    disk_error.is_some_and(|disk_error| disk_error.kind == DiskErrorKind::NotFound)
 }

@@ -11,7 +11,7 @@ use quorate_store::{MemberInfo, TimelineId, wire};
 
 use crate::given::{self, RestoredPoint, download_point, has_no_data};
 use crate::rebuild::Replay;
-use crate::server::{Activity, Client, Server, Transport, proof};
+use crate::server::{Activity, ChangedServer, Client, Server, Transport, proof};
 use crate::source::{Source, Summary};
 use crate::timeline::{FoundTimeline, is_same_cluster, timelines};
 use crate::{NewCluster, NewMember, WriteError, backups};
@@ -200,6 +200,7 @@ pub(crate) struct Survey {
     pub(crate) restore_source: Option<usize>,
     /// What that source is, if it is from the server's backup.
     pub(crate) restored_point: Option<RestoredPoint>,
+    changed_server: ChangedServer,
 }
 
 impl Survey {
@@ -209,9 +210,11 @@ impl Survey {
         settings: &Settings,
         options: &Options,
         fenced_urls: &BTreeSet<String>,
+        changed_server: &ChangedServer,
     ) -> Result<(Self, Vec<FoundTimeline>), WriteError> {
-        let mut survey = Self::default();
-        survey.add_server(Client { transport: site.local(), proof: 0 }.describe()?)?;
+        let mut survey = Self { changed_server: changed_server.clone(), ..Self::default() };
+        survey
+            .add_server(Client { transport: site.local(), proof: 0 }.describe(changed_server)?)?;
         // Tools for etcd set the flag on single members that have nothing to rescue.
         if options.mode != Mode::Flag || !survey.is_alone() {
             survey.add_given(site, options)?;
@@ -470,7 +473,8 @@ impl Survey {
         }
         let mut last_error = String::new();
         for id in ids.into_iter().rev() {
-            match (Client { transport: site.remote(url), proof: proof(id) }).describe() {
+            let client = Client { transport: site.remote(url), proof: proof(id) };
+            match client.describe(&self.changed_server) {
                 Ok(server) => return self.add_server(server).map(Contact::Surveyed),
                 Err(error) => last_error = error,
             }
