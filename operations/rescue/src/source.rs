@@ -137,7 +137,7 @@ impl Source {
         Ok(Some(source))
     }
 
-    fn new(name: String, files: Files, directory: DirectoryId) -> Self {
+    pub(crate) fn new(name: String, files: Files, directory: DirectoryId) -> Self {
         Self {
             name,
             files,
@@ -214,6 +214,13 @@ impl Source {
         self.last_mark(|run| run.get(run.commit.min(run.entries.last()?.index)))
     }
 
+    /// The highest index that it knows to be committed, even if it has lost that entry.
+    pub(crate) fn commit_index(&self) -> u64 {
+        let of_runs =
+            self.runs.iter().filter_map(|run| Some(run.commit.min(run.entries.last()?.index)));
+        of_runs.fold(self.committed().1, u64::max)
+    }
+
     fn last_mark(&self, of_run: impl Fn(&Run) -> Option<&FoundEntry>) -> Mark {
         let entries = self.runs.iter().filter_map(of_run).map(|entry| (entry.term, entry.index));
         entries.chain(self.checkpoints.iter().copied()).max().unwrap_or_default()
@@ -248,15 +255,7 @@ impl Source {
 
     /// Whether it has this very entry.
     pub(crate) fn has(&self, entry: &FoundEntry) -> bool {
-        let mut found = self.runs.iter().filter_map(|run| run.get(entry.index));
-        found.any(|other| (other.term, other.crc) == (entry.term, entry.crc))
-    }
-
-    /// Whether it has this very entry, and knows that it is committed.
-    pub(crate) fn has_committed(&self, entry: &FoundEntry) -> bool {
-        let runs = self.runs.iter().filter(|run| entry.index <= run.commit);
-        let mut found = runs.filter_map(|run| run.get(entry.index));
-        found.any(|other| (other.term, other.crc) == (entry.term, entry.crc))
+        self.runs.iter().any(|run| is_in_run(entry, run))
     }
 
     /// Whether both certainly belong to one cluster: they know the same directory, whose id is
@@ -279,7 +278,7 @@ impl Source {
     }
 
     /// The part of a directory up to the entry at `index`.
-    fn up_to(&self, index: u64) -> Self {
+    pub(crate) fn up_to(&self, index: u64) -> Self {
         let runs = self.runs.iter().map(|run| {
             let count = run.entries.partition_point(|entry| entry.index <= index);
             Run { entries: run.entries[..count].to_vec(), commit: run.commit.min(index) }
@@ -304,6 +303,11 @@ impl Source {
     pub(crate) fn storage(&self) -> u128 {
         u128::from_be_bytes(self.directory.0)
     }
+}
+
+/// Whether a run has this very entry.
+pub(crate) fn is_in_run(entry: &FoundEntry, run: &Run) -> bool {
+    run.get(entry.index).is_some_and(|other| (other.term, other.crc) == (entry.term, entry.crc))
 }
 
 /// Makes a directory of `scratch`, which has the values of a restored state.

@@ -5,6 +5,10 @@
 //! was created twice with one id. Sources in which members have started belong to one timeline only
 //! with a proof. A source from before the fork belongs to both sides, and so does the part of any
 //! other one that precedes the fork.
+//!
+//! A member frees its log, so its own files may not show a fork. So the result is checked, too: a
+//! source that two timelines claim becomes a timeline of its own if their logs diverge within what
+//! it has committed. A fork that no two logs show, nor a state, is missed (docs/rescue.md).
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -15,7 +19,7 @@ use quorate_store::Ownership;
 
 use crate::WriteError;
 use crate::rebuild::{Rebuilt, Replay};
-use crate::source::{Mark, Source};
+use crate::source::{Mark, Source, is_in_run};
 
 /// The sources of one timeline.
 pub(crate) struct FoundTimeline {
@@ -54,30 +58,70 @@ pub(crate) fn timelines(
             }
         }
         if forks.len() == count {
+            forks.extend(unproven_sides(sources, &forks, &timelines));
+        }
+        if forks.len() == count {
             return Ok(timelines);
         }
     }
 }
 
 /// The forks that a source's own log no longer shows, because it has freed that part. Another
-/// source still has it, and a later command that is committed in the first one.
+/// source still has it, and shares a later command with the first one.
 fn inherited_forks(sources: &[Source], forks: &BTreeSet<(usize, usize)>) -> Vec<(usize, usize)> {
     let mut inherited = Vec::new();
-    for (ancestor, other) in forks.iter().flat_map(|&(one, two)| [(one, two), (two, one)]) {
-        if !is_same_cluster(&sources[ancestor], &sources[other]) {
+    for (witness, other) in forks.iter().flat_map(|&(one, two)| [(one, two), (two, one)]) {
+        if !is_same_cluster(&sources[witness], &sources[other]) {
             continue;
         }
-        for descendant in (0..sources.len()).filter(|at| *at != ancestor && *at != other) {
-            if let Some(past) =
-                sources[ancestor].common_past(|entry| sources[descendant].has_committed(entry))
-                && (logs_contradict(&past, &sources[other])
-                    || logs_contradict(&sources[other], &past))
+        for (position, source) in sources.iter().enumerate() {
+            let continues_witness = |run| continues(run, &sources[witness], &sources[other]);
+            if position != witness && position != other && source.runs.iter().any(continues_witness)
             {
-                inherited.push((descendant, other));
+                inherited.push((position, other));
             }
         }
     }
     inherited
+}
+
+/// Whether a run has committed a part of the log of `witness` that `other` contradicts.
+fn continues(run: &Run, witness: &Source, other: &Source) -> bool {
+    // The other side may have replaced the entries that the run has not committed.
+    let past = witness.common_past(|entry| is_in_run(entry, run));
+    past.is_some_and(|past| logs_diverge(&past.up_to(run.commit), other))
+}
+
+/// Separates a source from both sides of a fork if it counts for both, although it has committed
+/// entries after the fork. Nothing shows its side then, and its data must not reach the wrong one.
+fn unproven_sides(
+    sources: &[Source],
+    forks: &BTreeSet<(usize, usize)>,
+    timelines: &[FoundTimeline],
+) -> Vec<(usize, usize)> {
+    let mut separations = Vec::new();
+    for (position, source) in sources.iter().enumerate() {
+        let claimants: Vec<_> =
+            timelines.iter().filter(|timeline| timeline.sources.contains(&position)).collect();
+        // Nobody uses the data of a timeline that was given up.
+        if claimants.iter().all(|timeline| timeline.is_optional && timeline.rebuilt.is_none()) {
+            continue;
+        }
+        let companions: BTreeSet<_> =
+            claimants.iter().flat_map(|timeline| &timeline.sources).collect();
+        let index = source.commit_index();
+        for &(one, two) in forks {
+            if companions.contains(&one)
+                && companions.contains(&two)
+                && ![one, two].contains(&position)
+                && is_same_cluster(&sources[one], &sources[two])
+                && logs_diverge(&sources[one].up_to(index), &sources[two].up_to(index))
+            {
+                separations.extend([(position, one), (position, two)]);
+            }
+        }
+    }
+    separations
 }
 
 fn group(sources: &[Source], forks: &BTreeSet<(usize, usize)>) -> Vec<FoundTimeline> {
@@ -188,6 +232,10 @@ fn contradicts(one: &Source, other: &Source) -> bool {
     has_other_directory || logs_contradict(one, other)
 }
 
+fn logs_diverge(one: &Source, other: &Source) -> bool {
+    logs_contradict(one, other) || logs_contradict(other, one)
+}
+
 /// Whether the log of `other` cannot precede or continue the committed entries of `one`.
 fn logs_contradict(one: &Source, other: &Source) -> bool {
     let has_other_entry = one.runs.iter().any(|run| other.runs.iter().any(|two| differ(run, two)));
@@ -227,4 +275,75 @@ fn differ(one: &Run, other: &Run) -> bool {
             ours.index <= one.commit.min(other.commit)
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::RangeInclusive;
+
+    use quorate_log::{DirectoryId, EntryAt, Files, FoundEntry, MemoryDisk};
+
+    use super::*;
+
+    /// The first index at which the two sides differ.
+    const FORK: u64 = 5;
+    const LAST: u64 = 9;
+
+    /// What is left of a log of one side. Both sides use the same term, which hides most.
+    fn source(side: u8, indexes: RangeInclusive<u64>, commit: u64) -> Source {
+        let mut entries = Vec::new();
+        for index in indexes.clone() {
+            let command = [index as u8, if index < FORK { 0 } else { side }];
+            entries.push(FoundEntry::new(index, 2, EntryAt::default(), &command));
+        }
+        let name = format!("side {side}, {indexes:?}, committed up to {commit}");
+        let mut source = Source::new(name, Files::of(MemoryDisk::default()), DirectoryId([1; 16]));
+        source.cluster = Some(1);
+        source.runs = vec![Run { entries, commit }];
+        source
+    }
+
+    /// Two sources show the fork. Tries every part of the log for a third one.
+    #[test]
+    fn a_source_after_a_fork_never_joins_the_other_side() {
+        for witness_end in FORK..=LAST {
+            for first in 3..=LAST {
+                for last in first..=LAST {
+                    for commit in (first - 1)..=last {
+                        let witness = source(1, 3..=witness_end, witness_end);
+                        check_sides([
+                            witness,
+                            source(2, 3..=FORK, FORK),
+                            source(1, first..=last, commit),
+                        ]);
+                    }
+                }
+            }
+        }
+    }
+
+    fn check_sides(sources: [Source; 3]) {
+        let [witness, _, third] = &sources;
+        let found = timelines(&sources, None).unwrap();
+        let joins = |position| {
+            found.iter().any(|one| one.sources.contains(&2) && one.sources.contains(&position))
+        };
+        let case = format!("{} beside {}", third.name, witness.name);
+        assert_eq!(joins(1), third.tip().1 < FORK, "{case}");
+        assert_eq!(joins(0), third.commands().any(|entry| witness.has(entry)), "{case}");
+    }
+
+    #[test]
+    fn a_replaced_entry_does_not_tie_a_source_to_the_side_that_committed_it() {
+        let mut third = source(1, 3..=FORK, FORK - 1);
+        let mut other = source(2, FORK..=LAST, LAST);
+        for entry in &mut other.runs[0].entries {
+            entry.term += 1;
+        }
+        let entries = other.runs[0].entries[2..].to_vec();
+        third.runs.push(Run { entries, commit: LAST });
+        let found = timelines(&[source(1, 3..=FORK, FORK), other, third], None).unwrap();
+        let groups: Vec<_> = found.into_iter().map(|timeline| timeline.sources).collect();
+        assert_eq!(groups, [vec![1, 2], vec![0]]);
+    }
 }
