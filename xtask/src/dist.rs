@@ -34,10 +34,13 @@ impl Dist {
             fs::remove_dir_all(&dir)?;
         }
         if self.no_pack {
-            return build().map(drop);
+            return build(&commit()?).map(drop);
         }
         PACKERS.install()?;
-        let programs = self.programs.map_or_else(build, Ok)?;
+        let programs = match self.programs {
+            Some(programs) => programs,
+            None => build(&commit()?)?,
+        };
         fs::create_dir_all(&dir)?;
         let mut pack = Command::new(workspace::root().join("packaging/pack.sh"));
         quorate_programs::run(pack.arg(programs).arg(VERSION).arg(&dir))?;
@@ -59,13 +62,13 @@ pub(crate) fn programs() -> Result<PathBuf> {
     Ok(workspace::target().join(quorate_programs::host()?).join("dist"))
 }
 
-/// Fails unless [`programs`] were built from the current commit.
-pub(crate) fn check_commit() -> Result<()> {
-    let (server, commit) = (programs()?.join("quorate"), commit()?);
+/// Fails unless the programs in a directory were built from `commit`.
+pub(crate) fn check_commit(programs: &Path, commit: &str) -> Result<()> {
+    let server = programs.join("quorate");
     let version = quorate_programs::output(Command::new(&server).arg("--version"));
     ensure!(
-        version.is_ok_and(|text| text.contains(&commit)),
-        "{} was not built from commit {commit}: run `cargo xtask release dist` first",
+        version.is_ok_and(|text| text.contains(commit)),
+        "{} was not built from commit {commit}",
         server.display()
     );
     Ok(())
@@ -77,11 +80,11 @@ pub(crate) fn commit() -> Result<String> {
 }
 
 /// Builds the programs with zig's linker, which can link with an old glibc. Returns their
-/// directory.
-pub(crate) fn build() -> Result<PathBuf> {
+/// directory. `commit` is what `--version` prints, and must have the same code as the working tree.
+pub(crate) fn build(commit: &str) -> Result<PathBuf> {
     let remap = |mapping| format!("--remap-path-prefix={mapping}");
     let flags = path_mappings()?.into_iter().map(remap).chain(profile_flag()?);
-    quorate_programs::run(&mut zigbuild(&flags.collect::<Vec<_>>())?)?;
+    quorate_programs::run(&mut zigbuild(&flags.collect::<Vec<_>>(), commit)?)?;
     // As in the packages, so that tests of this directory run what users run.
     let dir = programs()?;
     let link = dir.join("quoratectl");
@@ -146,7 +149,7 @@ pub(crate) fn reproduce() -> Result<()> {
 }
 
 /// The command that builds the executable with these compiler flags.
-pub(crate) fn zigbuild(flags: &[String]) -> Result<Command> {
+pub(crate) fn zigbuild(flags: &[String], commit: &str) -> Result<Command> {
     let mut build = cargo(&["zigbuild", "--profile", "dist", "--target"]);
     build.arg(format!("{}.{GLIBC}", quorate_programs::host()?));
     build.args(["--package=quorate", "--bin=quorate"]);
@@ -159,7 +162,7 @@ pub(crate) fn zigbuild(flags: &[String]) -> Result<Command> {
         ("CARGO_INCREMENTAL", "0"),
         ("SOURCE_DATE_EPOCH", "0"),
     ]);
-    build.env("QUORATE_GIT_SHA", commit()?);
+    build.env("QUORATE_GIT_SHA", commit);
     build.env("PATH", search_path(&[&ZIG.install()?]));
     Ok(build)
 }

@@ -48,7 +48,7 @@ impl Evidence {
             self.etcd.as_ref().context("steps remain to be run: name an etcd with --etcd")?;
         let etcd = etcd.canonicalize().with_context(|| format!("no {}", etcd.display()))?;
         let mut results = continue_or_begin(previous, describe_source(&etcd)?)?;
-        let subject = Subject::new(etcd);
+        let subject = Subject::new(etcd, results.source.commit.clone());
         for group in GROUPS {
             let steps: Vec<_> =
                 group.iter().filter(|step| self.selects(step.name, &results)).collect();

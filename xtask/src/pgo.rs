@@ -20,7 +20,7 @@ pub(crate) fn train() -> Result<()> {
     let profdata = profdata()?;
     // zig cannot link the library that writes the counters.
     let flags = ["-Cprofile-generate", "-Clinker=cc"].map(String::from);
-    quorate_programs::run(&mut dist::zigbuild(&flags)?)?;
+    quorate_programs::run(&mut dist::zigbuild(&flags, &dist::commit()?)?)?;
     let counts = workspace::empty_dir("pgo")?;
     // Later steps of a release must not mistake it for the packaged server.
     let server = counts.join("quorate");

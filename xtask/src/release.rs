@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use clap::{Parser as _, ValueEnum};
 use quorate_programs::needs::{CONTAINERS, IP, Need, PACKERS, RELEASE};
 use quorate_programs::workspace;
@@ -69,10 +69,11 @@ impl Release {
     }
 
     fn run_step(&self, step: Step) -> Result<()> {
-        if !matches!(step, Step::Advisories | Step::Ci | Step::Dist | Step::Evidence) {
-            dist::check_commit()?;
-        }
         let programs = dist::programs()?;
+        if !matches!(step, Step::Advisories | Step::Ci | Step::Dist | Step::Evidence) {
+            dist::check_commit(&programs, &dist::commit()?)
+                .context("run `cargo xtask release dist` first")?;
+        }
         let test = |target| {
             quorate_programs::run(
                 tiers::command(target, &programs).env("QUORATE_PACKAGES", dist::directory()),

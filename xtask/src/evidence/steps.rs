@@ -67,18 +67,29 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
 /// The programs under test.
 pub(super) struct Subject {
     etcd: PathBuf,
+    /// The commit of the results. Later ones may have changed the documentation.
+    commit: String,
     /// The directory of the packaged programs, which the first step that needs them builds.
     programs: OnceCell<Result<PathBuf>>,
 }
 
 impl Subject {
-    pub(super) fn new(etcd: PathBuf) -> Self {
-        Self { etcd, programs: OnceCell::new() }
+    pub(super) fn new(etcd: PathBuf, commit: String) -> Self {
+        Self { etcd, commit, programs: OnceCell::new() }
     }
 
     fn programs(&self) -> Result<&Path> {
-        let programs = self.programs.get_or_init(dist::build).as_deref();
-        programs.map_err(|error| anyhow!("cannot build the packaged server: {error}"))
+        let programs = self.programs.get_or_init(|| self.find_or_build()).as_deref();
+        programs.map_err(|error| anyhow!("no packaged server: {error}"))
+    }
+
+    fn find_or_build(&self) -> Result<PathBuf> {
+        let Some(directory) = std::env::var_os("QUORATE_PROGRAMS") else {
+            return dist::build(&self.commit);
+        };
+        let directory = workspace::root().join(directory);
+        dist::check_commit(&directory, &self.commit)?;
+        Ok(directory)
     }
 
     fn bench(&self, arguments: &str) -> Result<Command> {
@@ -116,8 +127,8 @@ fn failover(subject: &Subject) -> Result<Command> {
 }
 
 /// Each commit gets other seeds.
-fn simulation(_: &Subject) -> Result<Command> {
-    let first = u64::from_str_radix(&dist::commit()?, 16)? << 24;
+fn simulation(subject: &Subject) -> Result<Command> {
+    let first = u64::from_str_radix(&subject.commit, 16)? << 24;
     simulator("sim", &format!("--seeds={first}..{} --minutes=20", first + 1))
 }
 
