@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The speed of a restore from an object store, on two cores (docs/performance.md).
+/// The assumed speed of a restore from an object store, on two cores.
 const RESTORE_BYTES_PER_MS: u64 = 200_000;
 const ENTRIES_PER_MS: u64 = 250;
 const CHUNKS_PER_MS: u64 = 3;
