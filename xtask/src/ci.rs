@@ -270,6 +270,8 @@ fn simulate(filter: &[&str]) -> Result<()> {
 fn clients() -> Result<()> {
     setup::install(&NEEDS)?;
     run(&mut cargo(&["build", "--bin=quorate*"]))?;
+    // The README's first command. The tests start the demo without cargo.
+    output(&mut cargo(&["run", "--", "demo", "--help"]))?;
     run(tiers::command("interop", &workspace::target().join("debug")).args(CLIENTS))
 }
 

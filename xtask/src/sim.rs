@@ -33,5 +33,5 @@ pub(crate) fn soak(first: u64, minutes: u64) -> Result<()> {
 }
 
 fn command(verb: &str) -> Command {
-    cargo(&[verb, "--release", "--package=quorate-sim", "--features=planted"])
+    cargo(&[verb, "--release", "--package=quorate-sim", "--bin=sim", "--features=planted"])
 }

@@ -141,8 +141,7 @@ fn main() -> ExitCode {
         names => format!(" --without {}", names.join(",")),
     };
     println!(
-        "\nto see how:\n  cargo run -p quorate-sim --release -- --scenario {scenario} \
-         --seed {seed}{option} --steps"
+        "\nto see how:\n  cargo xtask sim --scenario {scenario} --seed {seed}{option} --steps"
     );
     println!("then add it to testing/sim/seeds.txt");
     ExitCode::FAILURE

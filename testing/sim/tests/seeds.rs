@@ -30,7 +30,7 @@ fn check(scenario: Scenario, seed: u64) {
     assert!(
         !breaks_a_promise(scenario, seed, None),
         "seed {seed} broke a promise. To repeat it:\n  \
-         cargo run --release -p quorate-sim -- --scenario {scenario} --seed {seed}"
+         cargo xtask sim --scenario {scenario} --seed {seed}"
     );
 }
 

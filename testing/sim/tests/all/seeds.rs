@@ -10,7 +10,7 @@ fn check(seed: u64) {
         assert!(
             catch_unwind(|| scenario.run(seed, &[], Trace::Silent)).is_ok(),
             "seed {seed} broke a promise. To repeat it:\n  \
-             cargo run --release -p quorate-sim -- --scenario {scenario} --seed {seed}"
+             cargo xtask sim --scenario {scenario} --seed {seed}"
         );
     }
 }
