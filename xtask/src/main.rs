@@ -49,7 +49,7 @@ enum Task {
     Interop(tiers::Tests),
     /// Run long versions of the tests, until the first failure.
     Soak(soak::Soak),
-    /// Simulate clusters with faults; without options, until a check fails.
+    /// Simulate clusters with faults; without options, 200 seeds. `-- --help` lists the options.
     Sim(sim::Sim),
     /// Run the consensus code through every schedule within bounds.
     #[command(disable_help_flag = true)]

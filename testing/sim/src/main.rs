@@ -136,12 +136,12 @@ fn main() -> ExitCode {
     println!("\nseed {seed} broke a promise:\n{}", failure.message);
     let needless = shrink(&failure, without, bug);
     let names: Vec<String> = needless.iter().map(ToString::to_string).collect();
-    let option = match &names[..] {
-        [] => String::new(),
-        names => format!(" --without {}", names.join(",")),
-    };
+    let mut options = bug.map_or(String::new(), |bug| format!(" --bug {bug:?}"));
+    if !names.is_empty() {
+        options += &format!(" --without {}", names.join(","));
+    }
     println!(
-        "\nto see how:\n  cargo xtask sim --scenario {scenario} --seed {seed}{option} --steps"
+        "\nto see how:\n  cargo xtask sim --scenario {scenario} --seed {seed}{options} --steps"
     );
     println!("then add it to testing/sim/seeds.txt");
     ExitCode::FAILURE
