@@ -19,7 +19,7 @@ jobs:
     timeout-minutes: 90
     # The tests compare with the etcd of Debian 12, and create namespaces and mounts.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5

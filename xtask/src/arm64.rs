@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Result;
-use quorate_programs::needs::{ARM64, RUST_SOURCE};
-use quorate_programs::{run, search_path, workspace};
+use quorate_programs::needs::{ARM64, RUST_ARM64};
+use quorate_programs::{cargo, run, workspace};
 
 use crate::tiers;
 
@@ -46,24 +46,13 @@ pub(crate) fn test() -> Result<()> {
 }
 
 fn build() -> Result<PathBuf> {
-    let mut cargo = cross_cargo("build", TARGET, &[])?;
-    cargo.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", "aarch64-linux-gnu-gcc");
-    run(cargo.arg("--package=quorate"))?;
-    Ok(workspace::target().join("cross").join(TARGET).join("debug/quorate"))
-}
-
-/// Returns a cargo command that builds for another target in `target/cross`, with `tools` in its
-/// `PATH`. It compiles the standard library, too: conda-forge lacks it for some versions of Rust.
-pub(crate) fn cross_cargo(verb: &str, target: &str, tools: &[&Path]) -> Result<Command> {
-    let bin = RUST_SOURCE.install()?;
-    let mut cargo = Command::new(bin.join("cargo"));
-    cargo.args([verb, "-Zbuild-std", "--target", target]).current_dir(workspace::root());
-    cargo.arg("--target-dir").arg(workspace::target().join("cross"));
-    cargo.env("PATH", search_path(&[&[bin.as_path()], tools].concat()));
-    cargo.env("RUSTC", bin.join("rustc")).env("RUSTC_BOOTSTRAP", "1");
-    // `cargo run` has added rustup's libraries, with which this rustc would use rustup's sysroot.
-    cargo.env_remove("LD_LIBRARY_PATH").env("CARGO_INCREMENTAL", "0");
-    Ok(cargo)
+    RUST_ARM64.install()?;
+    let mut build = cargo(&["build", "--package=quorate", "--target", TARGET, "--target-dir"]);
+    build.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", "aarch64-linux-gnu-gcc");
+    // In a directory of its own, it does not hold the lock that the other steps need.
+    let dir = workspace::target().join("cross");
+    run(build.arg(&dir))?;
+    Ok(dir.join(TARGET).join("debug/quorate"))
 }
 
 /// Returns a directory with a script for each program.

@@ -6,14 +6,15 @@
 
 mod lanes;
 
-use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use clap::builder::PossibleValuesParser;
 use quorate_programs::needs::{self, Need};
-use quorate_programs::{build_release, cargo, output, run, search_path, workspace};
+use quorate_programs::{
+    Executable, build_executables, build_release, cargo, output, run, search_path, workspace,
+};
 
 use self::lanes::{CPU_TIME, Lane, Runner};
 use crate::{arm64, book, explore, fuzz, mac, races, setup, tiers};
@@ -237,29 +238,18 @@ pub(crate) fn advisories() -> Result<()> {
 /// run only the tests of some packages, so this starts their test programs itself.
 fn bench() -> Result<()> {
     let programs = build_release()?;
-    let mut build = cargo(&["test", "--workspace", "--no-run"]);
-    run(&mut build)?;
-    let messages = output(build.arg("--message-format=json"))?;
+    let executables = build_executables(cargo(&["test", "--workspace", "--no-run"]))?;
     for package in ["testing/bench", "testing/load"] {
         let dir = workspace::root().join(package);
-        let tests = test_programs(&messages, &dir);
+        let is_its_test = |test: &&Executable| test.is_test && test.manifest.starts_with(&dir);
+        let tests: Vec<_> = executables.iter().filter(is_its_test).collect();
         ensure!(!tests.is_empty(), "cargo lists no tests of {package}");
         for test in tests {
-            println!("Running {test}");
-            let mut test = Command::new(test);
-            run(test.current_dir(&dir).env("QUORATE_PROGRAMS", &programs))?;
+            println!("Running {}", test.path.display());
+            run(Command::new(&test.path).current_dir(&dir).env("QUORATE_PROGRAMS", &programs))?;
         }
     }
     Ok(())
-}
-
-/// Finds the test programs of a package in cargo's JSON messages.
-fn test_programs<'a>(messages: &'a str, package: &Path) -> Vec<&'a str> {
-    let manifest = format!(r#""manifest_path":"{}/Cargo.toml""#, package.display());
-    let lines = messages.lines().filter(|line| line.contains(&manifest));
-    let paths = lines.filter_map(|line| line.split_once(r#""executable":""#)?.1.split('"').next());
-    // Other programs are in the directory above.
-    paths.filter(|path| path.contains("/deps/")).collect()
 }
 
 /// Runs some of the simulator's long tests, whose seeds are fixed.

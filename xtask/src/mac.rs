@@ -3,10 +3,10 @@
 use std::fs;
 
 use anyhow::Result;
-use quorate_programs::needs::ZIG;
-use quorate_programs::{cargo, run, workspace};
+use quorate_programs::needs::{RUST_MAC, ZIG};
+use quorate_programs::{cargo, run, search_path, workspace};
 
-use crate::{arm64, tiers};
+use crate::tiers;
 
 const TARGET: &str = "aarch64-apple-darwin";
 /// It needs a server that can measure its own memory.
@@ -16,7 +16,9 @@ const LINUX_ONLY_TEST: &str = "a_search_that_does_not_fit_the_memory";
 ///
 /// zig knows the symbols of macOS's C library. `packaging/mac` lists those of two frameworks.
 pub(crate) fn link() -> Result<()> {
-    let mut build = arm64::cross_cargo("zigbuild", TARGET, &[&ZIG.install()?])?;
+    RUST_MAC.install()?;
+    let mut build = cargo(&["zigbuild", "--target", TARGET, "--target-dir"]);
+    build.arg(workspace::target().join("cross")).env("PATH", search_path(&[&ZIG.install()?]));
     let stubs = workspace::root().join("packaging/mac");
     build.env("CARGO_ENCODED_RUSTFLAGS", format!("-Lframework={}", stubs.display()));
     run(build.args(["--bin=quorate", "--test=quick"]))

@@ -5,19 +5,18 @@
 //! Decision: docs/decisions/012-packages.md.
 
 use std::fs;
-use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
-use quorate_programs::needs::LLVM_PROFDATA;
+use quorate_programs::needs::LLVM_TOOLS;
 use quorate_programs::{cargo, workspace};
 
 use crate::dist;
 
 /// Builds an instrumented server, runs the training load, and writes [`dist::profile_archive`].
 pub(crate) fn train() -> Result<()> {
-    let profdata = profdata()?;
+    let profdata = LLVM_TOOLS.install()?.join("llvm-profdata");
     // zig cannot link the library that writes the counters.
     let flags = ["-Cprofile-generate", "-Clinker=cc"].map(String::from);
     quorate_programs::run(&mut dist::zigbuild(&flags, &dist::commit()?)?)?;
@@ -42,16 +41,4 @@ pub(crate) fn train() -> Result<()> {
 pub(crate) fn bench() -> Result<Command> {
     quorate_programs::run(&mut cargo(&["build", "--release", "--package=quorate-bench"]))?;
     Ok(Command::new(workspace::target().join("release/quorate-bench")))
-}
-
-/// Finds or installs the `llvm-profdata` of the compiler's version of LLVM.
-fn profdata() -> Result<PathBuf> {
-    let libraries = quorate_programs::output(Command::new("rustc").arg("--print=target-libdir"))?;
-    let component = Path::new(libraries.trim()).with_file_name("bin/llvm-profdata");
-    if component.exists() {
-        return Ok(component);
-    }
-    let bin = LLVM_PROFDATA.install();
-    let bin = bin.context("llvm-profdata is needed: run `rustup component add llvm-tools`")?;
-    Ok(bin.join("llvm-profdata"))
 }

@@ -11,12 +11,12 @@ const OF_TASKS: [Need; 12] = [
     needs::CARGO_CYCLONEDX,
     needs::CONTAINERS,
     needs::LINTERS,
-    needs::LLVM_COV,
-    needs::LLVM_PROFDATA,
+    needs::LLVM_TOOLS,
     needs::MKFS,
     needs::PACKERS,
     needs::RELEASE,
-    needs::RUST_SOURCE,
+    needs::RUST_ARM64,
+    needs::RUST_MAC,
     needs::ZIG,
 ];
 

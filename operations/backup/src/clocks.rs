@@ -233,7 +233,7 @@ fn consistent(runs: &[Run<'_>]) -> Vec<bool> {
         let mut node = run.level + 1;
         while node <= levels {
             below[node] = below[node].max(score);
-            node += node & node.wrapping_neg();
+            node += node.isolate_lowest_one();
         }
     }
     let mut is_trusted = vec![false; runs.len()];

@@ -92,6 +92,34 @@ pub fn search_path(dirs: &[&Path]) -> String {
     dirs.chain(std::env::var("PATH")).collect::<Vec<_>>().join(":")
 }
 
+/// A program or a test that cargo has built.
+pub struct Executable {
+    /// The absolute path of the file.
+    pub path: PathBuf,
+    /// The absolute path of its package's `Cargo.toml`.
+    pub manifest: PathBuf,
+    /// Whether it runs tests.
+    pub is_test: bool,
+}
+
+/// Runs a cargo command that builds something, and returns the executables that it reports. The
+/// layout of the build directory is not a stable interface of cargo.
+///
+/// # Errors
+/// If the build fails.
+pub fn build_executables(mut build: Command) -> Result<Vec<Executable>> {
+    let mut executables = Vec::new();
+    for line in output(build.arg("--message-format=json-render-diagnostics"))?.lines() {
+        let message: serde_json::Value = serde_json::from_str(line)?;
+        if let Some(path) = message["executable"].as_str() {
+            let manifest = message["manifest_path"].as_str().context("cargo names no manifest")?;
+            let is_test = message["profile"]["test"] == true;
+            executables.push(Executable { path: path.into(), manifest: manifest.into(), is_test });
+        }
+    }
+    Ok(executables)
+}
+
 /// Returns the compiler's host triple.
 pub fn host() -> Result<String> {
     let text = output(Command::new("rustc").arg("-vV"))?;

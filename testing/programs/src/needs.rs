@@ -2,7 +2,7 @@
 //!
 //! A test declares what it needs with [`needs`], and fails if anything is missing: it never
 //! installs, and is never skipped. `cargo xtask setup` installs. Debian's packages go to the
-//! system, and everything else to `target/tools/NAME`.
+//! system, rustup's components to the toolchain, and everything else to `target/tools/NAME`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,8 +10,10 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::{cargo, find, output, released, run, workspace};
-use Source::{Conda, Crate, Debian, EtcdClient, Npm, Python, Release, Unpacked};
+use crate::{cargo, find, host, output, released, run, workspace};
+use Source::{
+    Conda, Crate, Debian, EtcdClient, LlvmTools, Npm, Python, Release, RustTarget, Unpacked,
+};
 
 /// A program, or a set of programs or libraries.
 pub struct Need {
@@ -40,6 +42,11 @@ enum Source {
     EtcdClient,
     /// The server of the newest release. The path is the program.
     Release,
+    /// rustup's `llvm-profdata` and `llvm-cov`, which match the compiler's version of LLVM. The
+    /// path is their directory.
+    LlvmTools,
+    /// rustup's standard library for another target. The path is its directory.
+    RustTarget(&'static str),
 }
 
 /// Defines a constant for each need, and [`ALL`].
@@ -93,8 +100,7 @@ catalogue! {
     KUBELET "kubelet": Conda(&["kubernetes-node=1.34.3"]),
     KUBERNETES "kubernetes": Conda(&["kubernetes-server=1.34.3", "kubernetes-client=1.34.3"]),
     LINTERS "linters": Conda(&["cargo-deny=0.19.0", "actionlint=1.7.12", "shellcheck=0.11.0"]),
-    LLVM_COV "llvm-cov": Debian(&[("llvm-cov-19", "llvm-19")]),
-    LLVM_PROFDATA "llvm-profdata": Conda(&["llvm-tools=22.1.2"]),
+    LLVM_TOOLS "llvm-tools": LlvmTools,
     LSOF "lsof": Debian(&[("lsof", "lsof"), ("ps", "procps")]),
     MILVUS "milvus": Python("testdata/systems/milvus", None),
     MINIO "minio": Conda(&["minio-server=2025.01.20.14.49.07"]),
@@ -120,7 +126,8 @@ catalogue! {
     PYTHON_ETCD "python-etcd": Python("testdata/clients/python-etcd", Some("python-etcd==0.4.5")),
     PYTORCH "pytorch": Conda(&["pytorch=2.13.0=cpu_generic*", "python=3.11"]),
     RELEASE "release": Release,
-    RUST_SOURCE "rust-source": Conda(&["rust=1.95.0", "rust-src=1.95.0"]),
+    RUST_ARM64 "rust-arm64": RustTarget("aarch64-unknown-linux-gnu"),
+    RUST_MAC "rust-mac": RustTarget("aarch64-apple-darwin"),
     SCRIPT "script": Debian(&[("script", "bsdutils")]),
     SEAWEEDFS "seaweedfs": Conda(&["seaweedfs=4.18"]),
     SSECLIENT "sseclient": Python("testdata/clients/events", None),
@@ -181,6 +188,11 @@ impl Need {
                 let is_right = self.name != ETCD.name || is_recorded_etcd();
                 return paths?.into_iter().next().filter(|_| is_right);
             }
+            LlvmTools => {
+                let dir = toolchain_dir(&host().ok()?)?.join("bin");
+                return dir.join("llvm-profdata").exists().then_some(dir);
+            }
+            RustTarget(target) => return toolchain_dir(target),
             Conda(_) | Python(..) | Crate(_) => "bin",
             Npm(_) => "node_modules",
             Release => "quorate",
@@ -213,7 +225,7 @@ impl Need {
     fn receipt(&self) -> Result<String> {
         let read = |dir, file| fs::read_to_string(workspace::root().join(dir).join(file));
         Ok(match self.source {
-            Debian(_) => String::new(),
+            Debian(_) | LlvmTools | RustTarget(_) => String::new(),
             Unpacked(packages) | Conda(packages) => packages.join("\n"),
             Python(dir, source) => read(dir, "requirements.txt")? + source.unwrap_or_default(),
             Npm(dir) => read(dir, "package-lock.json")?,
@@ -229,21 +241,34 @@ impl Need {
             fs::remove_dir_all(dir)?;
         }
         // micromamba refuses a directory that exists.
-        if !matches!(self.source, Conda(_) | Debian(_)) {
+        if !matches!(self.source, Conda(_) | Debian(_) | LlvmTools | RustTarget(_)) {
             fs::create_dir_all(dir)?;
         }
         match self.source {
             Debian(files) => return install_debian(files),
+            LlvmTools => return rustup_add("component", "llvm-tools"),
+            RustTarget(target) => return rustup_add("target", target),
             Unpacked(packages) => unpack_debian(dir, packages),
             Conda(packages) => install_conda(dir, packages),
             Python(requirements, source) => install_python(dir, requirements, source),
             Npm(package) => install_npm(dir, package),
-            Crate(name) => run(cargo(&["install", "--locked", name, "--root"]).arg(dir)),
+            Crate(name) => run(cargo(&["install", name, "--root"]).arg(dir)),
             EtcdClient => build_etcd_client(dir),
             Release => released::build(dir),
         }?;
         Ok(fs::write(dir.join(RECEIPT), self.receipt()?)?)
     }
+}
+
+/// Returns the directory of the toolchain's files for a target, if that is installed.
+fn toolchain_dir(target: &str) -> Option<PathBuf> {
+    let sysroot = output(Command::new("rustc").arg("--print=sysroot")).ok()?;
+    let dir = Path::new(sysroot.trim()).join("lib/rustlib").join(target);
+    dir.exists().then_some(dir)
+}
+
+fn rustup_add(kind: &str, name: &str) -> Result<()> {
+    run(Command::new("rustup").args([kind, "add", name]).current_dir(workspace::root()))
 }
 
 fn is_recorded_etcd() -> bool {

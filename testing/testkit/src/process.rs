@@ -47,13 +47,11 @@ pub fn server() -> PathBuf {
 
 /// Builds the programs, which cargo does only for the tests of their own crate. Returns the server.
 fn build() -> PathBuf {
-    // This program is TARGET/PROFILE/deps/NAME.
-    let test = std::env::current_exe().expect("the test's path");
-    let target = test.ancestors().nth(3).expect("the target directory");
     // With a test among the targets, cargo selects the features of `cargo test`.
-    let mut cargo = quorate_programs::cargo(&["build", "--bins", "--test=quick", "--target-dir"]);
-    quorate_programs::output(cargo.arg(target)).expect("the programs build");
-    target.join("debug/quorate")
+    let build = quorate_programs::cargo(&["build", "--bins", "--test=quick"]);
+    let executables = quorate_programs::build_executables(build).expect("the programs build");
+    let mut paths = executables.into_iter().map(|executable| executable.path);
+    paths.find(|path| path.ends_with("quorate")).expect("cargo has built the server")
 }
 
 /// Returns a directory that is deleted when this program ends, even by a signal.

@@ -4,19 +4,17 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use quorate_programs::needs::LLVM_COV;
+use quorate_programs::needs::LLVM_TOOLS;
 use quorate_programs::workspace;
 
 const CRATES: [&str; 3] = ["log", "member", "store"];
 /// More seeds increase the coverage only slightly.
 const SEEDS: &str = "0..400";
-/// Version of the LLVM tools. It can also read the profiles of the compiler, which uses LLVM 22.
-const LLVM: &str = "19";
 
 /// Prints the coverage of each file, and writes the source with the counts of its lines as HTML.
 pub(super) fn run(mut build: Command) -> Result<()> {
-    let (cov, profdata) = (format!("llvm-cov-{LLVM}"), format!("llvm-profdata-{LLVM}"));
-    LLVM_COV.install()?;
+    let tools = LLVM_TOOLS.install()?;
+    let cov = tools.join("llvm-cov");
     let dir = workspace::target().join("coverage");
     build.arg("--target-dir").arg(&dir);
     build.env("RUSTFLAGS", "-C instrument-coverage");
@@ -26,7 +24,7 @@ pub(super) fn run(mut build: Command) -> Result<()> {
     let mut simulate = Command::new(&sim);
     simulate.args(["--seeds", SEEDS]);
     quorate_programs::run(simulate.env("LLVM_PROFILE_FILE", &raw))?;
-    let mut merge = Command::new(profdata);
+    let mut merge = Command::new(tools.join("llvm-profdata"));
     quorate_programs::run(merge.args(["merge", "-sparse", "-o"]).args([&merged, &raw]))?;
     let sources = CRATES.map(|name| workspace::root().join("core").join(name).join("src"));
     for source in &sources {

@@ -117,8 +117,7 @@ pub(super) fn decode(coded: &[u8], to: &mut Vec<u8>) -> Option<()> {
 
 /// Decodes a character whose code is longer than [`LOOKUP_BITS`].
 fn long(word: u64) -> (u16, u32) {
-    for bits in LOOKUP_BITS + 1..=LONGEST {
-        let row = &CODE.rows[bits];
+    for (bits, row) in CODE.rows.iter().enumerate().skip(LOOKUP_BITS + 1) {
         let index = ((word >> (64 - bits)) as u32).wrapping_sub(row.first);
         if index < row.count {
             return (CODE.characters[(row.at + index) as usize], bits as u32);

@@ -7,7 +7,6 @@
 //!
 //! Source: docs/spec/v3-api.md §2.9.
 
-use std::convert::Infallible;
 use std::future::{pending, poll_fn};
 use std::ops::ControlFlow;
 use std::task::Poll;
@@ -231,9 +230,7 @@ impl RecipeApi {
         // A disconnect drops this future. The task survives that, and can remove the key.
         spawn_for_client(async move {
             let renewing = async {
-                let Some(lease) = new_lease else {
-                    return pending::<Infallible>().await;
-                };
+                let Some(lease) = new_lease else { pending::<!>().await };
                 loop {
                     sleep(RENEW_INTERVAL).await;
                     // If this fails, the next renewal may succeed.

@@ -195,7 +195,7 @@ fn compare(value: &[u8], pivot: &[u8]) -> u64 {
 fn common_len(a: &[u8], b: &[u8]) -> usize {
     const BLOCK: usize = 64;
     // Skip equal blocks first: comparing slices is much faster than comparing single bytes.
-    let blocks = a.chunks_exact(BLOCK).zip(b.chunks_exact(BLOCK));
+    let blocks = a.as_chunks::<BLOCK>().0.iter().zip(b.as_chunks::<BLOCK>().0);
     let same = BLOCK * blocks.take_while(|(a, b)| a == b).count();
     let bytes = a[same..].iter().zip(&b[same..]);
     same + bytes.take_while(|(a, b)| a == b).count()

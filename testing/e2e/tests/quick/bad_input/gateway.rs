@@ -112,7 +112,7 @@ fn oversized(target: &Target) -> Result<String> {
     let cases = [
         (TXN, nested(1_000), 400, 3, ""),
         (TXN, nested(100_000), 400, 3, ""),
-        (RANGE, [b'['].repeat(100_000), 400, 3, "unexpected EOF"),
+        (RANGE, b"[".repeat(100_000), 400, 3, "unexpected EOF"),
         (RANGE, [b"{\"a\":".repeat(9_000), b"1".to_vec(), b"}".repeat(9_000)].concat(), 400, 3, "etcdserver: key is not provided"),
         (PUT, put(1_572_864), 400, 3, "etcdserver: request is too large"),
         (PUT, put(3 << 20), 429, 8, "grpc: received message larger than max"),
