@@ -46,5 +46,8 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 26
       - run: cargo xtask setup ${{ !startsWith(matrix.task, 'interop') && 'ip' || '' }}
       - run: cargo xtask ${{ matrix.task }}

@@ -1,6 +1,6 @@
 // Leader election: one process writes the plan, and the others stand by.
 //
-//     npm install etcd3@1.1.2    # tested on Node.js 20
+//     npm install etcd3@1.1.2    # tested on Node.js 26
 //     node election.mjs          # in two terminals, while `quorate demo` runs
 //
 // Press k in the demo: the same process keeps leading, with the same token. Stop it or suspend it

@@ -1,6 +1,6 @@
 // A lock with a fencing token: processes take turns to write a report in three steps.
 //
-//     npm install etcd3@1.1.2    # tested on Node.js 20
+//     npm install etcd3@1.1.2    # tested on Node.js 26
 //     node lock.mjs              # in two terminals, while `quorate demo` runs
 //
 // Press k in the demo: the turns continue. Suspend the holder (Ctrl-Z) until another process has

@@ -1,6 +1,6 @@
 // Tests that use the fixture in etcd.mjs.
 //
-//     npm install etcd3@1.1.2    # tested on Node.js 20
+//     npm install etcd3@1.1.2    # tested on Node.js 26
 //     node --test
 
 import assert from "node:assert/strict";

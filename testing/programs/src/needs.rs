@@ -348,10 +348,10 @@ fn copy_files(from: &str, to: &Path) -> Result<()> {
 }
 
 fn install_npm(dir: &Path, package: &str) -> Result<()> {
-    install_debian(&[("node", "nodejs"), ("npm", "npm")])?;
+    find("npm").context("install Node.js first")?;
     copy_files(package, dir)?;
     let mut install = Command::new("npm");
-    install.args(["ci", "--no-audit", "--no-fund", "--ignore-scripts"]);
+    install.args(["ci", "--engine-strict", "--no-audit", "--no-fund", "--ignore-scripts"]);
     run(install.current_dir(dir))
 }
 
