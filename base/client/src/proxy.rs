@@ -47,7 +47,7 @@ fn choose(settings: &Settings, url: &Url, target: &Uri) -> Option<Intercept> {
         exceptions.push(entry.trim_start_matches('*').trim_end_matches(&port));
     }
     let matcher = Matcher::builder().https(&settings.proxy).no(exceptions.join(","));
-    matcher.build().intercept(target)
+    matcher.build_lossy().intercept(target)
 }
 
 async fn tunnel(proxy: &Intercept, target: Uri) -> io::Result<TcpStream> {

@@ -14,6 +14,7 @@ use quorate_proto::etcdserverpb::{
     AuthEnableRequest, AuthUserGrantRoleRequest, AuthenticateRequest,
 };
 use rustls::client::Resumption;
+use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, Stream};
@@ -95,8 +96,9 @@ fn auth(method: &str, message: &impl Message) -> Template {
 pub(super) fn config(authority: &Authority) -> Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(&authority.file)?)?;
-    let builder = ClientConfig::builder().with_root_certificates(roots);
-    let mut config = builder.with_no_client_auth();
+    let builder = ClientConfig::builder_with_provider(aws_lc_rs::default_provider().into());
+    let builder = builder.with_safe_default_protocol_versions()?;
+    let mut config = builder.with_root_certificates(roots).with_no_client_auth();
     config.resumption = Resumption::disabled();
     Ok(config)
 }

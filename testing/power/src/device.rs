@@ -15,8 +15,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Result;
 use fuser::{
-    BackgroundSession, FileAttr, FileType, Filesystem, ReplyAttr, ReplyData, ReplyEmpty,
-    ReplyEntry, ReplyOpen, ReplyWrite, Request,
+    BackgroundSession, Config, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
+    INodeNo, LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyEntry, ReplyOpen,
+    ReplyWrite, Request, WriteFlags,
 };
 use quorate_programs::output;
 
@@ -26,7 +27,7 @@ const XFS_DIRECTORY_MAGIC: &[u8] = b"XD";
 /// XFS needs 300 MiB.
 const DEVICE_BYTES: u64 = 512 << 20;
 /// The inode of the only file.
-const IMAGE: u64 = 2;
+const IMAGE: INodeNo = INodeNo(2);
 
 type Block = Arc<[u8]>;
 /// The blocks that were ever written, by their numbers.
@@ -108,7 +109,7 @@ impl Device {
         for name in ["fuse", "disk"] {
             std::fs::create_dir(dir.join(name))?;
         }
-        let session = fuser::spawn_mount2(file.clone(), dir.join("fuse"), &[])?;
+        let session = fuser::spawn_mount(file.clone(), dir.join("fuse"), &Config::default())?;
         let mut device =
             Self { file, kind, dir: dir.to_owned(), attached: None, _session: session };
         let options = match kind {
@@ -198,7 +199,7 @@ impl ImageFile {
     }
 }
 
-fn attributes(ino: u64) -> FileAttr {
+fn attributes(ino: INodeNo) -> FileAttr {
     let (atime, mtime, ctime, crtime) = (UNIX_EPOCH, UNIX_EPOCH, UNIX_EPOCH, UNIX_EPOCH);
     let (kind, size) = match ino {
         IMAGE => (FileType::RegularFile, DEVICE_BYTES),
@@ -226,33 +227,31 @@ fn attributes(ino: u64) -> FileAttr {
 }
 
 impl Filesystem for ImageFile {
-    fn lookup(&mut self, _: &Request<'_>, _: u64, _: &OsStr, reply: ReplyEntry) {
-        reply.entry(&Duration::from_secs(3_600), &attributes(IMAGE), 0);
+    fn lookup(&self, _: &Request, _: INodeNo, _: &OsStr, reply: ReplyEntry) {
+        reply.entry(&Duration::from_secs(3_600), &attributes(IMAGE), Generation(0));
     }
 
-    fn getattr(&mut self, _: &Request<'_>, ino: u64, _: Option<u64>, reply: ReplyAttr) {
+    fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         reply.attr(&Duration::from_secs(3_600), &attributes(ino));
     }
 
-    fn open(&mut self, _: &Request<'_>, _: u64, _: i32, reply: ReplyOpen) {
-        reply.opened(self.image().boot, fuser::consts::FOPEN_DIRECT_IO);
+    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
+        reply.opened(FileHandle(self.image().boot), FopenFlags::FOPEN_DIRECT_IO);
     }
 
     fn read(
-        &mut self,
-        _: &Request<'_>,
-        _: u64,
-        _: u64,
-        offset: i64,
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        offset: u64,
         size: u32,
-        _: i32,
-        _: Option<u64>,
+        _: OpenFlags,
+        _: Option<LockOwner>,
         reply: ReplyData,
     ) {
         let (image, mut data) = (self.image(), vec![0; size as usize]);
-        for (number, into) in
-            (offset as u64 / BLOCK_BYTES as u64..).zip(data.chunks_mut(BLOCK_BYTES))
-        {
+        for (number, into) in (offset / BLOCK_BYTES as u64..).zip(data.chunks_mut(BLOCK_BYTES)) {
             if let Some(block) = image.current.get(&number) {
                 into.copy_from_slice(block);
             }
@@ -261,23 +260,22 @@ impl Filesystem for ImageFile {
     }
 
     fn write(
-        &mut self,
-        _: &Request<'_>,
-        _: u64,
-        boot: u64,
-        offset: i64,
+        &self,
+        _: &Request,
+        _: INodeNo,
+        FileHandle(boot): FileHandle,
+        offset: u64,
         data: &[u8],
-        _: u32,
-        _: i32,
-        _: Option<u64>,
+        _: WriteFlags,
+        _: OpenFlags,
+        _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
         let (is_off, mut image) = (self.power.is_off(), self.image());
         if boot != image.boot {
             return reply.written(data.len() as u32);
         }
-        for (number, block) in (offset as u64 / BLOCK_BYTES as u64..).zip(data.chunks(BLOCK_BYTES))
-        {
+        for (number, block) in (offset / BLOCK_BYTES as u64..).zip(data.chunks(BLOCK_BYTES)) {
             let block = Block::from(block);
             image.cache.extend((!is_off).then(|| (number, block.clone())));
             image.current.insert(number, block);
@@ -285,7 +283,14 @@ impl Filesystem for ImageFile {
         reply.written(data.len() as u32);
     }
 
-    fn fsync(&mut self, _: &Request<'_>, _: u64, boot: u64, _: bool, reply: ReplyEmpty) {
+    fn fsync(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        FileHandle(boot): FileHandle,
+        _: bool,
+        reply: ReplyEmpty,
+    ) {
         if boot != self.image().boot {
             return reply.ok();
         }
