@@ -10,6 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::Name;
 use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, Kind, ReflectMessage, Value};
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
 
 static MESSAGES: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("the build checks them")
@@ -218,6 +219,18 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
 
 /// Whether it is a letter, a mark, a number, punctuation, a symbol or the ASCII space.
 fn is_printable(character: char) -> bool {
-    // Rust escapes the same categories as Go, but also a mark at the start of a string.
-    character.is_ascii() || format!("a{character}").escape_debug().count() == 2
+    let group = character.general_category_group();
+    character == ' '
+        || !matches!(group, GeneralCategoryGroup::Separator | GeneralCategoryGroup::Other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marks_are_printed_and_invisible_characters_are_escaped() {
+        assert_eq!(quoted("e\u{301} \u{2764}\u{fe0f}".as_bytes()), "\"e\u{301} \u{2764}\u{fe0f}\"");
+        assert_eq!(quoted("\u{a0}\u{200d}\u{e0001}".as_bytes()), r#""\u00a0\u200d\U000e0001""#);
+    }
 }
