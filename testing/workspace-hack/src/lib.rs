@@ -5,3 +5,6 @@
 //! `--package quorate`, such as those for the packages, do not get them.
 //!
 //! The test `the_demo_and_the_tests_share_their_dependencies` says when a line is missing.
+
+// Tells cargo that these dependencies are intended.
+use {nix as _, protox as _, tonic as _};
