@@ -1,4 +1,3 @@
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, PoisonError};
@@ -102,7 +101,7 @@ impl Drop for Registered {
 
 impl<H: Handler> Port<H> {
     /// Closes the connections that [`eviction`] chooses, until this future is dropped.
-    async fn make_room(&self, listener: &Listener) -> Infallible {
+    async fn make_room(&self, listener: &Listener) -> ! {
         let min_age = match self.role {
             Role::Client => eviction::min_age(listener.backlog_len()),
             // A minimum age would keep members and scrapers waiting behind a flood.

@@ -3,7 +3,6 @@
 //! [`Handler::respond`] answers the requests of both HTTP versions. Only the most frequent requests
 //! take a faster path, on which the handler reads and returns raw bytes.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
@@ -120,7 +119,7 @@ impl<H: Handler> Connection<H> {
     ) -> impl Service<
         Request<Incoming>,
         Response = Response<Body>,
-        Error = Infallible,
+        Error = !,
         Future: Send + 'static,
     > + use<H> {
         let port = self.port.clone();
@@ -185,7 +184,7 @@ impl<H: Handler> Connection<H> {
                 if let Some(call) = response.extensions_mut().remove::<Box<websocket::Call>>() {
                     let _ = upgrade.set(call);
                 }
-                Ok::<_, Infallible>(response.map(|body| match body.size_hint().exact() {
+                Ok::<_, !>(response.map(|body| match body.size_hint().exact() {
                     Some(_) => body,
                     None => Body::new(Paced::new(body, pace)),
                 }))

@@ -158,7 +158,7 @@ fn unix(text: &str) -> Option<(Scheme, &str)> {
         "unixs" => Scheme::Unixs,
         _ => return None,
     };
-    Some((scheme, path.strip_prefix("//").unwrap_or(path)))
+    Some((scheme, path.trim_prefix("//")))
 }
 
 /// Host and port; an IPv6 host only in brackets, and no user name.

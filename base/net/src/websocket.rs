@@ -5,7 +5,6 @@
 //!
 //! Source: RFC 6455; docs/spec/v3-api.md §1.4.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -99,7 +98,7 @@ impl Session {
         let (mut sink, mut source) = builder.limits(limits).serve(stream).split();
         let (sender, mut lines) = mpsc::channel(1);
         let body = stream::poll_fn(move |context| lines.poll_recv(context));
-        let request = call.head.map(|()| Body::from_stream(body.map(Ok::<Bytes, Infallible>)));
+        let request = call.head.map(|()| Body::from_stream(body.map(Ok::<Bytes, !>)));
         let close = tokio::select! {
             close = receive(&mut source, sender, call.has_many_messages, &self.open) => close,
             close = async {

@@ -30,7 +30,7 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
 /// # Errors
 /// [`DurationError::Invalid`].
 pub fn parse_ns(text: &str) -> Result<i64, DurationError> {
-    let magnitude = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let magnitude = text.trim_prefix(['-', '+']);
     let ns = unsigned_ns(magnitude).ok_or_else(|| DurationError::Invalid(text.to_owned()))?;
     Ok(if text.starts_with('-') { -ns } else { ns })
 }

@@ -4,7 +4,6 @@
 //! cannot change anything.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use quorate_client::cli::failure::Failure;
@@ -21,7 +20,7 @@ const TTL: Duration = Duration::from_secs(5);
 /// Writes per transaction; the cluster allows 128.
 const MAX_OPS: usize = 100;
 
-pub(crate) async fn run(client: &Client) -> Result<Infallible, Failure> {
+pub(crate) async fn run(client: &Client) -> Result<!, Failure> {
     loop {
         let Err(failure) = lead(client).await;
         note_retry(&failure);
@@ -30,7 +29,7 @@ pub(crate) async fn run(client: &Client) -> Result<Infallible, Failure> {
 }
 
 /// Waits until it is the leader, and assigns work until an error occurs.
-async fn lead(client: &Client) -> Result<Infallible, Failure> {
+async fn lead(client: &Client) -> Result<!, Failure> {
     let session = client.session(TTL).await?;
     let contender = Contender::campaign(b"/fleet/engine", session.lease(), Default::default());
     let leads = async {

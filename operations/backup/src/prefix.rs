@@ -41,7 +41,7 @@ pub(crate) fn add_prefix(id: TimelineId, request: Request) -> Request {
 /// Converts the outcome of such a request back.
 pub(crate) fn strip_prefix(id: TimelineId, response: StoreResult) -> StoreResult {
     let prefix = prefix_of(id);
-    let strip = |name: String| name.strip_prefix(&prefix).unwrap_or(&name).to_owned();
+    let strip = |name: String| name.trim_prefix(&prefix).to_owned();
     match response {
         Ok(Response::Names(names)) => Ok(Response::Names(names.into_iter().map(strip).collect())),
         Err(BackupError::Corrupt(name, reason)) => Err(BackupError::Corrupt(strip(name), reason)),

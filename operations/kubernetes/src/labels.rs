@@ -56,7 +56,7 @@ fn requirement(text: &str) -> Option<Requirement> {
     } else if let Some((label, value)) = text.split_once("==").or(text.split_once('=')) {
         (label, vec![value], false)
     } else {
-        (text.strip_prefix('!').unwrap_or(text), Vec::new(), text.starts_with('!'))
+        (text.trim_prefix('!'), Vec::new(), text.starts_with('!'))
     };
     let word = |text: &str| {
         let is_valid = |letter: char| letter.is_ascii_alphanumeric() || "-_./".contains(letter);

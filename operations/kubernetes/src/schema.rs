@@ -65,7 +65,7 @@ pub(crate) fn fields(message: &str) -> &'static [Field] {
 pub(crate) fn message_name(api_version: &str, kind: &str) -> String {
     let (group, version) = api_version.split_once('/').unwrap_or(("core", api_version));
     // The group of another vendor keeps its dots, and so matches no package.
-    let package = match group.strip_suffix(".k8s.io").unwrap_or(group) {
+    let package = match group.trim_suffix(".k8s.io") {
         "internal.apiserver" => "apiserverinternal",
         "flowcontrol.apiserver" => "flowcontrol",
         "rbac.authorization" => "rbac",

@@ -19,7 +19,6 @@ mod scan;
 mod upgrade;
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -226,7 +225,7 @@ impl Call<'_> {
         };
         let replies = stream::iter(first).chain(replies);
         let output = self.route.output.clone();
-        let lines = replies.map(move |reply| Ok::<_, Infallible>(line(&output, reply.as_deref())));
+        let lines = replies.map(move |reply| Ok::<_, !>(line(&output, reply.as_deref())));
         let response = json_only(status, Body::from_stream(lines));
         Ok(with_reason(response, reason))
     }

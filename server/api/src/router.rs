@@ -242,5 +242,5 @@ fn only_reads(request: &Request<Body>) -> bool {
     }
     let path = request.uri().path();
     matches!(request.method().as_str(), "GET" | "HEAD" | "OPTIONS")
-        || gateway::only_reads(path.strip_prefix("/ui").unwrap_or(path))
+        || gateway::only_reads(path.trim_prefix("/ui"))
 }

@@ -49,7 +49,7 @@ pub(crate) fn fuzz(bytes: &[u8]) {
         assert!(path::is_clean(&clean), "clean is clean");
         let escaped = path::escape(&clean);
         assert_eq!(path::unescape(escaped.as_bytes(), false).as_ref(), Ok(&clean));
-        let key = clean.strip_suffix(b"/").unwrap_or(&clean);
+        let key = clean.trim_suffix(b"/");
         drop(quorate_store::tree::Path::parse(Bytes::copy_from_slice(key)));
     }
     let mut form = form::Form::default();

@@ -74,7 +74,7 @@ impl Caller {
     pub fn of(token: Option<&[u8]>, certificate: Option<&ClientCertificate>) -> Self {
         let token = token.map(|text| {
             let text = String::from_utf8_lossy(text);
-            Arc::from(text.strip_prefix("Bearer ").unwrap_or(&text))
+            Arc::from(text.trim_prefix("Bearer "))
         });
         Self { token, certificate: certificate.cloned(), identity: None }
     }

@@ -7,7 +7,6 @@ mod address;
 pub(crate) mod probe;
 mod wait;
 
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use quorate_member::Advice;
@@ -23,7 +22,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 const ADVICE_AFTER_ELECTIONS: u32 = 10;
 
 /// Asks the addresses of `--join` for the peers that this member cannot reach.
-pub(crate) async fn search(node: &Node) -> Infallible {
+pub(crate) async fn search(node: &Node) -> ! {
     let members = node.members();
     let config = node.config();
     let mut pause = FIRST_PAUSE;

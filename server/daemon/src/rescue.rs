@@ -12,7 +12,6 @@ mod given;
 mod local;
 mod site;
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -138,7 +137,7 @@ fn move_aside(path: &Path) -> Result<String, WriteError> {
 
 impl LocalServer {
     /// Performs the tasks of commands, one at a time.
-    pub(crate) async fn serve_requests(self: Arc<Self>) -> Infallible {
+    pub(crate) async fn serve_requests(self: Arc<Self>) -> ! {
         loop {
             let request = RESCUE.receive(self.path()).await;
             let task = Task::decode(&mut Read::new(request.content.clone().into()));

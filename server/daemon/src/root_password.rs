@@ -11,7 +11,6 @@
 //!     that was disabled stays disabled.
 //! ROOT-3: an unusable file stops only a member that would have to create the user.
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -153,7 +152,7 @@ fn read_line(path: &Path) -> Result<String, RootPasswordError> {
 }
 
 /// Executes the requests of `quorate util reset-root-password`.
-pub(crate) async fn serve_resets(node: &Node, file: Option<&Path>) -> Infallible {
+pub(crate) async fn serve_resets(node: &Node, file: Option<&Path>) -> ! {
     let data_dir = &node.config().data_dir;
     loop {
         let request = RESET_ROOT_PASSWORD.receive(data_dir).await;

@@ -15,7 +15,6 @@ mod error;
 mod ports;
 mod steps;
 
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -101,7 +100,7 @@ struct Server<'a> {
     /// Exists from the first time that the data directory is locked.
     local: Option<Arc<LocalServer>>,
     /// The task that serves the commands for it.
-    requests: JoinSet<Infallible>,
+    requests: JoinSet<!>,
     /// Signals a fence, or a decision to replace the member's files.
     restarts: (watch::Sender<()>, watch::Receiver<()>),
     /// That of the previous member, if it has run.

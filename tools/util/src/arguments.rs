@@ -204,7 +204,7 @@ impl FromStr for Subject {
         }
         let is_host = |(position, host): (usize, &String)| {
             // The first host is also used in URLs.
-            let name = if position > 0 { host.strip_prefix("*.").unwrap_or(host) } else { host };
+            let name = if position > 0 { host.trim_prefix("*.") } else { host };
             host.parse::<IpAddr>().is_ok() || !name.is_empty() && all(name, "-.")
         };
         if !hosts.iter().enumerate().all(is_host) {

@@ -59,7 +59,7 @@ pub fn restore(command: &RestoreBackup) -> Done {
 
 /// Returns the snapshot file in `--from`, or `None` for a continuous backup.
 fn snapshot_file(from: &str) -> Result<Option<&Path>, Box<dyn Error>> {
-    let path = from.strip_prefix("file://").unwrap_or(from);
+    let path = from.trim_prefix("file://");
     if path.contains("://") {
         return Ok(None);
     }

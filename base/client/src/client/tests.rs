@@ -1,6 +1,5 @@
 //! Which requests are retried when a server fails once, and what concurrent requests share.
 
-use std::convert::Infallible;
 use std::future::ready;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -90,7 +89,7 @@ impl Server {
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let fails = fails.clone();
-                let serve = move |request| fails.clone().serve(request).map(Ok::<_, Infallible>);
+                let serve = move |request| fails.clone().serve(request).map(Ok::<_, !>);
                 let service = TowerToHyperService::new(service_fn(serve));
                 let task = tokio::spawn(async move {
                     let builder = Builder::new(TokioExecutor::new()).http2_only();

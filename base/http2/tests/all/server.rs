@@ -137,7 +137,7 @@ fn payload(word: &str) -> Vec<u8> {
     if let Some((word, times)) = word.split_once('*') {
         return payload(word).repeat(times.parse().expect("a number"));
     }
-    let text = word.strip_prefix('\'').and_then(|word| word.strip_suffix('\''));
+    let text = word.strip_circumfix('\'', '\'');
     match word {
         "get" => vec![0x82, 0x86, 0x84],
         "post" => vec![0x83, 0x86, 0x84],

@@ -24,8 +24,8 @@ const WATCH: &[u8] = b"GET /watch HTTP/1.1\r\n\r\n";
 struct Server;
 
 impl Handler for Server {
-    type Method = Infallible;
-    type FastRequest = Infallible;
+    type Method = !;
+    type FastRequest = !;
 
     async fn respond(&self, request: Request<Body>) -> Response<Body> {
         Response::new(match request.uri().path() {
@@ -36,13 +36,13 @@ impl Handler for Server {
         })
     }
 
-    fn method(_: &[u8]) -> Option<Infallible> {
+    fn method(_: &[u8]) -> Option<!> {
         None
     }
 
     fn call(
         self: &Arc<Self>,
-        _: Infallible,
+        _: !,
         _: &quorate_http2::Request,
         _: Option<&ClientCertificate>,
         _: Bytes,
@@ -50,13 +50,13 @@ impl Handler for Server {
         std::future::pending()
     }
 
-    fn parse_fast(&self, _: &[u8]) -> Parsed<Infallible> {
+    fn parse_fast(&self, _: &[u8]) -> Parsed<!> {
         Parsed::Other
     }
 
     async fn respond_fast(
         &self,
-        request: Infallible,
+        request: !,
         _: Option<&ClientCertificate>,
         _: impl Fn() -> bool + Send,
     ) -> (Vec<u8>, Option<Body>) {

@@ -5,7 +5,6 @@
 //! LISTING-2: a call that succeeds has all rows. If the revision is purged meanwhile, or a value
 //!     fails verification, the call ends with that error's status.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum_core::body::Body;
@@ -75,7 +74,7 @@ impl Listing {
         let frames = stream::unfold(Some((self, call)), |state| async {
             let (mut listing, call) = state?;
             Some(match listing.piece().await {
-                Ok(Some(piece)) => (Ok::<_, Infallible>(Frame::data(piece)), Some((listing, call))),
+                Ok(Some(piece)) => (Ok::<_, !>(Frame::data(piece)), Some((listing, call))),
                 Ok(None) => {
                     call.metrics.sent_bytes.add(listing.len as u64);
                     call.end(Code::Ok);

@@ -3,7 +3,6 @@
 //! Requests are not read ahead: further ones wait in HTTP/2's flow-control window, which throttles
 //! a client that sends faster than they are handled.
 
-use std::convert::Infallible;
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -77,7 +76,7 @@ pub(super) fn respond(
             Some(Ok(message)) => {
                 call.sent(1, message.len() - PREFIX_BYTES);
                 let frame = Frame::data(message);
-                return Some((Ok::<_, Infallible>(frame), Some((call, interrupt, responses))));
+                return Some((Ok::<_, !>(frame), Some((call, interrupt, responses))));
             }
             Some(Err(status)) => status,
             None => Status::new(Code::Ok, ""),
@@ -255,7 +254,7 @@ mod tests {
     async fn a_pause_ends_the_call_only_within_a_message() {
         let message = unary::framed(&request(1));
         for (bytes, is_ended) in [(0, false), (1, true), (message.len() - 1, true)] {
-            let pieces = [message.clone(), message.slice(..bytes)].map(Ok::<_, Infallible>);
+            let pieces = [message.clone(), message.slice(..bytes)].map(Ok::<_, !>);
             let body = Body::from_stream(stream::iter(pieces).chain(stream::pending()));
             let mut messages = messages(body);
             let mut messages = stream::poll_fn(|context| messages.poll_next(context));

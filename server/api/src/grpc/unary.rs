@@ -4,7 +4,6 @@
 //! request is decoded from the received bytes, and a response is written once, to a buffer of its
 //! size.
 
-use std::convert::Infallible;
 use std::future::ready;
 
 use axum_core::body::Body;
@@ -132,7 +131,7 @@ pub fn framed(message: &impl Message) -> Bytes {
 
 /// Returns the response that consists of one message with its prefix, and the trailers of success.
 pub(super) fn respond(message: Bytes) -> Response<Body> {
-    let trailers = ready(Some(Ok::<_, Infallible>(success())));
+    let trailers = ready(Some(Ok::<_, !>(success())));
     grpc(Body::new(Full::new(message).with_trailers(trailers)))
 }
 

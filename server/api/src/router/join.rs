@@ -3,7 +3,6 @@
 //! `quorate_member::join` has the messages and all decisions. These paths exist only for callers
 //! that have proved the join secret, except [`RESCUE`], whose requests can carry their own proof.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum_core::body::Body;
@@ -174,8 +173,8 @@ impl WaitingRouter {
 }
 
 impl Handler for WaitingRouter {
-    type Method = Infallible;
-    type FastRequest = Infallible;
+    type Method = !;
+    type FastRequest = !;
 
     async fn respond(&self, request: Request<Body>) -> Response<Body> {
         let mut response = self.route(request).await;
@@ -190,14 +189,14 @@ impl Handler for WaitingRouter {
         self.role != Role::Client
     }
 
-    fn method(_: &[u8]) -> Option<Infallible> {
+    fn method(_: &[u8]) -> Option<!> {
         None
     }
 
     #[allow(unreachable_code, reason = "the type of the future must be named")]
     fn call(
         self: &Arc<Self>,
-        method: Infallible,
+        method: !,
         _: &quorate_http2::Request,
         _: Option<&ClientCertificate>,
         _: Bytes,
@@ -205,13 +204,13 @@ impl Handler for WaitingRouter {
         std::future::ready(match method {})
     }
 
-    fn parse_fast(&self, _: &[u8]) -> Parsed<Infallible> {
+    fn parse_fast(&self, _: &[u8]) -> Parsed<!> {
         Parsed::Other
     }
 
     async fn respond_fast(
         &self,
-        request: Infallible,
+        request: !,
         _: Option<&ClientCertificate>,
         _: impl Fn() -> bool + Send,
     ) -> (Vec<u8>, Option<Body>) {

@@ -102,7 +102,7 @@ pub(super) fn hide_values(result: &mut Result<Event, tree::Refusal>, is_refresh:
 
 /// Whether `may` accepts a path and, if `recursive`, everything below it.
 fn may_all(path: &[u8], recursive: bool, may: impl Fn(&KeyRange) -> bool) -> bool {
-    may(&point(path)) && (!recursive || may(&below(path.strip_suffix(b"/").unwrap_or(path))))
+    may(&point(path)) && (!recursive || may(&below(path.trim_suffix(b"/"))))
 }
 
 fn point(path: &[u8]) -> KeyRange {

@@ -156,7 +156,7 @@ async fn perform(node: &Node, request: KeysRequest) -> Result<KeysResponse, Erro
     let requester = identify(node, &request.credentials, is_local).await?;
     let caller = Client { requester, path: key };
     // The store ignores a trailing slash, but permission checks use the path as it was sent.
-    let path = key.strip_suffix(b"/").unwrap_or(key);
+    let path = key.trim_suffix(b"/");
     let path = Path::parse(Bytes::copy_from_slice(path)).map_err(Error::invalid_form)?;
     node.reader().admit_reader().map_err(unavailable)?;
     // As in etcd, `quorum` takes precedence over `wait`.

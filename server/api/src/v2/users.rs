@@ -33,7 +33,7 @@ pub(super) async fn handle(
 ) -> Option<Response<Body>> {
     let path = String::from_utf8_lossy(path).into_owned();
     let (kind, name) = path.split_once('/').unwrap_or((&path, ""));
-    let name = name.strip_suffix('/').unwrap_or(name);
+    let name = name.trim_suffix('/');
     let allowed = match (kind, name) {
         ("enable", "") if path == kind => "GET,PUT,DELETE",
         ("users" | "roles", "") => "GET",

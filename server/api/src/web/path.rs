@@ -84,7 +84,7 @@ pub(crate) fn clean(path: &[u8]) -> Vec<u8> {
 /// Whether cleaning would not change the path.
 pub(crate) fn is_clean(path: &[u8]) -> bool {
     path.strip_prefix(b"/").is_some_and(|rest| {
-        let mut elements = rest.strip_suffix(b"/").unwrap_or(rest).split(|&byte| byte == b'/');
+        let mut elements = rest.trim_suffix(b"/").split(|&byte| byte == b'/');
         rest.is_empty() || elements.all(|element| !matches!(element, b"" | b"." | b".."))
     })
 }

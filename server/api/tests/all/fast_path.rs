@@ -101,9 +101,7 @@ async fn by_hyper(node: &Node, requests: &[u8], is_closing: bool) -> String {
     client.write_all(requests).await.expect("taken");
     let service = service_fn(|request: Request<Incoming>| async {
         tokio::task::yield_now().await;
-        Ok::<_, std::convert::Infallible>(
-            quorate_embedded::respond(node, request.map(Body::new)).await,
-        )
+        Ok::<_, !>(quorate_embedded::respond(node, request.map(Body::new)).await)
     });
     let mut serving = pin!(http1_builder().serve_connection(TokioIo::new(server), service));
     if is_closing {
@@ -271,7 +269,7 @@ async fn by_connections(node: &Node, requests: impl IntoIterator<Item = String>)
         client.shutdown().await.expect("ended");
         let service = service_fn(|request: Request<Incoming>| async {
             let response = quorate_embedded::respond(node, request.map(Body::new)).await;
-            Ok::<_, std::convert::Infallible>(response)
+            Ok::<_, !>(response)
         });
         let mut builder = http1_builder();
         builder.half_close(true);

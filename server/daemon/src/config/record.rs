@@ -190,7 +190,7 @@ fn replace(path: &Path, text: &str, is_synced: bool) -> io::Result<()> {
 
 fn unquote(value: &str) -> &str {
     for quote in ['"', '\''] {
-        if let Some(inner) = value.strip_prefix(quote).and_then(|rest| rest.strip_suffix(quote)) {
+        if let Some(inner) = value.strip_circumfix(quote, quote) {
             return inner;
         }
     }

@@ -33,7 +33,7 @@ pub(super) fn integer<T: TryFrom<i128>>(text: &str) -> Result<T, SettingError> {
     let text = text.replace('_', "");
     let (sign, digits) = match text.strip_prefix('-') {
         Some(digits) => (-1, digits),
-        None => (1, text.strip_prefix('+').unwrap_or(&text)),
+        None => (1, text.trim_prefix('+')),
     };
     // Rust's parsers accept a sign too, which would let `--1` and `-+1` through.
     if !digits.starts_with(|c: char| c.is_ascii_digit()) {

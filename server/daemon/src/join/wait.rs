@@ -1,6 +1,5 @@
 //! Performs the steps of a [`Joiner`], until the data directory has a member.
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -117,7 +116,7 @@ impl WaitingServer {
     }
 
     /// Keeps systemd informed of the wait. Without a joiner, only an operator can end it.
-    pub(crate) async fn notify_systemd(self: Arc<Self>) -> Infallible {
+    pub(crate) async fn notify_systemd(self: Arc<Self>) -> ! {
         let mut reasons = self.reason.subscribe();
         loop {
             let is_ready = reasons.borrow_and_update().ends_by_itself();

@@ -205,7 +205,7 @@ impl Site for ServerSite {
 /// A backup location in a form that two processes can compare. An empty one stays empty.
 #[must_use]
 pub fn normalize_location(url: &str) -> String {
-    let path = url.strip_prefix("file://").unwrap_or(url);
+    let path = url.trim_prefix("file://");
     if path.contains("://") {
         return url.to_owned();
     }

@@ -1,6 +1,5 @@
 //! Performs each [`Step`] of a start, up to the run of a member: the sockets and files around it.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +38,7 @@ pub(super) struct Attempt {
     /// The open ports of a server that waits.
     waiting: Option<(Ports, Arc<WaitingServer>)>,
     /// The task that reports the wait to systemd.
-    notifier: JoinSet<Infallible>,
+    notifier: JoinSet<!>,
     pub(super) takeover: Takeover,
     /// These are set by [`Step::Inspect`].
     pub(super) dir: Option<MemberDir>,

@@ -4,7 +4,6 @@
 //! have.
 
 use std::collections::{HashMap, HashSet};
-use std::convert::Infallible;
 use std::time::Duration;
 
 use quorate_proto::Reason;
@@ -53,7 +52,7 @@ pub(super) async fn revoke_ended(source: &Source, old: &[i64], new: &[Lease]) ->
 }
 
 /// Renews each lease after a third of its TTL.
-pub(super) async fn keep_alive(env: &Env, etcd: &Client) -> Infallible {
+pub(super) async fn keep_alive(env: &Env, etcd: &Client) -> ! {
     let mut due = HashMap::new();
     loop {
         due.retain(|_, at| *at > env.host.now());

@@ -1,6 +1,5 @@
 //! Serves the metrics of `--verify`.
 
-use std::convert::Infallible;
 use std::future::ready;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -41,7 +40,7 @@ async fn respond(accepted: std::io::Result<(TcpStream, SocketAddr)>, metrics: Re
         } else {
             *response.status_mut() = StatusCode::NOT_FOUND;
         }
-        ready(Ok::<_, Infallible>(response))
+        ready(Ok::<_, !>(response))
     });
     let mut builder = quorate_net::http1_builder();
     builder.keep_alive(false);

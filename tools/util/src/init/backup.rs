@@ -16,7 +16,7 @@ pub(super) fn parse(text: &str, host: &Host) -> Result<String> {
     if text.is_empty() || matches!(checked, Err(BackupError::Url)) {
         return Err(BackupError::Url.into());
     }
-    let path = text.strip_prefix("file://").unwrap_or(text);
+    let path = text.trim_prefix("file://");
     let location = if path.contains("://") {
         text.trim_end_matches('/').to_owned()
     } else if is_directory(path) || host.is_loopback() {

@@ -78,7 +78,7 @@ impl FromStr for Host {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let unbracketed = text.strip_prefix('[').and_then(|text| text.strip_suffix(']'));
+        let unbracketed = text.strip_circumfix('[', ']');
         if let Ok(address) = unbracketed.unwrap_or(text).parse::<IpAddr>() {
             let address = address.to_canonical();
             if address.is_unspecified() || address.is_multicast() {
@@ -86,7 +86,7 @@ impl FromStr for Host {
             }
             return Ok(Self::Address(address));
         }
-        let name = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
+        let name = text.trim_suffix('.').to_ascii_lowercase();
         match name.as_str() {
             OPERATOR => Err("the operator's folder has this name: use the full name or an address"),
             "localhost" => Err("use an address instead, such as 127.0.0.1"),

@@ -2,7 +2,6 @@
 //!
 //! It is polled only when the connection can send, and reads no request while a chunk waits.
 
-use std::convert::Infallible;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -194,12 +193,12 @@ impl<'a> Encoder<'a> {
 
 impl HttpBody for WatchBody {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         let this = self.get_mut();
         if this.call.is_none() {
             return Poll::Ready(None);

@@ -120,7 +120,7 @@ fn sample(line: &str) -> (String, Labels, f64) {
     let mut read = Labels::new();
     for pair in labels.split(',').filter(|pair| !pair.is_empty()) {
         let (label, text) = pair.split_once('=').expect(line);
-        let text = text.strip_prefix('"').and_then(|text| text.strip_suffix('"'));
+        let text = text.strip_circumfix('"', '"');
         let text = text.expect(line);
         assert!(is_name(label) && !text.contains(['"', '\\', '\n']), "{line}");
         let before = read.insert(label.to_owned(), text.to_owned());

@@ -16,7 +16,7 @@ fn the_page_has_every_method_as_it_is_declared() {
     let mut lines = old.lines();
     while let Some(line) = lines.next() {
         new += &format!("{line}\n");
-        let marker = line.strip_prefix("<!-- ").and_then(|line| line.strip_suffix(" -->"));
+        let marker = line.strip_circumfix("<!-- ", " -->");
         let parts: Vec<_> = match marker.and_then(|marker| marker.split_once(' ')) {
             Some(("methods", names)) => {
                 services.extend(names.split(' '));

@@ -65,8 +65,7 @@ fn txn(request: &str) -> Txn {
 
 /// The log of a test is in memory, so reading its values does not fail.
 async fn print(node: &Node, text: impl Fn(&Store, &dyn Values) -> String) -> String {
-    let read =
-        node.reader().read(|store, values| Ok::<_, std::convert::Infallible>(text(store, values)));
+    let read = node.reader().read(|store, values| Ok::<_, !>(text(store, values)));
     let Ok(text) = read.await;
     text
 }

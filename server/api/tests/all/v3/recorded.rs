@@ -131,7 +131,7 @@ impl Replay {
     }
 
     fn fill(&self, text: &str) -> String {
-        let Some(name) = text.strip_prefix("{{").and_then(|rest| rest.strip_suffix("}}")) else {
+        let Some(name) = text.strip_circumfix("{{", "}}") else {
             return text.to_owned();
         };
         if let Some(offset) = name.strip_prefix('R') {
