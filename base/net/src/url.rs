@@ -15,7 +15,7 @@ pub enum UrlError {
     /// Something follows the port.
     #[error("URL must not contain a path: {0}")]
     Path(String),
-    /// A unix socket without a path.
+    /// A unix socket without a path, or with control characters in it.
     #[error("URL must contain the path of a unix socket: {0}")]
     NoSocket(String),
     /// An empty list.
@@ -77,6 +77,9 @@ impl Url {
         if let Some((scheme, path)) = unix(text) {
             return match path {
                 "" => Err(UrlError::NoSocket(text.to_owned())),
+                path if path.contains(char::is_control) => {
+                    Err(UrlError::NoSocket(format!("{text:?}")))
+                }
                 path => Ok(Self { scheme, host: path.to_owned(), port: 0 }),
             };
         }

@@ -26,7 +26,7 @@ pub const PEER_URLS: HeaderName = HeaderName::from_static("x-quorate-peer-urls")
 
 /// Adds the new member, unless it already exists because an earlier response was lost.
 pub(super) async fn add(node: &Node, headers: &HeaderMap) -> Response<Body> {
-    let header = |name: HeaderName| headers.get(name)?.to_str().ok();
+    let header = |name: HeaderName| str::from_utf8(headers.get(name)?.as_bytes()).ok();
     let urls = Url::parse_list(header(PEER_URLS).unwrap_or_default());
     let Some(urls) = urls.ok().filter(|urls| !urls.is_empty()) else {
         return text_response(StatusCode::BAD_REQUEST, "no valid peer URLs specified\n");

@@ -26,13 +26,14 @@ pub(super) async fn join(
     local_plan: &Plan,
     token: &str,
 ) -> Result<Plan, BootError> {
+    let peer_urls = super::local_member(local_plan).peer_urls.join(",");
     loop {
         let mut failures = Vec::new();
         for url in first.values().flatten().map(Url::to_string) {
             let request = Request::builder()
                 .method(Method::POST)
-                .header(TOKEN, token)
-                .header(PEER_URLS, super::local_member(local_plan).peer_urls.join(","));
+                .header(TOKEN, token.as_bytes())
+                .header(PEER_URLS, peer_urls.as_bytes());
             let response = client.send(&url, PATH, request, String::new(), REQUEST_TIMEOUT).await;
             let info = match response {
                 // Neither an older build nor etcd has this path.

@@ -90,7 +90,7 @@ pub(super) fn write(hello: &Hello, headers: &mut HeaderMap) {
         headers.insert(name, value.expect("a number is visible text"));
     }
     if let Some(url) = &hello.hint {
-        headers.insert(HINT, HeaderValue::from_str(url).expect("a URL is visible text"));
+        write_text(headers, HINT, url);
     }
     let lineage = HeaderValue::from_str(&hello.lineage.encode());
     headers.insert(LINEAGE, lineage.expect("numbers are visible text"));
@@ -116,7 +116,7 @@ pub(super) fn read(headers: &HeaderMap) -> Option<Hello> {
         cluster: number_64(CLUSTER)?,
         member: number_64(MEMBER)?,
         recipient: number_64(RECIPIENT)?,
-        hint: headers.get(HINT).and_then(|url| url.to_str().ok()).map(str::to_owned),
+        hint: read_text(headers, HINT).map(str::to_owned),
         storage: StorageId { directory: number(DIRECTORY)?, incarnation: number_64(INCARNATION)? },
         process: number_64(PROCESS)?,
         proof: number(PROOF)?,
@@ -177,15 +177,25 @@ pub(super) fn read_rescue_proof(headers: &HeaderMap) -> Option<RescueProof> {
 }
 
 pub(super) fn write_urls(headers: &mut HeaderMap, urls: &[String]) {
-    let value = HeaderValue::from_str(&urls.join(","));
-    headers.insert(URLS, value.expect("a URL is visible text"));
+    write_text(headers, URLS, &urls.join(","));
 }
 
 /// The caller's peer URLs.
 pub(super) fn read_urls(headers: &HeaderMap) -> Vec<String> {
-    let text = headers.get(URLS).and_then(|value| value.to_str().ok());
-    let urls = text.unwrap_or_default().split(',');
+    let urls = read_text(headers, URLS).unwrap_or_default().split(',');
     urls.filter(|url| !url.is_empty()).map(str::to_owned).collect()
+}
+
+/// Writes UTF-8, because the path of a unix socket need not be ASCII. Omits the header if the text
+/// has control characters, which no valid URL does.
+fn write_text(headers: &mut HeaderMap, name: HeaderName, text: &str) {
+    if let Ok(value) = HeaderValue::from_bytes(text.as_bytes()) {
+        headers.insert(name, value);
+    }
+}
+
+fn read_text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
+    str::from_utf8(headers.get(name)?.as_bytes()).ok()
 }
 
 #[cfg(test)]
@@ -219,5 +229,16 @@ mod tests {
         assert_eq!(read(&headers), Some(hello));
         headers.remove("x-quorate-directory");
         assert_eq!(read(&headers), None);
+    }
+
+    #[test]
+    fn urls_need_not_be_ascii() {
+        let urls = ["unix:///home/josé/peer".to_owned()];
+        let hello = Hello { hint: Some(urls[0].clone()), ..hello() };
+        let mut headers = HeaderMap::new();
+        write(&hello, &mut headers);
+        write_urls(&mut headers, &urls);
+        assert_eq!(read(&headers), Some(hello));
+        assert_eq!(read_urls(&headers), urls);
     }
 }

@@ -143,7 +143,8 @@ fn discovery_forms_a_cluster_of_three_without_a_late_fourth_member() {
 #[test]
 fn peers_and_clients_can_connect_over_unix_sockets() {
     block_on(async {
-        let directory = tempfile::tempdir().expect("a directory");
+        // The peers send these paths in HTTP headers.
+        let directory = tempfile::TempDir::with_prefix("josé").expect("a directory");
         let path = |file: &str| directory.path().join(file).display().to_string();
         let (a, b) = (path("a.peer"), path("b.peer"));
         let line = |name: &str| {
