@@ -156,7 +156,7 @@ pub(crate) fn zigbuild(flags: &[String], commit: &str) -> Result<Command> {
     build.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
     let c_flags = path_mappings()?.map(|mapping| format!("-ffile-prefix-map={mapping}"));
     build.env("CFLAGS", c_flags.join(" "));
-    // The packages are stripped anyway. mimalloc embeds the date of the build.
+    // The packages are stripped anyway. C code could embed the date of the build.
     build.envs([
         ("CARGO_PROFILE_DIST_DEBUG", "false"),
         ("CARGO_INCREMENTAL", "0"),

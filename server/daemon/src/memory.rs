@@ -3,12 +3,13 @@
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
-use std::ffi::{c_int, c_long};
+use std::ffi::c_long;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mimalloc::MiMalloc;
+use mimalloc::sys::{mi_option_allow_thp, mi_option_purge_delay};
 use quorate_net::Counters;
 use quorate_node::MemoryBudget;
 use quorate_os::{anonymous_bytes, set_huge_pages};
@@ -22,8 +23,11 @@ const MIN_LIMIT_BYTES: u64 = 1 << 30;
 /// Below this memory limit, freed pages are returned to the system at once. The pool grants their
 /// memory again immediately, and another thread would take new pages for it.
 const PURGE_LIMIT_BYTES: u64 = 1 << 30;
-/// mimalloc's option for the time that it keeps freed pages, in milliseconds.
-const MI_OPTION_PURGE_DELAY: c_int = 15;
+/// Otherwise, freed pages are kept for this long, and whole ranges of them for four times as long.
+const PURGE_DELAY_MS: c_long = 25;
+/// Allows transparent huge pages, and also splitting them. By default, mimalloc returns only free
+/// ranges of 2 MiB, so a fragmented heap would stay resident even after a forced collection.
+const SPLITTABLE_HUGE_PAGES: c_long = 1;
 /// Smaller allocations share their pages, so few of those accumulate.
 const BUFFER_BYTES: usize = 8 << 10;
 /// The uncollected buffers of one thread may take this fraction of the memory limit.
@@ -39,19 +43,10 @@ thread_local! {
     static ALLOCATED_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
-#[allow(unsafe_code)]
-unsafe extern "C" {
-    /// A function of mimalloc: frees the unused memory of this thread, and returns that of all
-    /// threads to the system.
-    safe fn mi_collect(force: bool);
-    safe fn mi_option_set(option: c_int, value: c_long);
-}
-
 /// mimalloc, with a bound on the buffers that are free, but cannot be used again yet.
 ///
-/// If another thread frees a buffer, mimalloc leaves it to the thread that has allocated it, which
-/// collects only at every 100th new page. With values of 1 MiB, that is 100 MiB for each thread
-/// that reads them from the disk or the network.
+/// If another thread frees a buffer in a page that is still in use, mimalloc leaves it to the
+/// thread that has allocated it, which collects only now and then.
 pub struct Allocator;
 
 // SAFETY: each call is passed to mimalloc unchanged. `note_allocation` neither allocates nor
@@ -89,7 +84,7 @@ fn note_allocation(bytes: usize) {
         let is_due = total > MAX_UNCOLLECTED_BYTES.load(Relaxed);
         ALLOCATED_BYTES.set(if is_due { 0 } else { total });
         if is_due {
-            mi_collect(false);
+            mimalloc::collect(false);
         }
     }
 }
@@ -100,9 +95,9 @@ pub fn configure(budget: MemoryBudget) {
     let max_bytes = usize::try_from(limit_bytes / UNCOLLECTED_DIVISOR).unwrap_or(usize::MAX);
     MAX_UNCOLLECTED_BYTES.store(max_bytes.max(1 << 20), Relaxed);
     BUDGET.get_or_init(|| budget);
-    if limit_bytes < PURGE_LIMIT_BYTES {
-        mi_option_set(MI_OPTION_PURGE_DELAY, 0);
-    }
+    let delay_ms = if limit_bytes < PURGE_LIMIT_BYTES { 0 } else { PURGE_DELAY_MS };
+    mimalloc::option_set(mi_option_purge_delay, delay_ms);
+    mimalloc::option_set(mi_option_allow_thp, SPLITTABLE_HUGE_PAGES);
     lower_mmap_threshold();
     delay_huge_pages(limit_bytes);
 }
@@ -110,7 +105,7 @@ pub fn configure(budget: MemoryBudget) {
 /// Closes connections of `counters` whenever the process nears the limit of [`configure`].
 pub(crate) fn guard(counters: &Arc<Counters>) {
     if let Some(budget) = BUDGET.get() {
-        quorate_net::guard_memory(counters, || budget.current().bytes, || mi_collect(true));
+        quorate_net::guard_memory(counters, || budget.current().bytes, || mimalloc::collect(true));
     }
 }
 
@@ -121,6 +116,8 @@ pub(crate) fn guard(counters: &Arc<Counters>) {
 fn lower_mmap_threshold() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
+        use std::ffi::c_int;
+
         /// The size from which an allocation gets a mapping of its own. Once it is set, glibc no
         /// longer raises it.
         const M_MMAP_THRESHOLD: c_int = -3;
@@ -137,7 +134,7 @@ fn lower_mmap_threshold() {
 pub async fn return_unused() {
     loop {
         tokio::time::sleep(COLLECT_INTERVAL).await;
-        mi_collect(false);
+        mimalloc::collect(false);
     }
 }
 
