@@ -34,4 +34,5 @@ pub use revisions::{RevisionBatch, Revisions, add_hidden};
 pub use scan::{Batch, Scan};
 pub use selection::InvalidSelection;
 pub use source::{Moment, Source, UnknownTime, time_of};
+pub use summary::is_printable;
 pub use undo::{Difference, TargetKey, UndoRules, UndoneObjects};

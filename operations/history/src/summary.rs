@@ -3,6 +3,7 @@
 use quorate_kubernetes::{Error, Object, Summary, decode};
 use quorate_proto::inspect::{RevisionSummary, UndoOrigin};
 use quorate_proto::size::size;
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
 
 /// The number of characters of a text that a summary quotes, and how many of them are before the
 /// first difference.
@@ -24,7 +25,7 @@ pub(crate) fn summarize_counts(row: &RevisionSummary) -> String {
     let text = label + &parts.collect::<Vec<_>>().join(", ");
     match str::from_utf8(&row.key) {
         Ok("") => text,
-        Ok(prefix) => format!("{text} under {}", prefix.escape_debug()),
+        Ok(prefix) => format!("{text} under {}", escape(prefix)),
         Err(_) => format!("{text} under {}", row.key.escape_ascii()),
     }
 }
@@ -91,6 +92,36 @@ fn quote(value: &[u8], offset: usize) -> String {
     let left = mark(start > 0);
     let right = mark(start + part.len() < text.len());
     // Quotes stay as they are, because most values are JSON.
-    let escaped = part.escape_debug().to_string().replace("\\\"", "\"");
+    let escaped = escape(&part).replace("\\\"", "\"");
     format!("{left}'{escaped}'{right}")
+}
+
+/// Like `str::escape_debug`, but keeps combining marks, without which many scripts are unreadable.
+fn escape(text: &str) -> String {
+    let mut escaped = String::new();
+    for character in text.chars() {
+        if !character.is_ascii() && is_printable(character) {
+            escaped.push(character);
+        } else {
+            escaped.extend(character.escape_debug());
+        }
+    }
+    escaped
+}
+
+/// Whether it is a letter, a mark, a number, punctuation, a symbol or the ASCII space. Go prints the
+/// same characters unescaped.
+pub fn is_printable(character: char) -> bool {
+    use GeneralCategoryGroup::{Other, Separator};
+    character == ' ' || !matches!(character.general_category_group(), Separator | Other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quoted_value_keeps_its_marks_and_escapes_controls() {
+        assert_eq!(quote("हिंदी\n\u{202e}".as_bytes(), 0), r"'हिंदी\n\u{202e}'");
+    }
 }

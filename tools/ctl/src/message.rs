@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::Name;
 use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, Kind, ReflectMessage, Value};
-use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
+use quorate_history::is_printable;
 
 static MESSAGES: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("the build checks them")
@@ -215,13 +215,6 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
         }
     }
     out + "\""
-}
-
-/// Whether it is a letter, a mark, a number, punctuation, a symbol or the ASCII space.
-fn is_printable(character: char) -> bool {
-    let group = character.general_category_group();
-    character == ' '
-        || !matches!(group, GeneralCategoryGroup::Separator | GeneralCategoryGroup::Other)
 }
 
 #[cfg(test)]
