@@ -94,10 +94,13 @@ pub(crate) fn build(commit: &str) -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// The profile of `cargo xtask pgo`. It applies to one version and target, because cargo derives
-/// symbol names from both.
+/// The profile of `cargo xtask pgo`. It applies to one version, compiler and target, because the
+/// names of symbols depend on all three.
 pub(crate) fn profile_archive() -> Result<PathBuf> {
-    let name = format!("packaging/pgo/{VERSION}-{}.profdata.xz", quorate_programs::host()?);
+    let compiler = quorate_programs::output(Command::new("rustc").arg("--version"))?;
+    let compiler = compiler.split(' ').nth(1).context("rustc prints no version")?;
+    let host = quorate_programs::host()?;
+    let name = format!("packaging/pgo/{VERSION}-rust-{compiler}-{host}.profdata.xz");
     Ok(workspace::root().join(name))
 }
 

@@ -56,7 +56,7 @@ impl Release {
         }
         ensure!(
             dist::profile_archive()?.exists(),
-            "{VERSION} has no profile: run `cargo xtask pgo`, and commit the result"
+            "{VERSION} has no profile for this compiler: run `cargo xtask pgo`, and commit the result"
         );
         Step::value_variants().iter().try_for_each(|step| self.run_step(*step))?;
         println!(
