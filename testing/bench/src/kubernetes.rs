@@ -175,7 +175,8 @@ struct Totals {
     elapsed: Duration,
     writes: u64,
     failures: u64,
-    p99: Duration,
+    /// That of each window, in ascending order.
+    p99s: Vec<Duration>,
     lag: Duration,
     memory_mb: u64,
     disk_mb: u64,
@@ -200,7 +201,8 @@ impl Totals {
         self.elapsed += length;
         self.writes += window.writes;
         self.failures += window.failures;
-        self.p99 = self.p99.max(p99);
+        self.p99s.push(p99);
+        self.p99s.sort();
         self.lag = self.lag.max(window.lag);
         self.memory_mb = self.memory_mb.max(memory_mb);
         self.disk_mb = self.disk_mb.max(disk_mb);
@@ -223,11 +225,16 @@ impl Totals {
     }
 
     fn figures(&self) -> Figures {
-        let is_sustained = self.p99 < MAX_P99 && self.lag < MAX_LAG && self.failures == 0;
+        let worst_p99 = self.p99s.last().copied().unwrap_or_default();
+        let median_p99 = self.p99s.get(self.p99s.len() / 2).copied().unwrap_or_default();
+        let slow_windows = self.p99s.iter().filter(|p99| **p99 >= MAX_P99).count();
+        let is_sustained = slow_windows == 0 && self.lag < MAX_LAG && self.failures == 0;
         Figures::from([
             ("is_sustained", f64::from(is_sustained)),
             ("per_second", self.writes as f64 / self.elapsed.as_secs_f64()),
-            ("p99_ms", millis(self.p99)),
+            ("p99_ms", millis(worst_p99)),
+            ("median_p99_ms", millis(median_p99)),
+            ("slow_windows", slow_windows as f64),
             ("lag_ms", millis(self.lag)),
             ("failures", self.failures as f64),
             ("memory_mb", self.memory_mb as f64),
