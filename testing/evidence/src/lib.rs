@@ -16,8 +16,7 @@ use quorate_programs::workspace::root;
 
 pub use self::results::{FILE, Figures, Outcome, Results, Source, Status, medians};
 
-const PAGES: [&str; 4] =
-    ["README.md", "docs/performance.md", "docs/reliability.md", "docs/guide/kubernetes.md"];
+const PAGES: [&str; 3] = ["README.md", "docs/performance.md", "docs/reliability.md"];
 const BLOCK_START: &str = "<!-- evidence ";
 const BLOCK_END: &str = "<!-- end -->";
 
@@ -40,9 +39,7 @@ fn render_files(results: &Results) -> Result<Vec<(PathBuf, String)>> {
         let text = render_page(&fs::read_to_string(&path)?, results).context(page)?;
         files.push((path, text));
     }
-    if let Some(svg) = plot::kubernetes(results) {
-        files.push((root().join("docs/kubernetes.svg"), svg));
-    }
+    files.push((root().join("docs/kubernetes.svg"), plot::kubernetes(results)));
     Ok(files)
 }
 

@@ -7,12 +7,14 @@ use crate::{Figures, Results};
 const STEP: &str = "kubernetes-sizes";
 /// Names and colours.
 const SERVERS: [(&str, &str); 2] = [("etcd", "#c0392b"), ("Quorate", "#1f6f8b")];
+/// Replaces the plot of an earlier commit.
+const NO_PLOT: &str = "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"620\" height=\"30\">\
+    <text y=\"20\">This benchmark has failed, or has not run.</text></svg>\n";
 
-/// A line for each server: its p99 against the number of nodes. Both axes are logarithmic. `None`
-/// unless the step has passed.
-pub(crate) fn kubernetes(results: &Results) -> Option<String> {
+/// A line for each server: its p99 against the number of nodes. Both axes are logarithmic.
+pub(crate) fn kubernetes(results: &Results) -> String {
     if !results.has_passed(STEP) {
-        return None;
+        return NO_PLOT.to_owned();
     }
     let curves = SERVERS.map(|(name, _)| curve(&results.steps[STEP].figures, name));
     let sizes: BTreeSet<u32> = curves.iter().flat_map(BTreeMap::keys).copied().collect();
@@ -25,7 +27,7 @@ pub(crate) fn kubernetes(results: &Results) -> Option<String> {
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"620\" height=\"320\" \
          font-family=\"sans-serif\" font-size=\"11\" text-anchor=\"middle\">\n\
          <rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n\
-         <text x=\"330\" y=\"16\" font-weight=\"bold\">p99 of writes in the worst window</text>\n\
+         <text x=\"330\" y=\"16\" font-weight=\"bold\">p99 of writes</text>\n\
          <text x=\"330\" y=\"312\">nodes</text>\n",
     );
     for (power, label) in (0..).zip(["1 ms", "10 ms", "100 ms", "1 s", "10 s", "100 s"]) {
@@ -48,7 +50,7 @@ pub(crate) fn kubernetes(results: &Results) -> Option<String> {
             line += &format!("{x:.0},{y:.0} ");
             svg += &format!(
                 "<circle cx=\"{x:.0}\" cy=\"{y:.0}\" r=\"3\" fill=\"{colour}\"/>\
-                 <text x=\"{x:.0}\" y=\"{y:.0}\" dy=\"-8\" fill=\"{colour}\">{ms:.0}</text>\n"
+                 <text x=\"{x:.0}\" y=\"{y:.0}\" dy=\"-8\" fill=\"{colour}\">{ms:.0} ms</text>\n"
             );
         }
         svg += &format!(
@@ -57,7 +59,7 @@ pub(crate) fn kubernetes(results: &Results) -> Option<String> {
             48 + 14 * row
         );
     }
-    Some(svg + "</svg>\n")
+    svg + "</svg>\n"
 }
 
 /// The p99 of a server in milliseconds, by the number of nodes.
