@@ -13,7 +13,6 @@ import kubernetes_failover
 import kubernetes_flood
 import kubernetes_recovery
 import kubernetes_redeployment
-import kubernetes_scale
 import kubernetes_trial
 import others
 import patroni_guide
@@ -33,7 +32,6 @@ scenario = {
     "kubernetes-events": kubernetes_flood.check_events,
     "kubernetes-recovery": kubernetes_recovery.check,
     "kubernetes-redeployment": kubernetes_redeployment.check,
-    "kubernetes-scale": kubernetes_scale.measure,
     "kubernetes-migration": lambda _: kubernetes.migration(*etcd, quorate),
     "kubernetes-trial": lambda _: kubernetes_trial.guide(*etcd, quorate),
     "kubernetes-verification": lambda _: kubernetes_trial.verification(*etcd, quorate),

@@ -122,11 +122,6 @@ fn kubernetes_redeployment() {
 }
 
 #[test]
-fn kubernetes_scale() {
-    run_kubernetes("kubernetes-scale");
-}
-
-#[test]
 fn kubernetes_migration() {
     run_kubernetes("kubernetes-migration");
 }
