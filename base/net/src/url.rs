@@ -279,6 +279,12 @@ mod tests {
     }
 
     #[test]
+    fn the_path_of_a_socket_has_no_control_characters() {
+        let error = Url::parse("unix:///a\nb").expect_err("refused").to_string();
+        assert_eq!(error, r#"URL must contain the path of a unix socket: "unix:///a\nb""#);
+    }
+
+    #[test]
     fn schemes_and_ipv6_addresses_are_normalized_and_names_are_not() {
         for (text, normalized) in [
             ("http://[FD00::2]:1", "http://[fd00::2]:1"),
