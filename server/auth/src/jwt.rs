@@ -165,7 +165,7 @@ qfhZ/dvLRewBkUVx0VC7LD3icc1Eewh02w==
             std::fs::write(&path, text).unwrap();
             path
         };
-        let pair = rcgen::KeyPair::generate().unwrap();
+        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let private = file("private", &pair.serialize_pem());
         let public = file("public", &pair.public_key_pem());
         let keys = |method, public, private, ttl| JwtKeys {

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
-    DnType, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber,
+    DnType, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
+    RevokedCertParams, SerialNumber,
 };
 
 /// A certificate authority.
@@ -37,7 +38,7 @@ impl Authority {
         params.distinguished_name = called(name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let pem = params.self_signed(&key)?.pem();
         let file = dir.join(format!("{name}.pem"));
         fs::write(&file, &pem)?;
@@ -61,7 +62,7 @@ impl Authority {
         }
         params.distinguished_name = called(common_name);
         params.serial_number = Some(SerialNumber::from(serial));
-        let key_pair = KeyPair::generate()?;
+        let key_pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let [cert, key] = ["crt", "key"].map(|end| self.dir.join(format!("{file}.{end}")));
         fs::write(&cert, params.signed_by(&key_pair, &self.issuer)?.pem())?;
         fs::write(&key, key_pair.serialize_pem())?;

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData as _,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData as _,
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -83,7 +83,7 @@ impl Authority {
         let mut params = describe("Quorate CA", &[], AUTHORITY_DAYS)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let pair = KeyPair::generate()?;
+        let pair = generate_key()?;
         let certificate = params.self_signed(&pair)?.pem();
         write_new(key, 0o600, &pair.serialize_pem())?;
         write_new(cert, 0o644, &certificate)?;
@@ -123,11 +123,16 @@ impl Authority {
             let error = "already exists; delete it first to create a new certificate";
             return Err(named(file, error));
         }
-        let pair = KeyPair::generate()?;
+        let pair = generate_key()?;
         let signed = params.signed_by(&pair, &self.issuer)?;
         write_new(key, 0o600, &pair.serialize_pem())?;
         write_new(cert, 0o644, &signed.pem())
     }
+}
+
+/// Every client supports P-256, and its handshakes are much faster than with rcgen's default.
+fn generate_key() -> Result<KeyPair> {
+    Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)
 }
 
 fn describe(common_name: &str, hosts: &[String], days: u32) -> Result<CertificateParams> {
