@@ -139,6 +139,8 @@ fn normalize(name: &str, value: &str) -> Result<String, &'static str> {
     let ends_with = |ends: &[&str]| ends.iter().any(|end| name.ends_with(end));
     let is_url = name.contains("_ENDPOINT_URL")
         || ends_with(&["ENDPOINT", "_BASE_URL", "_SERVICE_URL", "_AUTHORITY_HOST"]);
+    // Such as AWS_USE_DUALSTACK_ENDPOINT, which is true or false.
+    let is_switch = name.contains("_USE_");
     let is_path = || value.starts_with('/') && is_http_url(&format!("http://host{value}"));
     let is_name = |char: char| char.is_ascii_alphanumeric() || "-_.".contains(char);
     let is_token = ends_with(&["_KEY_ID", "_TOKEN"]);
@@ -147,7 +149,7 @@ fn normalize(name: &str, value: &str) -> Result<String, &'static str> {
         Err("it must be one line of printable characters")
     } else if value.contains(char::REPLACEMENT_CHARACTER) {
         Err("it must be UTF-8")
-    } else if is_url && name != "AZURE_USE_FABRIC_ENDPOINT" {
+    } else if is_url && !is_switch {
         endpoint(value).ok_or("it must be an http:// or https:// URL without a query")
     } else if name.ends_with("_FULL_URI") && !value.is_empty() && !is_http_url(value) {
         Err("it must be an http:// or https:// URL")
