@@ -109,8 +109,8 @@ fn escape(text: &str) -> String {
     escaped
 }
 
-/// Whether it is a letter, a mark, a number, punctuation, a symbol or the ASCII space. Go prints the
-/// same characters unescaped.
+/// Whether it is a letter, a mark, a number, punctuation, a symbol or the ASCII space. Go prints
+/// the same characters unescaped.
 pub fn is_printable(character: char) -> bool {
     use GeneralCategoryGroup::{Other, Separator};
     character == ' ' || !matches!(character.general_category_group(), Separator | Other)
