@@ -170,6 +170,8 @@ impl Consensus {
             {
                 StateUse::None
             }
+            // In one timeline, a state that is as new as the last entry has all committed ones.
+            Some(Quarantine::Lost { .. }) if index < self.raft.committed() => StateUse::Fork,
             Some(Quarantine::Lost { .. }) => StateUse::StateAndLog,
             // The state is ahead of this log, or the log has another entry at its index.
             _ if !self.raft.has_entry(index, term) => StateUse::StateAndLog,
@@ -266,7 +268,7 @@ impl Consensus {
                 // A peer sends this only once.
                 Ok(Frame::Memory(bytes)) => _ = self.memory.state_bytes.insert(*from, bytes),
                 Ok(Frame::Fingerprint(theirs)) => self.compare_last_entry(theirs)?,
-                Ok(Frame::LastEntry(term, index)) => self.adopt_last_entry(term, index),
+                Ok(Frame::LastEntry(term, index)) => self.adopt_last_entry(term, index)?,
                 _ => {}
             },
             _ => {}
@@ -288,13 +290,18 @@ impl Consensus {
     }
 
     /// Takes the last entry of a leader, if this member does not know its own (REPAIR-2).
-    fn adopt_last_entry(&mut self, term: u64, index: u64) {
+    fn adopt_last_entry(&mut self, term: u64, index: u64) -> Result<(), Halt> {
         if let Some(Quarantine::Lost { term: own_term, index: Quarantine::UNKNOWN_INDEX, readable }) =
             self.repair.quarantine
             && own_term == term
         {
+            // A leader has all entries that were committed in its term or before (FORK-1).
+            if index < self.raft.committed() {
+                return Err(Halt::Contradiction { index, term });
+            }
             self.repair.enter_quarantine(Quarantine::Lost { term, index, readable });
         }
+        Ok(())
     }
 
     /// Asks all others for their state, about once per election timeout; only a leader answers.

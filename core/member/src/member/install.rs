@@ -79,6 +79,9 @@ impl Member {
     ) -> Result<(), Halt> {
         // Decide again at every turn: meanwhile the member may have caught up, or won an election.
         let used = self.consensus.use_of(index, term);
+        if used == StateUse::Fork {
+            return Err(Halt::Contradiction { index, term });
+        }
         let leads = self.consensus.status().leader == Some(self.settings.member);
         // An entry has failed since the transfer began (REPAIR-5). This member asks for the state
         // again, and the next transfer begins by keeping the files.

@@ -9,5 +9,6 @@ mod join;
 mod leader;
 mod mirror;
 mod purge;
+mod repair;
 mod slices;
 mod startup;

@@ -126,6 +126,12 @@ fn a_quarantined_member_refuses_an_earlier_state_of_a_later_term() {
     disaster(183, Trace::Silent);
 }
 
+/// FORK-1: in this run, a majority that was rolled back uses a term again, with a shorter log.
+#[test]
+fn a_member_with_a_lost_log_end_refuses_an_earlier_state_of_its_own_term() {
+    disaster_beside_other_cluster(70_836_684_672_991_510, Trace::Silent);
+}
+
 /// P11: in this run, the only survivor led while it was cut off, and the backup has the next term.
 #[test]
 fn a_replaced_entry_is_no_copy_of_the_write_that_was_retried() {
