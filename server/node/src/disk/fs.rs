@@ -153,6 +153,17 @@ impl FsDisk {
         Ok(opened?.into())
     }
 
+    /// Runs `change`, which unlinks or replaces the file `name`, with the list of open files locked.
+    /// The file's space is freed afterwards: that takes about 30 ms for a segment, and each write
+    /// to the log needs this lock.
+    fn unlinking<T>(&self, name: &str, change: impl FnOnce(&mut Vec<OpenFile>) -> T) -> T {
+        // The kernel frees a file when its last descriptor is closed.
+        let last_descriptor = self.open_file(name, OFlags::RDONLY | OFlags::NONBLOCK);
+        let result = change(&mut self.shared.files.lock());
+        drop(last_descriptor);
+        result
+    }
+
     fn file(&self, name: &str, usage: Use) -> io::Result<Arc<File>> {
         let mut files = self.shared.files.lock();
         let mut open = match take(&mut files, name) {
@@ -313,22 +324,21 @@ impl Disk for FsDisk {
 
     fn create(&self, name: &str) -> Result<(), DiskError> {
         self.note_if_moved();
-        let mut files = self.shared.files.lock();
-        let create = || -> io::Result<File> {
+        let created = self.unlinking(name, |files| -> io::Result<()> {
             // Unlink instead of truncating: the old file may be mapped, and reading a mapping
             // beyond the end of its file raises SIGBUS.
             match unlinkat(&self.shared.directory, name, AtFlags::empty()) {
                 Ok(()) | Err(Errno::NOENT) => {}
                 Err(error) => return Err(error.into()),
             }
-            self.open_file(name, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)
-        };
-        let file = create().map_err(|error| refused("create", name, &error))?;
-        quorate_os::disable_copy_on_write(&file);
-        // A cached descriptor would still refer to the unlinked file.
-        take(&mut files, name);
-        keep(&mut files, OpenFile::new(name, file));
-        Ok(())
+            let file = self.open_file(name, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
+            quorate_os::disable_copy_on_write(&file);
+            // A cached descriptor would still refer to the unlinked file.
+            take(files, name);
+            keep(files, OpenFile::new(name, file));
+            Ok(())
+        });
+        created.map_err(|error| refused("create", name, &error))
     }
 
     fn write_at(&self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
@@ -418,25 +428,27 @@ impl Disk for FsDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-        let mut files = self.shared.files.lock();
-        let directory = &self.shared.directory;
-        renameat(directory, from, directory, to)
-            .map_err(|error| refused("rename", from, &error.into()))?;
-        // Descriptors are cached by name, so mirror the rename in the cache.
-        take(&mut files, to);
-        if let Some(open) = files.iter_mut().find(|open| open.name == from) {
-            to.clone_into(&mut open.name);
-        }
-        Ok(())
+        self.unlinking(to, |files| {
+            let directory = &self.shared.directory;
+            renameat(directory, from, directory, to)
+                .map_err(|error| refused("rename", from, &error.into()))?;
+            // Descriptors are cached by name, so mirror the rename in the cache.
+            take(files, to);
+            if let Some(open) = files.iter_mut().find(|open| open.name == from) {
+                to.clone_into(&mut open.name);
+            }
+            Ok(())
+        })
     }
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
-        let mut files = self.shared.files.lock();
-        unlinkat(&self.shared.directory, name, AtFlags::empty())
-            .map_err(|error| refused("remove", name, &error.into()))?;
-        // The file's space is not freed while a descriptor is open.
-        take(&mut files, name);
-        Ok(())
+        self.unlinking(name, |files| {
+            unlinkat(&self.shared.directory, name, AtFlags::empty())
+                .map_err(|error| refused("remove", name, &error.into()))?;
+            // The file's space is not freed while a descriptor is open.
+            take(files, name);
+            Ok(())
+        })
     }
 
     fn sync_dir(&self) -> Result<(), DiskError> {
