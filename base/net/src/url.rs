@@ -15,9 +15,12 @@ pub enum UrlError {
     /// Something follows the port.
     #[error("URL must not contain a path: {0}")]
     Path(String),
-    /// A unix socket without a path, or with control characters in it.
+    /// A unix socket without a path.
     #[error("URL must contain the path of a unix socket: {0}")]
     NoSocket(String),
+    /// The path of a unix socket has an ASCII control character, which no HTTP header can carry.
+    #[error("invalid control character in URL: {0:?}")]
+    ControlCharacter(String),
     /// An empty list.
     #[error("no valid URLs given")]
     Empty,
@@ -77,8 +80,8 @@ impl Url {
         if let Some((scheme, path)) = unix(text) {
             return match path {
                 "" => Err(UrlError::NoSocket(text.to_owned())),
-                path if path.contains(char::is_control) => {
-                    Err(UrlError::NoSocket(format!("{text:?}")))
+                path if path.contains(|char: char| char.is_ascii_control()) => {
+                    Err(UrlError::ControlCharacter(text.to_owned()))
                 }
                 path => Ok(Self { scheme, host: path.to_owned(), port: 0 }),
             };
@@ -281,7 +284,7 @@ mod tests {
     #[test]
     fn the_path_of_a_socket_has_no_control_characters() {
         let error = Url::parse("unix:///a\nb").expect_err("refused").to_string();
-        assert_eq!(error, r#"URL must contain the path of a unix socket: "unix:///a\nb""#);
+        assert_eq!(error, r#"invalid control character in URL: "unix:///a\nb""#);
     }
 
     #[test]
