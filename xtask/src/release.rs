@@ -51,13 +51,12 @@ enum Step {
 impl Release {
     pub(crate) fn run(self) -> Result<()> {
         check_version()?;
+        if self.steps.is_empty() || self.steps.iter().any(|step| matches!(step, Step::Dist)) {
+            check_profile()?;
+        }
         if !self.steps.is_empty() {
             return self.steps.iter().try_for_each(|step| self.run_step(*step));
         }
-        ensure!(
-            dist::profile_archive()?.exists(),
-            "{VERSION} has no profile for this compiler: run `cargo xtask pgo`, and commit the result"
-        );
         Step::value_variants().iter().try_for_each(|step| self.run_step(*step))?;
         println!(
             "\nAll checks passed, and the packages are in target/packages. To publish, commit the \
@@ -97,6 +96,15 @@ impl Release {
             Step::Evidence => Evidence { etcd: self.etcd.clone(), steps: Vec::new() }.run(),
         }
     }
+}
+
+/// Checks that the package for x86-64 will be optimised with a profile. Others have none.
+fn check_profile() -> Result<()> {
+    ensure!(
+        std::env::consts::ARCH != "x86_64" || dist::profile_archive()?.exists(),
+        "{VERSION} has no profile for this compiler: run `cargo xtask pgo`, and commit the result"
+    );
+    Ok(())
 }
 
 /// Checks that everything is committed, and that the version is new. Once it is tagged, it also
