@@ -17,16 +17,42 @@ use super::results::{Figures, report};
 
 const KEYS: u32 = 100_000;
 const VALUE_BYTES: usize = 6_000;
-const START_LIMIT: Duration = Duration::from_secs(1_800);
+const START_LIMIT: Duration = Duration::from_mins(1);
+/// About one in four runs of etcd 3.7.1 had a new member that never served, and is repeated.
+const MAX_ETCD_RETRIES: u32 = 3;
 const FLAGS: &[&str] = &["--quota-backend-bytes=34359738368", "--strict-reconfig-check=false"];
+
+#[derive(Debug, thiserror::Error)]
+#[error("a member has not served within {START_LIMIT:?}:\n{log_tail}")]
+struct NoResponse {
+    log_tail: String,
+}
 
 /// Reports the figures of all programs. The number of keys is divided by `divisor`.
 pub(super) fn measure(programs: &[Program], divisor: u32) -> Result<()> {
-    for (name, program) in programs {
-        let side = Side::start_with(name, program, 1, FLAGS)?;
-        report("pods", name, &measure_one(side, KEYS / divisor).context(*name)?)?;
+    for program @ (name, _) in programs {
+        report("pods", name, &measure_with_retries(program, KEYS / divisor).context(*name)?)?;
     }
     Ok(())
+}
+
+fn measure_with_retries((name, program): &Program, keys: u32) -> Result<Figures> {
+    let mut retries = 0;
+    loop {
+        let side = Side::start_with(name, program, 1, FLAGS)?;
+        let may_retry = side.member.is_etcd() && retries < MAX_ETCD_RETRIES;
+        match measure_one(side, keys) {
+            Ok(mut figures) => {
+                figures.insert("retries_total", retries.into());
+                return Ok(figures);
+            }
+            Err(error) if may_retry && error.is::<NoResponse>() => {
+                println!("{name} is measured again: {error}");
+                retries += 1;
+            }
+            Err(error) => return Err(error),
+        }
+    }
 }
 
 fn measure_one(mut side: Side, keys: u32) -> Result<Figures> {
@@ -136,7 +162,7 @@ fn await_keys(member: &Member, keys: u32) -> Result<()> {
             ensure!(response["kvs"][0]["version"] == "2", "the last update is missing");
             return Ok(());
         }
-        ensure!(began.elapsed() < START_LIMIT, "no response: {}", member.log_tail());
+        ensure!(began.elapsed() < START_LIMIT, NoResponse { log_tail: member.log_tail() });
         std::thread::sleep(Duration::from_millis(5));
     }
 }

@@ -104,7 +104,8 @@ fn path() -> PathBuf {
     root().join(FILE)
 }
 
-/// Returns the median of each figure in the lines of [`quorate_programs::record_figure`].
+/// Returns the median of each figure in the lines of [`quorate_programs::record_figure`], or the
+/// sum if its name ends with `_total`.
 ///
 /// # Errors
 /// If a line is not a name and a finite number.
@@ -118,8 +119,9 @@ pub fn medians(lines: &str) -> Result<Figures> {
     let mut figures = Figures::new();
     for (name, mut values) in samples {
         values.sort_by(f64::total_cmp);
-        let median = values[values.len() / 2];
-        figures.insert(name.to_owned(), (median * 1e3).round() / 1e3);
+        let is_total = name.ends_with("_total");
+        let value = if is_total { values.iter().sum() } else { values[values.len() / 2] };
+        figures.insert(name.to_owned(), (value * 1e3).round() / 1e3);
     }
     Ok(figures)
 }
@@ -133,5 +135,10 @@ mod tests {
         let figures = medians("a 9\nb 0.12345\na 1\na 2\n").unwrap();
         assert_eq!(figures, [("a".to_owned(), 2.0), ("b".to_owned(), 0.123)].into());
         assert!(medians("a NaN\n").is_err());
+    }
+
+    #[test]
+    fn a_total_is_the_sum_of_all_runs() {
+        assert_eq!(medians("a_total 0\na_total 2\na_total 0\n").unwrap()["a_total"], 2.0);
     }
 }
