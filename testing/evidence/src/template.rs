@@ -3,6 +3,7 @@
 //! | placeholder | text |
 //! |---|---|
 //! | `{commit}`, `{date}`, `{machine}`, `{etcd}` | that part of the [`crate::Source`] |
+//! | `{steps}` | a sentence that names each step that has not passed in its first run |
 //! | `{STEP}` | whether the step has passed |
 //! | `{STEP FIGURE}` | a figure with its unit, or a dash unless the step has passed |
 //! | `{STEP CASE.*.FIGURE}` | two cells: etcd's figure, in bold if it is better, and Quorate's |
@@ -40,6 +41,7 @@ fn expand(placeholder: &str, results: &Results) -> Result<String> {
             "date" => source.date.clone(),
             "machine" => source.machine.clone(),
             "etcd" => source.etcd.clone(),
+            "steps" => describe_steps(results)?,
             step => describe_status(results, step)?,
         });
     };
@@ -63,6 +65,20 @@ fn expand(placeholder: &str, results: &Results) -> Result<String> {
     let is_etcd_better = etcd_cell != quorate_cell && (etcd > quorate) == is_more_better;
     let emphasis = if is_etcd_better { "**" } else { "" };
     Ok(format!("{emphasis}{etcd_cell}{emphasis} | {quorate_cell}"))
+}
+
+fn describe_steps(results: &Results) -> Result<String> {
+    let mut exceptions = Vec::new();
+    for (step, outcome) in &results.steps {
+        if outcome.status != Status::Passed || !outcome.earlier_failures.is_empty() {
+            exceptions.push(format!("`{step}` ({})", describe_status(results, step)?));
+        }
+    }
+    let sentence = "Each benchmark and test passed in its first run";
+    if exceptions.is_empty() {
+        return Ok(format!("{sentence}."));
+    }
+    Ok(format!("{sentence}, except for\n{}.", exceptions.join(",\n")))
 }
 
 fn describe_status(results: &Results, step: &str) -> Result<String> {
@@ -142,6 +158,16 @@ mod tests {
     fn an_unknown_step_or_figure_is_an_error() {
         assert!(fill("{request}", &results()).is_err());
         assert!(fill("{requests put.*.p50_ms}", &results()).is_err());
+    }
+
+    #[test]
+    fn a_step_that_has_ever_failed_is_named() {
+        let mut results = results();
+        assert!(fill("{steps}", &results).unwrap().ends_with("in its first run."));
+        results.insert("power", Status::Failed("exit code 1".into()), Figures::new());
+        results.insert("power", Status::Passed, Figures::new());
+        let text = fill("{steps}", &results).unwrap();
+        assert!(text.ends_with("except for\n`power` (passed in 1 of 2 runs)."), "{text}");
     }
 
     #[test]
