@@ -353,10 +353,14 @@ impl<D: Disk> Journal<D> {
     /// Whether appending and syncing this many entries or values may need the next segment. `bytes`
     /// is the length of their keys and data.
     pub fn may_roll(&self, records: usize, bytes: usize) -> bool {
-        let data = records * ENTRY_HEAD + bytes + VOTE_BYTES;
-        // Large appends are split into several batches; a sixteenth is more than enough for their
-        // headers.
-        !self.fits(HARD_STATE_BYTES + data + data / 16 + 2 * batch_bytes(0))
+        !self.fits(max_append_bytes(records, bytes))
+    }
+
+    /// Whether the next segment is prepared, and has room for all of such an append. The journal
+    /// then creates no file for it.
+    pub fn is_prepared_for(&self, records: usize, bytes: usize) -> bool {
+        let room = longest_batch(self.config.min_segment_bytes);
+        self.next_prepared && max_append_bytes(records, bytes) <= room
     }
 
     /// The number of the next segment, if it should be prepared now. This is when the current one
@@ -652,6 +656,15 @@ impl<D: Disk> Journal<D> {
         self.batch.shrink_to(BATCH_TARGET);
         Ok(())
     }
+}
+
+/// The space that an append of this many records takes at most. `bytes` is the length of their keys
+/// and data.
+fn max_append_bytes(records: usize, bytes: usize) -> usize {
+    let data = records * ENTRY_HEAD + bytes + VOTE_BYTES;
+    // Large appends are split into several batches; a sixteenth is more than enough for their
+    // headers.
+    HARD_STATE_BYTES + data + data / 16 + 2 * batch_bytes(0)
 }
 
 #[cfg(test)]

@@ -169,6 +169,8 @@ pub struct LogWriter<D: Disk, F> {
     is_marked: bool,
     /// Segments may have been recycled since the log was last idle.
     has_recycled: bool,
+    /// An unfinished job may replace the file of the next segment, even if that is prepared.
+    may_replace_next: bool,
 }
 
 impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
@@ -181,6 +183,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
             batch_bytes,
             is_marked: false,
             has_recycled: true,
+            may_replace_next: false,
         };
         writer.prepare_ahead();
         writer
@@ -324,6 +327,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
             LogRequest::Reserve(bytes) => self.files.send(FileJob::Reserve(bytes)),
             LogRequest::StopReuse(response) => {
                 // The journal cannot enter this segment meanwhile: it waits for all jobs first.
+                self.may_replace_next = true;
                 self.requested = self.journal.next_segment();
                 let batches = self.journal.batches();
                 self.files.send(FileJob::StopReuse(self.requested, batches, response));
@@ -346,9 +350,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         let hard = persist.hard;
         let entries = &persist.entries;
         let bytes = entries.iter().map(|entry| entry.data.len()).sum();
-        if self.journal.may_roll(entries.len(), bytes) {
-            self.await_prepared();
-        }
+        self.await_room(entries.len(), bytes);
         let mut commit = persist.commit;
         if planted!(OmitsCommitIndex) {
             commit = 0;
@@ -360,9 +362,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
 
     fn copy(&mut self, moved: &[CopiedValue]) -> Result<Vec<EntryAt>, LogError> {
         let bytes = moved.iter().map(|copy| copy.key.len() + copy.data.len());
-        if self.journal.may_roll(moved.len(), bytes.sum()) {
-            self.await_prepared();
-        }
+        self.await_room(moved.len(), bytes.sum());
         let mut locations = Vec::with_capacity(moved.len());
         self.journal.append_copies(moved, &mut locations)?;
         assert!(locations.len() == moved.len(), "each copy has a location");
@@ -371,9 +371,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
 
     fn receive(&mut self, values: Vec<Bytes>) -> Result<Vec<EntryAt>, LogError> {
         let bytes = values.iter().map(Bytes::len).sum();
-        if self.journal.may_roll(values.len(), bytes) {
-            self.await_prepared();
-        }
+        self.await_room(values.len(), bytes);
         self.journal.append_received(values)
     }
 
@@ -388,8 +386,18 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         Ok(())
     }
 
+    /// Waits for the next segment if an append needs it. Once that is ready, other jobs must not
+    /// delay the log: removing the segments that a compaction has freed may take a second.
+    fn await_room(&mut self, records: usize, bytes: usize) {
+        let is_ready = !self.may_replace_next && self.journal.is_prepared_for(records, bytes);
+        if self.journal.may_roll(records, bytes) && !is_ready {
+            self.await_prepared();
+        }
+    }
+
     /// The journal must not prepare a segment that is being prepared.
     fn await_prepared(&mut self) {
+        self.may_replace_next = false;
         if let Some(number) = self.files.wait() {
             self.journal.set_prepared(number);
         }

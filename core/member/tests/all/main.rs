@@ -7,6 +7,7 @@ mod forged;
 mod handshake;
 mod join;
 mod leader;
+mod log_writer;
 mod mirror;
 mod purge;
 mod repair;
