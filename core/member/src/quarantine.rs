@@ -52,7 +52,7 @@ pub enum StateUse {
     StateAndLog,
     /// It replaces only the state: the log is intact, and its later entries are applied again.
     StateOnly,
-    /// It would replace committed entries that it lacks, so it belongs to another timeline. This
-    /// member must stop (FORK-1).
+    /// The state lacks entries that this member has committed, so it belongs to another timeline.
+    /// This member must stop (FORK-1).
     Fork,
 }

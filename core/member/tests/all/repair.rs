@@ -1,10 +1,10 @@
 //! What a member with a lost log takes from a leader (REPAIR-2, FORK-1).
 
-use quorate_log::{HardState, MemoryDisk};
+use quorate_log::{Config, HardState, Identity, MemoryDisk, ReserveState};
 use quorate_member::transfer::{Receiving, Sending};
 use quorate_member::{
-    Boot, Consensus, DiskValues, Halt, HoldPurpose, Input, Now, Quarantine, ReadableEntry,
-    StateMachine, StateUse,
+    Boot, CheckpointSchedule, Conditions, Consensus, DiskValues, Halt, HoldPurpose, Input, Member,
+    Now, Opened, Quarantine, ReadableEntry, Sizes, StateMachine, StateUse,
 };
 use quorate_store::codec::Write as _;
 
@@ -33,12 +33,25 @@ fn state() -> StateMachine {
     receiving.finish().unwrap()
 }
 
-fn member_with_lost_log(last_index: u64) -> Consensus {
+fn boot_with_lost_log(last_index: u64) -> Boot {
     let hard = HardState { term: TERM, vote: 0, commit: COMMITTED };
     let mut boot = Boot::after(&state(), hard, settings());
     let readable = ReadableEntry::default();
     boot.quarantine = Some(Quarantine::Lost { term: TERM, index: last_index, readable });
-    Consensus::new(boot).unwrap()
+    boot
+}
+
+fn member_with_lost_log(last_index: u64) -> Consensus {
+    Consensus::new(boot_with_lost_log(last_index)).unwrap()
+}
+
+/// The schedule of an empty directory.
+fn schedule() -> CheckpointSchedule {
+    let disk = MemoryDisk::default();
+    let config = Config::fixed(4096);
+    let directory = Identity::create(&disk, config, [7; 16], 1, 1).unwrap().directory;
+    let values = DiskValues(disk.clone());
+    Opened::read(disk, directory, config, 0, &values, &mut |_| {}).unwrap().schedule(4096)
 }
 
 fn receive_last_entry(consensus: &mut Consensus, index: u64) -> Result<(), Halt> {
@@ -73,4 +86,30 @@ fn a_member_stops_if_the_log_of_its_leader_ends_before_the_commit_index() {
     assert_eq!(consensus.use_of(COMMITTED, TERM), StateUse::None);
     receive_last_entry(&mut consensus, COMMITTED).unwrap();
     assert_eq!(consensus.use_of(COMMITTED, TERM), StateUse::StateAndLog);
+}
+
+#[test]
+fn a_member_stops_before_it_installs_a_state_of_another_timeline() {
+    let sizes =
+        Sizes { segment_bytes: 4096, checkpoint_growth: 0, reclaim_bytes: 0, purge_changes: 1 };
+    let mut member = Member::new(boot_with_lost_log(50), sizes, schedule()).unwrap();
+    member.note_files_kept();
+    member.received_state(COMMITTED - 1, TERM + 1);
+    let reserve = ReserveState::default();
+    let conditions =
+        Conditions { reserve, is_receiving: true, cannot_receive: false, uploaded: None };
+    let mut effects = Vec::new();
+    let halt = member.schedule(Now::default(), conditions, &mut effects).unwrap_err();
+    assert_eq!(halt, Halt::Contradiction { index: COMMITTED - 1, term: TERM + 1 });
+    assert!(effects.is_empty(), "{effects:?}");
+}
+
+/// A repair that keeps the log takes the state back, and applies the later entries again.
+#[test]
+fn no_checkpoint_is_taken_before_the_newest_one() {
+    let mut schedule = schedule();
+    let may_repeat = true;
+    assert!(schedule.begin(COMMITTED, may_repeat));
+    assert!(!schedule.begin(COMMITTED - 1, may_repeat));
+    assert!(schedule.begin(COMMITTED, may_repeat));
 }
