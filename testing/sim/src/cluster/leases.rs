@@ -1,7 +1,7 @@
 //! Checks of leases in a cluster (P5).
 
 use quorate_member::Renewal;
-use quorate_store::Operation;
+use quorate_store::{AlarmBy, Operation};
 
 use super::stalls::calm;
 use super::{Cluster, ClusterPlan, ClusterStats, RenewalRequest};
@@ -60,10 +60,14 @@ fn late_renewal(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     let is_alive = |cluster: &Cluster| cluster.ledger.model.leases.contains_key(&ABANDONED);
     let grant = Operation::LeaseGrant { id: ABANDONED, ttl_s: 10 };
     cluster.execute(&grant);
-    // The workload's last requests may have raised an alarm for a moment.
+    // The workload's last requests may have raised an alarm.
     if !is_alive(&cluster) {
+        for alarm in cluster.ledger.model.alarms.clone().into_keys() {
+            cluster.execute(&Operation::Alarm { alarm, raise: false, by: AlarmBy::Client });
+        }
         cluster.execute(&grant);
     }
+    assert!(is_alive(&cluster), "the lease was not granted");
     cluster.rest_for(9_200);
     let hung = cluster.await_leader();
     cluster.stats.tally.add(Fault::Pause, 1);
