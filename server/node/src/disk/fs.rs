@@ -153,17 +153,6 @@ impl FsDisk {
         Ok(opened?.into())
     }
 
-    /// Runs `change`, which unlinks or replaces the file `name`, with the list of open files locked.
-    /// The file's space is freed afterwards: that takes about 30 ms for a segment, and each write
-    /// to the log needs this lock.
-    fn unlinking<T>(&self, name: &str, change: impl FnOnce(&mut Vec<OpenFile>) -> T) -> T {
-        // The kernel frees a file when its last descriptor is closed.
-        let last_descriptor = self.open_file(name, OFlags::RDONLY | OFlags::NONBLOCK);
-        let result = change(&mut self.shared.files.lock());
-        drop(last_descriptor);
-        result
-    }
-
     fn file(&self, name: &str, usage: Use) -> io::Result<Arc<File>> {
         let mut files = self.shared.files.lock();
         let mut open = match take(&mut files, name) {
@@ -187,6 +176,21 @@ impl FsDisk {
         keep(&mut files, open);
         Ok(file)
     }
+}
+
+/// Locks the list of open files for `change`, which unlinks or replaces the file `name`. The file's
+/// space is freed afterwards: that takes about 30 ms for a segment, and each write to the log needs
+/// this lock.
+fn with_deferred_free<T>(
+    disk: &FsDisk,
+    name: &str,
+    change: impl FnOnce(&mut Vec<OpenFile>) -> T,
+) -> T {
+    // The kernel frees a file when its last descriptor is closed.
+    let last_descriptor = disk.open_file(name, OFlags::RDONLY | OFlags::NONBLOCK);
+    let result = change(&mut disk.shared.files.lock());
+    drop(last_descriptor);
+    result
 }
 
 /// The metadata of a file of the directory. Needs no descriptor.
@@ -324,21 +328,22 @@ impl Disk for FsDisk {
 
     fn create(&self, name: &str) -> Result<(), DiskError> {
         self.note_if_moved();
-        let created = self.unlinking(name, |files| -> io::Result<()> {
+        let mut files = self.shared.files.lock();
+        let create = || -> io::Result<File> {
             // Unlink instead of truncating: the old file may be mapped, and reading a mapping
             // beyond the end of its file raises SIGBUS.
             match unlinkat(&self.shared.directory, name, AtFlags::empty()) {
                 Ok(()) | Err(Errno::NOENT) => {}
                 Err(error) => return Err(error.into()),
             }
-            let file = self.open_file(name, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
-            quorate_os::disable_copy_on_write(&file);
-            // A cached descriptor would still refer to the unlinked file.
-            take(files, name);
-            keep(files, OpenFile::new(name, file));
-            Ok(())
-        });
-        created.map_err(|error| refused("create", name, &error))
+            self.open_file(name, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)
+        };
+        let file = create().map_err(|error| refused("create", name, &error))?;
+        quorate_os::disable_copy_on_write(&file);
+        // A cached descriptor would still refer to the unlinked file.
+        take(&mut files, name);
+        keep(&mut files, OpenFile::new(name, file));
+        Ok(())
     }
 
     fn write_at(&self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
@@ -428,7 +433,7 @@ impl Disk for FsDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-        self.unlinking(to, |files| {
+        with_deferred_free(self, to, |files| {
             let directory = &self.shared.directory;
             renameat(directory, from, directory, to)
                 .map_err(|error| refused("rename", from, &error.into()))?;
@@ -442,7 +447,7 @@ impl Disk for FsDisk {
     }
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
-        self.unlinking(name, |files| {
+        with_deferred_free(self, name, |files| {
             unlinkat(&self.shared.directory, name, AtFlags::empty())
                 .map_err(|error| refused("remove", name, &error.into()))?;
             // The file's space is not freed while a descriptor is open.
