@@ -96,17 +96,16 @@ pub(crate) fn build(commit: &str) -> Result<PathBuf> {
 
 /// The profile of `cargo xtask pgo`. It applies to one version, compiler and target, because the
 /// names of symbols depend on all three.
-pub(crate) fn profile_archive() -> Result<PathBuf> {
+pub(crate) fn profile_archive(target: &str) -> Result<PathBuf> {
     let compiler = quorate_programs::output(Command::new("rustc").arg("--version"))?;
     let compiler = compiler.split(' ').nth(1).context("rustc prints no version")?;
-    let host = quorate_programs::host()?;
-    let name = format!("packaging/pgo/{VERSION}-rust-{compiler}-{host}.profdata.xz");
+    let name = format!("packaging/pgo/{VERSION}-rust-{compiler}-{target}.profdata.xz");
     Ok(workspace::root().join(name))
 }
 
 /// Unpacks the profile, and returns the compiler flag that uses it; `None` if there is no profile.
 fn profile_flag() -> Result<Option<String>> {
-    let archive = profile_archive()?;
+    let archive = profile_archive(&quorate_programs::host()?)?;
     if !archive.exists() {
         println!("building without a profile; `cargo xtask pgo` records one");
         return Ok(None);

@@ -27,7 +27,7 @@ pub(crate) fn train() -> Result<()> {
     let mut train = bench()?;
     train.args(["train", "--server"]).arg(server);
     quorate_programs::run(train.env("LLVM_PROFILE_FILE", counts.join("%m.profraw")))?;
-    let profile = dist::profile_archive()?.with_extension("");
+    let profile = dist::profile_archive(&quorate_programs::host()?)?.with_extension("");
     fs::create_dir_all(profile.with_file_name(""))?;
     let mut merge = Command::new(profdata);
     // Functions that never ran are most of the file. Without an entry, they are optimised as usual.

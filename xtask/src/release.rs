@@ -101,7 +101,7 @@ impl Release {
 /// Checks that the package for x86-64 will be optimised with a profile. Others have none.
 fn check_profile() -> Result<()> {
     ensure!(
-        std::env::consts::ARCH != "x86_64" || dist::profile_archive()?.exists(),
+        dist::profile_archive("x86_64-unknown-linux-gnu")?.exists(),
         "{VERSION} has no profile for this compiler: run `cargo xtask pgo`, and commit the result"
     );
     Ok(())
