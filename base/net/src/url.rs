@@ -80,7 +80,7 @@ impl Url {
         if let Some((scheme, path)) = unix(text) {
             return match path {
                 "" => Err(UrlError::NoSocket(text.to_owned())),
-                path if path.contains(|char: char| char.is_ascii_control()) => {
+                path if path.bytes().any(|byte| byte.is_ascii_control()) => {
                     Err(UrlError::ControlCharacter(text.to_owned()))
                 }
                 path => Ok(Self { scheme, host: path.to_owned(), port: 0 }),

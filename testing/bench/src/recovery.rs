@@ -18,7 +18,8 @@ use super::results::{Figures, report};
 const KEYS: u32 = 100_000;
 const VALUE_BYTES: usize = 6_000;
 const START_LIMIT: Duration = Duration::from_mins(1);
-/// About one in four runs of etcd 3.7.1 had a new member that never served, and is repeated.
+/// How often etcd is measured again if a member does not serve in time. In about one of four runs,
+/// a member that was added to etcd 3.7.1 never does.
 const MAX_ETCD_RETRIES: u32 = 3;
 const FLAGS: &[&str] = &["--quota-backend-bytes=34359738368", "--strict-reconfig-check=false"];
 
@@ -30,13 +31,14 @@ struct NoResponse {
 
 /// Reports the figures of all programs. The number of keys is divided by `divisor`.
 pub(super) fn measure(programs: &[Program], divisor: u32) -> Result<()> {
-    for program @ (name, _) in programs {
-        report("pods", name, &measure_with_retries(program, KEYS / divisor).context(*name)?)?;
+    for (name, program) in programs {
+        let figures = measure_with_retries(name, program, KEYS / divisor).context(*name)?;
+        report("pods", name, &figures)?;
     }
     Ok(())
 }
 
-fn measure_with_retries((name, program): &Program, keys: u32) -> Result<Figures> {
+fn measure_with_retries(name: &'static str, program: &Path, keys: u32) -> Result<Figures> {
     let mut retries = 0;
     loop {
         let side = Side::start_with(name, program, 1, FLAGS)?;
