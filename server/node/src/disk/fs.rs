@@ -329,6 +329,8 @@ impl Disk for FsDisk {
     fn create(&self, name: &str) -> Result<(), DiskError> {
         self.note_if_moved();
         let mut files = self.shared.files.lock();
+        // A cached descriptor would keep the old file, whose inode the new one may need.
+        take(&mut files, name);
         let create = || -> io::Result<File> {
             // Unlink instead of truncating: the old file may be mapped, and reading a mapping
             // beyond the end of its file raises SIGBUS.
@@ -340,8 +342,6 @@ impl Disk for FsDisk {
         };
         let file = create().map_err(|error| refused("create", name, &error))?;
         quorate_os::disable_copy_on_write(&file);
-        // A cached descriptor would still refer to the unlinked file.
-        take(&mut files, name);
         keep(&mut files, OpenFile::new(name, file));
         Ok(())
     }
