@@ -101,7 +101,7 @@ pub trait SegmentFiles {
     fn send(&mut self, job: FileJob);
     /// The segment that has become ready since the last call, if any.
     fn ready(&mut self) -> Option<u32>;
-    /// Waits until no file is being prepared, then as [`Self::ready`].
+    /// Waits until all jobs have finished, then as [`Self::ready`].
     fn wait(&mut self) -> Option<u32>;
     /// Data in this segment has become durable and will be read.
     fn written(&mut self, segment: u32);
@@ -389,8 +389,13 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
     /// Waits for the next segment if an append needs it. Once that is ready, other jobs must not
     /// delay the log: removing the segments that a compaction has freed may take a second.
     fn await_room(&mut self, records: usize, bytes: usize) {
-        let is_ready = !self.may_replace_next && self.journal.is_prepared_for(records, bytes);
-        if self.journal.may_roll(records, bytes) && !is_ready {
+        if !self.journal.may_roll(records, bytes) {
+            return;
+        }
+        if let Some(number) = self.files.ready() {
+            self.journal.set_prepared(number);
+        }
+        if self.may_replace_next || !self.journal.is_prepared_for(records, bytes) {
             self.await_prepared();
         }
     }

@@ -56,25 +56,26 @@ impl Log {
         let reserve = Reserve::new(disk, directory, config, 0, false);
         let files = Files { reserve, jobs: Vec::new(), ready: None, waits: 0 };
         let mut log = Self { writer: LogWriter::new(journal, files, usize::MAX), last_index: 0 };
-        for _ in 0..8 {
-            log.append();
-        }
+        log.append(8);
         log
     }
 
-    /// Appends an entry of 1 kB, and returns its segment.
-    fn append(&mut self) -> u32 {
-        self.last_index += 1;
-        let index = self.last_index;
-        let entry = Entry { index, term: 1, kind: EntryKind::Normal, data: vec![1; 1_000].into() };
-        let persist = Persist { ready: index, hard: None, entries: vec![entry], commit: 0 };
+    /// Appends `count` entries of 1 kB at once, and returns the segment of the last.
+    fn append(&mut self, count: usize) -> u32 {
+        let mut entries = Vec::new();
+        for _ in 0..count {
+            self.last_index += 1;
+            let data = vec![1; 1_000].into();
+            entries.push(Entry { index: self.last_index, term: 1, kind: EntryKind::Normal, data });
+        }
+        let persist = Persist { ready: self.last_index, hard: None, entries, commit: 0 };
         let persisted = self.writer.run(LogRequest::Persist(persist), || None).unwrap();
-        let (_, at) = persisted[0].at[0];
+        let (_, at) = persisted[0].at[count - 1];
         at.segment
     }
 
     fn waits_until_second_segment(&mut self) -> usize {
-        while self.append() == 1 {}
+        while self.append(1) == 1 {}
         self.writer.files().waits
     }
 }
@@ -99,4 +100,13 @@ fn the_log_waits_for_a_prepared_segment_that_a_defragmentation_replaces() {
     let (response, _segment) = channel();
     log.writer.run(LogRequest::StopReuse(response), || None).unwrap();
     assert_eq!(log.waits_until_second_segment(), 1);
+}
+
+/// The journal prepares the third segment itself, from the spares that a job may be using.
+#[test]
+fn the_log_waits_before_an_append_that_needs_more_than_the_prepared_segment() {
+    let mut log = Log::half_full();
+    log.writer.files_mut().work();
+    assert_eq!(log.append(30), 3);
+    assert_eq!(log.writer.files().waits, 1);
 }
