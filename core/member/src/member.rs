@@ -543,7 +543,7 @@ impl Member {
         // log is worth less than the room for that state.
         let may_repeat = self.is_low_on_space && conditions.cannot_receive;
         if !self.schedule.begin(self.applied, may_repeat && self.consensus.is_behind()) {
-            // The newest checkpoint is at this index already. An idle cluster needs another entry
+            // The newest checkpoint has this entry already. An idle cluster needs another entry
             // before it can take the next one and free segments.
             if self.forced_checkpoints > 0 && has_ticked && !conditions.cannot_receive {
                 out.push(Effect::ProposeTick);

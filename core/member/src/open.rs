@@ -392,7 +392,7 @@ fn open_lost<D: Disk>(
             Quarantine::Lost { term, index, readable }
         }
         None => Quarantine::Lost {
-            // A received state is durable before the term that it has brought.
+            // The checkpoint of a received state is durable before the end record has its term.
             term: recovered.hard.term.max(state_machine.applied().1),
             index: Quarantine::UNKNOWN_INDEX,
             readable: last_readable_command(journal.disk(), head.map_or(0, |head| head.index))?,

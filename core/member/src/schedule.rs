@@ -97,19 +97,21 @@ impl CheckpointSchedule {
     }
 
     /// Begins a checkpoint of the state at `index`. Returns false if there is one already, unless
-    /// the caller `may_repeat` it. Also if there is a later one, as there may be after a repair.
+    /// the caller `may_repeat` it. It also refuses an index before the newest checkpoint, to which
+    /// a repair may have taken the state back.
     ///
     /// Two checkpoints at one index are the same file but count as two, so the segments that only
     /// the previous checkpoint needs are freed: the member gives up its fallback.
     pub fn begin(&mut self, index: u64, may_repeat: bool) -> bool {
-        let is_new = index > self.newest || may_repeat && index == self.newest && index > 0;
-        if is_new {
-            // Reset now, not when it is durable: a failed checkpoint is retried after a pause.
-            self.grown = 0;
-            self.newest = index;
-            self.has_fallback = true;
+        let is_repeat = may_repeat && index == self.newest && index > 0;
+        if index <= self.newest && !is_repeat {
+            return false;
         }
-        is_new
+        // Reset now, not when it is durable: a failed checkpoint is retried after a pause.
+        self.grown = 0;
+        self.newest = index;
+        self.has_fallback = true;
+        true
     }
 
     /// The segments that the newest checkpoint needs only for their values.
