@@ -1,5 +1,7 @@
 //! When the log waits for the thread that prepares its files.
 
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
 use std::sync::mpsc::channel;
 
 use quorate_log::{Config, Entry, EntryKind, Identity, Journal, MemoryDisk, Reserve};

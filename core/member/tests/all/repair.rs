@@ -1,5 +1,7 @@
 //! What a member with a lost log takes from a leader (REPAIR-2, FORK-1).
 
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
 use quorate_log::{Config, HardState, Identity, MemoryDisk, ReserveState};
 use quorate_member::transfer::{Receiving, Sending};
 use quorate_member::{
