@@ -13,7 +13,7 @@ mod samples;
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt as _, symlink};
 use std::path::{Path, PathBuf};
@@ -24,6 +24,7 @@ use quorate_proto::Reason;
 use quorate_util::{Done, print};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use serde_json::Value;
+use tokio::net::TcpSocket;
 use tokio::sync::mpsc;
 
 use samples::{Call, Samples};
@@ -153,7 +154,32 @@ struct Cluster {
     /// Whether all servers have become members.
     has_formed: bool,
     failover: Option<Failover>,
-    ports_lock: Option<OwnedFd>,
+    ports: Ports,
+}
+
+/// Keeps the members' ports for them while they start or are down.
+struct Ports {
+    /// Without it, another demo may have [`PORTS`].
+    lock: Option<OwnedFd>,
+    /// Bound, but not listening. The system then assigns these ports to nobody else, but a member
+    /// can listen on them.
+    reservations: Vec<TcpSocket>,
+}
+
+impl Ports {
+    /// Returns `usual` if it is free, and otherwise a port that the system assigns.
+    fn choose(&mut self, usual: u16) -> io::Result<u16> {
+        if self.lock.is_some() && TcpListener::bind(("127.0.0.1", usual)).is_ok() {
+            return Ok(usual);
+        }
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        // BSD lets two sockets share a port only if their addresses differ.
+        socket.bind((Ipv4Addr::UNSPECIFIED, 0).into())?;
+        let port = socket.local_addr()?.port();
+        self.reservations.push(socket);
+        Ok(port)
+    }
 }
 
 /// The time from the kill of a leader to the next acknowledged write.
@@ -194,10 +220,15 @@ impl Cluster {
             calls: 0,
             has_formed: false,
             failover: None,
-            ports_lock: quorate_os::try_machine_lock(PORTS_LOCK).ok().flatten(),
+            ports: Ports {
+                lock: quorate_os::try_machine_lock(PORTS_LOCK).ok().flatten(),
+                reservations: Vec::new(),
+            },
         };
-        // Without the lock, another demo may have the usual ports. Port 0 lets the system choose.
-        let ports = free_ports(if cluster.ports_lock.is_some() { PORTS } else { [[0; 2]; 3] })?;
+        let mut ports = Vec::new();
+        for [client, peer] in PORTS {
+            ports.push((cluster.ports.choose(client)?, cluster.ports.choose(peer)?));
+        }
         let names = (1..).map(|number| format!("m{number}"));
         let named: Vec<_> = names.zip(ports).collect();
         let urls = named.iter().map(|(_, (_, peer))| format!("127.0.0.1:{peer}"));
@@ -456,19 +487,4 @@ impl Member {
         stream.read_to_string(&mut response)?;
         Ok(response)
     }
-}
-
-/// Returns the ports, with others for those that are taken or 0.
-fn free_ports(ports: [[u16; 2]; 3]) -> io::Result<Vec<(u16, u16)>> {
-    // They stay open until the end, so that no port is chosen twice.
-    let mut listeners = Vec::new();
-    let mut free = |port| -> io::Result<u16> {
-        let listener = TcpListener::bind(("127.0.0.1", port));
-        let listener = listener.or_else(|_| TcpListener::bind(("127.0.0.1", 0)))?;
-        let port = listener.local_addr()?.port();
-        listeners.push(listener);
-        Ok(port)
-    };
-    let ports = ports.map(|[client, peer]| Ok((free(client)?, free(peer)?)));
-    ports.into_iter().collect()
 }
