@@ -52,13 +52,15 @@ fn start_unsynced() -> Member {
 
 #[track_caller]
 fn assert_all_synced(member: &Member) {
-    let synced = take_syncs(member);
-    assert!(synced.contains(&member.data_dir().metadata().expect("it exists").ino()));
     // Spares and checkpoints are created in the background. The marker for etcd is checked at each
     // start.
     let has_data =
         |name: &str| !name.ends_with(".spare") && !name.ends_with(".tmp") && name != "member";
-    for (name, file) in files(member).filter(|(name, _)| has_data(name)) {
+    // List first: a checkpoint may be completed at any time, and gets its name after its sync.
+    let files: Vec<_> = files(member).filter(|(name, _)| has_data(name)).collect();
+    let synced = take_syncs(member);
+    assert!(synced.contains(&member.data_dir().metadata().expect("it exists").ino()));
+    for (name, file) in files {
         assert!(synced.contains(&file.ino()), "{name} was not synced");
         assert_ne!(name, "unsynced");
     }
