@@ -118,17 +118,17 @@ impl Site {
     /// The operator keeps one side with a rescue on the first host. `sides` are their keys.
     fn keep_either_side(&mut self, sides: [Keys; 2]) {
         self.allow_stops();
-        let refusal = self.read_plan(&Options::default()).refusal;
-        let Some(Refusal::Fork(names)) = refusal else {
-            panic!("RESCUE-2: no choice, but {refusal:?}");
-        };
+        let names = self.offered_timelines();
         let [kept, other] = if self.rng.one_in(2) { [0, 1] } else { [1, 0] };
         self.options_that_keep(&sides[other], &names);
         let options = self.options_that_keep(&sides[kept], &names);
-        let outcome = match self.carry_out(0, options.clone()) {
+        let outcome = match self.carry_out(0, options) {
             // "To replace the cluster from here, stop its servers first."
             Err(Refusal::Elsewhere(..)) if self.is_bystander(1) => {
                 self.kill(1, NEVER);
+                // The timeline may have been named after that server, which is no source any more.
+                let names = self.offered_timelines();
+                let options = self.options_that_keep(&sides[kept], &names);
                 self.carry_out(0, options)
             }
             outcome => outcome,
@@ -140,6 +140,14 @@ impl Site {
         self.count("keeps one side of a branch");
         let leader = self.check_successor(&[]);
         self.check_latest_timeline(leader);
+    }
+
+    /// The names of the timelines between which a rescue on the first host asks to choose.
+    fn offered_timelines(&mut self) -> Vec<String> {
+        match self.read_plan(&Options::default()).refusal {
+            Some(Refusal::Fork(names)) => names,
+            refusal => panic!("RESCUE-2: no choice, but {refusal:?}"),
+        }
     }
 
     /// The options of a rescue on the first host that loses none of these keys.
