@@ -18,7 +18,7 @@ use super::results::{Figures, report};
 const KEYS: u32 = 100_000;
 const VALUE_BYTES: usize = 6_000;
 const START_LIMIT: Duration = Duration::from_mins(1);
-/// How often etcd is measured again if a member does not serve in time. In about one of four runs,
+/// How often etcd is measured again if a member does not serve in time. In about one of three runs,
 /// a member that was added to etcd 3.7.1 never does.
 const MAX_ETCD_RETRIES: u32 = 3;
 const FLAGS: &[&str] = &["--quota-backend-bytes=34359738368", "--strict-reconfig-check=false"];
