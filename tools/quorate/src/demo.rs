@@ -174,7 +174,6 @@ impl Ports {
         }
         let socket = TcpSocket::new_v4()?;
         socket.set_reuseaddr(true)?;
-        // BSD lets two sockets share a port only if their addresses differ.
         socket.bind((Ipv4Addr::UNSPECIFIED, 0).into())?;
         let port = socket.local_addr()?.port();
         self.reservations.push(socket);
@@ -228,6 +227,11 @@ impl Cluster {
         let mut ports = Vec::new();
         for [client, peer] in PORTS {
             ports.push((cluster.ports.choose(client)?, cluster.ports.choose(peer)?));
+        }
+        if !cfg!(target_os = "linux") {
+            // macOS does not refuse a connection to a reserved port, but ignores it. Each call to
+            // a member that is down would hang.
+            cluster.ports.reservations.clear();
         }
         let names = (1..).map(|number| format!("m{number}"));
         let named: Vec<_> = names.zip(ports).collect();
