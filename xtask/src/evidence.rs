@@ -2,7 +2,7 @@
 //! results file and the tables that show it ([`quorate_evidence`]).
 //!
 //! The file is saved around each group of steps, so a second call resumes an interrupted one. The
-//! results stay valid until something other than the documentation changes.
+//! results stay valid until something other than the documentation or an unrelated test changes.
 
 mod steps;
 
@@ -19,8 +19,20 @@ use quorate_programs::{FIGURES_VARIABLE, git, output, workspace};
 use self::steps::{GROUPS, Step, Subject};
 use crate::dist;
 
-/// All files that could change a result, as pathspecs of git.
-const CODE: [&str; 4] = [".", ":!*.md", ":!docs", ":!testing/evidence"];
+/// All files that could change a result, as pathspecs of git. Of the integration tests, the steps
+/// run only those in `testing/interop`.
+const CODE: &[&str] = &[
+    ".",
+    ":!*.md",
+    ":!docs",
+    ":!testing/evidence",
+    ":!testing/e2e/tests",
+    ":(exclude,glob)base/*/tests/**",
+    ":(exclude,glob)core/*/tests/**",
+    ":(exclude,glob)operations/*/tests/**",
+    ":(exclude,glob)server/*/tests/**",
+    ":(exclude,glob)tools/*/tests/**",
+];
 /// The exit code of `timeout` if the time is up.
 const TIMED_OUT: i32 = 124;
 

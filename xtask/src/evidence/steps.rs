@@ -67,7 +67,7 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
 /// The programs under test.
 pub(super) struct Subject {
     etcd: PathBuf,
-    /// The commit of the results. Later ones may have changed the documentation.
+    /// The commit of the results. Later ones may have changed the documentation or tests.
     commit: String,
     /// The directory of the packaged programs, which the first step that needs them builds.
     programs: OnceCell<Result<PathBuf>>,
