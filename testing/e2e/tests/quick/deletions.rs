@@ -168,17 +168,18 @@ fn a_member_pages_through_its_backup_after_a_v2_write() {
     assert!(changes.iter().copied().eq((3..303).rev()), "{changes:?}");
 }
 
-/// LOOKBACK-1. An idle member needs more than this limit.
+/// LOOKBACK-1. The ballast takes 3/4 of the limit, where a search is refused. That leaves 40 MB
+/// before the member would close the client's connection.
 #[test]
 #[cfg(target_os = "linux")]
 fn a_search_that_does_not_fit_the_memory_names_the_command_of_the_client() {
     let mut member = compacted_member();
-    member.flags.push("--memory-limit-bytes=2000000".to_owned());
+    crate::preload::preload(&mut member, include_str!("ballast.c"));
+    member.flags.push("--memory-limit-bytes=320000000".to_owned());
     member.restart();
     member.wait_ready();
     let command =
         format!("`quoratectl changes --deleted --from-backup {}`", member.path("backup").display());
-    // One call, because this member also keeps closing connections.
     let text = member.ctl(&["deletions", "-n", "shop"]).failure();
     assert!(text.contains("not have enough memory") && text.contains(&command), "{text}");
 }

@@ -25,6 +25,8 @@ mod older_peer;
 #[cfg(target_os = "linux")]
 mod pasted;
 mod prefix;
+#[cfg(target_os = "linux")]
+mod preload;
 mod readme;
 mod recovery;
 mod rescue;

@@ -3,22 +3,18 @@
 use std::collections::BTreeSet;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
-use std::process::Command;
 
-use quorate_testkit::{Member, Port, run, server, start_all};
+use quorate_testkit::{Member, Port, server, start_all};
 use serde_json::json;
+
+use crate::preload::preload;
 
 const FLAG: &str = "--unsafe-no-fsync";
 
 fn record_syncs(member: &mut Member) {
-    fs::write(member.path("log.c"), include_str!("no_fsync.c")).expect("a writable directory");
-    let mut cc = Command::new("cc");
-    cc.args(["-shared", "-fPIC", "-o", "log.so", "log.c"]);
-    run(cc.current_dir(member.path(""))).success();
-    for (variable, name) in [("LD_PRELOAD", "log.so"), ("SYNC_LOG", "syncs")] {
-        let path = member.path(name).display().to_string();
-        member.variables.insert(variable, path);
-    }
+    preload(member, include_str!("no_fsync.c"));
+    let path = member.path("syncs").display().to_string();
+    member.variables.insert("SYNC_LOG", path);
 }
 
 /// The inodes that were synced since the last call.

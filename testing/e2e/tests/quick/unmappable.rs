@@ -1,18 +1,12 @@
 //! A member that cannot map its files, because a preloaded library refuses that.
 
-use std::fs;
-use std::process::Command;
-
-use quorate_testkit::{Member, base64, run, start_all};
+use quorate_testkit::{Member, base64, start_all};
 use serde_json::json;
 
+use crate::preload::preload;
+
 fn refuse_mappings(member: &mut Member) {
-    fs::write(member.path("map.c"), include_str!("unmappable.c")).expect("a writable directory");
-    let mut cc = Command::new("cc");
-    cc.args(["-shared", "-fPIC", "-o", "map.so", "map.c"]);
-    run(cc.current_dir(member.path(""))).success();
-    let library = member.path("map.so").display().to_string();
-    member.variables.insert("LD_PRELOAD", library);
+    preload(member, include_str!("unmappable.c"));
 }
 
 #[test]
