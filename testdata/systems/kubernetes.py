@@ -139,7 +139,7 @@ def migration(etcd, quorate):
     api = ApiServer(old, watch_cache_sizes=UNCACHED)
     with load(api, "migration", kinds=["secrets"]):
         began = time.monotonic()
-        print(run(quorate, "migrate", "--cut-over", "--from", ",".join(old.urls), "--to", ",".join(new.urls), *flags(
+        print(run(quorate, "migrate", "--cut-over", "--confirm-retention", "--without-v2", "--from", ",".join(old.urls), "--to", ",".join(new.urls), *flags(
             from_cacert=CA, from_cert=CLIENT_CERT, from_key=CLIENT_KEY, to_cacert=CA, to_cert=CLIENT_CERT, to_key=CLIENT_KEY)))
         migrated = time.monotonic()
         api.database, api.process.command[1] = new, f"--etcd-servers={','.join(new.urls)}"

@@ -44,7 +44,7 @@ pub(super) fn run(server: &Path) -> Result<()> {
     let quorate = Side::start(TRAINED, server, 1)?;
     let mut migrate = Command::new(server);
     migrate.args(["migrate", "--from", &etcd.member.url(), "--to", &quorate.member.url()]);
-    quorate_programs::run(migrate.arg("--cut-over"))
+    quorate_programs::run(migrate.args(["--cut-over", "--confirm-retention", "--without-v2"]))
 }
 
 /// Each of three members has a watcher and two clients, over TLS.

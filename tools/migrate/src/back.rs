@@ -11,6 +11,7 @@
 
 mod leases;
 mod replay;
+mod users;
 
 use std::pin::pin;
 use std::time::Duration;
@@ -21,6 +22,7 @@ use quorate_proto::Reason;
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_proto::mirrorpb::{FreezeRequest, StatusResponse};
 
+use self::users::UserCheck;
 use crate::client::Client;
 use crate::env::race;
 use crate::pair::Pair;
@@ -42,10 +44,11 @@ pub(crate) async fn run(pair: Pair<'_>, shutdown: impl Future<Output = ()>) -> R
     let env = &source.env;
     let mut shutdown = pin!(shutdown);
     let renewer = Client(source.client.duplicate()?);
+    let user_check = UserCheck::default();
     let work = async {
         let check = env.retry(async || check_pair(source, target).await);
         let was_switched = env.supervise(command, &mut shutdown, check).await?;
-        let copy = env.retry(async || advance(pair).await);
+        let copy = env.retry(async || advance(pair, &user_check).await);
         let result = if command.cut_over {
             Some(env.supervise(command, shutdown, copy).await)
         } else {
@@ -142,7 +145,7 @@ async fn cancel(pair: Pair<'_>, may_have_returned: bool) -> String {
     )
 }
 
-async fn advance(pair: Pair<'_>) -> Result<(), Stop> {
+async fn advance(pair: Pair<'_>, user_check: &UserCheck) -> Result<(), Stop> {
     let (source, target, command) = pair.parts();
     let cut_over = command.cut_over;
     let mut progress = Progress::new(&source.env, "copied back", source.latest().await?.revision);
@@ -173,6 +176,7 @@ async fn advance(pair: Pair<'_>) -> Result<(), Stop> {
         {
             return Err(Stop::Fail(replay::diverged_at(revision.min(copied + 1))));
         }
+        user_check.run(pair).await?;
         if copied.is_none() && alarm::is_raised(source).await? {
             leases::revive(source).await?;
             alarm::clear(source).await?;
@@ -221,9 +225,7 @@ async fn complete_return(
     if revision != latest {
         return Err(Stop::Fail(replay::diverged_at(latest + 1)));
     }
-    target.begin_attempt(status, latest).await?;
-    source.env.note("changes to users and roles are not copied back");
-    Ok(())
+    target.begin_attempt(status, latest).await
 }
 
 /// Checks that the revisions after `revision` of etcd, up to `latest` of the new cluster, can be

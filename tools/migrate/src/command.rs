@@ -99,6 +99,17 @@ pub struct Migrate {
     #[arg(long, hide = true, default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     pub divide_limits: u32,
+    /// Cut over although etcd was never compacted.
+    ///
+    /// Its clients may rely on old revisions, which Quorate compacts by default. To keep them,
+    /// first start the new cluster with --auto-compaction-retention=0.
+    #[arg(long)]
+    pub confirm_retention: bool,
+    /// With --back, continue although the clusters have different users or roles.
+    ///
+    /// They are not copied back, so etcd accepts its own users with their old passwords.
+    #[arg(long, requires = "back")]
+    pub allow_different_users: bool,
     /// Do not copy users and roles.
     #[arg(long)]
     pub without_auth: bool,
@@ -112,6 +123,14 @@ pub struct Migrate {
     /// etcd does not list names that start with `_`.
     #[arg(long, value_name = "PATHS", value_delimiter = ',', requires = "with_v2")]
     pub v2_hidden: Vec<String>,
+    /// Confirm that etcd has no hidden v2 paths to copy.
+    #[arg(long, requires = "with_v2", conflicts_with = "v2_hidden")]
+    pub without_v2_hidden: bool,
+    /// Confirm that all clients that write v2 keys are stopped.
+    ///
+    /// Needed if etcd has v2 users or roles, because the cut-over cannot block v2 writes then.
+    #[arg(long, requires = "with_v2")]
+    pub v2_writers_stopped: bool,
     /// Do not copy v2 keys.
     #[arg(long)]
     pub without_v2: bool,
@@ -174,7 +193,11 @@ impl Migrate {
         let with_v2 = self.with_v2 && !flags.contains("--back");
         for (flag, is_set) in [
             (" --with-v2", with_v2),
+            (" --without-v2-hidden", with_v2 && self.without_v2_hidden),
+            (" --v2-writers-stopped", with_v2 && self.v2_writers_stopped),
             (" --without-v2", self.without_v2),
+            (" --confirm-retention", self.confirm_retention),
+            (" --allow-different-users", self.allow_different_users && flags.contains("--back")),
             (" --without-auth", self.without_auth),
         ] {
             if is_set {

@@ -6,11 +6,11 @@
 //!     v2 keys, all nodes are compared instead. The writes to a prefix are stopped by the operator.
 
 use quorate_planted::planted;
-use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::mirrorpb::{EndRequest, StatusResponse};
 
 use crate::command::Migrate;
 use crate::pair::Pair;
+use crate::prefix::{check_undeleted, check_unwritten};
 use crate::source::{Source, StoppedBy};
 use crate::stop::Stop;
 use crate::target::{Target, has_v2_copy};
@@ -53,6 +53,7 @@ pub(crate) async fn run_prefix(pair: Pair<'_>) -> Result<(), Stop> {
     target.begin_attempt(&status, status.complete_at).await?;
     let advice = "stop the clients that use the prefix and rerun this command";
     check_unwritten(source, began, advice).await?;
+    check_undeleted(source, revision, advice).await?;
     target.end(EndRequest::default()).await?;
     confirm_prefix(pair, revision).await
 }
@@ -62,38 +63,11 @@ async fn confirm_prefix(pair: Pair<'_>, ended_at: i64) -> Result<(), Stop> {
     let advice = "the new cluster is missing that write and already accepts writes. Stop the \
         clients that use the prefix; if none have switched yet, migrate again to an empty cluster";
     check_unwritten(source, ended_at, advice).await?;
-    // That revision may be compacted by now.
-    if let Ok(copied) = source.count_prefix(ended_at).await
-        && let deleted @ 1.. = copied - source.count_prefix(0).await?
-    {
-        source.env.note(format_args!(
-            "warning: {deleted} keys under the prefix were deleted or expired in etcd after \
-             revision {ended_at}. The new cluster still has them"
-        ));
-    }
+    check_undeleted(source, ended_at, advice).await?;
     source
         .env
         .note("warning: etcd still accepts writes to the prefix: revoke its clients' permissions");
     report_end(target, command, End::Revision(ended_at)).await
-}
-
-/// Fails if a key of the prefix was written after `revision`. Deletions do not count, because the
-/// leases of the stopped clients expire.
-async fn check_unwritten(source: &Source, revision: i64, advice: &str) -> Result<(), Stop> {
-    let request = RangeRequest {
-        min_mod_revision: revision + 1,
-        keys_only: true,
-        limit: 1,
-        ..source.prefix_range()
-    };
-    match source.client.request(request, true).await?.kvs.first() {
-        None => Ok(()),
-        Some(kv) => Err(Stop::Fail(format!(
-            "a client wrote \"{}\" to etcd at revision {}: {advice}",
-            kv.key.escape_ascii(),
-            kv.mod_revision
-        ))),
-    }
 }
 
 /// For a source that has only v2 keys.
@@ -112,22 +86,22 @@ async fn stop_writes(pair: Pair<'_>) -> Result<(), Stop> {
     if !status.is_mirror {
         return Err(Stop::retry("an earlier cut-over already completed"));
     }
+    if status.attempt == 0 && release::is_stopped(source, command).await? {
+        return Err(Stop::fail(
+            "etcd is read-only because of a cut-over that the new cluster has no record of, so this \
+             copy may be missing the writes of clients that have switched",
+        ));
+    }
     // From here on, no `End` of an earlier attempt or process can take effect.
     target.begin_attempt(&status, status.complete_at).await?;
     if source.stopped_by.get().is_none() {
         let is_stopped = release::is_stopped(source, command).await?;
-        if is_stopped && status.attempt == 0 {
-            source.env.note(
-                "warning: a cut-over to another cluster made etcd read-only. If clients have \
-                 switched there, this copy is missing their writes",
-            );
-        }
         let stopped_by =
             if is_stopped { StoppedBy::EarlierProcess } else { StoppedBy::ThisProcess };
         source.stopped_by.set(Some(stopped_by));
     }
     if command.with_v2 {
-        v2::read_only::begin(source).await?;
+        v2::read_only::begin(source, command.v2_writers_stopped).await?;
     }
     if !source.is_etcd_2 {
         alarm::raise(source).await?;

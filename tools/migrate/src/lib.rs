@@ -63,6 +63,7 @@ mod io;
 mod limits;
 mod migration;
 mod pair;
+mod prefix;
 mod progress;
 mod release;
 mod request;

@@ -178,6 +178,9 @@ async fn advance(
     if verifier.is_none() {
         v2::check(pair).await?;
         check_alarms(source, command).await?;
+        if compacted <= 0 && latest.revision > DEFAULT_REVISIONS {
+            check_retention(pair)?;
+        }
     }
     backoff.begin_attempt();
     if !copy::is_complete(&status, compacted) || copy_again {
@@ -185,13 +188,6 @@ async fn advance(
             return Err(Stop::fail(
                 "no key in etcd starts with --prefix: check its value. Nothing was changed",
             ));
-        }
-        if compacted <= 0 && latest.revision > DEFAULT_REVISIONS {
-            source.env.note(
-                "warning: etcd was never compacted, so its clients may not handle a compacted \
-                 revision. By default, Quorate compacts history that is older than an hour once it \
-                 exceeds a 32nd of the quota: --auto-compaction-retention=0 turns that off",
-            );
         }
         copy::run(pair, &latest, status.is_mirror).await?;
     }
@@ -241,6 +237,22 @@ async fn advance_v2(pair: Pair<'_>, backoff: &Backoff) -> Result<(), Stop> {
         backoff.begin_following(source.env.host.now());
         v2::follow(pair).await
     }
+}
+
+/// Refuses a cut-over from an etcd that was never compacted, unless the operator has confirmed it.
+fn check_retention(pair: Pair<'_>) -> Result<(), Stop> {
+    let (source, _, command) = pair.parts();
+    if command.confirm_retention {
+        return Ok(());
+    }
+    let problem = "etcd was never compacted, so its clients may rely on old revisions, but Quorate \
+        compacts history by default. To keep it, start the new cluster with \
+        --auto-compaction-retention=0. Either way, --cut-over needs --confirm-retention";
+    if command.cut_over {
+        return Err(Stop::fail(problem));
+    }
+    source.env.note(problem);
+    Ok(())
 }
 
 /// Refuses an etcd that has found corruption, and reports its other alarms.

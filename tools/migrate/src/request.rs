@@ -12,6 +12,7 @@ macro_rules! with_requests {
             Alarm(etcd::AlarmRequest), Status(etcd::StatusRequest), HashKv(etcd::HashKvRequest),
             Members(etcd::MemberListRequest), MoveLeader(etcd::MoveLeaderRequest),
             Users(etcd::AuthUserListRequest), Roles(etcd::AuthRoleListRequest),
+            AuthStatus(etcd::AuthStatusRequest),
             Names(inspect::NamesRequest), MirrorStatus(mirror::StatusRequest),
             Begin(mirror::BeginRequest), End(mirror::EndRequest), Freeze(mirror::FreezeRequest),
             Write(mirror::WriteRequest), WriteV2(mirror::WriteV2Request),

@@ -6,23 +6,26 @@ use quorate_proto::etcdserverpb::{AuthRoleListRequest, AuthUserListRequest};
 use quorate_proto::mirrorpb::{Role, SetUsersRequest, User};
 use quorate_store::Auth;
 
+use crate::client::Client;
+use crate::env::Env;
 use crate::source::Source;
 use crate::stop::Stop;
 use crate::target::Target;
 
 /// Copies the current users, because a watch does not report their changes.
 pub(crate) async fn copy_again(source: &Source, target: &Target) -> Result<(), Stop> {
-    copy(&read(source).await?, target).await
+    copy(&read(&source.client, &source.env).await?, target).await
 }
 
-async fn read(source: &Source) -> Result<Auth, Stop> {
-    let users = source.client.request(AuthUserListRequest {}, true).await?;
-    let roles = source.client.request(AuthRoleListRequest {}, true).await?;
+/// The current users and roles of either cluster.
+pub(crate) async fn read(client: &Client, env: &Env) -> Result<Auth, Stop> {
+    let users = client.request(AuthUserListRequest {}, true).await?;
+    let roles = client.request(AuthRoleListRequest {}, true).await?;
     if users.users.is_empty() && roles.roles.is_empty() {
         return Ok(Auth::default());
     }
-    source.env.note("reading users from a snapshot");
-    Ok(source.snapshot().await?.auth)
+    env.note("reading users from a snapshot");
+    Ok(client.snapshot(&|| env.watchdog.step()).await?.auth)
 }
 
 /// A source without users leaves those that the operator has added to the target.

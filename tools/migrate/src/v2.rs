@@ -82,9 +82,25 @@ pub(crate) async fn check(pair: Pair<'_>) -> Result<(), Stop> {
         return Ok(());
     }
     let Some(problem) = check_apis(pair).await? else {
-        return Ok(());
+        return if command.with_v2 { check_hidden(pair) } else { Ok(()) };
     };
     if command.cut_over || command.with_v2 {
+        return Err(Stop::fail(problem));
+    }
+    source.env.note(problem);
+    Ok(())
+}
+
+/// Refuses a cut-over unless the operator has named the hidden v2 paths, or said that there are
+/// none.
+fn check_hidden(pair: Pair<'_>) -> Result<(), Stop> {
+    let (source, _, command) = pair.parts();
+    if command.without_v2_hidden || !command.v2_hidden.is_empty() {
+        return Ok(());
+    }
+    let problem = "etcd does not list v2 keys and directories whose names begin with `_`, at any \
+        level, so they would be lost: --cut-over needs --v2-hidden=PATHS or --without-v2-hidden";
+    if command.cut_over {
         return Err(Stop::fail(problem));
     }
     source.env.note(problem);
@@ -110,21 +126,23 @@ async fn check_apis(pair: Pair<'_>) -> Result<Option<&'static str>, Stop> {
     if !command.with_v2 && root.json()?["node"]["nodes"].is_array() {
         return Ok(Some("etcd has v2 keys: --cut-over needs --with-v2 or --without-v2"));
     }
-    if command.with_v2 && api(target).get("/v2/machines").await?.status() == StatusCode::NOT_FOUND {
+    if !command.with_v2 {
+        return Ok(Some(
+            "etcd serves the v2 API, and may have hidden v2 keys, which it does not list: \
+             --cut-over needs --with-v2 or --without-v2",
+        ));
+    }
+    if api(target).get("/v2/machines").await?.status() == StatusCode::NOT_FOUND {
         return Ok(Some(
             "the new cluster does not serve the v2 API: start it without --enable-v2=false",
         ));
     }
-    if command.with_v2 && !command.without_auth && source.client.login().is_some() {
+    if !command.without_auth && source.client.login().is_some() {
         source.env.note(
             "warning: v2 and v3 share users in the new cluster, so v2 clients will need to log \
              in too",
         );
     }
-    source.env.note(
-        "etcd does not list v2 keys whose names begin with `_`: they are copied only if listed \
-         in --v2-hidden",
-    );
     Ok(None)
 }
 

@@ -90,9 +90,11 @@ usual; see 'quorate --help'. Those for directories, URLs, clustering and backups
 ";
 
 /// Command flags that `-h` omits, so that it fits on one screen.
-const ADVANCED_FLAGS: [&str; 20] = [
+const ADVANCED_FLAGS: [&str; 24] = [
     "accept-split-brain",
+    "allow-different-users",
     "backup-key-file",
+    "confirm-retention",
     "force",
     "from-cacert",
     "from-cert",
@@ -110,7 +112,9 @@ const ADVANCED_FLAGS: [&str; 20] = [
     "to-cert",
     "to-key",
     "v2-hidden",
+    "v2-writers-stopped",
     "verify-rate",
+    "without-v2-hidden",
 ];
 
 /// The output of `-h` and `help`.

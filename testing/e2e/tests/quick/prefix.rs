@@ -27,7 +27,7 @@ fn a_prefix_gets_its_revisions_and_only_its_leases() {
 
     let follower = Process::spawn(&mut migrate("/a/"));
     follower.wait_for_log("the copy is complete");
-    assert_contains(&follower.log(), "warning: etcd was never compacted");
+    assert_contains(&follower.log(), "etcd was never compacted");
     old.put("/a/k", "v");
     let revision = old.put("/b/k", "v");
     wait_until("the revision", || new.revision() == revision);
@@ -36,7 +36,8 @@ fn a_prefix_gets_its_revisions_and_only_its_leases() {
     old.put_leased("/a0", 4, 600);
     assert_contains(&run(&mut migrate("/b/")).failure(), "already a copy of");
 
-    let cut_over = || run(migrate("/a/").arg("--cut-over"));
+    assert_contains(&run(migrate("/a/").arg("--cut-over")).failure(), "--confirm-retention");
+    let cut_over = || run(migrate("/a/").args(["--cut-over", "--confirm-retention"]));
     cut_over().success();
     let everything = json!({"key": base64("\0"), "range_end": base64("\0")});
     let prefix = json!({"key": base64("/a/"), "range_end": base64("/a0")});
@@ -45,9 +46,11 @@ fn a_prefix_gets_its_revisions_and_only_its_leases() {
     assert!(!new.ctl(&["role", "list"]).success().contains("of-b"));
     assert_eq!(new.put("/a/k", "new"), old.put("/b/k", "others continue"));
 
-    assert!(!cut_over().success().contains("deleted"));
-    old.ctl(&["del", "/a/late"]).success();
-    assert_contains(&cut_over().success(), "1 keys under the prefix were deleted");
+    // The leases of the stopped clients end, but any other deletion is a lost write.
+    old.ctl(&["lease", "revoke", "3"]).success();
+    cut_over().success();
+    old.ctl(&["del", "/a/k"]).success();
+    assert_contains(&cut_over().failure(), "a client deleted \"/a/k\"");
     old.put("/a/k", "stray");
     assert_contains(&cut_over().failure(), "a client wrote \"/a/k\"");
 }

@@ -57,7 +57,22 @@ fn command([from, to]: [&[Member]; 2], flags: &[&str]) -> Command {
     let urls = |members: &[Member]| members.iter().map(Member::url).collect::<Vec<_>>().join(",");
     let mut command = program("quorate");
     command.args(["migrate", "--from", &urls(from), "--to", &urls(to)]).args(flags);
+    command.args(confirmations(&flags.join(" ")));
     command
+}
+
+/// The etcd of every test serves v2, and most are never compacted. A test that names no v2 flag
+/// has no v2 keys, and one that names no hidden paths has none.
+fn confirmations(flags: &str) -> Vec<&'static str> {
+    let mut confirmations = vec!["--confirm-retention"];
+    if flags.contains("--cut-over") && !flags.contains("--back") {
+        if !flags.contains("v2") {
+            confirmations.push("--without-v2");
+        } else if flags.contains("--with-v2") && !flags.contains("v2-hidden") {
+            confirmations.push("--without-v2-hidden");
+        }
+    }
+    confirmations
 }
 
 fn ports(members: &[Member]) -> Vec<u16> {

@@ -137,6 +137,9 @@ impl NewCluster {
             }
             Request::Range(request) => Box::new(self.range(request)?),
             Request::Names(request) => Box::new(names(self.store(), &request)),
+            Request::AuthStatus(_) => Box::new(pb::AuthStatusResponse::default()),
+            Request::Users(_) => Box::new(pb::AuthUserListResponse::default()),
+            Request::Roles(_) => Box::new(pb::AuthRoleListResponse::default()),
             Request::Compact(pb::CompactionRequest { revision, .. }) => {
                 self.apply(Operation::Compact { revision }, now).map_err(error)?;
                 Box::new(pb::CompactionResponse::default())

@@ -32,11 +32,16 @@ pub(super) struct Etcd {
     pub(super) has_alarm: bool,
     /// When each expired lease has ended.
     expired: BTreeMap<i64, u64>,
+    serves_v2: bool,
     /// The paths below `/v2/auth` that were written.
     v2_auth: BTreeSet<String>,
 }
 
 impl Etcd {
+    pub(super) fn new(serves_v2: bool) -> Self {
+        Self { serves_v2, ..Self::default() }
+    }
+
     pub(super) fn revision(&self) -> i64 {
         self.v3.revision.cast_signed()
     }
@@ -227,6 +232,9 @@ impl Etcd {
         now: u64,
     ) -> http::Response<Bytes> {
         let (method, path) = (request.method(), request.uri().path());
+        if !self.serves_v2 {
+            return respond(404, &json!({}));
+        }
         if path.starts_with("/v2/keys") {
             return self.listing().get(request.uri(), now);
         }

@@ -89,9 +89,14 @@ impl Plan {
         matches!(self.data, Data::V3 | Data::V3AndV2)
     }
 
+    /// Whether etcd has `--enable-v2`. The operator must then choose whether to copy its keys.
+    pub(super) fn serves_v2(&self) -> bool {
+        self.has_v2() || self.ignores_v2
+    }
+
     /// The command line, without an action.
     pub(super) fn arguments(&self) -> Vec<&'static str> {
-        let mut words = vec!["migrate", "--from=etcd", "--to=new"];
+        let mut words = vec!["migrate", "--from=etcd", "--to=new", "--confirm-retention"];
         if self.has_v2() {
             words.extend(["--with-v2", "--v2-hidden=/_h"]);
         } else if self.ignores_v2 {

@@ -97,7 +97,7 @@ impl World {
             rng,
             plan,
             now: 0,
-            etcd: Etcd::default(),
+            etcd: Etcd::new(plan.serves_v2()),
             new: NewCluster::default(),
             command: Observations::default(),
             announced: Side::Source,

@@ -41,17 +41,20 @@ async fn is_enabled(source: &Source) -> Result<bool, Stop> {
     Ok(Api::as_guest(&source.client).get(ENABLE).await?.json()?["enabled"] == true)
 }
 
-/// Never changes users or roles of the operator.
-pub(crate) async fn begin(source: &Source) -> Result<(), Stop> {
+/// Never changes users or roles of the operator. If there are any, it fails, unless the operator
+/// has confirmed that the writers are stopped.
+pub(crate) async fn begin(source: &Source, are_writers_stopped: bool) -> Result<(), Stop> {
     let api = as_root(source);
     if !is_ours(source).await? {
         let has_users = api.get("/v2/auth/users").await?.json()?["users"][0].is_object();
         if has_users || api.get(GUEST).await?.status().is_success() {
-            source.env.note(
-                "warning: etcd still accepts v2 writes because it has v2 users or roles: stop the \
-                 clients that write v2 keys",
-            );
-            return Ok(());
+            if are_writers_stopped {
+                return Ok(());
+            }
+            return Err(Stop::fail(
+                "etcd has v2 users or roles, so its v2 writes cannot be blocked: stop the clients \
+                 that write v2 keys, and add --v2-writers-stopped",
+            ));
         }
     }
     let role = |name, read: &[&str]| {

@@ -35,6 +35,14 @@ impl Pair {
         expect(&mut self.command(flags), expected)
     }
 
+    /// Runs the command with only these flags.
+    fn refuses_unconfirmed(&self, flags: &str, error: &str) -> Result<()> {
+        let [from, to] = self.members.each_ref().map(Member::url);
+        let mut command = quorate_testkit::program("quorate");
+        command.args(["migrate", "--from", &from, "--to", &to]).args(flags.split(' '));
+        expect(&mut command, Err(error))
+    }
+
     fn etcdctl_command(&self, cluster: usize, words: &str) -> Command {
         let url = self.members[cluster].url();
         let mut command = Command::new("etcdctl");
@@ -87,6 +95,13 @@ fn users_and_their_later_changes_are_migrated() -> Result<()> {
     pair.etcdctl(QUORATE, "--user=bo:new get /a/1", Ok("secret"))?;
     pair.etcdctl(QUORATE, "--user=bo:new put /a/1 x", Err("permission denied"))?;
     pair.etcdctl(QUORATE, "--user=root:r put /a/1 later", Ok(""))?;
+    // BACK-3: etcd must not get the new value while it has a user that was deleted.
+    pair.etcdctl(QUORATE, "--user=root:r role add writer", Ok(""))?;
+    pair.migrate("--from-user=root:r --back --cut-over", Err("only the new cluster has role"))?;
+    pair.etcdctl(ETCD, "--user=root:r role add writer", Ok(""))?;
+    pair.etcdctl(ETCD, "--user=root:r user add cy:old", Ok(""))?;
+    pair.migrate("--from-user=root:r --back", Err("only etcd has user \"cy\""))?;
+    pair.etcdctl(ETCD, "--user=root:r user delete cy", Ok(""))?;
     pair.migrate("--from-user=root:r --back --cut-over", Ok("Switch now"))?;
     pair.etcdctl(ETCD, "--user=bo:new get /a/1", Ok("later"))
 }
@@ -128,7 +143,8 @@ fn v2_keys_are_followed_until_they_expire() -> Result<()> {
     await_status("/v2/keys/timed", 404)?;
     drop(following);
     http::form(old, "PUT", "/v2/auth/users/al", r#"{"user": "al", "password": "a"}"#)?;
-    pair.migrate("--with-v2 --cut-over", Ok("still accepts v2 writes"))?;
+    pair.migrate("--with-v2 --cut-over", Err("add --v2-writers-stopped"))?;
+    pair.migrate("--with-v2 --cut-over --v2-writers-stopped", Ok("Switch now"))?;
     let [expected, found] = [old, new].map(|port| http::read(port, "/v2/keys/kept"));
     ensure!(expected? == found?, "/kept differs");
     pair.migrate("--with-v2 --cut-over", Ok("Switch now"))?;
@@ -143,6 +159,8 @@ fn a_hidden_v2_directory_is_copied() -> Result<()> {
     let [old, new] = pair.members.each_ref().map(|member| member.client.number);
     http::form(old, "PUT", "/v2/keys/_h", "dir=true&ttl=5000")?;
     http::form(old, "PUT", "/v2/keys/_h/a", "value=old")?;
+    pair.refuses_unconfirmed("--cut-over", "may have hidden v2 keys")?;
+    pair.refuses_unconfirmed("--cut-over --with-v2", "--v2-hidden=PATHS or --without-v2-hidden")?;
     let following = Process::spawn(&mut pair.command("--with-v2 --v2-hidden=/_h/a"));
     pair.await_output(QUORATE, "get /_h/a", "old")?;
     drop(following);
@@ -229,7 +247,7 @@ fn v2_and_v3_keys_are_migrated_together() -> Result<()> {
         http::form(old, "PUT", path, form)?;
     }
     pair.etcdctl(ETCD, "put /timed v3", Ok(""))?;
-    pair.migrate("--cut-over", Err("needs --with-v2 or --without-v2"))?;
+    pair.refuses_unconfirmed("--cut-over", "has v2 keys: --cut-over needs --with-v2")?;
     pair.migrate("--cut-over --with-v2", Err("conflicts with a v3 key"))?;
     pair.etcdctl(ETCD, "del /timed", Ok("1"))?;
     let write = || anyhow::Ok(http::form(old, "PUT", "/v2/keys/d/key", "value=one")?.status);

@@ -34,7 +34,7 @@ impl Pair {
             // The machine may be busy.
             command.arg("--stall-timeout=90");
         }
-        command.args(flags.split_whitespace());
+        command.args(flags.split_whitespace()).args(super::confirmations(flags));
         command
     }
 

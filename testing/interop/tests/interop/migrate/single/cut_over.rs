@@ -162,6 +162,10 @@ fn abort_releases_etcd_only_for_the_right_cluster() {
     }
     unrelated.put("k", "its own");
     assert_contains(&run(&mut migrate_to(&unrelated, "--cut-over")).failure(), "check --to.");
+    // The copy would lack the write to the first target.
+    let error = run(migrate_to(&rehearsal, "--cut-over").arg("--without-v2")).failure();
+    assert_contains(&error, "may be missing the writes of clients that have switched");
+    assert!(!is_writable(&rehearsal));
     assert_contains(&pair.migrate("--abort").failure(), "To discard them, permanently shut down");
     assert!(!is_writable(&pair.old));
 }
@@ -205,7 +209,7 @@ fn later_commands_know_that_v2_keys_were_copied_beside_v3_keys() {
     pair.old.put("a", "1");
     pair.old.v2("PUT", "keys/d/key", "value=1");
     pair.migrate("--cut-over --with-v2").success();
-    assert_contains(&pair.migrate("--cut-over").failure(), "add --with-v2");
+    assert_contains(&pair.migrate("--cut-over --without-v2").failure(), "add --with-v2");
     // Clients are back at etcd, so a return that cannot work must not take it from them.
     pair.migrate("--abort").success();
     let error = pair.migrate("--back --cut-over").failure();

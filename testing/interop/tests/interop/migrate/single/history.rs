@@ -39,7 +39,7 @@ fn import(etcd: &mut Member) -> Member {
     etcd.kill();
     let [mut member] = Member::group();
     let mut import = program("quorate");
-    import.args(["util", "import"]).arg(etcd.data_dir());
+    import.args(["util", "import", "--confirm-retention"]).arg(etcd.data_dir());
     assert_contains(&run(import.args(member.identity_flags())).success(), "replayed");
     member.start(&[]);
     member.wait_ready();
