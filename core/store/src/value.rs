@@ -179,7 +179,7 @@ impl Value {
     }
 
     /// The CRC-32C of its bytes.
-    pub(crate) fn crc(&self) -> u32 {
+    pub fn crc(&self) -> u32 {
         match self {
             Self::Inline(bytes) => crc_fast::crc32_iscsi(bytes),
             Self::Logged(at) => at.crc,

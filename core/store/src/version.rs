@@ -84,9 +84,10 @@ struct BitField {
 }
 
 const REVISION: BitField = BitField { shift: 0, bits: 48 };
-/// Revisions since the creation. Each restore adds about 2^34.
-const AGE: BitField = REVISION.followed_by(43);
-const COUNT: BitField = AGE.followed_by(31);
+/// Revisions since the creation. A restore jumps to a revision from the clock, which has up to 47
+/// bits.
+const AGE: BitField = REVISION.followed_by(47);
+const COUNT: BitField = AGE.followed_by(27);
 const V2_EVENT: BitField = COUNT.followed_by(6);
 
 const CRC: BitField = BitField { shift: 0, bits: 32 };
@@ -441,10 +442,10 @@ mod tests {
 
     const AT: ValueAt = ValueAt { segment: 7, offset: 60_000_000, len: 1_500_000, crc: u32::MAX };
 
-    /// A hot key of a cluster that was restored ten times.
+    /// A hot key of a cluster that is restored in 2057.
     fn typical() -> VersionFields {
         VersionFields {
-            revision: Revision::new(200_000_000_000),
+            revision: Revision::new(100_000_000_000_000),
             create: Revision::new(5),
             count: 100_000_000,
             sub: 127,
