@@ -74,6 +74,9 @@ pub(crate) struct LeaseRow {
     /// Time left when the file was written; 0 if unknown. etcd ignores this field.
     #[prost(int64, tag = "1000")]
     pub(crate) remaining_s: i64,
+    /// It stands in for v2 TTLs (SNAPSHOT-3). etcd ignores this field.
+    #[prost(bool, tag = "1001")]
+    pub(crate) is_v2_ttl: bool,
 }
 
 impl LeaseRow {
@@ -90,6 +93,7 @@ impl LeaseRow {
             ttl_s: lease.ttl_s,
             checkpoint_s: 0,
             remaining_s: i64::try_from(remaining).unwrap_or(i64::MAX),
+            is_v2_ttl: false,
         }
     }
 
@@ -154,9 +158,13 @@ pub(crate) fn key_value(
         encode_varint(version.value_len() as u64, &mut out);
         out.extend_from_slice(&version.read(key, values)?);
     }
-    let tail = KeyValue { lease: version.expiry().lease(), ..KeyValue::default() };
-    tail.encode_raw(&mut out);
+    out.extend(lease_field(version.expiry().lease()));
     Ok(out)
+}
+
+/// The last field of [`key_value`]; empty for 0.
+pub(crate) fn lease_field(lease: i64) -> Vec<u8> {
+    KeyValue { lease, ..KeyValue::default() }.encode_to_vec()
 }
 
 /// The length of [`key_value`], computed without reading the value.

@@ -35,6 +35,8 @@ pub(crate) struct Metadata {
     /// The size of the cluster.
     pub(crate) members: usize,
     v2_rows: BTreeMap<(u64, u32), V2Row>,
+    /// The leases that stand in for v2 TTLs (SNAPSHOT-3). They are not in `leases`.
+    ttl_leases: BTreeMap<i64, LeaseRow>,
 }
 
 /// A version of a key with its value.
@@ -58,7 +60,9 @@ impl Metadata {
             if row.id == 0 || key != row.id.to_be_bytes() {
                 return Err(invalid("lease", format!("ID mismatch for lease {:x}", row.id)));
             }
-            metadata.leases.insert(row.id, row);
+            let leases =
+                if row.is_v2_ttl { &mut metadata.ttl_leases } else { &mut metadata.leases };
+            leases.insert(row.id, row);
             Ok(())
         })?;
         for_each(database, buckets::ALARM, |key, _| {
@@ -74,6 +78,22 @@ impl Metadata {
     /// The cluster time at which the imported state begins.
     pub(crate) fn time(&self) -> ClusterTime {
         self.quorate.map(|head| head.time).unwrap_or_default()
+    }
+
+    /// Treats the leases that stand in for v2 TTLs as etcd does: as ordinary leases.
+    pub(crate) fn keep_ttl_leases(&mut self) {
+        self.leases.append(&mut self.ttl_leases);
+    }
+
+    /// The lease of a version in the import, given the one in the file.
+    fn imported_lease(&mut self, id: i64, has_v2_row: bool) -> i64 {
+        let Some(row) = self.ttl_leases.get(&id) else { return id };
+        if has_v2_row {
+            return 0;
+        }
+        // A client of etcd has attached this version.
+        self.leases.insert(id, row.clone());
+        id
     }
 
     fn meta_item(&mut self, key: &[u8], value: &[u8]) -> Result<(), ImportError> {
@@ -160,7 +180,8 @@ impl Metadata {
             if count == 0 || count > revision {
                 return Err("the key's version does not match");
             }
-            (create, count, Expiry::from_lease(kv.lease), kv.value)
+            let lease = self.imported_lease(kv.lease, v2_row.is_some());
+            (create, count, Expiry::from_lease(lease), kv.value)
         };
         let deadline = v2_row.as_ref().and_then(|row| row.deadline);
         let v2_event = v2_row.map_or(V2Event::of_count(count), |row| row.v2_event);
@@ -171,10 +192,7 @@ impl Metadata {
             sub,
             v2_event,
             value: Value::empty(),
-            expiry: match deadline {
-                None => lease,
-                deadline => Expiry::from_deadline(deadline),
-            },
+            expiry: if lease.ends().is_some() { lease } else { Expiry::from_deadline(deadline) },
         };
         Ok(Row { key: kv.key, version: version.into(), value })
     }

@@ -27,6 +27,7 @@ mod request;
 mod revert;
 mod source;
 mod status;
+mod ttl_leases;
 mod users;
 mod v2_store;
 mod wal;

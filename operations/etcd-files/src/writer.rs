@@ -1,6 +1,7 @@
 //! Writes a snapshot while commands are applied: measures it first, since its length is sent first.
 //!
-//! Memory: 24 bytes for each version of a key, independent of the length of its value.
+//! Memory: 24 bytes for each version of a key, independent of the length of its value, and a map
+//! entry for each key with a v2 TTL.
 
 use std::io::{self, Write};
 
@@ -11,6 +12,7 @@ use quorate_store::{Cursor, Key, KeyVersion, Revision, ValueError, prefetch};
 use super::bolt::{self, BucketSizes, KeyValues, Layout};
 use super::buckets::{self, LeaseRow, QuorateHead, V2Row};
 use super::source::{SnapshotHeader, Source};
+use super::ttl_leases::TtlLeases;
 use super::users;
 
 /// Versions visited per call of the source.
@@ -36,7 +38,7 @@ pub enum WriteError {
 struct Version {
     revision: Revision,
     sub: u32,
-    /// The length of the encoded key and value, and two flags above it.
+    /// The length of the encoded key and value, and three flags above it.
     length_and_flags: u32,
     key: Key,
 }
@@ -44,12 +46,17 @@ struct Version {
 impl Version {
     const IS_TOMBSTONE: u32 = 1 << 31;
     const HAS_V2_ROW: u32 = 1 << 30;
+    const HAS_TTL_LEASE: u32 = 1 << 29;
 
-    fn of(key: &Key, version: &KeyVersion) -> Self {
-        let length = u32::try_from(buckets::key_value_bytes(key, version)).ok();
-        let length = length.filter(|length| *length < Self::HAS_V2_ROW);
+    fn of(key: &Key, version: &KeyVersion, ttl_lease: Option<i64>) -> Self {
+        let lease_bytes = ttl_lease.map_or(0, |id| buckets::lease_field(id).len());
+        let length = u32::try_from(buckets::key_value_bytes(key, version) + lease_bytes).ok();
+        let length = length.filter(|length| *length < Self::HAS_TTL_LEASE);
+        // The row tells an import that no client has attached the key to that lease.
+        let has_v2_row = buckets::has_v2_row(version) || ttl_lease.is_some();
         let flags = (Self::IS_TOMBSTONE * u32::from(version.count() == 0))
-            | (Self::HAS_V2_ROW * u32::from(buckets::has_v2_row(version)));
+            | (Self::HAS_V2_ROW * u32::from(has_v2_row))
+            | (Self::HAS_TTL_LEASE * u32::from(ttl_lease.is_some()));
         Self {
             revision: version.revision(),
             sub: version.sub(),
@@ -59,11 +66,15 @@ impl Version {
     }
 
     fn value_bytes(&self) -> usize {
-        (self.length_and_flags % Self::HAS_V2_ROW) as usize
+        (self.length_and_flags % Self::HAS_TTL_LEASE) as usize
     }
 
     fn is_tombstone(&self) -> bool {
         self.length_and_flags & Self::IS_TOMBSTONE != 0
+    }
+
+    fn has_ttl_lease(&self) -> bool {
+        self.length_and_flags & Self::HAS_TTL_LEASE != 0
     }
 
     fn has_v2_row(&self) -> bool {
@@ -87,11 +98,11 @@ pub struct SnapshotWriter<S> {
 impl<S: Source> SnapshotWriter<S> {
     /// Measures the snapshot of `source` as of `header`.
     pub fn new(mut source: S, header: SnapshotHeader) -> Self {
-        let versions = versions(&mut source, &header);
-        let mut content = Content { source, header, versions };
+        let (versions, ttl_leases) = versions(&mut source, &header);
+        let mut content = Content { source, header, versions, ttl_leases };
         let mut sizes = Vec::new();
         let mut buckets = Vec::new();
-        for (name, bucket) in all_buckets(&content.header) {
+        for (name, bucket) in all_buckets(&content.header, &content.ttl_leases) {
             let bucket_sizes = match &bucket {
                 Bucket::InMemory(items) => BucketSizes::of(items),
                 Bucket::Keys => content.key_sizes(),
@@ -135,6 +146,7 @@ struct Content<S> {
     source: S,
     header: SnapshotHeader,
     versions: Vec<Version>,
+    ttl_leases: TtlLeases,
 }
 
 impl<S: Source> Content<S> {
@@ -160,7 +172,10 @@ impl<S: Source> Content<S> {
                 Ok::<_, ValueError>(step)
             })?;
             let (step, later) = rest.split_at(values.len());
-            for (version, value) in step.iter().zip(values) {
+            for (version, mut value) in step.iter().zip(values) {
+                if version.has_ttl_lease() {
+                    value.extend(buckets::lease_field(self.ttl_leases.of(&version.key)));
+                }
                 let revision = version.revision;
                 let sub = version.sub;
                 let key = buckets::revision_key(revision, sub, version.is_tombstone());
@@ -267,23 +282,25 @@ type WriteItem<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<()> + 'a;
 
 /// SNAPSHOT-1: all versions up to the revision of `header` that compaction kept, in the order of
 /// their revisions.
-fn versions(source: &mut impl Source, header: &SnapshotHeader) -> Vec<Version> {
+fn versions(source: &mut impl Source, header: &SnapshotHeader) -> (Vec<Version>, TtlLeases) {
     let oldest = Revision::oldest_after(header.head.compacted);
     let last = header.head.revision;
     // A list that grows would need twice its memory while it is moved.
     let capacity = source.with_store(|store| store.version_count());
     let mut versions: Vec<Version> = Vec::with_capacity(capacity);
+    let mut ttl_leases = TtlLeases::default();
     let mut after = None;
     while source.with_store(|store| {
         store.retained_versions(&mut after, oldest, last, STEP, &mut |key, version, _| {
-            versions.push(Version::of(key, version));
+            let ttl_lease = ttl_leases.assign(store, header, key, version);
+            versions.push(Version::of(key, version, ttl_lease));
         })
     }) {}
     versions.sort_unstable_by_key(|version| (version.revision, version.sub));
     separate_subs(&mut versions);
     let last = versions.last().map(|version| version.revision);
     assert!(last <= Some(header.head.revision), "SNAPSHOT-1");
-    versions
+    (versions, ttl_leases)
 }
 
 /// Raises subs that occur twice in a revision, because an item's key must be unique. Earlier
@@ -297,14 +314,13 @@ fn separate_subs(sorted: &mut [Version]) {
 }
 
 /// All buckets in the order of their names.
-fn all_buckets(header: &SnapshotHeader) -> [(&'static [u8], Bucket); 11] {
+fn all_buckets(header: &SnapshotHeader, ttl_leases: &TtlLeases) -> [(&'static [u8], Bucket); 11] {
     let head = &header.head;
     let alarms = head.alarms.iter();
     let alarms = alarms.map(|(alarm, _)| (convert::alarm(alarm).encode_to_vec(), Vec::new()));
-    let leases = head.leases.iter().map(|lease| {
-        let row = LeaseRow::of(lease, header.time);
-        (lease.id.to_be_bytes().to_vec(), row.encode_to_vec())
-    });
+    let leases = head.leases.iter().map(|lease| LeaseRow::of(lease, header.time));
+    let leases = leases.chain(ttl_leases.rows());
+    let leases = leases.map(|row| (row.id.to_be_bytes().to_vec(), row.encode_to_vec()));
     let members = head.members.iter().map(buckets::member);
     let [auth, roles, users] = users::items(&head.auth);
     [
