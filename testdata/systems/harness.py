@@ -197,10 +197,16 @@ class Database:
 
     def restore(self, *options):
         """Replaces the directories of all members, which must be down. Returns the output of the last restore."""
+        bump = []
         for member in self.members:
             os.rename(member.name, f"{member.name}.old")
             identity = [flag for flag in member.command if flag.startswith(("--name", "--data-dir", "--initial-"))]
-            output = run(member.command[0], "restore", *options, *identity, stderr=subprocess.STDOUT)
+            command = [member.command[0], "restore", *options, *identity]
+            if len(self.members) > 1 and not bump:
+                # The first run refuses, and prints the number that all members must share.
+                refusal = subprocess.run(command, capture_output=True, text=True).stderr
+                bump = re.findall(r"--bump-revision=\d+", refusal)
+            output = run(*command, *bump, stderr=subprocess.STDOUT)
         return output
 
     def usage(self):

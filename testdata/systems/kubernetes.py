@@ -69,7 +69,7 @@ def restore_from_s3(program):
         revision = database.await_backup()
         write()
         with database.without(*database.members):
-            print(database.restore(f"--backup-to={location}", f"--at={revision}", "--continue-backup"))
+            print(database.restore(f"--backup-to={location}", f"--at={revision}", "--continue-backup", "--without-leased-keys"))
 
     recovery_s = lose_write(ApiServer(database), disaster)
     database.await_backup()

@@ -186,9 +186,8 @@ impl DataDir {
         store.finish(&prefix, time, self.time_ns, last_sub)
     }
 
-    /// What an operator should know about the log. `applied` is the last entry in the database,
-    /// `members` the size of the cluster.
-    pub(crate) fn notes(&self, applied: u64, members: usize) -> Vec<String> {
+    /// What an operator should know about the log. `applied` is the last entry in the database.
+    pub(crate) fn notes(&self, applied: u64) -> Vec<String> {
         let mut notes = Vec::new();
         let replayed = self.entries_after(applied).len();
         if replayed > 0 {
@@ -203,19 +202,12 @@ impl DataDir {
                     .to_owned(),
             );
         }
-        if members > 1
-            && let Some(last) = self.log.entries.last()
-        {
-            let uncommitted = last.index.saturating_sub(self.log.commit);
-            notes.push(format!(
-                "this etcd was one of {members} members. Its log ends at term {}, index {}; the \
-                 last {uncommitted} entries may not have been committed. If another member's log \
-                 ends later, import that one instead. Create all members of the new cluster from \
-                 the same directory",
-                last.term, last.index
-            ));
-        }
         notes
+    }
+
+    /// The term and index of the last entry in the log, if it has any.
+    pub(crate) fn last_entry(&self) -> Option<(u64, u64)> {
+        self.log.entries.last().map(|last| (last.term, last.index))
     }
 }
 

@@ -3,12 +3,12 @@
 //! Long values go into the journal. All else goes into a checkpoint, which refers to them.
 
 mod keys;
-
-use std::collections::BTreeSet;
+mod risks;
 
 use bytes::Bytes;
 use quorate_log::{Disk, HardState, Journal};
 use quorate_member::{DiskValues, begin_restored};
+use quorate_store::tree::View;
 use quorate_store::{
     AlarmBy, AlarmKind, DirVersion, Head, Key, KeyVersion, Loader, MemberInfo, Revision, dir_row,
     key_row,
@@ -21,6 +21,8 @@ use super::error::ImportError;
 use super::replay::Replay;
 use super::v2_store::V2Contents;
 use keys::Keys;
+use risks::ALWAYS_RETAINED_REVISIONS;
+pub use risks::ImportRisk;
 
 /// Versions of a key in one row of a checkpoint.
 const ROW_VERSIONS: usize = 256;
@@ -96,6 +98,7 @@ pub struct Import<'a, D> {
     /// etcd's last term; 0 for a snapshot.
     term: u64,
     notes: Vec<String>,
+    risks: Vec<ImportRisk>,
 }
 
 impl<'a, D: Disk> Import<'a, D> {
@@ -110,11 +113,12 @@ impl<'a, D: Disk> Import<'a, D> {
         journal: &'a mut Journal<D>,
         without_auth: bool,
     ) -> Result<Self, ImportError> {
-        Self::begin(database, journal, u64::MAX)?.complete(data_dir, without_auth)
+        Self::begin(database, data_dir.as_ref(), journal, u64::MAX)?
+            .complete(data_dir, without_auth)
     }
 
     /// As [`Self::read`], for a member that has `state_bytes` of memory for its keys and history.
-    /// Leaves out the oldest history if it does not fit, and says so in a note.
+    /// Leaves out the oldest history if it does not fit, which is one of its [`Self::risks`].
     ///
     /// # Errors
     /// Also [`ImportError::Memory`].
@@ -124,11 +128,13 @@ impl<'a, D: Disk> Import<'a, D> {
         journal: &'a mut Journal<D>,
         state_bytes: u64,
     ) -> Result<Self, ImportError> {
-        let mut import = Self::begin(database, journal, state_bytes)?.complete(data_dir, false)?;
+        let mut import = Self::begin(database, data_dir.as_ref(), journal, state_bytes)?
+            .complete(data_dir, false)?;
         // Only now, or the replay would refuse transactions that read older revisions.
         let compacted = import.keys.compacted.map_or(-1, Revision::to_wire);
         if compacted > import.head.compacted {
             import.head.compacted = compacted;
+            import.risks.push(ImportRisk::Memory(compacted));
             import.notes.push(format!(
                 "left out the history before revision {compacted}, which does not fit into the \
                  memory limit; etcd's files still have it"
@@ -147,7 +153,11 @@ impl<'a, D: Disk> Import<'a, D> {
             self.term = data_dir.term();
             self.replay(&data_dir)?;
             let Metadata { applied, members, .. } = self.metadata;
-            self.notes.extend(data_dir.notes(applied, members));
+            self.notes.extend(data_dir.notes(applied));
+            if members > 1 {
+                let (term, index) = data_dir.last_entry().unwrap_or((self.term, applied));
+                self.risks.push(ImportRisk::OtherMembers { members, term, index });
+            }
             let last_sub = self.keys.versions.values().flatten().map(KeyVersion::sub).max();
             if let Some(v2) = data_dir.take_v2(self.metadata.time(), last_sub.unwrap_or(0))? {
                 self.add_v2(v2, without_auth)?;
@@ -162,11 +172,39 @@ impl<'a, D: Disk> Import<'a, D> {
         Ok(self)
     }
 
-    /// The keys that have a lease or a TTL, in order.
-    pub fn leased_keys(&self) -> Vec<Key> {
-        let is_leased = |last: &KeyVersion| last.count() > 0 && last.expiry().ends().is_some();
-        let keys = self.keys.versions.iter().filter(|(_, all)| all.last().is_some_and(is_leased));
-        keys.map(|(key, _)| key.clone()).collect::<BTreeSet<_>>().into_iter().collect()
+    /// What the operator must accept before a server uses this data.
+    pub fn risks(&self) -> Vec<ImportRisk> {
+        let mut risks = self.risks.clone();
+        // Kubernetes compacts by itself, so only a cluster that is minutes old was never compacted.
+        let is_kubernetes = self.keys.versions.keys().any(|key| key.starts_with(b"/registry/"));
+        let has_old_history =
+            self.head.compacted <= 0 && self.head.revision.get() > ALWAYS_RETAINED_REVISIONS;
+        if has_old_history && !is_kubernetes && self.metadata.quorate.is_none() {
+            risks.push(ImportRisk::NeverCompacted);
+        }
+        risks
+    }
+
+    /// The keys that expire with a lease, a TTL, or the TTL of a v2 directory, in order.
+    ///
+    /// # Errors
+    /// [`ImportError`], if the directories are invalid.
+    pub fn leased_keys(&self) -> Result<Vec<Key>, ImportError> {
+        let mut loader = Loader::default();
+        let mut load = |row: &[u8]| Ok(loader.row(Bytes::copy_from_slice(row))?);
+        self.head_rows(&mut load)?;
+        self.directory_rows(&mut load)?;
+        let directories = loader.finish()?.into_store();
+        let tree = View::new(&directories, self.head.revision);
+        let mut keys = Vec::new();
+        for (key, versions) in &self.keys.versions {
+            let Some(last) = versions.last().filter(|last| last.count() > 0) else { continue };
+            if last.expiry().ends().is_some() || tree.expires_with_directory(key) {
+                keys.push(key.clone());
+            }
+        }
+        keys.sort_unstable();
+        Ok(keys)
     }
 
     /// Leaves out a key, with all its versions.
@@ -203,10 +241,15 @@ impl<'a, D: Disk> Import<'a, D> {
     /// Reads the database.
     fn begin(
         database: &'a Database,
+        data_dir: Option<&DataDir>,
         journal: &'a mut Journal<D>,
         state_bytes: u64,
     ) -> Result<Self, ImportError> {
         let mut metadata = Metadata::read(database)?;
+        // An entry may revoke such a lease, and must then take a revision, as it did in etcd.
+        if data_dir.is_some_and(|data_dir| !data_dir.entries_after(metadata.applied).is_empty()) {
+            metadata.keep_ttl_leases();
+        }
         let unknown = unknown_buckets(database)?.into_iter();
         let mut notes: Vec<_> =
             unknown.map(|name| format!("skipped unknown bucket {name:?}")).collect();
@@ -225,6 +268,7 @@ impl<'a, D: Disk> Import<'a, D> {
             directories: Vec::new(),
             term: 0,
             notes,
+            risks: Vec::new(),
         })
     }
 
@@ -275,6 +319,10 @@ impl<'a, D: Disk> Import<'a, D> {
         }
         self.keys.flush()?;
         self.directories = v2.directories;
+        let oldest = Revision::oldest_after(self.head.compacted).max(Revision::FIRST);
+        if oldest < self.head.revision.min(v2.index) {
+            self.risks.push(ImportRisk::V2Keys(v2.index.get()));
+        }
         self.head.revision = self.head.revision.max(v2.index);
         self.head.compacted = self.head.compacted.max(v2.index.to_wire());
         if without_auth || v2.auth.users().is_empty() {
@@ -297,9 +345,7 @@ impl<'a, D: Disk> Import<'a, D> {
         &self,
         out: &mut dyn FnMut(&[u8]) -> Result<(), ImportError>,
     ) -> Result<(), ImportError> {
-        let mut rows = Vec::new();
-        self.head.rows(&mut |row| rows.push(row.to_vec()));
-        rows.iter().try_for_each(|row| out(row))?;
+        self.head_rows(out)?;
         let mut row = Vec::new();
         let mut keys: Vec<_> =
             self.keys.versions.iter().map(|(key, all)| (key.clone(), &all[..])).collect();
@@ -314,9 +360,27 @@ impl<'a, D: Disk> Import<'a, D> {
                 out(&row)?;
             }
         }
+        self.directory_rows(out)
+    }
+
+    fn head_rows(
+        &self,
+        out: &mut dyn FnMut(&[u8]) -> Result<(), ImportError>,
+    ) -> Result<(), ImportError> {
+        let mut rows = Vec::new();
+        self.head.rows(&mut |row| rows.push(row.to_vec()));
+        rows.iter().try_for_each(|row| out(row))
+    }
+
+    /// The rows after the keys. Those of a snapshot also have clock times.
+    fn directory_rows(
+        &self,
+        out: &mut dyn FnMut(&[u8]) -> Result<(), ImportError>,
+    ) -> Result<(), ImportError> {
         if self.directories.is_empty() {
             return state_rows(self.database, out);
         }
+        let mut row = Vec::new();
         for (path, version) in &self.directories {
             dir_row(path, &[version], &mut row);
             out(&row)?;

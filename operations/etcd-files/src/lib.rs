@@ -42,7 +42,7 @@ pub use export::{ExportError, Exported, export};
 pub use file::{Download, FileError, HashCheck, Hashing, has_hash, open, open_unverified, verify};
 pub use hash_kv::{HashedVersions, KeysDigest};
 pub use history::History;
-pub use import::{Import, Imported, Options};
+pub use import::{Import, ImportRisk, Imported, Options};
 pub use revert::StoppedMember;
 pub use source::{SnapshotHeader, Source};
 pub use status::{SnapshotStatus, etcdutl_status, status};

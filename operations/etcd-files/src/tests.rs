@@ -118,6 +118,19 @@ fn a_snapshot_of_etcd_keeps_revisions_history_and_leases() {
 }
 
 #[test]
+fn history_that_etcd_has_never_compacted_is_a_risk() {
+    for (key, revision, is_risk) in
+        [("a", 1_000, false), ("a", 1_001, true), ("/registry/a", 1_001, false)]
+    {
+        let case = Case::new();
+        let rows = vec![put(revision as u64, 0, kv(key, "", (2, revision, 2)))];
+        let database = case.file(&[(buckets::KEY, rows)]);
+        let risks = Import::read(&database, None, &mut case.journal(), false).unwrap().risks();
+        assert_eq!(risks == [crate::ImportRisk::NeverCompacted], is_risk, "{key} {revision}");
+    }
+}
+
+#[test]
 fn a_long_history_of_one_key_survives_import_and_export() {
     const LAST: i64 = 52_000;
     let version = |revision| kv("a", &format!("{revision:0130}"), (2, revision, revision - 1));

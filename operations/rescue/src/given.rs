@@ -77,6 +77,8 @@ pub struct RestoredPoint {
     pub timeline: TimelineId,
     /// A warning if the operator's time is after the end of the backup.
     pub missed_time: Option<String>,
+    /// It is the end of the location's latest timeline.
+    pub is_latest: bool,
     /// Warnings for the operator.
     pub notes: Vec<String>,
 }
@@ -94,14 +96,17 @@ pub fn download_point<D: Disk>(
     scratch: &mut Journal<D>,
 ) -> Result<RestoredPoint, WriteError> {
     let choice = choice.map(str::parse).transpose()?;
-    let (timeline, catalog) = location.select(&location.timelines_for(choice)?, choice, at)?;
+    let timelines = location.timelines_for(choice)?;
+    let (timeline, catalog) = location.select(&timelines, choice, at)?;
     let restored = restore(&location.timeline(timeline), &catalog, at, scratch);
     let mut restored = restored.map_err(|error| explain(&error, &catalog))?;
     restored.head.members.clear();
     write_checkpoint(&restored, scratch)?;
     restored.notes.extend(restored.describe_end());
     let missed_time = restored.describe_missed_time(at);
-    Ok(RestoredPoint { timeline, missed_time, notes: restored.notes })
+    let latest = timelines.latest(RecoveryTarget::Latest).ok().flatten();
+    let is_latest = restored.end.is_some() && latest.map(Folder::id) == Some(timeline);
+    Ok(RestoredPoint { timeline, is_latest, missed_time, notes: restored.notes })
 }
 
 /// The text of a restore's error, with what else the operator can restore from `catalog`.

@@ -27,8 +27,8 @@
 //! RESCUE-3: nothing changes if the intact voters of the only timeline are a quorum, or a missing
 //!     voter shows life.
 //! RESCUE-4: the new cluster serves only after every related server that has responded is fenced.
-//! RESCUE-5: it starts above any revision that a source shows, with its history compacted: by
-//!     [`REVISION_BUMP`] or more, unless the operator has chosen the jump.
+//! RESCUE-5: it starts above any revision that a source shows, with its history compacted: at the
+//!     clock's revision, or else [`REVISION_BUMP`] higher, unless the operator has chosen the jump.
 //! RESCUE-6: it stops no server of an unrelated cluster, and one that has a leader only if the
 //!     command names it.
 //! RESCUE-7: choosing one of two timelines always ends in a new cluster, above both.
@@ -44,6 +44,7 @@ mod backups;
 mod chain;
 mod directory;
 mod given;
+mod locks;
 mod losses;
 mod plan;
 mod rebuild;
@@ -60,12 +61,13 @@ mod voters;
 
 pub use directory::{ClusterId, FirstState, NewCluster, NewMember, WriteError};
 pub use given::{Given, RestoredPoint, download, download_point, explain, has_no_data};
+pub use locks::{Locks, StaleLocks};
 pub use losses::Items;
 pub use plan::{Plan, Refusal};
 pub use rebuild::{Rebuilt, Segments};
 pub use rescue::{Outcome, rescue};
 pub use restoration::{Past, Restoration, RestoreSettings};
-pub use revisions::{REVISION_BUMP, ReusedRevisions};
+pub use revisions::{ClockIsBehind, REVISION_BUMP, ReusedRevisions};
 pub use server::{Activity, Host, Request, Transport, proof, respond};
 pub use survey::{Mode, Options, Settings, Site};
 

@@ -6,9 +6,7 @@ use std::fmt;
 use quorate_log::FoundEntry;
 use quorate_planted::planted;
 use quorate_store::command::{Op, Txn};
-use quorate_store::{
-    Command, Difference, Key, KeyEnd, KeyRange, Operation, Revision, StatePart, Store,
-};
+use quorate_store::{Command, Difference, KeyEnd, KeyRange, Operation, StatePart, Store};
 
 use crate::WriteError;
 use crate::rebuild::{Rebuilt, Replay, Segments};
@@ -268,13 +266,6 @@ impl Losses<'_> {
         }
         Ok(())
     }
-}
-
-/// The keys that have a lease or a TTL at a revision.
-pub(crate) fn expiring_keys(store: &Store, revision: Revision) -> Vec<Key> {
-    let all = KeyRange { start: vec![0].into(), end: KeyEnd::Open };
-    let rows = store.scan(&all, revision).filter(|row| row.version.expiry().ends().is_some());
-    rows.map(|row| row.key.clone()).collect()
 }
 
 fn deletion(range: &KeyRange) -> String {

@@ -12,10 +12,13 @@ use quorate_member::Advice;
 use quorate_planted::planted;
 use quorate_store::{Ancestor, Ancestry, Key, MemberInfo, Replaced, Timeline};
 
-use crate::losses::{Items, Losses, expiring_keys};
+use crate::locks::{self, Locks, StaleLocks};
+use crate::losses::{Items, Losses};
 use crate::rebuild::Rebuilt;
 use crate::relatives::Relatives;
-use crate::revisions::{ReusedRevisions, first_revision, overflow_warning, unknown_revisions};
+use crate::revisions::{
+    ClockIsBehind, ReusedRevisions, first_revision, is_below_clock, overflow_warning,
+};
 use crate::server::Activity;
 use crate::source::Summary;
 use crate::survey::{Contact, Mode, Options, Settings, Survey, Survivor};
@@ -144,6 +147,12 @@ pub enum Refusal {
     /// The operator's jump is too small.
     #[error(transparent)]
     ReusedRevisions(ReusedRevisions),
+    /// The operator must choose the jump.
+    #[error(transparent)]
+    ClockIsBehind(ClockIsBehind),
+    /// The operator must choose whether to keep the keys with a lease or TTL.
+    #[error(transparent)]
+    StaleLocks(#[from] StaleLocks),
     /// The disk has too little free space: the MiB that are needed beyond it.
     #[error(
         "the disk needs {0} MiB more for the new files, because the old ones are kept. Expand it, \
@@ -255,6 +264,8 @@ impl Planner<'_> {
 
         // List what the new cluster lacks, and what it brings back.
         plan.items = losses.of_damage()?;
+        let has_lost_writes = plan.items.iter().any(|items| !items.lines.is_empty())
+            || !self.lost_uploads().is_empty();
         let unread = survey.unread_timelines(timelines, chosen);
         plan.items.extend(unread.map(|other| losses.of_optional(other)));
         plan.items.extend(of_others);
@@ -290,7 +301,10 @@ impl Planner<'_> {
         let others = missing.iter().filter(|voter| !self.is_local(voter));
         plan.missing = others.map(member_name).collect::<BTreeSet<_>>().into_iter().collect();
 
-        plan.refusal = self.check(&mut plan, &relatives, &missing, rebuilt).err();
+        let checked = self.check(&mut plan, &relatives, &missing, rebuilt);
+        let checked =
+            checked.and_then(|()| Ok(self.check_locks(&relatives, rebuilt, has_lost_writes)?));
+        plan.refusal = checked.and_then(|()| self.check_confirmations(&plan)).err();
         Ok(plan)
     }
 
@@ -450,9 +464,6 @@ impl Planner<'_> {
                 plan.ending_timelines.insert(folder.id().to_string());
             }
         }
-        if let Some(folder) = location.with_unknown_revisions() {
-            plan.lines.push(format!("WARNING: {}.", unknown_revisions(folder, plan.revision)));
-        }
         plan.has_foreign_location =
             location.is_foreign_to(given_up.iter().map(|(timeline, _)| *timeline).collect());
         plan.lines.extend(report::backup(location, &plan.replaced, plan.has_foreign_location));
@@ -481,11 +492,11 @@ impl Planner<'_> {
         if store.mirror().is_some() {
             return;
         }
-        let keys = expiring_keys(store, store.revision());
+        let keys = Locks::of(store).keys();
         let mut items = Items::new(if self.options.omits_leased_keys {
             "Left out, because of --without-leased-keys"
         } else {
-            "Comes back with its lease or TTL; its holder may have changed (see --without-leased-keys)"
+            "Kept with its lease or TTL (see --without-leased-keys)"
         });
         keys.iter().for_each(|key| items.add_key(key));
         plan.items.push(items);
@@ -493,6 +504,41 @@ impl Planner<'_> {
             plan.omitted.extend(keys);
             plan.omits_leases = true;
         }
+    }
+
+    /// Refuses to replace a later state's locks unless the operator has chosen how (LOCKS-1).
+    /// `has_lost_writes`: the data lacks writes that no other timeline shows.
+    fn check_locks(
+        &self,
+        relatives: &Relatives,
+        kept: &Rebuilt,
+        has_lost_writes: bool,
+    ) -> Result<(), StaleLocks> {
+        let Self { survey, options, .. } = *self;
+        let store = kept.state_machine.store();
+        let has_chosen = options.keeps_leased_keys || options.omits_leased_keys;
+        // The older commands run unattended, and the clients of a mirror still use etcd.
+        if has_chosen || options.mode != Mode::Rescue || store.mirror().is_some() {
+            return Ok(());
+        }
+        let locks = Locks::of(store);
+        let point = survey.restored_point.as_ref();
+        let is_latest_point = point.map_or(options.is_latest_point, |point| point.is_latest);
+        let mut knows_latest = options.restore.is_none() || is_latest_point;
+        for other in self.timelines.iter().filter(|other| relatives.has_timeline(other)) {
+            let Some(rebuilt) = &other.rebuilt else { continue };
+            if std::ptr::eq(rebuilt, kept) {
+                continue;
+            }
+            locks.check_against(&Locks::of(rebuilt.state_machine.store()))?;
+            let has_backup = other.sources.iter().any(|at| survey.sources[*at].backup.is_some());
+            let missing = Voters::of(survey, other, rebuilt).missing().len();
+            knows_latest |= has_backup || 2 * missing < rebuilt.voters().len();
+        }
+        if knows_latest && !has_lost_writes {
+            return Ok(());
+        }
+        locks::check_against_unknown(locks.keys())
     }
 
     /// The highest revision that clients may have seen, as far as the sources show.
@@ -515,8 +561,17 @@ impl Planner<'_> {
         if planted!(RescueKeepsRevisions) {
             return Ok(revision);
         }
-        let first = first_revision(revision, highest, self.options.bump_revision)
+        let Options { mode, bump_revision, .. } = *self.options;
+        let now = self.settings.now;
+        let first = first_revision(revision, highest, bump_revision, now)
             .map_err(Refusal::ReusedRevisions)?;
+        let location = self.survey.location.as_ref().map(|(_, timelines)| timelines);
+        let is_recorded = location.is_some_and(|all| all.with_unknown_revisions().is_none());
+        // The older commands have no --bump-revision.
+        let can_choose = mode == Mode::Rescue && bump_revision.is_none();
+        if can_choose && !is_recorded && !is_below_clock(highest, now) {
+            return Err(Refusal::ClockIsBehind(ClockIsBehind { highest, bump: first - revision }));
+        }
         assert!(first > highest, "RESCUE-5: a revision would be reused");
         // This rescue's own fences have replaced earlier ones, and are above those.
         Ok(self.survey.fences.iter().map(|(_, fence)| fence.revision).fold(first, u64::max))
@@ -623,7 +678,7 @@ impl Planner<'_> {
             let lacking_bytes = needed_bytes - self.settings.free_bytes;
             return Err(Refusal::NoRoom(lacking_bytes.div_ceil(1 << 20)));
         }
-        if self.options.applies { self.check_confirmations(plan) } else { Ok(()) }
+        Ok(())
     }
 
     /// Refuses a restore that would stop the very server whose settings it has borrowed.
@@ -706,7 +761,10 @@ impl Planner<'_> {
     /// Refuses unless the command names the lost members, and the servers with a leader. Their
     /// names survive a restore, so only the timelines show which cluster the operator means.
     fn check_confirmations(&self, plan: &Plan) -> Result<(), Refusal> {
-        let Options { mode, lost, stop, confirmed_timelines, .. } = self.options;
+        let Options { mode, applies, lost, stop, confirmed_timelines, .. } = self.options;
+        if !applies {
+            return Ok(());
+        }
         let is_from_plan = !confirmed_timelines.is_empty();
         let unconfirmed = plan.ending_timelines.iter().find(|id| !confirmed_timelines.contains(id));
         if is_from_plan && let Some(id) = unconfirmed {

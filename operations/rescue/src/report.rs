@@ -61,10 +61,7 @@ pub(crate) fn sources(
     }
     lines.extend(settings.description.clone());
     if survey.location.is_none() && options.from_revision == 0 {
-        let remark = "No backup was read. If there is one, pass it with --from. If another rescue \
-            or restore of this data has run and is lost, too, pass a --bump-revision above the \
-            revision that it reached.";
-        lines.push(remark.to_owned());
+        lines.push("No backup was read. If there is one, pass it with --from.".to_owned());
     }
     lines
 }

@@ -367,6 +367,7 @@ fn command(settings: &Settings, options: &Options) -> String {
     let switches = [
         ("--ignore-backup", options.ignores_backup),
         ("--without-auth", options.omits_auth),
+        ("--with-leased-keys", options.keeps_leased_keys),
         ("--without-leased-keys", options.omits_leased_keys),
         ("--accept-split-brain", options.accepts_split_brain),
     ];

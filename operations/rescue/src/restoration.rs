@@ -1,30 +1,27 @@
 //! Starts a new cluster from a backup, a snapshot or etcd's directory, and protects the clients of
 //! the old one.
 //!
-//! The commands, `--restore-if-empty` and `--restore-from` all take this path. The result depends
-//! on no clock, because all machines of the new cluster must get the same state.
+//! The commands, `--restore-if-empty` and `--restore-from` all take this path. It reads no clock
+//! itself, because all machines of the new cluster must get the same state.
 //!
-//! A key with a lease comes back with its old owner, who may have given it up since. Such keys are
-//! listed, and can be left out. The leases must then go, too: many holders of a lock only renew
-//! their lease, and would not notice that the key is gone.
+//! A key with a lease comes back with its old owner, who may have given it up since. The operator
+//! then chooses whether to keep such keys (LOCKS-1). If they are left out, the leases must go, too:
+//! many holders of a lock only renew their lease, and would not notice that the key is gone.
 //!
 //! FOLDER-5: the founders of a restored cluster agree on its timeline and its first revision, which
 //!     is above all revisions that earlier clusters of the location have served, unless one has
-//!     made [`REVISION_BUMP`] writes that it did not upload.
+//!     made [`crate::REVISION_BUMP`] writes that it did not upload, or has outrun the clock.
 //! FOLDER-7: a restore writes only to the new cluster's own backup location, and replaces data
 //!     there only if the operator has confirmed that.
 
 use quorate_backup::{Folder, Restored, Timelines};
 use quorate_etcd_files::{Import, Imported, Options};
 use quorate_log::{Disk, Journal};
-use quorate_store::{Ancestry, Key, MemberInfo, Predecessors, Timeline, TimelineId};
+use quorate_store::{Ancestry, Key, MemberInfo, Predecessors, Timeline, TimelineId, UnixMs};
 
 use crate::directory::{FirstState, WriteError, renew_leases};
-use crate::losses::expiring_keys;
-use crate::revisions::{REVISION_BUMP, first_revision, overflow_warning, unknown_revisions};
-
-/// Number of leased keys that a note names.
-const LISTED_KEYS: usize = 20;
+use crate::locks::{self, Locks};
+use crate::revisions::{ClockIsBehind, first_revision, is_below_clock, overflow_warning};
 
 /// What the operator has asked for.
 #[derive(Clone, Copy, Debug, Default)]
@@ -36,6 +33,11 @@ pub struct RestoreSettings {
     pub protects_clients: bool,
     /// The source has the cluster's latest state, so its locks have their current holders.
     pub is_current: bool,
+    /// Restore the keys with a lease or TTL, even if their holders may have changed.
+    pub keeps_leased_keys: bool,
+    /// The time that gives the first revision (REVISIONS-1). Founders with `--join` must all pass
+    /// the same one, or 0 to start above their backup location.
+    pub now: UnixMs,
     /// The new cluster may replace the timelines in its backup location.
     pub continues_backup: bool,
     /// The highest revision in the location from which it is restored; 0 for another source.
@@ -59,6 +61,8 @@ pub struct Restoration {
     empty_id: u64,
     members: Vec<MemberInfo>,
     past: Past,
+    /// The locks in the old cluster's latest state, if that is known.
+    latest_locks: Option<Locks>,
 }
 
 impl Restoration {
@@ -70,35 +74,57 @@ impl Restoration {
         members: Vec<MemberInfo>,
         past: Past,
     ) -> Self {
-        Self { settings, empty_id, members, past }
+        Self { settings, empty_id, members, past, latest_locks: None }
+    }
+
+    /// Calls `read` for the old cluster's latest locks, if they could spare the operator the choice
+    /// about those of `restored`. `read` returns `None` if they are unknown.
+    pub fn compare_locks(&mut self, restored: &Restored, read: impl FnOnce() -> Option<Locks>) {
+        let has_leases =
+            !Locks::at(restored.state_machine.store(), restored.head.revision).is_empty();
+        if self.needs_lock_check() && has_leases {
+            self.latest_locks = read();
+        }
+    }
+
+    fn needs_lock_check(&self) -> bool {
+        let RestoreSettings { options, is_current, keeps_leased_keys, .. } = self.settings;
+        !is_current && !keeps_leased_keys && !options.without_leases
     }
 
     /// Writes the first state from a continuous backup. Returns notes for the operator.
     ///
     /// # Errors
-    /// As [`FirstState::write`], and if the location cannot be read.
+    /// As [`FirstState::write`] and [`Self::first_state`], and [`crate::StaleLocks`].
     pub fn write_backup<D: Disk>(
         &self,
         restored: Restored,
         journal: &mut Journal<D>,
     ) -> Result<Vec<String>, WriteError> {
         let revision = restored.head.revision;
-        let leased = expiring_keys(restored.state_machine.store(), revision);
+        let locks = Locks::at(restored.state_machine.store(), revision);
+        if self.needs_lock_check() {
+            match &self.latest_locks {
+                Some(latest) => locks.check_against(latest)?,
+                None => locks::check_against_unknown(locks.keys())?,
+            }
+        }
         let (first, warnings) =
-            self.first_state(revision.get(), &restored.head.ancestry, leased)?;
+            self.first_state(revision.get(), &restored.head.ancestry, locks.keys())?;
         Ok([first.write(restored, journal)?, warnings].concat())
     }
 
     /// Writes the first state from a snapshot, or from etcd's data directory.
     ///
     /// # Errors
-    /// As [`Import::write`], and if the location cannot be read.
+    /// As [`Import::write`] and [`Self::first_state`], and [`crate::StaleLocks`].
     pub fn write_import<D: Disk>(&self, mut import: Import<'_, D>) -> Result<Imported, WriteError> {
-        let (first, warnings) = self.first_state(
-            import.head.revision.get(),
-            &Ancestry::default(),
-            import.leased_keys(),
-        )?;
+        let leased = import.leased_keys()?;
+        if self.needs_lock_check() {
+            locks::check_against_unknown(leased.clone())?;
+        }
+        let revision = import.head.revision.get();
+        let (first, warnings) = self.first_state(revision, &Ancestry::default(), leased)?;
         first.omitted.iter().for_each(|key| import.omit(key));
         if self.settings.protects_clients {
             renew_leases(&mut import.head);
@@ -113,8 +139,8 @@ impl Restoration {
     /// these keys with a lease. Also returns notes for the operator.
     ///
     /// # Errors
-    /// If the location cannot be read or has data that the operator has not given up, or if a
-    /// chosen bump would reuse revisions.
+    /// If the location cannot be read or has data that the operator has not given up, or if the
+    /// operator must choose a bump, or another one.
     pub fn first_state(
         &self,
         revision: u64,
@@ -125,20 +151,10 @@ impl Restoration {
         let (id, Predecessors { highest_revision, replaced }) = self.predecessors(revision)?;
         let mut notes = Vec::new();
         if protects_clients {
-            let bump = (options.bump_revision > 0).then_some(options.bump_revision);
-            let first =
-                first_revision(revision, highest_revision.max(source_revision).max(revision), bump)
-                    .map_err(|error| format!("{error}{}", self.describe_unused(id)))?;
+            let highest = highest_revision.max(source_revision).max(revision);
+            let first = self.first_revision(revision, highest, id)?;
             options.bump_revision = first - revision;
             options.mark_compacted = true;
-            if matches!(self.past, Past::Unknown | Past::Location(Err(_))) {
-                notes.push(repetition_warning(first, options.bump_revision, bump));
-            }
-            if let Past::Location(Ok(timelines)) = &self.past
-                && let Some(folder) = timelines.with_unknown_revisions()
-            {
-                notes.push(format!("warning: {}", unknown_revisions(folder, first)));
-            }
             notes.extend(overflow_warning(revision, first).map(|text| format!("warning: {text}")));
         }
         notes.extend(self.describe_leased(&leased));
@@ -158,6 +174,40 @@ impl Restoration {
             omitted: if options.without_leases { leased } else { Vec::new() }.into_iter().collect(),
         };
         Ok((first, notes))
+    }
+
+    /// The first revision of the new timeline `id`, whose data is at `revision` (REVISIONS-1).
+    /// `highest` is the highest revision that any source shows.
+    fn first_revision(
+        &self,
+        revision: u64,
+        highest: u64,
+        id: TimelineId,
+    ) -> Result<u64, WriteError> {
+        let RestoreSettings { options, now, .. } = self.settings;
+        let chosen_bump = (options.bump_revision > 0).then_some(options.bump_revision);
+        let first = first_revision(revision, highest, chosen_bump, now)
+            .map_err(|error| format!("{error}{}", self.describe_unused(id)))?;
+        let shows_earlier_restores = match &self.past {
+            Past::Agreed(_) => return Ok(first),
+            Past::Location(Ok(timelines)) => timelines.with_unknown_revisions().is_none(),
+            Past::Location(Err(_)) | Past::Unknown => false,
+        };
+        if chosen_bump.is_some() {
+            return Ok(first);
+        }
+        let bump = first - revision;
+        if !shows_earlier_restores && !is_below_clock(highest, now) {
+            return Err(ClockIsBehind { highest, bump }.into());
+        }
+        if let count @ 2.. = self.members.len() {
+            return Err(format!(
+                "all {count} members must start at the same revision, which depends on the time of \
+                 the restore. Repeat the command on each of them with --bump-revision={bump}"
+            )
+            .into());
+        }
+        Ok(first)
     }
 
     /// The id of the new timeline, and those before it (FOLDER-5).
@@ -223,33 +273,18 @@ impl Restoration {
 
     /// A note about the keys with a lease, if they need one.
     fn describe_leased(&self, keys: &[Key]) -> Option<String> {
-        let count = keys.len();
-        let mut note = if self.settings.options.without_leases {
-            format!("left out all leases, and the keys with a lease or TTL ({count}):")
-        } else if self.settings.is_current {
+        if keys.is_empty() {
             return None;
-        } else {
-            format!(
-                "restored keys with a lease or TTL ({count}). Locks and leader keys name their old \
-                 holders again; --without-leased-keys leaves them out:"
-            )
-        };
-        for key in keys.iter().take(LISTED_KEYS) {
-            note += &format!("\n  {}", key.escape_ascii());
         }
-        if count > LISTED_KEYS {
-            note += &format!("\n  and {} more", count - LISTED_KEYS);
+        let keys = locks::list(keys);
+        if self.settings.options.without_leases {
+            return Some(format!("left out all leases, and the keys with a lease or TTL: {keys}"));
         }
-        (count > 0).then_some(note)
+        if self.settings.keeps_leased_keys && !self.settings.is_current {
+            return Some(format!(
+                "restored keys with a lease or TTL, for their former holders: {keys}"
+            ));
+        }
+        None
     }
-}
-
-/// `jump` leads to the revision `first`. `bump` is the operator's `--bump-revision`.
-fn repetition_warning(first: u64, jump: u64, bump: Option<u64>) -> String {
-    format!(
-        "warning: if you have restored this cluster before, check that its clients have not seen \
-         revision {first} or higher. If they may have, restore again with `quorate restore` and a \
-         larger --bump-revision, such as {}",
-        jump.saturating_add(bump.unwrap_or(2 * REVISION_BUMP))
-    )
 }

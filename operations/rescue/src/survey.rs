@@ -7,7 +7,7 @@ use quorate_log::{Disk, Files, Identity, Journal, LogError, directory_id};
 use quorate_member::Fence;
 use quorate_member::handshake::is_outdated;
 use quorate_planted::planted;
-use quorate_store::{MemberInfo, TimelineId, wire};
+use quorate_store::{MemberInfo, TimelineId, UnixMs, wire};
 
 use crate::given::{self, RestoredPoint, download_point, has_no_data};
 use crate::rebuild::Replay;
@@ -86,6 +86,8 @@ pub struct Settings {
     pub empty_bytes: u64,
     /// A random number that is not 0, for the ids of the new cluster.
     pub random: u64,
+    /// The time at which the command began. It gives the first revision (REVISIONS-1).
+    pub now: UnixMs,
 }
 
 /// Who asks for a rescue.
@@ -138,6 +140,10 @@ pub struct Options {
     pub ignores_backup: bool,
     /// Leave out all leases, and the keys that have a lease or a TTL.
     pub omits_leased_keys: bool,
+    /// Keep them, even if their holders may have changed (LOCKS-1).
+    pub keeps_leased_keys: bool,
+    /// In a restore from a backup in `from`: its [`RestoredPoint::is_latest`].
+    pub is_latest_point: bool,
     /// Continue although the old cluster works, or may.
     pub accepts_split_brain: bool,
     /// The exact number of revisions that the new cluster skips; `None` for the default jump.
@@ -150,6 +156,7 @@ wire! { enum Mode as u8 { Rescue, Force, Flag } else "mode of a rescue" }
 wire! {
     struct Options {
         mode, applies, lost, stop, timeline, from, ignores_backup, omits_leased_keys,
+        keeps_leased_keys, is_latest_point,
         accepts_split_brain, bump_revision, is_verbose, key_file, from_revision, closed, restore,
         omits_auth, confirmed_timelines, backup_to, missed_time
     }

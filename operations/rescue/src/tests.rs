@@ -164,6 +164,7 @@ impl MemorySite {
             cluster_size: Some(3),
             free_bytes: 1 << 30,
             random,
+            now: UnixMs(1_800_000_000_000 + random * 1_000),
             ..Settings::default()
         }
     }
@@ -273,8 +274,19 @@ fn a_damaged_record_is_given_up_only_by_name() {
         assert!(text.contains(&format!("{folder}/record")), "{text}");
         let plan = site.follow_plan(&Options { timeline: Some(kept), ..options }, 0xa);
         assert!(plan.contains("LOST"), "{plan}");
-        assert_eq!(plan.contains("shows no revision"), folder != SAMPLE_TIMELINE, "{plan}");
     }
+}
+
+/// REVISIONS-1
+#[test]
+fn a_clock_that_is_behind_needs_a_backup_location_or_a_bump() {
+    let mut site = MemorySite::new("a");
+    let settings = Settings { now: UnixMs(0), ..site.settings(0xa) };
+    let mut refusal = |options| rescue(&mut site, &settings, &options).unwrap().plan.refusal;
+    assert_eq!(refusal(restore_to(20)), None);
+    let unrecorded = Options { ignores_backup: true, ..restore_to(20) };
+    assert!(matches!(refusal(unrecorded.clone()), Some(Refusal::ClockIsBehind(_))));
+    assert_eq!(refusal(Options { bump_revision: Some(100), ..unrecorded }), None);
 }
 
 /// The location may belong to another cluster (FOLDER-7).

@@ -122,6 +122,10 @@ restore:
   at: ""
   # An ID that `quorate restore --list` prints. Default: the latest timeline.
   timeline: ""
+  # keep or omit the keys with a lease or TTL, such as locks. Required if there are any.
+  leasedKeys: ""
+  # The time that gives the first revision; valid for a day. Default: when the chart is rendered.
+  requestedAt: ""
 
 # A Job that copies a running etcd with `quorate migrate`.
 migration:

@@ -10,6 +10,7 @@ mod capacity;
 mod error;
 mod paths;
 mod plan;
+mod risks;
 mod steps;
 
 use std::error::Error;
@@ -44,13 +45,9 @@ impl Takeover {
             let urls = config.member.advertise_peer_urls.iter();
             dir.peer_urls = urls.map(ToString::to_string).collect();
             dir.config = Some(config.member.clone());
+            dir.may_drop_history = config.import_drops_history;
             let contents = dir.recover(is_called_as_etcd())?;
-            if contents.is_ours() && contents.has_etcd_log {
-                tracing::warn!(
-                    "found both etcd and Quorate data; serving Quorate's, which does not include \
-                     any writes made to that etcd"
-                );
-            }
+            dir.check_second_store(contents)?;
             let mut start = plan::start(contents, is_called_as_etcd())?;
             // In the other layout, the file `member` stops etcd wherever its log is.
             if let Some(wal_dir) = &config.etcd_wal_dir
@@ -121,7 +118,9 @@ impl Drop for Takeover {
 pub fn revert(root: &Path) -> Result<Vec<String>, LayoutError> {
     in_dir("revert", root, || {
         let mut dir = LockedDir::lock(root)?;
-        let steps = plan::revert(dir.recover(false)?)?;
+        let contents = dir.recover(false)?;
+        dir.check_second_store(contents)?;
+        let steps = plan::revert(contents)?;
         if !steps.is_empty() {
             let disk = FsDisk::open(&dir.files)?;
             let _lock = DirLock::take_to_read(&disk)?;

@@ -22,7 +22,7 @@ use quorate_net::tls::Tls;
 use quorate_node::data_dir::{self, aside};
 use quorate_node::disk::{DirLock, FsDisk};
 use quorate_rescue::{Given, Mode, Options, Outcome, Settings, WriteError};
-use quorate_store::codec::{Read, Wire as _};
+use quorate_store::codec::{DecodeError, Read, Wire as _};
 use quorate_store::wire;
 
 pub(crate) use self::local::{LocalServer, MemberState};
@@ -53,7 +53,18 @@ pub enum Task {
     MoveAside(bool),
 }
 
-wire! { enum Task { 1 => Rescue(options), 2 => MoveAside(may_create), } else "task of a command" }
+// Tag 1 is retired: its options had no choice about leased keys.
+wire! { enum Task { 2 => MoveAside(may_create), 3 => Rescue(options), } else "task of a command" }
+
+/// Explains the response of a server that does not know the tag of a task.
+fn explain_old_server(error: String) -> String {
+    if error != DecodeError::Bad("task of a command").to_string() {
+        return error;
+    }
+    "the server runs an older version than this command, so nothing was changed. Restart it with \
+     this version, or stop it, and repeat the command"
+        .to_owned()
+}
 
 /// Whether a server uses the `--data-dir` at `root`.
 #[must_use]
@@ -79,7 +90,7 @@ pub fn execute(
     let _listening = listening.map_err(|error| format!("{}: {error}", path.display()))?;
     let mut request = Vec::new();
     task.encode(&mut request);
-    if let Some(result) = RESCUE.send(&path, &request)? {
+    if let Some(result) = RESCUE.send(&path, &request).map_err(explain_old_server)? {
         for _ in (0..MAX_RESTART_CHECKS).take_while(|_| aside::is_moving(&path)) {
             std::thread::sleep(RESTART_INTERVAL);
         }
@@ -184,7 +195,8 @@ impl LocalServer {
             }
             tokio::time::sleep(RESTART_INTERVAL).await;
         }
-        Ok((true, format!("{text}\nThe new member is still starting: see the server's log.")))
+        let problem = "The new member does not serve yet: see the server's log. Do not start over.";
+        Ok((false, format!("{text}\n{problem}")))
     }
 
     /// Performs `--force-new-cluster`. Also returns the text for the operator.

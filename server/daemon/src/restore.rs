@@ -12,13 +12,19 @@ use quorate_log::{Config as JournalConfig, Journal};
 use quorate_member::join::{Backup, RestorePoint};
 use quorate_node::disk::FsDisk;
 use quorate_node::{Plan, random};
-use quorate_rescue::{ClusterId, NewCluster, NewMember, Past, Restoration, RestoreSettings};
-use quorate_store::Predecessors;
+use quorate_proto::time::rfc3339;
+use quorate_rescue::{
+    ClusterId, NewCluster, NewMember, Past, Restoration, RestoreSettings, StaleLocks,
+};
+use quorate_store::{Predecessors, UnixMs};
 
 use crate::config::RestoreSource;
 
 /// A text for the operator.
 pub type RestoreError = Box<dyn Error + Send + Sync>;
+
+/// Time for which `--restore-requested-at` is valid, in milliseconds.
+const MAX_REQUEST_AGE_MS: u64 = 24 * 3_600_000;
 
 /// Time within which a running cluster is expected to have uploaded a write.
 const UPLOAD_DELAY: Duration = Duration::from_secs(60);
@@ -52,8 +58,12 @@ pub(crate) fn restore_founder(
 ) -> Result<String, RestoreError> {
     let location = location.create()?;
     let source = point.timeline;
-    let settings =
-        RestoreSettings { protects_clients: true, continues_backup: true, ..Default::default() };
+    let settings = RestoreSettings {
+        protects_clients: true,
+        continues_backup: true,
+        keeps_leased_keys: true,
+        ..Default::default()
+    };
     let members = plan.first_members().collect();
     let restoration =
         Restoration::new(settings, plan.cluster_id, members, Past::Agreed(point.predecessors));
@@ -89,8 +99,14 @@ pub(crate) fn restore_source(
         );
     }
     let source_revision = timelines.highest_revision();
-    let settings =
-        RestoreSettings { protects_clients: true, source_revision, ..Default::default() };
+    let mut settings = RestoreSettings {
+        protects_clients: true,
+        source_revision,
+        keeps_leased_keys: source.keeps_leased_keys == Some(true),
+        now: shared_time(source.requested_at, plan.first_members().count(), wall_clock())?,
+        ..Default::default()
+    };
+    settings.options.without_leases = source.keeps_leased_keys == Some(false);
     let first_members = plan.first_members().collect();
     // Founders use this source only if their own location has no data.
     let past = Past::Agreed(Predecessors::default());
@@ -102,12 +118,48 @@ pub(crate) fn restore_source(
         if let Some(warning) = restored.describe_missed_time(at) {
             tracing::warn!("{warning}");
         }
-        restoration.write_backup(restored, journal)
+        // The source may still be written, so comparing with its end could divide the founders.
+        restoration.write_backup(restored, journal).map_err(explain_stale_locks)
     })?;
     for note in &cluster.notes {
         tracing::warn!("{note}");
     }
     Ok(format!("--restore-from at {}", cluster.summary()))
+}
+
+/// The current time.
+#[must_use]
+pub fn wall_clock() -> UnixMs {
+    UnixMs(quorate_proto::time::unix_ms(std::time::SystemTime::now()))
+}
+
+/// The time from which all `founders` derive the first revision (REVISIONS-1).
+fn shared_time(
+    requested_at: Option<UnixMs>,
+    founders: usize,
+    now: UnixMs,
+) -> Result<UnixMs, String> {
+    let problem = match requested_at {
+        _ if founders == 1 => return Ok(now),
+        Some(time) if now.0.abs_diff(time.0) <= MAX_REQUEST_AGE_MS => return Ok(time),
+        Some(_) => {
+            "--restore-requested-at is over a day from now, and an earlier restore may have used it"
+        }
+        None => "all founders must start at the same revision, which depends on the time",
+    };
+    Err(format!("{problem}. Set --restore-requested-at={} on each founder", rfc3339(now.0)))
+}
+
+/// Names the server's flag instead of those of `quorate restore`.
+fn explain_stale_locks(error: RestoreError) -> RestoreError {
+    let Some(locks) = error.downcast_ref::<StaleLocks>() else { return error };
+    format!(
+        "{}. Stop the clients that use them as locks. Then set --restore-leased-keys on each \
+         founder: `omit` leaves out all leases and their keys, and `keep` restores them with their \
+         former holders",
+        locks.problem()
+    )
+    .into()
 }
 
 /// Whether a time is after the backup's last write, and not yet `delay` in the past.

@@ -19,9 +19,9 @@ use quorate_store::TimelineId;
 use crate::confirmation::Confirmation;
 
 /// The help for `--bump-revision` in `quorate restore`.
-const EXACT_BUMP: &str = "Increase the revision by exactly this amount, instead of 10,000,000,000 \
-    or more. 0 keeps the revisions and the history, which is only safe for a cluster that old \
-    clients do not use";
+const EXACT_BUMP: &str = "Increase the revision by exactly this amount, instead of deriving it \
+    from the clock. 0 keeps the revisions and the history, which is only safe for a cluster that \
+    old clients do not use";
 
 /// Tools for setup, repair, snapshots and data directories.
 #[derive(Debug, Parser)]
@@ -233,6 +233,24 @@ pub struct Import {
     /// Skip etcd's v2 keys.
     #[arg(long, conflicts_with = "v2_prefix")]
     pub without_v2: bool,
+    /// Import v2 keys although that compacts the v3 history.
+    #[arg(long, conflicts_with = "without_v2")]
+    pub drop_history: bool,
+    /// Import although etcd was never compacted.
+    ///
+    /// Its clients may rely on old revisions, which Quorate compacts by default. To keep them, start
+    /// the server with --auto-compaction-retention=0.
+    #[arg(long)]
+    pub confirm_retention: bool,
+    /// Confirm that no other member's log ends later than this one.
+    #[arg(long)]
+    pub confirm_newest: bool,
+    /// Import a copy of member/snap/db, which may lack recent writes.
+    #[arg(long, conflicts_with = "wal_dir")]
+    pub without_wal: bool,
+    /// Import a file's keys with a lease or TTL, although their holders may have changed.
+    #[arg(long, conflicts_with = "without_leased_keys")]
+    pub with_leased_keys: bool,
 }
 
 /// Go back to a point in a continuous backup, or to a snapshot.
@@ -242,10 +260,11 @@ pub struct Import {
 /// starts a new cluster, which the other servers join.
 ///
 /// Otherwise, it creates a data directory. To restore a static cluster, stop its servers, and run
-/// this for each member with the same --from, --at, --timeline and --initial-cluster.
+/// this for each member with the same --from, --at, --timeline and --initial-cluster, and the
+/// --bump-revision that the first run prints.
 ///
-/// By default, the new cluster starts at least 10,000,000,000 revisions above the source and every
-/// timeline in its backup location, with its history compacted. Watches then fail, so that clients
+/// By default, the new cluster starts at a revision that is derived from the clock, above the
+/// source and every earlier restore, with its history compacted. Watches then fail, so that clients
 /// reload their keys.
 #[derive(Clone, Debug, Eq, Parser, PartialEq)]
 #[command(name = "quorate restore", bin_name = "quorate restore", disable_version_flag = true)]
@@ -272,6 +291,9 @@ pub struct RestoreBackup {
     /// Restore a snapshot even if its SHA-256 is missing or wrong.
     #[arg(long)]
     pub skip_hash_check: bool,
+    /// Restore the keys with a lease or TTL, although their holders may have changed since.
+    #[arg(long, conflicts_with = "without_leased_keys")]
+    pub with_leased_keys: bool,
     /// The new member.
     #[command(flatten)]
     pub member: Restore,
@@ -280,6 +302,11 @@ pub struct RestoreBackup {
 }
 
 impl RestoreBackup {
+    /// The changes to the restored state.
+    pub(crate) fn settings(&self) -> RestoreSettings {
+        RestoreSettings { keeps_leased_keys: self.with_leased_keys, ..self.member.settings(true) }
+    }
+
     /// The first flag that is set and applies only to a continuous backup.
     pub(crate) fn backup_only_flag(&self) -> Option<&'static str> {
         let flags = [
@@ -411,6 +438,8 @@ impl Restore {
             },
             protects_clients: protects_by_default && self.bump_revision != Some(0),
             is_current: false,
+            keeps_leased_keys: !protects_by_default,
+            now: quorate_daemon::restore::wall_clock(),
             continues_backup: self.continue_backup,
             source_revision: 0,
         }

@@ -13,7 +13,9 @@ use quorate_daemon::rescue::Task;
 use quorate_daemon::restore::write;
 use quorate_daemon::{bootstrap, layout};
 use quorate_etcd_files::bolt::Database;
-use quorate_etcd_files::{self as etcd_files, DataDir, FileError, HashCheck, ImportError};
+use quorate_etcd_files::{
+    self as etcd_files, DataDir, FileError, HashCheck, ImportError, ImportRisk,
+};
 use quorate_log::LogError;
 use quorate_node::disk::FsDisk;
 use quorate_node::{Plan, data_dir, random};
@@ -102,14 +104,18 @@ pub(crate) fn restore_snapshot(
 ) -> Done {
     let check = if skip_hash_check { HashCheck::Skipped } else { HashCheck::Required };
     let database = etcd_files::open_unverified(file, check)?;
-    restore(file, command, settings, &database, check, None)
+    restore(file, command, settings, Source { database: &database, check, etcd_dir: None }, None)
 }
 
 /// Creates a data directory from etcd's data directory or database.
 fn import(command: &Import) -> Done {
     let file = &command.file;
     let wal_dir = command.wal_dir.as_deref();
-    let settings = RestoreSettings { is_current: file.is_dir(), ..command.restore.settings(false) };
+    let settings = RestoreSettings {
+        is_current: file.is_dir(),
+        keeps_leased_keys: command.with_leased_keys,
+        ..command.restore.settings(false)
+    };
 
     if file.is_dir() {
         if layout::is_ours(file)? {
@@ -118,14 +124,9 @@ fn import(command: &Import) -> Done {
         }
         let prefix = (!command.without_v2).then_some(&*command.v2_prefix);
         let (database, etcd_dir) = DataDir::open(file, wal_dir, prefix)?;
-        return restore(
-            file,
-            &command.restore,
-            settings,
-            &database,
-            HashCheck::Skipped,
-            Some(etcd_dir),
-        );
+        let source =
+            Source { database: &database, check: HashCheck::Skipped, etcd_dir: Some(etcd_dir) };
+        return restore(file, &command.restore, settings, source, Some(command));
     }
     if wal_dir.is_some() || !command.v2_prefix.is_empty() {
         let error = "--wal-dir and --v2-prefix require an etcd data directory, not a file";
@@ -133,25 +134,56 @@ fn import(command: &Import) -> Done {
     }
     // Snapshots end with a hash. A file without one is a copy of etcd's member/snap/db.
     let database = etcd_files::open_unverified(file, HashCheck::IfPresent)?;
-    if !etcd_files::has_hash(&database)? {
-        note(named(
-            file,
-            &"importing a database without its write-ahead log: recent acknowledged writes may be \
-                missing, and v2 keys are not included. To import everything, pass etcd's data \
-                directory (the one that contains member/)",
-        ));
+    if !etcd_files::has_hash(&database)? && !command.without_wal {
+        let error = "this is a database without its write-ahead log, so it may lack acknowledged \
+            writes, and has no v2 keys. Pass etcd's data directory (the one that contains member/), \
+            or add --without-wal";
+        return Err(named(file, &error).into());
     }
-    restore(file, &command.restore, settings, &database, HashCheck::IfPresent, None)
+    let source = Source { database: &database, check: HashCheck::IfPresent, etcd_dir: None };
+    restore(file, &command.restore, settings, source, Some(command))
 }
 
+/// Refuses the risks that the command does not accept, and names their flags.
+fn check_risks(risks: &[ImportRisk], command: &Import) -> Result<(), String> {
+    let mut refusals = Vec::new();
+    for risk in risks {
+        let (is_accepted, advice) = match risk {
+            ImportRisk::NeverCompacted => {
+                (command.confirm_retention, "Either way, add --confirm-retention")
+            }
+            ImportRisk::V2Keys(_) | ImportRisk::Memory(_) => {
+                (command.drop_history, "To accept that, add --drop-history")
+            }
+            ImportRisk::OtherMembers { .. } => (
+                command.confirm_newest,
+                "Stop all members, and run this command on each. Import the one with the highest \
+                 term, and then index, with --confirm-newest",
+            ),
+        };
+        if !is_accepted {
+            refusals.push(format!("{risk}. {advice}"));
+        }
+    }
+    if refusals.is_empty() { Ok(()) } else { Err(refusals.join("\nAlso, ")) }
+}
+
+/// The files of etcd that a new data directory is made from.
+struct Source<'a> {
+    database: &'a Database,
+    check: HashCheck,
+    etcd_dir: Option<DataDir>,
+}
+
+/// `import_command` has the risks that the operator accepts, if this is an import.
 fn restore(
     file: &Path,
     command: &Restore,
     settings: RestoreSettings,
-    database: &Database,
-    check: HashCheck,
-    etcd_dir: Option<DataDir>,
+    source: Source<'_>,
+    import_command: Option<&Import>,
 ) -> Done {
+    let Source { database, check, etcd_dir } = source;
     let config = command.config()?;
     let plan = bootstrap::plan_offline(&config)?;
     let directory = &config.member.data_dir;
@@ -170,7 +202,11 @@ fn restore(
             write(&plan, path, |journal| {
                 let import =
                     etcd_files::Import::read(database, etcd_dir, journal, command.without_auth);
-                let imported = restoration.write_import(import?)?;
+                let import = import?;
+                if let Some(command) = import_command {
+                    check_risks(&import.risks(), command)?;
+                }
+                let imported = restoration.write_import(import)?;
                 keys = imported.keys;
                 leases = imported.leases;
                 compacted = imported.compacted;

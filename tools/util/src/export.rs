@@ -38,7 +38,7 @@ pub(crate) fn export(owner: &Owner, file: &Path) -> Done {
     // Keep the partial snapshot, but fail so that scripts do not take it for a complete one.
     if !losses.is_empty() {
         return Err(format!(
-            "{}, so {file} stops at revision {revision} and may be missing later writes. `quorate \
+            "{}, so {file} stops at revision {revision} and may be missing writes or history. `quorate \
              rescue` can take the rest from other members or a backup",
             losses.join(" and ")
         )
@@ -61,7 +61,10 @@ fn write(
         Err(ExportError::Write { error: WriteError::Value(_), .. }) => {}
         exported => return Ok(exported?),
     }
-    note("warning: a value is corrupt, so the snapshot has no history");
+    if rebuilt.lost_values.is_empty() {
+        losses.push("an old value is corrupt".to_owned());
+    }
+    note("a value is corrupt, so the snapshot has no history");
     let keys = rebuilt.lost_values.iter().map(|key| key.escape_ascii());
     losses.extend(keys.map(|key| format!("the value of \"{key}\" is corrupt")));
     let options = Options { mark_compacted: true, ..Options::default() };

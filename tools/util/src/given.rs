@@ -12,6 +12,8 @@ use quorate_rescue::{Given, Options, WriteError, download, download_point, has_n
 use crate::output::note;
 use crate::owner::Owner;
 
+const GIVE_UP_WRITES: &str = "To give them up, name the source to keep with --timeline";
+
 /// Turns each source into a directory, and adds what the backups show to the options.
 pub(crate) fn open(owner: &Owner, options: &mut Options) -> Result<Given<ScratchDisk>, WriteError> {
     let mut directories = Vec::new();
@@ -70,6 +72,7 @@ fn open_backup(
         let mut journal = ScratchDisk::journal()?;
         let point = download_point(&location, options.timeline.as_deref(), at, &mut journal)?;
         options.missed_time = point.missed_time;
+        options.is_latest_point = point.is_latest;
         point.notes.into_iter().for_each(note);
         options.timeline = Some(point.timeline.to_string());
         return Ok(vec![(url.to_owned(), journal.disk().clone())]);
@@ -92,8 +95,7 @@ fn open_backup(
         let Some(damage) = folder.damage() else { continue };
         let problem = format!("timeline {} may lack writes, because {damage}", folder.id());
         if options.timeline.is_none() {
-            let advice = "To give them up, name the source to keep with --timeline";
-            return Err(format!("{problem}. {advice}").into());
+            return Err(format!("{problem}. {GIVE_UP_WRITES}").into());
         }
         note(format!("warning: {problem}"));
     }
@@ -106,7 +108,11 @@ fn open_backup(
         match download(&location, folder, journal) {
             Ok(None) => {}
             Ok(Some(damage)) => {
-                note(format!("warning: the later writes in {name} cannot be read: {damage}"));
+                let problem = format!("the later writes in {name} cannot be read: {damage}");
+                if !is_closed && options.timeline.is_none() {
+                    return Err(format!("{problem}. {GIVE_UP_WRITES}").into());
+                }
+                note(format!("warning: {problem}"));
             }
             Err(error) if is_closed => {
                 note(format!("warning: the replaced timeline {name} cannot be read: {error}"));

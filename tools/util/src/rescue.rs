@@ -43,9 +43,12 @@ pub struct Rescue {
     /// Key file for an encrypted backup in --from.
     #[arg(long, value_name = "FILE", env = "ETCD_BACKUP_KEY_FILE", hide_env_values = true)]
     backup_key_file: Option<String>,
-    /// Raise the revision by exactly this amount, instead of 10,000,000,000 or more.
+    /// Raise the revision by exactly this amount, instead of deriving it from the clock.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..1 << 53))]
     bump_revision: Option<u64>,
+    /// Keep the keys with a lease or TTL, although their holders may have changed.
+    #[arg(long, conflicts_with = "without_leased_keys")]
+    with_leased_keys: bool,
     /// Skip all leases, and the keys with a lease or TTL, such as locks and Patroni's leader key.
     #[arg(long)]
     without_leased_keys: bool,
@@ -64,6 +67,7 @@ pub fn rescue(command: &Rescue) -> Done {
         timeline: command.timeline.clone(),
         from: command.from.iter().map(|from| absolute(from)).collect(),
         key_file: key_file.map(|file| absolute(file)),
+        keeps_leased_keys: command.with_leased_keys,
         omits_leased_keys: command.without_leased_keys,
         bump_revision: command.bump_revision,
         is_verbose: command.verbose,

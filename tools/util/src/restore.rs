@@ -6,13 +6,16 @@ use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_backup::Restored;
 use quorate_backup::{BackupError, Catalog, RecoveryTarget, Repository, Timelines};
+use quorate_backup_io::ScratchDisk;
 use quorate_client::cli::progress::Progress;
 use quorate_daemon::config::parse_recovery_target;
 use quorate_daemon::rescue::{Task, is_running, normalize_location};
 use quorate_daemon::restore::{RestoreError, is_beyond_end, write};
 use quorate_daemon::{bootstrap, layout};
-use quorate_rescue::{Options, Past, Restoration, explain};
+use quorate_rescue::{Locks, Options, Past, Restoration, explain};
+use quorate_store::TimelineId;
 
 use crate::arguments::{Restore, RestoreBackup};
 use crate::commands::{
@@ -46,8 +49,12 @@ pub fn restore(command: &RestoreBackup) -> Done {
     }
     settings_note.into_iter().for_each(note);
     if let Some(file) = file {
-        let settings = command.member.settings(true);
-        return restore_snapshot(file, &command.member, settings, command.skip_hash_check);
+        return restore_snapshot(
+            file,
+            &command.member,
+            command.settings(),
+            command.skip_hash_check,
+        );
     }
     let url = command.from.as_deref().or(command.member.backup_to());
     let url = url.ok_or("pass a snapshot file or a backup location with --from")?;
@@ -146,6 +153,7 @@ fn restore_cluster(command: &RestoreBackup, data_dir: &Path, backup_to: Option<&
         key_file: key_file.map(|file| absolute(&file.to_string_lossy())),
         backup_to: backup_to.map(normalize_location),
         omits_auth: member.without_auth,
+        keeps_leased_keys: command.with_leased_keys,
         omits_leased_keys: member.without_leased_keys,
         bump_revision: member.bump_revision,
         ..command.confirmation.options()
@@ -173,11 +181,11 @@ fn restore_backup(command: &RestoreBackup, url: &str) -> Done {
     }
     check_is_past(at, &catalog)?;
     let plan = with_new_id_if_alone(plan);
-    let mut settings = command.member.settings(true);
+    let mut settings = command.settings();
     let (location, past) =
         read_backup_location(&command.member, settings, command.timeline, &owner)?;
     settings.source_revision = source_revision(&timelines, &past);
-    let restoration =
+    let mut restoration =
         Restoration::new(settings, plan.cluster_id, plan.first_members().collect(), past);
     let restore = |journal: &mut _| {
         let progress = RefCell::new(Progress::new(""));
@@ -193,6 +201,8 @@ fn restore_backup(command: &RestoreBackup, url: &str) -> Done {
         } else if matches!(at, RecoveryTarget::Time(_)) {
             note(format!("{at} is revision {} in the backup", restored.head.revision));
         }
+        restoration
+            .compare_locks(&restored, || latest_locks(&source, &timelines, timeline, &restored));
         restoration.write_backup(restored, journal)
     };
     let created = layout::create(&owner.dir, |path| -> Result<_, RestoreError> {
@@ -213,6 +223,24 @@ fn restore_backup(command: &RestoreBackup, url: &str) -> Done {
         config.member.data_dir.display(),
         Restore::next_step(&config.member.name, plan.first_members().count())
     ))
+}
+
+/// The locks at the end of the source's latest timeline, if that can be restored. `restored` is a
+/// point of `timeline`.
+fn latest_locks(
+    source: &Repository,
+    timelines: &Timelines,
+    timeline: TimelineId,
+    restored: &Restored,
+) -> Option<Locks> {
+    let at = RecoveryTarget::Latest;
+    let (latest, catalog) = source.select(timelines, None, at).ok()?;
+    if latest == timeline && restored.end.is_some() {
+        return Some(Locks::of(restored.state_machine.store()));
+    }
+    let mut scratch = ScratchDisk::journal().ok()?;
+    let end = quorate_backup::restore(&source.timeline(latest), &catalog, at, &mut scratch).ok()?;
+    Some(Locks::of(end.state_machine.store()))
 }
 
 /// The revision that the new cluster must exceed because of its source, or 0 if its own location

@@ -7,7 +7,8 @@ use quorate_store::auth::{Access, Role};
 use quorate_store::tree::{FileOrDir, View};
 
 use super::*;
-use crate::{DataDir, DataDirError};
+use crate::database::Metadata;
+use crate::{DataDir, DataDirError, ImportRisk};
 
 fn recorded(name: &str) -> PathBuf {
     let testdata = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/etcd");
@@ -115,4 +116,41 @@ fn a_directory_without_a_log_or_with_a_running_etcd_is_refused() {
     let etcd = File::open(snap.join("db")).unwrap();
     rustix::fs::flock(&etcd, rustix::fs::FlockOperation::LockExclusive).unwrap();
     assert!(matches!(refused(), DataDirError::InUse(_)));
+}
+
+#[test]
+fn v2_keys_beside_v3_history_are_a_risk() {
+    for (v2_prefix, expected) in [(Some(""), vec![ImportRisk::V2Keys(21)]), (None, Vec::new())] {
+        let (database, directory) = DataDir::open(&recorded("v2"), None, v2_prefix).unwrap();
+        let mut journal = Case::new().journal();
+        let import = Import::read(&database, Some(directory), &mut journal, false).unwrap();
+        assert_eq!(import.risks(), expected);
+    }
+}
+
+/// SNAPSHOT-3
+#[test]
+fn a_v2_ttl_is_a_lease_only_for_etcd() {
+    let case = Case::new();
+    imported(&case, "v2", Some(""));
+    let (state_machine, values) = case.opened().unwrap();
+    let path = case.parent.path().join("exported");
+    crate::export(&state_machine, &values, &path, File::create(&path).unwrap()).unwrap();
+    let database = open(&path, HashCheck::Required).unwrap();
+
+    let mut as_etcd = Metadata::read(&database).unwrap();
+    as_etcd.keep_ttl_leases();
+    let mut leased = Vec::new();
+    let read = as_etcd.versions(&database, &mut |row| {
+        leased.extend(row.version.expiry().ends().map(|_| (row.key, row.version.expiry().lease())));
+        Ok(())
+    });
+    read.unwrap();
+    let [(key, lease)] = &leased[..] else { panic!("{leased:?}") };
+    assert_eq!(key, "/d/x");
+    assert!((4_980..=5_000).contains(&as_etcd.leases[lease].ttl_s));
+
+    let restored = Case::new();
+    restored.import(&database, Options::default()).unwrap();
+    assert_eq!(restored.opened().unwrap().0.store().digest(), state_machine.store().digest());
 }

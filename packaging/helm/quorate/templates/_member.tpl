@@ -53,6 +53,14 @@ Without a checksum in the context, it is the text of which quorate.checksum is t
 {{- if .Values.restore.from }}
 {{- $_ := set $settings "ETCD_RESTORE_FROM" .Values.restore.from }}
 {{- $_ := set $settings "ETCD_RESTORE_AT" (toJson .Values.restore.at | trimAll "\"") }}
+{{- /* Stored, because the pod and its checksum must have the same time. */}}
+{{- if not .Values.restore.requestedAt }}
+{{- $_ := set .Values.restore "requestedAt" (dateInZone "2006-01-02T15:04:05Z" now "UTC") }}
+{{- end }}
+{{- $_ := set $settings "ETCD_RESTORE_REQUESTED_AT" .Values.restore.requestedAt }}
+{{- with .Values.restore.leasedKeys }}
+{{- $_ := set $settings "ETCD_RESTORE_LEASED_KEYS" . }}
+{{- end }}
 {{- with .Values.restore.timeline }}
 {{- $_ := set $settings "ETCD_RESTORE_TIMELINE" (toString .) }}
 {{- end }}

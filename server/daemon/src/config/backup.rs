@@ -8,7 +8,7 @@ use quorate_client::cli::time::moment;
 use quorate_node::config::BackupConfig;
 use quorate_proto::duration;
 use quorate_proto::inspect::Moment;
-use quorate_proto::time::rfc3339;
+use quorate_proto::time::{parse_rfc3339, rfc3339};
 use quorate_store::{TimelineId, UnixMs};
 
 use super::error::{SettingError, invalid};
@@ -23,6 +23,10 @@ pub struct RestoreSource {
     pub at: RecoveryTarget,
     /// `None` for the latest.
     pub timeline: Option<TimelineId>,
+    /// Whether to restore the keys with a lease or TTL; `None` refuses a state that has any.
+    pub keeps_leased_keys: Option<bool>,
+    /// The time from which several founders derive their first revision.
+    pub requested_at: Option<UnixMs>,
 }
 
 /// Parses `latest`, or a point in time. `is_shared` means that several members parse this text, and
@@ -76,7 +80,9 @@ pub(super) fn read(settings: &mut Settings) -> Result<Option<BackupConfig>, Sett
 /// Returns `None` without `--restore-from`.
 pub(super) fn read_source(settings: &mut Settings) -> Result<Option<RestoreSource>, SettingError> {
     let Some(url) = settings.optional::<String>("restore-from") else {
-        settings.warn_without("restore-from", &["restore-at", "restore-timeline"]);
+        let flags =
+            ["restore-at", "restore-timeline", "restore-leased-keys", "restore-requested-at"];
+        settings.warn_without("restore-from", &flags);
         return Ok(None);
     };
     if settings.text("join").is_empty() {
@@ -98,7 +104,21 @@ pub(super) fn read_source(settings: &mut Settings) -> Result<Option<RestoreSourc
     let timeline = settings.optional::<String>("restore-timeline").map(|text| text.parse());
     let timeline =
         timeline.transpose().or_else(|error| invalid(format!("--restore-timeline: {error}")))?;
-    Ok(Some(RestoreSource { location: Location { url, key_file }, at, timeline }))
+    let keeps_leased_keys = match settings.text("restore-leased-keys") {
+        "" => None,
+        "keep" => Some(true),
+        "omit" => Some(false),
+        text => {
+            return invalid(format!("--restore-leased-keys must be keep or omit, not {text:?}"));
+        }
+    };
+    let text = settings.text("restore-requested-at");
+    let requested_at = parse_rfc3339(text).map(UnixMs);
+    if requested_at.is_none() && !text.is_empty() {
+        return invalid("--restore-requested-at must be a time such as 2026-12-24T18:30:00Z");
+    }
+    let location = Location { url, key_file };
+    Ok(Some(RestoreSource { location, at, timeline, keeps_leased_keys, requested_at }))
 }
 
 #[cfg(test)]

@@ -151,6 +151,7 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
         restore_source: backup::read_source(settings)?,
         root_password_file: settings.optional("root-password-file"),
         etcd_wal_dir: settings.optional("wal-dir"),
+        import_drops_history: settings.get("import-drop-history"),
         cors: AllowList::new(settings.list("cors")),
         host_whitelist: AllowList::new(settings.list("host-whitelist")),
         log_level: if settings.get("debug") {

@@ -118,6 +118,12 @@ pub const GROUPS: [(&str, &[Flag]); 12] = [
         flag("restore-timeline", Text, "",
             "Timeline to restore when using --restore-from, by the name that the restore command \
              lists. Defaults to the latest."),
+        flag("restore-leased-keys", Text, "",
+            "Whether --restore-from keeps the keys with a lease or TTL, whose holders may have \
+             changed: keep or omit. Required if there are any."),
+        flag("restore-requested-at", Text, "",
+            "The time at which you set --restore-from, from which the first revision is derived. \
+             Required if there are several founders, and valid for a day."),
         flag("shutdown-wait", Duration, "20s",
             "How long to delay shutdown while this member is needed for quorum. A second signal \
              skips the wait."),
@@ -247,6 +253,9 @@ pub const GROUPS: [(&str, &[Flag]); 12] = [
             "How much history to keep: hours, a duration, or a number of revisions. 0 disables \
              auto-compaction. Default: 1h, but older history stays while it fits into a 32nd of \
              the quota and a 16th of --history-memory-bytes, or has at most 1000 revisions."),
+        flag("import-drop-history", Bool, "false",
+            "Import etcd's data directory in place even if that drops history, because etcd has v2 \
+             keys or its history exceeds the memory limit."),
     ]),
     ("Logging, metrics and traces", &[
         flag("log-level", LOG_LEVEL, "info",

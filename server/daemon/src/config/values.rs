@@ -37,6 +37,8 @@ pub struct Config {
     pub root_password_file: Option<PathBuf>,
     /// Where an etcd with the same flags would look for its log: `--wal-dir`.
     pub etcd_wal_dir: Option<PathBuf>,
+    /// An import in place may leave out history.
+    pub import_drops_history: bool,
     /// TLS of all URLs and of the connections to other members.
     pub tls: tls::Settings,
     /// Hashed into the ids of the cluster and its initial members.

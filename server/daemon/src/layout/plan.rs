@@ -88,6 +88,13 @@ pub(super) enum Conflict {
          member/quorate: move the one you do not need elsewhere"
     )]
     TwoLayouts,
+    /// An etcd has run beside Quorate's files, or a snapshot was restored there.
+    #[error(
+        "it contains Quorate's data, and an etcd store that may have other writes. To keep \
+         Quorate's, move member/wal and member/snap elsewhere. To keep etcd's, move them to the \
+         same paths in an empty data directory, and use that one"
+    )]
+    TwoStores,
     /// There is nothing to revert.
     #[error("it is not a Quorate data directory: pass the server's --data-dir")]
     NoData,

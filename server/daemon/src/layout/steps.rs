@@ -5,12 +5,13 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
+use quorate_backup_io::ScratchDisk;
 use quorate_etcd_files::{self as etcd_files, DataDir, HashCheck, Import, ImportError, Options};
 use quorate_log::{Config as JournalConfig, Disk as _, Identity};
 use quorate_node::disk::FsDisk;
 use quorate_node::{MemoryBudget, journal_config, random};
 use quorate_rescue::{ClusterId, NewCluster, NewMember};
-use quorate_store::{AlarmKind, MemberInfo};
+use quorate_store::{AlarmKind, MemberInfo, Revision};
 use rustix::fs::{CWD, FlockOperation, RenameFlags, fcntl_lock, renameat_with};
 use rustix::io::Errno;
 
@@ -21,6 +22,7 @@ use super::paths::{
     RETIRED, SNAP, WAL,
 };
 use super::plan::{self, Conflict, Contents, SwapStep};
+use super::risks;
 
 const NOTE_TEXT: &str = "This data directory belongs to Quorate. Do not delete this file: it keeps \
     etcd from serving an empty store.\nTo go back to etcd with all data, stop the server, and run \
@@ -44,6 +46,8 @@ pub(super) struct LockedDir {
     pub(super) peer_urls: Vec<String>,
     /// For [`SwapStep::Import`].
     pub(super) config: Option<quorate_node::Config>,
+    /// The import may leave out history.
+    pub(super) may_drop_history: bool,
     /// What the operator should know about the steps so far.
     pub(super) notes: Vec<String>,
     /// Whether to leave out syncs.
@@ -95,6 +99,18 @@ impl LockedDir {
         self.run(&plan::recover(contents))?;
         (self.files, contents) = paths::inspect(&self.root, prefers_nested)?;
         Ok(contents)
+    }
+
+    /// Refuses to choose between Quorate's data and that of an etcd to which clients have written.
+    /// An etcd that was only started by mistake is moved aside later.
+    pub(super) fn check_second_store(&mut self, contents: Contents) -> Result<(), Cause> {
+        if !contents.is_ours() || !contents.has_etcd_log {
+            return Ok(());
+        }
+        let is_unused = has_no_keys(&self.path(DATABASE)) && is_unused_etcd(&self.root)?;
+        // Closing any descriptor of the log has released the fcntl lock.
+        self.lock_etcd()?;
+        if is_unused { Ok(()) } else { Err(Conflict::TwoStores.into()) }
     }
 
     pub(super) fn run(&mut self, steps: &[SwapStep]) -> Result<(), Cause> {
@@ -194,6 +210,7 @@ impl LockedDir {
         let written = new_member.write(|journal| {
             let state_bytes = memory.state_bytes();
             let import = Import::read_within(database, Some(etcd_dir), journal, state_bytes)?;
+            risks::check(&import.risks(), config.auto_compaction, self.may_drop_history)?;
             let mut alarms = import.head.alarms.iter();
             was_full |= alarms.any(|(alarm, _)| alarm.kind == AlarmKind::NoSpace);
             let imported = import.write(vec![member], Options::default())?;
@@ -394,6 +411,14 @@ fn has_no_keys(path: &Path) -> bool {
         return file.len() == 0;
     };
     etcd_files::status(&database).is_ok_and(|status| status.revision == 0)
+}
+
+/// Whether etcd's directory has no key, also not in its log or its v2 store.
+fn is_unused_etcd(root: &Path) -> Result<bool, Cause> {
+    let (database, etcd_dir) = DataDir::open(root, None, Some(""))?;
+    let mut journal = ScratchDisk::journal()?;
+    let import = Import::read(&database, Some(etcd_dir), &mut journal, false);
+    Ok(import.is_ok_and(|import| import.head.revision == Revision::FIRST))
 }
 
 fn parent(path: &Path) -> &Path {

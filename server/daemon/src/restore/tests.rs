@@ -81,3 +81,16 @@ fn a_missing_directory_is_not_an_empty_location() {
     std::fs::create_dir(&location.url).unwrap();
     assert_eq!(survey(&location).unwrap(), None);
 }
+
+/// REVISIONS-1
+#[test]
+fn several_founders_need_a_recent_time_of_the_request() {
+    let now = UnixMs(1_800_000_000_000);
+    let recent = UnixMs(now.0 - 60_000);
+    assert_eq!(shared_time(None, 1, now), Ok(now));
+    assert_eq!(shared_time(Some(recent), 3, now), Ok(recent));
+    for requested_at in [None, Some(UnixMs(now.0 - MAX_REQUEST_AGE_MS - 1))] {
+        let error = shared_time(requested_at, 3, now).unwrap_err();
+        assert!(error.contains("--restore-requested-at=2027-01-15T08:00:00"), "{error}");
+    }
+}

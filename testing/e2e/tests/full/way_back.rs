@@ -38,7 +38,7 @@ fn a_cluster_that_has_lost_all_disks_is_restored_to_a_point_at_its_full_size() {
     cluster.follow_plan(0, &format!("quorate restore --data-dir=DIR --at={good}"));
     wait_healthy(&cluster);
     assert_eq!(cluster.get("key"), "good");
-    assert!(cluster.revision() > highest + 10_000_000_000);
+    assert!(cluster.revision() > highest);
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn a_rolled_back_cluster_branches_and_undoes_only_its_own_writes() {
     assert!(plan.starts_with("LOST") && plan.contains("--stop="), "{plan}");
     wait_healthy(&cluster);
     assert_eq!(cluster.get("key"), "ours");
-    assert!(cluster.revision() > highest + 10_000_000_000);
+    assert!(cluster.revision() > highest);
 }
 
 /// FOLDER-1

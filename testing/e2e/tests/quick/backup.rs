@@ -143,7 +143,7 @@ fn a_restored_cluster_continues_the_backup_only_if_asked_and_two_timelines_need_
     wait_for_reason(&empty, "several timelines, and none replaces all the others");
     let second = restore(&[&format!("--timeline={old_id}")]);
     ensure!(second.get("key").as_deref() == Some("continued"));
-    ensure!(second.revision() >= revision + 10_000_000_000, "it reuses revisions");
+    ensure!(second.revision() > revision, "it reuses revisions");
     Ok(())
 }
 
@@ -344,11 +344,15 @@ fn static_members_restore_their_own_backup_location_to_the_same_revision() {
     original.stop();
     let backup_to = format!("--backup-to={}", backup.display());
     let members = Member::group::<3>();
-    for member in &members {
+    let restore = |member: &Member| {
         let mut restore = program("quorate");
         restore.args(["restore", "--continue-backup", &backup_to]).args(member.identity_flags());
-        let output = run(&mut restore).success();
-        assert!(output.contains("at revision 20000000000 "), "{output}");
+        restore
+    };
+    let refusal = run(&mut restore(&members[0])).failure();
+    let bump = refusal.split_whitespace().last().unwrap();
+    for member in &members {
+        run(restore(member).arg(bump)).success();
     }
     for member in &quorate_testkit::start_all(members, &[&backup_to]) {
         assert_eq!(member.get("key").as_deref(), Some("original"));

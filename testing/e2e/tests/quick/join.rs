@@ -531,7 +531,9 @@ fn founders_restore_a_revision_of_another_cluster_only_once() {
         server.restart();
         assert!(server.process().wait().failure().contains(error), "{flag}");
     }
-    let mut servers = form::<3>(&[&from, "--restore-at=2"]);
+    let now = quorate_proto::time::unix_ms(std::time::SystemTime::now());
+    let requested_at = format!("--restore-requested-at={}", quorate_proto::time::rfc3339(now));
+    let mut servers = form::<3>(&[&from, "--restore-at=2", &requested_at]);
     wipe(&mut servers[0]);
     servers[0].restart();
     wait_complete(&mut servers);

@@ -31,6 +31,7 @@ mod readme;
 mod recovery;
 mod rescue;
 mod rest;
+mod restored_locks;
 mod root_password;
 mod security;
 mod shutdown;

@@ -59,7 +59,7 @@ fn two_commands_take_a_running_cluster_back_to_a_time_and_to_a_snapshot() {
     cluster.follow_plan(2, "quorate restore --data-dir=DIR --from=snapshot.db");
     cluster.wait_complete();
     assert_eq!(cluster.get("key"), "first");
-    assert!(cluster.revision() > highest + 10_000_000_000);
+    assert!(cluster.revision() > highest);
     assert_eq!([0, 1, 2].map(|machine| cluster.moved_directories(machine)), [2; 3]);
     cluster.wait_for_backup();
     cluster.retry("status");

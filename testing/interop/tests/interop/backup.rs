@@ -165,7 +165,7 @@ impl Test {
         for member in &members {
             let mut command = program("quorate");
             // The recorded states include the revision.
-            command.args(["restore", "--bump-revision=0", "--from", URL]);
+            command.args(["restore", "--bump-revision=0", "--with-leased-keys", "--from", URL]);
             command.args(flags).args(member.identity_flags());
             command.arg("--backup-key-file").arg(&self.key);
             run(command.envs(self.minio.variables())).success();

@@ -30,7 +30,7 @@ fn a_command_that_succeeds_has_synced_its_files_and_their_new_parents() {
     needs([STRACE]);
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path();
-    let restore = ["restore", "--from", &snapshot(), "--data-dir=a/b/data"];
+    let restore = ["restore", "--with-leased-keys", "--from", &snapshot(), "--data-dir=a/b/data"];
     assert_syncs(dir, &restore, &["", "/a", "/a/b", "/a/b/data", "/a/b/data/member"]);
     assert_syncs(dir, &["util", "export", "a/b/data", "a/export"], &["/a"]);
     assert_syncs(dir, &["util", "secret", "a/secret"], &["/a"]);
@@ -58,7 +58,7 @@ fn root_acts_as_the_owner_of_a_data_directory() {
             fs::create_dir(path(name)).unwrap();
             chown(path(name), Some(SERVICE), None).expect("this test needs root");
         }
-        quorate("util import source --data-dir=data").success();
+        quorate("util import source --data-dir=data --with-leased-keys").success();
         for file in walk(&path("data")).unwrap() {
             assert_eq!(file.metadata().unwrap().uid(), SERVICE, "{}", file.display());
         }
@@ -68,7 +68,7 @@ fn root_acts_as_the_owner_of_a_data_directory() {
         // Taking the lock would create the target of this link.
         symlink(path("victim"), path("planted/lock")).unwrap();
         lchown(path("planted/lock"), Some(SERVICE), None).unwrap();
-        quorate("restore --from=source --data-dir=planted").failure();
+        quorate("restore --from=source --data-dir=planted --with-leased-keys").failure();
         assert!(!path("victim").exists());
     }
 }
@@ -90,7 +90,15 @@ fn root_continues_a_backup_as_the_owner_of_its_directory() {
         chown(&backup, Some(user), None).unwrap();
         let count = walk(&backup).unwrap().len();
         let mut restore = program("quorate");
-        restore.args(["restore", "--continue-backup", "--from", &source, "--data-dir", name]);
+        restore.args([
+            "restore",
+            "--with-leased-keys",
+            "--continue-backup",
+            "--from",
+            &source,
+            "--data-dir",
+            name,
+        ]);
         run(restore.env("ETCD_BACKUP_TO", &backup).current_dir(parent.path())).success();
         let files = walk(&backup).unwrap();
         assert!(files.len() > count, "the restore has begun a timeline");
@@ -104,8 +112,10 @@ fn root_continues_a_backup_as_the_owner_of_its_directory() {
 fn root_keeps_its_rights_for_a_server_that_runs_as_root() {
     let parent = tempfile::tempdir().unwrap();
     let data_dir = parent.path().join("data");
-    run(program("quorate").args(["util", "import", &snapshot(), "--data-dir"]).arg(&data_dir))
-        .success();
+    run(program("quorate")
+        .args(["util", "import", "--with-leased-keys", &snapshot(), "--data-dir"])
+        .arg(&data_dir))
+    .success();
     chown(&data_dir, Some(SERVICE), None).expect("this test needs root");
     run(program("quorate").args(["util", "verify"]).arg(&data_dir)).success();
 }

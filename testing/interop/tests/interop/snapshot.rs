@@ -74,7 +74,16 @@ impl RoundTrip {
         self.statuses_agree(&file)?;
         etcd.stop();
         let database = self.data("etcd").join("member/snap/db");
-        self.util(&["import", path(&database)?], "bare")?;
+        self.util(
+            &[
+                "import",
+                "--without-wal",
+                "--with-leased-keys",
+                "--confirm-retention",
+                path(&database)?,
+            ],
+            "bare",
+        )?;
         let bare = self.start(&self.quorate, "bare");
         self.check_state(&bare, &expected, "Quorate on an etcd's member/snap/db")?;
         Ok(file)

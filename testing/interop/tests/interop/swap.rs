@@ -46,6 +46,8 @@ impl Host {
     fn serves(&mut self, program: PathBuf, flags: &[&str]) -> bool {
         let member = &mut self.member;
         member.server = program;
+        // etcd ignores this variable.
+        member.variables.insert("ETCD_IMPORT_DROP_HISTORY", self.has_v2.to_string());
         member.start(&[&FAST, flags].concat());
         wait_until("a healthy server, or its exit", || {
             !member.process().is_running() || http::is_healthy(member.client.number)
@@ -260,7 +262,8 @@ fn random_databases_that_accept_writes_in_etcd_do_so_after_the_switch() {
         // etcd's file has just enough room for the next write.
         let quota = format!("--quota-backend-bytes={}", etcd_bytes + (64 << 10));
         host.member.wrapper = memory.wrapper();
-        let is_switched = host.serves(host.link.clone(), &[&quota]);
+        let flags = [&quota, "--import-drop-history", "--auto-compaction-retention=1h"];
+        let is_switched = host.serves(host.link.clone(), &flags);
         host.member.wrapper.clear();
         let values = format!("{versions} values of {value_bytes} B");
         println!("{keys} keys of {key_bytes} B, {values}, {memory_mib} MiB");
@@ -275,6 +278,33 @@ fn random_databases_that_accept_writes_in_etcd_do_so_after_the_switch() {
         let range = json!({"key": base64("0"), "range_end": base64(":"), "count_only": true});
         assert_eq!(host.member.call("kv/range", range)["count"], keys.to_string());
     }
+}
+
+#[test]
+fn short_a_start_does_not_choose_between_two_stores_with_keys() -> Result<()> {
+    let mut host = Host::new();
+    host.start_quorate();
+    assert!(!host.etcd_serves());
+    remove(&host.path("member/wal"))?;
+    host.member.restart();
+    host.member.wait_ready();
+    host.member.put("only in etcd", "value");
+    host.assert_refusal(&[], "an etcd store that may have other writes");
+    assert_failure(host.revert(), "an etcd store that may have other writes");
+    remove(&host.path("member/wal"))?;
+    remove(&host.path("member/snap"))?;
+    host.start_quorate();
+    Ok(())
+}
+
+#[test]
+fn short_v2_keys_compact_the_v3_history_only_if_that_is_accepted() {
+    let mut host = Host::new();
+    host.start_etcd();
+    assert_eq!(host.member.v2("PUT", "keys/a", "value=1").status, 201);
+    host.assert_refusal(&[], "set --import-drop-history");
+    host.start_etcd();
+    assert!(host.serves(host.link.clone(), &["--import-drop-history"]));
 }
 
 /// SWAP-3

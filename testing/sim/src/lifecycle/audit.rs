@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use quorate_log::{Identity, scan};
 use quorate_member::{Committed, DiskValues, Fence, Opened, has_no_state};
-use quorate_rescue::{Items, Options, Outcome, REVISION_BUMP};
+use quorate_rescue::{Items, Outcome};
 use quorate_store::{Command, Operation, ValueAt, Values as _};
 
 use super::promise::{Keys, Promise, keys_of};
@@ -50,7 +50,6 @@ impl Site {
     pub(super) fn check_rescue(
         &mut self,
         index: usize,
-        options: &Options,
         outcome: &Outcome,
         surveyed: &BTreeSet<usize>,
     ) {
@@ -61,8 +60,7 @@ impl Site {
         promise.listed.extend(listed_keys(losses));
         let corrupt = outcome.plan.items.iter().filter(|list| list.heading.contains("intact copy"));
         promise.lost_values.extend(listed_keys(corrupt));
-        let min_jump = if options.bump_revision.is_some() { 1 } else { REVISION_BUMP };
-        self.check_first_revision(cluster.revision, min_jump, surveyed, index);
+        self.check_first_revision(cluster.revision, surveyed, index);
         let promise = self.promise.as_ref().expect("it was checked");
         let state = self.read_state(&self.hosts[index].node.disk.survivors(Crash::Clean));
         let accounted = &keys_of(&state) | &promise.listed;
@@ -161,13 +159,7 @@ impl Site {
     /// RESCUE-5: the new cluster on `rescuer` starts far above the states of the surveyed hosts. It
     /// also starts above all revisions of each cluster that such a state, a fence or the backup
     /// names.
-    fn check_first_revision(
-        &self,
-        first: u64,
-        min_jump: u64,
-        surveyed: &BTreeSet<usize>,
-        rescuer: usize,
-    ) {
+    fn check_first_revision(&self, first: u64, surveyed: &BTreeSet<usize>, rescuer: usize) {
         let promise = self.promise.as_ref().expect("the scenario has disasters");
         let mut clusters = vec![promise.backed_up.1];
         for (index, host) in surveyed.iter().map(|index| (*index, &self.hosts[*index])) {
@@ -178,7 +170,7 @@ impl Site {
                     continue;
                 };
                 let revision = opened.state_machine.store().revision().get();
-                assert!(first >= revision + min_jump, "RESCUE-5: {first} after {revision}");
+                assert!(first > revision, "RESCUE-5: {first} after {revision}");
                 let identity = Identity::load(disk).ok().flatten().filter(|_| revision > 1);
                 clusters.extend(identity.map(|identity| identity.cluster));
             }

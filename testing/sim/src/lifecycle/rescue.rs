@@ -22,6 +22,9 @@ use crate::disk::SimDisk;
 use crate::plan::Plan;
 use crate::trace::Trace;
 
+/// The wall clock of commands when a run begins: 2027-01-01.
+const OPERATOR_CLOCK_START_MS: u64 = 1_798_761_600_000;
+
 /// The site, while a rescue runs on one of its hosts.
 struct Rescue {
     site: RefCell<Site>,
@@ -68,7 +71,7 @@ impl Site {
             Ok(outcome) => {
                 self.note(format_args!("host {index}: {}", outcome.text(&settings, options)));
                 if !self.is_bystander(index) {
-                    self.check_rescue(index, options, outcome, &surveyed.into_inner());
+                    self.check_rescue(index, outcome, &surveyed.into_inner());
                 }
             }
             Err(error) => self.note(format_args!("host {index}: the rescue fails: {error}")),
@@ -96,6 +99,8 @@ impl Site {
     }
 
     fn rescue_settings(&mut self, index: usize) -> Settings {
+        // A command takes no simulated time, but a real one does.
+        self.commands += 1;
         let has_join = self.hosts[index].server.is_some();
         let is_listed = |other: &usize| {
             let is_bystander = self.is_bystander(*other);
@@ -114,6 +119,9 @@ impl Site {
             free_bytes: u64::MAX,
             empty_bytes: 0,
             random: self.rng.next().max(1),
+            now: quorate_store::UnixMs(
+                OPERATOR_CLOCK_START_MS + self.now_ms + self.commands * 1_000,
+            ),
         }
     }
 

@@ -63,6 +63,8 @@ pub(super) struct Site {
     pub(super) rng: Rng,
     pub(super) trace: Trace,
     pub(super) now_ms: u64,
+    /// The number of rescues and restores so far.
+    pub(super) commands: u64,
     pub(super) plan: Plan,
     /// Number of initial members. They run on the first hosts.
     pub(super) size: usize,
@@ -105,6 +107,7 @@ impl Site {
             rng,
             trace,
             now_ms: 0,
+            commands: 0,
             size,
             hosts: (0..size + SPARE_HOSTS).map(|_| Host::default()).collect(),
             network: Network::new(max_delay_ms),

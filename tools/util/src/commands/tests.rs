@@ -9,7 +9,6 @@ use quorate_daemon::config::Config;
 use quorate_daemon::serve;
 use quorate_log::{Config as JournalConfig, DiskError, DiskErrorKind};
 use quorate_member::{Opened, StateMachine};
-use quorate_rescue::REVISION_BUMP;
 
 use super::*;
 use crate::{RestoreBackup, Util};
@@ -19,10 +18,13 @@ const SNAPSHOT: &str = concat!(
     "/../../operations/etcd-files/testdata/etcd-3.4.23.snapshot"
 );
 
+/// The sample has a key with a lease.
+const OMIT: &str = "--without-leased-keys";
+
 /// Imports the sample snapshot into `data_dir`.
 fn import_sample(data_dir: &Path, flags: &[&str]) -> Result<(), String> {
     let data_dir = format!("--data-dir={}", data_dir.display());
-    let args = ["util", "import", SNAPSHOT, &data_dir];
+    let args = ["util", "import", SNAPSHOT, "--with-leased-keys", &data_dir];
     let args = args.iter().chain(flags).map(OsString::from);
     let command = Util::try_parse_from(args).unwrap().command;
     execute(&command, Util::command).map(drop).map_err(|error| error.to_string())
@@ -150,28 +152,27 @@ fn both_restore_commands_accept_a_snapshot_and_check_its_hash() {
     std::fs::write(&file, bytes).unwrap();
     let corrupt = file.path().to_str().unwrap();
     for command in [&["restore", "--from"][..], &["util", "snapshot", "restore"]] {
-        run_restore(&[command, &[SNAPSHOT]].concat()).unwrap();
-        let error = run_restore(&[command, &[corrupt]].concat()).unwrap_err();
+        run_restore(&[command, &[SNAPSHOT, OMIT]].concat()).unwrap();
+        let error = run_restore(&[command, &[corrupt, OMIT]].concat()).unwrap_err();
         assert!(error.contains("SHA-256"), "{error}");
-        run_restore(&[command, &[corrupt, "--skip-hash-check"]].concat()).unwrap();
+        run_restore(&[command, &[corrupt, OMIT, "--skip-hash-check"]].concat()).unwrap();
     }
-    run_restore(&["restore", "--from", &format!("file://{SNAPSHOT}")]).unwrap();
+    run_restore(&["restore", "--from", &format!("file://{SNAPSHOT}"), OMIT]).unwrap();
 }
 
 /// Restores the sample snapshot, which is at revision 6. Returns the cluster id, the revision and
 /// the compacted one.
 fn restore_sample(flags: &[&str]) -> Result<(u64, u64, i64), String> {
-    let (id, state_machine) = run_restore(&[&["restore", "--from", SNAPSHOT], flags].concat())?;
+    let (id, state_machine) =
+        run_restore(&[&["restore", "--from", SNAPSHOT, OMIT], flags].concat())?;
     let store = state_machine.store();
     Ok((id, store.revision().get(), store.compacted()))
 }
 
 #[test]
 fn only_quorate_restore_bumps_the_revision_by_default() {
-    let protected = (2 * REVISION_BUMP, 20_000_000_000);
     for (flags, expected) in [
-        (&[][..], protected),
-        (&["--bump-revision=1000", "--mark-compacted"], (1_006, 1_006)),
+        (&["--bump-revision=1000", "--mark-compacted"][..], (1_006, 1_006)),
         (&["--bump-revision=30000000000"], (30_000_000_006, 30_000_000_006)),
         (&["--bump-revision=0"], (6, 3)),
     ] {
@@ -179,7 +180,7 @@ fn only_quorate_restore_bumps_the_revision_by_default() {
         assert_eq!((revision, compacted), expected, "{flags:?}");
     }
     for command in [&["util", "import"][..], &["util", "snapshot", "restore"]] {
-        let (_, state_machine) = run_restore(&[command, &[SNAPSHOT]].concat()).unwrap();
+        let (_, state_machine) = run_restore(&[command, &[SNAPSHOT, OMIT]].concat()).unwrap();
         assert_eq!(state_machine.store().revision().get(), 6);
     }
 }
@@ -189,7 +190,13 @@ fn machines_agree_on_a_restore_and_the_next_one_starts_above_it() {
     let location = tempfile::tempdir().unwrap();
     let backup_to = format!("--backup-to={}", location.path().display());
     let members = "--initial-cluster=default=http://localhost:2380,other=http://localhost:2381";
-    let restore = |flag| restore_sample(&[&backup_to, members, flag]).unwrap();
+    let bump = |flags: &[&str]| {
+        let refusal = restore_sample(flags).unwrap_err();
+        assert!(refusal.contains("all 2 members must start at the same revision"), "{refusal}");
+        refusal.rsplit(' ').next().unwrap().to_owned()
+    };
+    let first_bump = bump(&[&backup_to, members]);
+    let restore = |flag| restore_sample(&[&backup_to, members, &first_bump, flag]).unwrap();
     let first = restore("--name=default");
     assert_eq!(restore("--name=default"), first);
     assert_eq!(restore("--continue-backup"), first);
@@ -199,8 +206,67 @@ fn machines_agree_on_a_restore_and_the_next_one_starts_above_it() {
     let refusal = restore_sample(&other).unwrap_err();
     assert!(refusal.contains("add --continue-backup"), "{refusal}");
     assert_eq!(location.path().read_dir().unwrap().count(), 1);
-    let next = restore_sample(&[&other[..], &["--continue-backup"]].concat()).unwrap();
-    assert!(next.1 >= first.1 + REVISION_BUMP);
+    let other = [&other[..], &["--continue-backup"]].concat();
+    let next = restore_sample(&[&other[..], &[&bump(&other)]].concat()).unwrap();
+    assert!(next.1 > first.1);
+}
+
+/// REVISIONS-1
+#[test]
+fn a_second_restore_of_a_snapshot_starts_above_the_first() {
+    let (_, first, compacted) = restore_sample(&[]).unwrap();
+    assert_eq!(compacted, first.cast_signed());
+    let ended = quorate_daemon::restore::wall_clock();
+    while quorate_daemon::restore::wall_clock() == ended {
+        std::thread::yield_now();
+    }
+    assert!(restore_sample(&[]).unwrap().1 > first);
+}
+
+#[test]
+fn a_snapshot_that_is_ahead_of_the_clock_needs_a_chosen_bump() {
+    let parent = tempfile::tempdir().unwrap();
+    let data_dir = parent.path().join("data");
+    let file = parent.path().join("ahead.db");
+    import_sample(&data_dir, &["--bump-revision=4000000000000000", "--mark-compacted"]).unwrap();
+    let export = UtilCommand::Export { data_dir, file: file.clone() };
+    execute(&export, Util::command).unwrap();
+    let restore = ["restore", "--from", file.to_str().unwrap(), OMIT];
+    let error = run_restore(&restore).unwrap_err();
+    assert!(error.contains("pass --bump-revision=19999999994"), "{error}");
+}
+
+/// LOCKS-1
+#[test]
+fn only_etcds_commands_restore_the_leased_keys_of_a_snapshot_unasked() {
+    for command in [&["restore", "--from"][..], &["util", "import"]] {
+        let error = run_restore(&[command, &[SNAPSHOT]].concat()).unwrap_err();
+        assert!(error.contains("may have changed since the restored state: \"c\""), "{error}");
+        let (_, kept) =
+            run_restore(&[command, &[SNAPSHOT, "--with-leased-keys"]].concat()).unwrap();
+        assert!(kept.store().live_version(b"c").is_some());
+    }
+    let (_, kept) = run_restore(&["util", "snapshot", "restore", SNAPSHOT]).unwrap();
+    assert!(kept.store().live_version(b"c").is_some());
+}
+
+#[test]
+fn an_import_names_the_flag_for_each_risk() {
+    let risks = [
+        (ImportRisk::NeverCompacted, "--confirm-retention"),
+        (ImportRisk::V2Keys(7), "--drop-history"),
+        (ImportRisk::OtherMembers { members: 3, term: 2, index: 9 }, "--confirm-newest"),
+    ];
+    for (risk, needed) in risks {
+        for (_, flag) in risks {
+            let parsed = Util::try_parse_from(["util", "import", "dir", flag]).unwrap().command;
+            let UtilCommand::Import(command) = parsed else { panic!("{parsed:?}") };
+            match check_risks(&[risk], &command) {
+                Ok(()) => assert_eq!(flag, needed),
+                Err(error) => assert!(flag != needed && error.ends_with(needed), "{error}"),
+            }
+        }
+    }
 }
 
 #[test]
@@ -218,7 +284,7 @@ fn a_bump_is_refused_if_the_backup_location_shows_that_it_reuses_revisions() {
 #[test]
 fn a_single_member_gets_a_new_cluster_id_at_each_restore() {
     for command in [&["restore", "--from"][..], &["util", "snapshot", "restore"]] {
-        let cluster_id = || run_restore(&[command, &[SNAPSHOT]].concat()).unwrap().0;
+        let cluster_id = || run_restore(&[command, &[SNAPSHOT, OMIT]].concat()).unwrap().0;
         assert_ne!(cluster_id(), cluster_id(), "{command:?}");
     }
 }

@@ -44,7 +44,7 @@ fn helm_lint_passes() {
     for values in [
         "",
         EVERYTHING,
-        "restore.from=s3://a/c,restore.at=7,restore.timeline=c1,backup.encryptionSecret=key",
+        "restore.from=s3://a/c,restore.at=7,restore.timeline=c1,restore.leasedKeys=omit,backup.encryptionSecret=key",
         "persistence.enabled=false,auth.rbac.create=false",
     ] {
         helm(&["lint", "--strict", CHART, "--set", values]).success();

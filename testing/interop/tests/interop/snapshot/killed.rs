@@ -18,7 +18,7 @@ impl RoundTrip {
         let expected = self.work(&etcd, 5, 600)?;
         etcd.kill();
         self.refuses_its_directory("killed")?;
-        self.util(&["import", path(&self.data("killed"))?], "revived")?;
+        self.util(&["import", "--confirm-retention", path(&self.data("killed"))?], "revived")?;
         let revived = self.start(&self.quorate, "revived");
         self.check_state(&revived, &expected, "Quorate on the data directory of a killed etcd")
     }

@@ -43,6 +43,8 @@ fn sample(flag: &Flag) -> &'static str {
         "initial-cluster" => "default=http://localhost:2380,b=http://b.example:2380",
         "heartbeat-interval" => "50",
         "client-threads" | "restore-at" | "restore-timeline" => "3",
+        "restore-leased-keys" => "omit",
+        "restore-requested-at" => "2026-12-24T18:30:00Z",
         "log-level" => "warn",
         "log-outputs" => "stdout",
         "auto-compaction-retention" => "8",
@@ -101,7 +103,7 @@ fn companions(flag: &Flag) -> Vec<&'static str> {
         "restore-if-empty" => vec!["--join=x", "--join-secret-file=s", "--backup-to=b"],
         "restore-from" => vec!["--join=x", "--join-secret-file=s", "--restore-at=1"],
         "restore-at" => vec!["--join=x", "--join-secret-file=s", "--restore-from=b"],
-        "restore-timeline" => {
+        "restore-timeline" | "restore-leased-keys" | "restore-requested-at" => {
             vec!["--join=x", "--join-secret-file=s", "--restore-from=b", "--restore-at=1"]
         }
         "discovery-srv-name" => vec!["--discovery-srv=d.example"],
