@@ -14,9 +14,10 @@ use bytes::Bytes;
 
 use crate::bytes::{Fields, crc32c, crc32c_of};
 use crate::directory_id::DirectoryId;
-use crate::disk::{Disk, DiskError, TEMPORARY};
+use crate::disk::{Disk, DiskError};
 use crate::error::{FORMAT_VERSION, LogError};
 use crate::identity_file::read_incarnation;
+use crate::names::FileKind;
 use crate::position::Position;
 use crate::reserve::with_reserve;
 
@@ -35,8 +36,8 @@ const SUFFIX: &str = ".checkpoint";
 pub(crate) const REJECTED: &str = ".bad";
 /// Suffix of an empty file that marks a checkpoint written by
 /// [`CheckpointWriter::finish_received_state`].
-const RECEIVED_MARKER: &str = ".alone";
-const UNFINISHED: &str = "checkpoint.tmp";
+pub(crate) const RECEIVED_MARKER: &str = ".alone";
+pub(crate) const UNFINISHED: &str = "checkpoint.tmp";
 
 /// The kind of a block.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -245,9 +246,10 @@ impl<D: Disk> CheckpointWriter<D> {
         // Corrupt checkpoints are kept for inspection until there are enough valid ones.
         if finished.len() >= keep_count {
             let current_marker = marker_name(self.index);
-            let is_old = |name: &String| {
-                name.ends_with(REJECTED)
-                    || name.ends_with(RECEIVED_MARKER) && *name != current_marker
+            let is_old = |name: &String| match FileKind::of(name) {
+                Some(FileKind::RejectedCheckpoint) => true,
+                Some(FileKind::ReceivedMarker) => *name != current_marker,
+                _ => false,
             };
             old.extend(self.disk.list()?.into_iter().filter(is_old));
         }
@@ -294,8 +296,10 @@ pub fn remove_unfinished_checkpoint<D: Disk>(disk: &D) -> Result<(), DiskError> 
 /// Removes the files of unfinished writes. A rewind that has begun is finished instead.
 pub(crate) fn remove_unfinished<D: Disk>(disk: &D) -> Result<(), DiskError> {
     crate::rewind::finish(disk)?;
-    for name in disk.list()?.iter().filter(|name| name.ends_with(TEMPORARY)) {
-        disk.remove(name)?;
+    for name in disk.list()? {
+        if FileKind::of(&name) == Some(FileKind::Unfinished) {
+            disk.remove(&name)?;
+        }
     }
     Ok(())
 }

@@ -14,6 +14,7 @@
 //! JOURNAL-3: a segment always has space for the batch that seals it.
 
 mod open;
+mod probe;
 
 use alloc::string::String;
 use alloc::vec;
@@ -23,6 +24,7 @@ use bytes::Bytes;
 use quorate_planted::planted;
 
 pub(crate) use self::open::start;
+pub(crate) use self::probe::PROBE_FILE;
 use crate::batch::{BATCH_HEAD, BatchChecksum, batch_bytes};
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError};
@@ -309,15 +311,6 @@ impl<D: Disk> Journal<D> {
         self.save_record()
     }
 
-    /// Tests the disk by writing the end record again, with the same contents. An empty write would
-    /// not reach the device.
-    ///
-    /// # Errors
-    /// Those of the disk. The journal remains usable, because it has not changed (END-3).
-    pub fn probe(&self) -> Result<(), DiskError> {
-        self.recorded.save(&self.disk, self.directory)
-    }
-
     fn is_vote_recorded(&self) -> bool {
         let HardState { term, vote, .. } = self.durable.hard;
         term == self.recorded.hard.term && vote == self.recorded.hard.vote
@@ -330,6 +323,7 @@ impl<D: Disk> Journal<D> {
     }
 
     fn save_record(&mut self) -> Result<(), LogError> {
+        assert!(!self.is_before_gap(), "END-1: the journal does not reach a position in a gap");
         let commit = self.commit.min(self.durable.last_index);
         self.recorded.end = self.permanent_end();
         self.recorded.hard = HardState { commit, ..self.durable.hard };

@@ -152,6 +152,7 @@ mod identity;
 mod identity_file;
 mod journal;
 mod memory;
+mod names;
 mod position;
 mod read_checkpoint;
 mod record;
@@ -176,6 +177,7 @@ pub use format::check_format;
 pub use identity_file::Identity;
 pub use journal::Journal;
 pub use memory::MemoryDisk;
+pub use names::FileKind;
 pub use position::{EntryAt, Position};
 pub use read_checkpoint::{
     CheckpointReader, NewestCheckpoint, newest_checkpoint, retire_checkpoints,

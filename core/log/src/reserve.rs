@@ -38,6 +38,7 @@ use crate::batch_reader::BatchReader;
 use crate::defrag_record::DefragRecord;
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, DiskErrorKind};
+use crate::names::FileKind;
 use crate::position::{Link, SEGMENT_HEAD};
 use crate::segment::{
     Config, begin_segment, fill_with_zeros, intact_header, list_segments, segment_name,
@@ -64,8 +65,8 @@ const RELEASE_STEPS: u64 = 16;
 /// another allocation is failing.
 const MAX_RETRIES: u32 = 10;
 
-const SPARE: &str = ".spare";
-const CHECKPOINT_SPARE: &str = "checkpoint.spare";
+pub(crate) const SPARE: &str = ".spare";
+pub(crate) const CHECKPOINT_SPARE: &str = "checkpoint.spare";
 
 /// Disk space reserved in one data directory. There must be only one `Reserve` per directory, and
 /// [`prepare_segment`] must not run at the same time as one of its methods.
@@ -321,7 +322,7 @@ impl<D: Disk> Reserve<D> {
     /// Fills the holes of the spares, or removes those for which there is no space.
     fn allocate_spares(&self) -> Result<(), DiskError> {
         for name in self.disk.list()? {
-            if name.ends_with(SPARE) && !fill_holes(&self.disk, &name)? {
+            if is_reserved(&name) && !fill_holes(&self.disk, &name)? {
                 self.disk.remove(&name)?;
             }
         }
@@ -358,7 +359,7 @@ impl<D: Disk> Reserve<D> {
         let needed_bytes = self.checkpoint_bytes + 2 * u64::from(self.segment_bytes);
         let renews = core::mem::take(&mut self.has_old_files)
             && check_overwrite(&self.disk, needed_bytes).is_ok();
-        for name in self.disk.list()?.into_iter().filter(|name| name.ends_with(SPARE)) {
+        for name in self.disk.list()?.into_iter().filter(|name| is_reserved(name)) {
             if renews && self.disk.is_copy_on_write(&name)
                 || is_spare(&name) && self.disk.len(&name)? != u64::from(self.segment_bytes)
             {
@@ -620,8 +621,13 @@ fn fill_holes<D: Disk>(disk: &D, name: &str) -> Result<bool, DiskError> {
     }
 }
 
+fn is_reserved(name: &str) -> bool {
+    FileKind::of(name) == Some(FileKind::Spare)
+}
+
+/// Whether the file reserves space for a segment.
 fn is_spare(name: &str) -> bool {
-    name.ends_with(SPARE) && name != CHECKPOINT_SPARE
+    is_reserved(name) && name != CHECKPOINT_SPARE
 }
 
 /// The spares of that length.

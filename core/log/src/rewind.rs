@@ -22,6 +22,12 @@ fn pending_name(segment: u32) -> String {
     format!("{segment:010}{SUFFIX}")
 }
 
+/// The number of the segment that the file with this name will replace, if it is such a file.
+pub(crate) fn pending_segment(name: &str) -> Option<u32> {
+    let segment = name.strip_suffix(SUFFIX)?.parse().ok()?;
+    (pending_name(segment) == name).then_some(segment)
+}
+
 /// Decides that the journal ends with `segment`, which will have this content. Returns false, and
 /// decides nothing, if the disk is full.
 ///
@@ -41,8 +47,7 @@ pub(crate) fn begin<D: Disk>(disk: &D, segment: u32, content: &[u8]) -> Result<b
 /// Those of the disk.
 pub(crate) fn finish<D: Disk>(disk: &D) -> Result<(), DiskError> {
     let names = disk.list()?;
-    let number = |name: &String| name.strip_suffix(SUFFIX)?.parse::<u32>().ok();
-    let Some(segment) = names.iter().find_map(number) else {
+    let Some(segment) = names.iter().find_map(|name| pending_segment(name)) else {
         return Ok(());
     };
     // An earlier run may have stopped before the decision was durable.

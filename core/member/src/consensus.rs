@@ -453,7 +453,6 @@ impl Consensus {
             Input::Read(id) => self.reads.local = Some(id),
             Input::Persisted(Persisted { ready, at }) => {
                 self.reset_stall(now);
-                self.checks.note_disk_result(true);
                 // Votes and acknowledgements that waited for this write may leave now (RAFT-3).
                 let released = self.raft.persisted(ready, &at);
                 self.send(now, released, out);

@@ -134,6 +134,9 @@ impl fmt::Display for Fence {
 }
 
 impl RescuedDirectory {
+    /// The name of the file that lists these directories.
+    pub const FILE: &str = RESCUED_FILE;
+
     /// Those of the member in `disk`, which belongs to the cluster `cluster`. Learns new ones from
     /// the directories that its server has `moved` aside, which the operator may delete later.
     ///

@@ -4,7 +4,7 @@
 //!
 //! LOGWRITER-1: a request is answered only after the sync that covers it.
 
-use std::sync::mpsc::Sender;
+use std::sync::mpsc::{Receiver, Sender, channel};
 
 use bytes::Bytes;
 use quorate_log::{
@@ -91,7 +91,7 @@ pub enum LogRequest {
     SealBefore(u32, Sender<()>),
     /// Write the record of defragmentation.
     SaveDefrag(DefragRecord),
-    /// See [`Journal::probe`].
+    /// See [`Journal::probe`]. It also fails while the next segment cannot be prepared.
     Probe(Sender<Result<(), DiskError>>),
 }
 
@@ -112,8 +112,8 @@ pub trait SegmentFiles {
 /// A piece of work for the thread that prepares segment files.
 #[derive(Debug)]
 pub enum FileJob {
-    /// Prepare this segment.
-    Prepare(u32, Batches),
+    /// Prepare this segment. There is a response only if that fails.
+    Prepare(u32, Batches, Sender<DiskError>),
     /// Reuse or remove the files of these segments.
     Recycle(Vec<u32>),
     /// Remove the spare files that only a busy member needs.
@@ -133,8 +133,11 @@ impl FileJob {
     /// Those of the disk. Failed work is retried with the next job, or by the journal.
     pub fn run<D: Disk>(self, reserve: &mut Reserve<D>) -> Result<Option<u32>, DiskError> {
         let done = match self {
-            Self::Prepare(number, batches) => {
-                reserve.prepare(number, batches).map(|()| Some(number))
+            Self::Prepare(number, batches, failure) => {
+                let prepared = reserve.prepare(number, batches).map(|()| Some(number));
+                return reserve.fill().and(prepared).inspect_err(|error| {
+                    let _ = failure.send(error.clone());
+                });
             }
             Self::Recycle(freed) => reserve.recycle(&freed).map(|()| None),
             Self::ReleaseSpares => reserve.release_spares().map(|()| None),
@@ -156,6 +159,15 @@ impl FileJob {
     }
 }
 
+/// The last [`FileJob::Prepare`].
+#[derive(Debug)]
+struct Preparation {
+    segment: u32,
+    failure: Receiver<DiskError>,
+    /// Why the job before it has failed, if this one is a retry.
+    earlier_error: Option<DiskError>,
+}
+
 /// Writes the log of one member.
 #[derive(Debug)]
 pub struct LogWriter<D: Disk, F> {
@@ -163,6 +175,7 @@ pub struct LogWriter<D: Disk, F> {
     files: F,
     /// The highest segment that was requested from `files`.
     requested: u32,
+    preparation: Option<Preparation>,
     /// A batch of this size is written even if more requests wait.
     batch_bytes: usize,
     /// The end record is up to date; see [`Journal::record_end`].
@@ -180,6 +193,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
             journal,
             files,
             requested: 0,
+            preparation: None,
             batch_bytes,
             is_marked: false,
             has_recycled: true,
@@ -340,7 +354,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
                 }
             }
             LogRequest::SaveDefrag(record) => self.files.send(FileJob::SaveDefrag(record)),
-            LogRequest::Probe(response) => _ = response.send(self.journal.probe()),
+            LogRequest::Probe(response) => _ = response.send(self.probe()),
         }
         Ok(())
     }
@@ -423,7 +437,34 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         // The journal keeps asking until the segment is ready. Request it only once.
         if let Some(number) = next_segment.filter(|number| *number > self.requested) {
             self.requested = number;
-            self.files.send(FileJob::Prepare(number, self.journal.batches()));
+            self.prepare(number, None);
         }
+    }
+
+    fn prepare(&mut self, segment: u32, earlier_error: Option<DiskError>) {
+        let (sender, failure) = channel();
+        self.files.send(FileJob::Prepare(segment, self.journal.batches(), sender));
+        self.preparation = Some(Preparation { segment, failure, earlier_error });
+    }
+
+    /// Tests the disk. Also fails, and starts a retry, if the next segment could not be prepared.
+    fn probe(&mut self) -> Result<(), DiskError> {
+        self.journal.probe(self.is_marked)?;
+        if let Some(number) = self.files.ready() {
+            self.journal.set_prepared(number);
+        }
+        let Some(preparation) = &self.preparation else {
+            return Ok(());
+        };
+        if self.journal.wants_prepared() != Some(preparation.segment) {
+            return Ok(());
+        }
+        let Ok(error) = preparation.failure.try_recv() else {
+            return preparation.earlier_error.clone().map_or(Ok(()), Err);
+        };
+        // Another job may report this segment first, and the journal must then wait for the retry.
+        self.may_replace_next = true;
+        self.prepare(preparation.segment, Some(error.clone()));
+        Err(error)
     }
 }

@@ -195,7 +195,6 @@ impl LocalRequest {
 
 /// Creates a file atomically. It stays locked until the returned file is closed.
 fn write_locked(request: &Path, content: &[u8]) -> io::Result<File> {
-    // Not "tmp": a member that is just starting removes all such files.
     let unfinished = request.with_added_extension("partial");
     // Truncate only under the lock: another command may be writing to the same file.
     let mut file = File::options().append(true).create(true).open(&unfinished)?;

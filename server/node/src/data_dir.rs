@@ -6,6 +6,7 @@
 //!     file is moved into place last.
 
 pub mod aside;
+mod names;
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -19,10 +20,13 @@ use quorate_member::join::AGREEMENT_FILE;
 use quorate_member::startup::MOVED_MARKER;
 use quorate_proto::shell;
 
-use crate::disk::{DirLock, FsDisk, LockError};
+pub use self::names::{exists, file_kind, is_data_file, is_member_file};
+use crate::disk::{DirLock, FsDisk, LOCK_FILE, LockError};
 
 /// Where Quorate's files are in a `--data-dir` that was created under the name `etcd`.
 pub const NESTED: &str = "member/quorate";
+/// In a flat layout, a file of this name keeps etcd from starting.
+const ETCD_MARKER: &str = "member";
 /// The settings with which the server last started. It stays when a member's files are moved.
 pub const SETTINGS_FILE: &str = "server-settings";
 /// The subdirectory in which the files are written, until all of them are complete.
@@ -48,6 +52,9 @@ pub enum NotDataDir {
     /// It is neither Quorate's nor etcd's.
     #[error("{} is not a Quorate data directory", .0.display())]
     Other(PathBuf),
+    /// The system does not tell what it contains.
+    #[error("cannot inspect {}: {}", .0.display(), .1)]
+    Unknown(PathBuf, io::Error),
 }
 
 /// Why a data directory was not created.
@@ -107,7 +114,7 @@ fn shell_word(path: &Path) -> String {
 
 /// Refuses the directory of an interrupted import. A member that started in it would have no keys.
 pub fn check_finished(path: &Path) -> Result<(), NotDataDir> {
-    if path.join(UNFINISHED).exists() && !path.join(IDENTITY).exists() {
+    if has(path, UNFINISHED)? && !has(path, IDENTITY)? {
         return Err(NotDataDir::Unfinished(path.to_owned()));
     }
     Ok(())
@@ -116,7 +123,7 @@ pub fn check_finished(path: &Path) -> Result<(), NotDataDir> {
 /// Refuses a directory without a member.
 pub fn check(path: &Path) -> Result<(), NotDataDir> {
     check_finished(path)?;
-    if path.join(IDENTITY).exists() {
+    if has(path, IDENTITY)? {
         return Ok(());
     }
     Err(if is_of_etcd(path) {
@@ -126,10 +133,8 @@ pub fn check(path: &Path) -> Result<(), NotDataDir> {
     })
 }
 
-/// Whether a file is the identity, a segment or a checkpoint of a member.
-pub fn is_data_file(path: &Path) -> bool {
-    let extension = path.extension().and_then(OsStr::to_str);
-    path.ends_with(IDENTITY) || matches!(extension, Some("segment" | "checkpoint"))
+fn has(path: &Path, name: &str) -> Result<bool, NotDataDir> {
+    exists(&path.join(name)).map_err(|error| NotDataDir::Unknown(path.to_owned(), error))
 }
 
 /// Whether only etcd has used the directory. One of the parts is enough: etcd's log may be
@@ -144,7 +149,7 @@ pub(crate) fn is_of_etcd(path: &Path) -> bool {
 /// Whether an entry of a data directory is not part of its member.
 fn is_auxiliary(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
-    ["lost+found", "lock", "fixtures", AGREEMENT_FILE, MOVED_MARKER].contains(&&name[..])
+    ["lost+found", LOCK_FILE, "fixtures", AGREEMENT_FILE, MOVED_MARKER].contains(&&name[..])
         || name.starts_with(SETTINGS_FILE)
         || name.starts_with(MOVED)
         || name.starts_with(RESCUE)
@@ -155,18 +160,21 @@ fn sync(path: &Path) -> io::Result<()> {
 }
 
 /// Refuses a directory that contains anything other than the leftovers of a failed start or import.
+/// After a member was moved aside, the files that the operator has kept beside it may stay.
 pub fn check_unused(path: &Path) -> Result<(), CreateError> {
     let entries = match fs::read_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         other => other.map_err(failed(path))?,
     };
+    let had_member = !aside::list_moved(path).map_err(failed(path))?.is_empty();
     let mut result = Ok(());
     for entry in entries {
         let name = entry.map_err(failed(path))?.file_name();
         if is_data_file(name.as_ref()) {
             return Err(CreateError::HasMember(path.to_owned()));
         }
-        if name != UNFINISHED && !is_auxiliary(&name) {
+        let is_in_the_way = !had_member || name == ETCD_MARKER || is_member_file(name.as_ref());
+        if is_in_the_way && name != UNFINISHED && !is_auxiliary(&name) {
             result = Err(CreateError::Exists(path.to_owned()));
         }
     }
@@ -184,7 +192,7 @@ pub fn create<T, E: From<CreateError>>(
 ) -> Result<T, E> {
     check_unused(path)?;
     let unfinished = path.join(UNFINISHED);
-    let is_new = !path.exists();
+    let is_new = !exists(path).map_err(failed(path))?;
     let _lock = begin(path, &unfinished)?;
     let written = write(&unfinished).and_then(|written| {
         put_in_place(&unfinished, path).map_err(failed(path))?;
@@ -196,10 +204,21 @@ pub fn create<T, E: From<CreateError>>(
         let _ = fs::remove_dir_all(&unfinished);
         // Keep a directory that existed before: it may be a mount point.
         if is_new {
-            let _ = fs::remove_dir_all(path);
+            let _ = remove_new(path);
         }
     }
     written
+}
+
+/// Removes a directory that [`create`] has created, unless another program has put files into it.
+fn remove_new(path: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(path)? {
+        let file = entry?.path();
+        if is_member_file(&file) || file.ends_with(LOCK_FILE) {
+            fs::remove_file(file)?;
+        }
+    }
+    fs::remove_dir(path)
 }
 
 fn begin(path: &Path, unfinished: &Path) -> Result<DirLock, CreateError> {
@@ -210,7 +229,7 @@ fn begin(path: &Path, unfinished: &Path) -> Result<DirLock, CreateError> {
     // An overlapping command may have finished since the first check.
     check_unused(path)?;
     // We hold the lock, so these are leftovers, not the files of a running import.
-    if unfinished.exists() {
+    if exists(unfinished).map_err(failed(unfinished))? {
         fs::remove_dir_all(unfinished).map_err(failed(unfinished))?;
     }
     builder.create(unfinished).map_err(failed(unfinished))?;
@@ -228,7 +247,7 @@ fn put_in_place(unfinished: &Path, path: &Path) -> io::Result<()> {
     // Without this sync, a crash could persist the identity file but not the data.
     sync(path)?;
     // A rescue repeats these steps after a crash.
-    if unfinished.join(IDENTITY).exists() {
+    if exists(&unfinished.join(IDENTITY))? {
         fs::rename(unfinished.join(IDENTITY), path.join(IDENTITY))?;
     }
     fs::remove_dir(unfinished)?;
@@ -270,6 +289,19 @@ mod tests {
         assert_eq!(shell_word(Path::new("/var/lib/q.etcd/")), "/var/lib/q.etcd");
         assert_eq!(shell_word(Path::new("/a b/it's*")), r"'/a b/it'\''s*'");
         assert!(shell_word(Path::new("data")).contains("/data"));
+    }
+
+    /// NAMES-1
+    #[test]
+    fn a_failure_keeps_a_file_that_another_program_has_added() {
+        let parent = tempfile::tempdir().unwrap();
+        let path = parent.path().join("new");
+        let result: Result<(), _> = create(&path, |_| {
+            fs::write(path.join("notes"), "").unwrap();
+            Err(CreateError::Exists(PathBuf::new()))
+        });
+        result.unwrap_err();
+        assert!(path.join("notes").exists());
     }
 
     /// DATADIR-1

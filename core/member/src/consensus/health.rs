@@ -51,7 +51,7 @@ pub(super) struct Checks {
     /// The last probe of each peer, on its current link.
     probes: BTreeMap<u64, Probe>,
     running_probes: BTreeMap<u64, ProbeSize>,
-    /// The last write or probe of this member's disk, and the tick at which a running probe began.
+    /// The last probe of this member's disk, and the tick at which a running probe began.
     disk_probe: Option<Probe>,
     disk_probe_start_tick: Option<u64>,
     /// The term of the following fields, up to `verdict`.
@@ -105,13 +105,9 @@ impl Checks {
         self.probes.insert(member, Probe { size, has_succeeded, ended_at_tick: self.ticks });
     }
 
+    /// A busy member needs probes, too: writes of the log do not show that it can create files.
     pub(super) fn note_disk_probe(&mut self, has_succeeded: bool) {
         self.disk_probe_start_tick = None;
-        self.note_disk_result(has_succeeded);
-    }
-
-    /// A write of the log shows as much as a probe, so a busy member needs none.
-    pub(super) fn note_disk_result(&mut self, has_succeeded: bool) {
         let size = ProbeSize::Large;
         self.disk_probe = Some(Probe { size, has_succeeded, ended_at_tick: self.ticks });
     }

@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use quorate_log::{DEFRAG_FILE, END_RECORD_FILE};
-use quorate_node::data_dir::{self, NESTED};
+use quorate_member::join::AGREEMENT_FILE;
+use quorate_node::data_dir::{self, NESTED, SETTINGS_FILE, exists};
+use quorate_node::disk::LOCK_FILE;
 
 use super::error::Cause;
 use super::plan::{Conflict, Contents, Data};
@@ -32,17 +33,17 @@ pub(super) const EXPORTED: &str = "revert.exported";
 /// `prefers_nested` only matters if there are no such files yet.
 pub(super) fn inspect(root: &Path, prefers_nested: bool) -> Result<(PathBuf, Contents), Cause> {
     let nested = root.join(NESTED);
-    let has_note = root.join(NOTE).exists();
-    let has_database = root.join(DATABASE).exists();
+    let has_note = exists(&root.join(NOTE))?;
+    let has_database = exists(&root.join(DATABASE))?;
     let has_etcd_log = !logs(root)?.is_empty();
     // Under k0s, the marker includes an empty database file, which is not etcd's.
     let has_etcd_database = has_database && !has_note;
-    let has_flat_marker = root.join(MEMBER).is_file();
+    let has_flat_marker = exists(&root.join(MEMBER))? && root.join(MEMBER).metadata()?.is_file();
     let (is_nested, data) = match (data(root)?, data(&nested)?) {
         (Data::Absent, Data::Absent) => {
             // There is no data yet. Stay with the layout that an earlier start has begun, if any.
-            let is_begun = (has_note || nested.exists()) && !has_etcd_log && !has_etcd_database;
-            let is_flat = has_flat_marker || (data_dir::aside::is_begun(root) && !has_etcd_log);
+            let is_begun = (has_note || exists(&nested)?) && !has_etcd_log && !has_etcd_database;
+            let is_flat = has_flat_marker || (data_dir::aside::is_begun(root)? && !has_etcd_log);
             (!is_flat && (prefers_nested || is_begun), Data::Absent)
         }
         (data, Data::Absent) => (false, data),
@@ -54,7 +55,7 @@ pub(super) fn inspect(root: &Path, prefers_nested: bool) -> Result<(PathBuf, Con
         has_etcd_log,
         has_etcd_database,
         is_exchanged: !logs(&root.join(ORIGINAL))?.is_empty(),
-        has_export: root.join(EXPORT).exists(),
+        has_export: exists(&root.join(EXPORT))?,
     };
     Ok((if is_nested { nested } else { root.into() }, contents))
 }
@@ -87,26 +88,36 @@ pub(super) fn has_other_log(root: &Path, wal_dir: &Path) -> io::Result<bool> {
 
 fn logs_in(wal_dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = list(wal_dir)?;
-    paths.retain(|path| has_extension(path, &["wal"]) && !path.ends_with(NOTE_NAME));
+    paths.retain(|path| has_extension(path, "wal") && !path.ends_with(NOTE_NAME));
     Ok(paths)
 }
 
 /// The files of a member, without the flags above. The directory may also have an operator's files.
 pub(super) fn member_files(files: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = list(files)?;
-    let names = ["lock", "forced", "forming", "outdated", "unsynced", DEFRAG_FILE, END_RECORD_FILE];
+    let servers_files = [LOCK_FILE, AGREEMENT_FILE, SETTINGS_FILE];
     paths.retain(|path| {
-        data_dir::is_data_file(path)
-            || has_extension(path, &["spare", "alone", "bad", "tmp"])
-            || path.ends_with(data_dir::SETTINGS_FILE)
-            || names.iter().any(|name| path.ends_with(name))
+        // The server replaces two of its files through `NAME.tmp`.
+        let target =
+            if has_extension(path, "tmp") { path.with_extension("") } else { path.clone() };
+        data_dir::is_member_file(path) || servers_files.iter().any(|name| target.ends_with(name))
     });
     Ok(paths)
 }
 
-pub(super) fn has_extension(path: &Path, extensions: &[&str]) -> bool {
-    let extension = path.extension().and_then(|extension| extension.to_str());
-    extension.is_some_and(|extension| extensions.contains(&extension))
+/// The files of a revert in `member/snap`: the database, and a snapshot named `TERM-INDEX.snap`.
+pub(super) fn exported_files(root: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = list(&root.join(SNAP))?;
+    paths.retain(|path| {
+        let stem = path.file_stem().unwrap_or_default().to_string_lossy();
+        let is_number = |part: &str| part.len() == 16 && u64::from_str_radix(part, 16).is_ok();
+        path.ends_with(DATABASE) || has_extension(path, "snap") && stem.split('-').all(is_number)
+    });
+    Ok(paths)
+}
+
+fn has_extension(path: &Path, extension: &str) -> bool {
+    path.extension().is_some_and(|other| other == extension)
 }
 
 /// The entries of a directory; none if there is no such directory.
@@ -115,5 +126,29 @@ pub(super) fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
     match fs::read_dir(dir) {
         Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(Vec::new()),
         entries => entries?.map(|entry| Ok(entry?.path())).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// NAMES-1
+    #[test]
+    fn an_import_and_a_revert_discard_no_file_of_an_operator() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        fs::create_dir_all(root.join(SNAP)).unwrap();
+        let snapshot = "member/snap/0000000000000001-0000000000000001.snap";
+        let ours = ["1.spare", "checkpoint.tmp", "lock", "server-settings.tmp", snapshot, DATABASE];
+        let operators = ["a.spare", "a.alone", "a.bad", "a.tmp", "member/snap/nightly.snap"];
+        for name in ours.iter().chain(&operators) {
+            fs::write(root.join(name), "").unwrap();
+        }
+        let mut found = [member_files(root).unwrap(), exported_files(root).unwrap()].concat();
+        found.sort();
+        let mut expected = ours.map(|name| root.join(name));
+        expected.sort();
+        assert_eq!(found, expected);
     }
 }

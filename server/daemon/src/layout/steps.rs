@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use quorate_backup_io::ScratchDisk;
 use quorate_etcd_files::{self as etcd_files, DataDir, HashCheck, Import, ImportError, Options};
-use quorate_log::{Config as JournalConfig, Disk as _, Identity};
+use quorate_log::{Config as JournalConfig, Disk as _, FileKind, Identity};
+use quorate_node::data_dir::{exists, file_kind};
 use quorate_node::disk::FsDisk;
 use quorate_node::{MemoryBudget, journal_config, random};
 use quorate_rescue::{ClusterId, NewCluster, NewMember};
@@ -70,7 +71,7 @@ impl LockedDir {
     /// Takes the locks that a running etcd holds: flock on its database, and fcntl on its log.
     fn lock_etcd(&mut self) -> Result<(), Cause> {
         let logs = paths::logs(&self.root)?;
-        if !logs.is_empty() && self.path(DATABASE).exists() {
+        if !logs.is_empty() && exists(&self.path(DATABASE))? {
             let file = File::open(self.path(DATABASE))?;
             // A shared lock is enough to conflict with etcd's exclusive one.
             match file.try_lock_shared() {
@@ -132,8 +133,8 @@ impl LockedDir {
             SwapStep::ExchangeLog => self.exchange(WAL, &original.join(WAL))?,
             SwapStep::ConfirmImport => self.remove(&self.files.join(PROVISIONAL))?,
             // An etcd that is refused creates `member/snap` again.
-            SwapStep::MoveDatabase if original.join(SNAP).exists() || !self.path(SNAP).exists() => {
-            }
+            SwapStep::MoveDatabase
+                if exists(&original.join(SNAP))? || !exists(&self.path(SNAP))? => {}
             SwapStep::MoveDatabase => self.move_into(&[self.path(SNAP)], &original.join(MEMBER))?,
             SwapStep::KeepOriginal => self.keep(ORIGINAL, "etcd")?,
             SwapStep::Mark => self.mark()?,
@@ -144,11 +145,7 @@ impl LockedDir {
             }
             SwapStep::FlagExported => self.write(&self.files.join(EXPORTED), "")?,
             SwapStep::InstallLog => self.move_into(&paths::logs(&export)?, &self.path(WAL))?,
-            SwapStep::CancelRevert => {
-                self.remove(&self.files.join(EXPORTED))?;
-                self.remove(&self.path(SNAP))?;
-                self.mark()?;
-            }
+            SwapStep::CancelRevert => self.cancel_revert()?,
             SwapStep::RemoveExport => self.remove(&export)?,
             SwapStep::Retire => self.retire()?,
         }
@@ -238,6 +235,17 @@ impl LockedDir {
         Ok(())
     }
 
+    fn cancel_revert(&self) -> io::Result<()> {
+        self.remove(&self.files.join(EXPORTED))?;
+        for path in paths::exported_files(&self.root)? {
+            self.remove(&path)?;
+        }
+        if paths::list(&self.path(SNAP))?.is_empty() {
+            self.remove(&self.path(SNAP))?;
+        }
+        self.mark()
+    }
+
     fn discard_import(&self) -> io::Result<()> {
         for path in paths::member_files(&self.files)? {
             self.remove(&path)?;
@@ -307,13 +315,13 @@ impl LockedDir {
         self.remove(&self.path(NOTE))?;
         for path in paths::member_files(&self.files)? {
             // Spare segments hold no live data and are not worth keeping.
-            if paths::has_extension(&path, &["spare"]) {
+            if file_kind(&path) == Some(FileKind::Spare) {
                 self.remove(&path)?;
             } else {
                 self.move_into(&[path], &self.path(RETIRED))?;
             }
         }
-        if self.path(RETIRED).exists() {
+        if exists(&self.path(RETIRED))? {
             self.keep(RETIRED, "quorate")?;
         }
         // Remove the flag last, so that recovery finishes an interrupted move.
@@ -341,7 +349,7 @@ impl LockedDir {
     /// Creates a file with its parents, unless it exists.
     fn write(&self, path: &Path, text: &str) -> io::Result<()> {
         self.create_dir(parent(path))?;
-        if path.exists() {
+        if exists(path)? {
             return Ok(());
         }
         fs::write(path, text)?;

@@ -12,10 +12,14 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use quorate_log::{END_RECORD_FILE, Identity};
+use quorate_log::{END_RECORD_FILE, FileKind, Identity};
 use quorate_member::join::AGREEMENT_FILE;
+use rustix::io::Errno;
 
-use super::{IDENTITY, MOVED, UNFINISHED, is_auxiliary, is_data_file, put_in_place, sync};
+use super::{
+    ETCD_MARKER, IDENTITY, MOVED, UNFINISHED, exists, file_kind, is_data_file, is_member_file,
+    put_in_place, sync,
+};
 use crate::disk::FsDisk;
 
 /// Ends the name of a subdirectory until all files are moved into it.
@@ -29,14 +33,32 @@ const PLACING: &str = "rescue.placing";
 /// The result of [`keep_copy`] until it is complete.
 const COPY: &str = "rescue.copy";
 
-/// The names of the subdirectories with the files of earlier members, sorted.
+/// The names of the subdirectories with the files of earlier members, sorted. A failure is logged.
 pub fn moved(path: &Path) -> Vec<String> {
-    let entries = fs::read_dir(path).into_iter().flatten().flatten();
-    let directories = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-    let names = directories.filter_map(|entry| entry.file_name().into_string().ok());
-    let mut names: Vec<_> = names.filter(|name| name.starts_with(MOVED)).collect();
+    list_moved(path).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot list the directories of earlier members");
+        Vec::new()
+    })
+}
+
+/// As [`moved`], for a caller that changes files.
+pub(super) fn list_moved(path: &Path) -> io::Result<Vec<String>> {
+    let entries = match fs::read_dir(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        other => other?,
+    };
+    let mut names = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        if let Ok(name) = entry.file_name().into_string()
+            && name.starts_with(MOVED)
+            && entry.file_type()?.is_dir()
+        {
+            names.push(name);
+        }
+    }
     names.sort();
-    names
+    Ok(names)
 }
 
 /// The paths of these subdirectories, and the disk space that their files take, in bytes.
@@ -50,14 +72,21 @@ pub(crate) fn moved_sizes(path: &Path) -> impl Iterator<Item = (PathBuf, u64)> {
 
 /// Whether a restore, a rescue or the forming of a cluster has begun in the directory, or it
 /// has had a member.
-pub fn is_begun(path: &Path) -> bool {
-    let has = |name| path.join(name).exists();
-    has(UNFINISHED) || has(AGREEMENT_FILE) || has(READY) || has(PLACING) || !moved(path).is_empty()
+///
+/// # Errors
+/// Those of the file system.
+pub fn is_begun(path: &Path) -> io::Result<bool> {
+    for name in [UNFINISHED, AGREEMENT_FILE, READY, PLACING] {
+        if exists(&path.join(name))? {
+            return Ok(true);
+        }
+    }
+    Ok(!list_moved(path)?.is_empty())
 }
 
 /// Whether a move has begun, and is not finished.
 pub fn is_moving(path: &Path) -> bool {
-    moved(path).iter().any(|name| name.ends_with(MOVING))
+    moved(path).iter().any(|name| finished_name(name).is_some())
 }
 
 /// Decides to move the member's files aside, and returns their future directory. `None` if there
@@ -66,13 +95,13 @@ pub fn is_moving(path: &Path) -> bool {
 /// # Errors
 /// Those of the file system.
 pub fn begin_move(path: &Path) -> io::Result<Option<PathBuf>> {
-    if let Some((_, moved)) = unfinished_move(path) {
+    if let Some((_, moved)) = unfinished_move(path)? {
         return Ok(Some(moved));
     }
     if !has_member_files(path)? {
         return Ok(None);
     }
-    let moved = unused_name(path);
+    let moved = unused_name(path)?;
     fs::create_dir(moved.with_added_extension(&MOVING[1..]))?;
     sync(path).map(|()| Some(moved))
 }
@@ -108,26 +137,26 @@ pub fn has_member_files(path: &Path) -> io::Result<bool> {
 /// # Errors
 /// Those of the file system.
 pub fn finish_interrupted(path: &Path) -> io::Result<()> {
-    let has = |name| path.join(name).exists();
-    if has(READY) {
+    let has = |name| exists(&path.join(name));
+    if has(READY)? {
         begin_move(path)?;
     }
-    if let Some((moving, moved)) = unfinished_move(path) {
+    if let Some((moving, moved)) = unfinished_move(path)? {
         move_files(path, &moving)?;
         fs::rename(moving, &moved)?;
         sync(path)?;
         tracing::warn!(directory = %moved.display(), "moved the previous member's data aside");
-    } else if has(AGREEMENT_FILE) && has(UNFINISHED) && !has(IDENTITY) {
+    } else if has(AGREEMENT_FILE)? && has(UNFINISHED)? && !has(IDENTITY)? {
         files(path)?.into_iter().try_for_each(fs::remove_file)?;
         // Remove the marker last, so that the cleanup is repeated after another crash.
         sync(path)?;
         fs::remove_dir_all(path.join(UNFINISHED))?;
     }
-    if has(READY) {
+    if has(READY)? {
         fs::rename(path.join(READY), path.join(PLACING))?;
         sync(path)?;
     }
-    if has(PLACING) {
+    if has(PLACING)? {
         put_in_place(&path.join(PLACING), path)?;
     }
     Ok(())
@@ -144,12 +173,13 @@ pub fn discard_leftovers(path: &Path) {
 fn move_files(path: &Path, moving: &Path) -> io::Result<()> {
     let files = files(path)?;
     for segment in open_segments(&files) {
-        // A bad block must not keep the files in place.
-        let _ = release_zeros(segment);
+        release_zeros(segment)?;
     }
     for file in &files {
         match file.file_name() {
-            Some(name) if !has_extension(file, "spare") => fs::rename(file, moving.join(name))?,
+            Some(name) if file_kind(file) != Some(FileKind::Spare) => {
+                fs::rename(file, moving.join(name))?
+            }
             _ => fs::remove_file(file)?,
         }
     }
@@ -173,14 +203,14 @@ pub(crate) fn keep_copy(path: &Path) -> io::Result<PathBuf> {
     });
     // The disk may be full, and the member needs that space.
     copied.and_then(|()| sync(&copy)).inspect_err(|_| drop(fs::remove_dir_all(&copy)))?;
-    let directory = unused_name(path);
+    let directory = unused_name(path)?;
     fs::rename(copy, &directory)?;
     sync(path).map(|()| directory)
 }
 
 /// The segments that may be unfinished: the one that is written, and the one prepared after it.
 fn open_segments(files: &[PathBuf]) -> impl Iterator<Item = &PathBuf> {
-    files.iter().rev().filter(|file| has_extension(file, "segment")).take(2)
+    files.iter().rev().filter(|file| file_kind(file) == Some(FileKind::Segment)).take(2)
 }
 
 /// Leaves holes in place of zeros and bad blocks.
@@ -193,8 +223,11 @@ fn copy_readable(from: &Path, to: &Path) -> io::Result<()> {
     for offset in (0..metadata.len()).step_by(ZEROS.len()) {
         let mut block = ZEROS;
         let len = (metadata.len() - offset).min(ZEROS.len() as u64) as usize;
-        if source.read_exact_at(&mut block[..len], offset).is_ok() && block != ZEROS {
-            target.write_all_at(&block[..len], offset)?;
+        match source.read_exact_at(&mut block[..len], offset) {
+            Ok(()) if block == ZEROS => {}
+            Ok(()) => target.write_all_at(&block[..len], offset)?,
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => {}
+            Err(error) => return Err(error),
         }
     }
     target.set_len(metadata.len())?;
@@ -203,9 +236,16 @@ fn copy_readable(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Turns the zeros at the end of a file into a hole.
 fn release_zeros(path: &Path) -> io::Result<()> {
-    let file = File::options().read(true).write(true).open(path)?;
-    let len = file.metadata()?.len();
-    file.set_len(used_bytes(&file)?)?;
+    let shorten = || -> io::Result<(File, u64)> {
+        let file = File::options().read(true).write(true).open(path)?;
+        let len = file.metadata()?.len();
+        file.set_len(used_bytes(&file)?)?;
+        Ok((file, len))
+    };
+    // A bad block must not keep the files in place. But a segment of another length is corrupt.
+    let Ok((file, len)) = shorten() else {
+        return Ok(());
+    };
     file.set_len(len)?;
     file.sync_all()
 }
@@ -231,8 +271,8 @@ fn files(path: &Path) -> io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(path)? {
         let entry = entry?;
-        let is_file = entry.file_type().is_ok_and(|kind| kind.is_file());
-        if is_file && !is_auxiliary(&entry.file_name()) {
+        let is_ours = is_member_file(&entry.path()) || entry.file_name() == ETCD_MARKER;
+        if is_ours && entry.file_type()?.is_file() {
             files.push(entry.path());
         }
     }
@@ -241,30 +281,39 @@ fn files(path: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// The present and the future directory of a move.
-fn unfinished_move(path: &Path) -> Option<(PathBuf, PathBuf)> {
-    let paths = |name: &String| Some((path.join(name), path.join(name.strip_suffix(MOVING)?)));
-    moved(path).iter().find_map(paths)
+fn unfinished_move(path: &Path) -> io::Result<Option<(PathBuf, PathBuf)>> {
+    let names = list_moved(path)?;
+    Ok(names.iter().find_map(|name| Some((path.join(name), path.join(finished_name(name)?)))))
+}
+
+/// The future name of a directory that [`begin_move`] has created; `None` for any other name.
+fn finished_name(name: &str) -> Option<&str> {
+    let finished = name.strip_suffix(MOVING)?;
+    let (member, number) = finished.strip_prefix(MOVED)?.split_once('-')?;
+    let is_ours = u64::from_str_radix(member, 16).is_ok() && number.parse::<u32>().is_ok();
+    is_ours.then_some(finished)
 }
 
 /// A name with the member's id, or 0. An outdated copy of one member may be moved more than once.
-fn unused_name(path: &Path) -> PathBuf {
+fn unused_name(path: &Path) -> io::Result<PathBuf> {
     let identity = FsDisk::open(path).ok().and_then(|disk| Identity::load(&disk).ok()?);
     let member = identity.map_or(0, |identity| identity.member);
-    let mut names = (1..u32::MAX).map(|number| path.join(format!("{MOVED}{member:x}-{number}")));
-    let is_used = |name: &Path| name.exists() || name.with_added_extension(&MOVING[1..]).exists();
-    names.find(|name| !is_used(name)).unwrap_or_default()
+    let mut number = 1;
+    loop {
+        let name = path.join(format!("{MOVED}{member:x}-{number}"));
+        if !exists(&name)? && !exists(&name.with_added_extension(&MOVING[1..]))? {
+            return Ok(name);
+        }
+        number += 1;
+    }
 }
 
 /// Also removes what an interrupted attempt has left there.
 fn create_empty(path: PathBuf) -> io::Result<PathBuf> {
-    if path.exists() {
+    if exists(&path)? {
         fs::remove_dir_all(&path)?;
     }
     fs::DirBuilder::new().mode(0o700).create(&path).map(|()| path)
-}
-
-fn has_extension(file: &Path, extension: &str) -> bool {
-    file.extension().is_some_and(|other| other == extension)
 }
 
 #[cfg(test)]
@@ -272,6 +321,8 @@ mod tests {
     use quorate_log::{DirectoryId, Disk as _, Reserve, segment_name};
 
     use super::*;
+
+    const SEGMENT: &str = "0000000001.segment";
 
     fn write(path: &Path, files: &[(&str, &str)]) {
         for (name, content) in files {
@@ -293,7 +344,7 @@ mod tests {
             ["removed-0-1/", "removed-0-1/", "", "rescue.placing/"],
             ["removed-0-1/", "removed-0-1/", "", ""],
         ];
-        let files = [("1.segment", "a"), (IDENTITY, "b"), ("1.segment", "c"), (IDENTITY, "d")];
+        let files = [(SEGMENT, "a"), (IDENTITY, "b"), (SEGMENT, "c"), (IDENTITY, "d")];
         for (step, directories) in steps.iter().enumerate() {
             let parent = tempfile::tempdir().unwrap();
             let path = parent.path();
@@ -317,13 +368,36 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let path = parent.path();
         let segment = format!("data{}", "\0".repeat(4 << 20));
-        write(path, &[("1.segment", &segment), ("1.spare", "x"), ("rescue.new/1.segment", "x")]);
+        write(path, &[(SEGMENT, &segment), ("1.spare", "x"), ("rescue.new/identity", "x")]);
         let moved = begin_move(path).unwrap().unwrap();
         finish_interrupted(path).unwrap();
-        assert_eq!(fs::read_to_string(moved.join("1.segment")).unwrap(), segment);
-        assert!(moved.join("1.segment").metadata().unwrap().blocks() * 512 < 1 << 20);
+        assert_eq!(fs::read_to_string(moved.join(SEGMENT)).unwrap(), segment);
+        assert!(moved.join(SEGMENT).metadata().unwrap().blocks() * 512 < 1 << 20);
         assert_eq!([path, &moved].map(|path| fs::read_dir(path).unwrap().count()), [1, 1]);
         assert_eq!(begin_move(path).unwrap(), None);
+    }
+
+    /// NAMES-1
+    #[test]
+    fn files_of_an_operator_are_neither_moved_nor_discarded() {
+        let operators = ["nightly.db", "disk.spare", "a.segment", "removed-keys.moving/list"];
+        let members = [SEGMENT, "log-end", "fenced.tmp", "forced", "member"];
+        for is_restoring in [false, true] {
+            let parent = tempfile::tempdir().unwrap();
+            let path = parent.path();
+            write(path, &operators.map(|name| (name, "x")));
+            write(path, &members.map(|name| (name, "x")));
+            if is_restoring {
+                write(path, &[(AGREEMENT_FILE, ""), ("importing/identity", "")]);
+            } else {
+                begin_move(path).unwrap();
+            }
+            finish_interrupted(path).unwrap();
+            assert!(operators.iter().all(|name| path.join(name).exists()));
+            assert!(members.iter().all(|name| !path.join(name).exists()));
+            // A restore after `move-aside` needs no further step.
+            crate::data_dir::check_unused(path).unwrap();
+        }
     }
 
     #[test]
@@ -346,8 +420,8 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let path = parent.path();
         let segment = format!("a{}b", "\0".repeat(4 << 20));
-        write(path, &[("1.segment", &segment)]);
-        let copy = keep_copy(path).unwrap().join("1.segment");
+        write(path, &[(SEGMENT, &segment)]);
+        let copy = keep_copy(path).unwrap().join(SEGMENT);
         assert!(fs::read_to_string(&copy).unwrap() == segment);
         assert!(copy.metadata().unwrap().blocks() * 512 < 1 << 20);
     }

@@ -8,7 +8,7 @@
 mod unsynced;
 
 use std::collections::BTreeSet;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -16,12 +16,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate_log::{Disk, DiskError, DiskErrorKind};
+use quorate_log::{Disk, DiskError, DiskErrorKind, FileKind};
 use rustix::fs::{
     AtFlags, Dir, Mode, OFlags, SeekFrom, Stat, openat, renameat, seek, statat, unlinkat,
 };
 use rustix::io::Errno;
 
+pub(crate) use self::unsynced::MARKER as UNSYNCED_MARKER;
 use super::WriteStats;
 use crate::mutex::Mutex;
 
@@ -53,6 +54,7 @@ struct Shared {
     /// The files in which a read has met a bad block.
     bad_files: Mutex<BTreeSet<String>>,
     has_logged_move: AtomicBool,
+    has_logged_unknown_space: AtomicBool,
     skips_syncs: AtomicBool,
 }
 
@@ -79,6 +81,7 @@ impl FsDisk {
             truncation: Mutex::default(),
             bad_files: Mutex::default(),
             has_logged_move: AtomicBool::new(false),
+            has_logged_unknown_space: AtomicBool::new(false),
             skips_syncs: AtomicBool::new(false),
         };
         Ok(Self { shared: Arc::new(shared), stats: None })
@@ -107,29 +110,35 @@ impl FsDisk {
     /// # Errors
     /// If a system call fails.
     pub fn used_bytes(&self) -> Result<u64, DiskError> {
-        let size = |name: &String| {
-            // A file that is removed meanwhile does not count.
-            stat(self, name).map_or(0, |found| u64::try_from(found.st_size).unwrap_or(0))
-        };
-        Ok(self.list()?.iter().map(size).sum())
+        let mut bytes = 0;
+        for name in self.list()? {
+            match stat(self, &name) {
+                Ok(found) => bytes += u64::try_from(found.st_size).unwrap_or(0),
+                // It was removed meanwhile.
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                // An operator's link may lead anywhere.
+                Err(_) if FileKind::of(&name).is_none() => {}
+                Err(error) => return Err(refused("inspect", &name, &error)),
+            }
+        }
+        Ok(bytes)
     }
 
     /// Logs once if its path no longer leads to the directory: the operator needs to know before
     /// the next start.
     pub fn note_if_moved(&self) {
         let Shared { path, directory, .. } = &*self.shared;
-        let id = |found: io::Result<std::fs::Metadata>| {
-            found.map(|metadata| (metadata.dev(), metadata.ino())).ok()
+        let Ok(opened) = directory.metadata() else {
+            return;
         };
-        let leads_here = |path: &Path| id(std::fs::metadata(path)) == id(directory.metadata());
-        // A deletion is reported by `sync` instead.
-        let is_deleted = directory.metadata().is_ok_and(|metadata| metadata.nlink() == 0);
-        let has_logged = &self.shared.has_logged_move;
-        if leads_here(path) || is_deleted || has_logged.swap(true, Ordering::Relaxed) {
+        // A failed lookup proves no move, and a deletion is reported by `sync` instead.
+        let is_moved = matches!(leads_to(path, &opened), Ok(false)) && opened.nlink() > 0;
+        if !is_moved || self.shared.has_logged_move.swap(true, Ordering::Relaxed) {
             return;
         }
         // The kernel also reports a path for a directory that is covered by a mount, or unmounted.
-        match quorate_os::directory_path(directory).filter(|current| leads_here(current)) {
+        let current = quorate_os::directory_path(directory);
+        match current.filter(|current| matches!(leads_to(current, &opened), Ok(true))) {
             Some(current) => tracing::error!(
                 data_dir = %path.display(),
                 moved_to = %current.display(),
@@ -175,6 +184,17 @@ impl FsDisk {
         let file = Arc::clone(&open.file);
         keep(&mut files, open);
         Ok(file)
+    }
+}
+
+/// Whether `path` is a name of the file with this metadata.
+fn leads_to(path: &Path, file: &Metadata) -> io::Result<bool> {
+    match path.metadata() {
+        Ok(found) => Ok(found.dev() == file.dev() && found.ino() == file.ino()),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            Ok(false)
+        }
+        Err(error) => Err(error),
     }
 }
 
@@ -417,7 +437,13 @@ impl Disk for FsDisk {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        let stats = rustix::fs::fstatvfs(&self.shared.directory).ok()?;
+        let stats = rustix::fs::fstatvfs(&self.shared.directory);
+        if let Err(error) = &stats
+            && !self.shared.has_logged_unknown_space.swap(true, Ordering::Relaxed)
+        {
+            tracing::error!(%error, "cannot measure the free space of the data directory");
+        }
+        let stats = stats.ok()?;
         // `f_bavail` excludes the blocks that are reserved for root.
         (stats.f_blocks > 0).then_some(stats.f_bavail * stats.f_frsize)
     }

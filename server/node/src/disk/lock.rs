@@ -8,7 +8,8 @@ use rustix::fs::OFlags;
 
 use super::FsDisk;
 
-const NAME: &str = "lock";
+/// The name of the locked file.
+pub const LOCK_FILE: &str = "lock";
 
 /// The lock of a data directory, until it is dropped or the process ends.
 #[derive(Debug)]
@@ -43,7 +44,7 @@ impl DirLock {
     /// [`LockError::InUse`] while another process holds the lock.
     pub fn take(disk: &FsDisk) -> Result<Self, LockError> {
         // The lock is on the open file, so a file left by a crashed process blocks nobody.
-        let file = disk.open_file(NAME, OFlags::RDWR | OFlags::CREATE);
+        let file = disk.open_file(LOCK_FILE, OFlags::RDWR | OFlags::CREATE);
         let file = file.map_err(|source| failed(disk, source))?;
         Self::lock(disk, file, File::try_lock)
     }
@@ -54,7 +55,7 @@ impl DirLock {
     /// # Errors
     /// [`LockError::InUse`] while a server runs.
     pub fn take_to_read(disk: &FsDisk) -> Result<Option<Self>, LockError> {
-        let file = match disk.open_file(NAME, OFlags::RDONLY) {
+        let file = match disk.open_file(LOCK_FILE, OFlags::RDONLY) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             other => other.map_err(|source| failed(disk, source))?,
         };

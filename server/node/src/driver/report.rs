@@ -44,7 +44,11 @@ impl EventLoop {
             Event::Diverged { members, index } => diverged(&members, index),
             Event::DiskStalled { to } => disk_stalled(&self.base.cluster, to),
             Event::DiskProbeFailed(error) => {
-                tracing::error!(%error, "disk probe failed: check the device and its mount");
+                tracing::error!(
+                    %error,
+                    "disk probe failed: check the data directory's owner and permissions, its free \
+                     inodes, its mount and the device"
+                );
             }
             Event::PriorityTransfer { to } => {
                 tracing::info!(

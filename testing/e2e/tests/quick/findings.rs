@@ -82,6 +82,24 @@ fn a_member_that_is_down_and_a_lost_quorum_are_reported_until_they_end() {
     expect_metric(&first, "members", 0);
 }
 
+/// Its writes of the log still succeed, but it would stop at its next segment (HEALTH-1).
+#[test]
+fn a_busy_voter_that_cannot_create_files_does_not_count() {
+    let [first, _second, mut broken] = cluster(&[]);
+    // Unlike permissions, a directory in the file's place also stops root.
+    let obstacle = broken.data_dir().join("probe.tmp");
+    fs::create_dir(&obstacle).unwrap();
+    wait_until("the finding", || {
+        broken.put("key", "value");
+        let findings = doctor(&first, &[SKIP_DISK]);
+        findings.iter().any(|text| text.starts_with("members: m2") && text.contains("its disk"))
+    });
+    broken.process().wait_for_log("cannot create probe.tmp");
+    expect_tolerance(&[&first], 0);
+    fs::remove_dir(obstacle).unwrap();
+    expect_tolerance(&[&first], 1);
+}
+
 /// The other members pass the finding on (DIAGNOSIS-3).
 #[test]
 fn a_slow_disk_is_reported_for_its_member_and_shown_by_top() {

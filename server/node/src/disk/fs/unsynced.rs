@@ -6,13 +6,13 @@
 use std::io::{self, ErrorKind};
 use std::sync::atomic::Ordering::SeqCst;
 
-use quorate_log::{Disk as _, DiskError, DiskErrorKind, file_exists};
+use quorate_log::{Disk as _, DiskError, DiskErrorKind, FileKind, file_exists};
 use rustix::fs::{AtFlags, FileType, OFlags, statat, unlinkat};
 
 use super::{FsDisk, Use, refused, take};
 
 /// It need not be durable: whatever is left after a power failure is on the disk.
-const MARKER: &str = "unsynced";
+pub(crate) const MARKER: &str = "unsynced";
 
 impl FsDisk {
     /// Makes all clones skip their syncs, until [`Self::resume_syncs`].
@@ -36,12 +36,12 @@ impl FsDisk {
         if !self.shared.skips_syncs.swap(false, SeqCst) && !has_marker {
             return Ok(());
         }
-        let is_spare = |name: &String| name.ends_with(".spare");
+        let is_spare = |name: &String| FileKind::of(name) == Some(FileKind::Spare);
         let mut names = self.list()?;
         // If the space does not suffice for all files, the log needs it most.
         names.sort_by_key(is_spare);
         for name in &names {
-            if (is_spare(name) || name.ends_with(".segment"))
+            if (is_spare(name) || FileKind::of(name) == Some(FileKind::Segment))
                 && !fill_holes(self, name)?
                 && is_spare(name)
             {
@@ -85,7 +85,8 @@ fn sync_if_ours(disk: &FsDisk, name: &str) -> io::Result<()> {
     match open() {
         Ok(file) => file.map_or(Ok(()), |file| file.sync_all()),
         Err(error) => match error.kind() {
-            ErrorKind::NotFound | ErrorKind::PermissionDenied => Ok(()),
+            ErrorKind::NotFound => Ok(()),
+            ErrorKind::PermissionDenied if FileKind::of(name).is_none() => Ok(()),
             _ => Err(error),
         },
     }

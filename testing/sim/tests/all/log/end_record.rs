@@ -76,6 +76,20 @@ fn the_vote_outlasts_the_batch_that_has_it() {
     assert_eq!(recovered.hard, VOTE);
 }
 
+/// The position before a gap is not one that the journal has reached (PROBE-1).
+#[test]
+fn a_probe_after_a_gap_changes_no_file() {
+    let disk = Log::new().copy();
+    erase_batches(&disk);
+    let (mut journal, _) = open_corrupt(&disk).expect("the record has the vote");
+    let names = disk.list().unwrap();
+    let record = disk.content(END_RECORD_FILE);
+    journal.probe(true).unwrap();
+    journal.record_end().unwrap();
+    assert_eq!(disk.list().unwrap(), names);
+    assert_eq!(disk.content(END_RECORD_FILE), record);
+}
+
 /// Damage to the record must not stop a member whose log is intact (END-3).
 #[test]
 fn a_record_that_is_damaged_or_old_is_written_again() {
