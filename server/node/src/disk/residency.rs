@@ -6,6 +6,8 @@
 //!
 //! RESIDENCY-1: a page counts as resident only if the system has said so within [`TRUST_MS`].
 
+use std::io;
+use std::sync::Once;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use memmap2::MmapRaw;
@@ -72,7 +74,7 @@ impl Residency {
 
 impl Group {
     /// Asks the system about the group at `index`, and returns its pages that are in memory. If the
-    /// system does not know, all count as resident, and reading them may block.
+    /// system does not answer, none counts as resident (RESIDENCY-1).
     fn check(&self, map: &MmapRaw, index: usize, now_ms: u64) -> u64 {
         let group_bytes = GROUP_PAGES * page_size();
         let start = index * group_bytes;
@@ -85,14 +87,30 @@ impl Group {
             let address = map.as_mut_ptr().add(start);
             libc::mincore(address.cast(), len, flags.as_mut_ptr().cast())
         };
+        if status != 0 {
+            log_failure(&io::Error::last_os_error());
+            flags.fill(0);
+        }
         // Only the lowest bit of each byte reports residency.
         let add_page = |pages: u64, flag: &u8| (pages << 1) | u64::from(flag & 1);
-        let pages = if status == 0 { flags.iter().rfold(0, add_page) } else { u64::MAX };
+        let pages = flags.iter().rfold(0, add_page);
         self.pages.store(pages, Ordering::Relaxed);
         // Stored last, so that a reader that sees the new expiry also sees the new pages.
         self.expires_ms.store(now_ms + TRUST_MS, Ordering::Release);
         pages
     }
+}
+
+#[cold]
+fn log_failure(error: &io::Error) {
+    static LOGGED: Once = Once::new();
+    LOGGED.call_once(|| {
+        tracing::warn!(
+            %error,
+            "cannot tell which values are in memory, so reads will be slower; allow the system \
+             call mincore"
+        );
+    });
 }
 
 #[cfg(test)]

@@ -1,9 +1,14 @@
-//! A member that cannot map its files, because a preloaded library refuses that.
+//! A member that cannot use mappings of its files, because a preloaded library refuses a call.
+
+use std::fs::File;
 
 use quorate_testkit::{Member, base64, start_all};
 use serde_json::json;
 
 use crate::preload::preload;
+
+/// As under a seccomp filter.
+const REFUSE_MINCORE: &str = "#include <errno.h>\nint mincore() { errno = EPERM; return -1; }";
 
 fn refuse_mappings(member: &mut Member) {
     preload(member, include_str!("unmappable.c"));
@@ -29,6 +34,29 @@ fn values_are_read_without_a_mapping() {
     assert_eq!(member.get("key"), Some(new));
     let snapshot = member.path("snapshot").display().to_string();
     member.ctl(&["snapshot", "save", &snapshot]).success();
+}
+
+/// RESIDENCY-1
+#[test]
+fn no_page_counts_as_resident_if_mincore_fails() {
+    let [mut member] = Member::group();
+    preload(&mut member, REFUSE_MINCORE);
+    let [mut member] = start_all([member], &[]);
+    let value = "v".repeat(20_000);
+    member.put("key", &value);
+    let compare = json!({"key": base64("key"), "target": "VALUE", "value": base64(&value)});
+    let put = json!({"request_put": {"key": base64("other"), "value": base64(&value)}});
+    member.call("kv/txn", json!({"compare": [compare], "success": [put]}));
+    assert_eq!(member.get("other"), Some(value));
+
+    // Like a bad block, this makes the value's pages raise SIGBUS when they are touched.
+    let segment = File::options().write(true).open(member.data_dir().join("0000000001.segment"));
+    segment.unwrap().set_len(0).unwrap();
+    let error = member.try_call("kv/range", json!({"key": base64("key")})).unwrap_err();
+    assert!(error.contains("corrupt"), "{error}");
+    member.process().wait_for_log("a value is corrupt");
+    assert_eq!(member.log().matches("allow the system call mincore").count(), 1);
+    member.kill();
 }
 
 /// A repair that does not help must not be repeated without end (VALUE-2).
