@@ -138,7 +138,8 @@ fn is_on(file: &File, file_systems: &[u32]) -> bool {
 pub fn is_deleted(file: &File) -> io::Result<bool> {
     // Do not query the times: since Linux 6.13, the next write would then update the inode.
     match statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::NLINK) {
-        Err(Errno::NOSYS) => Ok(file.metadata()?.nlink() == 0),
+        // Older seccomp filters answer with EPERM.
+        Err(Errno::NOSYS | Errno::PERM) => Ok(file.metadata()?.nlink() == 0),
         status => Ok(status?.stx_nlink == 0),
     }
 }

@@ -12,7 +12,7 @@ use quorate_planted::planted;
 use crate::batch::END_MARK;
 use crate::checkpoint::{checkpoint_name, list_checkpoints, remove_unfinished};
 use crate::directory_id::DirectoryId;
-use crate::disk::{Disk, file_exists, replace_file};
+use crate::disk::{Disk, DiskError, DiskErrorKind, file_exists, replace_file};
 use crate::end_record::{END_RECORD_FILE, EndRecord};
 use crate::error::{Corrupt, LogError};
 use crate::identity_file::{Identity, NAME};
@@ -38,19 +38,21 @@ impl Identity {
         Ok(Some(identity))
     }
 
-    /// Fails if a later start has written one of the other files (IDENTITY-2). Those that cannot be
-    /// read are left to the replay.
+    /// Fails if a later start has written one of the other files (IDENTITY-2). Those that are
+    /// corrupt are left to the replay.
     fn check_is_current<D: Disk>(&self, disk: &D) -> Result<(), LogError> {
         if planted!(AcceptsMixedFiles) {
             return Ok(());
         }
         for index in list_checkpoints(disk)? {
-            if let Ok(reader) = CheckpointReader::open(disk.clone(), self.directory, index) {
+            if let Some(reader) =
+                if_intact(CheckpointReader::open(disk.clone(), self.directory, index))?
+            {
                 self.check_file(&checkpoint_name(index), reader.head().incarnation)?;
             }
         }
         if let Some(name) = list_segments(disk)?.pop().map(segment_name)
-            && let Ok(header) = read_header(disk, &name, self.directory)
+            && let Some(header) = if_intact(read_header(disk, &name, self.directory))?
         {
             self.check_file(&name, header.incarnation)?;
         }
@@ -135,6 +137,15 @@ impl Identity {
     pub fn set_cluster<D: Disk>(&mut self, disk: &D, cluster: u64) -> Result<(), LogError> {
         self.cluster = cluster;
         self.increase_incarnation(disk)
+    }
+}
+
+/// `None` if the file is corrupt, or a running member has removed it. Any other failure may be over
+/// when the replay reads the file, so it must not skip a check.
+fn if_intact<T>(result: Result<T, LogError>) -> Result<Option<T>, DiskError> {
+    match result {
+        Err(LogError::Disk(error)) if error.kind == DiskErrorKind::Other => Err(error),
+        other => Ok(other.ok()),
     }
 }
 

@@ -51,7 +51,8 @@ impl Repairer {
         let revision = revision.get();
         let Some(data) = self.fetch_intact(corrupt).await else {
             self.base.unrepaired.add(corrupt);
-            let hint = "restore the key from a backup, overwrite it, or delete it";
+            let hint = "if an earlier line says `cannot read a value`, remove that cause, and read \
+                        the key again. Otherwise, restore the key from a backup, or write it again";
             tracing::error!(
                 key,
                 revision,

@@ -1,11 +1,11 @@
 //! The memory that this process may use.
 
-use std::fs;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
-use super::usage::{memory, read};
+use super::usage::memory;
 
 /// Time after which the limit is read again. A pod can be resized while it runs.
 const MAX_AGE: Duration = Duration::from_secs(10);
@@ -20,46 +20,92 @@ pub fn memory_limit_bytes() -> u64 {
     {
         return bytes;
     }
-    // Without a free descriptor, nothing can be read.
-    let bytes = read_limit().or(last.map(|(_, bytes)| bytes)).unwrap_or(u64::MAX);
+    let limit = read_limit();
+    // Without a free descriptor, nothing can be read. That must not lift a limit.
+    let bytes = match *last {
+        Some((_, last_bytes)) if !limit.is_complete => limit.bytes.min(last_bytes),
+        _ => limit.bytes,
+    };
     *last = Some((Instant::now(), bytes));
     bytes
 }
 
-fn read_limit() -> Option<u64> {
-    let machine = memory(&read("/proc/meminfo"), "MemTotal:");
-    let root = Path::new("/sys/fs/cgroup");
-    let groups = read("/proc/self/cgroup");
-    let limits = groups.lines().flat_map(|line| limits(root, line));
-    limits.chain(machine).min()
+/// The lowest limit that was found.
+#[derive(Debug, PartialEq)]
+struct Limit {
+    bytes: u64,
+    /// All files that exist could be read.
+    is_complete: bool,
 }
 
-/// The limits of one group of `/proc/self/cgroup` and of its parents.
-fn limits(root: &Path, line: &str) -> Vec<u64> {
+impl Limit {
+    const NONE: Self = Self { bytes: u64::MAX, is_complete: true };
+
+    /// Returns the text of a file; empty if it is missing or cannot be read.
+    fn read(&mut self, path: impl AsRef<Path>) -> String {
+        fs::read_to_string(path).unwrap_or_else(|error| {
+            self.is_complete &= error.kind() == io::ErrorKind::NotFound;
+            String::new()
+        })
+    }
+
+    fn lower_to(&mut self, bytes: Option<u64>) {
+        self.bytes = self.bytes.min(bytes.unwrap_or(u64::MAX));
+    }
+}
+
+fn read_limit() -> Limit {
+    let mut limit = Limit::NONE;
+    let machine = memory(&limit.read("/proc/meminfo"), "MemTotal:");
+    limit.lower_to(machine);
+    for line in limit.read("/proc/self/cgroup").lines() {
+        add_group(&mut limit, Path::new("/sys/fs/cgroup"), line);
+    }
+    limit
+}
+
+/// Adds the limits of one group of `/proc/self/cgroup` and of its parents.
+fn add_group(limit: &mut Limit, root: &Path, line: &str) {
     let mut fields = line.splitn(3, ':').skip(1);
     let Some(controllers) = fields.next() else {
-        return Vec::new();
+        return;
     };
     let Some(path) = fields.next() else {
-        return Vec::new();
+        return;
     };
     let (root, file) = if controllers.is_empty() {
         (root.to_owned(), "memory.max")
     } else if controllers.split(',').any(|each| each == "memory") {
         (root.join("memory"), "memory.limit_in_bytes")
     } else {
-        return Vec::new();
+        return;
     };
     let group = root.join(path.trim_start_matches('/'));
     let above = group.ancestors().take_while(|each| each.starts_with(&root));
     // "max" is no limit. Missing files (the root's, or those of another namespace) set none.
-    let texts = above.filter_map(|each| fs::read_to_string(each.join(file)).ok());
-    texts.filter_map(|text| text.trim().parse().ok()).collect()
+    for directory in above {
+        let bytes = limit.read(directory.join(file)).trim().parse().ok();
+        limit.lower_to(bytes);
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn limit(root: &Path, line: &str) -> Limit {
+        let mut limit = Limit::NONE;
+        add_group(&mut limit, root, line);
+        limit
+    }
+
+    #[test]
+    fn a_limit_that_cannot_be_read_is_not_a_missing_one() {
+        let root = tempfile::tempdir().unwrap();
+        assert_eq!(limit(root.path(), "0::/"), Limit::NONE);
+        fs::create_dir(root.path().join("memory.max")).unwrap();
+        assert!(!limit(root.path(), "0::/").is_complete);
+    }
 
     #[test]
     fn the_memory_limit_is_the_minimum_of_the_machine_and_all_parent_cgroups() {
@@ -73,12 +119,12 @@ mod tests {
         fs::write(inner.join("memory.max"), "max\n").unwrap();
         fs::write(root.path().join("system.slice/memory.max"), "1048576\n").unwrap();
         let line = "0::/system.slice/quorate.service";
-        assert_eq!(limits(root.path(), line), [1 << 20]);
+        assert_eq!(limit(root.path(), line).bytes, 1 << 20);
 
         let old = root.path().join("memory/a");
         fs::create_dir_all(&old).unwrap();
         fs::write(old.join("memory.limit_in_bytes"), "4096\n").unwrap();
-        assert_eq!(limits(root.path(), "5:cpu,memory:/a"), [4096]);
-        assert_eq!(limits(root.path(), "6:cpu:/a"), [0; 0]);
+        assert_eq!(limit(root.path(), "5:cpu,memory:/a").bytes, 4096);
+        assert_eq!(limit(root.path(), "6:cpu:/a"), Limit::NONE);
     }
 }

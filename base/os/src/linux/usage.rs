@@ -25,7 +25,7 @@ pub fn anonymous_bytes() -> Option<u64> {
     memory(&read("/proc/self/status"), "RssAnon:")
 }
 
-pub(super) fn read(path: &str) -> String {
+fn read(path: &str) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 

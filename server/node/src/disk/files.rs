@@ -188,7 +188,10 @@ fn work(
 
 fn measure(disk: &FsDisk) -> Option<DiskSize> {
     let free_bytes = disk.free_bytes()?;
-    Some(DiskSize { free_bytes, total_bytes: free_bytes + disk.used_bytes().ok()? })
+    let used_bytes = disk.used_bytes().inspect_err(|error| {
+        tracing::warn!(%error, "cannot measure the size of the data directory");
+    });
+    Some(DiskSize { free_bytes, total_bytes: free_bytes + used_bytes.ok()? })
 }
 
 impl Drop for Files {

@@ -71,8 +71,9 @@ struct Table {
 #[derive(Debug)]
 struct Segment {
     number: u32,
-    /// The inode of the file, since another file may have its name by now.
-    inode: u64,
+    /// The inode of the file, since another file may have its name by now; `None` if unknown.
+    inode: Option<u64>,
+    /// The file's length; the maximum if it is unknown, so that no span counts as missing.
     bytes: u64,
     /// `None` if the file could not be mapped.
     mapping: Option<Mapping>,
@@ -224,10 +225,15 @@ impl Segments {
     pub(super) fn map(&self, number: u32) {
         let file = segment_name(number);
         let stat = match stat(&self.disk, &file) {
-            Ok(stat) => stat,
-            Err(error) => {
+            Ok(stat) => Some(stat),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 tracing::error!(file, %error, "cannot find a segment");
                 return;
+            }
+            // Nobody adds the segment later, and its values must be readable (SEGMENTS-1).
+            Err(error) => {
+                tracing::warn!(file, %error, "cannot read the metadata of a segment");
+                None
             }
         };
         let mapping = self.try_map(number);
@@ -236,8 +242,12 @@ impl Segments {
                 tracing::warn!(file, %error, "cannot map a segment, so reads will be slower");
             });
         }
-        let bytes = u64::try_from(stat.st_size).unwrap_or(0);
-        let segment = Segment { number, inode: stat.st_ino, bytes, mapping: mapping.ok() };
+        let bytes = match &stat {
+            Some(stat) => u64::try_from(stat.st_size).unwrap_or(0),
+            None => self.disk.len(&file).unwrap_or(u32::MAX.into()),
+        };
+        let inode = stat.map(|stat| stat.st_ino);
+        let segment = Segment { number, inode, bytes, mapping: mapping.ok() };
         let mut table = self.table_mut();
         match table.find(number) {
             // The segment was mapped when `Segments` was opened, but its file was created again.
@@ -264,8 +274,8 @@ impl Segments {
     /// those of an earlier run that are incomplete or have another length.
     pub(super) fn ensure_mapped(&self, number: u32) {
         let inode = self.inode(number).ok();
-        let is_mapped =
-            self.table().get(number).is_some_and(|segment| Some(segment.inode) == inode);
+        let is_mapped = inode.is_some()
+            && self.table().get(number).is_some_and(|segment| segment.inode == inode);
         if !is_mapped {
             self.map(number);
         }
@@ -275,9 +285,9 @@ impl Segments {
     pub(crate) fn unmap_removed(&self) {
         let identify = |segment: &Segment| (segment.number, segment.inode);
         // Copy the list, so that the table is not locked during the system calls below.
-        let mapped: Vec<(u32, u64)> = self.table().segments.iter().map(identify).collect();
-        let is_removed = |(number, inode): &(u32, u64)| match self.inode(*number) {
-            Ok(current) => current != *inode,
+        let mapped: Vec<(u32, Option<u64>)> = self.table().segments.iter().map(identify).collect();
+        let is_removed = |(number, inode): &(u32, Option<u64>)| match self.inode(*number) {
+            Ok(current) => inode.is_some_and(|inode| inode != current),
             // After any other error the file may still exist, and readers may need it.
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         };
