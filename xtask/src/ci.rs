@@ -13,7 +13,8 @@ use anyhow::{Context, Result, ensure};
 use clap::builder::PossibleValuesParser;
 use quorate_programs::needs::{self, Need};
 use quorate_programs::{
-    Executable, build_executables, build_release, cargo, output, run, search_path, workspace,
+    Executable, SANDBOX_VARIABLE, build_executables, build_release, cargo, output, run,
+    search_path, workspace,
 };
 
 use self::lanes::{CPU_TIME, Lane, Runner};
@@ -21,7 +22,7 @@ use crate::{arm64, book, explore, fuzz, mac, races, setup, tiers};
 
 type Step = (&'static str, fn(&Ci) -> Result<()>);
 
-const STEPS: [Step; 22] = [
+const STEPS: [Step; 24] = [
     ("setup", |_| setup::install(&NEEDS)),
     ("format", |_| format()),
     ("test", |ci| test(&ci.test_command)),
@@ -35,6 +36,8 @@ const STEPS: [Step; 22] = [
     ("build", |_| build_release().map(drop)),
     ("bench", |_| bench()),
     ("e2e", |_| e2e()),
+    ("calls", |_| fail_system_calls()),
+    ("sandbox", |_| sandbox()),
     ("interop", |_| interop()),
     ("power", |_| tiers::cut_power(&[])),
     ("arm64", |_| arm64::test()),
@@ -63,7 +66,9 @@ const EVERY_CHANGE: Phases = [
 const NIGHTLY: Phases = [
     &[Lane::foreground(&["build"])],
     &[
-        Lane::foreground(&["bench", "e2e", "interop", "power", "arm64", "portable"]),
+        Lane::foreground(&[
+            "bench", "e2e", "calls", "sandbox", "interop", "power", "arm64", "portable",
+        ]),
         Lane::background(&["seeds", "explore", "fuzz", "races", "mac"]),
     ],
 ];
@@ -72,7 +77,24 @@ const NIGHTLY: Phases = [
 const RANDOM_SEEDS: &str = "break_no_promise";
 
 /// What the test target `full` needs.
-pub(crate) const E2E_NEEDS: [Need; 3] = [needs::IP, needs::MKFS, needs::SCRIPT];
+pub(crate) const E2E_NEEDS: [Need; 5] =
+    [needs::IP, needs::MKFS, needs::SCRIPT, needs::STRACE, needs::SYSTEMD];
+
+/// The tests in `full` that fail each system call. They take long enough for a step of their own.
+const SYSTEM_CALLS: &str = "root::system_calls::";
+
+/// The tests in `quick` and `full` that inject faults, and so reach the rarely used system calls.
+const FAULTS: [&str; 9] = [
+    "backup::",
+    "cluster::",
+    "damage::",
+    "faults::",
+    "findings::",
+    "hangs::",
+    "rescue::",
+    "root::file_systems::",
+    "root::full_disk::",
+];
 
 /// What the tests of [`CLIENTS`] need, and most of [`INTEROP`].
 const NEEDS: [Need; 8] = [
@@ -267,7 +289,22 @@ fn clients() -> Result<()> {
 
 fn e2e() -> Result<()> {
     setup::install(&E2E_NEEDS)?;
-    run(&mut tiers::command("full", &build_release()?))
+    run(tiers::command("full", &build_release()?).args(["--skip", SYSTEM_CALLS]))
+}
+
+fn fail_system_calls() -> Result<()> {
+    setup::install(&E2E_NEEDS)?;
+    run(tiers::command("full", &build_release()?).arg(SYSTEM_CALLS))
+}
+
+/// Runs the fault tests under the system call filter of the systemd units.
+fn sandbox() -> Result<()> {
+    setup::install(&E2E_NEEDS)?;
+    let programs = build_release()?;
+    for target in ["quick", "full"] {
+        run(tiers::command(target, &programs).args(FAULTS).env(SANDBOX_VARIABLE, "1"))?;
+    }
+    Ok(())
 }
 
 fn interop() -> Result<()> {

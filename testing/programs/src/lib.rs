@@ -16,6 +16,9 @@ use anyhow::{Context, Result, ensure};
 /// The variable that names the file of [`record_figure`].
 pub const FIGURES_VARIABLE: &str = "QUORATE_FIGURES";
 
+/// If this variable is set, tests run their servers under the system call filter of the units.
+pub const SANDBOX_VARIABLE: &str = "QUORATE_SANDBOX";
+
 /// Appends the line `NAME VALUE` to the file that `cargo xtask evidence` reads. Does nothing if
 /// that task has not started this program.
 ///

@@ -132,6 +132,7 @@ catalogue! {
     SEAWEEDFS "seaweedfs": Conda(&["seaweedfs=4.18"]),
     SSECLIENT "sseclient": Python("testdata/clients/events", None),
     STRACE "strace": Debian(&[("strace", "strace")]),
+    SYSTEMD "systemd": Debian(&[("systemd-analyze", "systemd")]),
     SYSTEMS "systems": Python("testdata/systems", None),
     TRAEFIK "traefik": Conda(&["traefik=3.7.1"]),
     VAULT "vault": Conda(&["vault=2.0.1"]),

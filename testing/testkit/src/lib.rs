@@ -15,6 +15,7 @@
 //! | variable | effect |
 //! |---|---|
 //! | `QUORATE_PROGRAMS` | a directory with the programs to test, instead of a debug build |
+//! | `QUORATE_SANDBOX` | runs members under the system call filter of the systemd units |
 //! | `QUORATE_SEED` | repeats the random choices of a run |
 //! | `QUORATE_SOAK` | selects the long form of tests; minutes for those that have no other limit |
 
@@ -49,6 +50,7 @@ mod port;
 mod process;
 pub mod recording;
 mod rest;
+pub mod sandbox;
 pub mod states;
 pub mod sweep;
 mod wait;

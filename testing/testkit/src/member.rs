@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::process::{Output, Process, program, run, server, tail};
-use crate::{Port, Response, base64, bytes, http, int, rest, scratch, wait_until};
+use crate::{Port, Response, base64, bytes, http, int, rest, sandbox, scratch, wait_until};
 
 /// A member with its ports and data directory. It can be started and stopped repeatedly.
 ///
@@ -175,7 +175,9 @@ impl Member {
         let name = |flag: &str| flag.split('=').next().map(str::to_owned);
         defaults.retain(|default| flags.iter().all(|flag| name(flag) != name(default)));
 
-        let mut words = self.wrapper.iter().map(Path::new).chain([&*self.server]);
+        let is_sandboxed = sandbox::is_requested() && !self.is_etcd();
+        let filter = if is_sandboxed { sandbox::wrapper() } else { &[] };
+        let mut words = self.wrapper.iter().chain(filter).map(Path::new).chain([&*self.server]);
         let mut command = Command::new(words.next().expect("at least the server"));
         command.args(words).args(defaults).args(flags).envs(&self.variables);
         command

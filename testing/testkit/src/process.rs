@@ -1,7 +1,7 @@
 //! Programs as child processes that never outlive their test.
 
 use std::io::Write;
-use std::os::unix::process::CommandExt as _;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::LazyLock;
@@ -165,6 +165,7 @@ pub struct Process {
     name: String,
     /// `None` if it is in the group of somebody else.
     group: Option<ProcessGroup>,
+    may_panic: bool,
 }
 
 impl Process {
@@ -203,9 +204,14 @@ impl Process {
         command.stdin(Stdio::piped()).stdout(file()).stderr(file());
         let name = Path::new(command.get_program()).display().to_string();
         match group.add(redirect(command)).spawn() {
-            Ok(child) => Self { child, status: None, log, name, group: None },
+            Ok(child) => Self { child, status: None, log, name, group: None, may_panic: false },
             Err(error) => panic!("cannot start {name}: {error}"),
         }
+    }
+
+    /// Keeps a panic in this program from failing the test.
+    pub fn allow_panics(&mut self) {
+        self.may_panic = true;
     }
 
     /// Returns the process id.
@@ -288,7 +294,14 @@ impl Drop for Process {
         }
         if !std::thread::panicking() {
             // A member survives a panic in a handler, so the test might not notice it.
-            assert!(!log.contains("panicked"), "a program panicked:\n{log}");
+            assert!(self.may_panic || !log.contains("panicked"), "a program panicked:\n{log}");
+            let signal = self.status.and_then(|status| status.signal());
+            assert!(
+                signal != Some(Signal::SYS.as_raw()),
+                "the systemd units forbid a system call that a program has made; `dmesg` has its \
+                 number:\n{}",
+                tail(&log, 15)
+            );
         }
     }
 }

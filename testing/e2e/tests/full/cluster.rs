@@ -3,7 +3,7 @@
 mod cutoff;
 mod failover;
 mod grow;
-mod repair;
+pub(crate) mod repair;
 mod stall;
 mod standstill;
 

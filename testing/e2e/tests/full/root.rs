@@ -6,6 +6,7 @@ mod lifetime;
 mod memory;
 mod srv;
 mod sweep;
+mod system_calls;
 
 use std::fs;
 use std::process::Command;

@@ -171,7 +171,7 @@ fn long_value(number: usize) -> String {
 }
 
 /// Flips a bit of a value in a running member's log, and returns the segment and the offset.
-fn corrupt(data: &Path, value: &[u8]) -> Result<(String, usize)> {
+pub(crate) fn corrupt(data: &Path, value: &[u8]) -> Result<(String, usize)> {
     let segment = newest(data, "segment", |path| {
         Ok(is_used(path)? && find(&fs::read(path)?, value).is_some())
     })?;
