@@ -56,8 +56,8 @@ pub enum LogError {
     Corrupt(#[from] Corrupt),
     /// Written by a later version of this program. Start that version instead.
     #[error(
-        "{file} has format version {found}, but this binary supports only version \
-         {FORMAT_VERSION}: upgrade it"
+        "{file} has format version {found}, but this binary supports only versions up to \
+         {UPGRADED_VERSION}: upgrade it"
     )]
     Newer {
         /// The file's name within the data directory.
@@ -117,14 +117,17 @@ impl LogError {
     }
 }
 
-/// The only format version that this program writes and reads. Lower numbers are retired.
+/// The format version of the files. Lower numbers are retired.
 pub const FORMAT_VERSION: u32 = 4;
+/// The version of an identity whose log may have commands of format 7. The layout is the same, but
+/// a build that cannot apply these commands refuses the directory before it changes anything.
+pub const UPGRADED_VERSION: u32 = 5;
 
 /// Checks the version in a header whose checksum is correct.
 pub(crate) fn check_version(file: &str, found: u32) -> Result<(), LogError> {
     let file = String::from(file);
     match found {
-        FORMAT_VERSION => Ok(()),
+        FORMAT_VERSION | UPGRADED_VERSION => Ok(()),
         ..FORMAT_VERSION => Err(LogError::Older { file, found }),
         _ => Err(LogError::Newer { file, found }),
     }

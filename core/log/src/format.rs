@@ -1,4 +1,4 @@
-//! Checks the format version of a data directory. All its files have the same one.
+//! Checks the format version of a data directory.
 //!
 //! Every version keeps the magic, the version and the checksum of a header at the same offsets, so
 //! that a file of another version is never taken for a corrupt one, and repaired.

@@ -14,7 +14,7 @@ use crate::checkpoint::{checkpoint_name, list_checkpoints, remove_unfinished};
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, DiskErrorKind, file_exists, replace_file};
 use crate::end_record::{END_RECORD_FILE, EndRecord};
-use crate::error::{Corrupt, LogError};
+use crate::error::{Corrupt, FORMAT_VERSION, LogError, UPGRADED_VERSION};
 use crate::identity_file::{Identity, NAME};
 use crate::position::SEGMENT_HEAD;
 use crate::read_checkpoint::CheckpointReader;
@@ -88,7 +88,13 @@ impl Identity {
         cluster: u64,
         member: u64,
     ) -> Result<Self, LogError> {
-        let identity = Self { directory: DirectoryId(random), cluster, member, incarnation: 1 };
+        let identity = Self {
+            version: FORMAT_VERSION,
+            directory: DirectoryId(random),
+            cluster,
+            member,
+            incarnation: 1,
+        };
         // IDENTITY-1: after a crash between these steps, `load` accepts the empty segment.
         prepare_segment(disk, identity.directory, 1, config.min_segment_bytes, Batches::Small)?;
         replace_file(disk, NAME, &identity.encode())?;
@@ -119,15 +125,30 @@ impl Identity {
             incarnation: self.incarnation.checked_add(1).ok_or_else(corrupt)?,
             ..self.clone()
         };
-        let bytes = increased.encode();
         // A member must start on a full disk, even if it was killed while a checkpoint used the
         // reserve.
         remove_unfinished(disk)?;
-        // Unlike a checkpoint, this may use up the last spare segment.
-        let replaced = with_reserve(disk, 0, || replace_file(disk, NAME, &bytes));
-        replaced.map_err(LogError::of_reserve)?;
+        increased.save(disk)?;
         *self = increased;
         Ok(())
+    }
+
+    /// Gives the directory [`UPGRADED_VERSION`], durably, unless it has that already.
+    ///
+    /// # Errors
+    /// As [`Self::increase_incarnation`], and if the identity is missing or corrupt.
+    pub fn upgrade_version<D: Disk>(disk: &D) -> Result<(), LogError> {
+        let identity = Self::read(disk)?.ok_or(Corrupt::new(NAME, 0, "the file is missing"))?;
+        if identity.version == UPGRADED_VERSION {
+            return Ok(());
+        }
+        Self { version: UPGRADED_VERSION, ..identity }.save(disk)
+    }
+
+    fn save<D: Disk>(&self, disk: &D) -> Result<(), LogError> {
+        let bytes = self.encode();
+        // Unlike a checkpoint, this may use up the last spare segment.
+        with_reserve(disk, 0, || replace_file(disk, NAME, &bytes)).map_err(LogError::of_reserve)
     }
 
     /// Makes the directory part of another cluster, durably. Counts as a start.

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use crate::bytes::{Fields, crc32c};
 use crate::directory_id::DirectoryId;
 use crate::disk::{Disk, DiskError, DiskErrorKind, read_file};
-use crate::error::{Corrupt, FORMAT_VERSION, LogError, check_version};
+use crate::error::{Corrupt, LogError, check_version};
 
 pub(crate) const NAME: &str = "identity";
 const MAGIC: [u8; 8] = *b"QRTIDNT\0";
@@ -17,6 +17,8 @@ pub(crate) const CRC_AT: usize = 52;
 /// The identity file.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Identity {
+    /// [`crate::FORMAT_VERSION`] or [`crate::UPGRADED_VERSION`].
+    pub version: u32,
     /// The directory's random id.
     pub directory: DirectoryId,
     /// The cluster's id.
@@ -46,7 +48,7 @@ impl Identity {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(FILE_BYTES);
         bytes.extend_from_slice(&MAGIC);
-        bytes.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
+        bytes.extend_from_slice(&self.version.to_le_bytes());
         bytes.extend_from_slice(&self.directory.0);
         for number in [self.cluster, self.member, self.incarnation] {
             bytes.extend_from_slice(&number.to_le_bytes());
@@ -68,12 +70,14 @@ impl Identity {
         }
         // The version is read after the checksum, so that a flipped bit is reported as corruption
         // and not as a newer format.
-        check_version(NAME, fields.u32().unwrap_or_default())?;
-        Self::decode_fields(&mut fields).ok_or_else(|| corrupt("the file is too short"))
+        let version = fields.u32().unwrap_or_default();
+        check_version(NAME, version)?;
+        Self::decode_fields(version, &mut fields).ok_or_else(|| corrupt("the file is too short"))
     }
 
-    fn decode_fields(fields: &mut Fields<'_>) -> Option<Self> {
+    fn decode_fields(version: u32, fields: &mut Fields<'_>) -> Option<Self> {
         Some(Self {
+            version,
             directory: DirectoryId(fields.array()?),
             cluster: fields.u64()?,
             member: fields.u64()?,

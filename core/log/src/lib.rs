@@ -171,7 +171,7 @@ pub use defrag_record::{DEFRAG_FILE, DefragRecord};
 pub use directory_id::DirectoryId;
 pub use disk::{Disk, DiskError, DiskErrorKind, file_exists, read_file, replace_file};
 pub use end_record::END_RECORD_FILE;
-pub use error::{Corrupt, FORMAT_VERSION, LogError};
+pub use error::{Corrupt, FORMAT_VERSION, LogError, UPGRADED_VERSION};
 pub use files::{Files, ReadFiles};
 pub use format::check_format;
 pub use identity_file::Identity;

@@ -10,7 +10,7 @@
 //! 3. Space. A write that makes the state grow is refused if the quota or the memory is full, the
 //!    disk is down to its reserve, or any member has raised the NOSPACE alarm. [`Maintenance`]
 //!    raises and clears that. The quota has a reserve for some writes: see
-//!    `maintenance::quota`.
+//!    `maintenance::quota`. It never refuses the renewal of a v2 TTL.
 //! 4. Room among the writes in flight ([`Queue`]). They reach the log even if the disk fills up
 //!    meanwhile, so they must fit into the reserve: docs/decisions/006-full-disk.md. Further writes
 //!    wait in line.
@@ -34,6 +34,7 @@
 //!     raise the alarm once its clients have overrun theirs.
 //! ADMISSION-7: a write is refused for a full queue only after its timeout, or if the writes that
 //!     wait have used up their memory. They are admitted in the order of their arrival.
+//! ADMISSION-8: a full quota ends no lock of v2.
 //!
 //! [`Maintenance`]: crate::Maintenance
 
@@ -57,6 +58,8 @@ const PURGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The writes in flight take at most this part of the quota, or these bytes if that is more.
 const IN_FLIGHT_PART_OF_QUOTA: usize = 32;
 const MIN_IN_FLIGHT_BYTES: usize = 16 << 10;
+/// The longest write that can have raised an alarm for the quota.
+const MAX_WRITE_BYTES: u64 = 32 << 20;
 /// The memory of a waiting request without its command, in bytes.
 pub const REQUEST_BYTES: u64 = 2 << 10;
 
@@ -221,6 +224,9 @@ impl Admission {
             return Some(step);
         }
         let reason = self.find_no_space(write.operation, growth_bytes, state, host)?;
+        if is_renewal_at_full_quota(write.operation, &reason, store, host) {
+            return None;
+        }
         Some(self.step_without_space(reason, write, growth_bytes, host))
     }
 
@@ -334,12 +340,36 @@ impl Admission {
     }
 }
 
+/// Whether a write renews a v2 TTL, and only the quota has no space for it (ADMISSION-8).
+#[cold]
+fn is_renewal_at_full_quota(
+    operation: &Operation,
+    reason: &NoSpace,
+    store: &Store,
+    host: &impl Host,
+) -> bool {
+    let is_quota = match reason {
+        NoSpace::Kind(_) | NoSpace::Quota => true,
+        NoSpace::Disk | NoSpace::Memory | NoSpace::TooLarge => false,
+        // An alarm does not name its cause, which may be another member's disk (ADMISSION-1).
+        NoSpace::Alarm => {
+            !host.is_low_on_space()
+                && !host.is_memory_full()
+                && !host.limits().has_space(store, MAX_WRITE_BYTES)
+        }
+    };
+    is_quota && store.is_ttl_renewal(operation)
+}
+
 /// Checks the permission and the cost of a write.
 #[inline]
 fn check_command(write: &Write<'_>, store: &Store) -> Result<Cost, Rejection> {
     let Write { requester, operation, .. } = *write;
     if store.auth().is_enabled() {
-        store.permit(requester, operation).map_err(|refusal| Rejection::Store(refusal.into()))?;
+        store
+            .permit(requester, operation)
+            .and_then(|()| store.permit_guest(requester, operation))
+            .map_err(|refusal| Rejection::Store(refusal.into()))?;
     }
     let limits = write.cost_limits;
     let cost = store.cost(operation, limits);

@@ -14,6 +14,8 @@ pub struct Settings {
     pub member: u64,
     /// Number of its starts so far.
     pub incarnation: u64,
+    /// The newest data format that its build reads.
+    pub max_format: u8,
     /// Whether changes that could cost the quorum are refused.
     pub strict_reconfig: bool,
     /// `--leader-priority`: members with a higher one are preferred as the leader.
@@ -63,6 +65,8 @@ pub struct Boot {
     pub time: ClusterTime,
     /// Newest command format applied.
     pub format: u8,
+    /// See [`crate::StateMachine::is_new`].
+    pub is_new: bool,
     /// The leases that exist.
     pub(crate) leases: LeaseClocks,
     /// When the next v2 TTL expires.

@@ -13,6 +13,7 @@ mod attempts;
 mod backup;
 mod commands;
 mod duties;
+mod format;
 mod hand_over;
 mod health;
 mod invariants;
@@ -39,6 +40,7 @@ use quorate_store::{ClusterTime, Command, MemberInfo, Role};
 
 use self::attempts::Attempts;
 use self::backup::BackupProgress;
+use self::format::Formats;
 use self::hand_over::HandOver;
 use self::health::Checks;
 use self::lag::Lag;
@@ -77,10 +79,7 @@ pub struct Consensus {
     time: ClusterTime,
     /// When this member last heard its leader, or led and heard a majority (LEASECLOCK-4).
     leader_seen: ClusterTime,
-    /// Newest command format applied.
-    format: u8,
-    /// Newest command format that each connected member reads.
-    formats: BTreeMap<u64, u8>,
+    formats: Formats,
     pub(crate) tick_ms: u64,
     next_tick: u64,
     pub(crate) election_ms: u64,
@@ -137,8 +136,7 @@ impl Consensus {
             clock: ClusterClock::new(time, now.monotonic),
             time: boot.time,
             leader_seen: time,
-            format: boot.format,
-            formats: BTreeMap::new(),
+            formats: Formats::new(&boot),
             tick_ms: boot.settings.tick_ms,
             next_tick: now.monotonic.0 + boot.settings.tick_ms,
             election_ms: boot.settings.tick_ms * boot.settings.election_ticks as u64,
@@ -422,12 +420,12 @@ impl Consensus {
         if let Input::Unreachable { member } = input {
             self.down.insert(member);
             // It may return with another version of the program.
-            self.formats.remove(&member);
+            self.formats.peers.remove(&member);
             self.memory.informed_peers.remove(&member);
             self.promotion.forget(member);
         } else if let Input::Reachable { member, format } = input {
             self.down.remove(&member);
-            self.formats.insert(member, format);
+            self.formats.peers.insert(member, format);
             // FORK-2: it may have been rolled back while it was away.
             self.raft.history.is_confirmed &= self.raft.leader() != Some(member);
         }
@@ -537,7 +535,7 @@ impl Consensus {
         }
         self.applied = notice.index;
         self.time = notice.time;
-        self.format = notice.format;
+        self.formats.note_applied(notice);
         self.size = notice.size;
         self.repair.applied(notice.index, &notice.digests);
         self.repair.send_digest(out);
@@ -590,6 +588,7 @@ impl Consensus {
             self.expiring = 0;
             if leads {
                 self.leases.begin_term();
+                self.formats.begin_term(self.raft.last_format());
                 assert!(
                     self.raft.term_of(self.raft.last_index()) == self.raft.term(),
                     "a new leader has appended an entry of its term"

@@ -89,6 +89,7 @@
 //! let now = Now::default();
 //! let mut opened = Opened::read(disk, directory, config, 0, &values, &mut |_| {})?;
 //! # let settings = Settings {
+//! #     max_format: quorate_store::command::FORMAT,
 //! #     member: 1,
 //! #     incarnation: 1,
 //! #     strict_reconfig: true,

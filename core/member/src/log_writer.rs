@@ -3,15 +3,17 @@
 //! Synchronous and without a clock: the server runs it on a separate thread, and `sim` in steps.
 //!
 //! LOGWRITER-1: a request is answered only after the sync that covers it.
+//! LOGWRITER-2: an older build refuses a directory whose log has a command that it cannot apply.
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use bytes::Bytes;
 use quorate_log::{
-    Batches, CopiedValue, DefragRecord, Disk, DiskError, Entry, EntryAt, HardState, Journal,
-    LogError, Position, Reserve,
+    Batches, CopiedValue, DefragRecord, Disk, DiskError, Entry, EntryAt, HardState, Identity,
+    Journal, LogError, Position, Reserve,
 };
 use quorate_planted::planted;
+use quorate_store::command::{Command, FIRST_FORMAT};
 
 /// Entries and Raft's hard state that must become durable.
 #[derive(Clone, Debug)]
@@ -184,6 +186,8 @@ pub struct LogWriter<D: Disk, F> {
     has_recycled: bool,
     /// An unfinished job may replace the file of the next segment, even if that is prepared.
     may_replace_next: bool,
+    /// The directory is known to have [`quorate_log::UPGRADED_VERSION`].
+    is_upgraded: bool,
 }
 
 impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
@@ -198,6 +202,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
             is_marked: false,
             has_recycled: true,
             may_replace_next: false,
+            is_upgraded: false,
         };
         writer.prepare_ahead();
         writer
@@ -364,6 +369,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         let hard = persist.hard;
         let entries = &persist.entries;
         let bytes = entries.iter().map(|entry| entry.data.len()).sum();
+        self.upgrade_directory_for(entries)?;
         self.await_room(entries.len(), bytes);
         let mut commit = persist.commit;
         if planted!(OmitsCommitIndex) {
@@ -372,6 +378,24 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         let mut at = Vec::with_capacity(entries.len());
         self.journal.append(hard, entries, commit, &mut at)?;
         Ok(Persisted { ready, at })
+    }
+
+    /// Closes the directory to older builds before it has an entry that they cannot apply
+    /// (LOGWRITER-2).
+    fn upgrade_directory_for(&mut self, entries: &[Entry]) -> Result<(), LogError> {
+        if planted!(OldBuildOpensNewFormat) {
+            return Ok(());
+        }
+        if self.is_upgraded {
+            return Ok(());
+        }
+        if entries.iter().any(|entry| Command::format_of(&entry.data) > Some(FIRST_FORMAT)) {
+            // The write may use the reserve, as the jobs do.
+            self.await_prepared();
+            Identity::upgrade_version(self.journal.disk())?;
+            self.is_upgraded = true;
+        }
+        Ok(())
     }
 
     fn copy(&mut self, moved: &[CopiedValue]) -> Result<Vec<EntryAt>, LogError> {

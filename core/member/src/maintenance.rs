@@ -76,6 +76,8 @@ const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 pub enum AutoCompaction {
     /// Compact only when the history does not fit into the memory or on the disk.
     Off,
+    /// Keep all history. If it does not fit, raise the NOSPACE alarm.
+    Never,
     /// Compact revisions older than `retention`, in cluster time.
     Periodic {
         /// Not zero.
@@ -140,7 +142,8 @@ impl StateLimits {
     }
 
     fn quota(&self) -> Option<Quota> {
-        self.quota_bytes.map(|bytes| Quota { bytes, compacts: self.compacts_for_quota })
+        let compacts = self.compacts_for_quota && self.compaction != AutoCompaction::Never;
+        self.quota_bytes.map(|bytes| Quota { bytes, compacts })
     }
 
     fn raised_by(self, bytes: u64) -> Self {
@@ -166,7 +169,7 @@ impl StateLimits {
     }
 
     /// Whether the quota has space again: a tenth of it, and enough for the refused write.
-    fn has_space(&self, store: &Store, refused_bytes: u64) -> bool {
+    pub(crate) fn has_space(&self, store: &Store, refused_bytes: u64) -> bool {
         self.quota_bytes.is_none_or(|quota| {
             // The margin keeps the alarm from being raised and cleared in quick succession.
             store.live_bytes_after_purge() < quota - quota / 10
@@ -236,7 +239,7 @@ impl Maintenance {
     /// Starts at `now`.
     pub fn new(member: u64, limits: StateLimits, kinds: KindPolicy, now: Monotonic) -> Self {
         let first_ms = match limits.compaction {
-            AutoCompaction::Off => u64::MAX,
+            AutoCompaction::Off | AutoCompaction::Never => u64::MAX,
             AutoCompaction::Periodic { retention, .. } => {
                 RESUME_MS.min(period_ms(retention) / CHECKS_PER_PERIOD)
             }
@@ -275,10 +278,14 @@ impl Maintenance {
         let now = now.monotonic;
         let state = state_machine.state();
         let store = state.store();
+        let keeps_history = self.limits.compaction == AutoCompaction::Never;
         if let Some(state_bytes) = resources.state_bytes {
-            self.memory.update(store, state_bytes);
+            self.memory.update(store, state_bytes, keeps_history);
         }
         let for_quota = self.check_quota(now, store, &state_machine.ages, time);
+        if keeps_history {
+            return None;
+        }
         if !limits_cluster(state, self.local_alarm.member) || !self.compactor.is_ready(now, store) {
             return None;
         }
@@ -531,7 +538,7 @@ impl Maintenance {
             return None;
         }
         match self.limits.compaction {
-            AutoCompaction::Off => None,
+            AutoCompaction::Off | AutoCompaction::Never => None,
             AutoCompaction::Periodic { retention, .. } => {
                 self.compaction_by_age(now, state_machine, retention)
             }

@@ -9,6 +9,7 @@ use quorate_log::{
     Disk, Entry, EntryAt, EntryKind, FoundEntry, HardState, Identity, Journal, LogError, Position,
     Recovered, has_entries, newest_checkpoint, retire_checkpoints, scan, segment_name,
 };
+use quorate_store::command::FIRST_FORMAT;
 use quorate_store::{
     ClusterTime, Cursor, Head, Loader, MemberInfo, ReplicatedState, ValueAt, ValueError, Values,
 };
@@ -23,7 +24,7 @@ use crate::progress::others_are_quorum;
 use crate::quarantine::{Quarantine, ReadableEntry};
 use crate::recipients::Recipients;
 use crate::schedule::{CheckpointSchedule, log_bytes};
-use crate::state_machine::{FIRST_FORMAT, Purged, StateMachine};
+use crate::state_machine::{Purged, RESTORED_INDEX, StateMachine};
 use crate::storage::RaftStorage;
 
 /// Why a data directory cannot be opened.
@@ -112,24 +113,26 @@ pub fn write_genesis<D: Disk>(
 }
 
 /// Completes a journal that has only the values of an imported or restored state, and begins its
-/// checkpoint. `time` is the state's cluster time.
+/// checkpoint. `format` is the state's data format, and `time` its cluster time.
 ///
 /// # Errors
 /// Those of the disk.
 pub fn begin_restored<D: Disk>(
     journal: &mut Journal<D>,
+    format: u8,
     time: ClusterTime,
 ) -> Result<CheckpointWriter<D>, LogError> {
-    // A new member never starts at this index, so a directory that has lost its checkpoint is not
-    // mistaken for an empty one.
-    let index = 1_000;
+    if format > FIRST_FORMAT {
+        Identity::upgrade_version(journal.disk())?;
+    }
+    let index = RESTORED_INDEX;
     let term = 1;
     let entry = Entry { index, term, kind: EntryKind::Normal, data: Bytes::new() };
     let hard = committed_up_to(index, term);
     journal.append(Some(hard), &[entry], index, &mut Vec::new())?;
     journal.record_end()?;
     let position = journal.position_for(index, 0);
-    let meta = StateMachine::meta(FIRST_FORMAT, time);
+    let meta = StateMachine::meta(format, time);
     let disk = journal.disk().clone();
     CheckpointWriter::begin(disk, journal.directory(), index, term, &position, &meta)
 }
@@ -325,6 +328,7 @@ impl Boot {
             digest: state.digest(),
             time: state_machine.time(),
             format: state_machine.format(),
+            is_new: state_machine.is_new(),
             leases: LeaseClocks::new(&leases, state_machine.time()),
             next_deadline: state.store().next_deadline(),
             quarantine: None,

@@ -208,6 +208,11 @@ impl RawRaft {
         entries.filter_map(|data| Command::stamp_of(data)).next()
     }
 
+    /// The format of the last command in memory.
+    pub(crate) fn last_format(&self) -> Option<u8> {
+        self.node.store().newest_first().find_map(|data| Command::format_of(data))
+    }
+
     /// Term, vote and commit index, for a member that restarts from a received state.
     pub(crate) fn hard(&self) -> quorate_log::HardState {
         quorate_log::HardState {

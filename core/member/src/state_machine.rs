@@ -18,11 +18,11 @@ use bytes::Bytes;
 use quorate_log::{CopyLocation, EntryAt};
 use quorate_planted::{planted, test_assert};
 use quorate_store::codec::{DecodeError, Read, Write};
-use quorate_store::command::{FORMAT, Operation, RequestId};
+use quorate_store::command::{FIRST_FORMAT, FORMAT, Operation, RequestId};
 use quorate_store::mirror::Change;
 use quorate_store::{
     Ancestry, ClusterTime, Command, LeaseTime, Loader, LogPosition, MemberInfo, Membership,
-    Outcome, Paused, ReplicatedState, Requester, Revision, Sliced, Store, ValueAt, Values, auth,
+    Outcome, Paused, ReplicatedState, Requester, Revision, Sliced, Store, ValueAt, Values,
 };
 
 use crate::Halt;
@@ -33,9 +33,9 @@ use crate::logged::{LogStart, fingerprint_of};
 use crate::recipients::{BatchValues, Recipients, drop_rows};
 use crate::reclaim::LiveValue;
 
-/// The format of a new or restored state: the newest one that every peer with our
-/// [`crate::handshake::PROTOCOL`] reads. It does not grow with [`FORMAT`].
-pub(crate) const FIRST_FORMAT: u8 = 6;
+/// The index of an imported or restored state. A new member never starts at this index, so a
+/// directory that has lost its checkpoint is not mistaken for an empty one.
+pub(crate) const RESTORED_INDEX: u64 = 1_000;
 
 /// The replicated state, and the last entry applied to it.
 #[derive(Debug, Default)]
@@ -121,6 +121,8 @@ pub struct Notice {
     pub time: ClusterTime,
     /// Newest command format applied.
     pub format: u8,
+    /// See [`StateMachine::is_new`].
+    pub is_new: bool,
     /// Digest of the state after each entry; see [`ReplicatedState::digest`].
     pub digests: Vec<u64>,
     /// The members, if they changed.
@@ -252,7 +254,13 @@ impl StateMachine {
         self.format
     }
 
-    /// The state of a new cluster, as if a snapshot had been taken at index 1, term 1.
+    /// Whether its cluster began without data, and it has applied no command.
+    pub fn is_new(&self) -> bool {
+        self.fingerprint == 0 && self.applied.0 < RESTORED_INDEX
+    }
+
+    /// The state of a new cluster, as if a snapshot had been taken at index 1, term 1. All builds
+    /// write the same one, so it is the first command that gives the cluster its format.
     pub fn genesis(members: impl IntoIterator<Item = MemberInfo>) -> Self {
         Self {
             state: ReplicatedState::with_members(members),
@@ -386,6 +394,7 @@ impl StateMachine {
         notice.is_paused = !self.queue.is_empty();
         notice.time = self.time;
         notice.format = self.format;
+        notice.is_new = self.is_new();
         notice.size = self.membership().cluster_size().map(|size| size.voters);
         notice.next_deadline = self.store().next_deadline();
         notice.is_incomplete = self.store().is_incomplete();
@@ -489,7 +498,7 @@ impl StateMachine {
             is_internal: matches!(command.requester, Requester::Member),
             changes_auth: matches!(
                 &command.operation,
-                Operation::Auth(change) if !matches!(change, auth::Change::Login(_))
+                Operation::Auth(change) if !change.is_login()
             ),
         }
     }

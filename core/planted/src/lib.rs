@@ -62,6 +62,14 @@ bugs! {
     /// A voter counts although it lags, as the leader and the voter itself can both see.
     IgnoresLagOfVoters,
 
+    // Upgrades.
+    /// A leader uses a new format as soon as its connected peers read it.
+    UpgradesWithoutConsent,
+    /// The consent to a new format is logged although a member runs an older build.
+    ConsentIgnoresOldMember,
+    /// A directory with commands of a new format keeps the version that older builds accept.
+    OldBuildOpensNewFormat,
+
     // The account of the memory.
     /// Work is granted without regard to what others hold.
     GrantsBeyondCapacity,

@@ -21,7 +21,7 @@ pub use self::reply::{Outcome, RangeReply, Reply, TxnReply};
 use self::reply_size::ReplySize;
 use self::slices::Remainder;
 pub use self::slices::{Paused, Sliced};
-use crate::command::{Command, Operation, Put};
+use crate::command::{Command, GUEST_FORMAT, Operation, Put};
 use crate::store::{NewVersion, WriteBatch};
 use crate::{
     Action, Expiry, Key, KeyRange, KeyVersion, LeaseTime, LogPosition, Refusal, Row, Store,
@@ -66,12 +66,15 @@ impl Store {
         self.authors.note(batch.revision, &command.requester);
         // Permissions may have changed since the command was proposed.
         let mut permission = self.permit(&command.requester, &command.operation);
+        if permission.is_ok() && command.format >= GUEST_FORMAT {
+            permission = self.permit_guest(&command.requester, &command.operation);
+        }
         if planted!(SkipsPermissionCheck) {
             permission = Ok(());
         }
         let mut size = ReplySize::new(command.id);
         let step = match permission {
-            Ok(()) => self.perform(command.operation, &mut batch, &mut size, values)?,
+            Ok(()) => self.perform(command, &mut batch, &mut size, values)?,
             Err(refusal) => Err(refusal.into()),
         };
         let result = match step {
@@ -98,14 +101,15 @@ impl Store {
 
     fn perform(
         &mut self,
-        operation: Operation,
+        command: Command,
         batch: &mut WriteBatch,
         size: &mut ReplySize,
         values: &dyn Values,
     ) -> Result<Result<Execution, Refusal>, ValueError> {
+        let Command { format, operation, .. } = command;
         // In this function, the outer error stops the member, and the inner one is the client's
         // response.
-        if let Err(refusal) = self.check_alarms(&operation) {
+        if let Err(refusal) = self.check_alarms(&operation, format) {
             return Ok(Err(refusal));
         }
         if let Err(refusal) = self.check_mirror(&operation) {
@@ -156,9 +160,9 @@ impl Store {
                 tree::expire(self, batch);
                 Ok(Reply::Done)
             }
-            Operation::Tick => Ok(Reply::Done),
+            Operation::Tick | Operation::UpgradeFormat => Ok(Reply::Done),
             Operation::Auth(change) => {
-                let done = self.auth.change(change);
+                let done = self.auth.change(change, format);
                 done.map_err(Refusal::Auth).map(|(reply, revisions)| {
                     // etcd stores v2's users as nodes, so changing them advances the index. v3's
                     // changes do not.

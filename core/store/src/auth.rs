@@ -9,7 +9,7 @@
 //! permissions are those of the user's current roles.
 //! USER-2: the rights of a user are always the union of the permissions of all their roles.
 //! USER-3: a client without a user name has the role guest only in v2, and only if v2 has enabled
-//! auth.
+//! auth, and v3 has not enabled it since.
 //!
 //! Source: docs/spec/v3-api.md §2.10, one-store.md M12.
 
@@ -31,7 +31,7 @@ use crate::{KeyRange, KeySet};
 
 pub use crate::refusal::AuthRefusal as Refusal;
 pub use change::Change;
-pub use reply::{Login, Reply};
+pub use reply::{HashedLogin, Login, Reply};
 pub use size::size_bytes;
 
 /// The name of the user and of the role with all permissions.
@@ -74,6 +74,8 @@ pub struct Auth {
     roles: BTreeMap<String, Role>,
     /// The rights of the role guest.
     guest: Rights,
+    /// The same without the permission that v2 generates.
+    guest_grants: Rights,
     /// Length of the rows of users and roles, which counts against the quota.
     bytes: u64,
     /// Sum of the digests of these rows.
@@ -91,6 +93,7 @@ impl Default for Auth {
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
             guest: Rights::default(),
+            guest_grants: Rights::default(),
             digest: 0,
             bytes: 0,
         }
@@ -183,6 +186,12 @@ impl Auth {
     /// The requester of a v2 request without credentials (USER-3).
     pub fn v2_anonymous(&self) -> Requester {
         if self.has_guests { Requester::Guest } else { Requester::Anonymous }
+    }
+
+    /// The rights of a guest to the keys of v3 (GUEST-1); `None` if `requester` is not treated as a
+    /// guest.
+    pub fn guest_grants(&self, requester: &Requester) -> Option<&Rights> {
+        (self.enabled && *requester == Requester::Guest).then_some(&self.guest_grants)
     }
 
     /// The auth revision: 1 in a fresh store.

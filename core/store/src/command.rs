@@ -6,6 +6,7 @@
 
 mod blob;
 mod check;
+mod format;
 mod growth;
 pub mod mirror;
 pub mod tree;
@@ -16,8 +17,9 @@ mod writes;
 pub use crate::request_id::RequestId;
 pub use blob::Blob;
 pub use check::RequestLimits;
+pub use format::{FIRST_FORMAT, FORMAT, GUEST_FORMAT, RENEWAL_FORMAT, TOKEN_HASH_FORMAT};
 pub use values::CarriedValue;
-pub use wire::{DecodeError, FORMAT, Proposal};
+pub use wire::{DecodeError, Proposal};
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -30,6 +32,8 @@ use crate::{
 /// A command in the log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Command {
+    /// The format whose rules apply to it, from 1 to [`FORMAT`].
+    pub format: u8,
     /// The request's id.
     pub id: RequestId,
     /// Cluster time, set by the leader when it appended the entry.
@@ -110,6 +114,9 @@ pub enum Operation {
     Auth(auth::Change),
     /// Repeats what another cluster did.
     Mirror(mirror::Change),
+    /// The operator's consent to [`FORMAT`]. It changes nothing in the store, but this command and
+    /// all later ones have that format.
+    UpgradeFormat,
 }
 
 /// Writes one key.

@@ -91,6 +91,7 @@ impl Store {
             | Operation::Mirror(_)
             | Operation::Expire
             | Operation::Tick
+            | Operation::UpgradeFormat
             | Operation::Member { .. } => false,
         };
         // Using a lease requires write access to all its keys. An unknown one passes here, so that
@@ -101,11 +102,18 @@ impl Store {
         permitted.then_some(()).ok_or(Refusal::Denied)
     }
 
-    /// A recursive delete and a directory's ttl can delete everything below the path, so they
-    /// require write access to it.
-    fn may_write_tree(&self, rights: &Rights, request: &tree::Request) -> bool {
+    pub(crate) fn may_write_tree(&self, rights: &Rights, request: &tree::Request) -> bool {
         let path = request.path.as_bytes();
-        let reaches_below = match &request.op {
+        let point = |path: Vec<u8>| KeyRange::point(path.into());
+        // A permission may name a directory with a trailing slash, which a path never has.
+        (rights.may_write(&point(path.to_vec())) || rights.may_write(&point([path, b"/"].concat())))
+            && (!self.reaches_below(request) || rights.may_write(&auth::tree::below(path)))
+    }
+
+    /// A recursive delete and a directory's ttl can delete everything below the path.
+    pub(crate) fn reaches_below(&self, request: &tree::Request) -> bool {
+        let path = request.path.as_bytes();
+        match &request.op {
             tree::Op::Set { dir, write } | tree::Op::Create { dir, write, .. } => {
                 *dir && write.ttl_s.is_some()
             }
@@ -116,11 +124,7 @@ impl Store {
             }
             tree::Op::Delete { recursive, .. } => *recursive,
             tree::Op::CompareAndSwap { .. } | tree::Op::CompareAndDelete { .. } => false,
-        };
-        let point = |path: Vec<u8>| KeyRange::point(path.into());
-        // A permission may name a directory with a trailing slash, which a path never has.
-        (rights.may_write(&point(path.to_vec())) || rights.may_write(&point([path, b"/"].concat())))
-            && (!reaches_below || rights.may_write(&auth::tree::below(path)))
+        }
     }
 }
 
@@ -152,6 +156,7 @@ fn used_leases(operation: &Operation) -> BTreeSet<i64> {
         | Operation::Mirror(_)
         | Operation::Expire
         | Operation::Tick
+        | Operation::UpgradeFormat
         | Operation::Member { .. } => {}
     }
     leases

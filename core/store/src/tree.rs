@@ -12,7 +12,9 @@
 
 mod apply;
 mod event;
+mod guest;
 mod list;
+mod renewal;
 #[cfg(test)]
 pub(crate) mod tests;
 mod view;
@@ -25,5 +27,6 @@ pub use crate::refusal::TreeRefusal as Refusal;
 pub use apply::Reply;
 pub(crate) use apply::{apply, end_deletion, expire, import, recursive_deletion, repeat};
 pub use event::{Event, EventNode, Scan, Watch, removes_directory};
+pub use guest::GuestScope;
 pub use list::{Lister, Walk, WalkStep};
 pub use view::{DirImage, FileOrDir, View};

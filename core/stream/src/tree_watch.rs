@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::task::{Poll, Waker, ready};
 
 use quorate_planted::planted;
-use quorate_store::tree::{Event, Path, Refusal, Scan, Watch};
+use quorate_store::tree::{Event, GuestScope, Path, Refusal, Scan, Watch};
 use quorate_store::{Position, Requester, Revision, Store, ValueError, Values, prefetch};
 
 use crate::hubs::Hubs;
@@ -250,14 +250,22 @@ impl TreeWatch {
         // A copy: after an error, the output is discarded and the same events are read again.
         let mut position = self.position;
         let mut budget = self.limits.changes;
+        let guest = GuestScope::of(store, &self.requester);
+        let is_visible =
+            |change| guest.as_ref().is_none_or(|guest| guest.shows_change(store, change));
         while self.end.is_none() && output.buffered_bytes() < self.limits.chunk_bytes {
             let start = position;
             match self.watch.scan(store, &mut position, &mut budget) {
+                Scan::Match(change) if !is_visible(change) => {}
                 Scan::Match(change) => {
                     let event = Event::of(store, change, values);
                     let event = event.inspect_err(|_| self.prefetch(store, start, values))?;
-                    let event = event.expect("a matching change has an event");
-                    output.send(&event, self.watch.siblings(store, position));
+                    let mut event = event.expect("a matching change has an event");
+                    if let Some(guest) = &guest {
+                        guest.hide_previous(store, &mut event);
+                    }
+                    let siblings = self.watch.siblings(store, position);
+                    output.send(&event, siblings.filter(|sibling| is_visible(*sibling)));
                     self.end = (self.mode == TreeMode::Once).then_some(TreeEnd::Complete);
                 }
                 Scan::Pause => break,

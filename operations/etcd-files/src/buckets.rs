@@ -51,7 +51,8 @@ pub(crate) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 pub(crate) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 pub(crate) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
 pub(crate) const TERM: &[u8] = b"term";
-/// The first key of [`QUORATE`].
+/// The first two keys of [`QUORATE`].
+pub(crate) const DATA_FORMAT: &[u8] = b"format";
 pub(crate) const QUORATE_HEAD: &[u8] = b"head";
 
 /// Version of the format of [`QUORATE`].

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::auth::size_bytes;
+use quorate_store::command::{DecodeError, FIRST_FORMAT, FORMAT};
 use quorate_store::{
     Alarm, Auth, ClusterTime, Expiry, KeyVersion, Revision, V2Event, Value, VersionFields,
     is_dir_or_clock_row,
@@ -30,6 +31,8 @@ pub(crate) struct Metadata {
     pub(crate) auth: Auth,
     /// `None` if Quorate did not write the database.
     pub(crate) quorate: Option<QuorateHead>,
+    /// The data format of the cluster that wrote it, if the database has that.
+    data_format: Option<u8>,
     /// Index of the last log entry that is applied in the database.
     pub(crate) applied: u64,
     /// The size of the cluster.
@@ -96,6 +99,13 @@ impl Metadata {
         id
     }
 
+    /// The data format of the imported state: that of its source, or the newest one for etcd's.
+    pub(crate) fn format(&self) -> u8 {
+        let default = if self.quorate.is_some() { FIRST_FORMAT } else { FORMAT };
+        // The snapshot itself has nothing that depends on a later format.
+        self.data_format.unwrap_or(default).clamp(FIRST_FORMAT, FORMAT)
+    }
+
     fn meta_item(&mut self, key: &[u8], value: &[u8]) -> Result<(), ImportError> {
         if key == buckets::FINISHED_COMPACTION || key == buckets::SCHEDULED_COMPACTION {
             let decoded = buckets::decode_revision_key(value);
@@ -114,6 +124,9 @@ impl Metadata {
         let invalid = |error| invalid("quorate", error);
         if key == buckets::QUORATE_HEAD {
             self.quorate = Some(QuorateHead::decode(value).map_err(invalid)?);
+        } else if key == buckets::DATA_FORMAT {
+            let [format] = *value else { return Err(invalid(DecodeError::Bad("data format"))) };
+            self.data_format = Some(format);
         } else if let Some(version) = buckets::decode_v2_key(key) {
             let row = V2Row::decode(value).map_err(invalid)?;
             self.v2_rows.insert(version, row);

@@ -65,6 +65,7 @@ pub fn export(
 ) -> Result<Exported, ExportError> {
     let header = SnapshotHeader {
         applied: state_machine.applied(),
+        format: state_machine.format(),
         time: state_machine.time(),
         head: state_machine.state().head(),
     };

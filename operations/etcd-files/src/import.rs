@@ -224,7 +224,8 @@ impl<'a, D: Disk> Import<'a, D> {
         self.head.members = members;
         self.head.members.sort_by_key(|member| member.id);
         options.apply(&mut self.head, &mut self.notes)?;
-        let mut writer = begin_restored(self.keys.journal, self.metadata.time())?;
+        let mut writer =
+            begin_restored(self.keys.journal, self.metadata.format(), self.metadata.time())?;
         self.rows(&mut |row| Ok(writer.row(row)?))?;
         writer.finish()?;
         if self.term > 1 {

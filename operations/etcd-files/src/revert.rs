@@ -60,7 +60,7 @@ impl<D: Disk + 'static> StoppedMember<D> {
         let applied = (INDEX, TERM);
         let time = opened.state_machine.time();
         Ok(Self {
-            header: SnapshotHeader { applied, time, head },
+            header: SnapshotHeader { applied, format: opened.state_machine.format(), time, head },
             ids: Ids { member: identity.member, cluster: identity.cluster },
             opened,
             values,

@@ -38,6 +38,8 @@ impl<V: Values> Source for (&Store, &V) {
 pub struct SnapshotHeader {
     /// Index and term of the last entry applied.
     pub applied: (u64, u64),
+    /// The cluster's data format.
+    pub format: u8,
     /// The highest cluster time applied.
     pub time: ClusterTime,
     /// Leases, members, alarms, users, the revision and the compaction.

@@ -190,6 +190,7 @@ impl<S: Source> Content<S> {
     }
 
     fn write_quorate(&mut self, item: &mut WriteItem<'_>) -> Result<(), WriteError> {
+        item(buckets::DATA_FORMAT, &[self.header.format])?;
         item(buckets::QUORATE_HEAD, &quorate_head(&self.header))?;
         for step in self.versions.chunks(STEP) {
             let step: Vec<_> = step.iter().filter(|version| version.has_v2_row()).collect();
@@ -237,6 +238,7 @@ impl<S: Source> Content<S> {
 
     fn quorate_sizes(&mut self) -> BucketSizes {
         let mut sizes = BucketSizes::default();
+        sizes.add(buckets::DATA_FORMAT.len(), size_of_val(&self.header.format));
         sizes.add(buckets::QUORATE_HEAD.len(), quorate_head(&self.header).len());
         for _ in self.versions.iter().filter(|version| version.has_v2_row()) {
             sizes.add(buckets::V2_KEY_BYTES, buckets::V2_ROW_BYTES);

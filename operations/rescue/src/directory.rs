@@ -188,7 +188,7 @@ impl FirstState {
         let mut notes = Vec::new();
         renew_leases(&mut head);
         options.apply(&mut head, &mut notes)?;
-        let mut writer = begin_restored(journal, state_machine.time())?;
+        let mut writer = begin_restored(journal, state_machine.format(), state_machine.time())?;
         let mut rows = Vec::new();
         let mut has_more = true;
         head.rows(&mut |row| rows.push(row.to_vec()));

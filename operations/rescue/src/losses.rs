@@ -64,6 +64,7 @@ impl Items {
             | Operation::Alarm { .. }
             | Operation::Expire
             | Operation::Tick
+            | Operation::UpgradeFormat
             | Operation::Member { .. } => return,
         };
         self.add(item);

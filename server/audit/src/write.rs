@@ -121,7 +121,7 @@ fn call(operation: &Operation) -> Option<&'static str> {
             mirror::Change::Users(_) => return None,
         },
         // The API logs these calls, with their requests.
-        Operation::Member { .. } | Operation::Auth(_) => return None,
+        Operation::Member { .. } | Operation::Auth(_) | Operation::UpgradeFormat => return None,
         // Only members propose these.
         Operation::LeaseRenew { .. }
         | Operation::LeaseRenewBatch { .. }

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_net::tls::ClientCertificate;
-use quorate_store::auth::Login;
+use quorate_store::auth::Reply;
 use quorate_store::{Auth, Requester};
 
 pub use config::{JwtKeys, LoginConfig, TokenKind};
@@ -34,6 +34,7 @@ use jwt::Jwt;
 pub use jwt::KeyError;
 pub use passwords::Passwords;
 use tokens::SimpleTokens;
+pub use tokens::hashed;
 
 /// Authenticates clients.
 pub struct Identities {
@@ -164,10 +165,20 @@ impl Identities {
         }
     }
 
-    /// Stores the token of an applied login. Another member may have processed the login.
-    pub fn logged_in(&self, login: &Login) {
+    /// Stores the token if this is the reply to a login. Another member may have processed that.
+    pub fn note_applied(&self, reply: &Reply) {
+        let Tokens::Simple(tokens) = &self.tokens else { return };
+        match reply {
+            Reply::HashedLogin(login) => tokens.add(login),
+            Reply::Login(login) => tokens.add_exposed(login),
+            Reply::Done | Reply::User { .. } | Reply::Role(_) => {}
+        }
+    }
+
+    /// Ends the logins whose tokens are in the log. Their clients log in again.
+    pub fn end_exposed_logins(&self) {
         if let Tokens::Simple(tokens) = &self.tokens {
-            tokens.add(login);
+            tokens.remove_exposed();
         }
     }
 

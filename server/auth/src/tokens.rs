@@ -1,15 +1,19 @@
 //! Simple tokens: random letters that identify a login.
 //!
-//! Every member receives each token through the log, and measures by itself how long the token has
-//! been unused. As in etcd, a member loses its tokens when it restarts, and its clients must log in
-//! again.
+//! Every member receives the hash of each token through the log, and measures by itself how long
+//! the token has been unused. As in etcd, a member loses its tokens when it restarts, and its clients
+//! must log in again.
+//!
+//! TOKEN-1: once a cluster logs only hashes, no token that its log or its backup has is valid.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_planted::test_assert;
-use quorate_store::auth::Login;
+use quorate_store::auth::{HashedLogin, Login};
+use sha2::{Digest as _, Sha256};
 
 /// Maximum number of tokens.
 const MAX_TOKENS: usize = if cfg!(test) { 1_000 } else { 100_000 };
@@ -22,10 +26,13 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct SimpleTokens {
     ttl: Duration,
     table: Mutex<TokenTable>,
+    /// Whether some token is [`Token::is_exposed`].
+    has_exposed: AtomicBool,
 }
 
 struct TokenTable {
-    tokens: HashMap<Arc<str>, Token>,
+    /// By [`hash`].
+    tokens: HashMap<u128, Token>,
     swept_at: Instant,
 }
 
@@ -34,15 +41,34 @@ struct Token {
     /// The auth revision of the login.
     revision: u64,
     used_at: Instant,
+    /// The log has the token itself.
+    is_exposed: bool,
 }
 
 impl SimpleTokens {
     pub(super) fn new(ttl: Duration) -> Self {
         let table = TokenTable { tokens: HashMap::new(), swept_at: Instant::now() };
-        Self { ttl, table: Mutex::new(table) }
+        Self { ttl, table: Mutex::new(table), has_exposed: AtomicBool::new(false) }
     }
 
-    pub(super) fn add(&self, login: &Login) {
+    pub(super) fn add(&self, login: &HashedLogin) {
+        self.insert(login, false);
+    }
+
+    pub(super) fn add_exposed(&self, login: &Login) {
+        self.insert(&hashed(login), true);
+        self.has_exposed.store(true, Ordering::Relaxed);
+    }
+
+    /// Ends the logins whose tokens are in the log (TOKEN-1).
+    pub(super) fn remove_exposed(&self) {
+        if self.has_exposed.load(Ordering::Relaxed) {
+            self.has_exposed.store(false, Ordering::Relaxed);
+            self.table().tokens.retain(|_, token| !token.is_exposed);
+        }
+    }
+
+    fn insert(&self, login: &HashedLogin, is_exposed: bool) {
         let now = Instant::now();
         let mut table = self.table();
         if now - table.swept_at > SWEEP_INTERVAL {
@@ -57,16 +83,18 @@ impl SimpleTokens {
             // Many tokens can share the cutoff time, so cap the count too.
             oldest.take(evicted).for_each(drop);
         }
-        let token = Token { user: login.user.clone(), revision: login.revision, used_at: now };
-        table.tokens.insert(login.token.clone(), token);
+        let token =
+            Token { user: login.user.clone(), revision: login.revision, used_at: now, is_exposed };
+        table.tokens.insert(login.token_hash, token);
         test_assert!(table.tokens.len() <= MAX_TOKENS, "eviction makes room for the new token");
     }
 
     /// The user of a token, and the auth revision of the login. Restarts the token's TTL.
     pub(super) fn user(&self, text: &str) -> Option<(Arc<str>, u64)> {
         let now = Instant::now();
+        let token_hash = hash(text);
         let mut table = self.table();
-        let token = table.tokens.get_mut(text);
+        let token = table.tokens.get_mut(&token_hash);
         // Expired tokens stay in the map until a later login sweeps them.
         let token = token.filter(|token| now - token.used_at < self.ttl)?;
         token.used_at = now;
@@ -76,6 +104,22 @@ impl SimpleTokens {
     fn table(&self) -> MutexGuard<'_, TokenTable> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// The same login with only the hash of its token.
+pub fn hashed(login: &Login) -> HashedLogin {
+    HashedLogin {
+        user: login.user.clone(),
+        token_hash: hash(&login.token),
+        revision: login.revision,
+    }
+}
+
+/// A token is random, so it needs no salt.
+fn hash(token: &str) -> u128 {
+    let digest = Sha256::digest(token);
+    let (half, _) = digest.split_first_chunk().expect("a SHA-256 has 32 bytes");
+    u128::from_le_bytes(*half)
 }
 
 /// A token that cannot be guessed: 32 random letters from an alphabet of 32.
@@ -90,8 +134,19 @@ pub(crate) fn random() -> Arc<str> {
 mod tests {
     use super::*;
 
-    fn login(token: Arc<str>) -> Login {
-        Login { user: "al".into(), token, revision: 7 }
+    fn login(token: Arc<str>) -> HashedLogin {
+        hashed(&Login { user: "al".into(), token, revision: 7 })
+    }
+
+    #[test]
+    fn token_1_only_tokens_that_the_log_does_not_have_survive_the_upgrade() {
+        let tokens = SimpleTokens::new(Duration::MAX);
+        tokens.add_exposed(&Login { user: "al".into(), token: "exposed".into(), revision: 7 });
+        tokens.add(&login("hashed".into()));
+        assert!(tokens.user("exposed").is_some());
+        tokens.remove_exposed();
+        assert_eq!(tokens.user("exposed"), None);
+        assert!(tokens.user("hashed").is_some());
     }
 
     #[test]

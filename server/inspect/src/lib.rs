@@ -77,6 +77,7 @@ async fn execute(
         InspectMethod::Undo => inspect.undo(requester, decode(message)?).await?,
         InspectMethod::BulkWrite => inspect.bulk_write(requester, decode(message)?).await?,
         InspectMethod::Members => framed(&inspect.members().await),
+        InspectMethod::FinishUpgrade => framed(&inspect.finish_upgrade(requester).await?),
         InspectMethod::Resize => framed(&inspect.resize(requester, decode(message)?).await?),
         InspectMethod::Backups => framed(&inspect.backups(decode(message)?).await?),
         InspectMethod::Activity => framed(&inspect.activity(decode(message)?).await),
@@ -96,7 +97,9 @@ async fn memory_bytes(api: &Api, method: InspectMethod) -> u64 {
     let page_bytes = 2 * MIB + 2 * api.node.config().max_request_bytes;
     let bytes = match method {
         // Operators must be able to find and close the client that holds the memory.
-        M::Members | M::Resize | M::CloseClient | M::Clients | M::Activity => return 0,
+        M::Members | M::Resize | M::FinishUpgrade | M::CloseClient | M::Clients | M::Activity => {
+            return 0;
+        }
         M::Backups | M::BackupPeriods => return 0,
         M::Watches | M::Names | M::Usage | M::Writes | M::Decode => 3 * page_bytes,
         M::Revisions => 3 * page_bytes,

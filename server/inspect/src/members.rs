@@ -1,8 +1,11 @@
-//! The state of all members, their alarms, and the cluster's size.
+//! The state of all members, their alarms, and the cluster's size and data format.
 
 use quorate_member::join::MAX_CLUSTER_SIZE;
-use quorate_proto::inspect::{MembersResponse, ResizeRequest, ResizeResponse};
-use quorate_store::{MemberChange, Requester};
+use quorate_proto::inspect::{
+    FinishUpgradeResponse, MembersResponse, ResizeRequest, ResizeResponse,
+};
+use quorate_store::command::FORMAT;
+use quorate_store::{MemberChange, Operation, Requester};
 use tonic::Status;
 
 use crate::handlers::InspectApi;
@@ -11,6 +14,14 @@ impl InspectApi<'_> {
     pub(crate) async fn members(&self) -> MembersResponse {
         let report = self.api.node.inspector().survey_cluster().await;
         MembersResponse { header: self.api.latest_header(), ..report }
+    }
+
+    pub(crate) async fn finish_upgrade(
+        &self,
+        requester: &Requester,
+    ) -> Result<FinishUpgradeResponse, Status> {
+        let (header, _) = self.api.propose(requester, 0, Operation::UpgradeFormat).await?;
+        Ok(FinishUpgradeResponse { header: Some(header), data_format: FORMAT.into() })
     }
 
     pub(crate) async fn resize(

@@ -95,7 +95,7 @@ impl Config {
     /// The flags that should be the same on all members, and that have no field in the status.
     pub(crate) fn cluster_settings(&self) -> Vec<(&'static str, String)> {
         let retention = match self.auto_compaction {
-            AutoCompaction::Off => "off".to_owned(),
+            AutoCompaction::Off | AutoCompaction::Never => "off".to_owned(),
             AutoCompaction::Periodic { retention, .. } => format!("{retention:?}"),
             AutoCompaction::Revision { retention } => format!("{retention} revisions"),
         };

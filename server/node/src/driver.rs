@@ -20,8 +20,8 @@ use std::time::{Duration, Instant};
 use quorate_driver::{Chunks, Driver, NetworkInput, Turn};
 use quorate_member::startup::Obstacle;
 use quorate_member::{Committed, Halt, Input};
-use quorate_store::command::RequestId;
-use quorate_store::{Outcome, Reply, Role, auth};
+use quorate_store::command::{Command, RequestId, TOKEN_HASH_FORMAT};
+use quorate_store::{Outcome, Reply, Role};
 use tokio::sync::oneshot;
 
 use crate::backup::Backups;
@@ -295,8 +295,12 @@ impl EventLoop {
             metrics.add(&entry.data, &id, &outcome, share);
             // Every member stores the token when it applies the login. This one does so before
             // responding, so the client can use the token here immediately.
-            if let Ok(Reply::Auth(auth::Reply::Login(login))) = &outcome.result {
-                self.base.published.identities.logged_in(login);
+            let identities = &self.base.published.identities;
+            if let Ok(Reply::Auth(reply)) = &outcome.result {
+                identities.note_applied(reply);
+            }
+            if Command::format_of(&entry.data) >= Some(TOKEN_HASH_FORMAT) {
+                identities.end_exposed_logins();
             }
             // Counters restart with the process. An entry from an earlier run must not complete a
             // new request that has the same counter.

@@ -22,6 +22,7 @@ use quorate_proto::inspect::{
     MovedDirectory, Setting,
 };
 use quorate_store::Store;
+use quorate_store::command::FORMAT;
 use tokio::time::timeout;
 
 use crate::backup::Backups;
@@ -288,6 +289,7 @@ impl Inspector {
         let last_write = self.last_write_of(store);
         let lineage = Lineage::of(state_machine.membership().members().values());
         let corrupt_keys = self.base.unrepaired.keys(store);
+        let data_format = state_machine.format();
         drop(state_machine);
         let applicants = self.contacts.lock().applicants(Instant::now());
         let memory = self.shortages().memory_use();
@@ -295,6 +297,8 @@ impl Inspector {
         let (started_at, _) = self.base.process.started();
         MemberStatus {
             version: VERSION.to_owned(),
+            data_format: data_format.into(),
+            max_data_format: FORMAT.into(),
             raft_term: raft.term,
             raft_index: raft.committed,
             raft_applied_index: raft.applied,

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 
 use quorate_auth::{Caller, Identities, NewToken};
-use quorate_store::auth::{Change, Login, Refusal, Reply};
+use quorate_store::auth::{Change, Login, Refusal};
+use quorate_store::command::TOKEN_HASH_FORMAT;
 use quorate_store::{Operation, Requester};
 
 use crate::base::Base;
@@ -155,13 +156,16 @@ impl Logins {
             NewToken::Signed(token) => return Ok(token),
             NewToken::Simple(token) => token,
         };
-        let login = Login { user: name, token, revision };
-        // Replicate the token, so that the client can use it on every member.
-        let operation = Operation::Auth(Change::Login(login));
-        let done = self.proposer.propose(&Requester::Member, operation).await;
+        // Replicate the login, so that the client can use its token on every member.
+        let login = Login { user: name, token: token.clone(), revision };
+        let change = if self.reader.format().await >= TOKEN_HASH_FORMAT {
+            Change::HashedLogin(quorate_auth::hashed(&login))
+        } else {
+            Change::Login(login)
+        };
+        let done = self.proposer.propose(&Requester::Member, Operation::Auth(change)).await;
         match done.map_err(LoginError::Unavailable)?.result {
-            Ok(quorate_store::Reply::Auth(Reply::Login(login))) => Ok(login.token),
-            Ok(other) => unreachable!("a login is answered by {other:?}"),
+            Ok(_) => Ok(token),
             Err(quorate_store::Refusal::Auth(refusal)) => Err(LoginError::Refused(refusal)),
             Err(other) => unreachable!("a login is refused by {other:?}"),
         }

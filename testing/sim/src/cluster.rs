@@ -26,6 +26,7 @@ mod settle;
 mod sites;
 mod stalls;
 mod transfers;
+mod upgrades;
 mod users;
 mod watches;
 
@@ -66,6 +67,7 @@ pub use stalls::{
 };
 pub(crate) use transfers::failure_during_transfer;
 pub use transfers::{broken_transfers, hung_receiver, late_newcomer, lost_sender};
+pub(crate) use upgrades::rolling_upgrade;
 
 use crate::disk::Crash;
 use crate::ledger::{Ledger, NewCommand, describe};

@@ -81,6 +81,10 @@ impl Ledger {
         self.reference.time()
     }
 
+    pub(crate) fn format(&self) -> u8 {
+        self.reference.format()
+    }
+
     fn entry(&self, index: u64) -> Option<&Arc<Entry>> {
         self.entries.get(usize::try_from(index.checked_sub(FIRST)?).ok()?)
     }

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_store::command::{FIRST_FORMAT, FORMAT};
+
 use crate::rng::Rng;
 
 /// Parameters of a run.
@@ -50,6 +52,8 @@ pub struct Plan {
     pub priorities: BTreeMap<u64, u32>,
     /// Maximum number of entries in the backlog of the backup; `None` without a backup.
     pub backlog_entries: Option<usize>,
+    /// The member runs the build before this one, which reads only the first data format.
+    pub is_old_build: bool,
 }
 
 impl Plan {
@@ -79,7 +83,13 @@ impl Plan {
             has_extremes: seed % 13 == 2,
             priorities: BTreeMap::new(),
             backlog_entries: None,
+            is_old_build: false,
         }
+    }
+
+    /// The newest data format that the member's build reads.
+    pub(crate) fn max_format(&self) -> u8 {
+        if self.is_old_build { FIRST_FORMAT } else { FORMAT }
     }
 
     /// A run with few but large values: more data is in flight than Raft sends at once (4 MiB), and

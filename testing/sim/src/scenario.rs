@@ -8,6 +8,7 @@ use quorate_planted::Bug;
 use crate::backup::{backup, backup_on_raft};
 use crate::cluster::{
     ClusterPlan, defrag, failure_during_transfer, keep_alive_streams, lasting_faults,
+    rolling_upgrade,
 };
 use crate::lifecycle::{
     disaster, disaster_beside_other_cluster, full_quota_after_restarts, join, peer_admission,
@@ -56,6 +57,8 @@ pub enum Scenario {
     Health,
     /// Defragmentation, after which the disks are searched for compacted values.
     Defrag,
+    /// Members with two builds, which are upgraded and rolled back, and the consent to a format.
+    Upgrades,
     /// One case of the sweep over all damage to a data directory. The seed is its number.
     Sweep,
 }
@@ -92,6 +95,7 @@ impl Scenario {
             Self::Sites => runs::small_site(seed, trace),
             Self::Health => lasting_faults(seed, trace).1.tally,
             Self::Defrag => defrag(seed, trace).1.tally,
+            Self::Upgrades => rolling_upgrade(seed, trace).1.tally,
             Self::Sweep => sweep_case(seed, trace),
             Self::Backup if seed % 8 == 2 => backup_on_raft(seed, trace).tally,
             Self::Backup => backup(seed, trace).tally,
@@ -160,6 +164,11 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::FormerLeaderRenews => (KeepAlives, 820010275),
         Bug::TrustsUnknownLease => (KeepAlives, 119),
         Bug::SilentInQuarantine => (Watches, 247),
+
+        // Upgrades.
+        Bug::UpgradesWithoutConsent
+        | Bug::ConsentIgnoresOldMember
+        | Bug::OldBuildOpensNewFormat => (Upgrades, 0),
 
         // The account of the memory.
         Bug::UserTakesAllMemory => (Memory, 0),

@@ -41,20 +41,12 @@ impl Consensus {
     /// Queues commands of this member's clients. Refuses those that not every member understands.
     pub(super) fn enqueue(&mut self, proposals: Vec<Proposal>, out: &mut Vec<Effect>) {
         for proposal in proposals {
-            if self.is_understood(&proposal) {
+            if self.formats.may_propose(&proposal, self.others()) {
                 self.attempts.unsent.push_back(proposal);
             } else {
                 self.refuse(proposal.id(), NotDone::NotUnderstood, out);
             }
         }
-    }
-
-    /// Whether every member can apply a command: the log already has commands of its format, or all
-    /// members are connected and have announced that they read it.
-    fn is_understood(&self, proposal: &Proposal) -> bool {
-        let format = proposal.format();
-        let reads = |id| self.formats.get(&id).is_some_and(|max| *max >= format);
-        format <= self.format || self.others().all(reads)
     }
 
     /// Reports that a command is not in the log to the member that sent it.
@@ -112,7 +104,7 @@ impl Consensus {
     }
 
     /// Takes the next commands from the leader's queue, up to a membership change that must wait.
-    /// Refuses the changes that fail their check.
+    /// Refuses the commands that fail their check.
     fn take_batch(&mut self, now: Now, out: &mut Vec<Effect>) -> Vec<Proposal> {
         let mut batch = Vec::new();
         let mut bytes = 0;
@@ -120,6 +112,11 @@ impl Consensus {
             bytes += proposal.len();
             if !batch.is_empty() && bytes > BATCH_BYTES {
                 break;
+            }
+            if !self.formats.may_append(proposal, self.others()) {
+                let id = self.leadership.drop_first();
+                self.refuse(id, NotDone::NotUnderstood, out);
+                continue;
             }
             if let Some((member, change)) = proposal.member_change() {
                 // One change of the configuration at a time (RAFT-4).
@@ -169,7 +166,9 @@ impl Consensus {
             }
         }
         let last_index = self.raft.last_index() + batch.len() as u64;
-        let entries: Vec<_> = batch.into_iter().map(|proposal| proposal.stamp(time)).collect();
+        let format = self.formats.for_batch(&batch);
+        let proposals = batch.into_iter().map(|proposal| proposal.in_format(format));
+        let entries: Vec<_> = proposals.map(|proposal| proposal.stamp(time)).collect();
         if let Err(Dropped) = self.raft.propose(entries.clone())? {
             // Too much is uncommitted. Put the commands back in their order; they are stamped
             // again.
@@ -259,8 +258,6 @@ impl Consensus {
             }
             if !self.raft.is_leader() || is_old {
                 self.refuse(id, NotDone::LeaderChanged, out);
-            } else if !self.is_understood(&proposal) {
-                self.refuse(id, NotDone::NotUnderstood, out);
             } else if self.leadership.foreign_bytes + proposal.len() > FOREIGN_BYTES {
                 self.refuse(id, NotDone::TooMany, out);
             } else {

@@ -77,7 +77,7 @@ impl Consensus {
     pub(super) fn set_members(&mut self, members: &[MemberInfo]) {
         for old in std::mem::replace(&mut self.members, members.to_vec()) {
             if members.iter().all(|member| member.id != old.id) {
-                self.formats.remove(&old.id);
+                self.formats.peers.remove(&old.id);
                 self.last_contact.remove(&old.id);
                 self.down.remove(&old.id);
             }

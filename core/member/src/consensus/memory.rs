@@ -36,13 +36,13 @@ impl Consensus {
     /// Called once per tick.
     pub(super) fn exchange_memory(&mut self, state_bytes: u64, out: &mut Vec<Effect>) {
         // These are the connected peers. A new member does not know the members yet.
-        for &peer in self.formats.keys() {
+        for &peer in self.formats.peers.keys() {
             if self.memory.informed_peers.insert(peer) {
                 out.push(Frame::Memory(state_bytes).send_to(peer));
             }
         }
         let is_member = |id: u64| self.members.iter().any(|member| member.id == id);
-        let is_known = |peer: &u64| is_member(*peer) || self.formats.contains_key(peer);
+        let is_known = |peer: &u64| is_member(*peer) || self.formats.peers.contains_key(peer);
         self.memory.state_bytes.retain(|peer, _| is_known(peer));
         for (&peer, bytes) in &self.memory.state_bytes {
             let messages = bytes / IN_FLIGHT_DIVISOR / MESSAGE_BYTES;

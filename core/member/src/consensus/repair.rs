@@ -212,7 +212,7 @@ impl Consensus {
         // The owner reports only changes of connections, so the new instance must inherit them.
         restarted.last_contact = std::mem::take(&mut self.last_contact);
         restarted.down = std::mem::take(&mut self.down);
-        restarted.formats = std::mem::take(&mut self.formats);
+        restarted.formats.peers = std::mem::take(&mut self.formats.peers);
         restarted.memory = std::mem::take(&mut self.memory);
         restarted.checks = std::mem::take(&mut self.checks);
         restarted.stop = self.stop.take();

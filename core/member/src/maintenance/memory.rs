@@ -34,10 +34,13 @@ impl MemoryUse {
         state_bytes - state_bytes / 8
     }
 
-    /// `state_bytes` is this member's memory for the state.
-    pub(super) fn update(&mut self, store: &Store, state_bytes: u64) {
+    /// `state_bytes` is this member's memory for the state. With `keeps_history`, only clients
+    /// compact.
+    pub(super) fn update(&mut self, store: &Store, state_bytes: u64, keeps_history: bool) {
         let mut keys_bytes = store.live_memory_bytes();
-        if store.is_purged() && !can_compact(store) {
+        if store.is_purged() && keeps_history {
+            keys_bytes += store.history_memory_bytes();
+        } else if store.is_purged() && !can_compact(store) {
             // Such history raises the alarm only if the state exceeds its memory by a quarter.
             keys_bytes += store.history_memory_bytes().saturating_sub(state_bytes / 8 * 3);
         }

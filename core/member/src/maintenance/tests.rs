@@ -1,6 +1,6 @@
 use quorate_log::EntryAt;
 use quorate_store::command::{Blob, DeleteRange, Proposal, Put, RequestId};
-use quorate_store::{ClusterTime, Command, KeyRange, Loader, LogPosition, Requester, UnixMs};
+use quorate_store::{ClusterTime, Command, KeyRange, Loader, LogPosition, Requester, UnixMs, tree};
 
 use super::*;
 use crate::admission::{Admission, Host, Queue, QueueLimits, Rejection, Step, Write};
@@ -378,8 +378,11 @@ impl Kubernetes {
     }
 
     fn put(&mut self, key: &str, value_bytes: usize) -> Result<(), Refusal> {
+        self.execute(put(key, value_bytes).unwrap())
+    }
+
+    fn execute(&mut self, operation: Operation) -> Result<(), Refusal> {
         let mut admission = Admission::default();
-        let operation = put(key, value_bytes).unwrap();
         for minutes in 0.. {
             let limits = self.maintenance.limits;
             let kinds = self.maintenance.kinds();
@@ -408,6 +411,33 @@ impl Kubernetes {
         let bytes = self.state.store().live_bytes_after_purge();
         bytes.saturating_sub(QUOTA_BYTES) * 400 / QUOTA_BYTES
     }
+}
+
+#[test]
+fn admission_8_a_full_quota_admits_the_renewal_of_a_v2_lock() {
+    let set = |path: &'static str| {
+        let write = tree::Write { value: Blob::new("a".into()), ttl_s: Some(30), refresh: false };
+        let path = tree::Path::parse(path.into()).unwrap();
+        Operation::Tree(tree::Request { path, op: tree::Op::Set { dir: false, write } })
+    };
+    let mut cluster = Kubernetes::new();
+    cluster.execute(set("/leader")).unwrap();
+    assert_eq!(cluster.flood(|number| format!("big/{number}")), Refusal::NoSpace);
+    apply(&mut cluster.state, put("last", 100_000));
+    for _ in ["without the alarm", "with it"] {
+        assert_eq!(cluster.execute(set("/leader")), Ok(()));
+        assert_eq!(cluster.execute(set("/other")), Err(Refusal::NoSpace));
+        apply(&mut cluster.state, no_space(1, true, AlarmBy::Member));
+    }
+}
+
+#[test]
+fn history_that_must_be_kept_is_not_compacted_for_the_quota() {
+    let mut cluster = Kubernetes::new();
+    cluster.maintenance.limits.compaction = AutoCompaction::Never;
+    assert_eq!(cluster.flood(|_| "key".to_owned()), Refusal::NoSpace);
+    cluster.rest(62_000);
+    assert_eq!(cluster.state.store().oldest(), Revision::ZERO);
 }
 
 // QUOTA-1, QUOTA-3.
@@ -633,7 +663,7 @@ fn write_within_memory(
 ) {
     for key in keys {
         apply(state, put(&key.to_string(), 1));
-        usage.update(state.store(), STATE_BYTES);
+        usage.update(state.store(), STATE_BYTES, false);
         if let Some(demand) = memory::demand(state.store(), STATE_BYTES, u64::MAX) {
             apply(state, Some(demand.compaction.operation()));
             while state.purge(100) {}
@@ -665,9 +695,23 @@ fn maintenance_7_the_memory_is_full_only_while_the_live_keys_do_not_fit() {
         let range = KeyRange::from_parts("1000".into(), end.into());
         let prev_kv = false;
         apply(&mut state, Some(Operation::DeleteRange(DeleteRange { range, prev_kv })));
-        usage.update(state.store(), STATE_BYTES);
+        usage.update(state.store(), STATE_BYTES, false);
         assert_eq!(usage.is_full, is_full);
     }
+}
+
+#[test]
+fn history_that_must_be_kept_fills_the_memory_until_a_client_compacts_it() {
+    let mut state = ReplicatedState::default();
+    let mut usage = MemoryUse::default();
+    (0..5_000).for_each(|_| apply(&mut state, put("key", 1)));
+    usage.update(state.store(), STATE_BYTES, true);
+    assert!(usage.is_full);
+    let revision = state.store().revision().to_wire();
+    apply(&mut state, Some(Operation::Compact { revision }));
+    while state.purge(100) {}
+    usage.update(state.store(), STATE_BYTES, true);
+    assert!(!usage.is_full);
 }
 
 fn put(key: &str, value_bytes: usize) -> Option<Operation> {

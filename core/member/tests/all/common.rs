@@ -28,6 +28,7 @@ pub(crate) fn genesis(voters: u64) -> StateMachine {
 
 pub(crate) fn settings() -> Settings {
     Settings {
+        max_format: quorate_store::command::FORMAT,
         member: 1,
         incarnation: 1,
         strict_reconfig: true,

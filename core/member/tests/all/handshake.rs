@@ -13,8 +13,13 @@ const MAX_UNKNOWN_PEERS: u64 = 8;
 /// Runs `test` on member 1 of a new cluster of three.
 fn with_new_member(test: impl FnOnce(&mut Handshake, MemberView<'_>)) {
     let member = |id| MemberInfo { id, ..MemberInfo::default() };
-    let identity =
-        Identity { directory: DirectoryId([7; 16]), cluster: 9, member: 1, incarnation: 1 };
+    let identity = Identity {
+        version: quorate_log::FORMAT_VERSION,
+        directory: DirectoryId([7; 16]),
+        cluster: 9,
+        member: 1,
+        incarnation: 1,
+    };
     let view = MemberView {
         state_machine: &StateMachine::genesis([1, 2, 3].map(member)),
         consensus: &consensus(3),
@@ -46,7 +51,13 @@ fn with_started_member(
     let urls = |id| vec![format!("{prefix}{id}")];
     let start = |member: u64| {
         let directory = DirectoryId([member as u8; 16]);
-        let identity = Identity { directory, cluster: 9, member, incarnation: 2 };
+        let identity = Identity {
+            version: quorate_log::FORMAT_VERSION,
+            directory,
+            cluster: 9,
+            member,
+            incarnation: 2,
+        };
         let flags = (1..=listed).map(|id| (format!("m{id}"), urls(id)));
         Handshake::new(&identity, member, Vec::new(), 1).with_flags(urls(member), flags.collect())
     };

@@ -11,8 +11,9 @@ use quorate_member::{
     Boot, Consensus, Effect, Input, LeaseCall, LeaseQuery, LeaseStep, Monotonic, NotDone, Notice,
     Now, Persisted, StateMachine,
 };
+use quorate_store::auth::{self, HashedLogin};
 use quorate_store::codec::{Read, Write as _};
-use quorate_store::command::{Blob, FORMAT, Operation, Proposal, Put, RequestId};
+use quorate_store::command::{Blob, FIRST_FORMAT, FORMAT, Operation, Proposal, Put, RequestId};
 use quorate_store::{Command, MemberChange, Requester, Role, UnixMs};
 
 const FORWARD_FRAME: u8 = 2;
@@ -110,7 +111,13 @@ fn a_short_log_of_a_known_process_is_refused_only_on_a_link() {
     let view = MemberView { state_machine: &crate::common::genesis(3), consensus: &consensus, now };
     let start = |member: u64| {
         let directory = DirectoryId([member as u8; 16]);
-        let identity = Identity { directory, cluster: 9, member, incarnation: 1 };
+        let identity = Identity {
+            version: quorate_log::FORMAT_VERSION,
+            directory,
+            cluster: 9,
+            member,
+            incarnation: 1,
+        };
         Handshake::new(&identity, member, Vec::new(), 0)
     };
     let mut leader = start(1);
@@ -297,34 +304,58 @@ fn a_repaired_member_forwards_to_a_leader_that_reconnected_during_the_repair() {
     ));
 }
 
-#[test]
-fn a_command_of_a_new_format_is_logged_only_once_all_members_read_it() {
-    let old_format = FORMAT - 1;
+/// The leader of three members whose state has the first format.
+fn leader_with_first_format(is_new: bool) -> (Consensus, Now) {
     let hard = HardState { term: 1, vote: 0, commit: 1 };
     let mut boot = Boot::after(&crate::common::genesis(3), hard, crate::common::settings());
-    boot.format = old_format;
-    let consensus = Consensus::new(boot).expect("it starts");
-    let (mut consensus, now) = after_timeout(consensus);
+    boot.is_new = is_new;
+    let (mut consensus, now) = after_timeout(Consensus::new(boot).expect("it starts"));
     for kind in [PRE_VOTE_RESPONSE, VOTE_RESPONSE] {
         step(&mut consensus, now, response(2, kind, 0));
     }
-    let notice =
-        Notice { index: 2, term: 2, format: old_format, digests: vec![0], ..Notice::default() };
-    step(&mut consensus, now, response(2, APPEND_RESPONSE, 2));
-    step(&mut consensus, now, Input::Applied(notice));
     step(&mut consensus, now, Input::Reachable { member: 2, format: FORMAT });
-    let timeline = quorate_store::TimelineId(7);
-    let change =
-        MemberChange::Branch { parent: timeline, id: timeline, revision: 0, client_writes: 0 };
-    let operation = Operation::Member { id: 0, change };
-    assert_eq!(operation.format(), FORMAT);
-    for (counter, format) in [(1, old_format), (2, FORMAT)] {
-        step(&mut consensus, now, Input::Reachable { member: 3, format });
-        let last_index = consensus.last_index();
-        let id = RequestId { member: 1, incarnation: 1, counter };
-        let proposal = Proposal::requested_by(&Requester::Member, id, UnixMs(0), &operation);
-        step(&mut consensus, now, Input::Propose(vec![proposal]));
-        assert_eq!(consensus.last_index() > last_index, format == FORMAT, "format {format}");
+    (consensus, now)
+}
+
+/// The format with which a leader logs a command; `None` if it refuses it.
+fn logged_format(consensus: &mut Consensus, now: Now, operation: &Operation) -> Option<u8> {
+    let id = RequestId { member: 1, incarnation: 1, counter: consensus.last_index() };
+    let proposal = Proposal::requested_by(&Requester::Member, id, UnixMs(0), operation);
+    let mut effects = Vec::new();
+    consensus.step(now, Input::Propose(vec![proposal]), &mut effects).expect("no halt");
+    effects.iter().find_map(|effect| match effect {
+        Effect::Persist(persist) => persist.entries.last()?.data.first().copied(),
+        _ => None,
+    })
+}
+
+#[test]
+fn format_1_and_format_2_only_a_consent_that_all_members_read_changes_the_format() {
+    let (mut consensus, now) = leader_with_first_format(false);
+    let login = HashedLogin { user: "al".into(), token_hash: 1, revision: 1 };
+    let login = Operation::Auth(auth::Change::HashedLogin(login));
+    // Member 3 is not connected.
+    assert_eq!(logged_format(&mut consensus, now, &Operation::UpgradeFormat), None);
+    for (peer_format, operation, expected) in [
+        (FIRST_FORMAT, &Operation::UpgradeFormat, None),
+        (FORMAT, &Operation::Tick, Some(1)),
+        (FORMAT, &login, None),
+        (FORMAT, &Operation::UpgradeFormat, Some(FORMAT)),
+        (FORMAT, &Operation::Tick, Some(FORMAT)),
+    ] {
+        step(&mut consensus, now, Input::Reachable { member: 3, format: peer_format });
+        assert_eq!(logged_format(&mut consensus, now, operation), expected, "{operation:?}");
+    }
+}
+
+#[test]
+fn a_new_cluster_uses_the_newest_format_that_its_founders_read() {
+    for (peer_format, expected) in [(FORMAT, FORMAT), (FIRST_FORMAT, 1)] {
+        let (mut consensus, now) = leader_with_first_format(true);
+        step(&mut consensus, now, Input::Reachable { member: 3, format: peer_format });
+        assert_eq!(logged_format(&mut consensus, now, &Operation::Tick), Some(expected));
+        step(&mut consensus, now, Input::Reachable { member: 3, format: FORMAT });
+        assert_eq!(logged_format(&mut consensus, now, &Operation::Tick), Some(expected));
     }
 }
 
@@ -650,8 +681,13 @@ fn only_a_voter_reports_a_leader_to_other_servers() {
         step(&mut consensus, now, response(2, HEARTBEAT, 0));
         assert_eq!(consensus.status().leader, Some(2));
 
-        let identity =
-            Identity { directory: DirectoryId([7; 16]), cluster: 9, member: 1, incarnation: 1 };
+        let identity = Identity {
+            version: quorate_log::FORMAT_VERSION,
+            directory: DirectoryId([7; 16]),
+            cluster: 9,
+            member: 1,
+            incarnation: 1,
+        };
         let handshake = Handshake::new(&identity, 1, Vec::new(), 0);
         let view = MemberView { state_machine, consensus: &consensus, now };
         let status = member_status(&handshake, view, "m1".to_owned(), Vec::new(), None);

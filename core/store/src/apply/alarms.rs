@@ -1,6 +1,6 @@
 //! Raises, clears and enforces alarms.
 
-use crate::command::Operation;
+use crate::command::{Operation, RENEWAL_FORMAT};
 use crate::{Alarm, AlarmBy, AlarmKind, Refusal, Reply, Store};
 
 impl Store {
@@ -21,12 +21,15 @@ impl Store {
     }
 
     /// Refuses a command that a raised alarm forbids.
-    pub(crate) fn check_alarms(&self, operation: &Operation) -> Result<(), Refusal> {
+    pub(crate) fn check_alarms(&self, operation: &Operation, format: u8) -> Result<(), Refusal> {
         if self.alarms.is_empty() {
             return Ok(());
         }
         if writes(operation) && self.is_raised(AlarmKind::Corrupt) {
             return Err(Refusal::Corrupt);
+        }
+        if format >= RENEWAL_FORMAT && self.is_ttl_renewal(operation) {
+            return Ok(());
         }
         // Commands that add nothing still work, so that clients can free space.
         if operation.growth_bytes().is_some() && self.is_raised(AlarmKind::NoSpace) {
@@ -53,6 +56,7 @@ fn writes(operation: &Operation) -> bool {
         | Operation::Alarm { .. }
         | Operation::Expire
         | Operation::Tick
+        | Operation::UpgradeFormat
         | Operation::Member { .. }
         | Operation::Auth(_) => false,
     }

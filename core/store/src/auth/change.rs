@@ -2,19 +2,22 @@
 
 use alloc::string::String;
 
-use super::{Access, Auth, Login, ROOT, Reply, Role, User, tree};
+use super::{Access, Auth, HashedLogin, Login, ROOT, Reply, Role, User, tree};
 use crate::KeyRange;
+use crate::command::GUEST_FORMAT;
 use crate::refusal::AuthRefusal as Refusal;
 
 /// A change of users and roles, or a login. Passwords are bcrypt hashes.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Change {
-    /// Require clients to authenticate.
+    /// Require clients to authenticate. From [`GUEST_FORMAT`] on, that includes v2's guests.
     Enable,
     /// Stop requiring it, and end all logins.
     Disable,
     /// Log in a user whose password was checked.
     Login(Login),
+    /// The same, without revealing the token to the readers of the log.
+    HashedLogin(HashedLogin),
     /// Creates a user.
     AddUser {
         /// Not empty, and not taken.
@@ -78,16 +81,30 @@ pub enum Change {
     Tree(tree::Write),
 }
 
+impl Change {
+    /// Whether it is a login, which changes nothing.
+    pub fn is_login(&self) -> bool {
+        matches!(self, Self::Login(_) | Self::HashedLogin(_))
+    }
+}
+
 impl Auth {
     /// Applies a change. Returns how many revisions of the store it uses: 0 for v3. A login changes
     /// nothing.
-    pub(crate) fn change(&mut self, change: Change) -> Result<(Reply, u64), Refusal> {
+    pub(crate) fn change(&mut self, change: Change, format: u8) -> Result<(Reply, u64), Refusal> {
         let before = self.digest;
         let changed = match change {
             // These two manage the auth revision themselves.
             Change::Tree(write) => return self.write_by_tree(write),
-            Change::Login(login) => return self.login(login).map(|reply| (reply, 0)),
-            Change::Enable => self.enable()?,
+            Change::Login(login) => {
+                self.check_login(&login.user, login.revision)?;
+                return Ok((Reply::Login(login), 0));
+            }
+            Change::HashedLogin(login) => {
+                self.check_login(&login.user, login.revision)?;
+                return Ok((Reply::HashedLogin(login), 0));
+            }
+            Change::Enable => self.enable(format)?,
             Change::Disable => self.disable(),
             Change::AddUser { name, password } => self.add_user(name, password)?,
             Change::DeleteUser { name } => self.delete_user(&name)?,
@@ -122,26 +139,26 @@ impl Auth {
         Ok((Reply::Done, 0))
     }
 
-    fn login(&self, login: Login) -> Result<Reply, Refusal> {
+    fn check_login(&self, user: &str, revision: u64) -> Result<(), Refusal> {
         if !self.enabled {
             return Err(Refusal::NotEnabled);
         }
         // The password was checked before the login was proposed, and may have changed since.
-        if !self.is_logged_in(&login.user, login.revision) {
+        if !self.is_logged_in(user, revision) {
             return Err(Refusal::LoginFailed);
         }
-        Ok(Reply::Login(login))
+        Ok(())
     }
 
-    /// No logins exist yet, so the auth revision need not change.
-    fn enable(&mut self) -> Result<bool, Refusal> {
+    /// No logins exist yet, so the auth revision changes only if guests lose their access.
+    fn enable(&mut self, format: u8) -> Result<bool, Refusal> {
         let root = self.users.get(ROOT).ok_or(Refusal::RootMissing);
         // Without root, nobody could change users or disable auth again.
         if !self.enabled && !root?.roles.contains(ROOT) {
             return Err(Refusal::RootNotRoot);
         }
         self.enabled = true;
-        Ok(false)
+        Ok(format >= GUEST_FORMAT && core::mem::take(&mut self.has_guests))
     }
 
     pub(super) fn disable(&mut self) -> bool {

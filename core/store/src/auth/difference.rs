@@ -16,6 +16,7 @@ impl Auth {
             // These follow from the changes of users and roles.
             seen_by_tree: _,
             guest: _,
+            guest_grants: _,
             bytes: _,
             digest: _,
         } = self;

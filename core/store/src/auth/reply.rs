@@ -17,6 +17,17 @@ pub struct Login {
     pub revision: u64,
 }
 
+/// A [`Login`] without its token.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct HashedLogin {
+    /// The user.
+    pub user: Arc<str>,
+    /// The first half of the token's SHA-256, little-endian.
+    pub token_hash: u128,
+    /// The auth revision at which the password was checked.
+    pub revision: u64,
+}
+
 /// The reply to a change.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Reply {
@@ -24,6 +35,8 @@ pub enum Reply {
     Done,
     /// To a login.
     Login(Login),
+    /// To a login with a hash.
+    HashedLogin(HashedLogin),
     /// For v2: a created or updated user.
     User {
         /// Whether the user is new.

@@ -1,6 +1,6 @@
 //! Rights of users to ranges of keys.
 
-use super::{Auth, ROOT, Refusal, Requester, Rights, Role};
+use super::{Access, Auth, ROOT, Refusal, Requester, Rights, Role};
 use crate::{KeyRange, KeySet};
 
 impl Auth {
@@ -45,16 +45,23 @@ impl Rights {
         for name in names {
             // The role root has all rights, even if it was never created.
             rights.everything |= name == ROOT;
-            for (range, access) in roles.get(name).into_iter().flatten() {
-                if access.read {
-                    rights.read.add(range);
-                }
-                if access.write {
-                    rights.write.add(range);
-                }
-            }
+            rights.add(roles.get(name).into_iter().flatten());
         }
         rights
+    }
+
+    pub(super) fn add<'a>(
+        &mut self,
+        permissions: impl Iterator<Item = (&'a KeyRange, &'a Access)>,
+    ) {
+        for (range, access) in permissions {
+            if access.read {
+                self.read.add(range);
+            }
+            if access.write {
+                self.write.add(range);
+            }
+        }
     }
 
     /// Whether everything is permitted.

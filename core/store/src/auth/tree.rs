@@ -155,7 +155,7 @@ impl Auth {
         if !has_guest {
             // Clients without a user name keep their access until the operator restricts this role.
             let everything = Access { read: true, write: true };
-            let guest = Role::from([(range_of("/*"), everything)]);
+            let guest = Role::from([(generated_guest_range(), everything)]);
             self.set_role(GUEST, Some(guest));
         }
         self.enabled = true;
@@ -298,6 +298,11 @@ impl Patterns {
     }
 }
 
+/// The range of the permission that enabling authentication generates for the role guest.
+pub(super) fn generated_guest_range() -> KeyRange {
+    range_of("/*")
+}
+
 /// All keys below a path.
 pub fn below(path: &[u8]) -> KeyRange {
     begins_with(&[path, b"/"].concat())
@@ -346,6 +351,7 @@ fn pattern_of(range: &KeyRange) -> Option<String> {
 mod tests {
     use super::*;
     use crate::codec::Wire as _;
+    use crate::command::{FIRST_FORMAT, FORMAT};
 
     #[test]
     fn patterns_round_trip_through_ranges() {
@@ -373,15 +379,16 @@ mod tests {
         };
         assert_eq!(imported(true).v2_anonymous(), Requester::Anonymous);
         let mut auth = imported(false);
-        for (change, expected) in [
-            (Change::Enable, Requester::Anonymous),
-            (Change::Tree(Write::Disable), Requester::Anonymous),
-            (Change::Tree(Write::Enable), Requester::Guest),
-            (Change::Enable, Requester::Guest),
-            (Change::Disable, Requester::Anonymous),
-            (Change::Enable, Requester::Anonymous),
+        for (change, format, expected) in [
+            (Change::Enable, FORMAT, Requester::Anonymous),
+            (Change::Tree(Write::Disable), FORMAT, Requester::Anonymous),
+            (Change::Tree(Write::Enable), FORMAT, Requester::Guest),
+            (Change::Enable, FIRST_FORMAT, Requester::Guest),
+            (Change::Enable, FORMAT, Requester::Anonymous),
+            (Change::Disable, FORMAT, Requester::Anonymous),
+            (Change::Enable, FORMAT, Requester::Anonymous),
         ] {
-            auth.change(change.clone()).unwrap();
+            auth.change(change.clone(), format).unwrap();
             assert_eq!(auth.v2_anonymous(), expected, "{change:?}");
             let mut rows = Vec::new();
             auth.encode(&mut rows);

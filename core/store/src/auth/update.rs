@@ -2,7 +2,7 @@
 
 use alloc::string::String;
 
-use super::{Auth, GUEST, Rights, Role, User, wire};
+use super::{Auth, GUEST, Rights, Role, User, tree, wire};
 
 impl Auth {
     /// Replaces or removes a user. Returns true, because the users have changed.
@@ -36,6 +36,10 @@ impl Auth {
         }
         if name == GUEST {
             self.guest = Rights::of(&self.roles, [GUEST]);
+            let generated = tree::generated_guest_range();
+            let permissions = self.roles.get(GUEST).into_iter().flatten();
+            self.guest_grants = Rights::default();
+            self.guest_grants.add(permissions.filter(|(range, _)| **range != generated));
         }
         true
     }

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::tree::{self, Patterns};
-use super::{Access, Auth, Change, Login, Requester, Role, User};
+use super::{Access, Auth, Change, HashedLogin, Login, Requester, Role, User};
 use crate::codec::row::{AUTH, ROLE, USER};
 use crate::codec::{DecodeError, Encoding, Read, Wire, Write};
 use crate::{KeyRange, wire};
@@ -56,6 +56,7 @@ wire! {
         10 => DeleteRole { name },
         11 => GrantPermission { role, range as Copied, access },
         12 => RevokePermission { role, range as Copied },
+        13 => HashedLogin(login),
     } else Tree
 }
 
@@ -73,6 +74,7 @@ wire! {
 }
 
 wire! { struct Login { user, token, revision } }
+wire! { struct HashedLogin { user, token_hash, revision } }
 wire! { struct Patterns { read, write } }
 
 impl Wire for Access {

@@ -45,6 +45,7 @@ impl Operation {
             | Self::Tree(_)
             | Self::Expire
             | Self::Tick
+            | Self::UpgradeFormat
             | Self::Member { .. }
             | Self::Auth(_) => Ok(()),
         }

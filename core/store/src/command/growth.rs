@@ -37,6 +37,7 @@ impl Operation {
             | Self::Alarm { .. }
             | Self::Expire
             | Self::Tick
+            | Self::UpgradeFormat
             | Self::Member { .. }
             | Self::Auth(_) => None,
         }

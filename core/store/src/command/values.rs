@@ -45,6 +45,7 @@ impl Operation {
             | Self::Alarm { .. }
             | Self::Expire
             | Self::Tick
+            | Self::UpgradeFormat
             | Self::Member { .. }
             | Self::Auth(_) => {}
         }

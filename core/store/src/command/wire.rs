@@ -10,20 +10,15 @@ use bytes::{Buf, Bytes};
 
 pub use crate::codec::DecodeError;
 use crate::codec::{Read, Tagged as _, Wire, Write};
-use crate::{ClusterTime, KeyEnd, KeyRange, MemberChange, Requester, UnixMs, wire};
+use crate::{ClusterTime, KeyEnd, KeyRange, MemberChange, Requester, UnixMs, auth, wire};
 
 use super::check::MAX_DEPTH;
+use super::format::{FIRST_FORMAT, FORMAT, TOKEN_HASH_FORMAT};
 use super::{
     Blob, Command, Compare, DeleteRange, Op, Operand, Operation, Put, Range, Relation, RequestId,
     RequestLimits, Sort, SortTarget, Txn, UndoMark, UndoTarget,
 };
 
-/// The newest format that this program reads. A command is written in the oldest format that
-/// supports it, and a newer format is used only after all members have announced that they can read
-/// it.
-///
-/// Format 5 is retired (020).
-pub const FORMAT: u8 = BRANCH_FORMAT;
 /// The format of [`MemberChange::Branch`], and of operations that omit the compared key.
 const BRANCH_FORMAT: u8 = 6;
 /// The format of the membership changes of `--join`.
@@ -99,7 +94,10 @@ impl Proposal {
         // Decode all of it: a command that cannot be decoded would stop every member once
         // committed.
         let command = Command::decode(bytes)?;
-        Ok(Self::with(bytes.to_vec(), &command.operation))
+        let mut bytes = bytes.to_vec();
+        // An earlier leader may have raised the format, and its log may be lost since.
+        bytes[0] = command.operation.format();
+        Ok(Self::with(bytes, &command.operation))
     }
 
     /// The encoded command, without its cluster time.
@@ -110,6 +108,20 @@ impl Proposal {
     /// The command's format version.
     pub fn format(&self) -> u8 {
         self.bytes[0]
+    }
+
+    /// Whether it is an [`Operation::UpgradeFormat`].
+    pub fn is_upgrade(&self) -> bool {
+        Command::kind_of(&self.bytes) == Some(UPGRADE_FORMAT)
+    }
+
+    /// Gives the command the rules of a cluster that has this format.
+    #[must_use]
+    pub fn in_format(mut self, cluster_format: u8) -> Self {
+        if cluster_format > FIRST_FORMAT {
+            self.bytes[0] = self.bytes[0].max(cluster_format);
+        }
+        self
     }
 
     /// The request's id.
@@ -153,6 +165,11 @@ impl Proposal {
 }
 
 impl Command {
+    /// The format of an encoded command, without decoding the rest.
+    pub fn format_of(entry: &[u8]) -> Option<u8> {
+        entry.first().copied()
+    }
+
     /// The cluster time of an encoded command, without decoding the rest.
     pub fn stamp_of(entry: &[u8]) -> Option<ClusterTime> {
         entry.get(TIME_AT..)?.try_get_u64_le().ok().map(ClusterTime)
@@ -230,7 +247,7 @@ impl Command {
         // entry.
         let limits = RequestLimits { max_txn_ops: usize::MAX };
         operation.check(limits).map_err(|_| DecodeError::Bad("request"))?;
-        Ok(Self { id, time, wall, requester, operation })
+        Ok(Self { format, id, time, wall, requester, operation })
     }
 }
 
@@ -244,6 +261,7 @@ const PUT: u8 = 1;
 const DELETE_RANGE: u8 = 2;
 const TXN: u8 = 3;
 const MEMBER: u8 = 10;
+const UPGRADE_FORMAT: u8 = 19;
 
 // The tag is the command's kind, which is in its header. 11 is a range, which only txns contain.
 // 18 is retired (020).
@@ -265,6 +283,7 @@ wire! {
         15 => Auth(change),
         16 => Mirror(change),
         17 => LeaseRenewBatch { ids },
+        UPGRADE_FORMAT => UpgradeFormat,
     } else "command kind"
 }
 
@@ -272,6 +291,8 @@ impl Operation {
     /// The first format that supports it.
     pub fn format(&self) -> u8 {
         match self {
+            Self::UpgradeFormat => FORMAT,
+            Self::Auth(auth::Change::HashedLogin(_)) => TOKEN_HASH_FORMAT,
             Self::LeaseRenew { .. } | Self::LeaseEnds { .. } | Self::Auth(_) => 2,
             Self::Mirror(_) | Self::LeaseRenewBatch { .. } => 3,
             Self::Member {

@@ -18,6 +18,7 @@ use crate::map::{KeyMap, Range};
 use crate::path::{self, Path};
 use crate::{DirVersion, Key, KeyVersion, Revision, Store};
 
+use super::GuestScope;
 use super::view::{DirImage, FileOrDir, View};
 
 /// Entries to skip one by one before the map is searched again.
@@ -34,6 +35,7 @@ pub struct Lister {
     open: Vec<Open>,
     /// The child returned last, not entered yet.
     entered: Option<Vec<u8>>,
+    guest: Option<GuestScope>,
 }
 
 #[derive(Clone, Debug)]
@@ -65,7 +67,13 @@ pub enum WalkStep<'a> {
 impl Lister {
     /// A walk below `path`, of all levels or only its children.
     pub fn new(path: &[u8], at: Revision, recursive: bool) -> Self {
-        Self { at, recursive, open: Vec::from([Open::new(path)]), entered: None }
+        Self { at, recursive, open: Vec::from([Open::new(path)]), entered: None, guest: None }
+    }
+
+    /// Also skips the nodes that a guest may not see.
+    #[must_use]
+    pub fn within(self, guest: Option<GuestScope>) -> Self {
+        Self { guest, ..self }
     }
 
     /// Skips this child of the top directory, and all children before it.
@@ -129,7 +137,9 @@ impl<'a> Walk<'_, 'a> {
         };
         if let Some((name, found)) = self.next_child(&open) {
             let child = [&open.prefix[..], &name].concat();
-            let hidden = name.starts_with(b"_");
+            let guest = self.lister.guest.as_ref();
+            let hidden =
+                name.starts_with(b"_") || guest.is_some_and(|guest| !guest.shows(&child, found));
             assert!(name > open.last, "children are in the order of their names");
             open.last = name;
             self.lister.open.push(open);

@@ -46,7 +46,14 @@ pub(crate) fn apply_at(store: &mut Store, time_ms: u64, operation: Operation) ->
     let wall = UnixMs(1_000_000 + time_ms);
     store
         .apply(
-            Command { requester: crate::Requester::Anonymous, id, time, wall, operation },
+            Command {
+                format: crate::command::FORMAT,
+                requester: crate::Requester::Anonymous,
+                id,
+                time,
+                wall,
+                operation,
+            },
             LogPosition::default(),
             &NoLog,
         )

@@ -33,6 +33,17 @@ pub struct DirImage<'a> {
     pub modified: Revision,
     /// Its deadline.
     pub deadline: Option<&'a Deadline>,
+    /// Whether it has an entry, or v2 wrote the key that implies it.
+    is_from_v2: bool,
+}
+
+impl FileOrDir<'_> {
+    pub(super) fn is_from_v2(self) -> bool {
+        match self {
+            Self::File(version) => version.is_from_v2(),
+            Self::Dir(image) => image.is_from_v2,
+        }
+    }
 }
 
 impl<'a> DirImage<'a> {
@@ -42,12 +53,18 @@ impl<'a> DirImage<'a> {
             created: entry.created,
             modified: entry.modified,
             deadline: entry.deadline.as_deref(),
+            is_from_v2: true,
         }
     }
 
     /// For a directory without an entry, from the first key below it.
     pub(super) fn implied(first: &KeyVersion) -> Self {
-        Self { created: first.create(), modified: first.create(), deadline: None }
+        Self {
+            created: first.create(),
+            modified: first.create(),
+            deadline: None,
+            is_from_v2: first.is_from_v2(),
+        }
     }
 
     /// The revisions of its creation and of its last change.
@@ -77,7 +94,12 @@ impl<'a> View<'a> {
         // The root always exists, and has no entry.
         if path.is_empty() {
             let zero = Revision::ZERO;
-            return Some(DirImage { created: zero, modified: zero, deadline: None });
+            return Some(DirImage {
+                created: zero,
+                modified: zero,
+                deadline: None,
+                is_from_v2: true,
+            });
         }
         if let Some(entry) = self.entry(path) {
             return Some(DirImage::of(entry));

@@ -12,7 +12,7 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use quorate_store::auth::tree::{Patterns, Write};
-use quorate_store::auth::{Access, Change, Login};
+use quorate_store::auth::{Access, Change, HashedLogin, Login};
 use quorate_store::command::{
     Blob, Compare, DeleteRange, Op, Operand, Operation, Proposal, Put, Range, Relation, RequestId,
     Sort, SortTarget, Txn, UndoMark, UndoTarget,
@@ -60,6 +60,19 @@ fn command_encoding_is_stable() {
             ("rollback", undo(UndoTarget::At(Revision::new(5)), false)),
             ("bulk write", undo(UndoTarget::Bulk, false)),
             ("compare and swap", compare_and_swap()),
+        ],
+    );
+}
+
+#[test]
+fn commands_of_format_7_are_stable() {
+    let token_hash = 0x0123_4567_89ab_cdef_0011_2233_4455_6677;
+    let login = HashedLogin { user: "al".into(), token_hash, revision: 9 };
+    commands_are(
+        Golden::open("golden_v7/commands"),
+        vec![
+            ("consent", Operation::UpgradeFormat),
+            ("log in with a hash", Operation::Auth(Change::HashedLogin(login))),
         ],
     );
 }

@@ -17,7 +17,7 @@ use session::Session;
 
 /// Folders of `testdata` that hold other things.
 const OTHERS: [&str; 7] =
-    ["tree", "golden_v1", "golden_v2", "golden_v3", "golden_v4", "golden_v5", "golden_v6"];
+    ["tree", "golden_v1", "golden_v2", "golden_v3", "golden_v4", "golden_v6", "golden_v7"];
 
 #[test]
 fn scripts() {

@@ -76,6 +76,8 @@ pub(crate) struct World {
     pub(crate) time: ClusterTime,
     /// Who asks for what comes next.
     pub(crate) requester: Requester,
+    /// The cluster's data format; 0 for the first one.
+    pub(crate) format: u8,
     count: u64,
 }
 
@@ -97,12 +99,13 @@ impl World {
         self.count += 1;
         let id = RequestId { member: 1, incarnation: 2, counter: self.count };
         let wall = UnixMs(self.time.0.saturating_add(1_800_000_000_000));
-        let entry = Proposal::requested_by(&self.requester, id, wall, operation).stamp(self.time);
+        let proposal = Proposal::requested_by(&self.requester, id, wall, operation);
+        let entry = proposal.in_format(self.format).stamp(self.time);
         assert_eq!(Command::stamp_of(&entry), Some(self.time));
         let command = Command::decode(&entry).expect("what was encoded is decoded");
         assert_eq!((command.id, command.wall), (id, wall));
         let again = Proposal::requested_by(&command.requester, id, wall, &command.operation);
-        let again = again.stamp(command.time);
+        let again = again.in_format(command.format).stamp(command.time);
         assert_eq!(entry, again, "decoding loses nothing of {operation:?}");
         (self.log.append(&entry), entry)
     }

@@ -53,7 +53,7 @@ fn open_to_guests(cluster: &Cluster<'_>) -> Option<Finding> {
     let listeners = open_listeners(cluster, |listener| listener.serves_v2)?;
     let problem = format!(
         "the cluster is open to the network: anyone who can reach {listeners} gets the guest role \
-         in the v2 API, which has access to all keys under /"
+         in the v2 API, which has access to all keys that v2 clients have written"
     );
     let action =
         "run `quoratectl role revoke-permission guest / --prefix`, or set --enable-v2=false";

@@ -14,6 +14,7 @@ pub(super) fn check(cluster: &Cluster<'_>) -> Vec<Finding> {
     };
     let differences = [
         of_status(Check::Versions, "version", |status| status.version.clone()),
+        unfinished_upgrade(cluster),
         of_status(Check::Quota, "--quota-backend-bytes", |status| status.quota.to_string()),
         of_status(Check::Timeouts, "--heartbeat-interval", |status| {
             format!("{} ms", status.heartbeat_interval_ms)
@@ -58,6 +59,24 @@ pub(super) fn difference(
         "restart the members one at a time, all with the same settings"
     };
     Some(check.warning(problem, action))
+}
+
+/// The cluster writes an older data format than a member could.
+fn unfinished_upgrade(cluster: &Cluster<'_>) -> Option<Finding> {
+    // A member that lags, or has no state yet, does not know the cluster's format.
+    let format = cluster.statuses().map(|(_, status)| status.data_format).max()?;
+    let max_format = cluster.statuses().map(|(_, status)| status.max_data_format).max()?;
+    if format == 0 || format >= max_format {
+        return None;
+    }
+    let problem = format!(
+        "the upgrade is not finished: the cluster writes data format {format}, not {max_format}, so \
+         that it can be rolled back. Until then, its log and its backup contain valid login tokens, \
+         a full quota ends v2 locks, and `auth enable` cannot end guest access"
+    );
+    let action = "once all members run the new version and you no longer need a rollback, run \
+                  `quoratectl upgrade finish`";
+    Some(Check::Versions.warning(problem, action))
 }
 
 /// `None` for a member that has not published its URLs yet.

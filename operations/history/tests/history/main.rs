@@ -36,6 +36,7 @@ impl Cluster {
 
     fn apply_at(&mut self, wall: UnixMs, operation: Operation) -> i64 {
         let command = Command {
+            format: quorate_store::command::FORMAT,
             id: RequestId::default(),
             time: ClusterTime(0),
             wall,

@@ -249,6 +249,7 @@ const fn inspect(method: InspectMethod) -> Policy {
             read(Root, &["inspect/members"]).requires(Nothing).accepts_password()
         }
         InspectMethod::Resize => privileged(&["inspect/resize"]),
+        InspectMethod::FinishUpgrade => privileged(&["inspect/upgrade/finish"]),
         InspectMethod::Activity => read(Root, &["inspect/activity"]).requires(Nothing).may_wait(),
         InspectMethod::BackupPeriods => read(Root, &["inspect/backup/periods"]),
         InspectMethod::Clients => read(Root, &["inspect/clients"]).requires(Nothing),

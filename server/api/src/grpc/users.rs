@@ -87,6 +87,15 @@ impl AuthApi<'_> {
         let requester = self.api.requester(caller).await?;
         let operation = Operation::Auth(change);
         let (header, _) = self.api.propose(&requester, bytes, operation).await?;
+        if method == AuthMethod::AuthEnable
+            && self.api.view(|store| store.auth().has_guests()).await
+        {
+            return Err(Status::failed_precondition(
+                "v2 clients without a login still have the guest role, because the cluster uses its \
+                 old data format: run `quoratectl upgrade finish`, and repeat this command. Or end \
+                 their access with `quoratectl role delete guest`",
+            ));
+        }
         // The responses to all changes have only a header.
         Ok(framed(&AuthEnableResponse { header: Some(header) }))
     }

@@ -10,7 +10,7 @@ use http::header::{HeaderValue, USER_AGENT};
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Body as _;
 use quorate_store::command::{Blob, Operation};
-use quorate_store::tree::{self, Condition, Event, Op, Path, View, Write};
+use quorate_store::tree::{self, Condition, Event, GuestScope, Op, Path, View, Write};
 use quorate_store::{
     Action, Outcome, Refusal, Reply, Requester, Revision, Store, ValueError, Values,
 };
@@ -326,9 +326,14 @@ async fn get(
         let found = View::new(store, at).find(path);
         exists = Some(found.is_ok());
         let found = found.map_err(|refusal| Error::of_store(&refusal, current.get()))?;
+        let guest = GuestScope::of(store, &caller.requester);
+        if guest.as_ref().is_some_and(|guest| !guest.shows(path.as_bytes(), found)) {
+            return Err(Error::unauthorized());
+        }
         let mut body = Vec::with_capacity(512);
-        let last = if params.sorted { None } else { listing::oldest_last(store, path, at) };
-        let options = ListingOptions { at, recursive: params.recursive, child_rights, last };
+        let last =
+            if params.sorted { None } else { listing::oldest_last(store, path, at, guest.clone()) };
+        let options = ListingOptions { at, recursive: params.recursive, child_rights, last, guest };
         let now = node.cluster().cluster_time();
         let listing = Listing::begin(&mut body, path, found, options, now, values);
         let mut listing = listing.map_err(internal_error)?;

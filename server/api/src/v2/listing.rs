@@ -15,7 +15,7 @@ use std::sync::Arc;
 use futures_util::TryStreamExt as _;
 use futures_util::{StreamExt, stream};
 use quorate_store::auth::Rights;
-use quorate_store::tree::{FileOrDir, Lister, Path, View, WalkStep};
+use quorate_store::tree::{FileOrDir, GuestScope, Lister, Path, View, WalkStep};
 use quorate_store::{
     ClusterTime, KeyVersion, ReadError, Revision, Store, ValueError, Values, prefetch,
 };
@@ -36,8 +36,13 @@ const FIRST_IN: u64 = 8;
 
 /// Returns the oldest entry of the queue at `path`, if the listing at this revision must have it
 /// last.
-pub(super) fn oldest_last(store: &Store, path: &Path, at: Revision) -> Option<Path> {
-    let mut lister = Lister::new(path.as_bytes(), at, true);
+pub(super) fn oldest_last(
+    store: &Store,
+    path: &Path,
+    at: Revision,
+    guest: Option<GuestScope>,
+) -> Option<Path> {
+    let mut lister = Lister::new(path.as_bytes(), at, true).within(guest);
     let mut walk = lister.resume(store);
     let WalkStep::Open { path: oldest, .. } = walk.step() else {
         return None;
@@ -63,6 +68,8 @@ pub(super) struct ListingOptions {
     pub(super) child_rights: Option<Rights>,
     /// The child that is moved to the end.
     pub(super) last: Option<Path>,
+    /// Limits the listing for a guest.
+    pub(super) guest: Option<GuestScope>,
 }
 
 /// A listing in progress.
@@ -86,11 +93,11 @@ impl Listing {
         now: ClusterTime,
         values: &dyn Values,
     ) -> Result<Self, ValueError> {
-        let ListingOptions { at, recursive, child_rights, last } = options;
+        let ListingOptions { at, recursive, child_rights, last, guest } = options;
         out.extend_from_slice(b"{\"action\":\"get\",\"node\":");
         let mut nodes = Nodes::new(now, child_rights);
         nodes.open(out, path.as_bytes(), found, values)?;
-        let mut lister = Lister::new(path.as_bytes(), at, recursive);
+        let mut lister = Lister::new(path.as_bytes(), at, recursive).within(guest);
         // The walk skips this child, and `write` appends it at the end.
         if let Some(last) = &last {
             lister.pass(last);

@@ -293,6 +293,7 @@ fn settings(config: &Config, identity: &Identity, budget: MemoryBudget) -> Setti
     // Round up, so that the effective timeout is never shorter than the configured one.
     let ticks = config.election_timeout.as_millis().div_ceil(tick);
     Settings {
+        max_format: quorate_store::command::FORMAT,
         member: identity.member,
         incarnation: identity.incarnation,
         strict_reconfig: config.strict_reconfig_check,

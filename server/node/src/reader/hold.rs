@@ -31,6 +31,7 @@ impl Reader {
             let hold = state_machine.hold(HoldPurpose::Snapshot);
             let header = SnapshotHeader {
                 applied: state_machine.applied(),
+                format: state_machine.format(),
                 time: state_machine.time(),
                 head: state_machine.state().head(),
             };

@@ -73,6 +73,7 @@ pub(super) fn changes(model: &Model) -> [Vec<(Name, Change)>; 2] {
 /// Applies a command and returns its response as clients see it.
 pub(super) fn perform(model: &mut Model, operation: &Operation) -> Observation {
     let command = Command {
+        format: quorate_store::command::FORMAT,
         id: RequestId { counter: 1, ..RequestId::default() },
         time: ClusterTime(0),
         wall: UnixMs(0),

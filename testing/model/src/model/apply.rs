@@ -22,7 +22,7 @@ impl Apply<'_> {
     pub(super) fn perform(&mut self, operation: &Operation) -> Result<Reply, Refusal> {
         let model = &self.model;
         model.users.permit(&self.command.requester, operation, &model.files)?;
-        model.check_alarms(operation)?;
+        model.check_alarms(operation, self.command.format)?;
         Ok(match operation {
             Operation::Put(put) => {
                 self.check_put(put)?;
@@ -77,7 +77,7 @@ impl Apply<'_> {
                 Reply::Done
             }
             Operation::Auth(change) => Reply::Auth(self.model.users.change(change)?),
-            Operation::Tick => Reply::Done,
+            Operation::Tick | Operation::UpgradeFormat => Reply::Done,
             Operation::Mirror(_) => unreachable!("the model is never a mirror"),
         })
     }
@@ -218,7 +218,7 @@ impl Model {
 
     /// Under an alarm, only commands that free space, expire something or clear the alarm are
     /// allowed. If members have diverged, not even deletes are allowed.
-    fn check_alarms(&self, operation: &Operation) -> Result<(), Refusal> {
+    fn check_alarms(&self, operation: &Operation, format: u8) -> Result<(), Refusal> {
         let raised = |kind| self.alarms.keys().any(|alarm| alarm.kind == kind);
         let only_frees = match operation {
             Operation::LeaseRevoke { .. }
@@ -228,11 +228,13 @@ impl Model {
             | Operation::Alarm { .. }
             | Operation::Expire
             | Operation::Tick
+            | Operation::UpgradeFormat
             | Operation::Member { .. }
             | Operation::Auth(_) => return Ok(()),
             Operation::DeleteRange(_) | Operation::Compact { .. } => true,
             Operation::Tree(request) => {
                 matches!(request.op, tree::Op::Delete { .. } | tree::Op::CompareAndDelete { .. })
+                    || format >= 7 && self.renews_ttl(request)
             }
             Operation::Txn(txn) => {
                 let mut ops = txn.success.iter().chain(&txn.failure);
@@ -247,6 +249,24 @@ impl Model {
             return Err(Refusal::NoSpace);
         }
         Ok(())
+    }
+
+    /// Whether a write only extends the life of a node with a TTL and a short value.
+    fn renews_ttl(&self, request: &tree::Request) -> bool {
+        let (tree::Op::Set { dir: false, write }
+        | tree::Op::Update { write }
+        | tree::Op::CompareAndSwap { write, .. }) = &request.op
+        else {
+            return false;
+        };
+        let path = request.path.as_bytes();
+        let has_ttl = match self.files.get(path) {
+            Some(file) => {
+                file.due.is_some() && (write.value.bytes.len()..=4096).contains(&file.value.len())
+            }
+            None => self.dirs.get(path).is_some_and(|dir| dir.due.is_some()),
+        };
+        has_ttl && write.ttl_s.is_some()
     }
 
     fn check_compaction(&self, requested: i64) -> Result<(), Refusal> {

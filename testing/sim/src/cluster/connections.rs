@@ -2,7 +2,7 @@
 
 use quorate_driver::{CONNECT_TIMEOUT_MS, Peer, Purpose};
 use quorate_member::Input;
-use quorate_store::command::{FORMAT, Operation};
+use quorate_store::command::Operation;
 
 use super::{Cluster, ClusterPlan, ClusterStats, stalls};
 use crate::network::{Dial, PendingDial};
@@ -128,7 +128,7 @@ impl Cluster {
         Peer {
             member,
             incarnation: self.member(member).expect("it runs").incarnation(),
-            format: FORMAT,
+            format: self.nodes[&member].plan.max_format(),
             is_duplex: self.plan.is_duplex,
         }
     }

@@ -135,6 +135,7 @@ impl SimMember {
         let settings = Settings {
             member: identity.member,
             incarnation: identity.incarnation,
+            max_format: plan.max_format(),
             strict_reconfig: true,
             priority: plan.priorities.get(&identity.member).copied().unwrap_or(1),
             election_ticks: ELECTION_TICKS,

@@ -271,6 +271,7 @@ impl Etcd {
 /// A command of a client.
 pub(super) fn command(operation: Operation, now: u64) -> Command {
     Command {
+        format: quorate_store::command::FORMAT,
         id: RequestId { counter: 1, ..RequestId::default() },
         time: ClusterTime(now),
         wall: UnixMs(now),

@@ -224,7 +224,9 @@ impl Generator {
             I::Recover => ("inspect/recover", recover),
             I::Undo => ("inspect/undo", encode!(UndoRequest; revision: revision)),
             // Administrative calls. An empty message only reads, or is refused.
-            I::Members | I::Resize | I::Activity | I::Backups => Request::default(),
+            I::Members | I::Resize | I::FinishUpgrade | I::Activity | I::Backups => {
+                Request::default()
+            }
             I::BackupPeriods | I::Clients | I::CloseClient | I::Watches => Request::default(),
         }
     }

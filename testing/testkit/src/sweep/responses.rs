@@ -179,7 +179,9 @@ fn inspect(method: InspectMethod, fixture: &Fixture, copy: usize) -> Vec<Request
             one("preview", encode!(BulkWriteRequest; delete_prefix: "/", limit: 10_000))
         }
         // Their responses do not depend on the keys.
-        I::Members | I::Resize | I::Activity | I::Backups | I::BackupPeriods => Vec::new(),
+        I::Members | I::Resize | I::FinishUpgrade | I::Activity | I::Backups | I::BackupPeriods => {
+            Vec::new()
+        }
         I::Clients | I::CloseClient | I::Watches => Vec::new(),
         // Only a range from the backup has keys.
         I::RangeAt => Vec::new(),

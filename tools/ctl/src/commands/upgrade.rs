@@ -1,7 +1,9 @@
-//! Checks whether a cluster can be upgraded, one member at a time.
+//! Checks whether a cluster can be upgraded, one member at a time, and finishes the upgrade.
 //!
-//! Versions can be mixed during the upgrade, because the members use a new command format only once
-//! all of them read it (docs/formats/command.md).
+//! Versions can be mixed until then, because the members use a new data format only with the
+//! operator's consent (docs/decisions/033-consent.md).
+
+mod finish;
 
 use quorate_client::cli::failure::Failure;
 use quorate_diagnosis::member_name;
@@ -22,7 +24,7 @@ pub(crate) struct Release {
     version: &'static str,
 }
 
-/// Plan a rolling upgrade.
+/// Plan and finish a rolling upgrade.
 #[derive(clap::Subcommand)]
 pub(crate) enum Upgrade {
     /// Check whether a rolling upgrade is safe, and print the restart order.
@@ -34,6 +36,11 @@ pub(crate) enum Upgrade {
         #[arg(default_value = env!("CARGO_PKG_VERSION"), value_parser = release)]
         version: Release,
     },
+    /// Switch the cluster to the newest data format. This ends the possibility of a rollback.
+    ///
+    /// Refuses unless all members are up and run a version that reads this format. Clients with a
+    /// token must log in again, as after a restart of their member.
+    Finish,
 }
 
 fn release(version: &str) -> Result<Release, String> {
@@ -51,11 +58,15 @@ fn find(version: &str) -> Option<Release> {
 }
 
 impl Upgrade {
-    pub(super) async fn run(self, Context { client, print }: &Context) -> Result<(), Failure> {
-        let Self::Check { version: target } = self;
+    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let Context { client, print } = context;
         let report = match Report::fetch(client).await {
             Ok(report) => report,
             Err(error) => return Err(explain_login(client, inspect_failure(error)).await),
+        };
+        let target = match self {
+            Self::Check { version } => version,
+            Self::Finish => return finish::run(context, &report.cluster).await,
         };
         let describe = |finding: &Finding| format!("{}: {}", finding.problem, finding.action);
         let mut obstacles: Vec<_> = report.errors().map(describe).collect();
@@ -73,6 +84,10 @@ impl Upgrade {
             Format::Simple if !obstacles.is_empty() => {
                 format!("not safe to switch to {version} now:\n  {}", obstacles.join("\n  "))
             }
+            Format::Simple if order.is_empty() && finish::is_pending(&report.cluster) => format!(
+                "all members run {version}\n  when you no longer need a rollback, run `quoratectl \
+                 upgrade finish`"
+            ),
             Format::Simple if order.is_empty() => format!("all members run {version}"),
             Format::Simple => format!(
                 "switch to {version} in this order: {}\n  {}",
@@ -104,7 +119,7 @@ fn obstacle(member: &Member, target: Release) -> Option<String> {
     if running > target {
         let version = running.version;
         return Some(format!(
-            "{name} is running {version}, which is newer: downgrades are not supported"
+            "{name} is running {version}, which is newer: to go back, follow the rollback in the guide"
         ));
     }
     None
@@ -206,6 +221,9 @@ mod tests {
         // Of two releases at one position, the text of the version decides.
         let previous = Release { version: "0.0.1", ..release(CURRENT).unwrap() };
         let found = obstacles(&cluster(&[CURRENT]), previous).join("\n");
-        assert!(found.contains("which is newer: downgrades are not supported"), "{found}");
+        assert!(
+            found.contains("which is newer: to go back, follow the rollback in the guide"),
+            "{found}"
+        );
     }
 }

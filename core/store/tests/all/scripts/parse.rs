@@ -19,6 +19,7 @@
 //! alarms
 //! reload N | walk begin | walk N | load           N keys a chunk
 //! limits max_txn_ops=N
+//! format N                                        the data format of what follows
 //! ```
 //! and what `users.rs` and `mirror.rs` have.
 //!
@@ -44,6 +45,7 @@ pub(crate) enum Command {
     Get(Range),
     ReadTxn(Txn),
     Limits(RequestLimits),
+    Format(u8),
     Purge(usize),
     History(u64),
     Show(String),
@@ -190,6 +192,7 @@ fn command(lines: &mut &[&str]) -> Read<Command> {
         }
         "tick" => Command::Operation(Some(words.size()? as u64), Operation::Tick),
         "expire" => Command::Operation(Some(words.size()? as u64), Operation::Expire),
+        "format" => Command::Format(words.number()? as u8),
         "alarm" => alarm(&mut words)?.into(),
         "member" => member(&mut words)?.into(),
         "as" => Command::Caller(users::Caller::parse(&mut words)?),

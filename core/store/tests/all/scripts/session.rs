@@ -84,6 +84,10 @@ impl Session {
                 let may = if write { rights.may_write(&range) } else { rights.may_read(&range) };
                 Ok(format!("{may}\n"))
             }
+            Command::Format(format) => {
+                self.world.format = format;
+                Ok(String::new())
+            }
             Command::Limits(limits) => {
                 self.limits = limits;
                 Ok(String::new())

@@ -56,7 +56,9 @@ fn directory() -> PathBuf {
 fn describe(disk: &SimDisk) -> String {
     let mut text = verify(disk).expect("the disk works").to_string();
     let identity = Identity::load(disk).expect("it reads").expect("it is there");
-    writeln!(text, "{identity:?}").expect("strings grow");
+    assert_eq!(identity.version, FORMAT_VERSION);
+    let fields = format!("{identity:?}").replace(&format!("version: {FORMAT_VERSION}, "), "");
+    writeln!(text, "{fields}").expect("strings grow");
     let mut reader = newest_checkpoint(disk, identity.directory)
         .expect("it reads")
         .reader

@@ -1,0 +1,25 @@
+//! The numbers of the data format, and what each one has changed.
+//!
+//! A command begins with a format, which selects the rules by which it is applied. So it has the
+//! same effect in every build that reads it, and in every tool that replays a log.
+//!
+//! Up to [`FIRST_FORMAT`], a command has the oldest format that can encode it. In a cluster with a
+//! later format, the leader writes that one into every command.
+//!
+//! Source: docs/decisions/033-consent.md.
+
+/// The newest format that this build reads. A new cluster uses it. Format 5 is retired (020).
+pub const FORMAT: u8 = 7;
+
+/// The format of a cluster that has never had a later one. Every peer reads it.
+pub const FIRST_FORMAT: u8 = 6;
+
+/// From this format on, the store keeps v2's guests from the keys of v3, and v3's `auth enable`
+/// ends guest access.
+pub const GUEST_FORMAT: u8 = 7;
+
+/// From this format on, the NOSPACE alarm does not refuse the renewal of a v2 TTL.
+pub const RENEWAL_FORMAT: u8 = 7;
+
+/// From this format on, a login is logged with only the hash of its token.
+pub const TOKEN_HASH_FORMAT: u8 = 7;
