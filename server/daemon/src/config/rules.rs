@@ -351,6 +351,8 @@ fn auto_compaction(settings: &mut Settings) -> Result<AutoCompaction, SettingErr
     let mode = settings.text("auto-compaction-mode").to_owned();
     let text = settings.text("auto-compaction-retention").to_owned();
     let text = text.as_str();
+    let compacts_early = settings.is_set("quota-compaction") && settings.get("quota-compaction");
+    let zero_retention = if compacts_early { AutoCompaction::Off } else { AutoCompaction::Never };
     match (mode.as_str(), text) {
         // On by default, because v2 clients do not compact.
         ("periodic" | "", "") => Ok(AutoCompaction::Periodic {
@@ -365,7 +367,7 @@ fn auto_compaction(settings: &mut Settings) -> Result<AutoCompaction, SettingErr
                 Err(_) => duration::parse(text).map_err(|error| bad(error.to_string()))?,
             };
             Ok(if retention.is_zero() {
-                AutoCompaction::Off
+                zero_retention
             } else {
                 AutoCompaction::Periodic { retention, keeps_cheap_history: false }
             })
@@ -387,7 +389,7 @@ fn auto_compaction(settings: &mut Settings) -> Result<AutoCompaction, SettingErr
                 _ => return Err(bad(format!("{text:?} is not a number of revisions"))),
             };
             Ok(match revisions {
-                0 => AutoCompaction::Off,
+                0 => zero_retention,
                 retention => AutoCompaction::Revision { retention },
             })
         }

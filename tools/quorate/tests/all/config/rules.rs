@@ -204,8 +204,9 @@ fn the_default_compaction_differs_from_disabled_compaction() {
         ("--auto-compaction-mode periodic", hours(1, true)),
         ("--auto-compaction-mode=", hours(1, true)),
         ("--auto-compaction-retention=", hours(1, true)),
-        ("--auto-compaction-retention 0", AutoCompaction::Off),
-        ("--auto-compaction-retention 0s", AutoCompaction::Off),
+        ("--auto-compaction-retention 0", AutoCompaction::Never),
+        ("--auto-compaction-retention 0s", AutoCompaction::Never),
+        ("--auto-compaction-retention 0 --quota-compaction=true", AutoCompaction::Off),
         ("--auto-compaction-retention 1", hours(1, false)),
         ("--auto-compaction-mode=periodic --auto-compaction-retention=72h", hours(72, false)),
         (
@@ -216,7 +217,7 @@ fn the_default_compaction_differs_from_disabled_compaction() {
             },
         ),
         ("--auto-compaction-mode revision", AutoCompaction::Off),
-        ("--auto-compaction-mode revision --auto-compaction-retention 0", AutoCompaction::Off),
+        ("--auto-compaction-mode revision --auto-compaction-retention 0", AutoCompaction::Never),
         (
             "--auto-compaction-retention 1000 --auto-compaction-mode revision",
             AutoCompaction::Revision { retention: 1_000 },
