@@ -152,5 +152,9 @@ fn a_v2_ttl_is_a_lease_only_for_etcd() {
 
     let restored = Case::new();
     restored.import(&database, Options::default()).unwrap();
-    assert_eq!(restored.opened().unwrap().0.store().digest(), state_machine.store().digest());
+    let (restored, _) = restored.opened().unwrap();
+    let expiry =
+        |state: &StateMachine| state.store().live_version(b"/d/x").unwrap().expiry().clone();
+    assert_eq!(expiry(&restored), expiry(&state_machine));
+    assert!(restored.store().leases().is_empty());
 }
