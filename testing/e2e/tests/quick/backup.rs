@@ -77,6 +77,7 @@ fn a_backup_restores_the_state_at_any_revision() -> Result<()> {
         restore.args([
             "restore",
             "--bump-revision=0",
+            "--with-leased-keys",
             "--at",
             &state.revision.to_string(),
             "--from",

@@ -32,7 +32,9 @@ fn a_snapshot_of_an_older_build_is_restored() {
     let source = unpack();
     let [mut member] = Member::group();
     let mut command = program("quorate");
-    command.args(["restore", "--bump-revision=0", "--from"]).arg(source.path("snapshot.db"));
+    command
+        .args(["restore", "--bump-revision=0", "--with-leased-keys", "--from"])
+        .arg(source.path("snapshot.db"));
     run(command.args(member.identity_flags())).success();
     member.start(&[]);
     member.wait_ready();

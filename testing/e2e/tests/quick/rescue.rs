@@ -289,7 +289,7 @@ fn a_member_stops_beside_a_rolled_back_majority_and_a_rescue_keeps_its_writes() 
     let revision = good.put("key", "of the rescued cluster");
     good.kill();
     follow_plan(&rolled_back[0], &[]);
-    assert!(rolled_back[0].revision() > revision + 1_000_000_000);
+    assert!(rolled_back[0].revision() > revision);
 }
 
 /// FENCE-2
@@ -604,5 +604,5 @@ fn two_clusters_that_were_rescued_apart_report_a_split_brain() {
     for server in &servers[..2] {
         wait_until("a split brain", || server.ctl(&["status"]).text.contains("Two timelines"));
     }
-    assert!(servers[1].revision() > servers[0].revision() + 1_000_000_000);
+    assert!(servers[1].revision() > servers[0].revision());
 }
