@@ -250,6 +250,16 @@ impl Tls {
         endpoints.flat_map(|endpoint| endpoint.certificates()).collect()
     }
 
+    /// Why this member uses earlier contents of its files, so that a renewal or a revocation may
+    /// have no effect. Reads no file.
+    pub fn reload_errors(&self) -> Vec<String> {
+        let endpoints = self.clients.iter().chain([&self.peers]);
+        let mut errors: Vec<_> = endpoints.flat_map(|endpoint| endpoint.reload_errors()).collect();
+        errors.extend(self.secrets.as_ref().and_then(|secrets| secrets.reload_error()));
+        errors.extend(self.reloaders.iter().filter_map(|(_, reloader)| reloader.stall()));
+        errors
+    }
+
     /// The flags that decide who may connect, with values that members can compare.
     pub fn access_settings(&self) -> [(&'static str, String); 4] {
         let client_ca = self.clients.as_ref().and_then(|clients| clients.authorities_fingerprint());

@@ -1,6 +1,7 @@
 //! The checks, by subject.
 
 pub(crate) mod alarms;
+mod audit_log;
 mod backups;
 mod exposure;
 pub(crate) mod member;
@@ -26,6 +27,7 @@ pub(crate) fn run(cluster: &Cluster<'_>) -> Vec<Finding> {
     findings.extend(alarms::check(cluster));
     findings.extend(migration::check(cluster));
     findings.extend(member::check(cluster));
+    findings.extend(audit_log::check(cluster));
     findings.extend(backups::check(cluster));
     findings.extend(settings::check(cluster));
     findings.extend(exposure::check(cluster));

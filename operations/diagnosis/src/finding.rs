@@ -7,6 +7,7 @@ use quorate_proto::inspect::{Finding, Severity};
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Check {
     Alarms,
+    AuditLog,
     BackgroundWork,
     Backups,
     Certificates,
@@ -29,8 +30,9 @@ pub enum Check {
 
 impl Check {
     /// All checks.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::Alarms,
+        Self::AuditLog,
         Self::BackgroundWork,
         Self::Backups,
         Self::Certificates,
@@ -55,6 +57,7 @@ impl Check {
     pub fn name(self) -> &'static str {
         match self {
             Self::Alarms => "alarms",
+            Self::AuditLog => "audit log",
             Self::BackgroundWork => "background work",
             Self::Backups => "backups",
             Self::Certificates => "certificates",

@@ -4,8 +4,9 @@ use std::fmt::Write as _;
 use std::{env, fs};
 
 use quorate_proto::inspect::{
-    BackupStatus, Certificate, DialFailure, Finding, Health, LastWrite, Listener, Member,
-    MemberStatus, MembersResponse, Setting, SlowSyncs, VoterFault, VoterFaultKind, WorkProblem,
+    AuditLogStatus, BackupStatus, Certificate, DialFailure, Finding, Health, LastWrite, Listener,
+    Member, MemberStatus, MembersResponse, Setting, SlowSyncs, VoterFault, VoterFaultKind,
+    WorkProblem,
 };
 use quorate_store::mirror::Mirror;
 use quorate_store::{Alarm, AlarmBy, AlarmKind, Revision};
@@ -85,6 +86,10 @@ impl Site {
 
     fn backup(&mut self, id: usize) -> &mut BackupStatus {
         self.status(id).backup.as_mut().unwrap()
+    }
+
+    fn audit_log(&mut self, id: usize) -> &mut AuditLogStatus {
+        self.status(id).audit_log.get_or_insert_default()
     }
 
     fn disconnect(&mut self, id: usize, is_alive: bool) {
@@ -255,6 +260,12 @@ const RESOURCES: &[Case] = &[
     ("no majority has the same data", |site| site.raise(AlarmKind::Corrupt, AlarmBy::Member)),
     ("a value cannot be repaired", |site| site.status(2).corrupt_keys = vec!["key".into()]),
     ("values were repaired twice", |site| site.status(2).repaired_values = 2),
+    ("a revocation list is invalid", |site| {
+        site.status(2).tls_reload_errors = vec!["--client-crl-file: a cause".into()];
+    }),
+    ("the audit log is blocked", |site| site.audit_log(2).is_blocked = true),
+    ("the audit log fails", |site| site.audit_log(2).error = "No space left on device".into()),
+    ("the audit log has lost lines", |site| site.audit_log(2).lost_lines = 3),
     ("the disk is slow", |site| {
         let syncs = SlowSyncs { count: 9, total: 10, mean_ms: 120, window_s: 15 };
         site.status(2).slow_syncs = Some(syncs);

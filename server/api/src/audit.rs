@@ -1,6 +1,6 @@
 //! Logs security events: failed logins, changes of users, roles and members, snapshots, and changes
 //! in the console. All APIs use the same fields. An event can also get a line in the audit log
-//! ([`quorate_audit`]), which is not rate-limited.
+//! ([`quorate_audit`]), which has its own limit on refusals.
 //!
 //! AUDIT-1: an event has one line of bounded length, with user, address and outcome, also if the
 //!     client disconnects before the outcome is known. It never has a value or a password.
@@ -51,6 +51,8 @@ pub(crate) struct AuditEntry {
     /// Whether the client is logged in, or authentication is disabled. Otherwise, its request
     /// cannot take effect.
     is_authenticated: bool,
+    /// Whether the client has proved that it is `user`.
+    is_logged_in: bool,
     address: Option<SocketAddr>,
     common_name: Option<Arc<str>>,
     request: String,
@@ -73,6 +75,7 @@ impl AuditEntry {
             call,
             user: "unknown".to_owned(),
             is_authenticated: false,
+            is_logged_in: false,
             // A dual-stack listener reports IPv4 clients as `::ffff:a.b.c.d`.
             address: address.map(|from| SocketAddr::new(from.ip().to_canonical(), from.port())),
             common_name: connection.and_then(|connection| connection.common_name.get().cloned()),
@@ -107,6 +110,7 @@ impl AuditEntry {
             }
         }
         self.is_authenticated = is_authenticated;
+        self.is_logged_in = matches!(requester, Requester::User { .. });
     }
 
     /// Sets the name under which the client has tried to log in.
@@ -133,9 +137,21 @@ impl AuditEntry {
         self.request.len() >= MAX_REQUEST_BYTES
     }
 
-    /// Logs the event.
-    pub(crate) fn finish(mut self, outcome: Outcome<'_>) {
+    /// Logs the event. Await the result before the response, which must follow the line in the
+    /// audit log (AUDITLOG-6).
+    pub(crate) fn finish(mut self, outcome: Outcome<'_>) -> impl Future<Output = ()> + use<> {
+        let node = self.audited.as_ref().map(|(node, _)| node.clone());
         self.log(outcome);
+        async move {
+            if let Some(log) = node.as_ref().and_then(|node| node.process().audit_log()) {
+                log.flush().await;
+            }
+        }
+    }
+
+    /// Logs a request that had no effect. Its response need not wait for the line.
+    pub(crate) fn refuse(mut self, reason: &str) {
+        self.log(Outcome::Refused(reason));
     }
 
     /// Logs nothing: the request has turned out not to be an event.
@@ -182,7 +198,7 @@ impl AuditEntry {
             Outcome::Unknown(reason) if self.is_authenticated => Verdict::Unknown(reason),
             Outcome::Refused(reason) | Outcome::Unknown(reason) => Verdict::Refused(reason),
         };
-        client.set_user(&self.user);
+        client.set_user(&self.user, self.is_logged_in);
         if let Some(log) = node.process().audit_log() {
             let revision = node.reader().revision();
             log.call(&client, self.call, &self.request, revision, verdict);

@@ -15,7 +15,7 @@ use axum_core::body::Body;
 use http::{Method, Request, Response, StatusCode, header};
 use quorate_net::CONNECTION;
 
-use crate::audit::{AuditEntry, Outcome, Source};
+use crate::audit::{AuditEntry, Source};
 use crate::gateway::{self, Gateway};
 use crate::{Console, ConsolePages, origin, web};
 
@@ -105,7 +105,7 @@ fn refuse_call(
     let entry = AuditEntry::new(Source::ConsoleRead, "ConsoleCall");
     let mut entry = entry.with_audit_log(&gateway.api.node);
     entry.describe(format_args!("{path}"));
-    entry.finish(Outcome::Refused(reason.trim_end()));
+    entry.refuse(reason.trim_end());
     web::text_response(status, reason)
 }
 

@@ -1,17 +1,19 @@
 //! The files of the audit log: `PATH` is written, and `PATH.1` to `PATH.9` are older.
 //!
 //! Only a regular file is rotated, never a link, a pipe or a device such as `/dev/stdout`. If
-//! another program moves or deletes the file, a new one is created. Files are not synced.
+//! another program moves or deletes the file, a new one is created. Only a stop syncs the file.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use super::queue::WriteError;
 
 /// Number of rotated files that are kept.
 const OLD_FILES: u32 = 9;
+/// Size of the reads that search for the end of the last complete line.
+const SEARCH_BYTES: u64 = 64 << 10;
 
 pub(super) struct RotatedFile {
     path: PathBuf,
@@ -28,6 +30,31 @@ impl RotatedFile {
         let is_regular = path.symlink_metadata()?.is_file();
         let max_bytes = if is_regular { max_bytes } else { None };
         Ok(Self { path, max_bytes, file })
+    }
+
+    /// Removes the part of a line that a crash has left at the end of the file (AUDITLOG-4).
+    pub(super) fn remove_torn_line(&self) -> io::Result<()> {
+        if !self.path.symlink_metadata()?.is_file() {
+            return Ok(());
+        }
+        let reader = File::open(&self.path)?;
+        let size = reader.metadata()?.len();
+        let mut end = size;
+        while end > 0 {
+            let start = end.saturating_sub(SEARCH_BYTES);
+            let mut bytes = vec![0; (end - start) as usize];
+            reader.read_exact_at(&mut bytes, start)?;
+            end = start + complete_bytes(&bytes) as u64;
+            if end > start {
+                break;
+            }
+        }
+        if end < size { self.file.set_len(end) } else { Ok(()) }
+    }
+
+    /// Makes the lines durable, unless the file is a pipe or a device.
+    pub(super) fn sync(&self) -> io::Result<()> {
+        if self.file.metadata()?.is_file() { self.file.sync_data() } else { Ok(()) }
     }
 
     /// Appends complete lines, and rotates the file between two of them if it is full.
@@ -178,6 +205,18 @@ mod tests {
         file.append(b"c\n").unwrap();
         assert_eq!(read(moved.join("audit")), "a\n");
         assert_eq!(read(logs.join("audit")), "c\n");
+    }
+
+    #[test]
+    fn auditlog_4_only_a_torn_last_line_is_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("audit.log");
+        let long = "\0".repeat(3 * SEARCH_BYTES as usize);
+        for (complete, torn) in [("a\nb\n", ""), ("a\n", "b"), ("", "b"), ("a\n", &long)] {
+            fs::write(&path, [complete, torn].concat()).unwrap();
+            RotatedFile::open(path.clone(), None).unwrap().remove_torn_line().unwrap();
+            assert_eq!(read(&path), complete);
+        }
     }
 
     #[test]

@@ -24,25 +24,32 @@ pub struct Client {
     api: &'static str,
     /// `None` without a user name.
     user: Option<Arc<str>>,
+    /// False if it only claims to be that user.
+    is_logged_in: bool,
     connection: Option<Arc<OpenConnection>>,
 }
 
 impl Client {
     /// The client of this task's connection. `api` names the API that it uses.
     pub fn new(api: &'static str, requester: &Requester) -> Self {
-        Self {
-            api,
-            user: match requester {
-                Requester::User { name, .. } => Some(name.clone()),
-                Requester::Anonymous | Requester::Guest | Requester::Member => None,
-            },
-            connection: CONNECTION.try_with(Arc::clone).ok(),
-        }
+        let user = match requester {
+            Requester::User { name, .. } => Some(name.clone()),
+            Requester::Anonymous | Requester::Guest | Requester::Member => None,
+        };
+        let connection = CONNECTION.try_with(Arc::clone).ok();
+        Self { api, is_logged_in: user.is_some(), user, connection }
     }
 
-    /// Replaces the name of the user.
-    pub fn set_user(&mut self, name: &str) {
+    /// Replaces the name of the user. Without `is_logged_in`, the client has only claimed it.
+    pub fn set_user(&mut self, name: &str, is_logged_in: bool) {
         self.user = Some(name.into());
+        self.is_logged_in = is_logged_in;
+    }
+
+    /// Whether it has logged in, or has presented a trusted certificate.
+    pub(super) fn has_credentials(&self) -> bool {
+        let connection = self.connection.as_deref();
+        self.is_logged_in || connection.is_some_and(|open| open.common_name.get().is_some())
     }
 }
 
@@ -78,8 +85,24 @@ impl Line {
 
     /// The line that reports a gap of `count` lines.
     pub(super) fn gap(count: u64) -> Vec<u8> {
+        Self::note("lost_lines", count)
+    }
+
+    /// The line that reports `count` refusals without lines (AUDITLOG-7).
+    pub(super) fn omitted_refusals(count: u64) -> Vec<u8> {
+        Self::note("omitted_refusals", count)
+    }
+
+    /// The line that reports that the previous run may have lost lines (AUDITLOG-8).
+    pub(super) fn unclean_start() -> Vec<u8> {
         let mut line = Self::now();
-        line.number("lost_lines", count);
+        line.raw(",\"unclean_start\":true}\n");
+        line.0
+    }
+
+    fn note(name: &str, count: u64) -> Vec<u8> {
+        let mut line = Self::now();
+        line.number(name, count);
         line.raw("}\n");
         line.0
     }

@@ -32,7 +32,7 @@ impl LeaseKeys {
 
 /// A write of a client.
 pub(crate) struct Write {
-    client: Client,
+    pub(crate) client: Client,
     pub(crate) operation: Operation,
     pub(crate) lease_keys: LeaseKeys,
 }
@@ -49,7 +49,7 @@ impl Write {
         prefixes: &[String],
         outcome: Option<&Outcome>,
         mut verdict: Verdict<'_>,
-        mut push: impl FnMut(&[u8]),
+        mut push: impl FnMut(&[u8], Verdict<'_>),
     ) {
         let Some(call) = call(&self.operation) else {
             return;
@@ -59,7 +59,7 @@ impl Write {
         let mut line = Line::begin(&self.client, call);
         let mut keys = Keys::new(&mut line, prefixes);
         let txn_verdict = verdict;
-        let mut push_full_line = |line: Line| push(&line.end(revision, txn_verdict));
+        let mut push_full_line = |line: Line| push(&line.end(revision, txn_verdict), txn_verdict);
         // A refusal gets only one line, because anyone can cause refusals.
         if matches!(self.operation, Operation::Txn(_)) && !matches!(verdict, Verdict::Refused(_)) {
             keys.push_full_line = Some(&mut push_full_line);
@@ -88,7 +88,7 @@ impl Write {
             return;
         }
         describe(&mut line, &self.operation);
-        push(&line.end(revision, verdict));
+        push(&line.end(revision, verdict), verdict);
     }
 }
 
@@ -364,7 +364,7 @@ mod tests {
         let prefixes: Vec<_> = prefixes.iter().map(ToString::to_string).collect();
         let outcome = reply.map(|reply| Outcome { revision: Revision::new(7), result: Ok(reply) });
         let mut lines = Vec::new();
-        write.format(&prefixes, outcome.as_ref(), verdict, |line| {
+        write.format(&prefixes, outcome.as_ref(), verdict, |line, _| {
             let line = str::from_utf8(line).unwrap();
             assert!(!line.contains("secret"), "AUDITLOG-1: {line}");
             assert!(line.len() < MAX_LINE_BYTES + 13 * MAX_FIELD_BYTES);

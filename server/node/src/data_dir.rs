@@ -14,6 +14,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+pub use quorate_audit::MARKER_FILE as AUDIT_MARKER;
 use quorate_log::DiskError;
 use quorate_member::Advice;
 use quorate_member::join::AGREEMENT_FILE;
@@ -153,6 +154,7 @@ fn is_auxiliary(name: &OsStr) -> bool {
         || name.starts_with(SETTINGS_FILE)
         || name.starts_with(MOVED)
         || name.starts_with(RESCUE)
+        || name == AUDIT_MARKER
 }
 
 fn sync(path: &Path) -> io::Result<()> {

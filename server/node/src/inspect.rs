@@ -12,14 +12,15 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use prost::Message as _;
+use quorate_audit::Fault;
 use quorate_diagnosis::{Names, Survey, work_problem};
 use quorate_driver::{Problem, Work};
 use quorate_log::ReserveState;
 use quorate_member::handshake::Lineage;
 use quorate_member::{DefragWait, Health, Input};
 use quorate_proto::inspect::{
-    Certificate, DefragStatus, DialFailure, LastWrite, MemberStatus, MembersResponse,
-    MovedDirectory, Setting,
+    AuditLogStatus, Certificate, DefragStatus, DialFailure, LastWrite, MemberStatus,
+    MembersResponse, MovedDirectory, Setting,
 };
 use quorate_store::Store;
 use quorate_store::command::FORMAT;
@@ -334,9 +335,26 @@ impl Inspector {
             applicants,
             data_dir: absolute(&config.data_dir).unwrap_or_default().display().to_string(),
             defrag: self.defrag_status(),
+            audit_log: self.audit_log_status(),
+            tls_reload_errors: self.base.tls.reload_errors(),
             repaired_values: self.repaired_values(),
             is_out_of_inodes: self.disk_usage.is_out_of_inodes.load(Relaxed),
         }
+    }
+
+    fn audit_log_status(&self) -> Option<AuditLogStatus> {
+        let log = self.base.process.audit_log()?;
+        let mut status = AuditLogStatus::default();
+        match log.fault() {
+            Some(Fault::Blocked) => status.is_blocked = true,
+            Some(Fault::Failing(error)) => status.error = error,
+            None => {}
+        }
+        // Long enough for a daily `doctor` to see it.
+        if log.loss_age().is_some_and(|age| age < Duration::from_hours(24)) {
+            status.lost_lines = log.lost_lines();
+        }
+        Some(status)
     }
 
     fn defrag_status(&self) -> Option<DefragStatus> {

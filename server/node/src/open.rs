@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use crate::backup::thread::BackupThread;
-use crate::config::{AuditConfig, Config};
+use crate::config::Config;
 use crate::data_dir::advise;
 use crate::disk::DirLock;
 use crate::error::Unavailable;
@@ -54,7 +54,7 @@ impl Running {
         let began = Instant::now();
         let MemberDir { disk, lock, journal, identity, others, .. } = dir;
         let identity = identity.expect("the caller has created a member");
-        let audit_log = config.audit.as_ref().map(open_audit_log).transpose()?;
+        let audit_log = open_audit_log(&config)?;
         prepare_member(&disk, config.force_new_cluster)?;
         let mut replayed = ReplayedMember::read(config, identity, disk, journal).await?;
         replayed.choose_syncs()?;
@@ -159,7 +159,12 @@ impl Running {
     }
 }
 
-fn open_audit_log(config: &AuditConfig) -> Result<Arc<AuditLog>, OpenError> {
-    let path = config.path.display().to_string();
-    AuditLog::open(config).map(Arc::new).map_err(|error| OpenError::AuditLog { path, error })
+fn open_audit_log(config: &Config) -> Result<Option<Arc<AuditLog>>, OpenError> {
+    let Some(audit) = &config.audit else {
+        return Ok(None);
+    };
+    match AuditLog::open(audit, &config.data_dir) {
+        Ok(log) => Ok(Some(Arc::new(log))),
+        Err(error) => Err(OpenError::AuditLog { path: audit.path.display().to_string(), error }),
+    }
 }

@@ -144,16 +144,14 @@ impl Drop for Audited {
     }
 }
 
-/// Adds the line of a write to the audit log.
-fn log_result(pending: &mut PendingWrite, result: Result<&Outcome, &Unavailable>) {
+/// Adds the line of a write to the audit log. Returns false if it gets none.
+fn log_result(pending: &mut PendingWrite, result: Result<&Outcome, &Unavailable>) -> bool {
     match result {
         Ok(outcome) => pending.finish(outcome),
         // The entry may already be in the log, so the write can still take effect.
         Err(
             error @ (Unavailable::TimedOut(_) | Unavailable::Stopped | Unavailable::ReplyDropped),
-        ) => {
-            pending.fail(Verdict::Unknown(&error.to_string()));
-        }
+        ) => pending.fail(Verdict::Unknown(&error.to_string())),
         Err(error) => pending.fail(Verdict::Refused(&error.to_string())),
     }
 }
@@ -222,6 +220,7 @@ impl Proposer {
         let submitted = self.submit(requester, pending.operation(), Some(Arc::downgrade(&client)));
         let result = match submitted.await {
             Ok(Submitted::Queued(receiver, deadline)) => {
+                pending.mark_proposed();
                 // Await the receiver inside `audited`, so that its `Drop` can take over on
                 // cancellation.
                 let result = audited.receiver.insert(receiver).await;
@@ -231,7 +230,10 @@ impl Proposer {
             Ok(Submitted::Refused(outcome)) => Ok(outcome),
             Err(error) => Err(error),
         };
-        log_result(pending, result.as_ref());
+        if log_result(pending, result.as_ref()) {
+            // AUDITLOG-6. Boxed to keep the future of writes without an audit log small.
+            Box::pin(log.flush()).await;
+        }
         result
     }
 

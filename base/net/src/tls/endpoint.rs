@@ -177,6 +177,18 @@ impl Endpoint {
         identities.chain(authorities).flatten().collect()
     }
 
+    /// Why the newest contents of its files are not in use.
+    pub(super) fn reload_errors(&self) -> Vec<String> {
+        let state = self.state();
+        let errors = [
+            state.identity.as_ref().and_then(Reloading::error),
+            state.other_identity.as_ref().and_then(Reloading::error),
+            state.authorities.as_ref().and_then(Reloading::error),
+            state.revoked.as_ref().and_then(Reloading::error),
+        ];
+        errors.into_iter().flatten().collect()
+    }
+
     /// Identifies the certificates in its CA file, in any order; `None` without such a file.
     pub(super) fn authorities_fingerprint(&self) -> Option<String> {
         self.transport.trusted_ca_file.as_ref()?;

@@ -116,6 +116,11 @@ impl<T> Reloading<T> {
         &self.value
     }
 
+    /// Why the newest content is not in use.
+    pub(super) fn error(&self) -> Option<String> {
+        self.error.clone()
+    }
+
     /// The first file, and its flag.
     pub(super) fn first_file(&self) -> &FlagFile {
         &self.files[0]

@@ -83,6 +83,12 @@ impl Reloader {
         }
     }
 
+    /// Describes the stall, if there is one.
+    pub(super) fn stall(&self) -> Option<String> {
+        let progress = &self.progress;
+        progress.is_stalled.load(SeqCst).then(|| format!("timed out reading {}", progress.files))
+    }
+
     /// Requests checks forever.
     pub(super) async fn check_periodically(self) {
         loop {

@@ -93,6 +93,11 @@ impl JoinSecrets {
         self.state().authorities.names()
     }
 
+    /// Why the newest content of the file is not in use.
+    pub(super) fn reload_error(&self) -> Option<String> {
+        self.state().authorities.error()
+    }
+
     /// Reads the file again if it has changed. Blocks. Only one thread may call this.
     pub(super) fn refresh(&self) {
         // Work on a copy, so that handshakes can take the lock while the volume hangs (CERTFILE-3).

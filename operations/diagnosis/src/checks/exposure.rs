@@ -65,8 +65,9 @@ fn open_to_peers(cluster: &Cluster<'_>) -> Option<Finding> {
     let problem = format!(
         "the peer port is open to the network: anyone who can reach {listeners} can act as a member"
     );
-    let action = "use https peer URLs with --peer-cert-file, --peer-key-file and \
-                  --peer-trusted-ca-file; the guide's page on TLS shows how to create the files";
+    let action = "use https peer URLs. With a join secret, they need no certificate. Otherwise, set \
+                  --peer-cert-file, --peer-key-file and --peer-trusted-ca-file; the guide's page \
+                  on TLS shows how to create the files";
     Some(Check::Security.warning(problem, action))
 }
 

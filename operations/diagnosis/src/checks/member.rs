@@ -47,6 +47,7 @@ impl Report<'_> {
             self.memory(),
             self.evictions(),
             self.clock(),
+            self.stale_tls_files(),
         ];
         let mut findings: Vec<_> = checks.into_iter().flatten().collect();
         for problem in &self.status.work_problems {
@@ -119,6 +120,20 @@ impl Report<'_> {
             let action = "check this member's disk, file system and memory. Its log names the \
                           files and offsets";
             Check::Corruption.warning(problem, action)
+        })
+    }
+
+    fn stale_tls_files(&self) -> Option<Finding> {
+        let errors = &self.status.tls_reload_errors;
+        (!errors.is_empty()).then(|| {
+            let problem = format!(
+                "{} still uses earlier TLS files, so a renewal or a revocation has no effect: {}",
+                self.name,
+                errors.join("; ")
+            );
+            let action = "fix the file, which the member then reloads. Do not restart the member \
+                          before that: it could not start";
+            Check::Certificates.warning(problem, action)
         })
     }
 

@@ -71,15 +71,16 @@ pub(super) async fn log_level(
     let level = match parsed {
         Ok(level) => level,
         Err(message) => {
-            entry.finish(Outcome::Refused(&message));
+            entry.refuse(&message);
             return json_message(StatusCode::BAD_REQUEST, &message);
         }
     };
     entry.describe(format_args!("level={level}"));
     // Neither the old level nor the new one may hide this line.
     set_level(level.max(Level::INFO));
-    entry.finish(Outcome::Done);
+    let logged = entry.finish(Outcome::Done);
     set_level(level);
+    logged.await;
     StatusCode::NO_CONTENT.into_response()
 }
 

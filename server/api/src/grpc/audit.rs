@@ -84,7 +84,7 @@ impl Api {
                 Ok(_) => entry.discard(),
                 // Authentication is disabled. Clients with a password try to log in anyway.
                 Err(status) if status.code() == Code::FailedPrecondition => entry.discard(),
-                Err(status) => entry.finish(outcome(status)),
+                Err(status) => entry.finish(outcome(status)).await,
             }
             return response;
         }
@@ -108,11 +108,12 @@ impl Api {
             entry = entry.only_audit_log(&self.node);
         }
         let is_txn = method == UnaryMethod::Kv(KvMethod::Txn);
-        entry.finish(match &response {
+        let outcome = match &response {
             Ok(response) if is_txn && has_failed(response) => Outcome::ComparisonFailed,
             Ok(_) => Outcome::Done,
             Err(status) => outcome(status),
-        });
+        };
+        entry.finish(outcome).await;
         response
     }
 
@@ -129,7 +130,7 @@ impl Api {
             return;
         };
         self.identify(&mut entry, caller).await;
-        entry.finish(Outcome::Refused(status.message()));
+        entry.refuse(status.message());
     }
 
     /// Adds a write to the audit log that was refused for its credentials.
@@ -147,7 +148,7 @@ impl Api {
             let mut entry = AuditEntry::new(self.source, method.name()).only_audit_log(&self.node);
             self.identify(&mut entry, caller).await;
             describe_request(&mut entry, method, message);
-            entry.finish(Outcome::Refused(status.message()));
+            entry.refuse(status.message());
         }
     }
 

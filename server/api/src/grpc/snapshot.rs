@@ -51,7 +51,7 @@ pub(super) async fn stream(
     // Fail instead of queueing.
     let Ok(permit) = api.resources.snapshots.clone().try_acquire_owned() else {
         let status = status::unavailable(Unavailable::TooManyRequests);
-        entry.finish(Outcome::Refused(status.message()));
+        entry.refuse(status.message());
         return Err(status);
     };
     let version_count = api.view(Store::version_count).await as u64;
@@ -61,7 +61,7 @@ pub(super) async fn stream(
     let reservation = match memory::reserve_apart(bytes).await.map_err(status::no_memory) {
         Ok(reservation) => reservation,
         Err(status) => {
-            entry.finish(Outcome::Refused(status.message()));
+            entry.refuse(status.message());
             return Err(status);
         }
     };
@@ -74,7 +74,7 @@ pub(super) async fn stream(
     let state = node.state().state_number();
     api.node.reader().clone().hold(move |header, source| {
         let result = write_file(&node, state, header, source, sender, &size, &mut entry);
-        entry.finish(match &result {
+        let logged = entry.finish(match &result {
             Ok(()) => Outcome::Done,
             // The client may have received a part of the keys.
             Err(status) => Outcome::Unknown(status.message()),
@@ -82,7 +82,7 @@ pub(super) async fn stream(
         // First, so that the client can start another snapshot at once.
         drop((permit, reservation));
         // This fails only if the client has disconnected.
-        let _ = end.send(result);
+        let _ = end.send((result, logged));
     });
     let mut sent_bytes = 0;
     let responses = stream::poll_fn(move |context| blobs.poll_recv(context)).map(move |blob| {
@@ -99,11 +99,11 @@ pub(super) async fn stream(
     });
     // The client must get an error if the file is incomplete.
     let end = stream::once(ended).filter_map(|ended| async {
-        match ended {
-            Ok(Ok(())) => None,
-            Ok(Err(status)) => Some(Err(status)),
-            Err(_) => Some(Err(Status::internal("the snapshot thread panicked"))),
-        }
+        let Ok((result, logged)) = ended else {
+            return Some(Err(Status::internal("the snapshot thread panicked")));
+        };
+        logged.await;
+        result.err().map(Err)
     });
     Ok(responses.chain(end))
 }

@@ -51,12 +51,13 @@ pub(super) async fn add(node: &Node, headers: &HeaderMap) -> Response<Body> {
         let reason = "the cluster was not created with this token";
         Err((StatusCode::FORBIDDEN, reason.to_owned()))
     };
-    entry.finish(match &added {
+    let outcome = match &added {
         Ok(()) => Outcome::Done,
         // The proposal may still be committed.
         Err((StatusCode::SERVICE_UNAVAILABLE, reason)) => Outcome::Unknown(reason),
         Err((_, reason)) => Outcome::Refused(reason),
-    });
+    };
+    entry.finish(outcome).await;
     match added {
         Ok(()) => peer_members(node, &Method::GET).await,
         Err((status, reason)) => text_response(status, reason + "\n"),

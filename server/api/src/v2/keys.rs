@@ -24,7 +24,7 @@ use super::request::read_form;
 use super::response::{Content, KeysResponse, failure, found, needs_disconnect};
 use super::values::{self, ReservedValues};
 use super::{render, watch};
-use crate::audit::{self, AuditEntry, Source};
+use crate::audit::{AuditEntry, Source};
 use crate::web::form::{Form, FormError};
 use crate::web::login::{self, Credentials};
 use crate::web::method_not_allowed;
@@ -84,7 +84,7 @@ async fn admit_long(node: &Node, credentials: &Credentials, key: &[u8]) -> Resul
         let mut entry = AuditEntry::new(Source::V2, "Write").only_audit_log(node);
         entry.set_requester(&requester, false);
         entry.describe(format_args!("key={}", key.escape_ascii()));
-        entry.finish(audit::Outcome::Refused(&reason(error)));
+        entry.refuse(&reason(error));
     }
     permitted
 }

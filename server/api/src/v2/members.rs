@@ -96,7 +96,7 @@ async fn audited_change(node: &Node, name: &[u8], request: &mut Request<Body>) -
     match login::root_change(node, credentials, call, &id).await {
         Ok((root, mut entry)) => {
             let result = change(node, &root, name, request, &mut entry).await;
-            login::finish(node, entry, result)
+            login::finish(node, entry, result).await
         }
         Err(response) => response,
     }

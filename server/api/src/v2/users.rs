@@ -85,7 +85,7 @@ pub(super) async fn handle(
         "RolePut" => put_role(node, &root, name, request, &mut entry).await,
         _ => delete_role(node, &root, name).await,
     };
-    Some(login::finish(node, entry, result))
+    Some(login::finish(node, entry, result).await)
 }
 
 /// Checks the length of a list in a request, and adds it to the log entry.

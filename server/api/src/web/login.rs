@@ -53,7 +53,7 @@ pub(crate) async fn requester(
 ) -> Result<Requester, IdentifyError> {
     let requester = identify(node, credentials, is_local).await;
     let refuse = |reason: &str| {
-        login_entry(node, "Authenticate", credentials).finish(Outcome::Refused(reason));
+        login_entry(node, "Authenticate", credentials).refuse(reason);
     };
     match &requester {
         Err(IdentifyError::Token) => refuse(LOGIN_FAILED),
@@ -171,24 +171,25 @@ pub(crate) async fn root_change(
             Ok((root, entry))
         }
         Err(error) => {
-            entry.finish(Outcome::Refused(&error.to_string()));
+            entry.refuse(&error.to_string());
             Err(error.into_response(node))
         }
     }
 }
 
 /// Logs the result of a change, and returns its response.
-pub(crate) fn finish(
+pub(crate) async fn finish(
     node: &Node,
     entry: AuditEntry,
     result: Result<Response<Body>, V2Error>,
 ) -> Response<Body> {
-    entry.finish(match &result {
+    let outcome = match &result {
         Ok(_) => Outcome::Done,
         // After a server error such as a timeout, the change may still be committed.
         Err(V2Error(500.., text)) => Outcome::Unknown(text),
         Err(V2Error(_, text)) => Outcome::Refused(text),
-    });
+    };
+    entry.finish(outcome).await;
     result.unwrap_or_else(|error| error.into_response(node))
 }
 

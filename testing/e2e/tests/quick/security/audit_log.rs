@@ -311,19 +311,23 @@ fn lines_for_an_unwritable_file_are_counted_and_reported_later() {
         member.put("/lost", "secret");
     }
     wait_until("the count", || member.metric(LOST) == Some(3.0));
+    assert!(member.ctl(&["doctor"]).failure().contains("cannot write its audit log"));
     fs::create_dir(&logs).unwrap();
+    // The gap is recorded without a further request.
+    wait_until("the gap's line", || !lines(&path).is_empty());
     member.put("/logged", "secret");
     wait_until("the line", || member.metric("quorate_audit_lines_written_total") == Some(1.0));
     let lines = lines(&path);
     assert_eq!(lines[0]["lost_lines"], 3);
     assert_eq!(summary(&lines[1]), "gateway Put anonymous ok put:/logged");
+    assert!(member.ctl(&["doctor"]).failure().contains("has lost 3 lines of its audit log"));
     let errors = || member.log().matches("cannot write the audit log").count();
     wait_until("one error in the log", || errors() == 1);
 }
 
 /// AUDITLOG-2
 #[test]
-fn a_file_that_blocks_delays_neither_writes_nor_the_stop() {
+fn a_file_that_blocks_prevents_neither_writes_nor_the_stop() {
     let dir = scratch();
     let path = dir.path().join("pipe");
     run(Command::new("mkfifo").arg(&path)).success();
@@ -338,6 +342,77 @@ fn a_file_that_blocks_delays_neither_writes_nor_the_stop() {
     });
     member.process().wait_for_log("audit log buffer is full");
     member.put("/still", "served");
+    assert!(member.ctl(&["doctor"]).failure().contains("is blocked"));
     member.stop().success();
     assert!(member.log().contains("timed out flushing the audit log"));
+
+    let path = dir.path().join("audit.log");
+    member.start(&[&flag(&path)]);
+    member.wait_ready();
+    assert_eq!(stop(member, &path)[0]["unclean_start"], true);
+}
+
+#[test]
+fn auditlog_6_the_line_precedes_the_response_through_every_api() {
+    let dir = scratch();
+    let path = dir.path().join("audit.log");
+    let [mut member] = cluster(&[&flag(&path), "--console=write"]);
+    let requests = [
+        ("POST", "/v3/kv/put", put("/a").to_string()),
+        ("POST", "/ui/v3/kv/put", put("/b").to_string()),
+        ("PUT", "/v2/keys/c?value=secret", String::new()),
+        ("POST", "/v3/auth/role/add", json!({"name": "a"}).to_string()),
+        ("PUT", "/v2/auth/roles/b", json!({"role": "b"}).to_string()),
+    ];
+    for (index, (method, url, body)) in requests.iter().enumerate() {
+        let headers = [("Content-Type", "application/json")];
+        assert!(member.http(method, url, &headers, body).status < 300, "{url}");
+        if lines(&path).len() <= index {
+            // An overloaded machine can delay the write beyond its timeout.
+            member.process().wait_for_log("audit log is blocked");
+        }
+    }
+}
+
+#[test]
+fn auditlog_8_only_a_start_after_a_crash_is_marked() {
+    let dir = scratch();
+    let path = dir.path().join("audit.log");
+    let [mut member] = cluster(&[&flag(&path)]);
+    member.stop().success();
+    member.restart();
+    member.wait_ready();
+    member.put("/a", "secret");
+    wait_until("the line", || !lines(&path).is_empty());
+    member.kill();
+    let mut file = fs::File::options().append(true).open(&path).unwrap();
+    write!(file, "{{\"torn").unwrap();
+    member.restart();
+    member.wait_ready();
+    let [write, mark] = &stop(member, &path)[..] else { panic!("{:?}", lines(&path)) };
+    assert_eq!(summary(write), "gateway Put anonymous ok put:/a");
+    assert_eq!(mark["unclean_start"], true);
+}
+
+#[test]
+fn auditlog_7_clients_without_a_login_cannot_rotate_the_file() {
+    let dir = scratch();
+    let path = dir.path().join("audit.log");
+    let mut member = member_with_users(&[&flag(&path), "--audit-log-max-bytes=1048576"]);
+    member.call("auth/enable", json!({}));
+    // Each byte of these keys takes six in a line.
+    let txn = puts(&"\u{1}".repeat(2_000), 2, 0);
+    for _ in 0..60 {
+        member.try_call("kv/txn", txn.clone()).unwrap_err();
+    }
+    member.log_in("ann", "secret");
+    member.try_call("kv/txn", txn).unwrap_err();
+
+    let lines = stop(member, &path);
+    assert!(lines.iter().any(|line| line["call"] == "AuthEnable"));
+    let refusals = |user| {
+        lines.iter().filter(|line| line["call"] == "Txn" && line["user"] == user).count() as u64
+    };
+    let omitted: u64 = lines.iter().filter_map(|line| line["omitted_refusals"].as_u64()).sum();
+    assert_eq!((refusals("anonymous"), omitted, refusals("ann")), (2, 58, 1));
 }
