@@ -12,12 +12,15 @@ x-settings: &settings
   ETCD_JOIN: quorate-0,quorate-1,quorate-2
   ETCD_CLUSTER_SIZE: "3"
   ETCD_JOIN_SECRET_FILE: /etc/quorate/join-secret
+  # To run without a password, replace this line by ETCD_ALLOW_UNAUTHENTICATED: "true".
+  ETCD_ROOT_PASSWORD_FILE: /etc/quorate/root-password
   ETCD_DATA_DIR: /var/lib/quorate
 
 x-member: &member
   <<: *container
   depends_on:
     secret: {condition: service_completed_successfully}
+    password: {condition: service_completed_successfully}
   restart: unless-stopped
   # A member delays shutdown by up to 20s if stopping would break quorum.
   stop_grace_period: 30s
@@ -36,8 +39,16 @@ services:
     command: [quorate, util, secret, /etc/quorate/join-secret]
     network_mode: none
     volumes: ["secret:/etc/quorate"]
+  # The same for the root password. Two containers must not initialize the volume at once.
+  password:
+    <<: *container
+    depends_on:
+      secret: {condition: service_completed_successfully}
+    command: [quorate, util, secret, /etc/quorate/root-password]
+    network_mode: none
+    volumes: ["secret:/etc/quorate"]
 
-  # Ports are bound to localhost because authentication is off by default.
+  # Ports are bound to localhost because clients connect without TLS.
   quorate-0:
     <<: *member
     hostname: quorate-0

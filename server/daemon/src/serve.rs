@@ -43,7 +43,7 @@ use crate::rescue::{LocalServer, MemberState};
 use crate::root_password::{RootPassword, serve_resets};
 use crate::shutdown::{self, Phase};
 use crate::traces::Provider;
-use crate::{memory, systemd};
+use crate::{exposure, memory, systemd};
 
 /// How long a stop waits for the checkpoint that shortens the next start.
 const LAST_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -337,6 +337,7 @@ async fn become_ready(
     if let Some(password) = root_password {
         password.warn_if_different(&running.node).await;
     }
+    exposure::warn_if_open(config, &running.node).await;
     Ok(())
 }
 

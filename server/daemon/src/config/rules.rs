@@ -150,6 +150,7 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
         recorded_variables,
         restore_source: backup::read_source(settings)?,
         root_password_file: settings.optional("root-password-file"),
+        allows_unauthenticated: settings.get("allow-unauthenticated"),
         etcd_wal_dir: settings.optional("wal-dir"),
         import_drops_history: settings.get("import-drop-history"),
         cors: AllowList::new(settings.list("cors")),

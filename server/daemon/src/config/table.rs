@@ -163,6 +163,10 @@ pub const GROUPS: [(&str, &[Flag]); 12] = [
             "If the cluster has no users, create the root user with the password in this file and \
              enable authentication before serving clients. To reset root's password to the one in \
              this file, run `quorate util reset-root-password`."),
+        flag("allow-unauthenticated", Bool, "true",
+            "Allow a new cluster to accept clients from other machines without \
+             --root-password-file or client certificates. The standalone container image changes \
+             the default to false."),
         flag("bcrypt-cost", Uint, "10",
             "bcrypt cost for new passwords, 4 to 31. Each increment doubles the hashing time."),
     ]),

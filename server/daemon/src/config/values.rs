@@ -35,6 +35,8 @@ pub struct Config {
     pub restore_source: Option<RestoreSource>,
     /// The password of root, for a cluster that has no users.
     pub root_password_file: Option<PathBuf>,
+    /// Whether a new cluster may serve the network without a password or client certificates.
+    pub allows_unauthenticated: bool,
     /// Where an etcd with the same flags would look for its log: `--wal-dir`.
     pub etcd_wal_dir: Option<PathBuf>,
     /// An import in place may leave out history.

@@ -23,6 +23,7 @@ use tokio::sync::watch;
 use super::probe::{self, PostError, Round};
 use crate::bootstrap::client::Client;
 use crate::config::{Config, Join};
+use crate::exposure::{self, OpenPort};
 use crate::{restore, systemd};
 
 /// Pause between two rounds: short at first, because servers usually start together.
@@ -48,6 +49,9 @@ pub enum JoinError {
          --advertise-client-urls"
     )]
     NoAddress,
+    /// The new cluster would be open to the network.
+    #[error(transparent)]
+    OpenPort(#[from] OpenPort),
     /// The data directory cannot be used.
     #[error(transparent)]
     Open(#[from] OpenError),
@@ -229,6 +233,10 @@ pub(crate) async fn wait(
     tls: &Arc<Tls>,
     dir: &MemberDir,
 ) -> Result<(Plan, Option<RestorePoint>), JoinError> {
+    // Of several such founders, only the first may get far enough to fail.
+    if let Err(error) = exposure::check_new_cluster(config) {
+        tracing::warn!("this server can only join an existing cluster; {error}");
+    }
     let mut logged: Vec<(String, Instant)> = Vec::new();
     loop {
         let (mut step, failures) = server.round(config, tls).await;
@@ -248,6 +256,10 @@ pub(crate) async fn wait(
                 }
                 JoinStep::Apply(url, application) => server.apply(tls, &url, &application).await,
                 JoinStep::Record(agreement) => {
+                    // No founder forms the cluster without this agreement. See EXPOSURE-1.
+                    if agreement.as_ref().is_some_and(|one| one.forming.restore.is_none()) {
+                        exposure::check_new_cluster(config)?;
+                    }
                     // Persist first: other servers act on the agreement as soon as the status shows
                     // it.
                     match &agreement {

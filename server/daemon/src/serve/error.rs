@@ -6,6 +6,7 @@ use quorate_net::tls::TlsError;
 use quorate_node::OpenError;
 
 use crate::bootstrap::BootError;
+use crate::exposure::OpenPort;
 use crate::join::JoinError;
 use crate::layout::LayoutError;
 use crate::root_password::RootPasswordError;
@@ -23,6 +24,9 @@ pub enum ServeError {
     /// The password of root cannot be read.
     #[error(transparent)]
     RootPassword(#[from] RootPasswordError),
+    /// A new cluster would be open to the network.
+    #[error(transparent)]
+    OpenPort(#[from] OpenPort),
     /// The member cannot join or bootstrap its cluster.
     #[error(transparent)]
     Boot(#[from] BootError),

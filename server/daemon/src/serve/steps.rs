@@ -20,7 +20,8 @@ use super::error::ServeError;
 use super::ports::{Listeners, Ports};
 use super::{Server, open};
 use crate::bootstrap::{self, BootError};
-use crate::config::{InitialCluster, Record};
+use crate::config::{ClusterState, InitialCluster, Record};
+use crate::exposure;
 use crate::join::{self, WaitingServer, blocking};
 use crate::layout::Takeover;
 use crate::rescue::{LocalServer, MemberState};
@@ -101,6 +102,10 @@ impl Server<'_> {
                 Event::Done
             }
             Step::Plan => {
+                // Before the plan, which may register this server with a discovery service.
+                if config.initial_cluster_state == ClusterState::New {
+                    exposure::check_new_cluster(&config)?;
+                }
                 let plan = bootstrap::evaluate(&config, attempt.dir().is_retry(), &attempt.tls);
                 Event::Planned(plan.await?, None)
             }

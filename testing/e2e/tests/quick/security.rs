@@ -2,6 +2,7 @@
 
 mod audit;
 mod audit_log;
+mod exposure;
 mod pages;
 mod requests;
 

@@ -8,6 +8,8 @@ use quorate_testkit::{http, wait_for, wait_until};
 
 use super::sandbox::{IMAGE, Sandbox};
 
+const OPEN: &str = "--env=ETCD_ALLOW_UNAUTHENTICATED=true";
+
 /// A Docker engine, which prints its containers and their logs if the test fails.
 struct Docker(Sandbox);
 
@@ -41,14 +43,20 @@ fn the_guide_to_compose_works() {
 #[test]
 fn the_image_serves_its_console_without_root_and_publishes_no_port_by_itself() {
     let docker = &Docker::start().0;
-    docker.run(&format!("docker run --detach --name=all --publish-all {IMAGE}"));
+    docker.run(&format!("docker run --detach --name=all --publish-all {OPEN} {IMAGE}"));
     assert_eq!(docker.run("docker port all"), "");
     assert_eq!(docker.run("docker top all -o pid,uid | awk 'NR > 1 { print $2 }'"), "1001\n");
 
-    docker.run(&format!("docker run --detach --publish=127.0.0.1:2379:2379 {IMAGE}"));
+    docker.run(&format!("docker run --detach --publish=127.0.0.1:2379:2379 {OPEN} {IMAGE}"));
     wait_until("the server", || http::is_healthy(2379));
     let console = wait_for("the console", || http::get(2379, "/ui/").ok());
     assert_eq!(console.status, 200, "{}", console.body);
+}
+
+#[test]
+fn the_image_needs_a_password_on_a_new_volume() {
+    let error = Docker::start().0.try_run(&format!("docker run {IMAGE}")).failure();
+    assert!(error.contains("ETCD_ROOT_PASSWORD_FILE"), "{error}");
 }
 
 /// etcd's operator passes these flags, and the directory as a variable.
@@ -56,7 +64,7 @@ fn the_image_serves_its_console_without_root_and_publishes_no_port_by_itself() {
 fn the_image_runs_with_the_path_and_the_flags_of_etcd() {
     let docker = &Docker::start().0;
     docker.run(&format!(
-        "docker run --detach --name=etcd --env=ETCD_DATA_DIR=/var/lib/etcd {IMAGE} \
+        "docker run --detach --name=etcd --env=ETCD_DATA_DIR=/var/lib/etcd {OPEN} {IMAGE} \
          /usr/local/bin/etcd --name=etcd-0 --listen-peer-urls=http://0.0.0.0:2380 \
          --listen-client-urls=http://0.0.0.0:2379 --advertise-client-urls=http://etcd-0:2379"
     ));
@@ -66,7 +74,7 @@ fn the_image_runs_with_the_path_and_the_flags_of_etcd() {
 #[test]
 fn a_sandbox_is_removed_at_the_end_of_its_input() {
     let mut docker = Docker::start();
-    docker.0.run(&format!("docker run --detach {IMAGE}"));
+    docker.0.run(&format!("docker run --detach {OPEN} {IMAGE}"));
     let mut find = std::process::Command::new("find");
     find.args(["/sys/fs/cgroup", "-name", &format!("quorate-sandbox-{}", docker.0.pid())]);
     let mut has_groups = || !find.output().unwrap().stdout.is_empty();
