@@ -59,7 +59,9 @@ auth:
   # Client TLS. Unless existingSecret or certManager is set, the chart generates a CA and a
   # certificate, both valid for ten years.
   tls:
-    enabled: false
+    # true, false or auto: on for a new cluster, and unchanged for an existing one. `helm template`
+    # and Argo CD cannot tell which it is, so they need true or false.
+    enabled: auto
     existingSecret: ""
     # Key names in the Secret. Defaults: tls.crt, tls.key and (except with existingSecret) ca.crt.
     # If there is no CA, the chart's clients trust the public CAs.

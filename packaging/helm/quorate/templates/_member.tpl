@@ -35,6 +35,8 @@ Without a checksum in the context, it is the text of which quorate.checksum is t
 {{- /* `quorate migrate` does not replace users that the cluster has created itself. */}}
 {{- if and $password (not (and .Values.migration.from .Values.migration.copyUsers)) }}
 {{- $_ := set $settings "ETCD_ROOT_PASSWORD_FILE" "/etc/quorate/secrets/root-password" }}
+{{- else }}
+{{- $_ := set $settings "ETCD_ALLOW_UNAUTHENTICATED" "true" }}
 {{- end }}
 {{- with $tls }}
 {{- $_ := set $settings "ETCD_CERT_FILE" (print "/etc/quorate/tls/" .cert) }}

@@ -15,13 +15,49 @@ key: {{ and $rbac.existingSecret $rbac.existingSecretPasswordKey | default "etcd
 {{- end }}
 
 {{/*
+The scheme of the clients of an existing cluster: http, https, none if there is no cluster, or
+unknown. The ConfigMap outlives the release, and then counts as long as a volume does.
+*/}}
+{{- define "quorate.existingScheme" -}}
+{{- $name := include "quorate.fullname" . -}}
+{{- $namespace := .Release.Namespace -}}
+{{- if not (include "quorate.isOnline" .) -}}
+{{- and .Values.preview .Release.IsInstall | ternary "none" "unknown" -}}
+{{- else -}}
+{{- $urls := lookup "v1" "ConfigMap" $namespace (print $name "-members") | dig "data" "MEMBER_URLS" "" -}}
+{{- $exists := or (and $urls .Release.IsUpgrade) (lookup "apps/v1" "StatefulSet" $namespace $name) -}}
+{{- range until 9 -}}
+{{- $exists = or $exists (lookup "v1" "PersistentVolumeClaim" $namespace (printf "data-%s-%d" $name .)) -}}
+{{- end -}}
+{{- empty $exists | ternary "none" (regexFind "^https?" $urls | default "unknown") -}}
+{{- end -}}
+{{- end }}
+
+{{/*
+auth.tls.enabled as true, false or unknown. The result is stored in the values, because many
+templates need it, and each `lookup` is a request.
+*/}}
+{{- define "quorate.tlsState" -}}
+{{- $tls := .Values.auth.tls -}}
+{{- if kindIs "bool" $tls.enabled -}}
+{{- $tls.enabled -}}
+{{- else -}}
+{{- if not $tls.resolvedState -}}
+{{- $states := dict "none" "true" "https" "true" "http" "false" "unknown" "unknown" -}}
+{{- $_ := set $tls "resolvedState" (include "quorate.existingScheme" . | get $states) -}}
+{{- end -}}
+{{- $tls.resolvedState -}}
+{{- end -}}
+{{- end }}
+
+{{/*
 The Secret with the certificate for clients, and its keys. APISIX's chart uses auth.tls for its own
 client certificate, so auth.client takes precedence.
 */}}
 {{- define "quorate.tls" -}}
 {{- $client := .Values.auth.client -}}
 {{- $tls := $client.secureTransport | ternary $client .Values.auth.tls -}}
-{{- if or $client.secureTransport $tls.enabled -}}
+{{- if or $client.secureTransport (eq (include "quorate.tlsState" .) "true") -}}
 clientCertAuth: {{ or $tls.clientCertAuth $tls.enableAuthentication false }}
 {{- if $tls.existingSecret }}
 name: {{ $tls.existingSecret | quote }}

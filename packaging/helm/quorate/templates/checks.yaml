@@ -21,6 +21,10 @@
 {{- if eq (base .Values.image.repository) "etcd" }}
 {{- fail (printf "%s is an etcd image: set image.registry, image.repository and image.tag to a Quorate image" .Values.image.repository) }}
 {{- end }}
+{{- if and (not .Values.auth.client.secureTransport) (not .Values.preview) (eq (include "quorate.tlsState" .) "unknown") }}
+{{- $cause := include "quorate.isOnline" . | empty | ternary "without cluster access (as in helm template or Argo CD)" (printf "without the ConfigMap %s-members" $name) }}
+{{- fail (printf "%s, the chart cannot tell whether an existing cluster uses TLS, and another scheme would cut off its clients: set auth.tls.enabled=true for a new cluster or one with https, and auth.tls.enabled=false for one with http. To just inspect the manifests, set preview=true" $cause) }}
+{{- end }}
 {{- $maxLength := empty .Values.readReplicas | ternary 46 44 }}
 {{- if gt (len $name) $maxLength }}
 {{- fail (printf "the name is too long for pod and Job names: set fullnameOverride to at most %d characters" $maxLength) }}

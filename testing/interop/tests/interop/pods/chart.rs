@@ -95,7 +95,7 @@ fn invalid_values_are_refused_with_their_name() {
         ("restore.from=s3://a/b/,restore.at=1,backup.to=s3://a/b", "another backup.to"),
         ("restore.from=/a,restore.at=1,migration.from=b", "only one of them"),
         ("persistence.existingClaim=a", "its own claim"),
-        ("auth.tls.clientCertAuth=true", "would not be checked"),
+        ("auth.tls.enabled=false,auth.tls.clientCertAuth=true", "would not be checked"),
         ("auth.tls.enabled=true,auth.client.enableAuthentication=true", "would not be checked"),
     ] {
         let output = helm(&["template", CHART, "--set=preview=true", "--set", values]);
@@ -115,9 +115,30 @@ fn no_secret_is_generated_without_access_to_kubernetes() {
 }
 
 #[test]
+fn a_new_cluster_has_tls_and_a_password() {
+    let set = render("statefulset", "");
+    assert_contains(&set, &["https://0.0.0.0:2379", "ETCD_ROOT_PASSWORD_FILE"]);
+    assert!(!set.contains("ETCD_ALLOW_UNAUTHENTICATED"), "{set}");
+    assert_contains(&render("secrets", ""), &["ca.crt"]);
+}
+
+#[test]
+fn the_scheme_must_be_set_without_access_to_kubernetes() {
+    let secrets = "--set=joinSecret.existingSecret=a,auth.rbac.existingSecret=b,\
+        auth.tls.existingSecret=c";
+    let template = |argument| helm(&["template", CHART, secrets, argument]);
+    for argument in ["--is-upgrade=false", "--is-upgrade=true"] {
+        assert_contains(&template(argument).failure(), &["set auth.tls.enabled=true for a new"]);
+    }
+    assert_contains(&template("--set=auth.tls.enabled=false").success(), &["http://0.0.0.0:2379"]);
+    assert_contains(&template("--set=auth.tls.enabled=true").success(), &["https://0.0.0.0:2379"]);
+}
+
+#[test]
 fn another_size_must_be_confirmed_without_access_to_kubernetes() {
     let template = |sizes: &str| {
-        let secrets = "--set=joinSecret.existingSecret=a,auth.rbac.existingSecret=b";
+        let secrets = "--set=joinSecret.existingSecret=a,auth.rbac.existingSecret=b,\
+            auth.tls.enabled=false";
         helm(&["template", "quorate", CHART, "--no-hooks", secrets, "--set", sizes])
     };
     for sizes in ["replicaCount=1", "replicaCount=1,confirmedReplicaCount=5"] {
@@ -151,7 +172,9 @@ fn the_values_of_bitnami_take_effect() {
     }
     assert_contains(&set, &["ETCD_ROOT_PASSWORD_FILE"]);
     for open in ["auth.rbac.create=false", "auth.rbac.enabled=false"] {
-        assert!(!render("statefulset", open).contains("PASSWORD"), "{open}");
+        let set = render("statefulset", open);
+        assert!(!set.contains("PASSWORD"), "{open}");
+        assert_contains(&set, &["ETCD_ALLOW_UNAUTHENTICATED"]);
     }
 }
 

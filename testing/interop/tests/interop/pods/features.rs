@@ -23,6 +23,29 @@ fn two_releases_are_separate_clusters() {
 }
 
 #[test]
+fn a_cluster_keeps_its_scheme_for_as_long_as_its_volumes() {
+    let node = Node::start(Dns::Uncached);
+    let has_tls = || {
+        let urls = &node.get("configmap quorate-members")["data"]["MEMBER_URLS"];
+        urls.as_str().unwrap().starts_with("https:")
+    };
+    Release::install(&node, "--set=replicaCount=1");
+    let install = format!("helm upgrade --install quorate {CHART} --wait --set=replicaCount=1");
+    node.run(&install);
+    assert!(!has_tls());
+    node.run(&format!("helm uninstall quorate --wait; {install}"));
+    assert!(!has_tls());
+    node.run(&format!("helm uninstall quorate --wait; kubectl delete pvc --all; {install}"));
+    assert!(has_tls());
+
+    let certificates = || node.get("secret quorate-tls")["data"].clone();
+    let first = certificates();
+    node.run(&install);
+    assert!(has_tls());
+    assert_eq!(certificates(), first);
+}
+
+#[test]
 fn a_parent_chart_reaches_it_by_the_names_of_bitnami() {
     let node = Node::start(Dns::Uncached);
     // The parent's hooks write through the Service and to each pod, with TLS and the password.

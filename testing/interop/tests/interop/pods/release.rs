@@ -33,11 +33,13 @@ impl<'a> Release<'a> {
         Self(node)
     }
 
-    /// Installs the chart with further arguments of Helm, and waits until it is ready.
+    /// Installs the chart with further arguments of Helm, and waits until it is ready. It has no
+    /// TLS unless they enable it, because the writers have none.
     pub(super) fn install(node: &'a Node, arguments: &str) -> Self {
         // Writers log in for each connection, and unoptimised bcrypt would exceed their timeout.
         node.run(&format!(
             r#"helm install quorate {CHART} --wait --set=auth.rbac.rootPassword={PASSWORD} \
+            --set=auth.tls.enabled=false \
             --set-json='extraEnvVars=[{{"name": "ETCD_BCRYPT_COST", "value": "4"}}]' {arguments}"#
         ));
         Self(node)
