@@ -23,7 +23,7 @@ pub(crate) async fn connect(settings: &Settings, url: &Url) -> io::Result<TcpStr
         return dial(url).await;
     }
     let target = format!("https://{}", url.authority()).parse().map_err(io::Error::other)?;
-    let Some(proxy) = choose(settings, url, &target) else {
+    let Some(proxy) = choose(settings, url, &target)? else {
         return dial(url).await;
     };
     // The matcher has removed the user and the password from this URL.
@@ -32,22 +32,30 @@ pub(crate) async fn connect(settings: &Settings, url: &Url) -> io::Result<TcpStr
     tunnel.map_err(|error| io::Error::other(format!("proxy {name}: {error}")))
 }
 
-fn choose(settings: &Settings, url: &Url, target: &Uri) -> Option<Intercept> {
+/// Fails for a malformed proxy: a direct connection may be forbidden, or be observed.
+fn choose(settings: &Settings, url: &Url, target: &Uri) -> io::Result<Option<Intercept>> {
     let host = url.server_name();
     if host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback()) {
-        return None;
+        return Ok(None);
     }
     // Go also accepts `host:port` and `*.domain`, which the matcher does not know.
     let port = format!(":{}", url.port);
     let mut exceptions = Vec::new();
     for entry in settings.no_proxy.split(',').map(str::trim) {
         if entry == "*" {
-            return None;
+            return Ok(None);
         }
         exceptions.push(entry.trim_start_matches('*').trim_end_matches(&port));
     }
     let matcher = Matcher::builder().https(&settings.proxy).no(exceptions.join(","));
-    matcher.build_lossy().intercept(target)
+    let matcher = matcher.build_strict().map_err(|_| malformed())?;
+    Ok(matcher.intercept(target))
+}
+
+/// The text omits the URL, which may have a password.
+fn malformed() -> io::Error {
+    let text = "HTTPS_PROXY is not a valid proxy URL: set it to http://HOST:PORT, or unset it";
+    io::Error::new(io::ErrorKind::InvalidInput, text)
 }
 
 async fn tunnel(proxy: &Intercept, target: Uri) -> io::Result<TcpStream> {
@@ -56,7 +64,10 @@ async fn tunnel(proxy: &Intercept, target: Uri) -> io::Result<TcpStream> {
         return Err(io::Error::other("only http proxies are supported"));
     }
     let host = uri.host().unwrap_or_default().to_owned();
-    let url = Url { scheme: Scheme::Http, host, port: uri.port_u16().unwrap_or(80) };
+    // `Uri` accepts any text as a port, and then reports none.
+    let has_port = uri.authority().is_some_and(|authority| *authority != *host);
+    let port = if has_port { uri.port_u16().ok_or_else(malformed)? } else { 80 };
+    let url = Url { scheme: Scheme::Http, host, port };
     let mut stream = Some(TokioIo::new(dial(&url).await?));
     let once = tower::service_fn(move |_: Uri| {
         std::future::ready(stream.take().ok_or(io::Error::from(io::ErrorKind::NotConnected)))
@@ -93,8 +104,19 @@ mod tests {
             let settings = Settings { proxy, no_proxy: no_proxy.to_owned(), ..Settings::default() };
             let url = Url::parse(endpoint).unwrap();
             let target = format!("https://{}", url.authority()).parse().unwrap();
-            let proxy = choose(&settings, &url, &target);
+            let proxy = choose(&settings, &url, &target).unwrap();
             assert_eq!(proxy.is_some(), is_proxied, "{endpoint} with {no_proxy:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_malformed_proxy_is_an_error_that_shows_no_password() {
+        let url = Url::parse("http://db.invalid:2379").unwrap();
+        for proxy in ["htp://ann:secret@a.invalid:1", "http://", "a b", "http://a.invalid:99999"] {
+            let settings = Settings { proxy: proxy.to_owned(), ..Settings::default() };
+            let error = connect(&settings, &url).await.unwrap_err().to_string();
+            assert!(error.contains("HTTPS_PROXY is not a valid"), "{proxy}: {error}");
+            assert!(!error.contains("secret"), "{error}");
         }
     }
 

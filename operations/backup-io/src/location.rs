@@ -14,8 +14,8 @@ use tokio::runtime::Builder;
 use crate::buffer::ReserveMemory;
 use crate::client::{Connection, DOWNLOADS, StoreClient, create_private};
 use crate::envelope::Envelope;
-use crate::provider::Provider;
-use crate::secrets::store_error;
+use crate::provider::{Provider, check_proxies};
+use crate::secrets::{environment, store_error};
 
 /// Where backups are, and how they are encrypted.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -140,6 +140,8 @@ impl Location {
     fn store(&self) -> Result<Box<dyn ObjectStore>, BackupError> {
         let (provider, bucket, path) = self.parse()?;
         if let Some(provider) = provider {
+            // Not in `check`: this fails the backup, but does not keep a member from starting.
+            check_proxies(&environment())?;
             return Ok(Box::new(PrefixStore::new(provider.client(bucket)?, path)));
         }
         std::fs::read_dir(path).map_err(|error| BackupError::File(path.into(), error))?;

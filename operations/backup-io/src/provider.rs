@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use hyper_util::client::proxy::matcher::Matcher;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
@@ -118,6 +119,19 @@ impl Provider {
             }
         })
     }
+}
+
+/// Refuses a malformed proxy, which the library would ignore: it would connect directly.
+pub(crate) fn check_proxies(variables: &Variables) -> Result<(), BackupError> {
+    for (name, value) in variables {
+        if ["HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY"].contains(&&name.to_ascii_uppercase()[..])
+            && Matcher::builder().all(value).build_strict().is_err()
+        {
+            let reason = "it is not a valid proxy URL, such as http://HOST:PORT";
+            return Err(BackupError::Variable(name.clone(), reason.to_owned()));
+        }
+    }
+    Ok(())
 }
 
 /// Passes the variables that the library knows to one of its builders.
@@ -249,5 +263,15 @@ mod tests {
             provider.client_with("b", unused.clone()).unwrap();
         }
         normalize("AWS_PROXY_CA_CERTIFICATE", "two\nlines").unwrap();
+    }
+
+    #[test]
+    fn a_malformed_proxy_is_refused_with_its_name() {
+        let check = |value: &str| check_proxies(&[("https_proxy".to_owned(), value.to_owned())]);
+        for value in ["", "proxy:3128", "http://ann:secret@proxy"] {
+            check(value).unwrap();
+        }
+        let error = check("htp://ann:secret@proxy").unwrap_err().to_string();
+        assert!(error.contains("https_proxy") && !error.contains("secret"), "{error}");
     }
 }

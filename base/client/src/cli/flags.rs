@@ -147,8 +147,10 @@ impl ConnectionFlags {
 
 /// As in Go, the name in lower case counts if the other one is unset or empty.
 fn proxy_variable(name: &str) -> String {
-    let value = std::env::var(name).ok().filter(|value| !value.is_empty());
-    value.unwrap_or_else(|| std::env::var(name.to_lowercase()).unwrap_or_default())
+    let value = std::env::var_os(name).filter(|value| !value.is_empty());
+    let value = value.or_else(|| std::env::var_os(name.to_lowercase()));
+    // A value that is not UTF-8 is malformed, not absent.
+    value.unwrap_or_default().to_string_lossy().into_owned()
 }
 
 /// Splits a user that is written as NAME:PASSWORD, or prompts for a missing password.
