@@ -71,6 +71,8 @@ struct Outcome {
     elapsed: Duration,
     latencies: Vec<Duration>,
     errors: Vec<String>,
+    /// A signal has ended the load early, so it proves nothing.
+    is_interrupted: bool,
 }
 
 impl Check {
@@ -90,7 +92,7 @@ impl Check {
                 };
                 load.check_empty(&context.client, "'").await?;
                 let outcome = load.run(context).await?;
-                load.clean_up(context, &options).await?;
+                load.clean_up(context, &options, &outcome).await?;
                 outcome.check(context, rate)
             }
             Self::Datascale(options) => {
@@ -113,14 +115,11 @@ impl Check {
                 ))?;
                 let outcome = load.run(context).await?;
                 let after = resident_bytes(context, "after").await;
-                load.clean_up(context, &options).await?;
+                load.clean_up(context, &options, &outcome).await?;
                 let used = (after? - before) / 1024.0 / 1024.0;
                 outcome.print_errors(context)?;
                 if !outcome.errors.is_empty() {
                     return Err(Failure::exit(1));
-                }
-                if outcome.latencies.len() < writes {
-                    return Err(Failure::interrupted("interrupted; the test keys were deleted"));
                 }
                 context.print.line(format!("PASS: Approximate system memory used : {used:.2} MB."))
             }
@@ -182,6 +181,7 @@ impl Load {
             elapsed: started.elapsed(),
             latencies: latencies.take(),
             errors: errors.take(),
+            is_interrupted: signals.is_interrupted,
         })
     }
 
@@ -203,7 +203,13 @@ impl Load {
         Err(Failure::input(format!("prefix {prefix:?} has keys. Delete with {command} first")))
     }
 
-    async fn clean_up(&self, context: &Context, options: &Options) -> Result<(), Failure> {
+    /// Deletes the test keys. After an interruption, it then fails, and compacts nothing.
+    async fn clean_up(
+        &self,
+        context: &Context,
+        options: &Options,
+        outcome: &Outcome,
+    ) -> Result<(), Failure> {
         let request = DeleteRangeRequest {
             key: self.prefix.clone().into(),
             range_end: prefix_end(self.prefix.as_bytes()),
@@ -211,6 +217,9 @@ impl Load {
         };
         // `read` may repeat the request, which is safe for a delete.
         let deleted = context.client.read(request).await?;
+        if outcome.is_interrupted {
+            return Err(Failure::interrupted("interrupted; the test keys were deleted"));
+        }
         let print = context.print;
         if options.auto_compact {
             let revision = deleted.header.map_or(0, |header| header.revision);
