@@ -13,12 +13,14 @@ mod location;
 mod provider;
 mod scratch;
 mod secrets;
+mod wait;
 
 pub use buffer::ReserveMemory;
 pub use key_check::KeyCheck;
 pub use location::Location;
 pub use scratch::ScratchDisk;
 pub use secrets::set_default_variables;
+pub use wait::{await_target, wall_clock};
 
 #[cfg(test)]
 mod tests;

@@ -50,6 +50,8 @@ pub struct Catalog {
     /// The last upload that the record has named before the listing. A restore of the latest state
     /// must reach it (BACKUP-3).
     pub recorded_end: Option<Point>,
+    /// According to the record, this state was still the latest at its time.
+    pub confirmed: Option<Point>,
     /// Why the record cannot be read. Nothing then shows which state is the latest.
     pub record_damage: Option<String>,
     /// The running cluster that reads its own past here. What a copy of it has written counts as
@@ -146,7 +148,7 @@ impl Catalog {
             RecoveryTarget::Revision(revision) => {
                 (first.revision..=last.revision).contains(&revision)
             }
-            RecoveryTarget::Time(time) => (first.time..=last.time).contains(&time),
+            RecoveryTarget::Time(time) => (first.time..=self.last_seen(*last).time).contains(&time),
         })
     }
 
@@ -193,6 +195,19 @@ impl Catalog {
     /// Index of the newest entry in any object; 0 if there is none.
     pub fn last_index(&self) -> u64 {
         self.end().index
+    }
+
+    /// As [`Self::end`], with the last time at which that state is known to have been current.
+    pub fn proven_end(&self) -> Point {
+        self.last_seen(self.end())
+    }
+
+    /// The same state, with the last time that any object shows for it.
+    pub(crate) fn last_seen(&self, state: Point) -> Point {
+        let copies = self.copies.iter().map(|copy| copy.point);
+        let points = copies.chain(self.log.iter().map(|chunk| chunk.end)).chain(self.confirmed);
+        let times = points.filter(|point| point.index == state.index).map(|point| point.time);
+        Point { time: times.fold(state.time, Ord::max), ..state }
     }
 
     /// The newest state in any object; zeros if there is none.

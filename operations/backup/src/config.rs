@@ -8,6 +8,8 @@ pub(crate) const MISSED_HEARTBEATS: u32 = 4;
 /// A running cluster changes the result of [`crate::Repository::survey`] several times in this
 /// period, also when it is idle.
 pub const QUIET_PERIOD: Duration = HEARTBEAT_INTERVAL.saturating_mul(MISSED_HEARTBEATS);
+/// The backup of a running cluster proves a time after at most this long, also when it is idle.
+pub const PROOF_DELAY: Duration = HEARTBEAT_INTERVAL.saturating_mul(2);
 /// The next check of the repository is due after this multiple of the time that the last one took.
 const CHECK_FACTOR: u32 = 200;
 

@@ -7,6 +7,7 @@ use quorate_store::TimelineId;
 use quorate_store::codec::OLDER_FORMAT_ADVICE;
 
 use crate::point::Point;
+use crate::proof::UnknownTime;
 use crate::target::RecoveryTarget;
 
 /// Why a backup cannot be written or restored.
@@ -143,7 +144,10 @@ pub enum BackupError {
          with `quorate restore --list`, and choose it with --timeline (server: --restore-timeline)"
     )]
     NoTimelineAt(RecoveryTarget),
-    /// The moment is before or after the backup, or in a gap.
+    /// The backup does not prove the state at the requested time (TIME-1).
+    #[error(transparent)]
+    UnknownTime(#[from] UnknownTime),
+    /// The revision is before or after the backup, or in a gap.
     #[error("the backup does not contain {0}")]
     NotCovered(RecoveryTarget),
     /// The new data directory cannot be written.

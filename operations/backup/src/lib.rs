@@ -9,9 +9,8 @@
 //! BACKUP-1: an object that is incomplete, modified or renamed is refused.
 //! BACKUP-2: a full copy is listed only after a trial restore has decoded all of it, and
 //!     returned the digest of the copied state.
-//! BACKUP-3: a restore returns the keys of exactly the requested moment, or fails. A time after the
-//!     end of the backup means its end, because an idle cluster uploads nothing. That end is not
-//!     before the last upload that the folder's record names.
+//! BACKUP-3: a restore returns the keys of exactly the requested moment, or fails. The end of the
+//!     backup is not before the last upload that the folder's record names.
 //! BACKUP-4: only one cluster writes to a repository, which is the folder of one timeline in a
 //!     location.
 //! BACKUP-5: expiry keeps everything that is needed to restore a moment within the retention
@@ -42,6 +41,7 @@ mod object;
 mod observer;
 mod point;
 mod prefix;
+mod proof;
 mod record;
 mod repository;
 mod restore;
@@ -63,7 +63,7 @@ mod writer;
 pub use ancestors::position_of_revision;
 pub use backlog::Backlog;
 pub use catalog::{Catalog, FullCopy, LogChunk};
-pub use config::{QUIET_PERIOD, WriterConfig};
+pub use config::{PROOF_DELAY, QUIET_PERIOD, WriterConfig};
 pub use copy::CopyUpload;
 pub use effect::{Effect, Input, MemberRole, MemberView};
 pub use error::BackupError;
@@ -75,8 +75,10 @@ pub use object::{Exchange, FOLDERS, ObjectStore, Request, Response, StoreResult}
 pub use observer::Download;
 pub use point::Point;
 pub use prefix::prefix_of;
+pub use proof::{Evidence, Extent, ReplayEnd, UnknownTime, check_past, revision_at};
+pub use quorate_store::UnixMs;
 pub use repository::Repository;
-pub use restore::{Restored, replay, restore};
+pub use restore::{Restored, replay, restore, restore_keys};
 pub use status::{Progress, WriterStatus};
 pub use survey::restore_index;
 pub use target::RecoveryTarget;

@@ -15,7 +15,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_store::codec::{Read, Wire};
+use quorate_store::codec::{DecodeError, Read, Wire};
 use quorate_store::{Timeline, wire};
 
 use crate::catalog::UploadEnd;
@@ -24,6 +24,7 @@ use crate::effect::{MemberRole, MemberView};
 use crate::error::BackupError;
 use crate::limits::MAX_TIMELINES;
 use crate::object::{RECORD, Request, StoreResult};
+use crate::point::Point;
 use crate::repository::Repository;
 use crate::window::RestoreWindow;
 
@@ -46,9 +47,28 @@ pub(crate) struct Record {
     wall_ms: u64,
     /// Its monotonic clock, so that the content differs even if the wall clock has stopped.
     uptime_us: u64,
+    /// This uploaded state was still the latest at its time. An idle cluster uploads no log, so
+    /// nothing else tells it from one whose backup has failed (TIME-1).
+    pub(crate) confirmed: Trailing<Point>,
 }
 
-wire! { struct Record { cluster_id, timeline, last_upload, window, wall_ms, uptime_us } }
+/// An optional field at the end of a record, which older builds neither write nor read.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(crate) struct Trailing<T>(pub(crate) Option<T>);
+
+impl<T: Wire> Wire for Trailing<T> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.0.encode(out);
+    }
+
+    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
+        Ok(Self(if read.is_empty() { None } else { Wire::decode(read)? }))
+    }
+}
+
+wire! {
+    struct Record { cluster_id, timeline, last_upload, window, wall_ms, uptime_us, confirmed }
+}
 wire! { struct UploadEnd { point, client_writes, epoch } }
 
 /// Decides when a leader writes the record.
@@ -57,6 +77,8 @@ pub(crate) struct Heartbeat {
     due: Duration,
     /// The number of clients' writes in the last one.
     client_writes: u64,
+    /// See [`Record::confirmed`].
+    confirmed: Option<Point>,
     /// Why the last one has failed.
     error: Option<String>,
 }
@@ -142,8 +164,15 @@ impl Heartbeat {
             window,
             wall_ms: member.applied.time.0,
             uptime_us: member.now.as_micros() as u64,
+            confirmed: Trailing(self.confirmed),
         };
         Some(Request::put(RECORD, record.to_bytes()))
+    }
+
+    /// Notes that the log is uploaded up to a state that was the latest at its time. Only a later
+    /// round records that, so a leader that was replaced meanwhile has had time to notice.
+    pub(crate) fn confirm(&mut self, point: Option<Point>) {
+        self.confirmed = self.confirmed.max(point);
     }
 
     /// Takes the outcome of that request. A failure must not stop the backup, because a store with

@@ -2,7 +2,7 @@
 //! (BACKUP-3).
 //!
 //! If the log has a gap, the keys of that moment are taken from the history in the next full copy,
-//! unless it was compacted.
+//! unless it was compacted. For a time, [`crate::proof`] decides whether the result counts.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -19,10 +19,11 @@ use quorate_store::{
 };
 
 use crate::BackupError::{Corrupt, NotCovered, Older};
-use crate::clocks::{Reading, Repetition, TOLERANCE_MS, majority_cut};
+use crate::clocks::{Reading, Repetition, TOLERANCE_MS};
 use crate::copy::check_digest;
 use crate::log::LogEntries;
 use crate::object::if_readable;
+use crate::proof::{self, Evidence, Extent, ReplayEnd, UnknownTime};
 use crate::search::{self, Boundary};
 use crate::{BackupError, Catalog, FullCopy, LogChunk, Point, RecoveryTarget, Repository};
 
@@ -52,11 +53,35 @@ pub struct Restored {
 /// corrupt.
 ///
 /// # Errors
-/// [`BackupError::Older`] of any attempt, or else the error of the first one.
+/// [`BackupError::UnknownTime`]; [`BackupError::Older`] of any attempt, or else the error of the
+/// first one.
 pub fn restore<D: Disk>(
     repository: &Repository,
     catalog: &Catalog,
     target: RecoveryTarget,
+    journal: &mut Journal<D>,
+) -> Result<Restored, BackupError> {
+    restore_extent(repository, catalog, target, Extent::WholeState, journal)
+}
+
+/// As [`restore()`], for a caller that reads only keys. Users and leases may be later ones.
+///
+/// # Errors
+/// As [`restore()`].
+pub fn restore_keys<D: Disk>(
+    repository: &Repository,
+    catalog: &Catalog,
+    target: RecoveryTarget,
+    journal: &mut Journal<D>,
+) -> Result<Restored, BackupError> {
+    restore_extent(repository, catalog, target, Extent::Keys, journal)
+}
+
+fn restore_extent<D: Disk>(
+    repository: &Repository,
+    catalog: &Catalog,
+    target: RecoveryTarget,
+    extent: Extent,
     journal: &mut Journal<D>,
 ) -> Result<Restored, BackupError> {
     let boundary = match target {
@@ -76,6 +101,7 @@ pub fn restore<D: Disk>(
     let (before, after) = catalog.copies.split_at(count);
     let mut recovery = Recovery {
         target,
+        extent,
         boundary,
         repetition: match target {
             RecoveryTarget::Time(time) => Some(Repetition::new(time)),
@@ -89,24 +115,22 @@ pub fn restore<D: Disk>(
     let loaded = first_intact(loaded, &mut errors);
     let mut restored = loaded.map(|state_machine| recovery.roll_forward(state_machine?));
     // If that log is corrupt or has a gap, use the history in a later copy instead.
-    let is_gap = |result: &mut Result<_, _>| matches!(result, Err(Corrupt(..) | NotCovered(_)));
-    errors.extend(restored.take_if(is_gap).and_then(Result::err));
+    let failed = restored.take_if(|result| result.as_ref().is_err_and(is_missing));
+    errors.extend(failed.and_then(Result::err));
     let rolled_back = after.iter().map(|copy| recovery.roll_back(copy));
     let restored = restored.or_else(|| first_intact(rolled_back, &mut errors));
     match restored.unwrap_or(Err(BackupError::NoCopy)) {
         Ok(mut restored) => {
             let notes = &mut restored.notes;
-            let revision = restored.head.revision;
             for error in errors.iter().filter(|error| matches!(error, Corrupt(..))) {
                 notes.push(format!("used another full copy because {error}"));
             }
-            let repeated = recovery.repetition.and_then(|repetition| repetition.jump());
-            let jump = recovery.boundary.jump.or(repeated);
-            notes.extend(jump.map(|jump| clock_warning(jump, revision)));
             Ok(restored)
         }
         // A corrupt object must not hide that no other one can be read either (BACKUP-15).
         Err(error @ Older(_)) => Err(error),
+        // It names the revision to restore instead.
+        Err(error @ BackupError::UnknownTime(_)) if !is_missing(&error) => Err(error),
         Err(last) => Err(errors.into_iter().next().unwrap_or(last)),
     }
 }
@@ -180,14 +204,13 @@ fn first_intact<T>(
     })
 }
 
-fn clock_warning(jump: Duration, revision: Revision) -> String {
-    let hours = jump.as_secs() / 3600;
-    let minutes = jump.as_secs() / 60 % 60;
-    let seconds = jump.as_secs() % 60;
-    format!(
-        "around that time, a member's clock jumped by {hours}h {minutes}m {seconds}s, or the \
-         cluster was down for that long. Revision {revision} is the closest match: check the \
-         restored keys, and if they are wrong, pass a revision to --at"
+/// Whether the objects for the target are missing or corrupt, so that a later copy may help.
+fn is_missing(error: &BackupError) -> bool {
+    matches!(
+        error,
+        Corrupt(..)
+            | NotCovered(_)
+            | BackupError::UnknownTime(UnknownTime::Gap(_) | UnknownTime::BeforeHistory)
     )
 }
 
@@ -214,6 +237,7 @@ struct Recovery<'a, D> {
     repository: &'a Repository,
     catalog: &'a Catalog,
     target: RecoveryTarget,
+    extent: Extent,
     boundary: Boundary,
     /// For a time: the search may have missed the chunks in which a clock first showed it.
     repetition: Option<Repetition>,
@@ -234,6 +258,7 @@ impl<'a, D: Disk> Recovery<'a, D> {
             repository,
             catalog,
             target: RecoveryTarget::Latest,
+            extent: Extent::WholeState,
             boundary: NO_BOUNDARY,
             repetition: None,
             overlapping: catalog.overlapping_chunks(),
@@ -296,20 +321,58 @@ impl<'a, D: Disk> Recovery<'a, D> {
         for (chunk, content) in chunks.iter().zip(contents) {
             let entries = LogEntries::decode(chunk, content?)?;
             if let Some(revision) = self.replay(&mut state_machine, chunk, entries)? {
+                if let RecoveryTarget::Time(time) = self.target {
+                    return self.prove_replay(state_machine, time, ReplayEnd::LaterEntry);
+                }
                 return Ok(Restored::at(state_machine, revision));
             }
             while state_machine.purge(PURGE_CHANGES) == Purged::Part {}
         }
         let is_at_end = state_machine.applied().0 == self.catalog.last_index();
-        if !is_at_end || matches!(self.target, RecoveryTarget::Revision(_)) {
-            return Err(NotCovered(self.target));
+        match self.target {
+            RecoveryTarget::Latest if is_at_end => {
+                Ok(Restored { end: self.checked_end()?, ..Restored::latest(state_machine) })
+            }
+            RecoveryTarget::Latest | RecoveryTarget::Revision(_) => Err(NotCovered(self.target)),
+            RecoveryTarget::Time(time) => {
+                let last = self.catalog.last_seen(Point::of(&state_machine, UnixMs(0)));
+                if !is_at_end {
+                    return self.prove_replay(state_machine, time, ReplayEnd::Gap(last));
+                }
+                if last.time < time {
+                    // Missing objects explain more than the time does.
+                    self.checked_end()?;
+                }
+                self.prove_replay(state_machine, time, ReplayEnd::EndOfBackup(last))
+            }
         }
+    }
+
+    /// The end of the objects, unless the record shows a later one, or cannot be read (BACKUP-3).
+    fn checked_end(&self) -> Result<Option<Point>, BackupError> {
         let end = self.catalog.periods().pop().map(|(_, end)| end);
         check_end(end.unwrap_or_default(), self.catalog.recorded_end)?;
         if let Some(damage) = self.catalog.record_damage.clone() {
             return Err(BackupError::UnknownEnd { listed: end.unwrap_or_default(), damage });
         }
-        Ok(Restored { end, ..Restored::latest(state_machine) })
+        Ok(end)
+    }
+
+    /// Returns a replayed state if it is that of `time`.
+    fn prove_replay(
+        &self,
+        state_machine: StateMachine,
+        time: UnixMs,
+        end: ReplayEnd,
+    ) -> Result<Restored, BackupError> {
+        let evidence = Evidence::Replay { end, jump: self.jump() };
+        let revision = proof::revision_at(state_machine.store(), time, evidence)?;
+        Ok(Restored::at(state_machine, revision))
+    }
+
+    /// The jump of a clock that the log has shown around the target.
+    fn jump(&self) -> Option<Duration> {
+        self.boundary.jump.or(self.repetition.as_ref().and_then(Repetition::jump))
     }
 
     /// Applies the new entries of a chunk. Returns the revision of the target once it is reached.
@@ -440,27 +503,19 @@ impl<'a, D: Disk> Recovery<'a, D> {
     }
 
     /// The revision of the target in a store that has reached it.
-    fn find_in_history(&mut self, store: &Store) -> Result<Revision, BackupError> {
+    fn find_in_history(&self, store: &Store) -> Result<Revision, BackupError> {
         let revision = match self.target {
-            RecoveryTarget::Latest => Some(store.revision()),
-            RecoveryTarget::Revision(revision) => Some(Revision::new(revision)),
-            RecoveryTarget::Time(time) => self.revision_at(store, time),
+            RecoveryTarget::Latest => store.revision(),
+            RecoveryTarget::Revision(revision) => Revision::new(revision),
+            RecoveryTarget::Time(time) => {
+                let evidence = Evidence::LaterCopy { extent: self.extent, jump: self.jump() };
+                proof::revision_at(store, time, evidence)?
+            }
         };
-        let retained = store.oldest().max(Revision::FIRST)..=store.revision();
-        let revision = revision.filter(|revision| retained.contains(revision));
-        revision.ok_or(NotCovered(self.target))
-    }
-
-    /// The last revision up to a time, by the history of a store.
-    fn revision_at(&mut self, store: &Store, time: UnixMs) -> Option<Revision> {
-        let changes = store.changes(store.oldest());
-        let mut writes: Vec<_> = changes.map(|change| (change.revision, change.wall)).collect();
-        writes.dedup_by_key(|(revision, _)| *revision);
-        let cut = majority_cut(&writes.iter().map(|(_, wall)| *wall).collect::<Vec<_>>(), time);
-        self.boundary.jump = self.boundary.jump.max(cut.jump);
-        let (revision, wall) = writes[..cut.position].last()?;
-        // Imported changes have no time.
-        (wall.0 > 0).then_some(*revision)
+        if !(store.oldest().max(Revision::FIRST)..=store.revision()).contains(&revision) {
+            return Err(NotCovered(self.target));
+        }
+        Ok(revision)
     }
 }
 
@@ -474,17 +529,6 @@ impl Restored {
     /// A note for the operator, if the restore has reached the end of the backup.
     pub fn describe_end(&self) -> Option<String> {
         self.end.map(|end| format!("the backup ends with {end}: any later writes are missing"))
-    }
-
-    /// A warning if `target` is a time after the end of the backup. The cluster may have been idle
-    /// since, or its backup may have failed.
-    pub fn describe_missed_time(&self, target: RecoveryTarget) -> Option<String> {
-        let RecoveryTarget::Time(time) = target else { return None };
-        let end = self.end.filter(|end| end.time < time)?;
-        Some(format!(
-            "the backup does not reach {target}, so this restores {end} instead. Any writes \
-             between these times are missing"
-        ))
     }
 
     /// `revision` must not be compacted.

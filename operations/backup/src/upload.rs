@@ -255,6 +255,7 @@ impl Uploader {
         let record = timelines.get(self.timeline.id).and_then(|folder| folder.record.as_ref());
         if let Some(record) = record {
             self.note_upload(record.last_upload);
+            self.heartbeat.confirm(record.confirmed.0);
             // Other leaders may have checked the folder, or deleted expired copies.
             if self.position.is_none() {
                 self.window = record.window;
@@ -380,6 +381,9 @@ impl Uploader {
         if position.end.index >= upload.end.index {
             self.phase = Phase::Idle;
             self.has_uploaded = true;
+            if member.role == MemberRole::Leader {
+                self.heartbeat.confirm(Some(upload.end));
+            }
             if position.copy.is_some() {
                 self.promised_index = upload.end.index;
             }

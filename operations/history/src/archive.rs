@@ -6,7 +6,9 @@
 
 use std::ops::{ControlFlow, Range};
 
-use quorate_backup::{BackupError, Catalog, FullCopy, RecoveryTarget, Repository, Restored};
+use quorate_backup::{
+    BackupError, Catalog, FullCopy, RecoveryTarget, Repository, Restored, restore_keys,
+};
 use quorate_log::{Disk, Journal, LogError};
 use quorate_member::DiskValues;
 use quorate_proto::inspect::Gap;
@@ -68,25 +70,14 @@ impl From<Moment> for RecoveryTarget {
 }
 
 impl<D: Disk> Archive<D> {
-    /// Rebuilds one state, with all checks of a restore.
+    /// Rebuilds the keys of one state, with all checks of a restore.
     ///
     /// # Errors
-    /// As [`quorate_backup::restore`]. Also for a time at which clients may still have used etcd.
+    /// As [`restore_keys`].
     pub fn restore(&self, target: RecoveryTarget) -> Result<ArchivedState<D>, BackupError> {
         let mut journal = (self.new_journal)()?;
-        let restored =
-            quorate_backup::restore(&self.repository, &self.catalog, target, &mut journal)?;
+        let restored = restore_keys(&self.repository, &self.catalog, target, &mut journal)?;
         journal.sync()?;
-        // A migration begins with an empty store, and lasts as long as the store is a mirror.
-        let revision = restored.head.revision;
-        let is_unused =
-            revision == Revision::FIRST || restored.state_machine.store().mirror().is_some();
-        if matches!(target, RecoveryTarget::Time(_)) && is_unused {
-            return Err(BackupError::member(format!(
-                "at that time, this cluster was empty or the target of a migration, so its clients \
-                 may have had other data. Specify a revision instead: it was at revision {revision}"
-            )));
-        }
         Ok(ArchivedState { restored, values: DiskValues(journal.disk().clone()) })
     }
 
@@ -113,9 +104,10 @@ impl<D: Disk> Archive<D> {
         let mut revision = Revision::ZERO;
         for position in copies {
             let journal = &mut (self.new_journal)()?;
+            let copy = Some(catalog.copies[position].point);
             let mut on_state = |store: &Store, values: &dyn Values| {
                 revision = revision.max(store.revision());
-                match visit(Source { store, values, oldest: store.oldest_unpurged() }) {
+                match visit(Source { store, values, oldest: store.oldest_unpurged(), copy }) {
                     Ok(ControlFlow::Continue(())) => ControlFlow::Continue(()),
                     result => ControlFlow::Break(result),
                 }

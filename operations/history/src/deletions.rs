@@ -15,6 +15,7 @@ mod record;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use quorate_backup::{BackupError, UnknownTime};
 use quorate_kubernetes::{Error, Object, decode};
 use quorate_proto::inspect::{self, DeletionsRequest, DeletionsResponse, Gap};
 use quorate_proto::list::limit;
@@ -122,10 +123,17 @@ impl Deletions {
     /// Adds the writes in one state of a backup. Breaks once the period ends.
     ///
     /// # Errors
-    /// [`ValueError`].
-    pub fn add_all(&mut self, source: Source<'_>) -> Result<ControlFlow<()>, ValueError> {
-        while self.add(self.read(source)?) {}
-        Ok(if self.is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    /// If a value is unreadable, or if the period ends at a time whose state is not known.
+    pub fn add_all(&mut self, source: Source<'_>) -> Result<ControlFlow<()>, BackupError> {
+        while self.add(self.read(source).map_err(BackupError::member)?) {}
+        if !self.is_done {
+            return Ok(ControlFlow::Continue(()));
+        }
+        match self.scan.until.map(|until| source.locate(until)) {
+            // A period before the history is reported as a gap.
+            None | Some(Ok(_) | Err(UnknownTime::BeforeHistory)) => Ok(ControlFlow::Break(())),
+            Some(Err(unknown)) => Err(unknown.into()),
+        }
     }
 
     /// Whether the end of the period was reached, so that a later store has nothing to add.
@@ -154,6 +162,7 @@ impl Deletions {
                 time: time.0,
             }),
             gaps: self.gaps.clone(),
+            untimed_revision: self.scan.untimed.to_wire(),
             ..DeletionsResponse::default()
         }
     }

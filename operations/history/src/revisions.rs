@@ -11,20 +11,20 @@ mod step;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use quorate_backup::{BackupError, FullCopy};
+use quorate_backup::{BackupError, FullCopy, UnknownTime};
 use quorate_log::Disk;
 use quorate_proto::inspect::{
     Gap, HiddenWrites, KeyChange, RevisionSummary, RevisionsRequest, RevisionsResponse, Version,
 };
 use quorate_proto::list::limit;
 use quorate_store::auth::Rights;
-use quorate_store::{Revision, UnixMs, ValueError};
+use quorate_store::{Revision, ValueError};
 
 use crate::archive::{Archive, Damage};
 use crate::filter::Filter;
 use crate::fold::Rows;
 use crate::scan::MIN_KEY_BYTES;
-use crate::source::{Moment, Source, UnknownTime};
+use crate::source::{Bound, Moment, Source};
 use crate::summary::{summarize_counts, summarize_write, undo_label};
 pub use step::RevisionBatch;
 use step::{Cursor, MAX_BYTES, Step, key_count};
@@ -44,6 +44,8 @@ pub struct Revisions {
     hidden: HiddenWrites,
     gaps: Vec<Gap>,
     compacted_version: Option<Version>,
+    /// See [`RevisionsResponse::untimed_revision`]. Only a page from a backup sets it.
+    untimed: Revision,
     page_bytes: usize,
     steps: usize,
 }
@@ -61,6 +63,7 @@ impl Revisions {
             hidden: HiddenWrites::default(),
             gaps: Vec::new(),
             compacted_version: None,
+            untimed: Revision::ZERO,
             page_bytes: 0,
             steps: 0,
         }
@@ -98,6 +101,7 @@ impl Revisions {
             hidden: (self.hidden != HiddenWrites::default()).then_some(self.hidden),
             gaps: self.gaps,
             compacted_version: self.compacted_version,
+            untimed_revision: self.untimed.to_wire(),
             ..RevisionsResponse::default()
         }
     }
@@ -112,7 +116,7 @@ impl Revisions {
         if let Cursor::At(revision) = &mut cursor
             && let Some(until) = Moment::from_wire(self.request.until)
         {
-            let Some(last) = source.revision_at(until) else {
+            let Bound::After(last) = source.end_of(until) else {
                 let oldest = source.oldest.min(*revision);
                 let end = if oldest < first { Cursor::End } else { Cursor::Missing(oldest) };
                 return Ok(RevisionBatch::ending_at(end));
@@ -168,6 +172,7 @@ impl Revisions {
         let position = self.copy_before(copies);
         let last = self.next_revision();
         let until = Moment::from_wire(self.request.until);
+        let since = Moment::from_wire(self.request.since);
         let has_older = position > 0 || archive.has_older_copies;
         let copied = Revision::new(copies[position].point.revision).min(Revision::MAX_LOADED);
         let rest = if has_older { Cursor::At } else { Cursor::Missing };
@@ -175,6 +180,7 @@ impl Revisions {
         let mut covered = copied;
         let mut is_first = true;
         let mut unknown_time = None;
+        let mut untimed = Revision::ZERO;
         let is_complete = archive.replay(position..copies.len(), damage, &mut |source| {
             let revision = source.store.revision();
             // The history within any other copy is left to the log before it, which has the users.
@@ -186,13 +192,22 @@ impl Revisions {
                 self.prepend(source, covered, last).map_err(BackupError::member)?;
                 covered = revision;
             }
-            unknown_time = until.and_then(|until| source.resolve(until).err());
-            let is_after = |until| source.revision_at(until) < Some(revision);
-            let has_all = revision >= last || until.is_some_and(is_after);
+            // A later state may have purged the beginning of the period.
+            if let Some(since) = since
+                && matches!(source.start_of(since), Bound::After(_))
+            {
+                untimed = source.untimed_since(since);
+            }
+            unknown_time = until.and_then(|until| source.locate(until).err());
+            let has_all = revision >= last || until.is_some_and(|until| source.has_passed(until));
             Ok(if has_all { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
-        if let Some(error @ UnknownTime::Imported(_)) = unknown_time {
-            return Err(BackupError::member(error));
+        self.untimed = untimed;
+        // An earlier timeline may have a time before this history. Otherwise, it is a gap.
+        if let Some(error) = unknown_time
+            && error != UnknownTime::BeforeHistory
+        {
+            return Err(error.into());
         }
         if !is_complete && covered < last && last < Revision::MAX_LOADED {
             self.gaps.insert(0, self.gap(covered.next(), last));
@@ -247,13 +262,13 @@ impl Revisions {
 
     /// The first revision of the period, or an earlier one if the source does not have that.
     fn first_revision(&self, source: Source<'_>) -> Revision {
-        let before = match Moment::from_wire(self.request.since) {
-            None => None,
-            Some(Moment::Revision(since)) => Some(since.previous()),
-            Some(Moment::Time(since)) => source.revision_at(Moment::Time(UnixMs(since.0 - 1))),
+        let before = match Moment::from_wire(self.request.since).map(|since| source.start_of(since))
+        {
+            Some(Bound::After(revision)) => revision,
+            Some(Bound::Unknown) | None => Revision::FIRST,
         };
         // Nothing was written before revision 2.
-        before.unwrap_or_default().max(Revision::FIRST).next()
+        before.max(Revision::FIRST).next()
     }
 
     /// Returns whether a row was folded into a newer one.

@@ -8,7 +8,7 @@ use quorate_planted::test_assert;
 use quorate_proto::inspect::{Gap, RawValue, RawWrite};
 use quorate_store::{Key, KeyKind, Position, Revision, UnixMs, ValueError};
 
-use crate::source::{Moment, Source};
+use crate::source::{Bound, Moment, Source};
 
 /// A step ends once it has examined or copied this many bytes of keys and values.
 pub(crate) const STEP_BYTES: usize = 512 << 10;
@@ -37,6 +37,8 @@ pub struct Batch {
     /// The revision of its store.
     pub(crate) revision: Revision,
     pub(crate) gap: Option<Gap>,
+    /// See [`Scan::untimed`].
+    pub(crate) untimed: Revision,
     /// Whether the same store has more.
     pub(crate) has_more: bool,
     /// Whether the period has ended, so that later stores have nothing.
@@ -55,16 +57,19 @@ pub struct Scan {
     pub(crate) next: Option<Position>,
     /// While `next` is unknown: the period is known to begin after this revision.
     passed: Option<Revision>,
+    /// The last imported revision, if the period may begin before it; otherwise zero.
+    pub(crate) untimed: Revision,
 }
 
 impl Scan {
     pub(crate) fn new(since: Option<Moment>, until: Option<Moment>) -> Self {
-        Self { since, until, next: None, passed: None }
+        Self { since, until, ..Self::default() }
     }
 
     /// Continues after a batch.
     pub(crate) fn advance(&mut self, batch: &Batch) {
         self.next = batch.next;
+        self.untimed = batch.untimed;
         self.passed = Some(batch.revision);
     }
 
@@ -86,12 +91,20 @@ impl Scan {
     ) -> Result<Batch, ValueError> {
         let store = source.store;
         let (start, gap) = self.start(source);
-        let last = self.until.map(|until| source.revision_at(until).unwrap_or(Revision::ZERO));
         let mut batch = Batch { gap, revision: store.revision(), ..Batch::default() };
+        batch.untimed = match (self.next, self.since) {
+            (None, Some(since)) => source.untimed_since(since),
+            (Some(_), _) | (None, None) => self.untimed,
+        };
         let mut changes = Vec::new();
         let mut versions = Vec::new();
         let mut bytes = 0;
-        let end = last.map_or(store.revision(), |last| last.min(store.revision()));
+        let end = match self.until.map(|until| source.end_of(until)) {
+            None => store.revision(),
+            Some(Bound::After(last)) => last.min(store.revision()),
+            // This source has no write of the period.
+            Some(Bound::Unknown) => Revision::ZERO,
+        };
         let mut next = start.max(Position::start_of(end.next()));
         for change in store.changes_from(start) {
             let key = change.key;
@@ -129,11 +142,7 @@ impl Scan {
         // The next store of a backup may have further writes before the time `since`.
         let has_begun = self.next.is_some() || start.revision <= store.revision();
         batch.next = (has_begun || gap.is_some()).then_some(next);
-        let has_period_ended = match self.until {
-            Some(Moment::Revision(until)) => until <= store.revision(),
-            Some(Moment::Time(_)) => end < store.revision(),
-            None => false,
-        };
+        let has_period_ended = self.until.is_some_and(|until| source.has_passed(until));
         batch.is_last = has_period_ended && !batch.has_more;
         Ok(batch)
     }
@@ -145,13 +154,12 @@ impl Scan {
         let requested = match (self.next, self.since) {
             (Some(next), _) => Some(next),
             (None, None) => Some(first),
-            (None, Some(Moment::Revision(since))) => {
-                Some(Position::start_of(since.max(Revision::FIRST.next())))
-            }
-            (None, Some(Moment::Time(since))) => {
-                let before = source.revision_at(Moment::Time(UnixMs(since.0.saturating_sub(1))));
-                before.map(|before| Position::start_of(before.next()))
-            }
+            (None, Some(since)) => match source.start_of(since) {
+                Bound::After(before) => {
+                    Some(Position::start_of(before.max(Revision::FIRST).next()))
+                }
+                Bound::Unknown => None,
+            },
         };
         if let Some(requested) = requested
             && requested >= first
@@ -161,7 +169,7 @@ impl Scan {
         // Without a first revision, a gap only means that the history begins later.
         let lost = requested.map(|requested| requested.revision);
         let lost = lost.or(self.passed.map(Revision::next));
-        if lost >= Some(first.revision) {
+        if lost.is_some_and(|lost| lost >= first.revision) {
             return (first, None);
         }
         let gap = Gap {

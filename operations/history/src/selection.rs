@@ -90,6 +90,11 @@ impl Selection {
         self.keys.contains(key) || self.patterns(key).any(|pattern| pattern.name.is_some())
     }
 
+    /// Whether a prefix or a whole resource selects objects, whatever their names are.
+    pub(crate) fn has_wildcard(&self) -> bool {
+        !self.prefixes.is_empty() || self.query.objects.iter().any(|pattern| pattern.name.is_none())
+    }
+
     /// Whether this is a namespace or a definition that is selected with its objects.
     pub(crate) fn is_container(&self, key: &[u8]) -> bool {
         let namespace = self.namespace.as_ref();

@@ -1,6 +1,7 @@
 //! A store with its values, and moments in its history.
 
 use bytes::Bytes;
+use quorate_backup::{Evidence, Point, UnknownTime, revision_at};
 use quorate_proto::inspect::{self, Version};
 use quorate_store::{
     Key, KeyRange, KeyVersion, Position, Revision, Store, UnixMs, ValueError, Values,
@@ -16,6 +17,8 @@ pub struct Source<'a> {
     /// The oldest revision that may be read: [`Store::oldest`], or while a backup is replayed,
     /// [`Store::oldest_unpurged`].
     pub oldest: Revision,
+    /// While a backup is replayed: the full copy with which the replay has begun.
+    pub copy: Option<Point>,
 }
 
 /// A point in history.
@@ -27,19 +30,14 @@ pub enum Moment {
     Time(UnixMs),
 }
 
-/// Why a store cannot say which revision it had at a time.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-pub enum UnknownTime {
-    /// The time is before its history.
-    #[error("that time is compacted")]
-    Compacted,
-    /// The time is before the first write after this revision, and earlier writes have no time.
-    #[error(
-        "the state at that time is not known, because the revisions up to {0} were imported \
-         without their times. Specify a revision instead: {0} for the last imported state, or an \
-         earlier one from `quoratectl history KEY`"
-    )]
-    Imported(Revision),
+/// Where a search places the beginning or the end of its period. It has no order on purpose: a
+/// source without any write cannot tell on which side of its state a time is.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Bound {
+    /// After this revision. Imported revisions count as older than any time.
+    After(Revision),
+    /// The source has no write up to the time, and may lack earlier ones.
+    Unknown,
 }
 
 impl Moment {
@@ -55,21 +53,18 @@ impl Moment {
 impl<'a> Source<'a> {
     /// The history that is not compacted.
     pub fn of(store: &'a Store, values: &'a dyn Values) -> Self {
-        Self { store, values, oldest: store.oldest() }
+        Self { store, values, oldest: store.oldest(), copy: None }
     }
 
-    /// Returns the revision whose state the store had at a moment, which may be a compacted one.
+    /// Returns the revision whose state a member's store had at a moment. `now` is its clock.
     ///
     /// # Errors
-    /// [`UnknownTime`].
-    pub fn resolve(&self, moment: Moment) -> Result<Revision, UnknownTime> {
-        let revision = self.revision_at(moment).ok_or(UnknownTime::Compacted)?;
-        let last_change = self.store.last_change_up_to(revision);
-        match (moment, last_change) {
-            (Moment::Time(_), Some(last)) if self.written_at(last).is_none() => {
-                Err(UnknownTime::Imported(revision))
-            }
-            _ => Ok(revision),
+    /// [`UnknownTime`]. A compacted revision is [`UnknownTime::BeforeHistory`], too.
+    pub fn resolve(&self, moment: Moment, now: UnixMs) -> Result<Revision, UnknownTime> {
+        match moment {
+            Moment::Revision(revision) if revision < self.oldest => Err(UnknownTime::BeforeHistory),
+            Moment::Revision(revision) => Ok(revision),
+            Moment::Time(time) => revision_at(self.store, time, Evidence::Member { now }),
         }
     }
 
@@ -79,27 +74,48 @@ impl<'a> Source<'a> {
         (change.wall.0 > 0).then_some(change.wall)
     }
 
-    /// Returns the last revision up to a moment; `None` if that is a time before `oldest`. Imported
-    /// revisions count as older than any time.
-    pub fn revision_at(&self, moment: Moment) -> Option<Revision> {
-        let time = match moment {
-            Moment::Revision(revision) => return Some(revision),
-            Moment::Time(time) => time,
-        };
-        let oldest = self.oldest.max(Revision::FIRST);
-        // Not every revision has a change: a restore skips some.
-        let is_later = |revision| {
-            let next = self.store.changes(Revision::new(revision)).next();
-            next.is_none_or(|change| change.wall > time)
-        };
-        let mut low = oldest.get();
-        let mut high = self.store.revision().get() + 1;
-        while low < high {
-            let middle = low.midpoint(high);
-            (low, high) = if is_later(middle) { (low, middle) } else { (middle + 1, high) };
+    /// The last revision up to a moment, for a search. It may be a compacted one.
+    pub(crate) fn locate(&self, moment: Moment) -> Result<Revision, UnknownTime> {
+        let evidence = Evidence::Search { oldest: self.oldest, copy: self.copy };
+        match moment {
+            Moment::Revision(revision) => Ok(revision),
+            Moment::Time(time) => revision_at(self.store, time, evidence),
         }
-        let revision = Revision::new(low - 1);
-        (revision >= oldest || oldest == Revision::FIRST).then_some(revision.max(oldest))
+    }
+
+    /// The end of a period whose last write is at `until`.
+    pub(crate) fn end_of(&self, until: Moment) -> Bound {
+        let revision = self.locate(until).map_or_else(UnknownTime::closest_revision, Some);
+        revision.map_or(Bound::Unknown, Bound::After)
+    }
+
+    /// The beginning of a period whose first write is at `since`.
+    pub(crate) fn start_of(&self, since: Moment) -> Bound {
+        match since {
+            Moment::Revision(revision) => Bound::After(revision.max(Revision::FIRST).previous()),
+            Moment::Time(time) => self.end_of(Moment::Time(UnixMs(time.0.saturating_sub(1)))),
+        }
+    }
+
+    /// The last imported revision, if a period that begins at `since` may include imported ones.
+    /// Otherwise zero.
+    pub(crate) fn untimed_since(&self, since: Moment) -> Revision {
+        match self.locate(since) {
+            Err(UnknownTime::Imported(revision)) => revision,
+            Ok(_) | Err(_) => Revision::ZERO,
+        }
+    }
+
+    /// Whether the store is known to be past `until`, so that no later store has a write up to it.
+    pub(crate) fn has_passed(&self, until: Moment) -> bool {
+        if let Moment::Revision(revision) = until {
+            return revision <= self.store.revision();
+        }
+        let first_later = match self.end_of(until) {
+            Bound::After(revision) => revision.next(),
+            Bound::Unknown => self.oldest,
+        };
+        self.store.changes(first_later).next().is_some()
     }
 
     /// Returns the current value of a key; `None` if it is missing or unreadable.

@@ -8,13 +8,17 @@
 //!     expire.
 //! UNDO-4: a key that has or had a lease or a TTL is changed only with `with_leased_keys`. It may
 //!     be a lock, whose holder would lose it without notice.
+//! UNDO-10: a compaction hides no conflict. It removes a deleted key without a trace, so a missing
+//!     key is a conflict unless the history or the backup shows all revisions since the undone one.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_proto::inspect::{KeyDifference, Version};
 use quorate_proto::shell::quote;
 use quorate_store::command::{Blob, Compare, DeleteRange, Op, Operand, Put, Relation};
 use quorate_store::tree::View;
-use quorate_store::{Key, KeyRange, KeyVersion, Revision, Store, ValueError};
+use quorate_store::{Key, KeyKind, KeyRange, KeyVersion, Revision, Store, ValueError};
 
 use crate::fold::common_prefix;
 use crate::scan::{MIN_KEY_BYTES, STEP_BYTES};
@@ -40,6 +44,27 @@ pub struct UndoRules {
     pub leased_reason: Option<&'static str>,
 }
 
+/// The writes of some keys in revisions that the store has compacted, from the backup (UNDO-10).
+#[derive(Debug)]
+pub struct CompactedWrites<'a> {
+    /// Sorted.
+    keys: &'a [Key],
+    /// All revisions after [`UndoRules::conflicts_after`] and up to this one were read.
+    end: Revision,
+    /// The last of them that has changed a key, by its position in `keys`.
+    last_changes: BTreeMap<usize, Revision>,
+}
+
+/// When a key was last changed.
+#[derive(Clone, Copy)]
+enum LastChange {
+    At(Revision),
+    /// Not after [`UndoRules::conflicts_after`].
+    Earlier,
+    /// It may have been written and deleted in revisions that are compacted.
+    Unknown,
+}
+
 /// The state that a key is to get.
 #[derive(Clone, Debug)]
 pub struct TargetKey {
@@ -50,8 +75,6 @@ pub struct TargetKey {
     is_in_expiring_directory: bool,
     /// Whether it had a lease or a TTL, also directly after the undone revision.
     is_leased: bool,
-    /// Whether it existed directly after the undone revision.
-    existed_afterwards: bool,
     /// Whether v2 wrote that version, or the one of the undone revision.
     is_from_v2: bool,
 }
@@ -76,6 +99,65 @@ pub struct UndoneObjects {
     prefix: Bytes,
 }
 
+impl UndoRules {
+    /// The revision of a key's last change, if that is a conflict. For an unknown change, that of
+    /// the compaction.
+    fn conflict(self, store: &Store, last_change: LastChange) -> Option<Revision> {
+        let conflicts_after = self.conflicts_after?;
+        match last_change {
+            LastChange::Earlier => None,
+            LastChange::Unknown => Some(store.oldest()),
+            LastChange::At(revision) => {
+                let undo = store.undo_mark(revision);
+                let is_reverted = undo.is_some_and(|mark| Some(mark.shown) == self.reverted);
+                (revision > conflicts_after && !is_reverted).then_some(revision)
+            }
+        }
+    }
+}
+
+impl<'a> CompactedWrites<'a> {
+    /// Knows nothing yet about the writes of `keys` after a revision. The keys must be sorted.
+    pub fn new(keys: &'a [Key], after: Revision) -> Self {
+        Self { keys, end: after, last_changes: BTreeMap::new() }
+    }
+
+    /// The last revision that was read.
+    pub fn end(&self) -> Revision {
+        self.end
+    }
+
+    /// Reads the next revisions up to `last` from a state of the backup, unless it lacks the first.
+    pub fn add(&mut self, source: Source<'_>, last: Revision) {
+        if source.oldest > self.end {
+            return;
+        }
+        let changes = source.store.changes(self.end.next());
+        for change in changes.take_while(|change| change.revision <= last) {
+            if change.kind == KeyKind::Key
+                && let Ok(position) = self.keys.binary_search(change.key)
+            {
+                self.last_changes.insert(position, change.revision);
+            }
+        }
+        self.skip_to(source.store.revision().min(last));
+    }
+
+    /// Passes revisions without writes, such as those that a restore has skipped.
+    pub fn skip_to(&mut self, revision: Revision) {
+        self.end = self.end.max(revision);
+    }
+
+    /// The last change of a key of which `store` has no version.
+    fn last_change(&self, store: &Store, key: &Key) -> LastChange {
+        let position = self.keys.binary_search(key).ok();
+        if let Some(revision) = position.and_then(|position| self.last_changes.get(&position)) {
+            return LastChange::At(*revision);
+        }
+        if self.end >= store.oldest_unpurged() { LastChange::Earlier } else { LastChange::Unknown }
+    }
+}
+
 impl TargetKey {
     /// A permanent key with this value, or a deleted one.
     pub fn new(key: Key, value: Option<Bytes>) -> Self {
@@ -85,7 +167,6 @@ impl TargetKey {
             has_ttl: false,
             is_in_expiring_directory: false,
             is_leased: false,
-            existed_afterwards: false,
             is_from_v2: false,
         }
     }
@@ -113,7 +194,6 @@ impl TargetKey {
                 is_in_expiring_directory: before.is_some()
                     && View::new(store, revision).expires_with_directory(key),
                 is_leased: before.into_iter().chain(after).any(is_leased),
-                existed_afterwards: after.is_some(),
                 is_from_v2: before.into_iter().chain(change).any(KeyVersion::is_from_v2),
             }
         });
@@ -149,17 +229,21 @@ impl Difference {
     pub fn read(
         source: Source<'_>,
         rules: UndoRules,
+        compacted: &CompactedWrites<'_>,
         targets: &[TargetKey],
     ) -> Result<Vec<Option<Self>>, ValueError> {
         let keys = targets.iter().map(|target| &target.key);
         let versions = source.read_versions(&versions_of_step(source.store, rules.now, keys))?;
         let pairs = targets.iter().zip(versions);
-        Ok(pairs.map(|(target, now)| Self::of(source.store, rules, target, now)).collect())
+        Ok(pairs
+            .map(|(target, now)| Self::of(source.store, rules, compacted, target, now))
+            .collect())
     }
 
     fn of(
         store: &Store,
         rules: UndoRules,
+        compacted: &CompactedWrites<'_>,
         target: &TargetKey,
         now: Option<Version>,
     ) -> Option<Self> {
@@ -179,27 +263,33 @@ impl Difference {
             left_out = rules.leased_reason.map(str::to_owned);
         }
         let last_change = match versions().next() {
-            Some(newest) => newest.revision(),
-            // Its deletion is compacted.
-            None if target.existed_afterwards => store.oldest(),
-            None => Revision::ZERO,
+            Some(newest) => LastChange::At(newest.revision()),
+            None => compacted.last_change(store, key),
         };
-        let undo = store.undo_mark(last_change);
-        let is_reverted = undo.is_some_and(|mark| Some(mark.shown) == rules.reverted);
-        let is_later = rules.conflicts_after.is_some_and(|revision| last_change > revision);
-        let is_conflict = is_later && !is_reverted;
+        let conflict = rules.conflict(store, last_change);
         Some(Self {
             details: KeyDifference {
                 key: Bytes::copy_from_slice(key),
                 before: target.version.clone(),
                 now,
-                changed_again: if is_conflict { last_change.to_wire() } else { 0 },
+                changed_again: conflict.map_or(0, Revision::to_wire),
+                is_change_unknown: conflict.is_some() && matches!(last_change, LastChange::Unknown),
                 left_out: left_out.unwrap_or_default(),
             },
             needs_expiring_directory: target.is_in_expiring_directory,
             is_from_v2: target.is_from_v2 || versions().next().is_some_and(KeyVersion::is_from_v2),
             keeps_ttl: target.has_ttl,
         })
+    }
+
+    /// An empty v2 directory that the undo would have to create or remove.
+    pub fn of_directory(path: &[u8]) -> Self {
+        let details = KeyDifference {
+            key: Bytes::copy_from_slice(path),
+            left_out: "an undo neither creates nor removes empty v2 directories".to_owned(),
+            ..KeyDifference::default()
+        };
+        Self { details, needs_expiring_directory: false, is_from_v2: true, keeps_ttl: false }
     }
 
     /// Requires the version that was compared. A missing key has the revision 0.

@@ -4,7 +4,9 @@
 //! `/home`. The command turns each into a directory, and then responds to the server's reads as a
 //! peer would.
 
-use quorate_backup::{BackupError, Catalog, Folder, RecoveryTarget, Repository, restore};
+use quorate_backup::{
+    BackupError, Catalog, Folder, RecoveryTarget, Repository, UnknownTime, restore,
+};
 use quorate_log::{Corrupt, Disk, DiskError, Files, Identity, Journal, MemoryDisk};
 use quorate_member::Fence;
 use quorate_store::TimelineId;
@@ -75,8 +77,6 @@ pub fn download<D: Disk + 'static>(
 pub struct RestoredPoint {
     /// The timeline that has it.
     pub timeline: TimelineId,
-    /// A warning if the operator's time is after the end of the backup.
-    pub missed_time: Option<String>,
     /// It is the end of the location's latest timeline.
     pub is_latest: bool,
     /// Warnings for the operator.
@@ -85,7 +85,7 @@ pub struct RestoredPoint {
 
 /// Turns a point in a backup `location` into a directory on the disk of `scratch`. Like a snapshot,
 /// it has no members, so a rescue never continues it with a later log. `choice` is the operator's
-/// `--timeline`.
+/// `--timeline`. `await_upload` may wait for the chosen timeline to reach `at`.
 ///
 /// # Errors
 /// Those of [`Repository::select`], of the location and of the disk.
@@ -94,19 +94,21 @@ pub fn download_point<D: Disk>(
     choice: Option<&str>,
     at: RecoveryTarget,
     scratch: &mut Journal<D>,
+    await_upload: impl FnOnce(&Repository, &mut Catalog) -> Result<(), BackupError>,
 ) -> Result<RestoredPoint, WriteError> {
     let choice = choice.map(str::parse).transpose()?;
     let timelines = location.timelines_for(choice)?;
-    let (timeline, catalog) = location.select(&timelines, choice, at)?;
-    let restored = restore(&location.timeline(timeline), &catalog, at, scratch);
+    let (timeline, mut catalog) = location.select(&timelines, choice, at)?;
+    let repository = location.timeline(timeline);
+    await_upload(&repository, &mut catalog)?;
+    let restored = restore(&repository, &catalog, at, scratch);
     let mut restored = restored.map_err(|error| explain(&error, &catalog))?;
     restored.head.members.clear();
     write_checkpoint(&restored, scratch)?;
     restored.notes.extend(restored.describe_end());
-    let missed_time = restored.describe_missed_time(at);
     let latest = timelines.latest(RecoveryTarget::Latest).ok().flatten();
     let is_latest = restored.end.is_some() && latest.map(Folder::id) == Some(timeline);
-    Ok(RestoredPoint { timeline, is_latest, missed_time, notes: restored.notes })
+    Ok(RestoredPoint { timeline, is_latest, notes: restored.notes })
 }
 
 /// The text of a restore's error, with what else the operator can restore from `catalog`.
@@ -117,7 +119,15 @@ pub fn explain(error: &BackupError, catalog: &Catalog) -> String {
     {
         return format!("{error}. To restore the writes before it, use --at={}", end.revision);
     }
-    if matches!(error, BackupError::NotCovered(_)) {
+    if let BackupError::UnknownTime(unknown) = error
+        && let Some(revision) = unknown.closest_revision()
+    {
+        return format!("{}. To restore that revision, use --at={revision}", unknown.reason());
+    }
+    if matches!(
+        error,
+        BackupError::NotCovered(_) | BackupError::UnknownTime(UnknownTime::BeforeHistory)
+    ) {
         let periods = catalog.describe_periods();
         return format!("{error}: choose another --at or --timeline\n{periods}");
     }

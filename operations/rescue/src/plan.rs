@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use quorate_backup::{Folder, RecoveryTarget};
+use quorate_backup::Folder;
 use quorate_member::Advice;
 use quorate_planted::planted;
 use quorate_store::{Ancestor, Ancestry, Key, MemberInfo, Replaced, Timeline};
@@ -55,18 +55,6 @@ pub enum Refusal {
         folder: String,
         /// The name of the timeline that the rescue can keep.
         kept: String,
-    },
-    /// A restore's time is after the end of the backup, and a source has writes in between.
-    #[error(
-        "the backup ends with revision {revision}, before the time in --at, and {name} has later \
-         writes that may precede that time. To keep them, let the cluster run until its backup \
-         has caught up, and repeat the command. To give them up, restore with --at={revision}"
-    )]
-    BackupIsBehind {
-        /// The last revision of the backup.
-        revision: u64,
-        /// The name of the source.
-        name: String,
     },
     /// The cluster can recover by itself. The advice is for this server, if it is not part of that.
     #[error(
@@ -252,16 +240,6 @@ impl Planner<'_> {
             return Ok(plan.refuse(refusal));
         }
 
-        // The backup may end before the time that the operator has asked for.
-        let point = survey.restored_point.as_ref();
-        let missed_time = point.map_or(&options.missed_time, |point| &point.missed_time);
-        if let Some(warning) = missed_time {
-            if let Err(refusal) = self.check_missed_writes(rebuilt) {
-                return Ok(plan.refuse(refusal));
-            }
-            plan.lines.push(format!("WARNING: {warning}."));
-        }
-
         // List what the new cluster lacks, and what it brings back.
         plan.items = losses.of_damage()?;
         let has_lost_writes = plan.items.iter().any(|items| !items.lines.is_empty())
@@ -382,28 +360,6 @@ impl Planner<'_> {
             return others.any(|other| relatives.has_timeline(other));
         }
         others.next().is_some()
-    }
-
-    /// Refuses if a source continues the `end` of a backup with a write that precedes `--at`.
-    fn check_missed_writes(&self, end: &Rebuilt) -> Result<(), Refusal> {
-        let Some(RecoveryTarget::Time(time)) = self.options.restore else { return Ok(()) };
-        let Some(timeline) = &end.state_machine.ancestry().timeline else { return Ok(()) };
-        let revision = end.state_machine.store().revision();
-        for other in self.timelines {
-            let Some(Rebuilt { state_machine, .. }) = &other.rebuilt else { continue };
-            let store = state_machine.store();
-            let other_id = state_machine.ancestry().timeline.as_ref().map(|timeline| timeline.id);
-            if other_id != Some(timeline.id) || store.revision() <= revision {
-                continue;
-            }
-            // If the next write was compacted, its time is unknown.
-            let next = store.changes(revision.next()).next();
-            if next.is_none_or(|change| change.revision != revision.next() || change.wall <= time) {
-                let name = other.name.clone();
-                return Err(Refusal::BackupIsBehind { revision: revision.get(), name });
-            }
-        }
-        Ok(())
     }
 
     /// The folders that may have had writes which no source has (RESCUE-9).

@@ -16,6 +16,10 @@ use crate::source::{Source, Summary};
 use crate::timeline::{FoundTimeline, is_same_cluster, timelines};
 use crate::{NewCluster, NewMember, WriteError, backups};
 
+/// A restore by time waits for the backup for this many of [`Site::pause`], which last about
+/// [`quorate_backup::PROOF_DELAY`] together.
+const UPLOAD_PAUSES: u32 = 50;
+
 /// The server on which a rescue runs, and the world around it.
 pub trait Site {
     /// A data directory.
@@ -132,8 +136,6 @@ pub struct Options {
     pub key_file: Option<String>,
     /// The highest revision that the records in those backups show; 0 if there are none.
     pub from_revision: u64,
-    /// In a restore from such a backup: its [`RestoredPoint::missed_time`].
-    pub missed_time: Option<String>,
     /// The names of the timelines in those backups that an earlier restore or rescue has given up.
     pub closed: Vec<String>,
     /// Do not read the server's backup location.
@@ -158,7 +160,7 @@ wire! {
         mode, applies, lost, stop, timeline, from, ignores_backup, omits_leased_keys,
         keeps_leased_keys, is_latest_point,
         accepts_split_brain, bump_revision, is_verbose, key_file, from_revision, closed, restore,
-        omits_auth, confirmed_timelines, backup_to, missed_time
+        omits_auth, confirmed_timelines, backup_to
     }
 }
 
@@ -340,7 +342,15 @@ impl Survey {
         let no_backup = "this server has no --backup-to: pass a snapshot or a backup with --from";
         let location = site.backup().ok_or(no_backup)??;
         let mut scratch = site.scratch()?;
-        let point = download_point(&location, options.timeline.as_deref(), at, &mut scratch)?;
+        let choice = options.timeline.as_deref();
+        let point = download_point(&location, choice, at, &mut scratch, |repository, catalog| {
+            let RecoveryTarget::Time(time) = at else { return Ok(()) };
+            let mut pauses = 0..UPLOAD_PAUSES;
+            repository.await_time(catalog, time, &mut || {
+                site.pause();
+                pauses.next().is_some()
+            })
+        })?;
         let name = "the restore point".to_owned();
         let added = self.add_directory(name, Files::of(scratch.disk().clone()))?;
         self.restore_source = Some(added.expect("it has a checkpoint"));

@@ -301,7 +301,7 @@ fn a_restore_refuses_another_backup_location_than_the_servers() {
 }
 
 #[test]
-fn a_time_after_the_end_of_the_backup_is_refused_if_a_server_has_writes_in_between() {
+fn a_time_after_the_end_of_the_backup_is_refused_with_its_last_revision() {
     /// When the sample has written revision 30.
     const LAST_WRITE_MS: u64 = 1_799_125_565_446;
     let mut site = MemorySite::with_sample_data("a");
@@ -309,18 +309,11 @@ fn a_time_after_the_end_of_the_backup_is_refused_if_a_server_has_writes_in_betwe
     let chunks = fs::read_dir(folder.join("log")).unwrap().map(|entry| entry.unwrap().path());
     fs::remove_file(chunks.max().unwrap()).unwrap();
     fs::remove_file(folder.join("record")).unwrap();
-    for time_ms in [LAST_WRITE_MS - 1, LAST_WRITE_MS] {
-        let restore = Some(RecoveryTarget::Time(UnixMs(time_ms)));
-        let (outcome, text) = site.run(&Options { restore, ..Options::default() }, 0xa);
-        if time_ms < LAST_WRITE_MS {
-            assert!(
-                outcome.is_ok() && text.contains("WARNING: the backup does not reach"),
-                "{text}"
-            );
-        } else {
-            assert!(!outcome.is_ok() && text.ends_with("restore with --at=29."), "{text}");
-        }
-    }
+    let restore = Some(RecoveryTarget::Time(UnixMs(LAST_WRITE_MS)));
+    let options = Options { restore, ..Options::default() };
+    let settings = site.settings(0xa);
+    let error = rescue(&mut site, &settings, &options).err().unwrap().to_string();
+    assert!(error.contains("ends before that time") && error.ends_with("use --at=29"), "{error}");
     site.follow_plan(&restore_to(29), 0xa);
 }
 

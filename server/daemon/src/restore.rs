@@ -4,10 +4,9 @@
 
 use std::error::Error;
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_backup::{BackupError, Catalog, RecoveryTarget};
-use quorate_backup_io::Location;
+use quorate_backup::BackupError;
+use quorate_backup_io::{Location, await_target, wall_clock};
 use quorate_log::{Config as JournalConfig, Journal};
 use quorate_member::join::{Backup, RestorePoint};
 use quorate_node::disk::FsDisk;
@@ -25,9 +24,6 @@ pub type RestoreError = Box<dyn Error + Send + Sync>;
 
 /// Time for which `--restore-requested-at` is valid, in milliseconds.
 const MAX_REQUEST_AGE_MS: u64 = 24 * 3_600_000;
-
-/// Time within which a running cluster is expected to have uploaded a write.
-const UPLOAD_DELAY: Duration = Duration::from_secs(60);
 
 /// The end of a location's latest timeline. It changes several times in each
 /// [`quorate_backup::QUIET_PERIOD`] while any cluster writes to the location.
@@ -90,14 +86,8 @@ pub(crate) fn restore_source(
     let location = source.location.open()?;
     let at = source.at;
     let timelines = location.timelines_for(source.timeline)?;
-    let (timeline, catalog) = location.select(&timelines, source.timeline, at)?;
-    // A founder that reads the backup a moment later could find more writes.
-    if is_beyond_end(at, &catalog, UPLOAD_DELAY) {
-        let periods = catalog.describe_periods();
-        return Err(
-            format!("the backup has not reached {at}: choose an earlier time\n{periods}").into()
-        );
-    }
+    let (timeline, mut catalog) = location.select(&timelines, source.timeline, at)?;
+    await_target(&location.timeline(timeline), &mut catalog, at)?;
     let source_revision = timelines.highest_revision();
     let mut settings = RestoreSettings {
         protects_clients: true,
@@ -115,9 +105,6 @@ pub(crate) fn restore_source(
         let restored = quorate_backup::restore(&location.timeline(timeline), &catalog, at, journal);
         let restored =
             restored.map_err(|error| format!("{error}\n{}", catalog.describe_periods()))?;
-        if let Some(warning) = restored.describe_missed_time(at) {
-            tracing::warn!("{warning}");
-        }
         // The source may still be written, so comparing with its end could divide the founders.
         restoration.write_backup(restored, journal).map_err(explain_stale_locks)
     })?;
@@ -125,12 +112,6 @@ pub(crate) fn restore_source(
         tracing::warn!("{note}");
     }
     Ok(format!("--restore-from at {}", cluster.summary()))
-}
-
-/// The current time.
-#[must_use]
-pub fn wall_clock() -> UnixMs {
-    UnixMs(quorate_proto::time::unix_ms(std::time::SystemTime::now()))
 }
 
 /// The time from which all `founders` derive the first revision (REVISIONS-1).
@@ -160,17 +141,6 @@ fn explain_stale_locks(error: RestoreError) -> RestoreError {
         locks.problem()
     )
     .into()
-}
-
-/// Whether a time is after the backup's last write, and not yet `delay` in the past.
-#[must_use]
-pub fn is_beyond_end(at: RecoveryTarget, catalog: &Catalog, delay: Duration) -> bool {
-    let RecoveryTarget::Time(time) = at else {
-        return false;
-    };
-    UNIX_EPOCH + Duration::from_millis(time.0) + delay > SystemTime::now()
-        // This machine's clock may be behind.
-        && catalog.periods().iter().all(|(_, end)| end.time < time)
 }
 
 /// Writes the files of the member into the empty directory `path`, as [`NewMember::write`] does.

@@ -96,8 +96,9 @@ function targetText({ revision }, { to_revision: toRevision, target_written_at: 
   return `Revision ${number(revision ?? toRevision)} ${age}. Source: ${source}.`;
 }
 
-function labelOf({ before: target, now, left_out: reason, changed_again: conflict }) {
+function labelOf({ before: target, now, left_out: reason, changed_again: conflict, is_change_unknown: isUnknown }) {
   if (reason) return `skipped: ${reason}`;
+  if (isUnknown) return `conflict: may have been changed again, history up to revision ${number(conflict)} is missing`;
   if (conflict) return `conflict: changed again at revision ${number(conflict)}`;
   if (!target) return "delete";
   return now ? "overwrite" : "create";

@@ -15,7 +15,7 @@ import { Recover } from "./recover.js";
 import { hasKeys } from "./rights.js";
 import {
   Command, Coverage, HOUR_MS, moment, ObjectFields, objectFilter, queueBackupSearch, Stale,
-  TimeField,
+  TimeField, Untimed,
 } from "./search.js";
 import { useLive, usePages } from "./state.js";
 import { Bytes, fromField, Lines, plain } from "./text.js";
@@ -150,10 +150,11 @@ function columns(rows, onUndo) {
 }
 
 /** Says what was searched in vain. */
-function emptyText(filter, { next, backup }) {
+function emptyText(filter, { next, backup, gaps }) {
   const subject = filter.only_deletions ? "deletions" : "changes";
   const scope = filter.prefix ? ` under ${plain(fromBase64(filter.prefix))}` : "";
   if (next) return `No ${subject} found${scope} so far.`;
+  if (gaps?.length) return `No ${subject} found${scope} in the history that is available.`;
   const period = filter.since || filter.until ? " in this time range" : "";
   return `No ${subject} found${scope}${period}. Searched the cluster's history${backup ? " and the backup" : ""}.`;
 }
@@ -202,11 +203,7 @@ function List({ filter, onUndo, onShowHidden }) {
       empty=${isBusy ? "Searching…" : !error && emptyText(filter, data)} />
     <${Failure} error=${error} />
     <${Coverage} data=${data} isSearching=${isBusy && data.isBackupNext} />
-    ${data.untimedRevision && !data.next && html`
-      <p class="notice">
-        The revisions up to ${number(data.untimedRevision)} were imported without their times.
-        ${" To list them, clear Since."}
-      </p>`}
+    ${!data.next && html`<${Untimed} revision=${data.untimedRevision} />`}
     ${(data.next || error) && html`
       <button disabled=${isBusy} onClick=${more}>${error ? "Retry" : moreLabel}</button>`}`;
 }

@@ -41,7 +41,7 @@ export function Incidents({ filter }) {
     <ol class="incidents" aria-label="Deletions">
       ${data?.incidents?.map((incident) => html`<${Incident} key=${incident.command} incident=${incident} />`)}
     </ol>
-    ${data && !data.incidents && !isSearching && html`<p class="empty">No deleted objects found in this time range.</p>`}
+    ${data && !data.incidents && !isSearching && html`<p class="empty">No deleted objects found in ${data.gaps ? "the history that is available" : "this time range"}.</p>`}
     ${data?.incomplete_until && html`<p class="notice">There are too many deletions in this time range. Those up to ${date(data.incomplete_until.time)} may be missing.</p>`}
     ${data?.more && html`<p class="notice">Older deletions are not shown. Filter by namespace or kind, or set an earlier Until time.</p>`}`;
 }

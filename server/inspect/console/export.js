@@ -16,8 +16,9 @@ function encodeField(name, base64) {
   return text === null ? { [`${name}_base64`]: base64 } : { [name]: text };
 }
 
-const encodeEntry = ({ key, value, lease }) =>
-  JSON.stringify({ ...encodeField("key", key), ...encodeField("value", value), lease: lease && id(lease) });
+/** `expiring` has the keys that a v2 TTL ends. */
+const encodeEntry = ({ key, value, lease }, expiring) =>
+  JSON.stringify({ ...encodeField("key", key), ...encodeField("value", value), lease: lease && id(lease), expires: expiring.has(key) || undefined });
 
 /** Reads all keys with a prefix at one revision. `onProgress` gets the number of keys so far. */
 export async function exportKeys(prefix, averageBytes, onProgress, signal) {
@@ -27,8 +28,11 @@ export async function exportKeys(prefix, averageBytes, onProgress, signal) {
   for (;;) {
     const { header, kvs = [], more } = await call("/v3/kv/range", request, signal);
     request.revision ??= header.revision;
+    // The v3 API shows no v2 TTL.
+    const ttls = await call("/v3/inspect/range-at", { range: request, at: { revision: request.revision }, with_expiring_keys: true }, signal);
+    const expiring = new Set(ttls.expiring_keys);
     // The browser can move a blob to disk, unlike a string.
-    chunks.push(new Blob([count ? "," : "", kvs.map((row) => `\n  ${encodeEntry(row)}`).join(",")]));
+    chunks.push(new Blob([count ? "," : "", kvs.map((row) => `\n  ${encodeEntry(row, expiring)}`).join(",")]));
     count += kvs.length;
     onProgress(count);
     if (!more) break;
@@ -72,7 +76,7 @@ function split(puts) {
 
 /**
  * Returns the `entries` of a file, the `prefix` that it was exported from, and the number of keys
- * that are omitted because of a lease. Throws if the file is invalid.
+ * that are omitted because of a lease or a TTL. Throws if the file is invalid.
  */
 export async function readImport(file) {
   // `file.text()` would silently replace invalid UTF-8.
@@ -88,8 +92,8 @@ export async function readImport(file) {
     const key = decodeField(entry, "key", subject);
     if (keys.has(key)) throw new Error(`${plain(key)} appears twice`);
     keys.add(key);
-    // Only the file knows that the key had a lease. Without one, it would never expire.
-    if (!entry.lease) entries.push({ key, value: decodeField(entry, "value", subject) });
+    // Only the file knows that the key had a lease or a TTL. Without one, it would never expire.
+    if (!entry.lease && !entry.expires) entries.push({ key, value: decodeField(entry, "value", subject) });
   }
   const hasPrefix = "prefix" in content || "prefix_base64" in content;
   const common = commonPrefix([...keys]);

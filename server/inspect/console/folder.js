@@ -87,7 +87,7 @@ const deleteOperation = (prefix) => ({
 function importOperation({ name, entries, leasedCount }, source, destination) {
   return {
     title: destination ? `Import ${name} to ${plain(destination)}` : `Import ${name}`,
-    note: leasedCount > 0 && `${plural(leasedCount, "key")} had a lease when exported and will be skipped. Imported keys never expire.`,
+    note: leasedCount > 0 && `${plural(leasedCount, "key")} had a lease or TTL when exported and will be skipped. Imported keys never expire.`,
     action: "Import",
     verb: "import",
     pastVerb: "Imported",

@@ -151,8 +151,15 @@ async function undelete(name, version, isObject) {
 /** Refuses to overwrite a key that may be a lock, as `undo` does. */
 async function checkNotLeased(name, version, current) {
   // Only the member knows v2 TTLs.
-  const preview = await call("/v3/inspect/undo", undoRequest(name, version)).catch(() => ({}));
-  if (preview.keys?.[0]?.left_out || [version, current].some(({ lease = "0" }) => lease !== "0")) {
+  const range = { key: toBase64(name), count_only: true };
+  const { header: { revision } } = await call("/v3/kv/range", range);
+  const { expiring_keys: expiring } = await call("/v3/inspect/range-at", { range, at: { revision }, with_expiring_keys: true });
+  // The old version may be compacted. Its value is then only written to a permanent key.
+  const preview = await call("/v3/inspect/undo", undoRequest(name, version)).catch((error) => {
+    if (error.status !== 400) throw error;
+    return {};
+  });
+  if (expiring || preview.keys?.[0]?.left_out || [version, current].some(({ lease = "0" }) => lease !== "0")) {
     throw new Error("nothing was written: the key has or had a lease or TTL and may be a lock. Use `quoratectl undo --with-leased-keys`.");
   }
 }

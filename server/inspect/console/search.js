@@ -70,9 +70,17 @@ export const Stale = () => html`
     Recent writes may be missing because this member has not caught up with the rest of the cluster. Try again, or open the console on another member.
   </p>`;
 
+/** `revision` is the last one without a time, if the period begins before it. */
+export const Untimed = ({ revision }) => revision && html`
+  <p class="notice">
+    The revisions up to ${number(revision)} were imported without their times.
+    ${" To list them, clear Since."}
+  </p>`;
+
 /** Says what the result of a search may lack. */
 export const Coverage = ({ data, isSearching }) => html`
   ${data?.is_stale && html`<${Stale} />`}
+  <${Untimed} revision=${data?.untimed_revision} />
   <${BackupProblems} problems=${data?.backup?.problems} />
   ${isSearching ? html`<${Searching} />` : data?.gaps?.map((gap) => html`<${Gap} gap=${gap} backup=${data.backup} />`)}`;
 

@@ -11,6 +11,7 @@
 //!
 //! Source: docs/decisions/019-flight-recorder.md.
 
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -18,10 +19,11 @@ use std::time::Duration;
 
 use quorate_api::grpc::Api;
 use quorate_backup::{
-    BackupError, Catalog, FullCopy, KeyFile, RecoveryTarget, Repository, position_of_revision,
+    BackupError, Catalog, FullCopy, KeyFile, RecoveryTarget, Repository, UnknownTime,
+    position_of_revision,
 };
 use quorate_backup_io::{Location, ReserveMemory, ScratchDisk};
-use quorate_history::{Archive, ArchivedState, Moment, Visitor, backup_flags};
+use quorate_history::{Archive, ArchivedState, CompactedWrites, Moment, Visitor, backup_flags};
 use quorate_net::{memory, redact};
 use quorate_node::MemoryBudget;
 use quorate_node::disk::{Disk as _, FsDisk};
@@ -212,10 +214,10 @@ pub(crate) fn object_memory() -> ReserveMemory {
 }
 
 fn has_reached(archive: &Archive<ScratchDisk>, moment: Moment) -> bool {
-    let end = archive.catalog.end();
+    let end = archive.catalog.proven_end();
     match moment {
         Moment::Revision(revision) => revision.get() <= end.revision,
-        Moment::Time(time) => time < end.time,
+        Moment::Time(time) => time <= end.time,
     }
 }
 
@@ -314,6 +316,36 @@ impl BackupReader {
         result.map(drop)
     }
 
+    /// Extends `writes` through all timelines that have led to this cluster, up to `goal` or the
+    /// first gap. The goal moves if the member compacts meanwhile.
+    pub(crate) fn collect(
+        &mut self,
+        writes: &mut CompactedWrites<'_>,
+        goal: &dyn Fn() -> Revision,
+    ) -> Result<(), BackupError> {
+        self.selected = position_of_revision(&self.ancestors, writes.end().get());
+        loop {
+            let last = self.last_revision(self.selected);
+            if writes.end() < last {
+                let since = Moment::Revision(writes.end().next());
+                let archive = self
+                    .archive_up_to(Moment::Revision(goal()), |copies| since.copy_before(copies))?;
+                let mut damage = Vec::new();
+                archive.replay(0..archive.catalog.copies.len(), &mut damage, &mut |source| {
+                    writes.add(source, last);
+                    let is_done = writes.end() >= last.min(goal()) || writes.end() < source.oldest;
+                    Ok(if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+                })?;
+                damage.into_iter().for_each(|damage| self.note(damage.error));
+            }
+            if self.selected == 0 || writes.end() < last || writes.end() >= goal() {
+                return Ok(());
+            }
+            self.selected -= 1;
+            writes.skip_to(Revision::new(self.ancestors[self.selected].first_revision));
+        }
+    }
+
     /// Restores a moment of the cluster's past, and selects its timeline (FOLDER-6).
     fn restore(&mut self, moment: Moment) -> Result<ArchivedState<ScratchDisk>, BackupError> {
         if let Moment::Revision(revision) = moment {
@@ -328,13 +360,11 @@ impl BackupReader {
         }
         loop {
             let archive = self.archive_up_to(moment, |copies| moment.copy_before(copies))?;
-            // A restore would take the end of the backup, but later writes may be missing there.
-            if !has_reached(&archive, moment) {
-                return Err(BackupError::NotCovered(moment.into()));
-            }
             let has_parent = self.selected + 1 < self.ancestors.len();
             match self.restore_from(&archive, moment) {
-                Err(BackupError::NotCovered(_)) if has_parent => self.selected += 1,
+                Err(BackupError::UnknownTime(UnknownTime::BeforeHistory)) if has_parent => {
+                    self.selected += 1;
+                }
                 // Only a later write that the restore has kept shows that the time is before it.
                 Ok(state) if state.revision() >= self.last_revision(self.selected) => {
                     return Err(discarded(moment, self.last_revision(self.selected)));

@@ -23,6 +23,7 @@ use tonic::Status;
 
 use crate::backup_search::SearchError;
 use crate::handlers::InspectApi;
+use crate::moments::Past;
 
 /// Longer than an election, and shorter than the default timeout of `quoratectl`.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
@@ -109,6 +110,7 @@ impl InspectApi<'_> {
     ) -> Result<Bytes, Status> {
         let is_stale = !self.try_linearize().await?;
         self.api.permit_read(requester, &Deletions::new(&request).range()).await?;
+        self.check_period(request.since, request.until).await?;
         let revision = self.api.revision();
         let begin = || {
             let mut deletions = Deletions::new(&request);
@@ -121,7 +123,7 @@ impl InspectApi<'_> {
             request.with_backup,
             begin,
             Deletions::scan,
-            |deletions, source| deletions.add_all(source).map_err(BackupError::member),
+            Deletions::add_all,
         );
         let Searched { search: mut deletions, report } = searched.await?;
         let mut has_more = !deletions.is_done();
@@ -154,10 +156,14 @@ impl InspectApi<'_> {
         self.api.permit_read(requester, &recovery.range()).await?;
         let at = Moment::from_wire(request.at);
         let access = if request.with_backup { self.backup.clone() } else { None };
-        let is_compacted = match at {
-            Some(at) => self.revision_in_store(at).await?.is_none(),
-            None => false,
-        };
+        self.check_period(request.since, None).await?;
+        let mut in_store = None;
+        if let Some(at) = at
+            && let Past::InStore(revision) = self.find(at).await?
+        {
+            in_store = Some(revision);
+        }
+        let is_compacted = at.is_some() && in_store.is_none();
         let (recovery, revision, report) = match (at, access) {
             // The store cannot supply the rest, so the backup must be read completely.
             (Some(at), Some(access)) if is_compacted => {
@@ -179,7 +185,7 @@ impl InspectApi<'_> {
                 let Searched { search, report } = self
                     .search_backup("recover", with_backup, begin, Recovery::scan, add_all)
                     .await?;
-                let (recovery, revision) = self.recover_from_store(search, at).await?;
+                let (recovery, revision) = self.recover_from_store(search, in_store).await?;
                 (recovery, revision, report)
             }
         };
@@ -196,17 +202,10 @@ impl InspectApi<'_> {
     async fn recover_from_store(
         &self,
         mut recovery: Recovery,
-        at: Option<Moment>,
+        at: Option<Revision>,
     ) -> Result<(Recovery, Revision), Status> {
-        let reader = self.api.node.reader();
-        // Resolve and pin under one lock, so that no compaction comes in between.
-        let pinned = reader.read(|store, values| {
-            let revision =
-                at.map_or(Some(store.revision()), |at| Source::of(store, values).revision_at(at));
-            let revision = revision.ok_or_else(|| store.refuse_compacted(0))?;
-            Ok(reader.pin_in(store, store.resolve_revision(revision.to_wire())?))
-        });
-        let pinned = pinned.await.map_err(unreadable)?;
+        let pinned = self.api.node.reader().pin(at.map_or(0, Revision::to_wire)).await;
+        let (pinned, _) = pinned.map_err(|refusal| unreadable(refusal.into()))?;
         match at {
             Some(_) => recovery.read_at(pinned.revision()),
             None => recovery.end_at(pinned.revision()),

@@ -19,6 +19,7 @@ mod decode;
 mod details;
 mod handlers;
 mod members;
+mod moments;
 mod names;
 mod prefixes;
 mod range_at;

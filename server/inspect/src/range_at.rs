@@ -2,18 +2,53 @@
 
 use bytes::Bytes;
 use quorate_api::grpc::{framed, status};
-use quorate_history::{Moment, RangeError, Source, UnknownTime, read_range};
+use quorate_history::{Moment, RangeError, read_range};
+use quorate_node::Pace;
 use quorate_proto::Reason;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use quorate_proto::inspect::{RangeAtRequest, RangeAtResponse};
-use quorate_store::{KeyRange, Requester, Revision, Store, Values};
+use quorate_proto::list::limit;
+use quorate_store::tree::View;
+use quorate_store::{Key, KeyRange, ReadError, Requester, Revision, Store};
 use tonic::Status;
 
 use crate::backup_search::SearchError;
 use crate::handlers::InspectApi;
+use crate::moments::Past;
 
 /// A range is in memory this many times: as rows, and while it is encoded.
 const MEMORY_FACTOR: u64 = 2;
+/// The number of keys whose expiry is examined, unless the range has a limit.
+const EXPIRY_LIMIT: usize = 10_000;
+
+/// What one step under the store's lock has found.
+#[derive(Default)]
+struct ExpiryStep {
+    expiring_keys: Vec<Key>,
+    live_keys: usize,
+    /// `None` at the end of the range.
+    last_key: Option<Key>,
+}
+
+impl ExpiryStep {
+    fn read(store: &Store, range: &KeyRange, revision: Revision, limit: usize) -> Self {
+        let view = View::new(store, revision);
+        let mut pace = Pace::default();
+        let mut step = Self::default();
+        for (key, version) in store.visit(range, revision) {
+            if step.live_keys == limit || !pace.admit(key) {
+                break;
+            }
+            step.last_key = Some(key.clone());
+            let Some(version) = version else { continue };
+            step.live_keys += 1;
+            if version.expiry().deadline().is_some() || view.expires_with_directory(key) {
+                step.expiring_keys.push(key.clone());
+            }
+        }
+        step
+    }
+}
 
 impl InspectApi<'_> {
     /// Answers `RangeAt`.
@@ -30,14 +65,16 @@ impl InspectApi<'_> {
         self.api.linearize().await?;
         self.api.permit_read(requester, &keys).await?;
         let header = self.api.latest_header();
-        if let Some(revision) = self.revision_in_store(moment).await? {
-            return Ok(framed(&RangeAtResponse {
-                header,
-                revision: revision.to_wire(),
-                range: None,
-            }));
+        if let Past::InStore(revision) = self.find(moment).await? {
+            let mut response =
+                RangeAtResponse { header, revision: revision.to_wire(), ..Default::default() };
+            if request.with_expiring_keys {
+                let limit = limit(range.limit, EXPIRY_LIMIT);
+                response.expiring_keys = self.expiring_keys(keys, revision, limit).await?;
+            }
+            return Ok(framed(&response));
         }
-        if !request.with_backup {
+        if !request.with_backup || request.with_expiring_keys {
             let oldest = self.api.view(Store::oldest).await;
             return Err(Status::out_of_range(format!(
                 "that point in time has been compacted (history starts at revision {oldest})"
@@ -46,32 +83,40 @@ impl InspectApi<'_> {
         let (revision, range) = self.range_in_backup(moment, range).await?;
         // The search may have taken minutes.
         self.api.permit(requester, |_, rights| rights.is_root()).await?;
-        Ok(framed(&RangeAtResponse { header, revision: revision.to_wire(), range: Some(range) }))
+        Ok(framed(&RangeAtResponse {
+            header,
+            revision: revision.to_wire(),
+            range: Some(range),
+            ..Default::default()
+        }))
     }
 
-    /// The revision of a moment; `None` if it is compacted. Fails for a time that is not known.
-    pub(crate) async fn revision_in_store(&self, at: Moment) -> Result<Option<Revision>, Status> {
-        match self.resolve(at).await? {
-            Ok(revision) => Ok(Some(revision)),
-            Err(UnknownTime::Compacted) => Ok(None),
-            Err(unknown @ UnknownTime::Imported(_)) => {
-                Err(Status::out_of_range(unknown.to_string()))
-            }
-        }
-    }
-
-    /// As [`Source::resolve`], but a compacted revision is an error, too.
-    pub(crate) async fn resolve(
+    /// Those among the first `limit` keys of a range that a v2 TTL ends, which v3 does not show.
+    async fn expiring_keys(
         &self,
-        at: Moment,
-    ) -> Result<Result<Revision, UnknownTime>, Status> {
-        let resolve = |store: &Store, values: &dyn Values| {
-            Ok(match Source::of(store, values).resolve(at) {
-                Ok(revision) if revision < store.oldest() => Err(UnknownTime::Compacted),
-                result => result,
-            })
-        };
-        self.api.node.reader().read(resolve).await.map_err(status::read)
+        mut rest: KeyRange,
+        revision: Revision,
+        mut limit: usize,
+    ) -> Result<Vec<Bytes>, Status> {
+        let pinned = self.api.node.reader().pin(revision.to_wire()).await;
+        let (pinned, _) = pinned.map_err(status::refused)?;
+        let mut keys = Vec::new();
+        let mut bytes = 0;
+        while limit > 0 {
+            let step = pinned.read_in_turn(|store, _| {
+                Ok::<_, ReadError>(ExpiryStep::read(store, &rest, revision, limit))
+            });
+            let step = step.await.map_err(status::read)?;
+            let Some(last) = step.last_key else { break };
+            bytes += step.expiring_keys.iter().map(|key| key.len() as u64).sum::<u64>();
+            if bytes > self.memory_bytes / MEMORY_FACTOR {
+                return Err(Status::resource_exhausted("the keys are too long: set a lower limit"));
+            }
+            keys.extend(step.expiring_keys.iter().map(|key| Bytes::copy_from_slice(key)));
+            rest = rest.after(&last);
+            limit -= step.live_keys;
+        }
+        Ok(keys)
     }
 
     async fn range_in_backup(

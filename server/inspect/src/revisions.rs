@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_api::grpc::{framed, status};
 use quorate_backup::BackupError;
-use quorate_history::{Moment, Revisions, Source, UnknownTime};
+use quorate_history::{Moment, Revisions, Source};
 use quorate_proto::inspect::{BackupSearch, RevisionsRequest, RevisionsResponse};
 use quorate_store::{KeyRange, Refusal, Requester, Revision, Store, Values};
 use tonic::Status;
@@ -23,7 +23,7 @@ impl InspectApi<'_> {
             let key = KeyRange::from_wire(request.prefix.clone(), Bytes::new());
             self.api.permit_read(requester, &key.map_err(status::refused)?).await?;
         }
-        let untimed_revision = self.check_times(&request).await?.to_wire();
+        let untimed_revision = self.check_period(request.since, request.until).await?.to_wire();
         let revisions = Revisions::new(&request);
         let start = revisions.next_revision();
         let mut revisions = self.revisions_in_store(requester, revisions).await?;
@@ -47,21 +47,8 @@ impl InspectApi<'_> {
             }
         };
         let header = self.api.latest_header();
+        let untimed_revision = untimed_revision.max(page.untimed_revision);
         Ok(framed(&RevisionsResponse { header, is_stale, untimed_revision, ..page }))
-    }
-
-    /// Fails if the end of the period is not known. If its beginning is not, returns the last
-    /// revision without a time, and otherwise zero.
-    async fn check_times(&self, request: &RevisionsRequest) -> Result<Revision, Status> {
-        if let Some(until) = Moment::from_wire(request.until) {
-            self.revision_in_store(until).await?;
-        }
-        if let Some(since) = Moment::from_wire(request.since)
-            && let Err(UnknownTime::Imported(revision)) = self.resolve(since).await?
-        {
-            return Ok(revision);
-        }
-        Ok(Revision::ZERO)
     }
 
     async fn revisions_in_store(

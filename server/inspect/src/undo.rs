@@ -20,6 +20,7 @@ mod cache;
 mod plan;
 mod planner;
 mod scope;
+mod snapshot;
 mod step;
 
 use std::sync::Arc;

@@ -7,12 +7,14 @@ use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use quorate_backup::{BackupError, KeyFile, Point, RecoveryTarget};
-use quorate_backup_io::{Location, ScratchDisk};
+use quorate_backup::{
+    BackupError, KeyFile, Point, RecoveryTarget, ReplayEnd as LogEnd, UnknownTime,
+};
+use quorate_backup_io::{Location, ScratchDisk, await_target};
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::progress::Progress;
 use quorate_history::{Archive, ArchivedState, Damage, Moment, Revisions, Source, Visitor};
-use quorate_proto::inspect::{BackupSearch, Gap, RevisionsRequest, RevisionsResponse};
+use quorate_proto::inspect::{self, BackupSearch, Gap, RevisionsRequest, RevisionsResponse};
 use quorate_store::{Revision, TimelineId};
 
 use crate::print::note;
@@ -92,11 +94,19 @@ impl BackupLocation {
 }
 
 /// Opens a backup, and runs `work` on it. Uses a thread, because the backup has its own runtime.
+/// `moments` are all that the user has given: the backup must reach them.
 pub(crate) async fn read<T: Send + 'static>(
     location: BackupLocation,
+    moments: [Option<inspect::Moment>; 2],
     work: impl FnOnce(&Backup) -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
-    let done = tokio::task::spawn_blocking(move || work(&Backup::open(&location).map_err(failed)?));
+    let done = tokio::task::spawn_blocking(move || {
+        let mut backup = Backup::open(&location).map_err(failed)?;
+        for moment in moments.into_iter().filter_map(Moment::from_wire) {
+            backup.reach(moment).map_err(|error| backup.explain(error))?;
+        }
+        work(&backup)
+    });
     done.await.map_err(failed)?
 }
 
@@ -119,6 +129,18 @@ impl Backup {
             has_predecessors: !timeline.ancestors.is_empty() || !timeline.replaced.is_empty(),
             first_damaged: Cell::new(None),
         })
+    }
+
+    /// Fails if a moment is after the end. Waits for a running cluster to upload a recent time.
+    fn reach(&mut self, moment: Moment) -> Result<(), BackupError> {
+        let Archive { repository, catalog, .. } = &mut self.archive;
+        await_target(repository, catalog, moment.into())?;
+        let end = catalog.proven_end();
+        match moment {
+            Moment::Time(time) => Ok(LogEnd::EndOfBackup(end).check(time)?),
+            Moment::Revision(revision) if revision.get() <= end.revision => Ok(()),
+            Moment::Revision(_) => Err(BackupError::NotCovered(moment.into())),
+        }
     }
 
     /// The last state.
@@ -177,7 +199,7 @@ impl Backup {
 
     fn explain(&self, error: BackupError) -> Failure {
         match &error {
-            BackupError::NotCovered(_) => {
+            BackupError::NotCovered(_) | BackupError::UnknownTime(UnknownTime::BeforeHistory) => {
                 failed(format!("{error}\n{}", self.archive.catalog.describe_periods()))
             }
             BackupError::Corrupt(name, _) => match self.archive.catalog.before(name) {

@@ -439,7 +439,7 @@ impl Restore {
             protects_clients: protects_by_default && self.bump_revision != Some(0),
             is_current: false,
             keeps_leased_keys: !protects_by_default,
-            now: quorate_daemon::restore::wall_clock(),
+            now: quorate_backup_io::wall_clock(),
             continues_backup: self.continue_backup,
             source_revision: 0,
         }

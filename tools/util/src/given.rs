@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use quorate_backup::KeyFile;
-use quorate_backup_io::{Location, ScratchDisk};
+use quorate_backup_io::{Location, ScratchDisk, await_target};
 use quorate_daemon::layout;
 use quorate_etcd_files::{HashCheck, Import};
 use quorate_node::data_dir::aside;
@@ -70,8 +70,10 @@ fn open_backup(
     options.from_revision = options.from_revision.max(timelines.highest_revision());
     if let Some(at) = options.restore {
         let mut journal = ScratchDisk::journal()?;
-        let point = download_point(&location, options.timeline.as_deref(), at, &mut journal)?;
-        options.missed_time = point.missed_time;
+        let choice = options.timeline.as_deref();
+        let point = download_point(&location, choice, at, &mut journal, |repository, catalog| {
+            await_target(repository, catalog, at)
+        })?;
         options.is_latest_point = point.is_latest;
         point.notes.into_iter().for_each(note);
         options.timeline = Some(point.timeline.to_string());

@@ -4,15 +4,13 @@
 use std::cell::RefCell;
 use std::error::Error;
 use std::path::Path;
-use std::time::Duration;
 
-use quorate_backup::Restored;
-use quorate_backup::{BackupError, Catalog, RecoveryTarget, Repository, Timelines};
-use quorate_backup_io::ScratchDisk;
+use quorate_backup::{BackupError, RecoveryTarget, Repository, Restored, Timelines, check_past};
+use quorate_backup_io::{ScratchDisk, await_target, wall_clock};
 use quorate_client::cli::progress::Progress;
 use quorate_daemon::config::parse_recovery_target;
 use quorate_daemon::rescue::{Task, is_running, normalize_location};
-use quorate_daemon::restore::{RestoreError, is_beyond_end, write};
+use quorate_daemon::restore::{RestoreError, write};
 use quorate_daemon::{bootstrap, layout};
 use quorate_rescue::{Locks, Options, Past, Restoration, explain};
 use quorate_store::TimelineId;
@@ -142,7 +140,9 @@ fn restore_cluster(command: &RestoreBackup, data_dir: &Path, backup_to: Option<&
         .into());
     }
     let at = parse_recovery_target(&command.at, false)?;
-    check_is_past(at, &Catalog::default())?;
+    if let RecoveryTarget::Time(time) = at {
+        check_past(time, wall_clock())?;
+    }
     // The server reads its own location with its own key and credentials.
     let from = command.from.as_deref().filter(|from| Some(*from) != member.backup_to());
     let key_file = from.and(member.backup_key_file.as_ref());
@@ -161,13 +161,6 @@ fn restore_cluster(command: &RestoreBackup, data_dir: &Path, backup_to: Option<&
     perform(data_dir, Task::Rescue(options))
 }
 
-fn check_is_past(at: RecoveryTarget, catalog: &Catalog) -> Result<(), String> {
-    if is_beyond_end(at, catalog, Duration::ZERO) {
-        return Err(format!("{at} is in the future: check the time zone"));
-    }
-    Ok(())
-}
-
 fn restore_backup(command: &RestoreBackup, url: &str) -> Done {
     let config = command.member.config()?;
     let owner = act_as_owner(&config.member.data_dir)?;
@@ -175,11 +168,11 @@ fn restore_backup(command: &RestoreBackup, url: &str) -> Done {
     let at = parse_recovery_target(&command.at, plan.first_members().count() > 1)?;
     let source = owner.open(&command.member.location(url))?;
     let timelines = source.timelines_for(command.timeline)?;
-    let (timeline, catalog) = source.select(&timelines, command.timeline, at)?;
+    let (timeline, mut catalog) = source.select(&timelines, command.timeline, at)?;
     if let count @ 2.. = timelines.iter().count() {
         note(format!("restoring timeline {timeline}; use --list to see all {count}"));
     }
-    check_is_past(at, &catalog)?;
+    await_target(&source.timeline(timeline), &mut catalog, at)?;
     let plan = with_new_id_if_alone(plan);
     let mut settings = command.settings();
     let (location, past) =
@@ -196,9 +189,7 @@ fn restore_backup(command: &RestoreBackup, url: &str) -> Done {
         let restored = quorate_backup::restore(&repository, &catalog, at, journal);
         drop(repository);
         let restored = restored.map_err(|error| explain(&error, &catalog))?;
-        if let Some(warning) = restored.describe_missed_time(at) {
-            note(format!("warning: {warning}"));
-        } else if matches!(at, RecoveryTarget::Time(_)) {
+        if matches!(at, RecoveryTarget::Time(_)) {
             note(format!("{at} is revision {} in the backup", restored.head.revision));
         }
         restoration

@@ -23,40 +23,45 @@ fn time_of(revision: u64) -> RecoveryTarget {
     Time(UnixMs(HOUR + 10 * revision + 5))
 }
 
-fn warns(restored: &Restored) -> bool {
-    restored.notes.iter().any(|note| note.contains("jumped by"))
+/// The revision of a time, and whether it is only named in a refusal because of a clock.
+fn closest(source: &Source, time: RecoveryTarget) -> (u64, bool) {
+    match source.keys_at(time) {
+        Ok(revision) => (revision, false),
+        Err(BackupError::UnknownTime(UnknownTime::ClockJump { closest, .. })) => {
+            (closest.get(), true)
+        }
+        Err(error) => panic!("{time}: {error}"),
+    }
 }
 
 /// BACKUP-6
 #[test]
-fn a_restore_by_time_corrects_a_clock_that_was_wrong() {
+fn a_restore_by_time_finds_the_revision_despite_a_clock_that_was_wrong() {
     for clock in [0, 2 * HOUR] {
         for wrong in [3..4, 20..21, 5..55] {
             let source = with_wrong_clock(&wrong, clock);
-            for revision in [2, 4, 19, 20, 30, 57, 60] {
-                let restored = source.restore(time_of(revision)).unwrap();
-                assert_eq!(restored.head.revision.get(), revision, "{wrong:?} {clock}");
+            for revision in [2, 4, 19, 20, 30, 57, 59] {
                 let is_contradicted = match clock {
                     0 => revision + 1 < wrong.end,
                     _ => revision >= wrong.start,
                 };
-                assert_eq!(warns(&restored), is_contradicted, "{wrong:?} {revision}");
+                let found = closest(&source, time_of(revision));
+                assert_eq!(found, (revision, is_contradicted), "{wrong:?} {clock}");
             }
         }
     }
 }
 
 #[test]
-fn a_restore_to_the_moment_before_a_clock_was_set_back_for_good_warns() {
+fn a_restore_to_the_moment_before_a_clock_was_set_back_for_good_is_refused() {
     let source = with_wrong_clock(&(10..61), 0);
-    assert!(warns(&source.restore(time_of(9)).unwrap()));
+    assert!(closest(&source, time_of(9)).1);
 }
 
 #[test]
-fn a_restore_by_time_works_after_a_clock_that_was_ahead_from_the_start() {
+fn a_restore_by_time_names_the_revision_after_a_clock_that_was_ahead_from_the_start() {
     let source = with_wrong_clock(&(2..55), 2 * HOUR);
-    let restored = source.restore(time_of(57)).unwrap();
-    assert_eq!((restored.head.revision.get(), warns(&restored)), (57, true));
+    assert_eq!(closest(&source, time_of(57)), (57, true));
 }
 
 #[test]
@@ -70,9 +75,7 @@ fn a_restore_from_history_outvotes_a_wrong_clock() {
         source.copy(0).finish(&|| {}).unwrap();
         let log = source.catalog().log;
         source.repository.delete(log.iter().map(LogChunk::name)).unwrap();
-        let restored = source.restore(time_of(50)).unwrap();
-        assert_eq!(restored.head.revision.get(), 50);
-        assert_eq!(warns(&restored), !wrong.is_empty());
+        assert_eq!(closest(&source, time_of(50)), (50, !wrong.is_empty()));
     }
 }
 

@@ -36,7 +36,8 @@ fn a_time_is_found_among_thousands_of_misdated_chunks() {
             source.copy(0).finish(&|| {}).unwrap();
         }
     }
-    assert_eq!(source.revision_at(Time(UnixMs(12_345))), Some(1_234));
+    let error = source.restore(Time(UnixMs(12_345))).unwrap_err().to_string();
+    assert!(error.contains("revision 1234 is only the closest match"), "{error}");
     assert_eq!(source.revision_at(Latest), Some(last));
     source.copy(0).finish(&|| {}).unwrap();
     source.expire(u64::MAX);

@@ -10,6 +10,8 @@ use quorate_store::Revision;
 
 use super::{ALL_HISTORY, Candidate, Recovery, TooLarge};
 
+/// Deletions with a longer pause between them are not from one command, in milliseconds.
+const SEPARATE_DELETIONS_MS: u64 = 60_000;
 const BEGAN_EARLIER: &str = "this object's deletion began before the start of the search range, so \
     some of its dependents may be missing: use --from-backup, with an earlier --since if \
     necessary";
@@ -25,7 +27,8 @@ impl Recovery {
     pub fn finish(mut self) -> Result<RecoverResponse, TooLarge> {
         let more = self.is_page_full();
         if let Some(page) = self.raw.take() {
-            return Ok(page.finish(more));
+            let untimed_revision = self.scan.untimed.to_wire();
+            return Ok(RecoverResponse { untimed_revision, ..page.finish(more) });
         }
         self.finish_with_blueprints().map(|(response, _)| response)
     }
@@ -35,8 +38,11 @@ impl Recovery {
     /// # Errors
     /// [`TooLarge`].
     pub fn finish_with_blueprints(self) -> Result<(RecoverResponse, Vec<Blueprint>), TooLarge> {
-        let mut response =
-            RecoverResponse { gaps: self.relevant_gaps(), ..RecoverResponse::default() };
+        let mut response = RecoverResponse {
+            gaps: self.relevant_gaps(),
+            untimed_revision: self.scan.untimed.to_wire(),
+            ..RecoverResponse::default()
+        };
         let mut printed = BTreeSet::new();
         let mut blueprints = Vec::new();
         let keys = self.selected(&mut response);
@@ -114,8 +120,46 @@ impl Recovery {
                 // The request has not asked for these revisions, so this is no error.
                 None => gaps[0].first_revision = 0,
             }
+        } else if gaps.first().is_some_and(|gap| gap.first_revision == 0) && self.has_found_all() {
+            gaps.remove(0);
         }
         gaps
+    }
+
+    /// Whether deletions from before the scan could not add to the result.
+    fn has_found_all(&self) -> bool {
+        let selection = &self.selection;
+        if selection.query.release.is_some() {
+            return self.release_changed.is_some();
+        }
+        if let Some(name) = &selection.namespace {
+            return self.end_of(&selection.namespace_key(name)).is_some();
+        }
+        !selection.has_wildcard() && self.notes_on_names().is_empty()
+    }
+
+    /// Whether the selection has objects that were deleted at different times, without their
+    /// namespace, definition or release. Some of those deletions may have been intentional.
+    pub fn has_separate_deletions(&self) -> bool {
+        let selection = &self.selection;
+        if selection.query.release.is_some() {
+            return false;
+        }
+        let mut times = Vec::new();
+        for (key, candidate) in &self.candidates {
+            let Some((_, time)) = candidate.ended else { continue };
+            if !candidate.is_selected || candidate.is_generated || candidate.exists_again {
+                continue;
+            }
+            let mut parents = selection.dependencies(key);
+            let is_cascade = parents
+                .any(|parent| selection.is_container(&parent) && self.end_of(&parent).is_some());
+            if !is_cascade && !selection.is_named(key) {
+                times.push(time.0);
+            }
+        }
+        times.sort_unstable();
+        times.array_windows().any(|[earlier, later]| later - earlier > SEPARATE_DELETIONS_MS)
     }
 
     fn notes_on_definitions(&self, printed: &BTreeSet<Bytes>) -> Vec<RecoveryNote> {
@@ -202,7 +246,7 @@ impl Recovery {
         notes.collect()
     }
 
-    /// Warns that dependents are missing if the moment is within a deletion (RECOVER-4).
+    /// Reports that dependents are missing if the moment is within a deletion (RECOVER-4).
     fn notes_on_running_deletions(&self) -> Vec<RecoveryNote> {
         let lists = self.cascade.lists(&self.selection, |key| self.terminating.get(key).copied());
         let needed = self
@@ -227,7 +271,7 @@ impl Recovery {
                  recover them all, use --at {}",
                 beginning.previous().get()
             );
-            Some(note(key, &text, false))
+            Some(note(key, &text, true))
         });
         notes.collect()
     }

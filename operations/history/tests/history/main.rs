@@ -1,5 +1,6 @@
 //! Changes and recoveries, read from a store in memory.
 
+mod periods;
 mod revisions;
 mod scan;
 
@@ -54,9 +55,7 @@ impl Cluster {
 
     /// Deletes all keys with a prefix.
     fn delete(&mut self, prefix: &str) -> i64 {
-        let range = KeyRange::from_parts(prefix.to_owned().into(), format!("{prefix}~").into());
-        let prev_kv = false;
-        self.apply(Operation::DeleteRange(DeleteRange { range, prev_kv }))
+        self.apply(deletion(prefix))
     }
 
     fn compact(&mut self, revision: i64) {
@@ -95,6 +94,11 @@ impl Cluster {
     fn recover(&self, request: &RecoverRequest) -> RecoverResponse {
         self.try_recover(request).expect("within the limit")
     }
+}
+
+fn deletion(prefix: &str) -> Operation {
+    let range = KeyRange::from_parts(prefix.to_owned().into(), format!("{prefix}~").into());
+    Operation::DeleteRange(DeleteRange { range, prev_kv: false })
 }
 
 fn revision(revision: i64) -> Option<Moment> {

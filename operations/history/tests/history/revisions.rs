@@ -210,11 +210,27 @@ fn a_time_before_the_first_write_after_an_import_is_unknown() {
         cluster.apply_at(UnixMs(0), Operation::Put(put("k", value)));
     }
     let resolve = |cluster: &Cluster, ms| {
-        Source::of(&cluster.0, cluster).resolve(quorate_history::Moment::Time(UnixMs(ms)))
+        Source::of(&cluster.0, cluster)
+            .resolve(quorate_history::Moment::Time(UnixMs(ms)), UnixMs(1_000))
     };
     let unknown = Err(UnknownTime::Imported(Revision::new(3)));
     assert_eq!(resolve(&cluster, 1_000), unknown);
     cluster.put("k", "here");
     assert_eq!(resolve(&cluster, 39), unknown);
     assert_eq!(resolve(&cluster, 40), Ok(Revision::new(4)));
+}
+
+/// TIME-1.
+#[test]
+fn a_member_refuses_the_future_and_a_time_on_which_its_clocks_disagree() {
+    const HOUR: u64 = 3_600_000;
+    let mut cluster = Cluster::default();
+    for wall in [10, 20, 30 + HOUR, 40, 50, 60] {
+        cluster.apply_at(UnixMs(wall), Operation::Put(put("k", wall)));
+    }
+    let source = Source::of(&cluster.0, &cluster);
+    let resolve = |ms| source.resolve(quorate_history::Moment::Time(UnixMs(ms)), UnixMs(100));
+    assert_eq!(resolve(15), Ok(Revision::new(2)));
+    assert!(matches!(resolve(55), Err(UnknownTime::ClockJump { .. })));
+    assert!(matches!(resolve(HOUR), Err(UnknownTime::Future { .. })));
 }

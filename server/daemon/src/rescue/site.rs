@@ -74,7 +74,7 @@ impl ServerSite {
             cluster_size: config.join.as_ref().map(|join| join.size),
             free_bytes,
             empty_bytes: EMPTY_SEGMENTS * segment_bytes,
-            now: crate::restore::wall_clock(),
+            now: quorate_backup_io::wall_clock(),
             random: u64::from_le_bytes(random()).max(1),
         })
     }

@@ -5,31 +5,28 @@
 //! UNDO-6: a plan has only keys that the user may read now, and writes that the user may make now.
 //!     The permissions in a backup count for nothing.
 
-use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_api::grpc::status;
 use quorate_backup::{BackupError, RecoveryTarget};
-use quorate_backup_io::ScratchDisk;
-use quorate_history::{ArchivedState, Difference, Moment, Source, TargetKey};
+use quorate_history::{CompactedWrites, Difference, Moment, TargetKey};
 use quorate_kubernetes::with_memory;
 use quorate_net::memory;
 use quorate_node::{Pace, Pinned, Reader};
 use quorate_proto::inspect::{KeyDifference, UndoResponse};
 use quorate_store::command::Txn;
-use quorate_store::{
-    Key, KeyKind, KeyRange, KeyVersion, Operation, Position, ReadError, Refusal, Revision, Store,
-};
+use quorate_store::{Key, KeyKind, KeyRange, Operation, Refusal, Revision, Store};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 use tonic::Status;
 
 use super::plan::{Limits, Plan, PlanWriter};
 use super::scope::{Scope, Target};
+use super::snapshot::{Snapshot, SnapshotStore, compacted_meanwhile};
 use crate::backup_search::{BackupReader, SearchError};
 use crate::handlers::InspectApi;
+use crate::moments::Past;
 
 /// Limits the threads that plan from the store at the same time.
 static PLANNERS: Semaphore = Semaphore::const_new(2);
@@ -50,26 +47,15 @@ struct Planner {
     max_request_bytes: usize,
 }
 
-/// The keys at one revision.
-struct Snapshot<'a> {
-    revision: Revision,
-    store: SnapshotStore<'a>,
-    /// Whether the client still waits.
-    is_needed: &'a dyn Fn() -> bool,
-}
-
-enum SnapshotStore<'a> {
-    Member(Pinned, Handle),
-    Backup(&'a ArchivedState<ScratchDisk>),
-}
-
 impl InspectApi<'_> {
     /// Plans the writes for the keys from `start` on. The preview has up to `limit` keys.
-    pub(super) async fn plan(&self, scope: Scope, start: &Bytes, limit: usize) -> PlanResult {
+    pub(super) async fn plan(&self, mut scope: Scope, start: &Bytes, limit: usize) -> PlanResult {
         let node = &self.api.node;
         let undone = scope.target.undone();
-        if let Some(time @ Moment::Time(_)) = scope.target.moment() {
-            self.revision_in_store(time).await?;
+        if let Target::At(moment @ Moment::Time(_), _) = &mut scope.target
+            && let Past::InStore(revision) = self.find(*moment).await?
+        {
+            *moment = Moment::Revision(revision);
         }
         let pinned = pin_target(node.reader(), &scope.target).await;
         if let Some(shown) = scope.target.reverted() {
@@ -103,13 +89,12 @@ impl InspectApi<'_> {
 /// Pins the earlier state; `None` for a bulk write.
 async fn pin_target(reader: &Arc<Reader>, target: &Target) -> Result<Option<Pinned>, Refusal> {
     let Some(moment) = target.moment() else { return Ok(None) };
-    // Resolve and pin under one lock, so that no compaction comes in between.
-    let pinned = reader.read(|store, values| {
+    let pinned = reader.read(|store, _| {
         if let Some(undone) = target.undone() {
             store.resolve_revision(undone.to_wire())?;
         }
-        let revision = Source::of(store, values).revision_at(moment);
-        let revision = revision.ok_or_else(|| store.refuse_compacted(0))?;
+        // A time that the store has is a revision by now.
+        let Moment::Revision(revision) = moment else { return Err(store.refuse_compacted(0)) };
         Ok(Some(reader.pin_in(store, store.resolve_revision(revision.to_wire())?)))
     });
     pinned.await
@@ -126,7 +111,7 @@ impl Planner {
             let permit = self.runtime.block_on(PLANNERS.acquire());
             let is_needed = || !sender.is_closed();
             let earlier = pinned.map(|pinned| self.snapshot(pinned, &is_needed));
-            let result = self.plan(earlier, &is_needed);
+            let result = self.plan(earlier, None, &is_needed);
             drop((permit, reservations));
             let _ = sender.send(result);
         });
@@ -145,12 +130,17 @@ impl Planner {
         if revision < state.source().oldest {
             return Err(BackupError::NotCovered(RecoveryTarget::Revision(revision.get())));
         }
-        let is_needed = &*backup.is_needed;
+        let is_needed = &*backup.is_needed.clone();
         let earlier = Snapshot { revision, store: SnapshotStore::Backup(&state), is_needed };
-        Ok(self.plan(Some(earlier), is_needed))
+        Ok(self.plan(Some(earlier), Some(&mut backup), is_needed))
     }
 
-    fn plan(mut self, earlier: Option<Snapshot<'_>>, is_needed: &dyn Fn() -> bool) -> PlanResult {
+    fn plan(
+        mut self,
+        earlier: Option<Snapshot<'_>>,
+        mut backup: Option<&mut BackupReader>,
+        is_needed: &dyn Fn() -> bool,
+    ) -> PlanResult {
         let earlier = earlier.as_ref();
         let revision = earlier.map_or(Revision::ZERO, |earlier| earlier.revision);
         let now = self.snapshot(self.pin_shown(revision)?, is_needed);
@@ -159,7 +149,10 @@ impl Planner {
         if let Target::At(moment, _) = &mut self.scope.target {
             *moment = Moment::Revision(revision);
         }
-        let summary = self.describe_target(earlier)?;
+        let keys = self.keys(earlier, &now)?;
+        let mut summary = self.describe_target(earlier)?;
+        let compacted = self.compacted_writes(&keys, &now, backup.as_deref_mut())?;
+        summary.backup_problems = backup.map_or(Vec::new(), |backup| backup.problems.clone());
         let limits = Limits { preview_keys: self.limit, request_bytes: self.max_request_bytes };
         let mut writer = PlanWriter::new(
             self.scope.clone(),
@@ -168,16 +161,80 @@ impl Planner {
             limits,
             &self.data_dir,
         )?;
-        let keys = self.keys(earlier, &now)?;
         let mut rest = &keys[..];
         while !rest.is_empty() {
             let targets = self.targets(earlier, rest)?;
             let (step, later) = rest.split_at(targets.len());
             // Only decoding shows whether a JSON value is an object.
-            with_memory(self.memory_bytes, || self.compare(&now, step, &targets, &mut writer))?;
+            with_memory(self.memory_bytes, || {
+                self.compare(&now, &compacted, step, &targets, &mut writer)
+            })?;
             rest = later;
         }
+        if let Some(earlier) = earlier {
+            for path in self.skipped_directories(earlier, &now)? {
+                writer.add(Difference::of_directory(&path))?;
+            }
+        }
         writer.finish(revision)
+    }
+
+    /// Searches the backup for conflicts of which the store has no trace (UNDO-10).
+    fn compacted_writes<'k>(
+        &self,
+        keys: &'k [Key],
+        now: &Snapshot<'_>,
+        backup: Option<&mut BackupReader>,
+    ) -> Result<CompactedWrites<'k>, Status> {
+        let after = self.scope.rules(now.revision).conflicts_after.unwrap_or(now.revision);
+        let mut writes = CompactedWrites::new(keys, after);
+        let oldest = || self.runtime.block_on(self.reader.view(Store::oldest));
+        if let Some(backup) = backup
+            && after < oldest()
+            && now.lacks_any(keys)?
+            && let Err(error) = backup.collect(&mut writes, &oldest)
+        {
+            // The keys that it has not cleared are conflicts, which the preview shows.
+            backup.note(error);
+        }
+        Ok(writes)
+    }
+
+    /// The empty v2 directories that exist only in one of the two states, and that the user may
+    /// read. A transaction can only write keys.
+    fn skipped_directories(
+        &self,
+        earlier: &Snapshot<'_>,
+        now: &Snapshot<'_>,
+    ) -> Result<Vec<Key>, Status> {
+        let range = self.scope.target.range();
+        let mut paths = match &self.scope.target {
+            Target::Before(undone, _) => {
+                earlier.changed_in(KeyKind::Dir, *undone..=*undone, range, |_, _| true)?
+            }
+            Target::At(..) => earlier.directories_changed_until(now, range)?,
+            // These have written only keys.
+            Target::Reverted(..) | Target::Deleted(_) | Target::Values(_) => Vec::new(),
+        };
+        paths.retain(|path| path[..] >= self.start[..]);
+        paths.sort_unstable();
+        paths.dedup();
+        let mut skipped = Vec::new();
+        for path in paths {
+            let differs = match (earlier.has_directory(&path)?, now.has_directory(&path)?) {
+                (true, false) => earlier.is_empty_below(&path)?,
+                (false, true) => now.is_empty_below(&path)?,
+                (true, true) | (false, false) => false,
+            };
+            let key = KeyRange::point(Bytes::copy_from_slice(&path));
+            let requester = &self.scope.requester;
+            if differs
+                && now.read(|source| Ok(source.store.permit_read(requester, &key).is_ok()))?
+            {
+                skipped.push(path);
+            }
+        }
+        Ok(skipped)
     }
 
     /// The fields of the preview that say where the earlier state is from.
@@ -217,7 +274,8 @@ impl Planner {
         let earlier = || earlier.expect("an undo has an earlier state");
         let mut keys = match &self.scope.target {
             Target::Before(undone, range) => {
-                earlier().changed_in(*undone..=*undone, range.as_ref(), |_, _| true)?
+                earlier()
+                    .changed_in(KeyKind::Key, *undone..=*undone, range.as_ref(), |_, _| true)?
             }
             Target::Reverted(shown, range) => {
                 earlier().changed_by_steps(*shown, now.revision, range.as_ref())?
@@ -261,6 +319,7 @@ impl Planner {
     fn compare(
         &self,
         now: &Snapshot<'_>,
+        compacted: &CompactedWrites<'_>,
         keys: &[Key],
         targets: &[TargetKey],
         writer: &mut PlanWriter,
@@ -269,7 +328,7 @@ impl Planner {
         let mut done = 0;
         while done < targets.len() {
             let differences = now.read(|source| {
-                let differences = Difference::read(source, rules, &targets[done..])?;
+                let differences = Difference::read(source, rules, compacted, &targets[done..])?;
                 self.permit(source.store, &keys[done..][..differences.len()], &differences)?;
                 Ok(differences)
             })?;
@@ -301,128 +360,12 @@ impl Planner {
     }
 }
 
-impl Snapshot<'_> {
-    /// Runs one step. It is repeated if a value must be loaded first.
-    fn read<T>(
-        &self,
-        mut step: impl FnMut(Source<'_>) -> Result<T, ReadError>,
-    ) -> Result<T, Status> {
-        if !(self.is_needed)() {
-            return Err(Status::cancelled("the client has left"));
-        }
-        let result = match &self.store {
-            SnapshotStore::Member(pinned, runtime) => {
-                runtime.block_on(pinned.read(|store, values| step(Source::of(store, values))))
-            }
-            SnapshotStore::Backup(state) => step(state.source()),
-        };
-        result.map_err(|error| match error {
-            ReadError::Refused(Refusal::Compacted { .. }) => compacted_meanwhile(),
-            error => status::read(error),
-        })
-    }
-
-    /// The keys that the steps of one undo have changed, whose preview was at this snapshot's
-    /// revision, `shown`. The snapshot is pinned, so no compaction removes later revisions.
-    fn changed_by_steps(
-        &self,
-        shown: Revision,
-        now: Revision,
-        range: Option<&KeyRange>,
-    ) -> Result<Vec<Key>, Status> {
-        let mut undos = Vec::new();
-        let keys = self.changed_in(shown.next()..=now, range, |store, revision| {
-            let Some(mark) = store.undo_mark(revision).filter(|mark| mark.shown == shown) else {
-                return false;
-            };
-            let undo = (mark.target, store.author(revision).map(str::to_owned));
-            if !undos.contains(&undo) {
-                undos.push(undo);
-            }
-            true
-        })?;
-        if undos.len() > 1 {
-            return Err(Status::failed_precondition(format!(
-                "several undos began after revision {shown}: select the keys of one with --prefix"
-            )));
-        }
-        Ok(keys)
-    }
-
-    /// The keys that some of the revisions after this snapshot's have changed.
-    fn changed_in(
-        &self,
-        revisions: RangeInclusive<Revision>,
-        range: Option<&KeyRange>,
-        mut is_included: impl FnMut(&Store, Revision) -> bool,
-    ) -> Result<Vec<Key>, Status> {
-        let mut keys = Vec::new();
-        let mut next = Position::start_of(*revisions.start());
-        let mut step = |source: Source<'_>| {
-            let mut pace = Pace::default();
-            let changes = source.store.changes_from(next);
-            for change in changes.take_while(|change| revisions.contains(&change.revision)) {
-                if !pace.admit(change.key) {
-                    return Ok(true);
-                }
-                next = Position { revision: change.revision, sub: change.sub + 1 };
-                let is_selected = range.is_none_or(|range| range.contains(change.key))
-                    && is_included(source.store, change.revision);
-                if change.kind == KeyKind::Key && is_selected {
-                    keys.push(change.key.clone());
-                }
-            }
-            Ok(false)
-        };
-        while self.read(&mut step)? {}
-        Ok(keys)
-    }
-
-    /// The keys in a range, except those that have the same version in `other`.
-    fn keys_not_in(
-        &self,
-        other: Option<&Snapshot<'_>>,
-        range: &KeyRange,
-    ) -> Result<Vec<Key>, Status> {
-        let mut keys = Vec::new();
-        let mut rest = range.clone();
-        loop {
-            let mut step: Vec<_> = self.read(|source| {
-                let mut pace = Pace::default();
-                let visited = source.store.visit(&rest, self.revision);
-                let visited = visited.take_while(|(key, _)| pace.admit(key));
-                Ok(visited.map(|(key, version)| (key.clone(), written(version))).collect())
-            })?;
-            let Some((last, _)) = step.last() else { return Ok(keys) };
-            rest = rest.after(last);
-            step.retain(|(_, revision)| revision.is_some());
-            if let Some(other) = other {
-                other.read(|Source { store, .. }| {
-                    step.retain(|(key, revision)| {
-                        written(store.version_at(key, other.revision)) != *revision
-                    });
-                    Ok(())
-                })?;
-            }
-            keys.extend(step.into_iter().map(|(key, _)| key));
-        }
-    }
-}
-
-fn written(version: Option<&KeyVersion>) -> Option<Revision> {
-    version.map(KeyVersion::revision)
-}
-
 fn unknown_steps(shown: Revision) -> Status {
     Status::out_of_range(format!(
         "this member no longer knows which writes after revision {shown} belong to that undo, \
          because of a restart, a compaction or their number: try another member. `quoratectl undo \
          --to {shown} --prefix PREFIX` also reverts them, but with all that others have written there"
     ))
-}
-
-fn compacted_meanwhile() -> Status {
-    Status::out_of_range("the history was compacted in the meantime: preview the undo again")
 }
 
 /// The error for a target that the store does not have.

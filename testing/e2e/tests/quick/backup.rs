@@ -159,7 +159,6 @@ fn a_second_restore_by_time_reads_the_timeline_of_that_time() {
     });
     original.put("key", "mistake");
     wait_for_backup(&original);
-    original.kill();
     let old_timeline = format!("--backup-timeline={}", timeline_id(&backup));
     let restore = |member: &Member, flags: &[&str]| {
         let mut command = program("quorate");
@@ -177,6 +176,7 @@ fn a_second_restore_by_time_reads_the_timeline_of_that_time() {
 
     // Only a single member may use a duration.
     assert_eq!(restored(&["--at=0s"]).get("key").as_deref(), Some("mistake"));
+    original.kill();
     let [one, _] = Member::group();
     let refusal = restore(&one, &["--at=0s"]).failure();
     assert!(refusal.contains("a different time for each member: use 2"), "{refusal}");

@@ -435,7 +435,7 @@ fn recover_selects_by_label_among_many_pages() {
         let output = member.ctl(&["recover", "-n", "shop", "-l", "number=1", moment]);
         output.success().matches("kind: Pod").count()
     };
-    assert_eq!(count("--at=2200-01-01T00:00:00Z"), 30);
+    assert_eq!(count("--at=0s"), 30);
     member.ctl(&["del", "--prefix", "/registry/"]).success();
     assert_eq!(["--since=1d", "--at=21"].map(count), [30, 20]);
 }

@@ -525,7 +525,7 @@ fn founders_restore_a_revision_of_another_cluster_only_once() {
         ("--restore-at=latest", "requires --restore-at"),
         ("--restore-at=5m", "a different time for each member"),
         (&format!("--backup-to={path}"), "its own --backup-to"),
-        ("--restore-at=2999-01-01T00:00:00Z", "an earlier time"),
+        ("--restore-at=2999-01-01T00:00:00Z", "in the future"),
     ] {
         let [mut server] = servers(&["--cluster-size=1", &from, flag]);
         server.restart();

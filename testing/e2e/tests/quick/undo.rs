@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod busy;
+mod conflicts;
+mod v2;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

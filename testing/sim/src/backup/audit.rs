@@ -3,7 +3,9 @@
 //! A status, or a period in the list of the backup, is a *promise*. Each of its revisions and times
 //! must restore to the model's state (BACKUP-8), until it leaves the retention period (BACKUP-5).
 
-use quorate_backup::{BackupError, Catalog, MemberRole, RecoveryTarget, Repository, restore};
+use quorate_backup::{
+    BackupError, Catalog, MemberRole, RecoveryTarget, Repository, UnknownTime, restore,
+};
 use quorate_log::{Config, Identity, Journal, MemoryDisk};
 use quorate_member::DiskValues;
 use quorate_store::UnixMs;
@@ -190,7 +192,7 @@ impl BackupWorld {
         self.stats.revision_restores += 1;
         let restored = self.restore(catalog, RecoveryTarget::Revision(revision));
         assert!(
-            restored.as_ref().is_ok_and(|(found, _)| *found == revision),
+            restored.as_ref().is_ok_and(|found| *found == revision),
             "BACKUP-8, BACKUP-5: revision {revision} gives {restored:?}; periods: {:?}",
             catalog.periods()
         );
@@ -211,15 +213,21 @@ impl BackupWorld {
             is_dated.is_some_and(|(one, other)| !one.has_wrong_clock && !other.has_wrong_clock);
         let log_end = catalog.log_after(first).last().map_or(first, |chunk| chunk.end.index);
         let is_correct = match &restored {
-            Ok((revision, _)) if *revision == history.entry(index).revision => true,
+            Ok(revision) if *revision == history.entry(index).revision => true,
             // Without a correct clock on both sides, the time of a write cannot be known.
             _ if has_wrong_clock && !is_dated => return,
-            // BACKUP-6: otherwise, a wrong clock may cause a warning, but no silent error.
-            Ok((_, warns)) => has_wrong_clock && *warns,
-            // No object shows for how long the cluster was idle between a write and a gap.
-            Err(BackupError::NotCovered(_)) => {
-                has_wrong_clock || (next.is_none() && log_end < catalog.last_index())
+            // BACKUP-6: otherwise, a wrong clock may cause a refusal, but no silent error.
+            Ok(_) => false,
+            Err(BackupError::UnknownTime(_)) if has_wrong_clock => true,
+            // An object may not show for how long the cluster was idle before a gap or the end.
+            Err(BackupError::UnknownTime(UnknownTime::Gap(_) | UnknownTime::BeforeHistory)) => {
+                next.is_none() && log_end < catalog.last_index()
             }
+            Err(BackupError::UnknownTime(UnknownTime::AfterEnd(_))) => next.is_none(),
+            // TIME-1: any other refusal names the right revision.
+            Err(BackupError::UnknownTime(unknown)) => unknown
+                .closest_revision()
+                .is_some_and(|revision| revision.get() == history.entry(index).revision),
             // A wrong clock can also lead to an older copy, which the operator has damaged.
             Err(BackupError::Corrupt(..)) => has_wrong_clock && self.is_damaged,
             Err(_) => false,
@@ -232,16 +240,18 @@ impl BackupWorld {
             catalog.periods()
         );
         self.stats.time_restores += 1;
-        self.stats.clock_warnings += u64::from(restored.is_ok_and(|(_, warns)| warns));
+        let is_jump =
+            matches!(restored, Err(BackupError::UnknownTime(UnknownTime::ClockJump { .. })));
+        self.stats.clock_warnings += u64::from(is_jump);
     }
 
     /// Restores a moment, and compares its keys with the model's at the restored revision. Returns
-    /// that revision, and whether there was a warning about a clock.
+    /// that revision.
     pub(super) fn restore(
         &mut self,
         catalog: &Catalog,
         target: RecoveryTarget,
-    ) -> Result<(u64, bool), BackupError> {
+    ) -> Result<u64, BackupError> {
         self.note(format_args!("restores {target:?}"));
         self.stats.tally.operations += 1;
         let mut journal = empty_journal();
@@ -262,8 +272,7 @@ impl BackupWorld {
                 "BACKUP-8: entry {index}"
             );
         }
-        let warns = restored.notes.iter().any(|note| note.contains("jumped by"));
-        Ok((revision, warns))
+        Ok(revision)
     }
 }
 

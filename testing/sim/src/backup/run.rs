@@ -162,7 +162,7 @@ impl BackupWorld {
         self.record_status(history.leader);
         let catalog = self.repository().catalog().expect("no faults");
         let latest = self.restore(&catalog, RecoveryTarget::Latest);
-        let is_complete = latest.as_ref().is_ok_and(|(found, _)| *found == revision);
+        let is_complete = latest.as_ref().is_ok_and(|found| *found == revision);
         assert!(is_complete, "BACKUP-9: {latest:?} instead of {revision}");
     }
 

@@ -5,7 +5,7 @@ use quorate_client::cli::time::{MOMENT, moment};
 use quorate_proto::inspect::{Moment, RevisionsRequest};
 
 use super::deletions::{Deletions, Filter};
-use super::listing::{Listing, check_period};
+use super::listing::{Listing, check_period, check_searched};
 use crate::arguments::bytes;
 use crate::context::Context;
 use crate::from_backup::FromBackup;
@@ -70,12 +70,15 @@ impl Changes {
         };
         let listing = Listing::print(context, request, backup.location()).await?;
         listing.note_limit();
+        listing.note_end();
         if let count @ 1.. = listing.hidden.renewals {
             note(format_args!("Lease renewals hidden: {count} (use --all to show them)"));
         }
+        listing.check()?;
         if listing.row_count == 0 {
+            check_searched(&listing.request, &listing.gaps)?;
             note(format_args!("{}: use --since to look further back", listing.nothing_found()));
         }
-        listing.check()
+        Ok(())
     }
 }

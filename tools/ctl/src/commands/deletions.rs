@@ -1,4 +1,3 @@
-use quorate_backup::BackupError;
 use quorate_client::Reason;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::time::{MOMENT, moment};
@@ -9,8 +8,8 @@ use quorate_proto::inspect::{
 use quorate_proto::time::rfc3339;
 
 use super::listing::{
-    Listing, check_complete, check_period, check_problems, describe_empty, note_gap, note_gaps,
-    refuse_stale,
+    Listing, check_complete, check_period, check_problems, check_searched, describe_empty,
+    note_gap, note_gaps, note_untimed, refuse_stale,
 };
 use crate::context::Context;
 use crate::from_backup::{self, Backup, FromBackup};
@@ -119,7 +118,8 @@ impl Deletions {
             );
         } else if !has_rows && response.incidents.is_empty() && response.incomplete_until.is_none()
         {
-            let text = describe_empty(&request, response.backup.is_some());
+            check_searched(&request, &response.gaps)?;
+            let text = describe_empty(&request, &response.gaps, response.backup.is_some());
             note(format_args!(
                 "{text}: use --since to look further back, or `changes --deleted --all` to \
                  include objects that Kubernetes recreates"
@@ -140,7 +140,8 @@ async fn incidents(
         return context.for_backup_search().await?.inspect(request).await;
     };
     let flags = location.flags();
-    from_backup::read(location, move |backup| read_backup(backup, &request, &flags)).await
+    let period = [since, until];
+    from_backup::read(location, period, move |backup| read_backup(backup, &request, &flags)).await
 }
 
 fn read_backup(
@@ -151,8 +152,7 @@ fn read_backup(
     let mut deletions = quorate_history::Deletions::new(request);
     let since = quorate_history::Moment::from_wire(request.since);
     let since = since.expect("--since is a revision from 1, or a time after 1970");
-    let end = backup
-        .replay(since, &mut |source| deletions.add_all(source).map_err(BackupError::member))?;
+    let end = backup.replay(since, &mut |source| deletions.add_all(source))?;
     let mut response = deletions.finish(flags);
     backup.blame_damage(&mut response.gaps);
     response.gaps.extend(end.gap);
@@ -182,7 +182,10 @@ fn show(out: &mut Text, incident: &Incident) {
 fn report(response: &DeletionsResponse, listing: Option<&Listing>) -> Result<(), Failure> {
     let problems = response.backup.as_ref().map(|backup| &backup.problems[..]);
     match listing {
-        None => note_gaps(&response.gaps, problems),
+        None => {
+            note_untimed(response.untimed_revision);
+            note_gaps(&response.gaps, problems);
+        }
         // Only the rows continue before a restore.
         Some(listing) => {
             for gap in response.gaps.iter().filter(|gap| !listing.gaps.contains(gap)) {

@@ -88,7 +88,7 @@ impl Get {
         };
         if let Some(location) = self.backup.location() {
             let read = move |backup: &Backup| read_backup(backup, request, self.rev);
-            return show(&from_backup::read(location, read).await?);
+            return show(&from_backup::read(location, [Some(self.rev), None], read).await?);
         }
         if self.rev.time > 0 {
             let past = range_at(context, request.clone(), self.rev).await?;
@@ -201,7 +201,12 @@ async fn range_at(
     range: RangeRequest,
     at: inspect::Moment,
 ) -> Result<RangeAtResponse, Failure> {
-    let request = RangeAtRequest { range: Some(range), at: Some(at), with_backup: true };
+    let request = RangeAtRequest {
+        range: Some(range),
+        at: Some(at),
+        with_backup: true,
+        ..Default::default()
+    };
     context.for_backup_search().await?.inspect(request).await
 }
 
@@ -238,7 +243,7 @@ pub(super) async fn resolve(
         return Ok(at.revision);
     }
     let range = RangeRequest { range_end: range_end.clone(), ..RangeRequest::of(key.clone()) };
-    let request = RangeAtRequest { range: Some(range), at: Some(at), with_backup: false };
+    let request = RangeAtRequest { range: Some(range), at: Some(at), ..Default::default() };
     Ok(context.inspect(request).await?.revision)
 }
 

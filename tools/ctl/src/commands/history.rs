@@ -59,6 +59,7 @@ impl History {
             return self.print_versions(context, request).await;
         }
         let listing = Listing::print(context, request, self.backup.location()).await?;
+        listing.note_end();
         listing.check()?;
         if listing.row_count == 0 {
             return Err(Failure::error(listing.nothing_found()));
@@ -74,6 +75,7 @@ impl History {
         // Finding an earlier key of the same name would take a replay of the whole backup.
         let on_page = |listing: &mut Listing| Ok(!listing.is_backup_next || !has_creation(listing));
         let mut listing = Listing::read(context, request, self.backup.location(), on_page).await?;
+        listing.note_end();
         let compacted_version =
             if listing.request.limit > 0 { oldest_version(&listing) } else { None };
         let page = RevisionsResponse { compacted_version, ..listing.take_page() };

@@ -1,6 +1,7 @@
 //! Reads and prints the list of revisions, for `changes`, `history` and `undo`. Also says what a
 //! search of the history has missed.
 
+use quorate_backup::Point;
 use quorate_client::cli::failure::Failure;
 use quorate_client::cli::progress::Progress;
 use quorate_history::{Rows, add_hidden};
@@ -33,6 +34,8 @@ pub(super) struct Listing {
     untimed_revision: i64,
     /// What went wrong in the backup; `None` if that was not searched.
     problems: Option<Vec<String>>,
+    /// With `--from-backup`.
+    backup_end: Option<Point>,
     header: Option<ResponseHeader>,
     stale: Option<ResponseHeader>,
 }
@@ -67,11 +70,13 @@ impl Listing {
     ) -> Result<Self, Failure> {
         let mut listing = Self::new(request);
         if let Some(location) = backup {
+            let period = [listing.request.since, listing.request.until];
             let read = move |backup: &Backup| {
                 while listing.add(backup.revisions(&listing.request)?) && on_page(&mut listing)? {}
+                listing.backup_end = Some(backup.end());
                 Ok(listing)
             };
-            return from_backup::read(location, read).await;
+            return from_backup::read(location, period, read).await;
         }
         let context = context.for_backup_search().await?;
         loop {
@@ -98,6 +103,7 @@ impl Listing {
             compacted_version: None,
             untimed_revision: 0,
             problems: None,
+            backup_end: None,
             header: None,
             stale: None,
         }
@@ -156,7 +162,7 @@ impl Listing {
 
     /// Says what was searched, for an empty list.
     pub(super) fn nothing_found(&self) -> String {
-        describe_empty(&self.request, self.problems.as_ref().is_some_and(Vec::is_empty))
+        describe_empty(&self.request, &self.gaps, self.problems.as_ref().is_some_and(Vec::is_empty))
     }
 
     /// Says how to continue if the limit has ended the list.
@@ -166,15 +172,19 @@ impl Listing {
         }
     }
 
+    /// Says where an open period has ended, if that is not the present.
+    pub(super) fn note_end(&self) {
+        if let Some(end) = self.backup_end
+            && self.request.until.is_none()
+        {
+            note(format_args!("the backup ends with {end}"));
+        }
+    }
+
     /// Prints the gaps. Fails if the list may lack revisions.
     pub(super) fn check(&self) -> Result<(), Failure> {
-        if let last @ 1.. = self.untimed_revision
-            && self.request.next_revision == 0
-        {
-            note(format_args!(
-                "the revisions up to {last} were imported without their times: to list them, use \
-                 `changes --since REVISION`"
-            ));
+        if self.request.next_revision == 0 {
+            note_untimed(self.untimed_revision);
         }
         note_gaps(&self.gaps, self.problems.as_deref());
         check_problems(self.problems.as_deref())?;
@@ -183,19 +193,26 @@ impl Listing {
     }
 }
 
-/// Such as "no deletions under /app/ since revision 7 (searched the backup too)".
-pub(super) fn describe_empty(request: &RevisionsRequest, has_searched_backup: bool) -> String {
+/// Says which period was searched in vain, such as "no deletions under /app/ since revision 7".
+pub(super) fn describe_empty(
+    request: &RevisionsRequest,
+    gaps: &[Gap],
+    has_searched_backup: bool,
+) -> String {
     let mut text = String::from(if request.only_deletions { "no deletions" } else { "no changes" });
     let ObjectFilter { namespace, kind, .. } = request.filter.clone().unwrap_or_default();
     let describe = |moment: Moment| match moment.revision {
         0 => rfc3339(moment.time).to_string(),
         revision => format!("revision {revision}"),
     };
+    // The history may begin within the requested period.
+    let first = gaps.iter().filter(|gap| gap.first_revision == 0).map(|gap| gap.last_revision + 1);
+    let since = first.max().map(|revision| Moment { revision, time: 0 }).or(request.since);
     let conditions = [
         ("of kind", kind),
         ("in namespace", namespace),
         ("under", key(&request.prefix)),
-        ("since", request.since.map(describe).unwrap_or_default()),
+        ("since", since.map(describe).unwrap_or_default()),
         ("until", request.until.map(describe).unwrap_or_default()),
     ];
     for (label, value) in conditions.iter().filter(|(_, value)| !value.is_empty()) {
@@ -225,6 +242,27 @@ pub(super) fn check_period(
         return Err(Failure::arguments(format!("--until is before --since (default: {default})")));
     }
     Ok(())
+}
+
+/// Fails for a search that has found nothing, if all of its period may be before the history.
+pub(super) fn check_searched(request: &RevisionsRequest, gaps: &[Gap]) -> Result<(), Failure> {
+    if request.until.is_some() && !gaps.is_empty() {
+        return Err(Failure::error(
+            "nothing was found, but the history begins within this period or after it: see the \
+             notes above",
+        ));
+    }
+    Ok(())
+}
+
+/// Says that a period begins among the imported revisions up to `last`, unless that is 0.
+pub(super) fn note_untimed(last: i64) {
+    if last > 0 {
+        note(format_args!(
+            "the revisions up to {last} were imported without their times: to search them, use \
+             --since REVISION"
+        ));
+    }
 }
 
 /// Fails if there is a gap, other than that the history begins after the requested time.

@@ -168,7 +168,8 @@ impl Recover {
 
     async fn find(&self, context: &Context, search: Search) -> Result<Findings, Failure> {
         if let Some(location) = self.backup.location() {
-            return from_backup::read(location, |backup| search.in_backup(backup)).await;
+            let moments = [self.at, self.since];
+            return from_backup::read(location, moments, |backup| search.in_backup(backup)).await;
         }
         search.in_cluster(&context.for_backup_search().await?).await
     }

@@ -175,7 +175,11 @@ impl Undo {
         request: &mut UndoRequest,
         preview: &UndoResponse,
     ) -> Result<(), Failure> {
-        let keys = count(preview.changed_again, "key was", "keys were");
+        let keys = if preview.keys.iter().any(|key| key.is_change_unknown) {
+            count(preview.changed_again, "key may have been", "keys may have been")
+        } else {
+            count(preview.changed_again, "key was", "keys were")
+        };
         let conflict = match request.revision {
             0 => format!("{keys} changed again after that undo"),
             revision => format!("{keys} changed again after revision {revision}"),

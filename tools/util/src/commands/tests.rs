@@ -216,8 +216,8 @@ fn machines_agree_on_a_restore_and_the_next_one_starts_above_it() {
 fn a_second_restore_of_a_snapshot_starts_above_the_first() {
     let (_, first, compacted) = restore_sample(&[]).unwrap();
     assert_eq!(compacted, first.cast_signed());
-    let ended = quorate_daemon::restore::wall_clock();
-    while quorate_daemon::restore::wall_clock() == ended {
+    let ended = quorate_backup_io::wall_clock();
+    while quorate_backup_io::wall_clock() == ended {
         std::thread::yield_now();
     }
     assert!(restore_sample(&[]).unwrap().1 > first);

@@ -59,6 +59,9 @@ impl Preview<'_> {
                 if response.is_from_backup { "the backup" } else { "the cluster's history" };
             out.line(format_args!("source: {source}, at revision {}", response.to_revision));
         }
+        for problem in &response.backup_problems {
+            out.line(format_args!("cannot search all of the backup for later changes: {problem}"));
+        }
         if writes > 0 {
             self.show_warnings(out);
         }
@@ -152,15 +155,22 @@ fn show(out: &mut Text, difference: &KeyDifference, keeps_newer: bool) {
     if let Some(line) = left_out_line(difference) {
         return out.line(line);
     }
+    let conflict = if difference.is_change_unknown {
+        format!(
+            "may have been changed again: the history up to revision {changed_again} is missing"
+        )
+    } else {
+        format!("changed again by revision {changed_again}")
+    };
     if keeps_newer && *changed_again > 0 {
-        return out.line(format_args!("{name}: kept, changed again by revision {changed_again}"));
+        return out.line(format_args!("{name}: kept, {conflict}"));
     }
     let mut line = match before {
         None => format!("{name}: deleted"),
         Some(before) => format!("{name}: back to revision {}", before.revision),
     };
     if *changed_again > 0 {
-        line += &format!("; changed again by revision {changed_again}");
+        line += &format!("; {conflict}");
     }
     out.line(line);
     show_changes(out, now.as_ref(), before.as_ref());
