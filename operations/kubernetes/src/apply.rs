@@ -24,6 +24,6 @@ mod plan;
 mod server;
 
 pub use blueprint::Blueprint;
-pub use checks::is_other_cluster;
+pub use checks::{ClusterMatch, SYSTEM_NAMESPACE, compare_cluster};
 pub use plan::Plan;
 pub use server::{ApiError, ApiErrorKind, ApiRequest, ApiServer};

@@ -38,7 +38,10 @@ mod summary;
 mod wire;
 mod yaml;
 
-pub use apply::{ApiError, ApiErrorKind, ApiRequest, ApiServer, Blueprint, Plan, is_other_cluster};
+pub use apply::{
+    ApiError, ApiErrorKind, ApiRequest, ApiServer, Blueprint, ClusterMatch, Plan, SYSTEM_NAMESPACE,
+    compare_cluster,
+};
 pub use difference::Change;
 pub use error::{Error, with_memory};
 pub use key::{DEFAULT_ROOT, ObjectKey};

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_kubernetes::{
-    ApiError, ApiErrorKind, ApiRequest, ApiServer, Blueprint, LabelSelector, Object, ObjectKey,
-    Plan, Resource, decode,
+    ApiError, ApiErrorKind, ApiRequest, ApiServer, Blueprint, ClusterMatch, LabelSelector, Object,
+    ObjectKey, Plan, Resource, compare_cluster, decode,
 };
 use serde_json::{Value, json};
 
@@ -180,6 +180,43 @@ fn a_webhook_is_not_created_while_its_server_is_blocked() {
     let lines = server.recover().unwrap();
     assert!(lines.contains("blocked by namespace/shop"), "{lines}");
     assert_eq!(server.objects.len(), 1);
+}
+
+#[test]
+fn only_an_equal_uid_shows_that_the_cluster_is_the_same() {
+    use ClusterMatch::{Other, Same, Unknown};
+    let origin = ["kube-system", "shop"].map(|name| (name.to_owned(), "ours".to_owned())).into();
+    // `None`: the user may not read it.
+    for (system, shop, expected) in [
+        (Some("ours"), Some("theirs"), Same),
+        (Some("theirs"), Some("ours"), Other),
+        (None, Some("ours"), Same),
+        (None, Some("theirs"), Unknown),
+        (None, Some(""), Unknown),
+    ] {
+        let mut server = Server::default();
+        for (path, uid) in [("/api/v1/namespaces/kube-system", system), (NAMESPACE, shop)] {
+            server.objects.insert(path.into(), json!({"metadata": {"uid": uid}}));
+        }
+        server.lost_response = system.is_none().then_some((1, ApiErrorKind::Refused));
+        assert_eq!(compare_cluster(&origin, &mut server).unwrap(), expected, "{system:?} {shop:?}");
+    }
+    assert_eq!(compare_cluster(&BTreeMap::new(), &mut Server::default()).unwrap(), Unknown);
+}
+
+#[test]
+fn a_stateful_set_without_its_claim_is_counted() {
+    let set = json!({
+        "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "a", "namespace": "shop"},
+        "spec": {"volumeClaimTemplates": [{"metadata": {"name": "data"}}]},
+    });
+    let key = ObjectKey::parse("/registry", b"/registry/statefulsets/shop/a").unwrap();
+    let mut server = Server::default();
+    for expected in [1, 0] {
+        let objects = vec![blueprint(SHOP[0]), Blueprint::new(key, object(&set)).unwrap()];
+        assert_eq!(Plan::new(objects, &mut server).unwrap().sets_without_data(), expected);
+        server.objects.insert(format!("{NAMESPACE}/persistentvolumeclaims/data-a-0"), json!({}));
+    }
 }
 
 #[test]

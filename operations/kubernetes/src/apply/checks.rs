@@ -10,21 +10,47 @@ use crate::object::items;
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
-/// Whether the server belongs to another cluster than the one in which the namespace `kube-system`,
-/// which cannot be deleted, has the UID `origin`. Returns `None` if it cannot be read.
+/// The namespace that identifies a cluster, because it cannot be deleted.
+pub const SYSTEM_NAMESPACE: &str = "kube-system";
+
+/// Whether an API server belongs to the cluster that the objects come from.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum ClusterMatch {
+    /// A namespace has the same UID in both.
+    Same,
+    /// The namespace `kube-system` has another UID.
+    Other,
+    /// Nothing that the user may read shows it.
+    Unknown,
+}
+
+/// Compares the server's namespaces with the UIDs that they have in the database, by name. A user
+/// who may not read `kube-system` can usually read the namespace of the objects.
 ///
 /// # Errors
 /// If the server does not respond.
-pub fn is_other_cluster(
-    origin: &str,
+pub fn compare_cluster(
+    origin: &BTreeMap<String, String>,
     server: &mut dyn ApiServer,
-) -> Result<Option<bool>, ApiError> {
-    match get(server, "/api/v1/namespaces/kube-system") {
-        Ok(namespace) => {
-            Ok(namespace.map(|namespace| text(&namespace["metadata"]["uid"]) != origin))
+) -> Result<ClusterMatch, ApiError> {
+    let mut result = ClusterMatch::Unknown;
+    for (name, origin_uid) in origin {
+        let namespace = match get(server, &format!("/api/v1/namespaces/{}", escape(name))) {
+            Ok(namespace) => namespace.unwrap_or_default(),
+            Err(error) => error.into_refusal().map(|_| Value::Null)?,
+        };
+        let uid = text(&namespace["metadata"]["uid"]);
+        if uid.is_empty() || origin_uid.is_empty() {
+            continue;
         }
-        Err(error) => error.into_refusal().map(|_| None),
+        if uid == origin_uid {
+            result = ClusterMatch::Same;
+        } else if name == SYSTEM_NAMESPACE {
+            // Any other namespace may have been created again.
+            return Ok(ClusterMatch::Other);
+        }
     }
+    Ok(result)
 }
 
 /// The cluster before the recovery.
@@ -34,12 +60,20 @@ pub(super) struct Target<'a> {
     pub(super) planned: BTreeSet<String>,
     /// The checks that were not possible, usually for lack of a permission.
     pub(super) skipped: Vec<String>,
+    /// The number of StatefulSets whose claims are missing, or cannot be read.
+    pub(super) sets_without_data: usize,
     cache: BTreeMap<String, Option<Value>>,
 }
 
 impl<'a> Target<'a> {
     pub(super) fn new(server: &'a mut dyn ApiServer) -> Self {
-        Self { server, planned: BTreeSet::new(), skipped: Vec::new(), cache: BTreeMap::new() }
+        Self {
+            server,
+            planned: BTreeSet::new(),
+            skipped: Vec::new(),
+            sets_without_data: 0,
+            cache: BTreeMap::new(),
+        }
     }
 
     /// Returns `None` if there is nothing at the path, and `null` if that is unknown.
@@ -153,11 +187,19 @@ impl<'a> Target<'a> {
         for template in items(&set.body["spec"]["volumeClaimTemplates"]) {
             let names = [template, &set.body].map(|part| escape(text(&part["metadata"]["name"])));
             let claim = format!("persistentvolumeclaims/{}-{first}", names.join("-"));
-            if self.will_lack(&format!("/api/v1/namespaces/{namespace}/{claim}"))? {
-                return Ok(Some(format!(
-                    "its pods will get empty volumes because {claim} is missing"
-                )));
+            let path = format!("/api/v1/namespaces/{namespace}/{claim}");
+            if self.planned.contains(&path) {
+                continue;
             }
+            let warning = match self.read(&path)? {
+                None => format!("its pods will get empty volumes because {claim} is missing"),
+                Some(Value::Null) => {
+                    format!("its pods may get empty volumes because {claim} cannot be read")
+                }
+                Some(_) => continue,
+            };
+            self.sets_without_data += 1;
+            return Ok(Some(warning));
         }
         Ok(None)
     }

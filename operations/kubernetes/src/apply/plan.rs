@@ -24,6 +24,7 @@ const MAX_UPDATES: usize = 10;
 pub struct Plan {
     steps: Vec<PlannedObject>,
     warnings: Vec<String>,
+    sets_without_data: usize,
 }
 
 #[derive(Debug)]
@@ -77,7 +78,7 @@ impl Plan {
             owner.is_none_or(|owner| existing.iter().all(|uid| uid != owner))
         });
         let warnings = target.webhook_warnings()?.into_iter().chain(target.skipped).collect();
-        Ok(Self { steps, warnings })
+        Ok(Self { steps, warnings, sets_without_data: target.sets_without_data })
     }
 
     /// The number of objects that are still to be created or finished.
@@ -88,6 +89,11 @@ impl Plan {
     /// The number of objects that the state of the cluster rules out.
     pub fn blocked(&self) -> usize {
         self.steps.iter().filter(|step| step.action == Action::Blocked).count()
+    }
+
+    /// The number of StatefulSets to create whose pods would start on empty volumes, or may.
+    pub fn sets_without_data(&self) -> usize {
+        self.sets_without_data
     }
 
     /// Creates the objects, and reports a line for each. Those that fail stay pending.

@@ -2,6 +2,7 @@ mod encryption;
 mod kubectl;
 mod search;
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -9,14 +10,14 @@ use quorate_client::cli::failure::Failure;
 use quorate_client::cli::time::{MOMENT, moment};
 use quorate_history::{ObjectPattern, Query};
 use quorate_kubernetes::{
-    Blueprint, DEFAULT_ROOT, LabelSelector, ObjectKey, Plan, is_other_cluster,
+    Blueprint, ClusterMatch, DEFAULT_ROOT, LabelSelector, ObjectKey, Plan, compare_cluster,
 };
 use quorate_proto::inspect::{self, RecoverRequest, RecoverResponse};
 
 use self::encryption::Keyring;
 use self::kubectl::Kubectl;
 use self::search::{Findings, Search};
-use super::listing::{check_complete, check_problems, note_gaps, refuse_stale};
+use super::listing::{check_complete, check_problems, note_gaps, note_untimed, refuse_stale};
 use crate::arguments::bytes;
 use crate::context::Context;
 use crate::from_backup::{self, FromBackup, failed};
@@ -85,10 +86,10 @@ pub(crate) struct Recover {
     /// Skip the confirmation prompt.
     #[arg(long, requires = "apply")]
     yes: bool,
-    /// Continue even if some objects cannot be recovered.
+    /// Continue even if objects or volumes are missing.
     #[arg(long, requires = "apply")]
     allow_partial: bool,
-    /// Allow objects from a different Kubernetes cluster.
+    /// Allow a different or unverified Kubernetes cluster.
     #[arg(long, requires = "apply")]
     allow_other_cluster: bool,
     #[command(flatten)]
@@ -117,7 +118,8 @@ impl Recover {
         let search = self.search(print)?;
         search.begin()?;
         let cluster = self.apply.then(|| self.kubectl.connect()).transpose()?;
-        let Findings { response, blueprints, origin } = self.find(context, search).await?;
+        let Findings { response, blueprints, origin, has_separate_deletions } =
+            self.find(context, search).await?;
         if !self.apply {
             print.response(&response, |out| out.text(&response.manifests))?;
         }
@@ -129,7 +131,15 @@ impl Recover {
         if blueprints.is_empty() {
             return completeness;
         }
-        self.check_cluster(&cluster, origin.as_deref())?;
+        self.check_cluster(&cluster, &origin)?;
+        // Without a prompt, nobody would notice that a revoked permission returns, too.
+        if has_separate_deletions && self.yes && !self.dry_run && self.since.is_none() {
+            return Err(failed(
+                "the objects were deleted at different times, and some perhaps on purpose, so \
+                 nothing was written: choose the deletions with --since, which `changes --deleted` \
+                 prints for each",
+            ));
+        }
         self.create(print, &cluster, blueprints, completeness)
     }
 
@@ -162,7 +172,7 @@ impl Recover {
                 is_for_apply: self.apply,
             },
             keyring: keyring.transpose()?,
-            origin: None,
+            origin: BTreeMap::new(),
         })
     }
 
@@ -175,6 +185,7 @@ impl Recover {
     }
 
     fn print_notes(&self, response: &RecoverResponse) {
+        note_untimed(response.untimed_revision);
         note_gaps(&response.gaps, backup_problems(response));
         for remark in &response.notes {
             match ObjectKey::parse(&self.etcd_prefix, &remark.key) {
@@ -216,27 +227,37 @@ impl Recover {
                 Err(failed(format!("no objects found: {advice}")))
             }
             (0, _) => Err(failed("all objects were skipped: see the notes above")),
+            _ if self.since.is_some() && !response.gaps.is_empty() => Err(failed(
+                "objects may be missing, because a part of the period in --since was not searched: \
+                 see the notes above",
+            )),
             _ => check_complete(&response.gaps),
         }
     }
 
     /// The endpoints and the kubeconfig are chosen separately, so they may not belong together.
-    fn check_cluster(&mut self, cluster: &str, origin: Option<&str>) -> Result<(), Failure> {
-        let is_other = origin.map(|origin| is_other_cluster(origin, &mut self.kubectl));
-        match is_other.transpose().map_err(failed)?.flatten() {
-            Some(true) if !self.allow_other_cluster => {
-                return Err(failed(format!(
-                    "the objects come from a different cluster than context {cluster}, so nothing \
-                     was written: choose the right --context, or use --allow-other-cluster"
-                )));
-            }
-            Some(_) => {}
-            None => note(format_args!(
-                "cannot read namespace/kube-system: make sure that context {cluster} is the \
-                 cluster that the objects come from"
-            )),
+    fn check_cluster(
+        &mut self,
+        cluster: &str,
+        origin: &BTreeMap<String, String>,
+    ) -> Result<(), Failure> {
+        if self.allow_other_cluster {
+            return Ok(());
         }
-        Ok(())
+        let problem = match compare_cluster(origin, &mut self.kubectl).map_err(failed)? {
+            ClusterMatch::Same => return Ok(()),
+            ClusterMatch::Other => {
+                format!("the objects come from a different cluster than context {cluster}")
+            }
+            ClusterMatch::Unknown => format!(
+                "context {cluster} may be a different cluster: namespace/kube-system cannot be \
+                 compared, and no other namespace has the same UID in both"
+            ),
+        };
+        Err(failed(format!(
+            "{problem}, so nothing was written: choose the right --context, or use \
+             --allow-other-cluster"
+        )))
     }
 
     /// Shows the plan, and executes it. Blocking is harmless here: nothing else runs any more.
@@ -257,6 +278,10 @@ impl Recover {
             0 => Ok(()),
             count => Err(failed(format!("blocked objects: {count}"))),
         });
+        let completeness = completeness.and(match plan.sets_without_data() {
+            0 => Ok(()),
+            count => Err(failed(format!("StatefulSets that may start on empty volumes: {count}"))),
+        });
         if self.dry_run || pending == 0 {
             return completeness;
         }
@@ -265,7 +290,7 @@ impl Recover {
             && !self.allow_partial
         {
             return Err(failed(format!(
-                "{}\nnothing was written: to recover the other objects, use --allow-partial",
+                "{}\nnothing was written: to continue without what is missing, use --allow-partial",
                 failure.text
             )));
         }

@@ -1,12 +1,13 @@
 //! Feeds a [`Recovery`] in this process, where values can be decrypted, from a backup or a cluster.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::SystemTime;
 
 use quorate_backup::BackupError;
 use quorate_client::cli::failure::Failure;
 use quorate_history::{Batch, Moment, Query, Recovery, Source};
-use quorate_kubernetes::{Blueprint, decode};
+use quorate_kubernetes::{Blueprint, ObjectKey, SYSTEM_NAMESPACE, decode};
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::inspect::{self, RawSearch, RecoverRequest, RecoverResponse};
 use quorate_proto::time::unix_ms;
@@ -23,21 +24,24 @@ const ONLY_ONE_DAY: &str =
     "only the last 24 hours of the backup were searched: for earlier deletions, use --since";
 
 /// The result of a search.
+#[derive(Default)]
 pub(super) struct Findings {
     /// The manifests and notes.
     pub(super) response: RecoverResponse,
     /// The objects, only with `--apply`.
     pub(super) blueprints: Vec<Blueprint>,
     /// [`Search::origin`], only with `--apply`.
-    pub(super) origin: Option<String>,
+    pub(super) origin: BTreeMap<String, String>,
+    /// See [`Recovery::has_separate_deletions`]; only with `--apply`.
+    pub(super) has_separate_deletions: bool,
 }
 
 pub(super) struct Search {
     pub(super) request: RecoverRequest,
     pub(super) query: Query,
     pub(super) keyring: Option<Keyring>,
-    /// The UID of the namespace `kube-system`, once it is read. It identifies the cluster.
-    pub(super) origin: Option<String>,
+    /// The UIDs of the namespaces that identify the cluster, by name, once they are read.
+    pub(super) origin: BTreeMap<String, String>,
 }
 
 impl Search {
@@ -52,33 +56,53 @@ impl Search {
         recovery.add(batch).map_err(failed)
     }
 
-    fn origin_key(&self) -> String {
+    /// The system's namespace, and those that the request names.
+    fn origin_namespaces(&self) -> BTreeSet<String> {
+        let RecoverRequest { keys, namespace, root, .. } = &self.request;
+        let scope = if namespace.is_empty() { "default" } else { namespace };
+        let of_keys = keys.iter().filter_map(|key| ObjectKey::parse(root, key)?.namespace);
+        of_keys.chain([SYSTEM_NAMESPACE, scope]).map(str::to_owned).collect()
+    }
+
+    fn namespace_key(&self, name: &str) -> String {
         let root = self.request.root.trim_end_matches('/');
-        format!("{root}/namespaces/kube-system")
+        format!("{root}/namespaces/{name}")
     }
 
-    fn decode_origin(&self, value: &[u8]) -> Option<String> {
-        let key = self.origin_key();
+    /// Records the UID in the stored `value` of a namespace.
+    fn add_origin(&mut self, name: String, value: &[u8]) {
+        let key = self.namespace_key(&name);
         let plaintext = self.keyring.as_ref().and_then(|keys| keys.decrypt(key.as_bytes(), value));
-        let namespace = decode(plaintext.as_deref().unwrap_or(value))?.ok()?;
-        Some(namespace.uid().to_owned())
+        if let Some(Ok(namespace)) = decode(plaintext.as_deref().unwrap_or(value)) {
+            self.origin.insert(name, namespace.uid().to_owned());
+        }
     }
 
-    async fn read_origin(&self, context: &Context) -> Result<Option<String>, Failure> {
-        let request = RangeRequest { serializable: true, ..RangeRequest::of(self.origin_key()) };
-        let response = context.client.read(request).await?;
-        Ok(response.kvs.first().and_then(|entry| self.decode_origin(&entry.value)))
+    async fn read_origin(&mut self, context: &Context) -> Result<(), Failure> {
+        for name in self.origin_namespaces() {
+            let key = self.namespace_key(&name);
+            let request = RangeRequest { serializable: true, ..RangeRequest::of(key) };
+            if let Some(entry) = context.client.read(request).await?.kvs.first() {
+                self.add_origin(name, &entry.value);
+            }
+        }
+        Ok(())
     }
 
     fn finish(&self, recovery: Recovery) -> Result<Findings, Failure> {
+        let has_separate_deletions = recovery.has_separate_deletions();
         let (response, blueprints) = recovery.finish_with_blueprints().map_err(failed)?;
-        Ok(Findings { response, blueprints, origin: self.origin.clone() })
+        Ok(Findings { response, blueprints, origin: self.origin.clone(), has_separate_deletions })
     }
 
     fn read_source(&mut self, recovery: &mut Recovery, source: Source<'_>) -> Result<(), Failure> {
-        if self.query.is_for_apply && self.origin.is_none() {
-            let value = source.current_value(&self.origin_key());
-            self.origin = value.and_then(|value| self.decode_origin(&value));
+        if self.query.is_for_apply {
+            // A namespace may be created again, so the last state of a backup counts.
+            for name in self.origin_namespaces() {
+                if let Some(value) = source.current_value(&self.namespace_key(&name)) {
+                    self.add_origin(name, &value);
+                }
+            }
         }
         while self.add(recovery, recovery.read(source).map_err(failed)?)? {}
         Ok(())
@@ -104,19 +128,20 @@ impl Search {
             let result = self.read_source(&mut recovery, source);
             result.map(ControlFlow::Continue).map_err(|failure| BackupError::member(failure.text))
         })?;
-        let (mut response, blueprints) = recovery.finish_with_blueprints().map_err(failed)?;
+        let mut findings = self.finish(recovery)?;
+        let response = &mut findings.response;
         backup.blame_damage(&mut response.gaps);
         if is_default && backup.start().time.0 < time {
             note(ONLY_ONE_DAY);
         }
         response.gaps.extend(end.gap);
         response.backup.get_or_insert_default();
-        Ok(Findings { response, blueprints, origin: self.origin })
+        Ok(findings)
     }
 
     pub(super) async fn in_cluster(mut self, context: &Context) -> Result<Findings, Failure> {
         if self.query.is_for_apply {
-            self.origin = self.read_origin(context).await?;
+            self.read_origin(context).await?;
         }
         if self.request.at.or(self.request.since).is_some() {
             return self.ask_member(context).await;
@@ -142,7 +167,7 @@ impl Search {
         // If the request contains the whole query, the member searches without sending its history.
         if self.query.is_empty() && self.keyring.is_none() {
             let response = context.inspect(self.request.clone()).await?;
-            return Ok(Findings { response, blueprints: Vec::new(), origin: None });
+            return Ok(Findings { response, ..Findings::default() });
         }
         let mut recovery = self.begin()?;
         let mut request =
@@ -160,6 +185,7 @@ impl Search {
             }
             report.header = page.header;
             report.is_stale |= page.is_stale;
+            report.untimed_revision = report.untimed_revision.max(page.untimed_revision);
             if let Some(backup) = page.backup {
                 report.backup.get_or_insert_default().problems.extend(backup.problems);
             }
@@ -173,8 +199,9 @@ impl Search {
             request.raw = Some(RawSearch { next: page.next, ..self.query.to_wire() });
         }
         let mut findings = self.finish(recovery)?;
-        let RecoverResponse { header, is_stale, backup, .. } = report;
-        findings.response = RecoverResponse { header, is_stale, backup, ..findings.response };
+        let RecoverResponse { header, is_stale, untimed_revision, backup, .. } = report;
+        findings.response =
+            RecoverResponse { header, is_stale, untimed_revision, backup, ..findings.response };
         Ok(findings)
     }
 }
