@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use quorate_store::command::FIRST_FORMAT;
 use quorate_store::tree::View;
 use quorate_store::{ClusterTime, Key, KeyVersion, Store};
 
@@ -35,6 +36,11 @@ impl TtlLeases {
         version: &KeyVersion,
     ) -> Option<i64> {
         if version.count() == 0 || version.expiry().lease() != 0 {
+            return None;
+        }
+        // A build of the first format would import a directory's TTL as a lease of its keys, which
+        // a refresh of the directory does not extend.
+        if header.format == FIRST_FORMAT && version.expiry().deadline().is_none() {
             return None;
         }
         let tree = View::new(store, header.head.revision);
