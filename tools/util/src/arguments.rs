@@ -234,22 +234,22 @@ pub struct Import {
     #[arg(long, conflicts_with = "v2_prefix")]
     pub without_v2: bool,
     /// Import v2 keys although that compacts the v3 history.
-    #[arg(long, conflicts_with = "without_v2")]
+    #[arg(long, hide_short_help = true, conflicts_with = "without_v2")]
     pub drop_history: bool,
     /// Import although etcd was never compacted.
     ///
     /// Its clients may rely on old revisions, which Quorate compacts by default. To keep them, start
     /// the server with --auto-compaction-retention=0.
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     pub confirm_retention: bool,
     /// Confirm that no other member's log ends later than this one.
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     pub confirm_newest: bool,
     /// Import a copy of member/snap/db, which may lack recent writes.
-    #[arg(long, conflicts_with = "wal_dir")]
+    #[arg(long, hide_short_help = true, conflicts_with = "wal_dir")]
     pub without_wal: bool,
     /// Import a file's keys with a lease or TTL, although their holders may have changed.
-    #[arg(long, conflicts_with = "without_leased_keys")]
+    #[arg(long, hide_short_help = true, conflicts_with = "without_leased_keys")]
     pub with_leased_keys: bool,
 }
 

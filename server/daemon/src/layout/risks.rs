@@ -37,7 +37,7 @@ mod tests {
     fn only_an_explicit_setting_accepts_a_loss_of_history() {
         let default = Config::default().member.auto_compaction;
         check(&[ImportRisk::NeverCompacted], default, true).unwrap_err();
-        check(&[ImportRisk::NeverCompacted], AutoCompaction::Off, false).unwrap();
+        check(&[ImportRisk::NeverCompacted], AutoCompaction::Never, false).unwrap();
         for risk in [ImportRisk::V2Keys(7), ImportRisk::Memory(7)] {
             check(&[risk], AutoCompaction::Off, false).unwrap_err();
             check(&[risk], default, true).unwrap();

@@ -599,7 +599,7 @@ fn two_clusters_that_were_rescued_apart_report_a_split_brain() {
     let mut servers = form::<3>(&[FAST]);
     servers.iter_mut().for_each(Member::kill);
     follow_plan(&servers[0], &[]);
-    follow_plan(&servers[1], &["--bump-revision=30000000000"]);
+    follow_plan(&servers[1], &[]);
     servers[..2].iter_mut().for_each(Member::restart);
     for server in &servers[..2] {
         wait_until("a split brain", || server.ctl(&["status"]).text.contains("Two timelines"));
