@@ -1,7 +1,7 @@
 //! Limits the space that the refused requests of clients without a login take (AUDITLOG-7).
 //!
-//! A rate limit would only delay the rotation. So their lines have a budget in bytes, which only the
-//! lines of other requests refill.
+//! A rate limit would only delay the rotation. So their lines have a budget in bytes, which only
+//! the lines of other requests refill.
 
 /// The full budget is this fraction of a file.
 const FILE_DIVISOR: u64 = 16;

@@ -1,4 +1,4 @@
-//! Ports that are more open than the operator intends (EXPOSURE-1).
+//! Ports that are more open than the operator intends.
 
 use std::fs;
 
@@ -60,6 +60,7 @@ fn a_join_secret_with_an_open_peer_port_forms_no_cluster() {
     assert!(!server.data_dir().join("identity").exists());
 }
 
+/// EXPOSURE-1
 #[test]
 fn an_existing_cluster_with_an_open_peer_port_starts_and_heals_and_doctor_fails() {
     let mut servers: [Member; 3] = form(&[]);
