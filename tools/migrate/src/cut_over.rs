@@ -88,8 +88,8 @@ async fn stop_writes(pair: Pair<'_>) -> Result<(), Stop> {
     }
     if status.attempt == 0 && release::is_stopped(source, command).await? {
         return Err(Stop::fail(
-            "etcd is read-only because of a cut-over that the new cluster has no record of, so this \
-             copy may be missing the writes of clients that have switched",
+            "etcd is read-only because of a cut-over that the new cluster has no record of, so \
+             this copy may be missing the writes of clients that have switched",
         ));
     }
     // From here on, no `End` of an earlier attempt or process can take effect.

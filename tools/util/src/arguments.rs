@@ -238,8 +238,8 @@ pub struct Import {
     pub drop_history: bool,
     /// Import although etcd was never compacted.
     ///
-    /// Its clients may rely on old revisions, which Quorate compacts by default. To keep them, start
-    /// the server with --auto-compaction-retention=0.
+    /// Its clients may rely on old revisions, which Quorate compacts by default. To keep them,
+    /// start the server with --auto-compaction-retention=0.
     #[arg(long, hide_short_help = true)]
     pub confirm_retention: bool,
     /// Confirm that no other member's log ends later than this one.

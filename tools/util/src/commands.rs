@@ -136,8 +136,8 @@ fn import(command: &Import) -> Done {
     let database = etcd_files::open_unverified(file, HashCheck::IfPresent)?;
     if !etcd_files::has_hash(&database)? && !command.without_wal {
         let error = "this is a database without its write-ahead log, so it may lack acknowledged \
-            writes, and has no v2 keys. Pass etcd's data directory (the one that contains member/), \
-            or add --without-wal";
+            writes, and has no v2 keys. Pass etcd's data directory (the one that contains \
+            member/), or add --without-wal";
         return Err(named(file, &error).into());
     }
     let source = Source { database: &database, check: HashCheck::IfPresent, etcd_dir: None };

@@ -38,8 +38,8 @@ pub(crate) fn export(owner: &Owner, file: &Path) -> Done {
     // Keep the partial snapshot, but fail so that scripts do not take it for a complete one.
     if !losses.is_empty() {
         return Err(format!(
-            "{}, so {file} stops at revision {revision} and may be missing writes or history. `quorate \
-             rescue` can take the rest from other members or a backup",
+            "{}, so {file} stops at revision {revision} and may be missing writes or history. \
+             `quorate rescue` can take the rest from other members or a backup",
             losses.join(" and ")
         )
         .into());
