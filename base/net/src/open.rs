@@ -9,7 +9,7 @@ use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
@@ -294,16 +294,45 @@ impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
         let read = Pin::new(&mut self.stream).poll_read(context, to);
         let count = to.filled().len() - before;
         self.open.received_bytes.add_unshared(count as u64);
+        if let Poll::Ready(Err(error)) = &read {
+            log_if_local(error);
+        }
         read
     }
 }
 
 impl<S> Counted<S> {
     fn sent(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
-        if let Poll::Ready(Ok(count)) = written {
-            self.open.sent_bytes.add_unshared(count as u64);
+        match &written {
+            Poll::Ready(Ok(count)) => self.open.sent_bytes.add_unshared(*count as u64),
+            Poll::Ready(Err(error)) => log_if_local(error),
+            Poll::Pending => {}
         }
         written
+    }
+}
+
+/// Logs the first failure of a socket that neither the client nor the network has caused.
+#[cold]
+fn log_if_local(error: &io::Error) {
+    use io::ErrorKind as Kind;
+    static LOGGED: Once = Once::new();
+    let is_remote = matches!(
+        error.kind(),
+        Kind::BrokenPipe
+            | Kind::ConnectionAborted
+            | Kind::ConnectionRefused
+            | Kind::ConnectionReset
+            | Kind::HostUnreachable
+            | Kind::NetworkUnreachable
+            | Kind::NotConnected
+            | Kind::TimedOut
+    );
+    // Errors of TLS have no code.
+    if error.raw_os_error().is_some() && !is_remote {
+        LOGGED.call_once(|| {
+            tracing::warn!(%error, "the system refused to send or receive on a connection");
+        });
     }
 }
 

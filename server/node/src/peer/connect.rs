@@ -42,7 +42,7 @@ pub(crate) enum LinkError {
     Io(#[from] io::Error),
     #[error("no response within {} s", CONNECT_TIMEOUT.as_secs())]
     TimedOut,
-    #[error("{what}: {0}", what = describe_http_error(.0))]
+    #[error("{}", describe_http_error(.0))]
     Http(#[from] hyper::Error),
     #[error(
         "the peer is not a Quorate member; etcd and Quorate cannot be members of the same cluster"
@@ -115,8 +115,15 @@ impl LinkError {
     }
 }
 
-fn describe_http_error(error: &hyper::Error) -> &'static str {
-    if error.is_parse() { "the response is not from a Quorate member" } else { "connection lost" }
+fn describe_http_error(error: &hyper::Error) -> String {
+    if error.is_parse() {
+        return format!("the response is not from a Quorate member: {error}");
+    }
+    // hyper's own text omits the system's error.
+    match error.source() {
+        Some(cause) => format!("connection lost: {error}: {cause}"),
+        None => format!("connection lost: {error}"),
+    }
 }
 
 /// The other members run etcd.
