@@ -6,7 +6,7 @@
 //! CALLS-1: no response is wrong, whichever call fails.
 //! CALLS-2: the workload succeeds, or the member reports the system's error.
 //! CALLS-3: once the call works again, the member recovers, with all acknowledged writes. It needs
-//!     a restart only if it has exited.
+//!     a restart only if it has exited, or says so.
 //!
 //! `QUORATE_CALLS=fdatasync,mincore` selects some of the calls.
 
@@ -27,15 +27,17 @@ use self::strace::Tracer;
 use self::workloads::Workload;
 
 /// Calls that have no failure to report, so that neither libc nor Rust checks their result.
-const INFALLIBLE: [&str; 11] = [
+const INFALLIBLE: [&str; 13] = [
     "exit",
     "exit_group",
     "futex",
     "getegid",
     "geteuid",
+    "getgid",
     "getpid",
     "getppid",
     "gettid",
+    "getuid",
     "restart_syscall",
     "rt_sigreturn",
     "sched_yield",
@@ -116,6 +118,9 @@ fn fail(workload: Workload, call: &str) -> Result<String> {
     let mut tracer = Tracer::new(Some(call));
     workload.run(&mut site, &mut tracer)?;
     let was_called = !tracer.finish()?.is_empty();
+    if matches!(workload, Workload::Restart) && site.has_ended_before_main() {
+        return Ok("the program could not be loaded".to_owned());
+    }
     let report = site.error_report();
     let failures = site.failures.join("; ");
     // The server's log needs `write`, so it cannot report that failure.
@@ -127,7 +132,7 @@ fn fail(workload: Workload, call: &str) -> Result<String> {
     site.recover()?;
     Ok(match report {
         Some(line) if failures.is_empty() => format!("continued, and reported: {line}"),
-        Some(line) => format!("failed, and reported: {line}"),
+        Some(line) => format!("reported: {line}\n    and failed: {failures:.300}"),
         None if !failures.is_empty() => format!("failed: {failures}"),
         None if was_called => "continued".to_owned(),
         None => "not called in this run".to_owned(),

@@ -62,6 +62,15 @@ fn write(writer: &mut Writer, index: u64) {
     writer.run(LogRequest::Persist(persist), || None).expect("the disk works");
 }
 
+/// Runs only the job that prepares a segment, and fails its first change of the disk.
+fn fail_preparation(disk: &SimDisk, writer: &mut Writer) {
+    let files = writer.files_mut();
+    files.jobs.retain(|job| matches!(job, FileJob::Prepare(..)));
+    assert_eq!(files.jobs.len(), 1);
+    disk.refuse_at(disk.effects(), DiskErrorKind::Other);
+    files.run_jobs();
+}
+
 fn probe(writer: &mut Writer) -> Result<(), DiskError> {
     let (response, result) = channel();
     writer.run(LogRequest::Probe(response), || None).expect("the disk works");
@@ -85,8 +94,7 @@ fn a_segment_that_was_not_prepared_fails_the_probe_until_a_retry_succeeds() {
     let mut writer = start(&disk);
     write(&mut writer, 1);
     for _ in 0..2 {
-        disk.refuse_at(disk.effects(), DiskErrorKind::Other);
-        writer.files_mut().run_jobs();
+        fail_preparation(&disk, &mut writer);
         probe(&mut writer).unwrap_err();
         probe(&mut writer).unwrap_err();
         assert_eq!(writer.files().jobs.len(), 1, "one retry runs at a time");
@@ -101,8 +109,7 @@ fn a_failure_is_forgotten_once_the_journal_has_prepared_the_segment_itself() {
     let disk = SimDisk::new();
     let mut writer = start(&disk);
     write(&mut writer, 1);
-    disk.refuse_at(disk.effects(), DiskErrorKind::Other);
-    writer.files_mut().run_jobs();
+    fail_preparation(&disk, &mut writer);
     (2..=4).for_each(|index| write(&mut writer, index));
     assert_eq!(probe(&mut writer), Ok(()));
 }

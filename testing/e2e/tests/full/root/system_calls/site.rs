@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use quorate_testkit::{
-    Member, Output, TIMEOUT, base64, bytes, int, program, run, scratch, start_all, try_wait_for,
-    wait_for,
+    Member, Output, TIMEOUT, base64, int, program, run, scratch, start_all, try_wait_for, wait_for,
 };
 use serde_json::json;
 use tempfile::TempDir;
@@ -15,15 +14,15 @@ use tempfile::TempDir;
 const PASSWORD: &str = "a-password-for-root";
 /// Time after which a step has failed, although the member has reported no error.
 const STEP_TIMEOUT: Duration = Duration::from_secs(40);
+/// The same once it has reported one, which would explain the failure.
+const REPORTED_STEP_TIMEOUT: Duration = Duration::from_secs(6);
 /// A workload ends after this many failed steps, because each may wait for a timeout.
 const MAX_FAILURES: usize = 2;
-/// How a program reports EPERM. Rust's allocator and the dynamic loader omit the system's error.
-const ERROR_TEXTS: [&str; 4] = [
-    "Operation not permitted",
-    "(os error 1)",
-    "memory allocation of",
-    "error while loading shared libraries",
-];
+/// The exit code of the dynamic loader.
+const LOADER_FAILURE: i32 = 127;
+/// How a program reports EPERM. Rust's allocator and glibc omit the system's error.
+const ERROR_TEXTS: [&str; 4] =
+    ["Operation not permitted", "(os error 1)", "memory allocation of", "Fatal glibc error"];
 
 /// The result of one attempt of a step: what the client got, or how it failed.
 pub(super) type Attempt<T> = std::result::Result<T, String>;
@@ -71,8 +70,14 @@ impl Site {
     /// The first line in which the victim, or an error that it has returned, reports the fault.
     pub(super) fn error_report(&self) -> Option<String> {
         let text = self.victim.log() + &self.failures.join("\n");
-        let mut lines = text.lines();
-        lines.find(|line| ERROR_TEXTS.iter().any(|error| line.contains(error))).map(str::to_owned)
+        text.lines().find(|line| is_report(line)).map(str::to_owned)
+    }
+
+    /// Whether the dynamic loader or Rust's runtime has ended the victim before it logged a line.
+    pub(super) fn has_ended_before_main(&mut self) -> bool {
+        let status = self.victim.process().status();
+        status.is_some_and(|status| matches!(status.code(), None | Some(LOADER_FAILURE)))
+            && !self.victim.log().contains("\"level\":")
     }
 
     /// Repeats `attempt` until it succeeds. Otherwise records the failure, and returns `None`.
@@ -84,6 +89,7 @@ impl Site {
         if self.failures.len() >= MAX_FAILURES {
             return None;
         }
+        let started = Instant::now();
         let mut last_error = String::new();
         let result = try_wait_for(name, STEP_TIMEOUT, || {
             if let Some(status) = self.victim.process().status() {
@@ -94,8 +100,8 @@ impl Site {
                 Ok(value) => return Ok(Some(Some(value))),
                 Err(error) => last_error = error,
             }
-            // A reported error explains the failure, so waiting would show nothing more.
-            Ok(self.error_report().map(|_| None))
+            let is_reported = is_report(&last_error) || self.error_report().is_some();
+            Ok((is_reported && started.elapsed() > REPORTED_STEP_TIMEOUT).then_some(None))
         });
         let value = result.ok().flatten();
         if value.is_none() {
@@ -131,14 +137,18 @@ impl Site {
         }
     }
 
+    fn get(&self, key: &str) -> Attempt<String> {
+        Ok(self.ctl(&["get", "--print-value-only", key])?.trim_end().to_owned())
+    }
+
     /// Reads a key from the victim.
     ///
     /// # Errors
     /// If it returns another value than the acknowledged one.
     pub(super) fn check_read(&mut self, key: &str) -> Result<()> {
-        let found = self.step("get", |site| site.ctl(&["get", "--print-value-only", key]));
+        let found = self.step("get", |site| site.get(key));
         if let Some((found, expected)) = found.zip(self.acknowledged.get(key)) {
-            ensure!(found.trim_end() == expected, "CALLS-1: {key} is {found:.100}");
+            ensure!(found == *expected, "CALLS-1: {key} is {found:.100}");
         }
         Ok(())
     }
@@ -179,17 +189,27 @@ impl Site {
         });
         recovered.with_context(|| format!("CALLS-3: {}", self.victim.log_tail()))?;
         for (key, expected) in &self.acknowledged {
-            let request = json!({"key": base64(key)});
-            let response = wait_for(key, || self.victim.try_call("kv/range", request.clone()).ok());
-            let found = bytes(&response["kvs"][0]["value"]);
-            ensure!(found == expected.as_bytes(), "CALLS-3: {key} has another value");
+            let found = try_wait_for(key, STEP_TIMEOUT, || Ok(self.get(key).ok()));
+            let found = found.with_context(|| format!("CALLS-3: {:?}", self.get(key).err()))?;
+            ensure!(found == *expected, "CALLS-3: {key} is {found:.100}");
         }
         let backed_up = try_wait_for("the backup", TIMEOUT, || {
-            Ok(self.backup_status().and_then(|()| self.ctl(&["backup", "verify"])).ok())
+            let status = self.backup_status();
+            // std panics if it cannot close a directory, which ends the thread of the backup.
+            if status.as_ref().is_err_and(|text| text.contains("until this member restarts"))
+                && std::mem::take(&mut may_restart)
+            {
+                self.victim.restart();
+            }
+            Ok(status.and_then(|()| self.ctl(&["backup", "verify"])).ok())
         });
         backed_up.with_context(|| format!("CALLS-3: {:?}", self.backup_status()))?;
         Ok(())
     }
+}
+
+fn is_report(text: &str) -> bool {
+    ERROR_TEXTS.iter().any(|error| text.contains(error))
 }
 
 impl Drop for Site {

@@ -1,11 +1,12 @@
 //! What a member does while its system calls are recorded, or fail.
 
 use std::fs::File;
-use std::process::Command;
+use std::process::{Command, ExitStatus};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use quorate_programs::workspace;
-use quorate_testkit::{Signal, TIMEOUT, damage, run, try_wait_for};
+use quorate_testkit::{Signal, damage, run, try_wait_for};
 
 use super::site::Site;
 use super::strace::Tracer;
@@ -14,6 +15,8 @@ use crate::cluster::repair::corrupt;
 /// Values that fill more than the first segment, which also makes a checkpoint due.
 const LARGE_VALUES: usize = 5;
 const LARGE_VALUE_BYTES: usize = 900_000;
+/// Longer than the server's own limit for a shutdown.
+const STOP_TIMEOUT: Duration = Duration::from_secs(45);
 const CHECKPOINT: &str = "checkpoint taken";
 const FULL_COPY: &str = "backed up a full copy";
 
@@ -49,9 +52,13 @@ impl Workload {
 }
 
 fn serve(site: &mut Site, tracer: &mut Tracer) -> Result<()> {
+    // The full copy has mapped the earlier values, so their pages cannot be evicted.
+    for key in ["before", "unread", "after"] {
+        site.put(key, &"u".repeat(200_000));
+    }
     evict_segments(site)?;
     tracer.attach(&site.victim);
-    site.check_read("cold")?;
+    site.check_read("unread")?;
     site.put_at_victim("new", &"new".repeat(100));
     site.check_read("new")?;
     corrupt(&site.victim.data_dir(), b"the value of damaged")?;
@@ -102,9 +109,11 @@ fn restart(site: &mut Site, tracer: &Tracer) -> Result<()> {
     site.put_at_victim("new", &"new".repeat(100));
     site.check_read("new")?;
     site.victim.signal(Signal::TERM);
-    let status = try_wait_for("the stop", TIMEOUT, || Ok(site.victim.process().status()))?;
-    if !status.success() {
-        site.failures.push(format!("stop: {status}"));
+    let status = try_wait_for("the stop", STOP_TIMEOUT, || Ok(site.victim.process().status()));
+    if !status.as_ref().is_ok_and(ExitStatus::success) {
+        site.failures.push(format!("stop: {status:?}"));
+        // As systemd would. A signal reaches the runtime only through `sendto`.
+        site.victim.kill();
     }
     Ok(())
 }
