@@ -1,4 +1,4 @@
-//! TIME-1: each flag that takes a time, in each situation that a time can be in.
+//! Each flag that takes a time, in each situation that a time can be in (TIME-1).
 //!
 //! In all of them, an object is `good` before the time. Afterwards it is `bad`, and then deleted.
 

@@ -14,8 +14,8 @@ use quorate_programs::needs::{MINIO, needs};
 use quorate_testkit::minio::Minio;
 use quorate_testkit::states::{self, State};
 use quorate_testkit::{
-    Member, Signal, TIMEOUT, grpc, http, program, run, scratch, seed, server, size, start_all,
-    three, try_wait_for, wait_for,
+    Member, Output, Signal, TIMEOUT, grpc, http, program, run, scratch, seed, server, size,
+    start_all, three, try_wait_for, wait_for,
 };
 use tokio::runtime::Runtime;
 
@@ -163,14 +163,18 @@ impl Test {
     fn restore<const N: usize>(&self, flags: &[&str]) -> [Member; N] {
         let members = Member::group();
         for member in &members {
-            let mut command = program("quorate");
-            // The recorded states include the revision.
-            command.args(["restore", "--bump-revision=0", "--with-leased-keys", "--from", URL]);
-            command.args(flags).args(member.identity_flags());
-            command.arg("--backup-key-file").arg(&self.key);
-            run(command.envs(self.minio.variables())).success();
+            self.run_restore(member, flags).success();
         }
         start_all(members, &[])
+    }
+
+    fn run_restore(&self, member: &Member, flags: &[&str]) -> Output {
+        let mut command = program("quorate");
+        // The recorded states include the revision.
+        command.args(["restore", "--bump-revision=0", "--with-leased-keys", "--from", URL]);
+        command.args(flags).args(member.identity_flags());
+        command.arg("--backup-key-file").arg(&self.key);
+        run(command.envs(self.minio.variables()))
     }
 
     fn compare(&self, member: &Member, recorded: &State) -> Result<()> {
@@ -184,7 +188,14 @@ impl Test {
         let (state, time) = &self.recorded[self.rng.usize(..self.recorded.len())];
         let time = self.rng.bool().then(|| humantime::format_rfc3339_millis(*time).to_string());
         for at in [state.revision.to_string()].into_iter().chain(time) {
-            let [member] = self.restore(&["--at", &at]);
+            let [member] = Member::group();
+            let output = self.run_restore(&member, &["--at", &at]);
+            // TIME-1: a time in a failover, or after the last upload, only names its revision.
+            if output.text.contains(&format!("that revision, use --at={}\n", state.revision)) {
+                continue;
+            }
+            output.success();
+            let [member] = start_all([member], &[]);
             self.compare(&member, state).context(at)?;
         }
         Ok(())

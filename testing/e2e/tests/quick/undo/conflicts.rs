@@ -1,4 +1,4 @@
-//! UNDO-10: a compaction hides no conflict.
+//! A compaction hides no conflict.
 
 use super::*;
 
@@ -16,6 +16,7 @@ fn delete_twice(member: &Member) -> i64 {
     first
 }
 
+/// UNDO-10.
 #[test]
 fn a_key_that_was_deleted_again_is_a_conflict_after_a_compaction() {
     let member = start_with_backup("--backup-interval=1h");
