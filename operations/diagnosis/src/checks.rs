@@ -17,6 +17,7 @@ use std::cmp::Reverse;
 use quorate_proto::inspect::Finding;
 
 use crate::cluster::Cluster;
+use crate::finding::is_from;
 
 /// Runs all checks. Another timeline comes first, because other advice may be wrong until the
 /// operator has chosen one. The others follow by severity.
@@ -34,5 +35,6 @@ pub(crate) fn run(cluster: &Cluster<'_>) -> Vec<Finding> {
     let unexplained = voters::check(cluster, &findings);
     findings.extend(unexplained);
     findings[conflicts..].sort_by_key(|finding| Reverse(finding.severity));
+    findings.retain(|finding| !is_from(cluster.skipped, finding));
     findings
 }

@@ -6,6 +6,8 @@ use quorate_store::auth::tree::below;
 use quorate_store::mirror::Mirror;
 use quorate_store::{Revision, Store};
 
+use crate::finding::Check;
+
 /// How findings refer to members.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Names {
@@ -23,6 +25,8 @@ pub(crate) struct Cluster<'a> {
     /// `None` if it is unknown.
     pub(crate) store: Option<&'a StoreFacts>,
     pub(crate) names: Names,
+    /// The checks whose findings the operator does not see.
+    pub(crate) skipped: &'a [Check],
 }
 
 /// What the checks need of the replicated store.
@@ -73,6 +77,12 @@ impl<'a> Cluster<'a> {
         &self,
     ) -> impl Iterator<Item = (&'a Member, &'a MemberStatus)> + use<'a> {
         self.members().filter_map(|member| Some((member, member.status.as_ref()?)))
+    }
+
+    /// Whether the operator sees the findings of a check. Only then may one of them replace the
+    /// finding of another check (DIAGNOSIS-5).
+    pub(crate) fn shows(&self, check: Check) -> bool {
+        !self.skipped.contains(&check)
     }
 
     pub(crate) fn has_leader(&self) -> bool {

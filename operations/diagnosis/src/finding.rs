@@ -100,3 +100,8 @@ impl Check {
         self.finding(Severity::Warning, problem, action)
     }
 }
+
+/// Whether one of these checks has made a finding.
+pub(crate) fn is_from(checks: &[Check], finding: &Finding) -> bool {
+    checks.iter().any(|check| check.has_found(finding))
+}

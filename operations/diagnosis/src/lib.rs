@@ -18,6 +18,7 @@
 //! DIAGNOSIS-2: a cluster that has had no fault for 20 seconds, and has caught up, has no finding
 //!     about its members or their disks.
 //! DIAGNOSIS-3: a member whose syncs are all slow says so within 20 seconds, if it has had three.
+//! DIAGNOSIS-5: skipping a check hides no error of another check.
 //!
 //! Source: docs/decisions/028-findings.md.
 
@@ -34,7 +35,7 @@ pub use checks::voters::describe_tolerance;
 pub use checks::work::work_problem;
 pub use cluster::{Names, RESCUE_WITHOUT_PATH, is_local_only, member_name, rescue_command};
 pub use finding::Check;
-pub use survey::{Survey, diagnose_without_state, note_running};
+pub use survey::{Survey, diagnose_without_state, note_running, skip_checks};
 pub use syncs::RecentSyncs;
 
 #[cfg(test)]

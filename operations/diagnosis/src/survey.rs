@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use quorate_member::Health;
-use quorate_proto::inspect::{Diagnosis, DialFailure, Finding, Member, MembersResponse};
+use quorate_proto::inspect::{Diagnosis, DialFailure, Finding, Member, MembersResponse, Severity};
 use quorate_store::{Alarm, AlarmBy, MemberInfo, ReplicatedState, Role};
 
 use crate::checks::{self, alarms, voters};
 use crate::cluster::{Cluster, Names, StoreFacts, member_name};
-use crate::finding::Check;
+use crate::finding::{Check, is_from};
 
 /// One member's view of its cluster, while it collects the reports of the others.
 ///
@@ -63,7 +63,8 @@ impl Survey {
             health: health.map(voters::to_wire),
         };
         let observer = Some(self.observer);
-        let cluster = Cluster { report: &report, observer, store: Some(&self.store), names };
+        let store = Some(&self.store);
+        let cluster = Cluster { report: &report, observer, store, names, skipped: &[] };
         report.diagnosis = Some(Diagnosis { findings: checks::run(&cluster) });
         report
     }
@@ -72,8 +73,33 @@ impl Survey {
 /// The findings in a report that a client has corrected, or has put together from what etcd
 /// reports. A report without a header is the client's own view.
 pub fn diagnose_without_state(report: &MembersResponse) -> Vec<Finding> {
+    diagnose_skipping(report, &[])
+}
+
+fn diagnose_skipping(report: &MembersResponse, skipped: &[Check]) -> Vec<Finding> {
     let observer = report.header.map(|header| header.member_id);
-    checks::run(&Cluster { report, observer, store: None, names: Names::Visible })
+    checks::run(&Cluster { report, observer, store: None, names: Names::Visible, skipped })
+}
+
+/// Removes the `findings` of the `skipped` checks, and adds the errors of other checks that the
+/// member has omitted in their favour (DIAGNOSIS-5).
+pub fn skip_checks(report: &MembersResponse, findings: &mut Vec<Finding>, skipped: &[Check]) {
+    let count = findings.len();
+    findings.retain(|finding| !is_from(skipped, finding));
+    if findings.len() == count || report.members.is_empty() {
+        return;
+    }
+    let mut errors = diagnose_skipping(report, skipped);
+    errors.retain(|error| error.severity() != Severity::Warning);
+    // A member of another version may have other words for the same error.
+    errors.retain(|error| !findings.iter().any(|finding| has_same_subject(finding, error)));
+    let first_warning = findings.iter().position(|finding| finding.severity() == Severity::Warning);
+    let position = first_warning.unwrap_or(findings.len());
+    findings.splice(position..position, errors);
+}
+
+fn has_same_subject(one: &Finding, other: &Finding) -> bool {
+    one.check == other.check && one.member_id == other.member_id && one.severity == other.severity
 }
 
 /// Records that a member responds to a client. If the report has it as missing, this corrects the

@@ -16,6 +16,8 @@ use VoterFaultKind::{Behind, Disconnected, NotServing, Silent};
 use crate::cluster::{Cluster, StoreFacts};
 use crate::{Check, Names, checks};
 
+mod skip;
+
 /// Three members with TLS, users and a backup. m1 leads, and is asked.
 struct Site {
     report: MembersResponse,
@@ -73,7 +75,8 @@ impl Site {
 
     fn findings(&self, names: Names) -> Vec<Finding> {
         let store = Some(&self.store);
-        checks::run(&Cluster { report: &self.report, observer: Some(1), store, names })
+        let report = &self.report;
+        checks::run(&Cluster { report, observer: Some(1), store, names, skipped: &[] })
     }
 
     fn member(&mut self, id: usize) -> &mut Member {
@@ -170,6 +173,7 @@ const MEMBERS: &[Case] = &[
         site.disconnect(2, false);
         site.member(2).name.clear();
     }),
+    ("a member's status is unreadable", |site| site.member(2).status = None),
     ("a member lags", |site| site.status(2).is_cut_off = true),
     ("a member is in quarantine", |site| {
         site.status(2).quarantine = "it differs".into();
@@ -238,6 +242,7 @@ const MEMBERS: &[Case] = &[
 const RESOURCES: &[Case] = &[
     ("the quota is almost full", |site| site.status(2).db_size_in_use = 81),
     ("the quota is full", |site| site.raise(AlarmKind::NoSpace, AlarmBy::Member)),
+    ("the data directory cannot be measured", |site| site.status(2).db_size = 0),
     ("the disk is almost full", |site| site.status(2).disk_free = 100_000_000),
     ("the disk has no room for a segment", |site| site.status(2).disk_free = 1_000_000),
     ("the disk is full", |site| site.status(2).is_disk_short = true),

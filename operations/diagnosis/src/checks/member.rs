@@ -5,7 +5,7 @@ use quorate_proto::size::size;
 
 use super::alarms::FREE_INODES;
 use super::work;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Names};
 use crate::finding::Check;
 
 /// As in the server, which logs a warning.
@@ -32,7 +32,23 @@ pub(super) fn check(cluster: &Cluster<'_>) -> Vec<Finding> {
     });
     let mut findings: Vec<_> = reports.flat_map(|report| report.findings()).collect();
     findings.extend(quota(cluster));
+    findings.extend(cluster.members().filter_map(|member| missing_status(cluster, member)));
     findings
+}
+
+/// The other checks pass over a member without a status.
+fn missing_status(cluster: &Cluster<'_>, member: &Member) -> Option<Finding> {
+    // A caller without a login causes no requests for a status.
+    if !member.is_reachable || member.status.is_some() || cluster.names == Names::Hidden {
+        return None;
+    }
+    let problem = format!(
+        "{} responds without a readable status, so its disk, memory, certificates and backup were \
+         not checked",
+        cluster.name(member.id)
+    );
+    let action = "read its log, and compare its version with that of the other members";
+    Some(Finding { member_id: member.id, ..Check::Members.warning(problem, action) })
 }
 
 impl Report<'_> {
@@ -64,6 +80,9 @@ impl Report<'_> {
 
     /// The finding of the alarm has the cause, and says more about the consequences.
     fn has_space_alarm(&self) -> bool {
+        if !self.cluster.shows(Check::Alarms) {
+            return false;
+        }
         let mut alarms = self.cluster.report.alarms.iter();
         alarms.any(|alarm| alarm.member_id == self.member.id && alarm.name == "NOSPACE")
     }
@@ -83,15 +102,18 @@ impl Report<'_> {
     }
 
     fn cut_off(&self) -> Option<Finding> {
+        let is_quarantined = !self.status.quarantine.is_empty();
+        let is_disk_stalled = self.status.work_problems.iter().any(work::is_stalled_log);
         let has_known_cause = !self.cluster.has_leader()
-            || !self.status.quarantine.is_empty()
-            || self.status.work_problems.iter().any(work::is_stalled_log);
+            || is_quarantined && self.cluster.shows(Check::Quarantine)
+            || is_disk_stalled && self.cluster.shows(Check::DiskLatency);
         if !self.status.is_cut_off || has_known_cause {
             return None;
         }
         let problem =
             format!("{} is not keeping up with the leader, so writes to it fail", self.name);
-        let action = "check its log, its disk, and its connection to the leader";
+        let action = "if its log says that it is receiving the state, wait. Otherwise check its \
+                      disk, and its connection to the leader";
         Some(Check::Members.finding(Severity::Error, problem, action))
     }
 
@@ -167,6 +189,12 @@ impl Report<'_> {
             let problem = format!("{} is out of disk space", self.name);
             let finding = Check::FreeDiskSpace.finding(Severity::Error, problem, action);
             return (!self.has_space_alarm()).then_some(finding);
+        }
+        // A data directory is never empty. etcd reports neither its path nor its size.
+        if status.db_size == 0 && !status.data_dir.is_empty() {
+            let problem = format!("{} could not measure its data directory", self.name);
+            let action = "try again. If this lasts, check the data volume with df";
+            return Some(Check::FreeDiskSpace.warning(problem, action));
         }
         // A small volume is large enough while the data directory can double.
         (status.disk_free < MIN_FREE_BYTES.min(status.db_size)).then(|| {

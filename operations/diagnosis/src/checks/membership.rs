@@ -27,11 +27,12 @@ pub(super) fn check(cluster: &Cluster<'_>, has_conflict: bool) -> Vec<Finding> {
     if let Some(finding) = new_cluster(cluster) {
         return vec![finding];
     }
-    let may_change_members = cluster.has_leader() && cluster.has_quorum() && !has_conflict;
+    let is_available = cluster.has_leader() && cluster.has_quorum();
+    let may_replace = is_available && !has_conflict;
     let mut findings: Vec<_> = no_leader(cluster).into_iter().collect();
     let missing = cluster.members().filter(|member| !member.is_reachable);
-    findings.extend(missing.map(|member| missing_member(cluster, member, may_change_members)));
-    if may_change_members {
+    findings.extend(missing.map(|member| missing_member(cluster, member, may_replace)));
+    if may_replace || is_available && !cluster.shows(Check::Timeline) {
         let size = wrong_size(cluster).or_else(|| waiting_servers(cluster));
         findings.extend(size.or_else(|| even_voters(cluster)));
         findings.extend(learners(cluster));

@@ -6,7 +6,7 @@ use quorate_member::{Health, VoterFault};
 use quorate_proto::inspect::{self, Finding, MembersResponse, Severity, VoterFaultKind};
 
 use crate::cluster::Cluster;
-use crate::finding::Check;
+use crate::finding::{Check, is_from};
 
 const VOTER_ADVICE: &str = "do not stop any other member. If this does not end by itself, read \
     this member's log, and check its disk and its network, including the MTU";
@@ -19,7 +19,7 @@ const NO_VERDICT_ADVICE: &str = "do not stop any member. Try again, and ask anot
 /// `explained` are the findings of the other checks.
 pub(super) fn check(cluster: &Cluster<'_>, explained: &[Finding]) -> Vec<Finding> {
     let errors = explained.iter().filter(|finding| finding.severity() != Severity::Warning);
-    let errors: Vec<_> = errors.collect();
+    let errors: Vec<_> = errors.filter(|error| !is_from(cluster.skipped, error)).collect();
     let Some(health) = &cluster.report.health else {
         // Without an observer, the report is not from a member of Quorate.
         if cluster.observer.is_none() || errors.iter().any(|one| Check::Members.has_found(one)) {

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use quorate_client::cli::failure::Failure;
 use quorate_client::{Client, Reason};
 use quorate_diagnosis::{
-    Check, certificate_expiry, describe_tolerance, is_local_only, member_name,
+    Check, certificate_expiry, describe_tolerance, is_local_only, member_name, skip_checks,
 };
 use quorate_proto::inspect::{Certificate, Finding, Member, MembersResponse};
 use quorate_proto::time::unix_ms;
@@ -44,7 +44,8 @@ const OTHER_SERVER: &str = "the server is running etcd";
 pub(crate) struct Doctor {
     /// Checks to skip, such as `backups`.
     ///
-    /// Each reported problem starts with the name of its check.
+    /// Each reported problem starts with the name of its check. The other checks still report
+    /// its consequences, such as a voter that does not work.
     #[arg(long, value_name = "CHECK", value_delimiter = ',', value_parser = check_names())]
     #[arg(hide_possible_values = true)]
     skip: Vec<String>,
@@ -68,7 +69,9 @@ impl Doctor {
     pub(super) async fn run(self, Context { client, print }: &Context) -> Result<(), Failure> {
         let mut examination = examine(client).await?;
         examination.findings.extend(client_certificates(client));
-        examination.findings.retain(|finding| !self.skip.contains(&finding.check));
+        let mut skipped = Check::ALL.to_vec();
+        skipped.retain(|check| self.skip.iter().any(|name| name == check.name()));
+        skip_checks(&examination.cluster, &mut examination.findings, &skipped);
         examination.print(*print)?;
         if examination.findings.is_empty() { Ok(()) } else { Err(Failure::exit(1)) }
     }
