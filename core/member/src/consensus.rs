@@ -43,6 +43,7 @@ use self::backup::BackupProgress;
 use self::format::Formats;
 use self::hand_over::HandOver;
 use self::health::Checks;
+pub use self::health::check_retries;
 use self::lag::Lag;
 pub use self::leaderless::request_timeout_ms;
 use self::leadership::LeaderState;

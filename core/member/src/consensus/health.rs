@@ -43,6 +43,11 @@ const ROUND_ELECTIONS: u64 = 3;
 /// Election timeouts after which a report or verdict is sent again, in case it was not accepted.
 const REPEAT_ELECTIONS: u64 = 20;
 
+/// How often a client must repeat its request for a check, so that it waits for a whole round.
+pub fn check_retries(election_ms: u64) -> u64 {
+    election_ms.saturating_mul(ROUND_ELECTIONS) / CHECK_TIMEOUT_MS
+}
+
 /// This member's part in the checks.
 #[derive(Debug, Default)]
 pub(super) struct Checks {

@@ -11,6 +11,7 @@ use quorate_client::{Client, Error, Reason, Settings};
 use quorate_diagnosis::{
     Check, RESCUE_WITHOUT_PATH, note_running, rescue_command, two_timelines_advice,
 };
+use quorate_member::check_retries;
 use quorate_member::handshake::Lineage;
 use quorate_proto::inspect::{
     Finding, LastWrite, Member, MembersRequest, MembersResponse, Severity,
@@ -43,7 +44,8 @@ impl Report {
             report.findings.insert(0, finding);
             return Ok(report);
         }
-        let mut report = Self::new(prefer_view_with_leader(cluster, &responses), client);
+        let cluster = await_verdict(&client, prefer_view_with_leader(cluster, &responses)).await;
+        let mut report = Self::new(cluster, client);
         for (_, response) in &responses {
             report.note_running(response.header.unwrap_or_default().member_id);
         }
@@ -127,6 +129,31 @@ struct Side<'a> {
 
 fn has_leader(cluster: &MembersResponse) -> bool {
     cluster.members.iter().any(|member| member.is_leader)
+}
+
+/// Asks again while the leader may still be checking the voters. A member responds within two
+/// seconds, but that check can take three election timeouts.
+async fn await_verdict(client: &Client, mut cluster: MembersResponse) -> MembersResponse {
+    for _ in 0..verdict_retries(&cluster) {
+        match client.read(MembersRequest {}).await {
+            Ok(response) if view_rank(&response) >= view_rank(&cluster) => cluster = response,
+            Ok(_) | Err(_) => break,
+        }
+        if cluster.health.is_some() {
+            break;
+        }
+    }
+    cluster
+}
+
+/// How many further requests last until the leader's check has ended.
+fn verdict_retries(cluster: &MembersResponse) -> u64 {
+    if cluster.health.is_some() {
+        return 0;
+    }
+    let leader = cluster.members.iter().find(|member| member.is_leader);
+    let status = leader.and_then(|leader| leader.status.as_ref());
+    status.map_or(0, |status| check_retries(status.election_timeout_ms))
 }
 
 /// A member that is cut off sees no quorum, although the rest of its cluster works.
@@ -232,6 +259,8 @@ pub(super) async fn explain_login(client: &Client, mut failure: Failure) -> Fail
 
 #[cfg(test)]
 mod tests {
+    use quorate_proto::inspect::MemberStatus;
+
     use super::*;
 
     #[test]
@@ -248,6 +277,17 @@ mod tests {
         assert_eq!(choose([false, false, true]), 3);
         assert_eq!(choose([true, true, true]), 1);
         assert_eq!(choose([false, false, false]), 1);
+    }
+
+    #[test]
+    fn a_missing_verdict_is_awaited_for_a_whole_round_of_the_leader() {
+        let retries = [500, 1_000, 5_000].map(|election_timeout_ms| {
+            let status = Some(MemberStatus { election_timeout_ms, ..MemberStatus::default() });
+            let members = vec![Member { is_leader: true, status, ..Member::default() }];
+            verdict_retries(&MembersResponse { members, ..MembersResponse::default() })
+        });
+        assert_eq!(retries, [0, 1, 8]);
+        assert_eq!(verdict_retries(&MembersResponse::default()), 0, "there is no leader");
     }
 
     #[test]
