@@ -191,6 +191,7 @@ impl Consensus {
             committed: self.raft.committed(),
             applied: self.applied,
             is_stalled,
+            needs_state: self.needs_state(),
             is_disk_hung: self.is_disk_hung(),
             is_cut_off_replica: (is_stalled || leader.is_none())
                 && self.role() == Some(Role::Replica),

@@ -242,6 +242,9 @@ pub struct Status {
     pub applied: u64,
     /// This member cannot apply the cluster's changes, so its clients must use another one.
     pub is_stalled: bool,
+    /// It is stalled because it has no state, or is receiving one. It is not ready, and serves no
+    /// keys (LAG-4).
+    pub needs_state: bool,
     /// Its disk has not finished a write for three election timeouts.
     pub is_disk_hung: bool,
     /// This member is a replica, and has no leader or is stalled. It must end all streams, with an
@@ -259,6 +262,12 @@ impl Status {
     /// Whether writes to this member fail, even if the rest of the cluster works.
     pub fn is_cut_off(&self) -> bool {
         self.lacks_leader() || self.is_stalled
+    }
+
+    /// Whether a member that starts is not ready yet. Between two attempts to send it a state, it
+    /// is merely stalled.
+    pub fn is_catching_up(&self) -> bool {
+        self.needs_state || self.is_stalled && self.leader.is_some()
     }
 
     /// Whether a stream must end, so that its client resumes at another member. `needs_apply`: it

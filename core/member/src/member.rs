@@ -441,6 +441,7 @@ impl Member {
         out: &mut Vec<Effect>,
     ) -> Result<(), Halt> {
         self.advance_install(now, out)?;
+        self.consensus.note_receiving(conditions.is_receiving);
         let divisor = self.sizes.segment_bytes.checked_div(conditions.reserve.segment_bytes);
         let divisor = u64::from(divisor.unwrap_or(1));
         if std::mem::replace(&mut self.schedule.divisor, divisor) > divisor {

@@ -7,7 +7,8 @@
 //!
 //! 1. `steps` locks the data directory, and joins or forms a cluster if the member is new. If the
 //!    member must not run, the server waits there with open ports.
-//! 2. `become_ready` waits for a leader, and opens the client port.
+//! 2. `become_ready` waits for a leader, opens the client port, and reports that the server is
+//!    ready once the member has caught up.
 //! 3. `wait_for_end` waits for a halt, a stop or a restart, which may also interrupt phase 2.
 //! 4. `shut_down` transfers leadership, and stops the member and its ports.
 
@@ -25,7 +26,7 @@ use quorate_backup::BackupError;
 use quorate_member::startup::{Contents, Event, Startup, Step};
 use quorate_net::limits::Role;
 use quorate_net::tls::Tls;
-use quorate_net::{ClientThreads, Listener, Scheme};
+use quorate_net::{ClientThreads, Listener, Scheme, Url};
 use quorate_node::data_dir::aside;
 use quorate_node::{MemberDir, Node, OpenError, Running};
 use quorate_proto::inspect::LastWrite;
@@ -282,12 +283,15 @@ impl Server<'_> {
         // Other members must reach this one before there can be a leader.
         ports.listen_member(Role::Peer, listeners.peers, &grpc);
         ports.listen_member(Role::Metrics, listeners.metrics, &grpc);
-        let open_client_port = || {
+        let open_client_port = async {
+            let urls: Vec<_> = listeners.clients.iter().flat_map(Listener::urls).cloned().collect();
+            // Probes and operators reach the member meanwhile. It refuses other requests at once.
+            ports.listen_member(Role::Client, listeners.clients, &grpc);
+            node.cluster().wait_until_caught_up().await;
             let console = console_url(config);
             // Other software waits for this line (docs/compat.md, "Log lines").
             tracing::info!(status = "SERVING", console, "ready to serve client requests");
-            listeners.clients.iter().for_each(log_client_urls);
-            ports.listen_member(Role::Client, listeners.clients, &grpc);
+            urls.iter().for_each(log_client_url);
             systemd::notify_ready();
             // The callback runs only once, even if the member restarts within this process.
             self.ready.take().into_iter().for_each(|ready| ready(&node));
@@ -308,19 +312,19 @@ impl Server<'_> {
     }
 }
 
-/// Publishes the member, and calls `open_client_port` once clients may be served.
+/// Publishes the member, and runs `open_client_port` once clients may connect.
 async fn become_ready(
     config: &Config,
     running: &Running,
     root_password: Option<&RootPassword>,
-    open_client_port: impl FnOnce(),
+    open_client_port: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
     // Prefer to open the client port with a leader, but do not wait forever: operators need to
     // reach a member that has no quorum. Publishing continues after the timeout.
     let mut publishing = pin!(publish(config, running));
     let published = tokio::time::timeout(LEADER_WAIT_TIMEOUT, &mut publishing).await;
     let is_published = published.ok().transpose()?.is_some();
-    if !is_published {
+    if !is_published && !running.node.cluster().has_leader() {
         tracing::warn!("no leader yet; serving only requests that do not need a quorum");
     }
     let opening = async {
@@ -328,8 +332,15 @@ async fn become_ready(
         if let Some(password) = root_password {
             password.establish(&running.node).await?;
         }
-        open_client_port();
-        Ok(())
+        open_client_port.await;
+        Ok::<_, ServeError>(())
+    };
+    let opening = async {
+        tokio::select! {
+            biased;
+            result = opening => result,
+            never = report_transfer(&running.node) => match never {},
+        }
     };
     let publishing = async { if is_published { Ok(()) } else { publishing.await } };
     // Run both concurrently, so that the client port does not wait for publishing.
@@ -339,6 +350,16 @@ async fn become_ready(
     }
     exposure::warn_if_open(config, &running.node).await;
     Ok(())
+}
+
+/// Extends systemd's timeout for the start while the member catches up (LAG-4).
+async fn report_transfer(node: &Node) -> ! {
+    loop {
+        if node.cluster().status().is_catching_up() {
+            systemd::notify_waiting("waiting for the cluster's state from the leader", false);
+        }
+        tokio::time::sleep(systemd::WAIT_INTERVAL).await;
+    }
 }
 
 /// Runs `startup` and the background work until the member has to end, and then cancels both.
@@ -531,17 +552,13 @@ fn console_url(config: &Config) -> Option<String> {
 }
 
 /// Logs etcd's lines, which tools look for.
-fn log_client_urls(listener: &Listener) {
-    for url in listener.urls() {
-        let address = url.to_string();
-        match url.scheme {
-            Scheme::Https | Scheme::Unixs => {
-                tracing::info!(address, "serving client traffic securely");
-            }
-            Scheme::Http | Scheme::Unix => tracing::info!(
-                address,
-                "serving client traffic insecurely; this is strongly discouraged!"
-            ),
-        }
+fn log_client_url(url: &Url) {
+    let address = url.to_string();
+    match url.scheme {
+        Scheme::Https | Scheme::Unixs => tracing::info!(address, "serving client traffic securely"),
+        Scheme::Http | Scheme::Unix => tracing::info!(
+            address,
+            "serving client traffic insecurely; this is strongly discouraged!"
+        ),
     }
 }

@@ -80,6 +80,11 @@ impl Cluster {
         Ok(())
     }
 
+    /// Waits while [`Status::is_catching_up`].
+    pub async fn wait_until_caught_up(&self) {
+        poll_until(|| !self.status().is_catching_up()).await;
+    }
+
     /// Refuses a request that would wait in vain, because this member is stalled.
     ///
     /// # Errors

@@ -46,6 +46,9 @@ impl Leadership {
         let was_stalled = std::mem::replace(&mut seen.is_stalled, status.is_stalled);
         drop(seen);
         match (was_stalled, status.is_stalled) {
+            (false, true) if status.needs_state => {
+                tracing::info!("turning clients away until this member has the cluster's state");
+            }
             (false, true) => tracing::warn!(
                 "this member cannot apply updates from the cluster and is turning clients away; \
                  check its disk and its connectivity to and from the leader"

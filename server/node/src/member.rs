@@ -19,6 +19,7 @@ pub(crate) struct SharedMember {
     term: AtomicU64,
     reads_at_once: AtomicBool,
     is_stalled: AtomicBool,
+    needs_state: AtomicBool,
     has_leader: AtomicBool,
     is_leaderless: AtomicBool,
     _not_in_closures: TakesLocks,
@@ -31,6 +32,7 @@ impl SharedMember {
             term: AtomicU64::default(),
             reads_at_once: AtomicBool::default(),
             is_stalled: AtomicBool::default(),
+            needs_state: AtomicBool::default(),
             has_leader: AtomicBool::default(),
             is_leaderless: AtomicBool::default(),
             _not_in_closures: PhantomData,
@@ -54,6 +56,11 @@ impl SharedMember {
         self.is_stalled.load(Ordering::Relaxed)
     }
 
+    /// See [`quorate_member::Status::needs_state`].
+    pub(crate) fn needs_state(&self) -> bool {
+        self.needs_state.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn has_leader(&self) -> bool {
         self.has_leader.load(Ordering::Relaxed)
     }
@@ -71,6 +78,7 @@ impl SharedMember {
         let status = consensus.status();
         self.term.store(status.term, Ordering::Release);
         self.is_stalled.store(status.is_stalled, Ordering::Relaxed);
+        self.needs_state.store(status.needs_state, Ordering::Relaxed);
         self.has_leader.store(status.leader.is_some(), Ordering::Relaxed);
         self.is_leaderless.store(status.is_leaderless, Ordering::Relaxed);
         self.reads_at_once.store(consensus.reads_at_once(), Ordering::Release);

@@ -15,6 +15,8 @@
 //!     value cannot be read. If it leads, it transfers leadership. Each loaded value is progress.
 //! LAG-3: a leader also transfers leadership if it has waited as long for entries that it reads
 //!     from its log for a follower.
+//! LAG-4: a member is stalled at once if it has no state, or is receiving one. It applies nothing
+//!     until the transfer has ended, however long that takes.
 
 use quorate_planted::{planted, test_assert};
 use quorate_store::Role;
@@ -39,6 +41,8 @@ pub(super) struct Lag {
     paused_ticks: u64,
     /// Ticks since a read of the log has ended, while one is in flight.
     fetch_ticks: u64,
+    /// Another member's state is being received or installed.
+    is_receiving: bool,
 }
 
 impl Lag {
@@ -103,8 +107,22 @@ impl Consensus {
             role == Some(Role::Replica) && self.lag.ticks * self.tick_ms >= self.election_ms;
     }
 
-    /// Whether this member has stopped applying the cluster's changes (REPLICA-1, LAG-1, LAG-2).
+    pub(crate) fn note_receiving(&mut self, is_receiving: bool) {
+        self.lag.is_receiving = is_receiving;
+    }
+
+    /// See [`crate::Status::needs_state`].
+    pub(super) fn needs_state(&self) -> bool {
+        // A leader drops a state that it has begun to receive.
+        self.members.is_empty() || self.lag.is_receiving && !self.raft.is_leader()
+    }
+
+    /// Whether this member has stopped applying the cluster's changes (REPLICA-1, LAG-1, LAG-2,
+    /// LAG-4).
     pub(super) fn is_stalled(&self) -> bool {
+        if self.needs_state() {
+            return true;
+        }
         let is_disk_stalled = self.disk_wait_ms() >= self.election_ms.max(MIN_DISK_STALL_MS);
         if is_disk_stalled && self.needs_sync() && self.raft.has_other_leader() {
             return true;

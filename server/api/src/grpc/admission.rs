@@ -44,20 +44,14 @@ impl Api {
             Requires::TrustedState => node.state().admit(),
             Requires::AllKeys => node.reader().admit_reader(),
         };
-        state.map_err(status::unavailable)?;
+        state.map_err(|error| refusal(method, error))?;
         if header("client-api-version").is_some_and(|text| std::str::from_utf8(text).is_err()) {
             return Err(Status::invalid_argument("etcdserver: invalid client api version"));
         }
         // etcd's Go client sends this header for a context made by `WithRequireLeader`.
         let needs_leader = header("hasleader") == Some(b"true");
-        if policy.needs_apply
-            && let Err(error) = node.cluster().check_not_stalled()
-        {
-            // Nothing has been proposed yet, so the client can safely retry on another member.
-            return Err(match method {
-                Method::Stream(_) => status::unavailable(error),
-                Method::Unary(_) => status::write_elsewhere(),
-            });
+        if policy.needs_apply {
+            node.cluster().check_not_stalled().map_err(|error| refusal(method, error))?;
         }
         if needs_leader
             && !node.cluster().has_leader()
@@ -144,6 +138,16 @@ impl Api {
         let declared = Policy::of(method).max_bytes;
         declared.map_or(self.receive_bytes, |bytes| bytes as usize)
     }
+}
+
+/// The status of a call that this member does not admit.
+fn refusal(method: Method, error: Unavailable) -> Status {
+    let is_write = matches!(method, Method::Unary(_)) && Policy::of(method).needs_apply;
+    if is_write && error == Unavailable::Stalled {
+        // Nothing has been proposed yet, so the client can safely retry on another member.
+        return status::write_elsewhere();
+    }
+    status::unavailable(error)
 }
 
 /// Reads the caller's credentials. gRPC clients send their token in the header `token`, clients of

@@ -132,8 +132,10 @@ impl Server<'_> {
                 let joining = async {
                     let (plan, restore) =
                         join::wait(&server, &config, &attempt.tls, attempt.dir()).await?;
-                    // What remains, such as a restore or catching up, ends by itself.
-                    systemd::notify_ready();
+                    // A founder waits for the others, which an installer may start only after it.
+                    if !plan.joining {
+                        systemd::notify_ready();
+                    }
                     Ok(Event::Planned(plan, restore))
                 };
                 return self.unless_interrupted(joining).await;

@@ -44,13 +44,16 @@ impl Reader {
         limits
     }
 
-    /// Refuses new requests that read keys during a quarantine, and while some keys are missing,
-    /// because another cluster is still being copied.
+    /// Refuses new requests that read keys during a quarantine, while this member needs a state
+    /// (LAG-4), and while some keys are missing, because another cluster is still being copied.
     ///
     /// # Errors
-    /// [`Unavailable::Quarantined`], [`Unavailable::Incomplete`].
+    /// [`Unavailable::Quarantined`], [`Unavailable::Stalled`], [`Unavailable::Incomplete`].
     pub fn admit_reader(&self) -> Result<(), Unavailable> {
         self.base.state.admit()?;
+        if self.base.cluster.member.needs_state() {
+            return Err(Unavailable::Stalled);
+        }
         if self.base.published.is_incomplete() { Err(Unavailable::Incomplete) } else { Ok(()) }
     }
 

@@ -84,6 +84,7 @@ pub fn hung_receiver(mut plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStat
         cluster
             .await_report(leader, |problem| problem.work == work && problem.cause.contains(cause));
     }
+    assert!(cluster.running(NEWCOMER).status().needs_state, "LAG-4");
     cluster.wait("a purge", |cluster| cluster.member(leader).is_some_and(SimMember::is_purged));
     cluster.running(NEWCOMER).hung_work = None;
     cluster.settle_and_end()
@@ -111,6 +112,7 @@ pub(crate) fn failure_during_transfer(plan: ClusterPlan, trace: Trace) -> (Trace
     cluster.wait("a transfer", |cluster| {
         cluster.member(1).is_some_and(SimMember::has_received_values)
     });
+    assert!(cluster.running(1).status().needs_state, "LAG-4: its old state is not served");
     let installed = cluster.stats.installed;
     cluster.input(1, Input::Stuck);
     cluster.wait("an installation", |cluster| cluster.stats.installed > installed);

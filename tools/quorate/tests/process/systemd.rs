@@ -2,7 +2,8 @@
 
 use std::os::unix::net::UnixDatagram;
 
-use quorate_testkit::{Member, TIMEOUT, run};
+use quorate_testkit::{Gate, Member, TIMEOUT, run};
+use serde_json::json;
 
 use crate::{PROGRAM, new_member, quorate};
 
@@ -96,4 +97,33 @@ fn a_server_that_waits_for_the_other_founders_is_ready() {
     assert!(message.starts_with("READY=1\nSTATUS="), "{message}");
     assert!(message.contains("waiting for the other servers"), "{message}");
     member.kill();
+}
+
+/// LAG-4
+#[test]
+fn a_member_that_is_receiving_its_state_refuses_requests_and_is_not_ready() {
+    let [mut old, mut new] = Member::named(PROGRAM.as_ref(), ["old", "new"]);
+    old.start(&[&format!("--initial-cluster=old={}", old.peer.url())]);
+    old.wait_ready();
+    const VALUE: &str = "the transfer stalls at this value";
+    old.put("key", VALUE);
+    let gate = Gate::new(new.peer.number, VALUE);
+    old.add_learner(&gate.url());
+    new.initial_cluster = format!("old={},new={}", old.peer.url(), gate.url());
+    let peer_url = format!("--initial-advertise-peer-urls={}", gate.url());
+    let manager = Manager::start(&mut new, &["--initial-cluster-state=existing", &peer_url]);
+    gate.wait();
+    assert!(manager.receive().ends_with("waiting for the cluster's state from the leader"));
+
+    assert_eq!(new.http("GET", "/livez", &[], "").status, 200);
+    assert_eq!(new.http("GET", "/readyz", &[], "").status, 503);
+    for serializable in [false, true] {
+        let request = json!({"key": "a2V5", "serializable": serializable});
+        let error = new.try_call("kv/range", request).unwrap_err();
+        assert!(error.contains("use another endpoint"), "{error}");
+    }
+    assert!(!new.log().contains("ready to serve"));
+    gate.open();
+    assert_eq!(manager.skip_extensions(), "READY=1\nSTATUS=");
+    assert_eq!(new.call("kv/range", json!({"key": "a2V5", "serializable": true}))["count"], "1");
 }
