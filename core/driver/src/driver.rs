@@ -285,6 +285,7 @@ impl Driver {
             cannot_receive: (self.problems.iter())
                 .any(|problem| problem.work == Work::ReceiveState),
             uploaded: host.uploaded(),
+            backlog_start: host.backlog_start(),
         };
         host.member(|member, now| {
             let mut results = done.into_iter();

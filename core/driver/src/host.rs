@@ -61,6 +61,9 @@ pub trait Host: Shared {
     /// See [`quorate_member::Conditions::uploaded`].
     fn uploaded(&self) -> Option<u64>;
 
+    /// See [`quorate_member::Conditions::backlog_start`].
+    fn backlog_start(&self) -> u64;
+
     /// The length of a segment's file, in bytes; 0 if there is none.
     fn segment_bytes(&self, segment: u32) -> u64;
 

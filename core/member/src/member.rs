@@ -11,9 +11,8 @@
 //!     the log yet, so their segments would be freed.
 //! MEMBER-3: a member whose log cannot be applied takes no checkpoints: the log it needs to start
 //! would be freed.
-//! MEMBER-4: short segments lose no log that the backup lacks sooner than full ones would, unless
-//!     the disk is low on space.
 
+mod backup_log;
 mod defrag;
 mod install;
 
@@ -23,6 +22,7 @@ use quorate_log::{LogError, ReserveState};
 use quorate_planted::{planted, test_assert};
 use quorate_store::MemberInfo;
 
+use self::backup_log::BackupLog;
 use self::defrag::Defrag;
 pub use self::defrag::DefragWait;
 use self::install::Install;
@@ -49,9 +49,6 @@ const REMOVED_STOPS_AFTER_MS: u64 = 1000;
 /// [`MAX_RETRY_MS`].
 const FIRST_RETRY_MS: u64 = 1_000;
 const MAX_RETRY_MS: u64 = 60_000;
-
-/// The log that is kept for the backup, if the disk has twice as much free space.
-const MAX_BACKUP_LOG_BYTES: u64 = 128 << 20;
 
 /// Sizes that decide how often work is done. While segments are shorter than their full length, the
 /// sizes in bytes shrink in proportion.
@@ -121,6 +118,8 @@ pub struct Conditions {
     /// The last index that this member has uploaded to the continuous backup, or 0. `None` without
     /// a backup.
     pub uploaded: Option<u64>,
+    /// The first entry that this member could still upload; 0 without a backup.
+    pub backlog_start: u64,
 }
 
 /// What decides how much disk space a member needs beside its values.
@@ -159,6 +158,7 @@ pub struct Member {
     /// A [`Task::Reclaim`] or a [`Task::Defrag`] is running.
     is_reclaiming: bool,
     defrag: Defrag,
+    backup_log: BackupLog,
     /// Segments that hold a value that no member can read.
     unreadable: BTreeSet<u32>,
     is_purged: bool,
@@ -203,6 +203,7 @@ impl Member {
             retry_ticks: 0,
             is_reclaiming: false,
             defrag,
+            backup_log: BackupLog::default(),
             unreadable: BTreeSet::new(),
             is_purged: false,
             has_compacted: false,
@@ -465,6 +466,7 @@ impl Member {
         let has_ticked = std::mem::take(&mut self.has_ticked);
         if has_ticked && let Some(uploaded) = conditions.uploaded {
             self.consensus.share_backed_up(uploaded, out);
+            self.maybe_release_backup_log(conditions, out);
         }
         if has_ticked && !self.schedule.end_tick(self.settings.tick_ms) {
             let awaited = std::mem::take(&mut self.awaited_checkpoints);
@@ -556,11 +558,11 @@ impl Member {
         self.forced_checkpoints = self.forced_checkpoints.saturating_sub(1);
         self.awaited_checkpoints = self.awaited_checkpoints.saturating_sub(1);
         self.is_checkpointing = true;
-        out.push(Effect::Start(Task::Checkpoint(self.older_log(conditions))));
+        out.push(Effect::Start(Task::Checkpoint(self.older_log(conditions, is_due))));
     }
 
     /// Older entries are useful only to other members and to the backup, and cost disk space.
-    fn older_log(&self, conditions: Conditions) -> OlderLog {
+    fn older_log(&mut self, conditions: Conditions, is_due: bool) -> OlderLog {
         let mut older = OlderLog::default();
         if self.is_low_on_space {
             return older;
@@ -571,10 +573,7 @@ impl Member {
             older.replicated = self.defrag.replicated_index();
         }
         if conditions.uploaded.is_some() {
-            // MEMBER-4: this costs nothing while the uploads keep up.
-            let spare_bytes = MAX_BACKUP_LOG_BYTES.min(conditions.reserve.free_bytes / 2);
-            older.backup_bytes = spare_bytes.max(2 * u64::from(self.sizes.segment_bytes));
-            older.backed_up = self.consensus.backed_up();
+            self.keep_backup_log(&mut older, conditions, is_due);
         }
         older
     }

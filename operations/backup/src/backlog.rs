@@ -10,6 +10,9 @@ use bytes::Bytes;
 use quorate_member::Committed;
 use quorate_store::{Value, ValueAt, Values};
 
+/// The most entries that stay although the backup has them. A leader compares them with its folder.
+const MAX_UPLOADED_ENTRIES: u64 = 1 << 20;
+
 /// Term and location of consecutive entries, at 24 bytes each.
 ///
 /// The thread that applies entries shares it with the writer. Its lock is never held during a read
@@ -75,6 +78,21 @@ impl Backlog {
             entries.locations.pop_front();
             entries.first += 1;
         }
+    }
+
+    /// The index of the oldest entry; 0 before the first one.
+    pub fn first_index(&self) -> u64 {
+        self.lock().first
+    }
+
+    /// Forgets entries long before `index`, up to which the backup has the log. So a backlog needs
+    /// all its memory only during an outage.
+    pub(crate) fn forget_uploaded(&self, index: u64) {
+        let mut entries = self.lock();
+        let count = index.saturating_sub(entries.first + MAX_UPLOADED_ENTRIES);
+        let count = entries.locations.len().min(count as usize);
+        entries.locations.drain(..count);
+        entries.first += count as u64;
     }
 
     /// The term and location of an entry.
@@ -162,6 +180,16 @@ mod tests {
         for (segment, first) in [(0, 1), (2, 3), (9, 4)] {
             backlog.forget_segment(segment);
             assert_eq!((1..=5).find(|index| backlog.get(*index).is_some()), Some(first));
+        }
+    }
+
+    #[test]
+    fn only_uploaded_entries_are_forgotten_before_the_limit() {
+        let backlog = Backlog::new(100);
+        add(&backlog, 2..50);
+        for (uploaded, first) in [(0, 2), (49, 2), (MAX_UPLOADED_ENTRIES + 7, 7)] {
+            backlog.forget_uploaded(uploaded);
+            assert_eq!((backlog.first_index(), backlog.get(first).unwrap().0), (first, first));
         }
     }
 

@@ -26,9 +26,6 @@ use crate::proposer::Proposer;
 use crate::reader::Reader;
 use crate::unlocked::Unlocked;
 
-/// If the backup is further behind, its log gets a gap.
-pub(crate) const BACKLOG_ENTRIES: usize = 1 << 20;
-
 /// The backup state of a member.
 pub struct Backups {
     base: Arc<Base>,

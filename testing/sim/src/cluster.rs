@@ -6,6 +6,7 @@
 //! broken promise (`requests`, `ledger`).
 
 mod alarms;
+mod backup_outage;
 mod backups;
 mod clients;
 mod connections;
@@ -41,6 +42,7 @@ pub use alarms::{
     hung_checkpoint_on_small_disk, newcomer_with_small_disk, orphaned_alarm,
     returning_voter_with_full_disk,
 };
+pub use backup_outage::{OutageEnd, backup_outage};
 pub(crate) use backups::{Barrier, Ticket};
 pub use connections::{forgotten_connections, late_forward};
 pub(crate) use defrag::defrag;

@@ -39,7 +39,10 @@ mod workload;
 mod world;
 
 pub use backup::{BackupStats, backup, backup_on_raft};
-pub use cluster::{ClusterPlan, ClusterStats, KeepAliveStats, cluster, keep_alive_streams};
+pub use cluster::{
+    ClusterPlan, ClusterStats, KeepAliveStats, OutageEnd, backup_outage, cluster,
+    keep_alive_streams,
+};
 pub use lifecycle::{
     Excuse, LifecycleStats, Sweep, SweepOutcome, SweepStats, disaster,
     disaster_beside_other_cluster, join, loss_during_promotion, lost_end_of_log, peer_admission,

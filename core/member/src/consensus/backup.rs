@@ -16,8 +16,9 @@ pub(super) struct BackupProgress {
 }
 
 impl Consensus {
-    /// The backup has the log up to this index, as far as this member knows.
-    pub(crate) fn backed_up(&self) -> u64 {
+    /// The backup has the log up to this index, as far as this member knows; 0 if it has heard of
+    /// no upload since its start.
+    pub fn backed_up(&self) -> u64 {
         self.backup.index
     }
 

@@ -98,8 +98,7 @@ fn a_member_stops_before_it_installs_a_state_of_another_timeline() {
     member.note_files_kept();
     member.received_state(COMMITTED - 1, TERM + 1);
     let reserve = ReserveState::default();
-    let conditions =
-        Conditions { reserve, is_receiving: true, cannot_receive: false, uploaded: None };
+    let conditions = Conditions { reserve, is_receiving: true, ..Conditions::default() };
     let mut effects = Vec::new();
     let halt = member.schedule(Now::default(), conditions, &mut effects).unwrap_err();
     assert_eq!(halt, Halt::Contradiction { index: COMMITTED - 1, term: TERM + 1 });

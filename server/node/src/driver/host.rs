@@ -107,6 +107,10 @@ impl Host for Server<'_> {
         self.parts.backups.uploaded()
     }
 
+    fn backlog_start(&self) -> u64 {
+        self.parts.backups.backlog.first_index()
+    }
+
     fn segment_bytes(&self, segment: u32) -> u64 {
         self.parts.base.state.segments.segment_bytes(segment)
     }

@@ -19,7 +19,6 @@ use quorate_store::{Alarm, AlarmBy, AlarmKind};
 use tokio::sync::watch;
 
 use super::error::OpenError;
-use crate::backup::BACKLOG_ENTRIES;
 use crate::base::Base;
 use crate::budget::MemoryBudget;
 use crate::config::Config;
@@ -74,7 +73,7 @@ impl ReplayedMember {
         let (log_disk, log_times) = disk.timed();
         let (checkpoint_disk, checkpoint_times) = disk.timed();
         let budget = MemoryBudget::of(&config);
-        let backlog = Backlog::new(BACKLOG_ENTRIES.min(budget.backlog_entries()));
+        let backlog = Backlog::new(budget.backlog_entries());
         let opened = unlocked(|unlocked| {
             // The backup may not have received the last entries before the restart.
             let mut seen = |applied: &[_]| {

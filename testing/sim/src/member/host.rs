@@ -163,6 +163,10 @@ impl Host for SimHost<'_> {
         self.member.backlog.as_ref().map(|_| self.member.uploaded.get())
     }
 
+    fn backlog_start(&self) -> u64 {
+        self.member.backlog.as_ref().map_or(0, |backlog| backlog.first_index())
+    }
+
     fn reserve(&self) -> ReserveState {
         self.member.log.files().reserve_state
     }

@@ -1,6 +1,6 @@
 //! Backups against a simulated object store.
 
-use quorate_sim::{BackupStats, Trace, backup, backup_on_raft};
+use quorate_sim::{BackupStats, OutageEnd, Trace, backup, backup_on_raft, backup_outage};
 
 /// BACKUP-4, BACKUP-5, BACKUP-6, BACKUP-7, BACKUP-8, BACKUP-9, BACKUP-10, BACKUP-11
 #[test]
@@ -45,4 +45,12 @@ fn the_backup_of_a_cluster_with_faults_is_restored() {
     let runs: Vec<_> = runs.collect();
     assert!(runs.iter().all(|run| run.revision_restores > 0));
     assert!(runs.iter().any(|run| run.replaced_copies > 0));
+}
+
+/// MEMBER-4, MEMBER-5
+#[test]
+fn the_log_is_kept_during_an_outage_and_released_before_the_disk_is_full() {
+    for end in [OutageEnd::Recovery, OutageEnd::MoreWrites, OutageEnd::FillingDisks] {
+        (0..2).for_each(|seed| backup_outage(seed, end));
+    }
 }
